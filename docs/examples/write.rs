@@ -12,8 +12,11 @@ fn describe_error(failed: ClientError) -> String {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let (store, name) = env::args().nth(1).zip(env::args().nth(2)).ok_or("usage: write STORE NAME")?;
-    let tls =
-        Tls { ca_pem: fs::read_to_string(env::var("CA_FILE")?)?, identity: None, server_name: Some("control.cinnabar.internal".into()) };
+    let tls = Tls {
+        ca_pem: fs::read_to_string(env::var("CA_FILE")?)?,
+        identity: None,
+        server_name: Some("control.cinnabar.internal".into()),
+    };
     let token = Token::new(fs::read_to_string(env::var("TOKEN_FILE")?)?.trim().to_owned())?;
     // The client sets request ids, retries and fails over by itself.
     let config = Config::tls(env::var("CONTROL")?.split(','), tls).token(token).timeout(Duration::from_secs(60));
@@ -30,8 +33,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut rollout = None;
 
     for line in lines {
-        let update =
-            v1::SetValueRequest { secret: secret.clone(), value: line?.into(), expect_version: Some(version), ..Default::default() };
+        let update = v1::SetValueRequest {
+            secret: secret.clone(),
+            value: line?.into(),
+            expect_version: Some(version),
+            ..Default::default()
+        };
         let reply = client.set_value(update).await.map_err(describe_error)?;
         (version, receipt, rollout) = (reply.version, reply.receipt, reply.rollout);
     }
@@ -40,7 +47,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         return Err(format!("version {version} is being rolled out in stages, so the old value is still in use").into());
     }
     let position = receipt.and_then(|receipt| receipt.position).ok_or("no receipt")?;
-    let live = client.wait_live_for_store(store, position.into(), Duration::from_secs(30)).await.map_err(describe_error)?;
+    let live =
+        client.wait_live_for_store(store, position.into(), Duration::from_secs(30)).await.map_err(describe_error)?;
     if live.edges_live < live.edges_known || live.controls_unheard > 0 {
         return Err(format!("version {version} is saved, but has not reached every edge").into());
     }

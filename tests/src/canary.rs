@@ -1,13 +1,14 @@
 //! The canary: a marked secret that every cluster of processes carries, and that must never appear in the clear (P2).
 //!
-//! A [`Canary`] is written when its cluster begins to take writes, and searched for when the cluster ends. So every test of whole processes
-//! makes this check, without a line of its own.
+//! A [`Canary`] is written when its cluster begins to take writes, and searched for when the cluster ends. So every
+//! test of whole processes makes this check, without a line of its own.
 //!
-//! A [`Needle`] has all forms in which a careless line of code could leave a secret: as it is, escaped, in hex, in base64 at any alignment,
-//! and as a list of numbers. Its beginning and its end have these forms as well, so that a part of the secret is found too.
+//! A [`Needle`] has all forms in which a careless line of code could leave a secret: as it is, escaped, in hex, in
+//! base64 at any alignment, and as a list of numbers. Its beginning and its end have these forms as well, so that a
+//! part of the secret is found too.
 //!
-//! A [`Search`] looks for all needles at once: in texts, in every file of a directory, and in the memory of a process ([`Memory`]), which is
-//! more than a core dump would hold.
+//! A [`Search`] looks for all needles at once: in texts, in every file of a directory, and in the memory of a process
+//! ([`Memory`]), which is more than a core dump would hold.
 #![allow(clippy::expect_used, clippy::panic, reason = "this is a test: it fails where it stands, and says so")]
 
 mod memory;
@@ -91,7 +92,9 @@ fn base64(digits: &[u8; 64], before: usize, part: &[u8]) -> Vec<u8> {
     let bytes = [&vec![0; before][..], part].concat();
     let bit = |place: usize| (bytes[place / 8] >> (7 - place % 8)) & 1;
     let whole = (before * 8).div_ceil(6)..bytes.len() * 8 / 6;
-    whole.map(|digit| digits[usize::from((0..6).fold(0, |value, offset| value << 1 | bit(digit * 6 + offset)))]).collect()
+    whole
+        .map(|digit| digits[usize::from((0..6).fold(0, |value, offset| value << 1 | bit(digit * 6 + offset)))])
+        .collect()
 }
 
 /// A needle that was found.
@@ -114,8 +117,9 @@ struct Wanted {
 
 /// A search for all needles at once.
 ///
-/// It looks at two neighbouring bytes, and then moves on by `stride` bytes. The stride is so short that each form contains such a pair,
-/// wherever it stands. A table says which forms have this pair, and at which offset. Only such forms are compared in full.
+/// It looks at two neighbouring bytes, and then moves on by `stride` bytes. The stride is so short that each form
+/// contains such a pair, wherever it stands. A table says which forms have this pair, and at which offset. Only such
+/// forms are compared in full.
 #[derive(Debug)]
 pub struct Search {
     wanted: Vec<Wanted>,
@@ -132,12 +136,16 @@ impl Search {
     pub fn new(needles: &[&Needle]) -> Self {
         let wanted = |needle: &Needle| {
             let name = needle.name;
-            needle.forms().map(move |(form, bytes)| Wanted { needle: name, form, bytes: bytes.to_vec() }).collect::<Vec<_>>()
+            needle
+                .forms()
+                .map(move |(form, bytes)| Wanted { needle: name, form, bytes: bytes.to_vec() })
+                .collect::<Vec<_>>()
         };
         let wanted: Vec<_> = needles.iter().flat_map(|needle| wanted(needle)).collect();
         let shortest = wanted.iter().map(|wanted| wanted.bytes.len()).min().expect("something to look for");
         let longest = wanted.iter().map(|wanted| wanted.bytes.len()).max().expect("something to look for");
-        let mut search = Self { wanted, pairs: BTreeMap::new(), known: Box::new([false; 1 << 16]), stride: shortest - 1, longest };
+        let mut search =
+            Self { wanted, pairs: BTreeMap::new(), known: Box::new([false; 1 << 16]), stride: shortest - 1, longest };
         for (number, wanted) in search.wanted.iter().enumerate() {
             for at in 0..search.stride {
                 let pair = [wanted.bytes[at], wanted.bytes[at + 1]];
@@ -158,7 +166,8 @@ impl Search {
             if bytes[start..end] == ZEROS[..end - start] {
                 continue;
             }
-            // This is a plain loop, because the memory of every node goes through it, and tests are built without optimisation.
+            // This is a plain loop, because the memory of every node goes through it, and tests are built without
+            // optimisation.
             let mut at = start;
             let last = end.min(bytes.len() - 1);
             while at < last {
@@ -185,8 +194,8 @@ impl Search {
         Sighting { needle: self.wanted[number].needle, form: self.wanted[number].form, place }
     }
 
-    /// Searches everything that `source` gives. Returns the number of bytes, and the first sighting of each form together with the bytes
-    /// around it. The only errors are those of the source.
+    /// Searches everything that `source` gives. Returns the number of bytes, and the first sighting of each form
+    /// together with the bytes around it. The only errors are those of the source.
     pub fn stream(&self, place: &str, source: &mut impl Read) -> io::Result<(u64, BTreeSet<Sighting>)> {
         let mut found = BTreeSet::new();
         let mut seen = BTreeSet::new();
@@ -216,8 +225,9 @@ impl Search {
         }
     }
 
-    /// Searches the names and contents of all files below a directory. Of the files in `except` it searches only the names. Returns the number
-    /// of files, and all sightings. Files that vanish meanwhile are skipped, but a file that cannot be read fails the test.
+    /// Searches the names and contents of all files below a directory. Of the files in `except` it searches only the
+    /// names. Returns the number of files, and all sightings. Files that vanish meanwhile are skipped, but a file that
+    /// cannot be read fails the test.
     pub fn dir(&self, dir: &Path, except: &[PathBuf]) -> (usize, BTreeSet<Sighting>) {
         let mut files = 0;
         let mut found = BTreeSet::new();
@@ -289,9 +299,17 @@ mod tests {
         for (form, bytes) in needle.forms() {
             for before in 0..2 * search.stride {
                 let text = [&vec![b'-'; before][..], bytes].concat();
-                assert!(search.bytes("text", &text).iter().any(|sighting| sighting.form == form), "{form} after {before} bytes");
+                assert!(
+                    search.bytes("text", &text).iter().any(|sighting| sighting.form == form),
+                    "{form} after {before} bytes"
+                );
             }
-            for before in [CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + search.longest - 1, CHUNK_BYTES + search.longest - bytes.len() / 2] {
+            for before in [
+                CHUNK_BYTES - 1,
+                CHUNK_BYTES,
+                CHUNK_BYTES + search.longest - 1,
+                CHUNK_BYTES + search.longest - bytes.len() / 2,
+            ] {
                 let text = [&vec![0; before][..], bytes, b"after"].concat();
                 let (read, found) = search.stream("stream", &mut &text[..]).unwrap();
                 assert!(found.iter().any(|sighting| sighting.form == form), "{form} after {before} bytes");

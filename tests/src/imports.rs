@@ -67,8 +67,10 @@ impl Sources {
 
     /// Returns the modules of each circle.
     pub fn circles(&self) -> Vec<Vec<String>> {
-        let imports: BTreeMap<&Name, BTreeSet<&Name>> = self.modules.keys().map(|name| (name, self.imports(name))).collect();
-        let reached: BTreeMap<&Name, BTreeSet<&Name>> = imports.keys().map(|name| (*name, reach(&imports, name))).collect();
+        let imports: BTreeMap<&Name, BTreeSet<&Name>> =
+            self.modules.keys().map(|name| (name, self.imports(name))).collect();
+        let reached: BTreeMap<&Name, BTreeSet<&Name>> =
+            imports.keys().map(|name| (*name, reach(&imports, name))).collect();
         let mut circles = BTreeSet::new();
         for (name, others) in &reached {
             let circle: BTreeSet<String> =
@@ -82,7 +84,11 @@ impl Sources {
 
     fn imports(&self, name: &Name) -> BTreeSet<&Name> {
         let module = &self.modules[name];
-        let brought = module.uses.iter().filter(|(as_name, _)| !module.passed_on.contains(*as_name)).map(|(_, path)| path.clone());
+        let brought = module
+            .uses
+            .iter()
+            .filter(|(as_name, _)| !module.passed_on.contains(*as_name))
+            .map(|(_, path)| path.clone());
         let written = module.paths.iter().map(|path| match module.uses.get(&path[0]) {
             Some(start) => start.iter().chain(&path[1..]).cloned().collect(),
             None => path.clone(),
@@ -183,7 +189,12 @@ impl Module {
 
 impl Visit<'_> for Module {
     fn visit_item_mod(&mut self, item: &ItemMod) {
-        let is_cfg_test = |meta: &Meta| matches!(meta, Meta::List(list) if list.path.is_ident("cfg") && list.tokens.to_string() == "test");
+        let is_cfg_test = |meta: &Meta| {
+            matches!(
+                meta,
+                Meta::List(list) if list.path.is_ident("cfg") && list.tokens.to_string() == "test"
+            )
+        };
         if item.attrs.iter().any(|attribute| is_cfg_test(&attribute.meta)) {
             return;
         }
@@ -225,10 +236,19 @@ mod tests {
     #[test]
     fn files_that_import_each_other_are_a_circle_also_through_what_a_parent_passes_on() {
         let root = ("lib.rs", "mod a;\nmod b;\npub use a::One;\n");
-        assert_eq!(circles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "use crate::{\n    One, a,\n};")]), [["a", "b"]]);
+        assert_eq!(
+            circles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "use crate::{\n    One, a,\n};")]),
+            [["a", "b"]]
+        );
         assert_eq!(circles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "struct Two(crate::One);")]), [["a", "b"]]);
-        assert_eq!(circles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "make!({ x: crate::One });")]), [["a", "b"]]);
-        assert_eq!(circles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "use std::{\n    a::One,\n}; // crate::One\n")]), [[""; 0]; 0]);
+        assert_eq!(
+            circles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "make!({ x: crate::One });")]),
+            [["a", "b"]]
+        );
+        assert_eq!(
+            circles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "use std::{\n    a::One,\n}; // crate::One\n")]),
+            [[""; 0]; 0]
+        );
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Code that the tests of the whole product share. The tests themselves are in `tests/tests`, with one file for each promise or topic.
+//! Code that the tests of the whole product share. The tests themselves are in `tests/tests`, with one file for each
+//! promise or topic.
 
 pub mod canary;
 pub mod clients;

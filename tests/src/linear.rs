@@ -1,23 +1,25 @@
 //! Checks whether a correct store could have given the responses that concurrent clients received.
 //!
-//! A [`Recorder`] writes down when each request began and when its response came. All clients share one counter as their clock, so an
-//! operation that ended before another began really came first. Two independent checks then judge the [`History`]:
+//! A [`Recorder`] writes down when each request began and when its response came. All clients share one counter as
+//! their clock, so an operation that ended before another began really came first. Two independent checks then judge
+//! the [`History`]:
 //!
-//! - [`History::linearizable`] looks at each key alone. It searches for an order of all operations, each between its beginning and its end,
-//!   that explains every answer. The search is exact (Wing and Gong 1993, with Lowe's memory of tried states, 2017). Its cost grows with
-//!   the number of operations that overlap, and up to eight clients on one key are affordable. An operation without a response may have
-//!   happened at any time after its beginning, or never.
-//! - [`History::ordered`] looks at all keys together and takes little more time than sorting. Every value is unique and every write has a
-//!   position, so the order of the writes is known. This order must agree with real time and with each key's versions. An edge must show
-//!   the state at the position that it names, must never go back, and must have reached the position that was demanded.
+//! - [`History::linearizable`] looks at each key alone. It searches for an order of all operations, each between its
+//!   beginning and its end, that explains every answer. The search is exact (Wing and Gong 1993, with Lowe's memory of
+//!   tried states, 2017). Its cost grows with the number of operations that overlap, and up to eight clients on one key
+//!   are affordable. An operation without a response may have happened at any time after its beginning, or never.
+//! - [`History::ordered`] looks at all keys together and takes little more time than sorting. Every value is unique and
+//!   every write has a position, so the order of the writes is known. This order must agree with real time and with
+//!   each key's versions. An edge must show the state at the position that it names, must never go back, and must have
+//!   reached the position that was demanded.
 //!
 //! **Invariants**
-//! 1. A history is rejected only if no correct store could have given it. A missing answer, or a rejection that says nothing about the key,
-//!    never counts against the store.
+//! 1. A history is rejected only if no correct store could have given it. A missing answer, or a rejection that says
+//!    nothing about the key, never counts against the store.
 //! 2. This module does not depend on the product. It uses only its [`Position`].
 //!
-//! **Limit**: a history may create each key only once. A test that deletes a name and creates it again must use another key for the new
-//! secret, because it is another secret to the product too.
+//! **Limit**: a history may create each key only once. A test that deletes a name and creates it again must use another
+//! key for the new secret, because it is another secret to the product too.
 
 mod order;
 #[cfg(test)]
@@ -150,18 +152,21 @@ impl History {
         self.linearizable()
     }
 
-    /// Checks that some order of each key's operations explains all answers. The error names the key and a call that no order explains.
+    /// Checks that some order of each key's operations explains all answers. The error names the key and a call that no
+    /// order explains.
     pub fn linearizable(&self) -> Result<(), Violation> {
         let mut keys: Vec<u32> = self.calls.iter().map(|call| call.key).collect();
         keys.sort_unstable();
         keys.dedup();
         keys.into_iter().try_for_each(|key| {
             let calls: Vec<Call> = self.calls.iter().filter(|call| call.key == key).copied().collect();
-            wgl::check(&calls).map_err(|stuck| Violation(format!("key {key} is not linearizable: nothing explains {stuck:?}")))
+            wgl::check(&calls)
+                .map_err(|stuck| Violation(format!("key {key} is not linearizable: nothing explains {stuck:?}")))
         })
     }
 
-    /// Checks that positions, versions, real time and the responses of edges agree. The error names operations that contradict each other.
+    /// Checks that positions, versions, real time and the responses of edges agree. The error names operations that
+    /// contradict each other.
     pub fn ordered(&self) -> Result<(), Violation> {
         order::check(self)
     }
@@ -196,7 +201,8 @@ impl Recorder {
         self.with(|history| history.lookups.push(Lookup { edge, key, demanded, shown, began, ended }));
     }
 
-    /// Records the position from which on the next key can be looked up. Call this once for each key, in the order of their numbers.
+    /// Records the position from which on the next key can be looked up. Call this once for each key, in the order of
+    /// their numbers.
     pub fn bound(&self, position: Position) {
         self.with(|history| history.bound.push(position));
     }

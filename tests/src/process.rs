@@ -1,17 +1,21 @@
-//! Tests of whole processes: the real binary runs on real sockets and disks, in temporary directories, and is used as its users use it.
+//! Tests of whole processes: the real binary runs on real sockets and disks, in temporary directories, and is used as
+//! its users use it.
 //!
-//! - [`Cluster`] starts a control node and edges from a directory that `cinnabar dev --prepare` has written. Each is a [`Server`], which can
-//!   be killed, stopped and started again.
-//! - [`Fleet`] grows a cluster as an operator does: a command bootstraps it, and further nodes join with tokens. Its connections can be cut
-//!   ([`Net`]) or lose packets ([`Namespaces`]), and its disks can forget what was not synced ([`Disks`]).
+//! - [`Cluster`] starts a control node and edges from a directory that `cinnabar dev --prepare` has written. Each is a
+//!   [`Server`], which can be killed, stopped and started again.
+//! - [`Fleet`] grows a cluster as an operator does: a command bootstraps it, and further nodes join with tokens. Its
+//!   connections can be cut ([`Net`]) or lose packets ([`Namespaces`]), and its disks can forget what was not synced
+//!   ([`Disks`]).
 //! - [`Writers`] and [`Readers`] are clients that remember what they saw.
-//! - [`Cli`] runs operator commands as a shell does. [`Operator`] and [`Reader`] are typed clients. [`raw`] sends requests that no
-//!   well-behaved client sends.
+//! - [`Cli`] runs operator commands as a shell does. [`Operator`] and [`Reader`] are typed clients. [`raw`] sends
+//!   requests that no well-behaved client sends.
 //!
 //! **Invariants**
 //! 1. Nothing waits for time. [`until`] looks for a value until it is there, and fails the test at its deadline.
-//! 2. Every process is ended by its own id when its owner is dropped. If the test has failed, the end of its log is printed.
-//! 3. Every cluster carries a marked secret ([`crate::canary::Canary`]). A test fails at its end if the secret was left behind somewhere.
+//! 2. Every process is ended by its own id when its owner is dropped. If the test has failed, the end of its log is
+//!    printed.
+//! 3. Every cluster carries a marked secret ([`crate::canary::Canary`]). A test fails at its end if the secret was left
+//!    behind somewhere.
 //! 4. A port stays claimed as long as its cluster lives ([`Ports`]), so no other test's server can answer in its place.
 //! 5. A function that does not return a `Result` panics when something fails, which fails the test.
 #![allow(
@@ -30,6 +34,7 @@ mod cluster;
 mod command;
 mod disk;
 mod fleet;
+mod namespaces;
 mod net;
 mod power;
 mod preload;
@@ -37,7 +42,6 @@ pub mod raw;
 mod runner;
 mod server;
 mod wait;
-mod namespaces;
 mod witness;
 
 pub use bench::launcher::Ports;
@@ -47,10 +51,10 @@ pub use clock::WallClock;
 pub use cluster::Cluster;
 pub use command::{Cli, Run, run, run_within};
 pub use fleet::{Disks, Extra, Fleet, Role, Tier};
-pub use net::{Net, LinkConditions};
+pub use namespaces::{LinkFault, Namespaces, in_own_network};
+pub use net::{LinkConditions, Net};
 pub use power::{Lost, Power};
 pub use runner::{Runner, Visited, Visitor};
 pub use server::{Server, command, http};
 pub use wait::{TIMEOUT, until, until_within};
-pub use namespaces::{LinkFault, Namespaces, in_own_network};
 pub use witness::{Readers, Writers, Written, agree};

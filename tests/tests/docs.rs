@@ -1,5 +1,10 @@
 //! The manual must agree with the code about every metric, command, option, variable, configuration key, path and link.
-#![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "this is a test: it fails where it stands, and says so")]
+#![allow(
+    clippy::expect_used,
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "this is a test: it fails where it stands, and says so"
+)]
 
 #[path = "docs/configuration.rs"]
 mod configuration;
@@ -28,18 +33,23 @@ fn page(name: &str) -> String {
     fs::read_to_string(root().join("docs").join(name)).unwrap_or_else(|error| panic!("docs/{name}: {error}"))
 }
 
-/// Compares a generated file with the content that it must have. With `CINNABAR_REGENERATE`, it writes the file instead.
+/// Compares a generated file with the content that it must have. With `CINNABAR_REGENERATE`, it writes the file
+/// instead.
 fn check_generated(path: &str, content: &str) {
     let file = root().join(path);
     if std::env::var_os(OF_TESTS).is_some() {
         fs::write(&file, content).unwrap();
     }
-    assert!(fs::read_to_string(file).is_ok_and(|found| found == content), "{path} is out of date: run this test with {OF_TESTS}=1");
+    assert!(
+        fs::read_to_string(file).is_ok_and(|found| found == content),
+        "{path} is out of date: run this test with {OF_TESTS}=1"
+    );
 }
 
 /// The production code of all crates except the simulation. Each file is cut where its tests begin.
 fn sources() -> Vec<(PathBuf, String)> {
-    let mut dirs: Vec<PathBuf> = fs::read_dir(root().join("crates")).unwrap().map(|entry| entry.unwrap().path().join("src")).collect();
+    let mut dirs: Vec<PathBuf> =
+        fs::read_dir(root().join("crates")).unwrap().map(|entry| entry.unwrap().path().join("src")).collect();
     dirs.retain(|dir| !dir.ends_with("simulation/src"));
     let mut files = Vec::new();
     while let Some(dir) = dirs.pop() {
@@ -58,7 +68,8 @@ fn sources() -> Vec<(PathBuf, String)> {
     files
 }
 
-/// Finds the words in `text` that start with `prefix` and go on with characters that `part` accepts. Returns each with the text before it.
+/// Finds the words in `text` that start with `prefix` and go on with characters that `part` accepts. Returns each with
+/// the text before it.
 fn words<'a>(text: &'a str, prefix: &'a str, part: fn(char) -> bool) -> impl Iterator<Item = (&'a str, &'a str)> {
     text.match_indices(prefix).map(move |(at, _)| {
         let length = text[at..].find(|c| !part(c)).unwrap_or(text.len() - at);
@@ -79,7 +90,8 @@ fn recorded() -> BTreeMap<String, &'static str> {
             // The status of an edge sets its gauges through two closures, `gauge` and `flag`.
             let kinds = [("counter", "counter"), ("histogram", "histogram"), ("gauge", "gauge"), ("flag", "gauge")];
             let kind = kinds.iter().find(|(end, _)| call.ends_with(end));
-            let (_, kind) = kind.unwrap_or_else(|| panic!("{}: how is {name} recorded? teach it to this test", path.display()));
+            let (_, kind) =
+                kind.unwrap_or_else(|| panic!("{}: how is {name} recorded? teach it to this test", path.display()));
             let before = found.insert(name.to_owned(), *kind);
             assert!(before.is_none_or(|before| before == *kind), "{name} is of two types");
         }
@@ -115,12 +127,16 @@ fn rules_and_dashboard_for_prometheus_ask_for_what_there_is_and_no_alarm_is_miss
     let dashboard = read("grafana-dashboard.json");
     let _: serde_json::Value = serde_json::from_str(&dashboard).unwrap();
     let recorded = recorded();
-    let unknown: Vec<_> =
-        metrics_in(&rules).into_iter().chain(metrics_in(&dashboard)).filter(|name| !recorded.contains_key(*name)).collect();
+    let unknown: Vec<_> = metrics_in(&rules)
+        .into_iter()
+        .chain(metrics_in(&dashboard))
+        .filter(|name| !recorded.contains_key(*name))
+        .collect();
     assert!(unknown.is_empty(), "recorded nowhere: {unknown:?}");
 
     let page = page("operations/monitoring.md");
-    let documented: BTreeSet<&str> = page.split('`').skip(1).step_by(2).filter(|span| span.starts_with("Cinnabar")).collect();
+    let documented: BTreeSet<&str> =
+        page.split('`').skip(1).step_by(2).filter(|span| span.starts_with("Cinnabar")).collect();
     let alerts: BTreeSet<&str> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     assert!(alerts.len() > 20);
     assert_eq!(documented, alerts, "left: docs/operations/monitoring.md, right: the rules");
@@ -159,7 +175,8 @@ fn commands_page() -> String {
 
 /// Describes a command, or all commands below it.
 fn describe(command: &Command, name: &str, page: &mut String) {
-    let nouns: Vec<&Command> = command.get_subcommands().filter(|sub| sub.get_name() != "help" && !sub.is_hide_set()).collect();
+    let nouns: Vec<&Command> =
+        command.get_subcommands().filter(|sub| sub.get_name() != "help" && !sub.is_hide_set()).collect();
     for sub in &nouns {
         describe(sub, &format!("{name} {}", sub.get_name()), page);
     }
@@ -172,10 +189,12 @@ fn describe(command: &Command, name: &str, page: &mut String) {
 
 /// Lists arguments, one item for each.
 fn options<'a>(arguments: impl Iterator<Item = &'a Arg>) -> String {
-    let own = arguments.filter(|argument| !argument.is_hide_set() && !["help", "version"].contains(&argument.get_id().as_str()));
+    let own = arguments
+        .filter(|argument| !argument.is_hide_set() && !["help", "version"].contains(&argument.get_id().as_str()));
     own.map(|argument| {
         let mut told = told(argument.get_long_help().or(argument.get_help()));
-        let words: Vec<_> = argument.get_possible_values().iter().map(|value| format!("`{}`", value.get_name())).collect();
+        let words: Vec<_> =
+            argument.get_possible_values().iter().map(|value| format!("`{}`", value.get_name())).collect();
         if argument.get_action().takes_values() && !words.is_empty() {
             write!(told, " One of {}.", words.join(", ")).unwrap();
         }
@@ -209,7 +228,9 @@ fn page_of_commands_is_as_the_grammar_has_them() {
 fn page_of_the_command_line_names_every_variable() {
     let page = page("reference/cli.md");
     let sources = sources();
-    let variables = sources.iter().flat_map(|(_, text)| words(text, "\"CINNABAR_", |c| c == '"' || c == '_' || c.is_ascii_uppercase()));
+    let variables = sources
+        .iter()
+        .flat_map(|(_, text)| words(text, "\"CINNABAR_", |c| c == '"' || c == '_' || c.is_ascii_uppercase()));
     let missing: BTreeSet<&str> = variables
         .map(|(_, name)| name.trim_matches('"'))
         .filter(|name| *name != OF_TESTS && !page.contains(&format!("`{name}`")))
@@ -220,9 +241,13 @@ fn page_of_the_command_line_names_every_variable() {
 /// The commands in the examples of a page: lines that begin with a prompt, up to a pipe, a redirection or a comment.
 fn typed(page: &str) -> impl Iterator<Item = &str> {
     let prompts = page.lines().filter_map(|line| line.trim_start().strip_prefix("$ "));
-    let prompts = prompts.map(|line| line.split_once(" -- ").filter(|_| line.starts_with("runuser ")).map_or(line, |(_, command)| command));
+    let prompts = prompts.map(|line| {
+        line.split_once(" -- ").filter(|_| line.starts_with("runuser ")).map_or(line, |(_, command)| command)
+    });
     let ours = prompts.filter_map(|line| {
-        line.split_once("cinnabar ").filter(|(before, _)| !before.contains("--") && !before.ends_with("/var/lib/")).map(|(_, rest)| rest)
+        line.split_once("cinnabar ")
+            .filter(|(before, _)| !before.contains("--") && !before.ends_with("/var/lib/"))
+            .map(|(_, rest)| rest)
     });
     ours.map(|rest| rest.split(['|', '<', '>', '#', '&']).next().unwrap_or_default())
 }

@@ -1,9 +1,14 @@
-//! The rules of the house: the crates that may use each other, the libraries that may be linked and their licences, and the layout of the
-//! checkout, from its top level down to the size of a file.
+//! The rules of the house: the crates that may use each other, the libraries that may be linked and their licences, and
+//! the layout of the checkout, from its top level down to the size of a file.
 //!
-//! These tests ask cargo what it really builds for this machine. The lock file also lists libraries that no enabled feature needs, and
-//! those do not count.
-#![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "this is a test: it fails where it stands, and says so")]
+//! These tests ask cargo what it really builds for this machine. The lock file also lists libraries that no enabled
+//! feature needs, and those do not count.
+#![allow(
+    clippy::expect_used,
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "this is a test: it fails where it stands, and says so"
+)]
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,14 +21,16 @@ use cargo_metadata::{DependencyKind, MetadataCommand, Package};
 use seams::mutation::Mutation;
 use tests::imports::Sources;
 
-/// The house plan: each crate, and the other crates that it may be built with. All other dependencies are forbidden. A new crate needs a
-/// row here. The replicated state, the feed and the local store must be unable to open a record, so their three rows do not list `seal`.
+/// The house plan: each crate, and the other crates that it may be built with. All other dependencies are forbidden. A
+/// new crate needs a row here. The replicated state, the feed and the local store must be unable to open a record, so
+/// their three rows do not list `seal`.
 const PLAN: &[(&str, &str)] = &[
     // For `simulation` and the unit tests of `consensus`.
     ("sim_runtime", ""),
     ("types", ""),
     ("seams", "types"),
-    // Real files. It is apart from `runtime`, because programs that use `client` should not get telemetry and servers with it.
+    // Real files. It is apart from `runtime`, because programs that use `client` should not get telemetry and servers
+    // with it.
     ("disk", "seams"),
     ("seal", "types seams"),
     ("state", "types"),
@@ -39,8 +46,9 @@ const PLAN: &[(&str, &str)] = &[
     ("display", "types wire runtime audit_file"),
     // Owns a node's private keys. Its ciphers come from `seal`.
     ("keeper", "types seams seal runtime"),
-    // The node's side of its identity: tokens and envelope keys (`seal`), the signer set it pins (`state`), the protocol (`wire`), TLS
-    // (`runtime`). It is a crate of its own, because both servers and `cluster init` make and keep identities in the same way.
+    // The node's side of its identity: tokens and envelope keys (`seal`), the signer set it pins (`state`), the
+    // protocol (`wire`), TLS (`runtime`). It is a crate of its own, because both servers and `cluster init` make and
+    // keep identities in the same way.
     ("enrol", "types seams seal state wire runtime keeper"),
     ("feed", "types seams state storage wire"),
     ("lookup", "types seams seal state oidc storage wire"),
@@ -54,19 +62,34 @@ const PLAN: &[(&str, &str)] = &[
 
     // Reaches a control node only through the public operations, so it cannot have a rule of its own.
     ("dashboard", "types seams wire import_file runtime audit_file pkce display"),
-    ("control", "types seams seal state oidc storage wire import_file runtime keeper enrol feed lookup lookup_server consensus backup"),
+    (
+        "control",
+        "types seams seal state oidc storage wire import_file runtime keeper enrol feed lookup lookup_server \
+         consensus backup",
+    ),
     ("edge", "types seams seal state storage wire runtime keeper enrol feed lookup lookup_server workers"),
     ("client", "types disk wire"),
     ("gateway", "types seams wire runtime client"),
     ("cli", "types disk wire import_file runtime audit_file pkce display client"),
     // Commands that need keys or the formats of the state, which `cli` must not have.
-    ("node_admin", "types seams seal state wire runtime keeper enrol feed consensus backup control audit_file display cli"),
+    (
+        "node_admin",
+        "types seams seal state wire runtime keeper enrol feed consensus backup control audit_file display cli",
+    ),
     ("startup", "types seams seal state runtime keeper enrol feed edge cli node_admin"),
     ("setup", "types seams disk seal state wire runtime keeper enrol control client cli node_admin startup"),
     // Starts nodes in this process. It is a crate of its own, because both the binary and the benches do that.
-    ("dev_cluster", "types seams seal state wire runtime keeper enrol feed dashboard control edge client cli node_admin startup"),
-    ("bench", "types seams seal state wire runtime enrol feed oidc lookup consensus control edge client cli startup dev_cluster"),
-    // Compares the product with other systems. It is apart from `tests`, so that it can reuse the product's optimised build.
+    (
+        "dev_cluster",
+        "types seams seal state wire runtime keeper enrol feed dashboard control edge client cli node_admin startup",
+    ),
+    (
+        "bench",
+        "types seams seal state wire runtime enrol feed oidc lookup consensus control edge client cli startup \
+         dev_cluster",
+    ),
+    // Compares the product with other systems. It is apart from `tests`, so that it can reuse the product's optimised
+    // build.
     ("bench_compare", "types seams wire runtime enrol edge client bench"),
     ("cinnabar", EVERYTHING),
     ("simulation", EVERYTHING),
@@ -78,15 +101,17 @@ const PLAN: &[(&str, &str)] = &[
 const EVERYTHING: &str = "*";
 
 /// Licences that ask for no more than a notice.
-const LICENCES: &[&str] = &["Apache-2.0", "MIT", "BSD-2-Clause", "BSD-3-Clause", "ISC", "Unicode-3.0", "Zlib", "CC0-1.0", "BSL-1.0"];
+const LICENCES: &[&str] =
+    &["Apache-2.0", "MIT", "BSD-2-Clause", "BSD-3-Clause", "ISC", "Unicode-3.0", "Zlib", "CC0-1.0", "BSL-1.0"];
 
-/// Libraries that nobody maintains, each with the one library that may bring it in. sled 0.34 needs both: RUSTSEC-2025-0057 (fxhash, a hash
-/// function) and RUSTSEC-2024-0384 (instant, a clock). Neither has a known fault.
+/// Libraries that nobody maintains, each with the one library that may bring it in. sled 0.34 needs both:
+/// RUSTSEC-2025-0057 (fxhash, a hash function) and RUSTSEC-2024-0384 (instant, a clock). Neither has a known fault.
 const UNMAINTAINED: &[(&str, &str)] = &[("fxhash", "sled"), ("instant", "sled")];
 
-/// TLS and ciphers come from rustls on aws-lc-rs and from RustCrypto. A second provider would be one more thing to trust. `rio` is sled's
-/// io_uring, under the GPL.
-const FORBIDDEN: &[&str] = &["ring", "openssl", "openssl-sys", "native-tls", "boring", "boring-sys", "mbedtls", "s2n-tls", "rio"];
+/// TLS and ciphers come from rustls on aws-lc-rs and from RustCrypto. A second provider would be one more thing to
+/// trust. `rio` is sled's io_uring, under the GPL.
+const FORBIDDEN: &[&str] =
+    &["ring", "openssl", "openssl-sys", "native-tls", "boring", "boring-sys", "mbedtls", "s2n-tls", "rio"];
 
 fn list_allowed(row: &'static str) -> Vec<&'static str> {
     let libraries = || PLAN.iter().map(|(name, _)| *name).take_while(|name| *name != "cinnabar").collect();
@@ -114,8 +139,9 @@ struct Built {
     features: BTreeSet<String>,
 }
 
-/// Lists every package that the workspace is built with, its members included. Packages that only tests need are left out, and so are those
-/// that only `pruned` brings in. It asks `cargo tree`, because `cargo metadata` also lists optional packages that no enabled feature needs.
+/// Lists every package that the workspace is built with, its members included. Packages that only tests need are left
+/// out, and so are those that only `pruned` brings in. It asks `cargo tree`, because `cargo metadata` also lists
+/// optional packages that no enabled feature needs.
 fn built(pruned: Option<&str>) -> Vec<Built> {
     let mut command = Command::new(env!("CARGO"));
     command.current_dir(root()).args([
@@ -135,7 +161,8 @@ fn built(pruned: Option<&str>) -> Vec<Built> {
     let text = String::from_utf8(output.stdout).expect("cargo writes UTF-8");
     let lines = text.lines().map(|line| line.trim_end_matches(" (*)")).filter(|line| !line.is_empty());
     let package = |line: &str| {
-        let [package, licence, features] = line.split('|').collect::<Vec<_>>().try_into().expect("three parts, as asked for");
+        let [package, licence, features] =
+            line.split('|').collect::<Vec<_>>().try_into().expect("three parts, as asked for");
         let name = package.split(' ').next().unwrap_or_default().to_owned();
         Built { name, licence: licence.to_owned(), features: features.split(',').map(str::to_owned).collect() }
     };
@@ -165,8 +192,8 @@ fn crates_depend_only_on_what_the_plan_allows() {
         };
         for dependency in package.dependencies.iter().filter(|dependency| inner.contains(&dependency.name)) {
             let to = dependency.name.as_str();
-            // A crate's tests may use more crates than the crate itself, and may enable other features of it. But only the tools may use
-            // `tests`.
+            // A crate's tests may use more crates than the crate itself, and may enable other features of it. But only
+            // the tools may use `tests`.
             let for_tests = dependency.kind == DependencyKind::Development && to != "tests";
             if !for_tests && !allowed.contains(&to) {
                 wrong.push(format!("{name} depends on {to}, which the plan does not allow"));
@@ -176,12 +203,15 @@ fn crates_depend_only_on_what_the_plan_allows() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// `lookup` decides, and `lookup_server` speaks the protocols. `wire` still brings tonic with it, because it holds the generated services.
+/// `lookup` decides, and `lookup_server` speaks the protocols. `wire` still brings tonic with it, because it holds the
+/// generated services.
 #[test]
 fn lookup_names_no_library_of_a_protocol() {
     let lookup = members().into_iter().find(|package| package.name.as_str() == "lookup").expect("lookup is a member");
-    let is_protocol = |name: &&str| ["tonic", "http", "hyper", "h2", "axum", "tower"].iter().any(|family| name.starts_with(family));
-    let found: Vec<_> = lookup.dependencies.iter().map(|dependency| dependency.name.as_str()).filter(is_protocol).collect();
+    let is_protocol =
+        |name: &&str| ["tonic", "http", "hyper", "h2", "axum", "tower"].iter().any(|family| name.starts_with(family));
+    let found: Vec<_> =
+        lookup.dependencies.iter().map(|dependency| dependency.name.as_str()).filter(is_protocol).collect();
     assert!(found.is_empty(), "code that needs {found:?} belongs into `lookup_server`");
 }
 
@@ -221,7 +251,8 @@ fn default_build_omits_only_the_tools() {
     assert_eq!(omitted, ["bench_compare", "cluster_tools"].into());
 }
 
-/// Tells if [`LICENCES`] satisfy an SPDX expression. A licence with an exception (WITH) is another licence, and is never allowed.
+/// Tells if [`LICENCES`] satisfy an SPDX expression. A licence with an exception (WITH) is another licence, and is
+/// never allowed.
 fn is_allowed(expression: &str) -> bool {
     let is_listed = |licence: &spdx::LicenseReq| LICENCES.contains(&licence.to_string().as_str());
     // Older manifests write `/` for OR.
@@ -263,36 +294,57 @@ fn libraries_hold_one_tls_provider_and_nothing_forbidden() {
     assert!(!sled.contains("io_uring") && !sled.contains("compression"), "{sled:?}");
 }
 
-/// Simulated parts and deliberate bugs are for tests only. Cargo enables the features that any package of a build asks for, so
-/// `scripts/run` builds the package `cinnabar` alone.
+/// Simulated parts and deliberate bugs are for tests only. Cargo enables the features that any package of a build asks
+/// for, so `scripts/run` builds the package `cinnabar` alone.
 #[test]
 fn product_holds_nothing_that_is_for_tests() {
     let output = Command::new(env!("CARGO"))
         .current_dir(root())
         .env_remove("CARGO_RESOLVER_FEATURE_UNIFICATION")
-        .args(["tree", "--package", "cinnabar", "--locked", "--edges", "normal,build", "--prefix", "none", "--format", "{p}|{f}"])
+        .args([
+            "tree",
+            "--package",
+            "cinnabar",
+            "--locked",
+            "--edges",
+            "normal,build",
+            "--prefix",
+            "none",
+            "--format",
+            "{p}|{f}",
+        ])
         .output()
         .expect("cargo is there");
     assert!(output.status.success(), "cargo tree: {}", String::from_utf8_lossy(&output.stderr));
     let text = String::from_utf8(output.stdout).expect("cargo writes UTF-8");
     let features = |name: &str| {
         let own = format!("{name} v");
-        let line = text.lines().find(|line| line.starts_with(&own)).unwrap_or_else(|| panic!("{name} is no part of cinnabar"));
+        let line =
+            text.lines().find(|line| line.starts_with(&own)).unwrap_or_else(|| panic!("{name} is no part of cinnabar"));
         line.trim_end_matches(" (*)").split_once('|').expect("two parts, as asked for").1.to_owned()
     };
-    assert_eq!(["types", "seams", "runtime", "feed", "lookup", "consensus", "control", "storage"].map(features), [""; 8]);
+    assert_eq!(
+        ["types", "seams", "runtime", "feed", "lookup", "consensus", "control", "storage"].map(features),
+        [""; 8]
+    );
     // One function in the scripts builds the product for users, and all other scripts call it.
     let text = fs::read_to_string(root().join("scripts/needs.sh")).expect("a script can be read");
     let builds: Vec<_> = text.lines().filter(|line| line.contains("cargo build")).collect();
     let alone = |line: &&str| line.contains("--package cinnabar --bin cinnabar") && line.matches("--bin ").count() == 1;
-    assert!(!builds.is_empty() && builds.iter().all(alone), "the product would be built with what tests ask for: {builds:?}");
+    assert!(
+        !builds.is_empty() && builds.iter().all(alone),
+        "the product would be built with what tests ask for: {builds:?}"
+    );
 }
 
 /// Every deliberate bug needs a line in the product that switches it on, and a test that names it.
 #[test]
 fn deliberate_bugs_have_a_place_in_the_product_and_in_a_test() {
     let is_test = |path: &str| {
-        path.starts_with("tests/") || path.starts_with("crates/simulation/") || path.contains("/tests/") || path.ends_with("/tests.rs")
+        path.starts_with("tests/")
+            || path.starts_with("crates/simulation/")
+            || path.contains("/tests/")
+            || path.ends_with("/tests.rs")
     };
     let sources = tracked().into_iter().filter(|path| path.ends_with(".rs") && path != "crates/types/src/mutation.rs");
     let (tests, product): (Vec<_>, Vec<_>) = sources.partition(|path| is_test(path));
@@ -303,7 +355,9 @@ fn deliberate_bugs_have_a_place_in_the_product_and_in_a_test() {
     let product = read(product);
     for mutation in Mutation::ALL {
         let name = format!("Mutation::{mutation:?}");
-        let named = |text: &String| text.match_indices(&name).any(|(at, _)| !text[at + name.len()..].starts_with(char::is_alphanumeric));
+        let named = |text: &String| {
+            text.match_indices(&name).any(|(at, _)| !text[at + name.len()..].starts_with(char::is_alphanumeric))
+        };
         assert!(product.iter().any(named), "{name} is put in nowhere");
         assert!(tests.iter().any(named), "no test names {name}");
     }
@@ -379,18 +433,23 @@ fn checkout_files_name_no_directory_of_one_machine() {
 #[test]
 fn scripts_can_be_run_from_any_checkout() {
     const TOP: &[&str] = &[
-        "bin", "dev", "etc", "home", "lib", "media", "mnt", "opt", "proc", "root", "run", "srv", "sys", "tmp", "usr", "var", "work",
-        "Users",
+        "bin", "dev", "etc", "home", "lib", "media", "mnt", "opt", "proc", "root", "run", "srv", "sys", "tmp", "usr",
+        "var", "work", "Users",
     ];
     let mut wrong = Vec::new();
-    let scripts: Vec<String> = tracked().into_iter().filter(|path| path.starts_with("scripts/") || path == ".ci/run").collect();
+    let scripts: Vec<String> =
+        tracked().into_iter().filter(|path| path.starts_with("scripts/") || path == ".ci/run").collect();
     assert!(scripts.len() >= 5, "{scripts:?}");
     for path in scripts {
         let file = root().join(&path);
         let text = fs::read_to_string(&file).expect("a script can be read");
         let mode = std::os::unix::fs::MetadataExt::mode(&fs::metadata(&file).expect("a script is there"));
         let sourced = path.ends_with(".sh");
-        if !sourced && (mode & 0o111 == 0 || !text.starts_with("#!/usr/bin/env bash\n") || !text.contains("\nset -euo pipefail\n")) {
+        if !sourced
+            && (mode & 0o111 == 0
+                || !text.starts_with("#!/usr/bin/env bash\n")
+                || !text.contains("\nset -euo pipefail\n"))
+        {
             wrong.push(format!("{path}: must be executable, begin with #!/usr/bin/env bash, and set -euo pipefail"));
         }
         for (number, line) in text.lines().enumerate().skip(1) {
@@ -407,7 +466,8 @@ fn scripts_can_be_run_from_any_checkout() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Nothing runs Rust examples in doc comments: `scripts/test` only looks for broken links there. So such examples are forbidden.
+/// Nothing runs Rust examples in doc comments: `scripts/test` only looks for broken links there. So such examples are
+/// forbidden.
 #[test]
 fn examples_in_docs_are_no_code_that_would_have_to_be_tested() {
     let mut wrong = Vec::new();
@@ -440,13 +500,15 @@ fn sources_begin_with_their_header_and_fit_on_a_few_screens() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// A reader should be able to take a crate file by file. When many files import each other, none can be understood alone.
+/// A reader should be able to take a crate file by file. When many files import each other, none can be understood
+/// alone.
 #[test]
 fn files_import_each_other_in_small_circles_only() {
     const FILES_MAX: usize = 5;
     for package in members() {
         let dir = package.manifest_path.parent().expect("a manifest lies in a folder").join("src");
-        let large: Vec<_> = Sources::read(dir.as_std_path()).circles().into_iter().filter(|circle| circle.len() > FILES_MAX).collect();
+        let large: Vec<_> =
+            Sources::read(dir.as_std_path()).circles().into_iter().filter(|circle| circle.len() > FILES_MAX).collect();
         assert!(large.is_empty(), "{}: these files import each other: {large:?}", package.name);
     }
 }
@@ -455,8 +517,11 @@ fn files_import_each_other_in_small_circles_only() {
 #[test]
 fn control_has_its_rooms_and_no_file_beside_them() {
     let dir = root().join("crates/control/src");
-    let entries = fs::read_dir(dir).expect("a folder can be listed").map(|entry| entry.expect("an entry can be read").file_name());
-    let names: BTreeSet<String> = entries.map(|name| name.to_string_lossy().trim_end_matches(".rs").to_owned()).collect();
+    let entries = fs::read_dir(dir)
+        .expect("a folder can be listed")
+        .map(|entry| entry.expect("an entry can be read").file_name());
+    let names: BTreeSet<String> =
+        entries.map(|name| name.to_string_lossy().trim_end_matches(".rs").to_owned()).collect();
     let rooms = ["api", "audit", "cluster", "core", "error", "keys", "lib", "node", "operations"];
     assert_eq!(names, rooms.map(str::to_owned).into(), "a new file belongs into a room");
 }

@@ -32,8 +32,8 @@ pub struct AuditBegin {
     /// The export begins with the entry of this number, the first that the node
     /// has. It is 0 if there is none, or if the export begins with a point in time.
     pub held_from: u64,
-    /// True if the export has every entry of its time range: no other filter applied, and the caller could see everything. Only such an
-    /// export can be verified.
+    /// True if the export has every entry of its time range: no other filter applied, and the caller could see
+    /// everything. Only such an export can be verified.
     pub whole: bool,
     /// The last entry that the node has deleted for its age, or for space.
     pub cut: Option<AuditCutLine>,
@@ -190,7 +190,8 @@ pub struct AuditTargetLine {
     pub secret_names: Vec<String>,
 }
 
-/// Similar calls that led to no command: reads, and calls that were rejected early. They are counted, not logged one by one.
+/// Similar calls that led to no command: reads, and calls that were rejected early. They are counted, not logged one by
+/// one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditCallLine {
     pub principal: AuditPrincipalLine,
@@ -316,7 +317,11 @@ impl From<v1::AuditBegin> for AuditBegin {
             held_from: begin.held_from,
             whole: begin.whole,
             cut: begin.cut.map(cut),
-            signers: begin.signers.into_iter().map(|one| AuditSignerLine { node: one.node_id, key: one.public_key }).collect(),
+            signers: begin
+                .signers
+                .into_iter()
+                .map(|one| AuditSignerLine { node: one.node_id, key: one.public_key })
+                .collect(),
         }
     }
 }

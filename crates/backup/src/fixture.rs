@@ -1,15 +1,24 @@
 //! A state with real keys, made by commands, for tests.
-#![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "this is for tests: it fails where it stands, and says so")]
+#![allow(
+    clippy::expect_used,
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "this is for tests: it fails where it stands, and says so"
+)]
 
 use feed::SigningKey;
 use seal::{NodeKeyPair, RecoveryKey};
 use seams::sim::SimEntropy;
 use state::{
     Command, CommandBody, InitCluster, NewDek, NewNode, NewSecret, Origin, Principal, SealedInput, State,
-    record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRole, RecoveryRecord, SettingsRecord, SignerSetRecord, WrappedDek},
+    record::{
+        AuthorityRecord, EnvelopeRecord, MemberKey, NodeRole, RecoveryRecord, SettingsRecord, SignerSetRecord,
+        WrappedDek,
+    },
 };
 use types::{
-    AccountId, ClusterId, DekId, KekEpoch, KeyDomain, LogIndex, NodeId, SealedValue, SecretId, StoreId, TokenId, UnixMillis, ValueId,
+    AccountId, ClusterId, DekId, KekEpoch, KeyDomain, LogIndex, NodeId, SealedValue, SecretId, StoreId, TokenId,
+    UnixMillis, ValueId,
 };
 
 use crate::{Draft, Identity};
@@ -40,8 +49,8 @@ impl Fixture {
         fixture
     }
 
-    /// Makes a forged state, as somebody could who knows this cluster's public keys and has a signing key of their own. They cannot make
-    /// the recovery key's signature, so `first_set` takes its place.
+    /// Makes a forged state, as somebody could who knows this cluster's public keys and has a signing key of their own.
+    /// They cannot make the recovery key's signature, so `first_set` takes its place.
     pub fn forged(&self, first_set: Vec<u8>) -> Self {
         let entropy = SimEntropy::new(12);
         let recovery = RecoveryKey::parse(self.recovery.text().expose()).unwrap();
@@ -75,7 +84,10 @@ impl Fixture {
         let fixture = self;
         let operator = Principal::Operator { token: TOKEN_HASH };
         fixture.apply(operator, CommandBody::CreateAccount { account: ACCOUNT, name: "account".parse().unwrap() });
-        fixture.apply(operator, CommandBody::CreateStore { account: ACCOUNT, store: STORE, name: "store".parse().unwrap() });
+        fixture.apply(
+            operator,
+            CommandBody::CreateStore { account: ACCOUNT, store: STORE, name: "store".parse().unwrap() },
+        );
         let quota = state::limits::Quota { secrets: 1000, ..Default::default() };
         fixture.apply(operator, CommandBody::SetQuota { account: ACCOUNT, quota: Some(quota) });
         for number in 0..secrets {
@@ -108,7 +120,11 @@ impl Fixture {
             envelopes: vec![(state::EnvelopeHolder::Node(NODE), EnvelopeRecord { bytes: vec![1; 40] })],
             nodes: vec![node],
             authority: AuthorityRecord { certificate: vec![8; 60], envelopes: Vec::new() },
-            recovery: Some(RecoveryRecord { signing_key: public.signing, envelope_key: public.opening.encode(), first_set }),
+            recovery: Some(RecoveryRecord {
+                signing_key: public.signing,
+                envelope_key: public.opening.encode(),
+                first_set,
+            }),
         };
         self.apply(Principal::System, CommandBody::InitCluster(Box::new(init)));
     }
@@ -176,6 +192,9 @@ impl Fixture {
 
     pub fn draft(&self, key: &SigningKey, set: u32) -> Draft {
         let identity = Identity { node: NODE, now: UnixMillis::new(1_763_826_300_000) };
-        Draft::prepare(self.state.clone(), identity, &SimEntropy::new(5), &|statement| Some(key.sign(statement, NODE, set))).unwrap()
+        Draft::prepare(self.state.clone(), identity, &SimEntropy::new(5), &|statement| {
+            Some(key.sign(statement, NODE, set))
+        })
+        .unwrap()
     }
 }

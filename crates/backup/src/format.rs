@@ -17,7 +17,8 @@ pub(super) const CHUNK_HEADER_BYTES: usize = 5;
 pub(super) const CRC_BYTES: usize = 4;
 /// A chunk ends with the record that reaches this length. So the place of any damage is known to a quarter of a MiB.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
-/// This is far more than the largest record needs. It bounds the memory that a wrong length in a corrupt file can ask for.
+/// This is far more than the largest record needs. It bounds the memory that a wrong length in a corrupt file can ask
+/// for.
 pub(super) const SEALED_BYTES_MAX: usize = 2 << 20;
 /// Each record begins with the lengths of its key and value.
 pub(super) const RECORD_HEADER_BYTES: usize = 8;
@@ -64,8 +65,9 @@ pub struct Header {
 }
 
 impl Header {
-    /// Encodes the fields in the order above, with big-endian numbers. The software follows its length (1 byte). The envelopes follow their
-    /// count (2 bytes). Each has its kind (0 node, 1 recovery), node (8, or 0), length (2) and bytes.
+    /// Encodes the fields in the order above, with big-endian numbers. The software follows its length (1 byte). The
+    /// envelopes follow their count (2 bytes). Each has its kind (0 node, 1 recovery), node (8, or 0), length (2) and
+    /// bytes.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(512 + self.envelopes.len() * (seal::ENVELOPE_BYTES + 11));
         bytes.extend_from_slice(&self.id);
@@ -115,7 +117,10 @@ impl Header {
             software: {
                 let [length] = fields.array()?;
                 // People will see this text, so reject control characters.
-                std::str::from_utf8(fields.take(length.into())?).ok().filter(|text| !text.chars().any(char::is_control))?.to_owned()
+                std::str::from_utf8(fields.take(length.into())?)
+                    .ok()
+                    .filter(|text| !text.chars().any(char::is_control))?
+                    .to_owned()
             },
             envelopes: {
                 let count = u16::from_be_bytes(fields.array()?);

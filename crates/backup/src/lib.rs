@@ -1,8 +1,8 @@
-//! The backup file format. A backup (an "archive" in identifiers) is a single encrypted file containing a cluster's complete state, stored
-//! outside the cluster for disaster recovery.
+//! The backup file format. A backup (an "archive" in identifiers) is a single encrypted file containing a cluster's
+//! complete state, stored outside the cluster for disaster recovery.
 //!
-//! [`Draft`] writes a backup, and [`BackupReader`] reads one. [`check`] verifies a backup without a key, and [`open`] with one. Control
-//! nodes create backups on request and on a schedule. Verification and restore run offline.
+//! [`Draft`] writes a backup, and [`BackupReader`] reads one. [`check`] verifies a backup without a key, and [`open`]
+//! with one. Control nodes create backups on request and on a schedule. Verification and restore run offline.
 //!
 //! # File format
 //! `*.cbsnap`. Numbers are big-endian, CRC means CRC32C.
@@ -54,18 +54,21 @@
 //! ```
 //!
 //! **Invariants**
-//! 1. Secret values are already encrypted when they reach this crate. It also encrypts names, comments and token hashes.
+//! 1. Secret values are already encrypted when they reach this crate. It also encrypts names, comments and token
+//!    hashes.
 //! 2. A file gets its final name only when it is complete and durable.
-//! 3. [`open`] returns only content signed by a control node. Unless the caller opts out, it also requires proof that the node belongs to
-//!    the expected cluster ([`Origin`]): the hash of the first signer set, or the recovery key's signature over that set or the generation.
+//! 3. [`open`] returns only content signed by a control node. Unless the caller opts out, it also requires proof that
+//!    the node belongs to the expected cluster ([`Origin`]): the hash of the first signer set, or the recovery key's
+//!    signature over that set or the generation.
 //!
-//! **Failure**: [`BackupError::Corrupt`] identifies the corrupt section and its offset. A newer format is a separate error.
+//! **Failure**: [`BackupError::Corrupt`] identifies the corrupt section and its offset. A newer format is a separate
+//! error.
 
+#[cfg(any(test, feature = "sim"))]
+pub mod fixture;
 mod format;
 mod read;
 mod verify;
-#[cfg(any(test, feature = "sim"))]
-pub mod fixture;
 mod write;
 
 #[cfg(test)]
@@ -91,7 +94,10 @@ pub enum BackupError {
     },
     #[error("not a Cinnabar backup: the file does not start with a backup header")]
     Other,
-    #[error("the backup has format {got}, but this binary supports only up to {known}: use the newer Cinnabar version that wrote it")]
+    #[error(
+        "the backup has format {got}, but this binary supports only up to {known}: use the newer Cinnabar version \
+         that wrote it"
+    )]
     Newer { got: u32, known: u32 },
     #[error("the backup is corrupt: {part}, at byte {offset}: {detail}; use another copy")]
     Corrupt { part: String, offset: u64, detail: &'static str },
@@ -112,8 +118,8 @@ pub enum BackupError {
     Unsigned(#[source] Box<feed::Fault>),
     /// The recovery key has signed neither the backup's first signer set nor its generation.
     #[error(
-        "cannot verify that the backup belongs to this recovery key's cluster, so it may be forged: use another copy, or pass the signers \
-         hash with `--signers`"
+        "cannot verify that the backup belongs to this recovery key's cluster, so it may be forged: use another \
+         copy, or pass the signers hash with `--signers`"
     )]
     Origin(#[source] Box<feed::Fault>),
     #[error("this node is not in the signer set yet: save the backup from another control node")]

@@ -8,8 +8,8 @@ use state::{Signed, statement::BackupStatement};
 use super::{
     BackupError,
     format::{
-        CHUNK, CHUNK_HEADER_BYTES, CRC_BYTES, FOOTER, FOOTER_BYTES, FORMAT, HEADER_BYTES_MAX, Header, LAST_CHUNK, MAGIC, PREFIX_BYTES,
-        SEALED_BYTES_MAX, SIGNED_BYTES, TOTALS_BYTES, Totals,
+        CHUNK, CHUNK_HEADER_BYTES, CRC_BYTES, FOOTER, FOOTER_BYTES, FORMAT, HEADER_BYTES_MAX, Header, LAST_CHUNK,
+        MAGIC, PREFIX_BYTES, SEALED_BYTES_MAX, SIGNED_BYTES, TOTALS_BYTES, Totals,
     },
 };
 
@@ -23,8 +23,8 @@ pub struct Chunk {
     pub sealed: Vec<u8>,
 }
 
-/// Reads a backup. When [`BackupReader::next_chunk`] has returned none, nothing is missing or corrupt by accident. Only the seal and the
-/// signature show whether somebody changed the backup on purpose.
+/// Reads a backup. When [`BackupReader::next_chunk`] has returned none, nothing is missing or corrupt by accident. Only
+/// the seal and the signature show whether somebody changed the backup on purpose.
 pub struct BackupReader<R> {
     source: R,
     header: Header,
@@ -84,7 +84,8 @@ impl<R: Read> BackupReader<R> {
             return Err(corrupt(HEADER, PREFIX_BYTES as u64, "checksum mismatch"));
         }
         let (encoded, signed) = rest.split_at(length);
-        let header = Header::decode(encoded).ok_or_else(|| corrupt(HEADER, PREFIX_BYTES as u64, "cannot parse its fields"))?;
+        let header =
+            Header::decode(encoded).ok_or_else(|| corrupt(HEADER, PREFIX_BYTES as u64, "cannot parse its fields"))?;
         let file = Sha256::new().chain_update(prefix).chain_update(encoded);
         let header_hash: [u8; 32] = file.clone().finalize().into();
         let mut signature = [0; 64];

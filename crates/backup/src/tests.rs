@@ -26,11 +26,14 @@ fn backup_round_trips_with_every_key_it_is_for() {
     let checked = check(&bytes[..]).unwrap();
     assert_eq!(checked.length, bytes.len() as u64);
     assert_eq!(checked.header.recipients(), [Recipient::Node(NodeId::new(1)), Recipient::Recovery]);
-    for (key, opened_as) in [(&fixture.node_key, Recipient::Node(NodeId::new(1))), (fixture.recovery.opening(), Recipient::Recovery)] {
+    for (key, opened_as) in
+        [(&fixture.node_key, Recipient::Node(NodeId::new(1))), (fixture.recovery.opening(), Recipient::Recovery)]
+    {
         let opened = open(&bytes[..], key, Origin::Unproven).unwrap();
         assert_eq!(opened.opened_as, opened_as);
-        let records =
-            |state: &State| state.records().map(|(key, value)| (key.as_bytes().to_vec(), value.to_vec())).collect::<BTreeMap<_, _>>();
+        let records = |state: &State| {
+            state.records().map(|(key, value)| (key.as_bytes().to_vec(), value.to_vec())).collect::<BTreeMap<_, _>>()
+        };
         assert_eq!(records(&opened.state), records(&fixture.state));
         assert_eq!(opened.contents.secrets, 3);
         assert_eq!(opened.contents.values, 3);
@@ -50,13 +53,17 @@ fn backup_made_up_whole_by_who_knows_the_public_keys_is_believed_by_no_recovery_
     assert_eq!(opened.origin, Origin::RecoveryKey(public));
     assert!(open(&bytes[..], &fixture.node_key, Origin::RecoveryKey(public)).is_ok(), "whatever key opens it");
 
-    // The forger has the same cluster id and recovery key, and signs everything correctly, but with a signing key of their own.
+    // The forger has the same cluster id and recovery key, and signs everything correctly, but with a signing key of
+    // their own.
     for signature in [Vec::new(), fixture.first_set(), vec![7; 64]] {
         let forged = fixture.forged(signature);
         let bytes = forged.backup();
         let opened = open(&bytes[..], fixture.recovery.opening(), Origin::Unproven).unwrap();
         assert_eq!(opened.checked.header.cluster, fixture::CLUSTER, "it agrees with itself");
-        assert!(matches!(open(&bytes[..], fixture.recovery.opening(), Origin::RecoveryKey(public)), Err(BackupError::Origin(_))));
+        assert!(matches!(
+            open(&bytes[..], fixture.recovery.opening(), Origin::RecoveryKey(public)),
+            Err(BackupError::Origin(_))
+        ));
         let genuine = Origin::Signers(fixture.anchor());
         assert!(matches!(open(&bytes[..], fixture.recovery.opening(), genuine), Err(BackupError::Unsigned(_))));
     }
@@ -81,7 +88,8 @@ fn backup_opens_for_no_other_key() {
     assert!(matches!(rejected, BackupError::NotForThisKey { .. }));
     assert_eq!(
         rejected.to_string(),
-        "this key matches none of the backup's 2 recipients (node 1, recovery key): use the recovery key or a control node's envelope key"
+        "this key matches none of the backup's 2 recipients (node 1, recovery key): use the recovery key or a \
+         control node's envelope key"
     );
 }
 
@@ -137,7 +145,15 @@ fn backup_forged_with_right_checksums_is_rejected_with_a_key() {
     // The forger does not change the lengths of the parts.
     let chunk = header + 72 + 5;
     // No field is shorter than four bytes, so every fourth byte is enough.
-    let fields = (20..20 + 196).step_by(4).chain([header - 1, header, header + 3, header + 4, header + 67, chunk, bytes.len() - 60]);
+    let fields = (20..20 + 196).step_by(4).chain([
+        header - 1,
+        header,
+        header + 3,
+        header + 4,
+        header + 67,
+        chunk,
+        bytes.len() - 60,
+    ]);
     for at in fields {
         let mut changed = bytes.clone();
         changed[at] ^= 1;

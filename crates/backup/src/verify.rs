@@ -20,8 +20,8 @@ pub struct CheckedBackup {
     pub chunks: u32,
 }
 
-/// Reads a backup to its end without a key. This checks its structure, every checksum, and the SHA-256 over the whole file. It says
-/// nothing about the sealed content, or about who made the backup.
+/// Reads a backup to its end without a key. This checks its structure, every checksum, and the SHA-256 over the whole
+/// file. It says nothing about the sealed content, or about who made the backup.
 ///
 /// # Errors
 /// [`BackupError::Corrupt`] with the place, and the errors of [`BackupReader::open`].
@@ -48,13 +48,14 @@ pub struct Contents {
     pub operator_tokens: u64,
 }
 
-/// The proof that a backup belongs to the wanted cluster. It is not enough that the backup is consistent: with only the public halves of
-/// a cluster's keys, anyone can make up a whole backup.
+/// The proof that a backup belongs to the wanted cluster. It is not enough that the backup is consistent: with only the
+/// public halves of a cluster's keys, anyone can make up a whole backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// The first signer set has this hash, which the founder of the cluster was shown.
     Signers(Anchor),
-    /// The holder of this recovery key has signed the first signer set, or the generation. This is the key's public half (Ed25519).
+    /// The holder of this recovery key has signed the first signer set, or the generation. This is the key's public
+    /// half (Ed25519).
     RecoveryKey([u8; 32]),
     /// There is no proof, so the backup may come from anyone.
     Unproven,
@@ -73,9 +74,9 @@ pub struct OpenedBackup {
     pub origin: Origin,
 }
 
-/// Opens a backup with the key of a control node or with the recovery key, and verifies everything: the seal, the order and hash of the
-/// records, that each record can be read, the state root, and the signature. The signer sets inside verify the signature, and the first of
-/// them must satisfy `origin`.
+/// Opens a backup with the key of a control node or with the recovery key, and verifies everything: the seal, the order
+/// and hash of the records, that each record can be read, the state root, and the signature. The signer sets inside
+/// verify the signature, and the first of them must satisfy `origin`.
 ///
 /// # Errors
 /// [`BackupError`]: every variant except [`BackupError::NoSigner`] is possible.
@@ -164,7 +165,8 @@ pub fn key_epochs(opened: &OpenedBackup, key: &NodeKeyPair) -> Result<KeyEpochs,
         let name = KekName { cluster, domain: &epoch.domain, epoch: epoch.n };
         let Some(envelope) = opened.state.envelope(&epoch.domain, epoch.n, recipient)? else { continue };
         let kek = seal::open_envelope(&name, opened.opened_as, key, &envelope.bytes);
-        let matches = kek.and_then(|kek| seal::commitment(&name, &kek)).is_ok_and(|own| *own.as_bytes() == epoch.commitment);
+        let matches =
+            kek.and_then(|kek| seal::commitment(&name, &kek)).is_ok_and(|own| *own.as_bytes() == epoch.commitment);
         found.opened += u64::from(matches);
     }
     Ok(found)
@@ -203,7 +205,9 @@ mod tests {
     #[test]
     fn record_that_cannot_be_read_is_found_also_among_workers_authorities_and_join_tokens() {
         let worker = TypedKey::Worker { account: AccountId::from_bytes([1; 16]), worker: "web".parse().unwrap() };
-        for key in [TypedKey::Settings, worker, TypedKey::Authority, TypedKey::Trust, TypedKey::JoinToken { hash: [1; 32] }] {
+        for key in
+            [TypedKey::Settings, worker, TypedKey::Authority, TypedKey::Trust, TypedKey::JoinToken { hash: [1; 32] }]
+        {
             assert!(check_and_count_records(&[(key.encode(), Bytes::from_static(&[1]))]).is_err(), "{key:?}");
         }
     }

@@ -1,4 +1,5 @@
-//! Writes a backup. It reads the records twice: first for their hash, which is in the signed header, then for their bytes.
+//! Writes a backup. It reads the records twice: first for their hash, which is in the signed header, then for their
+//! bytes.
 
 use seal::{BackupKey, BackupSealer, NodePublicKey, Recipient};
 use seams::Entropy;
@@ -30,8 +31,8 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// Prepares a backup of `state`. `sign` signs as `identity.node`, and returns none if that node may not sign at this state. This
-    /// blocks for about half a second with 100,000 secrets.
+    /// Prepares a backup of `state`. `sign` signs as `identity.node`, and returns none if that node may not sign at
+    /// this state. This blocks for about half a second with 100,000 secrets.
     ///
     /// # Errors
     /// [`BackupError::Empty`], [`BackupError::NoSigner`], or a record or key that cannot be read.
@@ -75,7 +76,9 @@ impl Draft {
         let mut beginning = format::encode_prefix(encoded.len());
         beginning.extend_from_slice(&encoded);
         let header_hash: [u8; 32] = Sha256::digest(&beginning).into();
-        let signed = sign(header.statement(header_hash)).filter(|signed| signed.signer == header.saved_by).ok_or(BackupError::NoSigner)?;
+        let signed = sign(header.statement(header_hash))
+            .filter(|signed| signed.signer == header.saved_by)
+            .ok_or(BackupError::NoSigner)?;
         beginning.extend_from_slice(&signed.signer_set.to_be_bytes());
         beginning.extend_from_slice(&signed.signature);
         let crc = crc32c::crc32c(&beginning[format::PREFIX_BYTES..]);

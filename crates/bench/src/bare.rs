@@ -1,5 +1,5 @@
-//! Measures what the log, its fdatasync and `apply` cost. It runs a single voter that is set up as in a control node, but without
-//! listeners, keys and feed.
+//! Measures what the log, its fdatasync and `apply` cost. It runs a single voter that is set up as in a control node,
+//! but without listeners, keys and feed.
 //!
 //! The records hold random bytes instead of sealed values, because nothing here opens them.
 
@@ -10,19 +10,21 @@ use consensus::{AuditLog, AuditOptions, Bootstrap, Consensus, Drive, Limits, Opt
 use runtime::{OsEntropy, RealClock};
 use seams::{Clock, Disk, Entropy};
 use state::{
-    Command, CommandBody, EnvelopeHolder, FEATURE_LEVEL_MAX, InitCluster, NewDek, NewNode, NewSecret, Origin, Principal, RequestKey,
-    SealedInput, Stage,
+    Command, CommandBody, EnvelopeHolder, FEATURE_LEVEL_MAX, InitCluster, NewDek, NewNode, NewSecret, Origin,
+    Principal, RequestKey, SealedInput, Stage,
     record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRole, SettingsRecord, WrappedDek},
 };
 use types::{
-    AccountId, AccountName, ClusterId, Comment, ConsumerKind, DekId, FeatureLevel, KekEpoch, KeyDomain, NodeId, NodeName, PrincipalName,
-    RequestId, RootKeyId, Scope, SealedValue, SecretId, SecretName, StoreId, StoreName, TokenId, ValueId,
+    AccountId, AccountName, ClusterId, Comment, ConsumerKind, DekId, FeatureLevel, KekEpoch, KeyDomain, NodeId,
+    NodeName, PrincipalName, RequestId, RootKeyId, Scope, SealedValue, SecretId, SecretName, StoreId, StoreName,
+    TokenId, ValueId,
 };
 
 use crate::{environment::Environment, records::random_bytes};
 
 const NODE: NodeId = NodeId::new(1);
-/// All commands name this feature level. The founding command cannot name a higher one, because no level is in force yet.
+/// All commands name this feature level. The founding command cannot name a higher one, because no level is in force
+/// yet.
 const BOOTSTRAP_LEVEL: FeatureLevel = FeatureLevel::new(1);
 /// The hash of the operator's token.
 const OPERATOR: [u8; 32] = [7; 32];
@@ -50,7 +52,8 @@ impl BareVoter {
         let disk = Arc::new(environment.disk.clone());
         let dir = environment.dir().join("bare");
         disk.create_dir_all(&dir)?;
-        let audit = AuditLog::open(disk.clone(), AuditOptions::new(dir.join("audit"))).context("cannot open the audit log")?;
+        let audit =
+            AuditLog::open(disk.clone(), AuditOptions::new(dir.join("audit"))).context("cannot open the audit log")?;
         let consensus = Consensus::start(Options {
             node: NODE,
             disk,
@@ -153,9 +156,19 @@ impl BareVoter {
         let operator = Principal::Operator { token: OPERATOR };
         let account = self.account;
         self.propose(operator, None, CommandBody::CreateAccount { account, name: AccountName::new("bench")? }).await?;
-        let room = CommandBody::EditQuota { account, stores: None, secrets: Some(self.secrets.len() as u32), value_bytes: None };
+        let room = CommandBody::EditQuota {
+            account,
+            stores: None,
+            secrets: Some(self.secrets.len() as u32),
+            value_bytes: None,
+        };
         self.propose(operator, None, room).await?;
-        self.propose(operator, None, CommandBody::CreateStore { account, store: self.store, name: StoreName::new("bench")? }).await?;
+        self.propose(
+            operator,
+            None,
+            CommandBody::CreateStore { account, store: self.store, name: StoreName::new("bench")? },
+        )
+        .await?;
         let wrap = WrappedDek { domain: KeyDomain::global(), epoch: KekEpoch::new(1), bytes: random_bytes(WRAP_BYTES) };
         let mut new_dek = Some(NewDek { id: self.dek, wraps: vec![wrap], replaces: None });
         for (run, ids) in self.secrets.chunks(SECRETS_A_COMMAND).enumerate() {

@@ -1,7 +1,7 @@
 //! Wraps the machine's disk, to count and time the fdatasyncs of the nodes in this process.
 //!
-//! The directory of a file shows what the file is for: the Raft log, the audit log, an edge's log, or something else. sled opens its own
-//! files, so the syncs of its tables are not counted, although they use the same disk.
+//! The directory of a file shows what the file is for: the Raft log, the audit log, an edge's log, or something else.
+//! sled opens its own files, so the syncs of its tables are not counted, although they use the same disk.
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
@@ -36,7 +36,8 @@ impl FilePurpose {
         }
     }
 
-    /// Returns the purpose of a file, according to the names of its directories. A new segment ends in `.new` until it is renamed.
+    /// Returns the purpose of a file, according to the names of its directories. A new segment ends in `.new` until it
+    /// is renamed.
     fn from_path(path: &Path) -> Self {
         let segment = path.extension().is_some_and(|extension| extension == "seg" || extension == "new");
         let below = |dir: &str| path.components().any(|part| part.as_os_str() == dir);
@@ -64,7 +65,10 @@ impl CountingDisk {
 
     /// Returns the syncs since the last call, by purpose.
     pub(crate) fn take(&self) -> Result<Vec<(FilePurpose, Latencies)>> {
-        FilePurpose::ALL.into_iter().map(|what| Ok((what, std::mem::replace(&mut *self.lock(what), Latencies::new()?)))).collect()
+        FilePurpose::ALL
+            .into_iter()
+            .map(|what| Ok((what, std::mem::replace(&mut *self.lock(what), Latencies::new()?))))
+            .collect()
     }
 
     fn lock(&self, what: FilePurpose) -> MutexGuard<'_, Latencies> {
@@ -78,8 +82,8 @@ pub(crate) fn rows(syncs: &[(FilePurpose, Latencies)], elapsed: Duration) -> Vec
     there.map(|(what, latencies)| Measurement::new(what.name(), 1, latencies, Some(elapsed))).collect()
 }
 
-/// Measures how long a small write takes to become durable on the disk of `dir` while nothing else happens. Each write puts 4 KiB into a
-/// file that already has its length, and is followed by an fdatasync.
+/// Measures how long a small write takes to become durable on the disk of `dir` while nothing else happens. Each write
+/// puts 4 KiB into a file that already has its length, and is followed by an fdatasync.
 pub(crate) fn probe(dir: &Path, clock: &RealClock) -> Result<Measurement> {
     const WRITES: u32 = 300;
     let path = dir.join("probe");
@@ -105,7 +109,11 @@ pub(crate) fn probe(dir: &Path, clock: &RealClock) -> Result<Measurement> {
 
 impl Disk for CountingDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
-        Ok(Box::new(CountingFile { file: RealDisk.open(path, mode)?, what: FilePurpose::from_path(path), disk: self.clone() }))
+        Ok(Box::new(CountingFile {
+            file: RealDisk.open(path, mode)?,
+            what: FilePurpose::from_path(path),
+            disk: self.clone(),
+        }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -196,7 +204,8 @@ mod tests {
         let file = disk.open(&log.join("1.new"), OpenMode::CreateNew).unwrap();
         file.write_all_at(b"x", 0).unwrap();
         file.sync_data().unwrap();
-        let counts = |disk: &CountingDisk| disk.take().unwrap().iter().map(|(_, syncs)| syncs.count()).collect::<Vec<_>>();
+        let counts =
+            |disk: &CountingDisk| disk.take().unwrap().iter().map(|(_, syncs)| syncs.count()).collect::<Vec<_>>();
         assert_eq!(counts(&disk), [0, 0, 1, 0]);
         assert_eq!(counts(&disk), [0, 0, 0, 0]);
     }

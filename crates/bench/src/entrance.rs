@@ -1,4 +1,5 @@
-//! Lets many nodes join a cluster in a short time. They share one token, and come through a [`Proxy`], each from an address of its own.
+//! Lets many nodes join a cluster in a short time. They share one token, and come through a [`Proxy`], each from an
+//! address of its own.
 
 use std::{
     net::SocketAddr,
@@ -24,9 +25,17 @@ pub struct Entrance {
 
 impl Entrance {
     /// Creates a join token for this many nodes, and writes it to the file `token`.
-    pub(crate) async fn open(operator: &Client, control: SocketAddr, role: v1::NodeRole, uses: u32, token: PathBuf) -> Result<Self> {
+    pub(crate) async fn open(
+        operator: &Client,
+        control: SocketAddr,
+        role: v1::NodeRole,
+        uses: u32,
+        token: PathBuf,
+    ) -> Result<Self> {
         let http_request = v1::CreateJoinTokenRequest { role: role.into(), uses, ..Default::default() };
-        let text = zeroize::Zeroizing::new(operator.create_join_token(http_request).await.context("cannot create a join token")?.token);
+        let text = zeroize::Zeroizing::new(
+            operator.create_join_token(http_request).await.context("cannot create a join token")?.token,
+        );
         runtime::write_secret_file(&token, text.as_bytes())?;
         Ok(Self { token, proxy: Proxy::open(control, Duration::ZERO).await? })
     }

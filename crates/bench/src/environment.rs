@@ -1,5 +1,5 @@
-//! The base of every bench: a temporary directory on a real disk, and whole nodes with real sockets and TLS. Callers have threads of their
-//! own, so that a call goes from thread to thread as it would go from process to process.
+//! The base of every bench: a temporary directory on a real disk, and whole nodes with real sockets and TLS. Callers
+//! have threads of their own, so that a call goes from thread to thread as it would go from process to process.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -40,11 +40,14 @@ pub(crate) struct Environment {
 impl Environment {
     /// Creates the temporary directory. The process must have its logs and metrics already.
     pub(crate) fn new(global: &Global, common: &BenchCommon, metrics: Metrics) -> Result<Self> {
-        let within =
-            common.data.canonicalize().with_context(|| format!("cannot find {}: create the directory first", common.data.display()))?;
+        let within = common
+            .data
+            .canonicalize()
+            .with_context(|| format!("cannot find {}: create the directory first", common.data.display()))?;
         let dir = tempfile::Builder::new().prefix(".cinnabar-bench-").tempdir_in(&within);
-        let dir =
-            dir.with_context(|| format!("cannot create a temporary directory in {}: choose another with --data", within.display()))?;
+        let dir = dir.with_context(|| {
+            format!("cannot create a temporary directory in {}: choose another with --data", within.display())
+        })?;
         let clock = RealClock::new();
         Ok(Self {
             disk: CountingDisk::new(clock)?,
@@ -68,7 +71,10 @@ impl Environment {
             ("durability", "on: fdatasync before every acknowledgement, and before an edge serves a value".to_owned()),
         ]);
         setup.into_iter().for_each(|(name, fact)| report.fact(name, fact));
-        report.fact("rounds", format!("{}; each figure is the median over the rounds, counts are their sum", self.rounds));
+        report.fact(
+            "rounds",
+            format!("{}; each figure is the median over the rounds, counts are their sum", self.rounds),
+        );
         report.rows.push(disk::probe(self.dir.path(), &self.clock)?);
         Ok(report)
     }
@@ -76,9 +82,17 @@ impl Environment {
     /// Starts a control node and edges in a directory of their own.
     pub(crate) async fn cluster(&self, edges: u16, watchers: Watchers) -> Result<Cluster> {
         let bar = self.bar("starting edges", u64::from(edges));
-        let prepared = prepare::prepare(&self.dir.path().join(format!("e{edges}")), edges, Ports::EachStart, Admission::Registered)?;
+        let prepared = prepare::prepare(
+            &self.dir.path().join(format!("e{edges}")),
+            edges,
+            Ports::EachStart,
+            Admission::Registered,
+        )?;
         let watchers = Watchers { disk: Some(Arc::new(self.disk.clone())), ..watchers };
-        let cluster = Cluster::start_watched(prepared, self.metrics.clone(), watchers, |running| bar.set_position(running as u64)).await;
+        let cluster = Cluster::start_watched(prepared, self.metrics.clone(), watchers, |running| {
+            bar.set_position(running as u64)
+        })
+        .await;
         bar.finish_and_clear();
         cluster
     }

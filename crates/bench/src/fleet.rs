@@ -1,6 +1,6 @@
-//! A cluster of separate processes, built as an operator builds one: `cluster init` bootstraps it, and the other nodes join with tokens. Each
-//! node has its own data directory below the fleet's. All of them share this machine and one disk. The nodes may be of another version than this
-//! program.
+//! A cluster of separate processes, built as an operator builds one: `cluster init` bootstraps it, and the other nodes
+//! join with tokens. Each node has its own data directory below the fleet's. All of them share this machine and one
+//! disk. The nodes may be of another version than this program.
 //!
 //! **Invariants**
 //! 1. No node outlives the fleet. When the fleet is dropped, it kills every process, also after an interruption.
@@ -28,7 +28,7 @@ use zeroize::Zeroizing;
 
 use crate::{
     entrance::Entrance,
-    launcher::{NodeConfig, Place, Ports, Namespaces},
+    launcher::{Namespaces, NodeConfig, Place, Ports},
     node::{self, Process},
 };
 
@@ -38,7 +38,8 @@ const CONTEXT: &str = "bench";
 const EDGES_AT_ONCE: usize = 8;
 /// Ask each node this seldom whether it is ready, if many start together. Otherwise the questions would slow them down.
 const CROWD_POLL: Duration = Duration::from_millis(200);
-/// With this many edges or more, their logs get small segments. Otherwise the preallocated segments would fill the disk.
+/// With this many edges or more, their logs get small segments. Otherwise the preallocated segments would fill the
+/// disk.
 const MANY_EDGES: usize = 10;
 /// Retry a change of members for this long, with this pause between attempts.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -76,7 +77,8 @@ impl Fleet {
         Self::start_on(Arc::default(), program, within, voters).await
     }
 
-    /// Like [`Fleet::start`], but each node that has a host in `namespaces` runs there. Voters are named `control-1` and so on.
+    /// Like [`Fleet::start`], but each node that has a host in `namespaces` runs there. Voters are named `control-1`
+    /// and so on.
     pub async fn start_on(namespaces: Arc<Namespaces>, program: &Path, within: &Path, voters: u8) -> Result<Self> {
         let mut fleet = Self {
             nodes: BTreeMap::new(),
@@ -137,7 +139,8 @@ impl Fleet {
         Ok(())
     }
 
-    /// Adds edges that follow the voters until there are `edges` of them, and waits until all are ready. They are named `edge-1` and so on.
+    /// Adds edges that follow the voters until there are `edges` of them, and waits until all are ready. They are named
+    /// `edge-1` and so on.
     pub async fn grow_edges(&mut self, edges: u16, bar: &ProgressBar) -> Result<()> {
         let there = self.names(Role::Edge).len();
         let wanted = usize::from(edges);
@@ -146,10 +149,12 @@ impl Fleet {
         }
         let place = Place { controls: self.voter_addresses(), ..Place::default() };
         bar.set_position(there as u64);
-        self.add_edges((there + 1..=wanted).map(|number| (format!("edge-{number}"), place.clone())).collect(), bar).await
+        self.add_edges((there + 1..=wanted).map(|number| (format!("edge-{number}"), place.clone())).collect(), bar)
+            .await
     }
 
-    /// Adds the edge `name`, and returns the address of its TLS listener. With `vault`, it also has Vault's listener there.
+    /// Adds the edge `name`, and returns the address of its TLS listener. With `vault`, it also has Vault's listener
+    /// there.
     pub async fn add_tls_edge(&mut self, name: &str, vault: Option<SocketAddr>) -> Result<SocketAddr> {
         let tls = self.ports.claim()?;
         let place = Place { controls: self.voter_addresses(), tls: Some(tls), vault, ..Place::default() };
@@ -158,7 +163,11 @@ impl Fleet {
 
     /// Starts either new edges or new relays, lets them join, and waits until all are ready.
     pub(crate) async fn add_edges(&mut self, edges: Vec<(String, Place)>, bar: &ProgressBar) -> Result<()> {
-        let role = if edges.iter().any(|(_, place)| place.listen.is_some()) { v1::NodeRole::Relay } else { v1::NodeRole::Edge };
+        let role = if edges.iter().any(|(_, place)| place.listen.is_some()) {
+            v1::NodeRole::Relay
+        } else {
+            v1::NodeRole::Edge
+        };
         let entrance = self.open_entrance(role, edges.len() as u32).await?;
         let all = self.names(Role::Edge).len() + edges.len();
         for edges in edges.chunks(EDGES_AT_ONCE) {
@@ -197,7 +206,8 @@ impl Fleet {
     pub fn client(&self, names: &[String], connections: usize) -> Result<Client> {
         let (ca_pem, token) = self.operator.clone().context("the cluster was not bootstrapped")?;
         let addresses = names.iter().filter_map(|name| self.nodes.get(name)).map(|node| node.grpc.to_string());
-        let config = Config::tls(addresses, Tls { ca_pem, ..Tls::default() }).token(Token::new(token)?).connections(connections);
+        let config =
+            Config::tls(addresses, Tls { ca_pem, ..Tls::default() }).token(Token::new(token)?).connections(connections);
         Ok(Client::new(config)?)
     }
 
@@ -208,7 +218,8 @@ impl Fleet {
         let operator = self.client(&names, 1)?;
         let deadline = self.clock.monotonic() + CHANGE_TIMEOUT;
         loop {
-            let reply = operator.cluster_status(v1::ClusterStatusRequest {}).await.context("cannot determine the leader")?;
+            let reply =
+                operator.cluster_status(v1::ClusterStatusRequest {}).await.context("cannot determine the leader")?;
             let leader = reply.members.into_iter().filter_map(|status| status.member).find(|member| member.leader);
             if let Some(leader) = leader {
                 names.sort_by_key(|name| *name != leader.name);
@@ -249,8 +260,8 @@ impl Fleet {
         Ok(took)
     }
 
-    /// Starts nodes at the same time, and returns how long each took to be ready. A crowd gets a low priority, or it would starve the
-    /// nodes that it waits for.
+    /// Starts nodes at the same time, and returns how long each took to be ready. A crowd gets a low priority, or it
+    /// would starve the nodes that it waits for.
     pub async fn start_nodes(&mut self, names: &[String]) -> Result<Vec<Duration>> {
         let is_crowd = names.len() > EDGES_AT_ONCE;
         let mut started = Vec::new();
@@ -339,7 +350,13 @@ impl Fleet {
     }
 
     /// Makes a new edge known, and returns its configuration file. `edges` is the number of edges that there will be.
-    pub(crate) fn configure_edge(&mut self, name: &str, place: &Place, entrance: Option<&Entrance>, edges: usize) -> Result<PathBuf> {
+    pub(crate) fn configure_edge(
+        &mut self,
+        name: &str,
+        place: &Place,
+        entrance: Option<&Entrance>,
+        edges: usize,
+    ) -> Result<PathBuf> {
         self.assign_ports(name.to_owned(), Role::Edge)?;
         let at = entrance.map(Entrance::address);
         let node = self.describe_node(name, entrance.map(|entrance| (entrance.token_file(), at.as_slice())))?;
@@ -350,18 +367,24 @@ impl Fleet {
         self.write_configuration(name, text)
     }
 
-    fn describe_node<'a>(&'a self, name: &'a str, join: Option<(&'a Path, &'a [SocketAddr])>) -> Result<NodeConfig<'a>> {
+    fn describe_node<'a>(
+        &'a self,
+        name: &'a str,
+        join: Option<(&'a Path, &'a [SocketAddr])>,
+    ) -> Result<NodeConfig<'a>> {
         let &Node { grpc, health, .. } = self.nodes.get(name).with_context(|| format!("there is no {name}"))?;
         Ok(NodeConfig { directory: self.dir.path(), name, grpc, health, join })
     }
 
     fn write_configuration(&self, name: &str, text: String) -> Result<PathBuf> {
         let file = self.path(name, "toml");
-        fs::write(&file, text + "\n[log]\nfilter = \"warn\"\n").with_context(|| format!("cannot write the configuration of {name}"))?;
+        fs::write(&file, text + "\n[log]\nfilter = \"warn\"\n")
+            .with_context(|| format!("cannot write the configuration of {name}"))?;
         Ok(file)
     }
 
-    /// Makes a change of members, and tries again while it is rejected. The cluster may not have heard from a new node yet.
+    /// Makes a change of members, and tries again while it is rejected. The cluster may not have heard from a new node
+    /// yet.
     async fn retry_change<T, E>(&self, change: impl AsyncFn() -> Result<T, E>) -> Result<T>
     where
         E: std::error::Error + Send + Sync + 'static,
@@ -370,7 +393,9 @@ impl Fleet {
         loop {
             match change().await {
                 Ok(done) => return Ok(done),
-                Err(error) if self.clock.monotonic() > deadline => return Err(error).context("cannot change the members"),
+                Err(error) if self.clock.monotonic() > deadline => {
+                    return Err(error).context("cannot change the members");
+                }
                 Err(_) => self.clock.sleep(CHANGE_PAUSE).await,
             }
         }

@@ -1,7 +1,8 @@
 //! Implements `cinnabar bench`, which measures latency, throughput and resource use on this machine.
 //!
-//! Each benchmark starts full nodes with real sockets, TLS and disks, in this process or as separate processes. It prints its setup and
-//! results, then removes its temporary data directory. `docs/internals/benchmarks.md` explains each result.
+//! Each benchmark starts full nodes with real sockets, TLS and disks, in this process or as separate processes. It
+//! prints its setup and results, then removes its temporary data directory. `docs/internals/benchmarks.md` explains
+//! each result.
 //!
 //! **Invariants**
 //! 1. Benchmarks measure the production path. Hooks only record timestamps, on the thread where the event occurs.
@@ -10,8 +11,8 @@
 mod bare;
 mod disk;
 mod entrance;
-mod fleet;
 mod environment;
+mod fleet;
 pub mod launcher;
 mod lookup;
 mod machine;
@@ -65,7 +66,9 @@ pub async fn run(global: &Global, command: BenchCommand) -> Result<(), Failure> 
                 Some(voters) => voters::run(&environment, arguments, voters).await,
                 None => write::run(&environment, arguments).await,
             },
-            BenchCommand::Propagate(arguments) if arguments.rows.is_empty() => propagate::run(&environment, arguments).await,
+            BenchCommand::Propagate(arguments) if arguments.rows.is_empty() => {
+                propagate::run(&environment, arguments).await
+            }
             BenchCommand::Propagate(arguments) => Box::pin(tree::run(&environment, arguments)).await,
             BenchCommand::Scale(arguments) => scale::run(&environment, arguments).await,
         }

@@ -1,8 +1,9 @@
 //! Runs `cinnabar bench lookup`, which measures lookups at one edge, through its UNIX socket and inside it.
 //!
-//! Through the socket, callers make one lookup at a time over gRPC, over plain HTTP and in frames. They also use a pipelined stream each,
-//! and calls for several lookups at once. Over HTTP, they also compare a pod's token with a consumer's. Inside the edge, one thread of this
-//! process calls the lookup path without any transport. This measures the whole path and each of its stages.
+//! Through the socket, callers make one lookup at a time over gRPC, over plain HTTP and in frames. They also use a
+//! pipelined stream each, and calls for several lookups at once. Over HTTP, they also compare a pod's token with a
+//! consumer's. Inside the edge, one thread of this process calls the lookup path without any transport. This measures
+//! the whole path and each of its stages.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
@@ -37,14 +38,22 @@ use crate::{
 const INSIDE: u32 = 100_000;
 
 pub(crate) async fn run(environment: &Environment, arguments: &BenchLookup) -> Result<Report> {
-    ensure!(arguments.secrets <= 1000 * arguments.consumers, "a consumer can have at most 1,000 bindings: raise `--consumers`");
+    ensure!(
+        arguments.secrets <= 1000 * arguments.consumers,
+        "a consumer can have at most 1,000 bindings: raise `--consumers`"
+    );
     let mut report = environment.report([
         ("nodes", "1 voter, 1 edge, all in this process".to_owned()),
-        ("callers", "on dedicated threads in this process, over the edge's UNIX socket (no TLS), authenticated by uid".to_owned()),
+        (
+            "callers",
+            "on dedicated threads in this process, over the edge's UNIX socket (no TLS), authenticated by uid"
+                .to_owned(),
+        ),
         (
             "records",
             format!(
-                "{} secrets of {} bytes with {} versions each, bound one by one to {} consumers; {} of them change each second",
+                "{} secrets of {} bytes with {} versions each, bound one by one to {} consumers; {} of them \
+                 change each second",
                 arguments.secrets, arguments.value_bytes, arguments.versions, arguments.consumers, arguments.changes
             ),
         ),
@@ -72,7 +81,10 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchLookup) -> R
         tokio::spawn(async move { records.change_steadily(secrets, changes).await })
     });
     let mut measured = Vec::new();
-    let bar = environment.bar("looking up", u64::from(environment.rounds) * ((TRANSPORTS.len() + tokens.len()) * arguments.callers.len() + 1) as u64);
+    let bar = environment.bar(
+        "looking up",
+        u64::from(environment.rounds) * ((TRANSPORTS.len() + tokens.len()) * arguments.callers.len() + 1) as u64,
+    );
     for _ in 0..environment.rounds {
         let mut rows = Vec::new();
         for &callers in &arguments.callers {
@@ -81,12 +93,22 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchLookup) -> R
             wait_for_first_response(environment, &client, &records, cluster.control.position()).await?;
             let with_tokens = tokens.map(|(kind, token)| Transport::HttpWithToken { kind, token });
             for transport in [&TRANSPORTS[..], &with_tokens[..]].concat() {
-                rows.push(measure_transport(environment, arguments, (&client, &socket), &records, (transport, callers)).await?);
+                rows.push(
+                    measure_transport(environment, arguments, (&client, &socket), &records, (transport, callers))
+                        .await?,
+                );
                 bar.inc(1);
             }
         }
         let edge = cluster.edges.first().and_then(Option::as_ref).context("the edge is down")?;
-        let inside = DirectLookups::new(edge.lookup(), &records, arguments.secrets, tokens, cluster.prepared().account, environment.clock)?;
+        let inside = DirectLookups::new(
+            edge.lookup(),
+            &records,
+            arguments.secrets,
+            tokens,
+            cluster.prepared().account,
+            environment.clock,
+        )?;
         rows.extend(tokio::task::spawn_blocking(move || inside.measure()).await??);
         bar.inc(1);
         measured.push(rows);
@@ -99,7 +121,10 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchLookup) -> R
     report.rounds(&measured);
     report.fact(
         "inside",
-        format!("{INSIDE} lookups a round on one thread, each secret in turn; each stage's time includes one reading of the clock"),
+        format!(
+            "{INSIDE} lookups a round on one thread, each secret in turn; each stage's time includes one reading \
+             of the clock"
+        ),
     );
     environment.end(cluster).await?;
     Ok(report)
@@ -120,13 +145,19 @@ enum Transport<'a> {
     Many,
 }
 
-const TRANSPORTS: [Transport<'static>; 5] = [Transport::Unary, Transport::Http, Transport::Frames, Transport::Stream, Transport::Many];
+const TRANSPORTS: [Transport<'static>; 5] =
+    [Transport::Unary, Transport::Http, Transport::Frames, Transport::Stream, Transport::Many];
 /// A lookup in frames fails if it gets no response for this long.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Opens the connections, and waits for the edge's first checkpoint, before which the edge does not know how old its copy is. A lookup that
-/// demands a position waits for that.
-async fn wait_for_first_response(environment: &Environment, client: &Client, records: &Records, position: types::Position) -> Result<()> {
+/// Opens the connections, and waits for the edge's first checkpoint, before which the edge does not know how old its
+/// copy is. A lookup that demands a position waits for that.
+async fn wait_for_first_response(
+    environment: &Environment,
+    client: &Client,
+    records: &Records,
+    position: types::Position,
+) -> Result<()> {
     let client = client.clone();
     let records = records.clone();
     let freshness = v1::Freshness { min_position: Some(position.into()), max_age_ms: None };
@@ -147,7 +178,8 @@ async fn measure_transport(
     (transport, callers): (Transport<'_>, u32),
 ) -> Result<Measurement> {
     let step = if matches!(transport, Transport::HttpWithToken { .. }) { arguments.consumers as usize } else { 1 };
-    let requests: Arc<[v1::GetRequest]> = (0..arguments.secrets).step_by(step).map(|number| records.request(number)).collect();
+    let requests: Arc<[v1::GetRequest]> =
+        (0..arguments.secrets).step_by(step).map(|number| records.request(number)).collect();
     let span = Span::starting(environment.clock.monotonic(), arguments.duration);
     let asking = |number: u32| SocketCaller {
         client: client.clone(),
@@ -256,7 +288,11 @@ impl SocketCaller {
         loop {
             let consumer = self.next_request().consumer;
             let of_consumer = self.requests.iter().skip(self.next % self.consumers).step_by(self.consumers).cycle();
-            let wanted = of_consumer.skip(self.next / self.consumers).take(batch).filter_map(|request| request.wanted.clone()).collect();
+            let wanted = of_consumer
+                .skip(self.next / self.consumers)
+                .take(batch)
+                .filter_map(|request| request.wanted.clone())
+                .collect();
             self.next = (self.next + batch) % self.requests.len();
             let request = v1::GetManyRequest { consumer, wanted, freshness: None };
             let began = self.clock.monotonic();
@@ -292,7 +328,8 @@ impl SocketCaller {
 }
 
 /// The names of the stages in the report, in the order of [`Stage`].
-const STAGES: [&str; 4] = ["find the prepared lookup", "prepare it, if there is none", "check position and age", "open"];
+const STAGES: [&str; 4] =
+    ["find the prepared lookup", "prepare it, if there is none", "check position and age", "open"];
 
 /// The lookup path without a transport.
 struct DirectLookups {
@@ -330,7 +367,10 @@ impl DirectLookups {
                 by_token.push((with_token.clone(), wanted.clone()));
                 by_pod_token.push((as_pod.clone(), wanted.clone()));
             }
-            by_uid.push((authenticator.verify_caller(&connection, None, Some(ConsumerTarget::try_from(reader)?))?, wanted));
+            by_uid.push((
+                authenticator.verify_caller(&connection, None, Some(ConsumerTarget::try_from(reader)?))?,
+                wanted,
+            ));
         }
         Ok(Self { lookup: lookup.clone(), by_uid, by_token, by_pod_token, clock })
     }
@@ -353,7 +393,8 @@ impl DirectLookups {
         Ok(Measurement::new("inside: reading the clock", 1, &latencies, None))
     }
 
-    /// Times each of many lookups, one after the other. The rate comes from a second run without these readings of the clock.
+    /// Times each of many lookups, one after the other. The rate comes from a second run without these readings of the
+    /// clock.
     fn measure_lookups(&self, what: &str, lookups: &[(Caller, LookupTarget)]) -> Result<Measurement> {
         let freshness = FreshnessTarget::default();
         let mut latencies = Latencies::new()?;
@@ -381,6 +422,10 @@ impl DirectLookups {
                 latencies.record(pair[1].saturating_sub(pair[0]));
             }
         }
-        Ok(STAGES.iter().zip(&all).map(|(name, latencies)| Measurement::new(format!("stage: {name}"), 1, latencies, None)).collect())
+        Ok(STAGES
+            .iter()
+            .zip(&all)
+            .map(|(name, latencies)| Measurement::new(format!("stage: {name}"), 1, latencies, None))
+            .collect())
     }
 }

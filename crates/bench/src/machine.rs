@@ -30,7 +30,11 @@ pub fn file_system(dir: &Path) -> String {
         dir.starts_with(at).then(|| (at.len(), format!("{kind} on {device}")))
     };
     // The longest mount point that matches holds the directory. If several are equal, the last one mounted lies on top.
-    mounts.lines().filter_map(mount).max_by_key(|(length, _)| *length).map_or_else(|| "unknown".to_owned(), |(_, text)| text)
+    mounts
+        .lines()
+        .filter_map(mount)
+        .max_by_key(|(length, _)| *length)
+        .map_or_else(|| "unknown".to_owned(), |(_, text)| text)
 }
 
 /// Returns the time that all cores have spent in this process.

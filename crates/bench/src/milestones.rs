@@ -1,7 +1,7 @@
 //! Records when each change has reached each edge.
 //!
-//! Marks are set on the threads where things happen: the control node's task that applies changes, and each edge's follower. A mark is one
-//! atomic store. If an edge takes several changes together, they get their marks together.
+//! Marks are set on the threads where things happen: the control node's task that applies changes, and each edge's
+//! follower. A mark is one atomic store. If an edge takes several changes together, they get their marks together.
 
 use std::{
     sync::{
@@ -30,7 +30,8 @@ impl Milestone {
     pub(crate) const ALL: [Self; 2] = [Self::Verified, Self::Readable];
 }
 
-/// The times at which changes got a mark, in nanoseconds. 0 means not yet. Changes are numbered from the first measured revision.
+/// The times at which changes got a mark, in nanoseconds. 0 means not yet. Changes are numbered from the first measured
+/// revision.
 struct Track {
     moments: Vec<AtomicU64>,
     /// The number of changes that have the mark.
@@ -55,7 +56,8 @@ impl Track {
         Self { moments: (0..changes).map(|_| AtomicU64::new(0)).collect(), next: AtomicU64::new(0) }
     }
 
-    /// Marks all changes up to this number that have no mark yet, and returns their numbers. Only one thread may call this at a time.
+    /// Marks all changes up to this number that have no mark yet, and returns their numbers. Only one thread may call
+    /// this at a time.
     fn milestone(&self, number: u64, now: Duration) -> std::ops::Range<u64> {
         let from = self.next.load(Ordering::Relaxed);
         let to = (number + 1).min(self.moments.len() as u64);

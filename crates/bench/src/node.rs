@@ -60,8 +60,12 @@ impl Process {
             }
             match response {
                 Ok((200, _)) => return Ok(now - self.started),
-                Ok((_, body)) if now > deadline => bail!("a node did not become ready:\n{body}\n{}", self.server.read_tail(TAIL_LINES)),
-                Err(error) if now > deadline => bail!("a node is not responding: {error}\n{}", self.server.read_tail(TAIL_LINES)),
+                Ok((_, body)) if now > deadline => {
+                    bail!("a node did not become ready:\n{body}\n{}", self.server.read_tail(TAIL_LINES))
+                }
+                Err(error) if now > deadline => {
+                    bail!("a node is not responding: {error}\n{}", self.server.read_tail(TAIL_LINES))
+                }
                 _ => self.clock.sleep(pause).await,
             }
         }
@@ -86,7 +90,8 @@ impl Process {
 
     /// Call this right after the start, because it reaches only the first thread and those that begin later.
     pub(crate) fn lower_priority(&self) -> Result<()> {
-        setpriority_process(Some(Pid::from_child(&self.server.child)), LOWEST_PRIORITY).context("cannot lower the priority of a node")
+        setpriority_process(Some(Pid::from_child(&self.server.child)), LOWEST_PRIORITY)
+            .context("cannot lower the priority of a node")
     }
 
     pub(crate) fn pid(&self) -> u32 {
@@ -104,11 +109,14 @@ impl Process {
 pub(crate) struct Metrics(String);
 
 impl Metrics {
-    /// Returns a metric's value, or 0 if the page does not have it yet. `name` is what follows `cinnabar_` on the page, including labels.
+    /// Returns a metric's value, or 0 if the page does not have it yet. `name` is what follows `cinnabar_` on the page,
+    /// including labels.
     pub(crate) fn value(&self, name: &str) -> f64 {
         self.0
             .lines()
-            .find_map(|line| line.strip_prefix(PREFIX)?.strip_prefix('_')?.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
+            .find_map(|line| {
+                line.strip_prefix(PREFIX)?.strip_prefix('_')?.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok()
+            })
             .unwrap_or_default()
     }
 }
@@ -145,7 +153,10 @@ mod tests {
             .map(|line| format!("{PREFIX}_{line}"))
             .join("\n");
         let metrics = Metrics(page);
-        assert_eq!(["a_total{log=\"raft\"}", "b_seconds_sum", "a_total", "c"].map(|name| metrics.value(name)), [7.0, 0.25, 0.0, 0.0]);
+        assert_eq!(
+            ["a_total{log=\"raft\"}", "b_seconds_sum", "a_total", "c"].map(|name| metrics.value(name)),
+            [7.0, 0.25, 0.0, 0.0]
+        );
     }
 
     #[test]

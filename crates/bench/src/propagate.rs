@@ -1,8 +1,9 @@
 //! Runs `cinnabar bench propagate`, which measures how long a write takes to reach every edge.
 //!
-//! The edges run in this process, each with its own connection, log and table. They share the cores and the disk, which real edges do not.
-//! The times are taken where things happen: at the control node when a change is committed and applied, and at each edge when the change
-//! is verified in memory and when it is readable. A readable change is already durable at the edge.
+//! The edges run in this process, each with its own connection, log and table. They share the cores and the disk, which
+//! real edges do not. The times are taken where things happen: at the control node when a change is committed and
+//! applied, and at each edge when the change is verified in memory and when it is readable. A readable change is
+//! already durable at the edge.
 
 use std::time::Duration;
 
@@ -43,7 +44,9 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchPropagate) -
         ("readable", "the edge's new root is published; by then the change is durable in the edge's log".to_owned()),
     ])?;
     for &edges in &arguments.edges {
-        measure_cluster(environment, arguments, edges, &mut report).await.with_context(|| format!("with {edges} edges"))?;
+        measure_cluster(environment, arguments, edges, &mut report)
+            .await
+            .with_context(|| format!("with {edges} edges"))?;
     }
     Ok(report)
 }
@@ -55,7 +58,12 @@ struct Write {
     number: u64,
 }
 
-async fn measure_cluster(environment: &Environment, arguments: &BenchPropagate, edges: u16, report: &mut Report) -> Result<()> {
+async fn measure_cluster(
+    environment: &Environment,
+    arguments: &BenchPropagate,
+    edges: u16,
+    report: &mut Report,
+) -> Result<()> {
     let changes = (environment.rounds * (arguments.writes + RECEIPTS) + WARM_UP) as usize;
     let milestones = Milestones::new(environment.clock, edges, changes);
     let before = crate::usage::memory(std::process::id()).0;
@@ -70,7 +78,8 @@ async fn measure_cluster(environment: &Environment, arguments: &BenchPropagate, 
     let client = environment.callers().client(|| cluster.operator(1))?;
     milestones.begin(cluster.control.position());
     let bar = environment.bar(format!("writing, {edges} edges"), changes as u64);
-    let writer = Writer { environment, records: &records, client: &client, milestones: &milestones, secrets: arguments.secrets };
+    let writer =
+        Writer { environment, records: &records, client: &client, milestones: &milestones, secrets: arguments.secrets };
     writer.one_by_one(0..WARM_UP).await?;
     bar.inc(u64::from(WARM_UP));
     let mut measured = Vec::new();
@@ -106,7 +115,8 @@ async fn measure_cluster(environment: &Environment, arguments: &BenchPropagate, 
     report.fact(
         format!("{edges} edges"),
         format!(
-            "{:.1} MiB of memory for all nodes; {per_write:.0} us of CPU time per write, for all nodes and the writer combined",
+            "{:.1} MiB of memory for all nodes; {per_write:.0} us of CPU time per write, for all nodes and the \
+             writer combined",
             resident as f64 / f64::from(1 << 20)
         ),
     );
@@ -126,7 +136,13 @@ impl Writer<'_> {
     async fn one_by_one(&self, numbers: std::ops::Range<u32>) -> Result<Vec<Write>> {
         let mut writes = Vec::new();
         for number in numbers {
-            let write = self.environment.callers().run(1, |_| self.write(number)).await?.pop().context("the writer reported no result")?;
+            let write = self
+                .environment
+                .callers()
+                .run(1, |_| self.write(number))
+                .await?
+                .pop()
+                .context("the writer reported no result")?;
             self.milestones.everywhere(write.number).await?;
             writes.push(write);
         }
@@ -168,7 +184,8 @@ impl Writer<'_> {
                 async move {
                     let sent = clock.monotonic();
                     let position = records.set_through(&client, secret).await?;
-                    let live = client.wait_live(position, LIVE_TIMEOUT).await.context("waiting for a receipt failed")?;
+                    let live =
+                        client.wait_live(position, LIVE_TIMEOUT).await.context("waiting for a receipt failed")?;
                     ensure!(live.edges_live == live.edges_known, "a write did not reach every edge in time");
                     Ok(clock.monotonic() - sent)
                 }

@@ -1,8 +1,8 @@
-//! A TCP proxy on loopback that stands in for a network between machines. It delays bytes, and counts them. It loses nothing, and limits
-//! the bandwidth only by the bytes that may be under way.
+//! A TCP proxy on loopback that stands in for a network between machines. It delays bytes, and counts them. It loses
+//! nothing, and limits the bandwidth only by the bytes that may be under way.
 //!
-//! Each connection reaches the server from a loopback address of its own, as if it came from another machine. A control node of an older
-//! release admits only a few new nodes a second from one address.
+//! Each connection reaches the server from a loopback address of its own, as if it came from another machine. A control
+//! node of an older release admits only a few new nodes a second from one address.
 
 use std::{
     io,

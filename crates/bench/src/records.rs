@@ -45,7 +45,8 @@ impl Records {
         Ok(records)
     }
 
-    /// Creates an account with room for `secrets` secrets, and a store. The client's token needs the role Super Administrator.
+    /// Creates an account with room for `secrets` secrets, and a store. The client's token needs the role Super
+    /// Administrator.
     pub async fn begin(operator: Client, account: String, secrets: u32, value_bytes: u32) -> Result<Self> {
         let records = Self {
             operator: operator.timeout(LIVE_TIMEOUT),
@@ -58,7 +59,11 @@ impl Records {
         let account = &records.account;
         let request = v1::CreateAccountRequest { name: "bench".into(), id: account.to_string(), ..Default::default() };
         operator.create_account(request).await.context("cannot create the account")?;
-        let quota = v1::SetQuotaRequest { account: account.to_string(), secrets_max: Some(u64::from(secrets)), ..Default::default() };
+        let quota = v1::SetQuotaRequest {
+            account: account.to_string(),
+            secrets_max: Some(u64::from(secrets)),
+            ..Default::default()
+        };
         operator.set_quota(quota).await.context("cannot raise the quota")?;
         let store = v1::CreateStoreRequest { account: account.to_string(), name: STORE.into(), ..Default::default() };
         operator.create_store(store).await.context("cannot create the store")?;
@@ -99,8 +104,14 @@ impl Records {
         self.run_for_each(secrets, bar, |records, number| async move { records.set(number).await.map(drop) }).await
     }
 
-    /// Binds the first `secrets` secrets to `consumers` consumers in turn, each under its own name. Returns the first consumer's token.
-    pub async fn bind(&mut self, secrets: u32, consumers: u32, bar: &ProgressBar) -> Result<zeroize::Zeroizing<String>> {
+    /// Binds the first `secrets` secrets to `consumers` consumers in turn, each under its own name. Returns the first
+    /// consumer's token.
+    pub async fn bind(
+        &mut self,
+        secrets: u32,
+        consumers: u32,
+        bar: &ProgressBar,
+    ) -> Result<zeroize::Zeroizing<String>> {
         self.consumers = consumers;
         self.run_for_each(consumers, &ProgressBar::hidden(), |records, number| async move {
             let request = v1::CreateConsumerRequest { consumer: Some(records.reader(number)), ..Default::default() };
@@ -109,16 +120,23 @@ impl Records {
         .await?;
         self.run_for_each(secrets, bar, |records, number| async move {
             let target = Some(v1::bind_request::Target::Secret(records.secret(number)));
-            let request = v1::BindRequest { consumer: Some(records.reader(number)), name: name(number), target, ..Default::default() };
+            let request = v1::BindRequest {
+                consumer: Some(records.reader(number)),
+                name: name(number),
+                target,
+                ..Default::default()
+            };
             records.operator.bind(request).await.map(drop).context("cannot bind")
         })
         .await?;
         let request = v1::CreateConsumerTokenRequest { consumer: Some(self.reader(0)), ..Default::default() };
-        let token = self.operator.create_consumer_token(request).await.context("cannot create the consumer's token")?.token;
+        let token =
+            self.operator.create_consumer_token(request).await.context("cannot create the consumer's token")?.token;
         Ok(zeroize::Zeroizing::new(token))
     }
 
-    /// Lets a pod read as the first consumer. Returns its token, which has the claims and the key of a real one, and lasts an hour.
+    /// Lets a pod read as the first consumer. Returns its token, which has the claims and the key of a real one, and
+    /// lasts an hour.
     pub(crate) async fn admit_pod(&self, now: UnixMillis) -> Result<String> {
         const URL: &str = "https://kubernetes.default.svc.cluster.local";
         const SUBJECT: &str = "system:serviceaccount:default:bench";
@@ -128,13 +146,19 @@ impl Records {
         let name = READER.into();
         let url = URL.into();
         let preset = "kubernetes".into();
-        let request = v1::CreateIssuerRequest { name, url, preset, keys_json: signer.keys_json(), ..Default::default() };
+        let request =
+            v1::CreateIssuerRequest { name, url, preset, keys_json: signer.keys_json(), ..Default::default() };
         operator.create_issuer(request).await.context("cannot create the issuer")?;
         let claims = vec![v1::Claim { name: "sub".into(), value: SUBJECT.into() }];
         let gives = v1::rule::Gives::Consumer(self.reader(0));
-        let rule = v1::Rule { issuer: READER.into(), name: READER.into(), claims, gives: Some(gives), ..Default::default() };
-        operator.create_rule(v1::CreateRuleRequest { rule: Some(rule), ..Default::default() }).await.context("cannot create the rule")?;
-        let audience = operator.list_issuers(v1::ListIssuersRequest {}).await.context("cannot list the issuers")?.lookup_audience;
+        let rule =
+            v1::Rule { issuer: READER.into(), name: READER.into(), claims, gives: Some(gives), ..Default::default() };
+        operator
+            .create_rule(v1::CreateRuleRequest { rule: Some(rule), ..Default::default() })
+            .await
+            .context("cannot create the rule")?;
+        let audience =
+            operator.list_issuers(v1::ListIssuersRequest {}).await.context("cannot list the issuers")?.lookup_audience;
         let seconds = now.get() / 1000;
         let object = json!({"name": READER, "uid": UID});
         Ok(signer.sign(&json!({
@@ -146,7 +170,12 @@ impl Records {
     /// Waits until every edge holds `position`. Returns the number of edges.
     pub async fn wait_live(&self, position: Position) -> Result<u32> {
         let live = self.operator.wait_live(position, LIVE_TIMEOUT).await.context("waiting for the edges failed")?;
-        ensure!(live.edges_live == live.edges_known, "only {} of {} edges hold the records", live.edges_live, live.edges_known);
+        ensure!(
+            live.edges_live == live.edges_known,
+            "only {} of {} edges hold the records",
+            live.edges_live,
+            live.edges_known
+        );
         Ok(live.edges_live)
     }
 
@@ -157,8 +186,11 @@ impl Records {
 
     /// Gives a secret a new value as [`Records::set`] does, but through another client.
     pub async fn set_through(&self, client: &Client, number: u32) -> Result<Position> {
-        let request =
-            v1::SetValueRequest { secret: Some(self.secret(number)), value: random_bytes(self.value_bytes as usize), ..Default::default() };
+        let request = v1::SetValueRequest {
+            secret: Some(self.secret(number)),
+            value: random_bytes(self.value_bytes as usize),
+            ..Default::default()
+        };
         let reply = client.set_value(request).await.context("a write failed")?;
         reply.receipt.and_then(|receipt| receipt.position).map(Position::from).context("the response has no position")
     }

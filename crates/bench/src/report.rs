@@ -1,4 +1,5 @@
-//! The report of a bench. Each row summarises a histogram. The report is printed as a table or as JSON, with the set-up beside it.
+//! The report of a bench. Each row summarises a histogram. The report is printed as a table or as JSON, with the set-up
+//! beside it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -16,8 +17,8 @@ pub(crate) struct Latencies(Histogram<u64>);
 
 impl Latencies {
     pub(crate) fn new() -> Result<Self, Failure> {
-        let histogram =
-            Histogram::new_with_bounds(1, HIGHEST_NS, 3).map_err(|error| Failure::failed(format!("cannot create a histogram: {error}")))?;
+        let histogram = Histogram::new_with_bounds(1, HIGHEST_NS, 3)
+            .map_err(|error| Failure::failed(format!("cannot create a histogram: {error}")))?;
         Ok(Self(histogram))
     }
 
@@ -67,7 +68,12 @@ pub(crate) struct Measurement {
 
 impl Measurement {
     /// Makes a row of these latencies, which took `elapsed` in all.
-    pub(crate) fn new(what: impl Into<String>, concurrency: u32, latencies: &Latencies, elapsed: Option<Duration>) -> Self {
+    pub(crate) fn new(
+        what: impl Into<String>,
+        concurrency: u32,
+        latencies: &Latencies,
+        elapsed: Option<Duration>,
+    ) -> Self {
         Self {
             what: what.into(),
             concurrency,
@@ -82,8 +88,15 @@ impl Measurement {
         }
     }
 
-    /// Makes a row for calls that each did `each` operations. It counts the operations, but the times are those of a call.
-    pub(crate) fn from_calls(what: impl Into<String>, concurrency: u32, latencies: &Latencies, each: u64, elapsed: Duration) -> Self {
+    /// Makes a row for calls that each did `each` operations. It counts the operations, but the times are those of a
+    /// call.
+    pub(crate) fn from_calls(
+        what: impl Into<String>,
+        concurrency: u32,
+        latencies: &Latencies,
+        each: u64,
+        elapsed: Duration,
+    ) -> Self {
         let row = Self::new(what, concurrency, latencies, Some(elapsed));
         Self { count: row.count * each, per_second: row.per_second.map(|rate| rate * each as f64), ..row }
     }
@@ -105,7 +118,8 @@ impl Measurement {
         self
     }
 
-    /// Makes one row from the rounds of a measurement. Each figure is the median, but counts are summed. Returns `None` without rounds.
+    /// Makes one row from the rounds of a measurement. Each figure is the median, but counts are summed. Returns `None`
+    /// without rounds.
     pub(crate) fn median(rounds: &[Self]) -> Option<Self> {
         let first = rounds.first()?;
         let median_of = |figure: &dyn Fn(&Self) -> f64| median(rounds.iter().map(figure).collect());
@@ -173,15 +187,17 @@ impl Report {
         self.setup.push(Fact { name: name.into(), fact: fact.into() });
     }
 
-    /// Adds the rows of a measurement. Rows from different rounds become one if they have the same name and the same concurrency. They keep
-    /// the order of the rounds. A row may be missing in a round in which nothing of its kind happened.
+    /// Adds the rows of a measurement. Rows from different rounds become one if they have the same name and the same
+    /// concurrency. They keep the order of the rounds. A row may be missing in a round in which nothing of its kind
+    /// happened.
     pub(crate) fn rounds(&mut self, rounds: &[Vec<Measurement>]) {
         let mut measured: Vec<Vec<Measurement>> = Vec::new();
         for round in rounds {
             let mut at = 0;
             for row in round {
-                let same =
-                    |others: &Vec<Measurement>| others.iter().any(|other| (&other.what, other.concurrency) == (&row.what, row.concurrency));
+                let same = |others: &Vec<Measurement>| {
+                    others.iter().any(|other| (&other.what, other.concurrency) == (&row.what, row.concurrency))
+                };
                 match measured.iter().position(same) {
                     Some(index) => {
                         measured[index].push(row.clone());

@@ -1,8 +1,9 @@
-//! Runs `cinnabar bench scale`, which measures what many secrets cost a control node and an edge: the time to fill, start and bootstrap
-//! them, their memory and their disk.
+//! Runs `cinnabar bench scale`, which measures what many secrets cost a control node and an edge: the time to fill,
+//! start and bootstrap them, their memory and their disk.
 //!
-//! Every node is a process of its own. With more than one voter, the bench measures and restarts a control node that does not lead. A
-//! single voter must elect itself first, and that time counts. An edge with an empty disk still has its keys and its certificate.
+//! Every node is a process of its own. With more than one voter, the bench measures and restarts a control node that
+//! does not lead. A single voter must elect itself first, and that time counts. An edge with an empty disk still has
+//! its keys and its certificate.
 
 use std::{collections::BTreeMap, fs, path::Path, sync::Arc, time::Duration};
 
@@ -12,8 +13,8 @@ use seams::Clock;
 use types::Position;
 
 use crate::{
-    fleet::Fleet,
     environment::Environment,
+    fleet::Fleet,
     node::disk_bytes,
     records::{self, Records, SECRETS_A_CALL},
     report::{Latencies, Measurement, Report},
@@ -30,13 +31,24 @@ const SENT: &str = "feed_snapshot_sent_bytes_total";
 pub(crate) async fn run(environment: &Environment, arguments: &BenchScale) -> Result<Report> {
     let &BenchScale { secrets, value_bytes, voters, .. } = arguments;
     let mut report = environment.report([
-        ("nodes", format!("{voters} voters and 1 edge, each a process with its own data directory, sharing this machine and one disk")),
-        ("secrets", format!("{secrets} in one account and store, one value of {value_bytes} random bytes each, not bound")),
+        (
+            "nodes",
+            format!(
+                "{voters} voters and 1 edge, each a process with its own data directory, sharing this machine and one \
+             disk"
+            ),
+        ),
+        (
+            "secrets",
+            format!("{secrets} in one account and store, one value of {value_bytes} random bytes each, not bound"),
+        ),
         ("start", "from process start until /readyz succeeds, polled every 5 ms, with a warm page cache".to_owned()),
         ("memory", "current and peak resident size; the peak includes memory that was later freed".to_owned()),
         (
             "disk",
-            "allocated space: preallocated logs, snapshots and the edge's table; not meaningful for 10,000 secrets or fewer".to_owned(),
+            "allocated space: preallocated logs, snapshots and the edge's table; not meaningful for 10,000 \
+             secrets or fewer"
+                .to_owned(),
         ),
     ])?;
     let mut fleet = environment.fleet(voters).await?;
@@ -49,7 +61,9 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchScale) -> Re
     records.wait_live(last).await?;
     let behind = environment.clock.monotonic() - began;
     report.rows.push(row.with_figure("s until the edge has it", behind.as_secs_f64()));
-    for ((what, name), empty) in [("control node, filled", control.as_str()), ("edge, filled", EDGE)].into_iter().zip(empty) {
+    for ((what, name), empty) in
+        [("control node, filled", control.as_str()), ("edge, filled", EDGE)].into_iter().zip(empty)
+    {
         report.rows.push(Footprint::measure(&fleet, name)?.add_to(Measurement::state(what)?, secrets, Some(&empty?)));
     }
 
@@ -65,8 +79,8 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchScale) -> Re
         }
         fleet.stop_node(EDGE).await?;
         fleet.wipe_data(EDGE)?;
-        // A control node keeps recent changes in memory for edges that lag, and those could be all changes. After a restart it has none,
-        // and must send a snapshot.
+        // A control node keeps recent changes in memory for edges that lag, and those could be all changes. After a
+        // restart it has none, and must send a snapshot.
         for name in fleet.leader_first().await?.into_iter().filter(|name| *name != restarted) {
             fleet.stop_node(&name).await?;
             fleet.start_node(&name).await?;
@@ -91,10 +105,15 @@ async fn find_follower(fleet: &Fleet) -> Result<String> {
 }
 
 /// Creates the secrets. Returns the figures, the records, and the position of the last change.
-async fn fill(environment: &Environment, fleet: &Fleet, arguments: &BenchScale) -> Result<(Measurement, Records, Position)> {
+async fn fill(
+    environment: &Environment,
+    fleet: &Fleet,
+    arguments: &BenchScale,
+) -> Result<(Measurement, Records, Position)> {
     let names = fleet.leader_first().await?;
     let client = environment.callers().client(|| fleet.client(&names, FILLERS as usize))?;
-    let records = Records::begin(client.clone(), fleet.account().to_owned(), arguments.secrets, arguments.value_bytes).await?;
+    let records =
+        Records::begin(client.clone(), fleet.account().to_owned(), arguments.secrets, arguments.value_bytes).await?;
     let parts: Arc<Vec<_>> = Arc::new(records::parts(arguments.secrets).collect());
     let bar = environment.bar("filling", u64::from(arguments.secrets));
     let clock = environment.clock;

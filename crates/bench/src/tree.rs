@@ -1,7 +1,8 @@
 //! Runs `cinnabar bench propagate --rows`, which measures trees of relays and what a change costs each node.
 //!
-//! Every node is a process, so its processor time and its memory are its own. That also lets another version's nodes do the same work in
-//! the same run (`--beside`). Each row has a cluster of its own, and adds a fact that says which of its parts were real.
+//! Every node is a process, so its processor time and its memory are its own. That also lets another version's nodes do
+//! the same work in the same run (`--beside`). Each row has a cluster of its own, and adds a fact that says which of
+//! its parts were real.
 
 mod bootstrap;
 mod costs;
@@ -29,20 +30,32 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchPropagate) -
     let own = machine::own_program()?;
     let beside = arguments.beside.as_deref();
     let mut report = environment.report([
-        ("nodes", "each is a process with its own data directory; all links are TCP on loopback with TLS 1.3".to_owned()),
+        (
+            "nodes",
+            "each is a process with its own data directory; all links are TCP on loopback with TLS 1.3".to_owned(),
+        ),
         ("values", format!("{} random bytes", arguments.value_bytes)),
     ])?;
     if let Some(program) = beside {
-        ensure!(program.is_file(), "{} is not a file: set --beside to the path of another `cinnabar` binary", program.display());
-        node::run(std::process::Command::new(program), &["--version"], &environment.dir().join("contexts.toml")).await?;
-        report.fact("beside", format!("{}; ratios are this binary's result divided by that binary's", program.display()));
+        ensure!(
+            program.is_file(),
+            "{} is not a file: set --beside to the path of another `cinnabar` binary",
+            program.display()
+        );
+        node::run(std::process::Command::new(program), &["--version"], &environment.dir().join("contexts.toml"))
+            .await?;
+        report
+            .fact("beside", format!("{}; ratios are this binary's result divided by that binary's", program.display()));
     }
     let sizes = if arguments.tiny { Sizes::TINY } else { Sizes::FULL };
     if arguments.tiny {
         report.fact("size", "tiny: do not quote these figures");
     }
-    let run = Run { environment, own: &own, beside, sizes, secrets: arguments.secrets, value_bytes: arguments.value_bytes };
-    for (row, name) in ROWS.into_iter().filter(|(row, _)| arguments.rows.contains(row) || arguments.rows.contains(&BenchRow::All)) {
+    let run =
+        Run { environment, own: &own, beside, sizes, secrets: arguments.secrets, value_bytes: arguments.value_bytes };
+    for (row, name) in
+        ROWS.into_iter().filter(|(row, _)| arguments.rows.contains(row) || arguments.rows.contains(&BenchRow::All))
+    {
         // The other rows have taken minutes, so a failure must not lose them.
         if let Err(error) = measure_row(row, &run, &mut report).await {
             report.failures.push(format!("the row `{name}` failed: {error:#}"));

@@ -1,7 +1,7 @@
 //! Reads the processor time of other processes from Linux.
 //!
-//! The scheduler counts nanoseconds for each thread, but forgets a thread when it ends. The process's own count keeps all threads, but in
-//! ticks of 10 ms. So the first is used, and the second limits how much an ended thread can hide.
+//! The scheduler counts nanoseconds for each thread, but forgets a thread when it ends. The process's own count keeps
+//! all threads, but in ticks of 10 ms. So the first is used, and the second limits how much an ended thread can hide.
 
 use std::{collections::BTreeMap, ffi::OsString, fs, time::Duration};
 
@@ -15,7 +15,8 @@ pub(crate) struct Usage {
 
 impl Usage {
     pub(crate) fn read(pids: &[u32]) -> Self {
-        let tasks = pids.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten());
+        let tasks =
+            pids.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten());
         let threads = tasks.filter_map(|task| {
             let nanos = fs::read_to_string(task.path().join("schedstat")).ok()?.split(' ').next()?.parse().ok()?;
             Some((task.file_name(), nanos))
@@ -26,7 +27,10 @@ impl Usage {
     /// Returns the time that the processes have used since this reading.
     pub(crate) fn spent_since(&self) -> Duration {
         let now = Self::read(&self.pids);
-        let fine = now.threads.iter().map(|(thread, nanos)| nanos.saturating_sub(self.threads.get(thread).copied().unwrap_or(0)));
+        let fine = now
+            .threads
+            .iter()
+            .map(|(thread, nanos)| nanos.saturating_sub(self.threads.get(thread).copied().unwrap_or(0)));
         // User time and system time are each rounded to a tick.
         let rounding = tick() * 2 * self.pids.len() as u32;
         Duration::from_nanos(fine.sum()).max(now.coarse.saturating_sub(self.coarse + rounding))
@@ -35,7 +39,8 @@ impl Usage {
 
 /// Returns the processor time that these processes have used, in whole ticks.
 pub fn coarse_processor_time(pids: &[u32]) -> Duration {
-    let ticks: u32 = pids.iter().map(|pid| count_ticks(&fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default())).sum();
+    let ticks: u32 =
+        pids.iter().map(|pid| count_ticks(&fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default())).sum();
     tick() * ticks
 }
 
@@ -51,7 +56,9 @@ fn tick() -> Duration {
 /// Returns the resident memory of a process in bytes, now and at its peak.
 pub fn memory(pid: u32) -> (u64, u64) {
     let text = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let kib = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.trim_end_matches("kB").trim().parse::<u64>().ok());
+    let kib = |name: &str| {
+        text.lines().find_map(|line| line.strip_prefix(name)?.trim_end_matches("kB").trim().parse::<u64>().ok())
+    };
     (kib("VmRSS:").unwrap_or_default() << 10, kib("VmHWM:").unwrap_or_default() << 10)
 }
 

@@ -1,7 +1,8 @@
-//! Runs `cinnabar bench write --voters N`, which measures writes to a cluster of separate processes. Each write is durable on a quorum
-//! before it is answered.
+//! Runs `cinnabar bench write --voters N`, which measures writes to a cluster of separate processes. Each write is
+//! durable on a quorum before it is answered.
 //!
-//! The writers run in this process. The figures of the nodes come from their own metrics, and their processor time from the system.
+//! The writers run in this process. The figures of the nodes come from their own metrics, and their processor time from
+//! the system.
 
 use std::time::Duration;
 
@@ -10,8 +11,8 @@ use cli::BenchWrite;
 use seams::Clock;
 
 use crate::{
-    fleet::Fleet,
     environment::{Environment, Span},
+    fleet::Fleet,
     records::{self, Records},
     report::{Measurement, Report},
     usage::coarse_processor_time,
@@ -28,7 +29,8 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchWrite, voter
     let mut report = environment.report([
         (
             "nodes",
-            format!("{voters} voters and {counts} edges, each a process with its own data directory, sharing this machine and one disk"),
+            format!("{voters} voters and {counts} edges, each a process with its own data directory, sharing this \
+                 machine and one disk"),
         ),
         ("links", "gRPC with mTLS (TLS 1.3) over loopback; every edge replicates from the first voter".to_owned()),
         ("writers", format!("in this process, over gRPC with TLS 1.3, by token, to {whom}; each writes its own secret, one at a time")),
@@ -49,7 +51,8 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchWrite, voter
     for edges in edges {
         fleet.grow_edges(edges, &environment.bar("starting edges", u64::from(edges))).await?;
         let what = with_edges("write", edges);
-        let measure = async |writers| Ok(vec![measure_span(environment, &fleet, &records, arguments, (&what, writers)).await?]);
+        let measure =
+            async |writers| Ok(vec![measure_span(environment, &fleet, &records, arguments, (&what, writers)).await?]);
         report.rounds(&run_rounds(environment, arguments, &format!("writing, {edges} edges"), measure).await?);
     }
     Ok(report)
@@ -66,7 +69,8 @@ async fn measure_span(
     let voters = fleet.leader_first().await?;
     let asked = if arguments.spread { voters.as_slice() } else { &voters[..1] };
     let connections = writers.min(arguments.connections) as usize;
-    let clients = asked.iter().map(|name| environment.callers().client(|| fleet.client(std::slice::from_ref(name), connections)));
+    let clients =
+        asked.iter().map(|name| environment.callers().client(|| fleet.client(std::slice::from_ref(name), connections)));
     let clients = clients.collect::<Result<Vec<_>>>()?;
     let before = Counts::read_all(fleet, &voters).await?;
     let span = Span::starting(environment.clock.monotonic(), arguments.duration);
@@ -75,8 +79,12 @@ async fn measure_span(
         write_over_tls(client, records.clone(), number, environment.clock, span)
     });
     let all = tally.await?;
-    let did: Vec<Counts> =
-        Counts::read_all(fleet, &voters).await?.into_iter().zip(before).map(|(after, before)| after.since(&before)).collect();
+    let did: Vec<Counts> = Counts::read_all(fleet, &voters)
+        .await?
+        .into_iter()
+        .zip(before)
+        .map(|(after, before)| after.since(&before))
+        .collect();
 
     let (leader, followers) = did.split_first().context("there is no voter")?;
     let writes = all.all.max(1) as f64;

@@ -1,7 +1,8 @@
 //! Runs `cinnabar bench write`, which measures writes to one control node. Each write is durable before it is answered.
 //!
-//! The whole path has gRPC over TLS, sealing, one voter with fdatasync, and the reply with the secret's new metadata. The bare path
-//! proposes the same kind of command to a voter of its own, without transport, checks of the request, and sealing.
+//! The whole path has gRPC over TLS, sealing, one voter with fdatasync, and the reply with the secret's new metadata.
+//! The bare path proposes the same kind of command to a voter of its own, without transport, checks of the request, and
+//! sealing.
 
 use std::sync::Arc;
 
@@ -27,7 +28,8 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchWrite) -> Re
         ("nodes", format!("1 voter, {counts} edges, all in this process; the bare path uses a separate voter")),
         (
             "writers",
-            "on dedicated threads in this process, over gRPC with TLS 1.3, by token; each writes its own secret, one write at a time"
+            "on dedicated threads in this process, over gRPC with TLS 1.3, by token; each writes its own secret, \
+             one write at a time"
                 .to_owned(),
         ),
         ("values", format!("{} random bytes", arguments.value_bytes)),
@@ -42,8 +44,10 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchWrite) -> Re
 
         let what = with_edges("write over TLS", edges);
         let measure = async |writers: u32| {
-            let client = environment.callers().client(|| cluster.operator(writers.min(arguments.connections) as usize))?;
-            let writer = |number, span| write_over_tls(client.clone(), records.clone(), number, environment.clock, span);
+            let client =
+                environment.callers().client(|| cluster.operator(writers.min(arguments.connections) as usize))?;
+            let writer =
+                |number, span| write_over_tls(client.clone(), records.clone(), number, environment.clock, span);
             measure_span(environment, &what, arguments, writers, writer).await
         };
         report.rounds(&run_rounds(environment, arguments, "writing", measure).await?);
@@ -94,9 +98,11 @@ where
     let all = environment.callers().tally(writers, |number| writer(number, span)).await?;
     let syncs = environment.disk.take()?;
     let elapsed = environment.clock.monotonic() - started;
-    let groups = syncs.iter().find(|(what, _)| *what == FilePurpose::RaftLog).map_or(0, |(_, latencies)| latencies.count());
+    let groups =
+        syncs.iter().find(|(what, _)| *what == FilePurpose::RaftLog).map_or(0, |(_, latencies)| latencies.count());
     let row = Measurement::new(what, writers, &all.latencies, Some(span.length()));
-    let row = row.with_figure("entries/fsync", all.all as f64 / groups.max(1) as f64).with_figure("cpu us", all.processor_us);
+    let row =
+        row.with_figure("entries/fsync", all.all as f64 / groups.max(1) as f64).with_figure("cpu us", all.processor_us);
     let mut rows = vec![row];
     rows.extend(disk::rows(&syncs, elapsed).into_iter().map(|row| row.part_of(writers)));
     Ok(rows)
@@ -107,7 +113,13 @@ pub(crate) fn with_edges(what: &str, edges: u16) -> String {
     if edges == 0 { what.to_owned() } else { format!("{what}, {edges} edges") }
 }
 
-pub(crate) async fn write_over_tls(client: Client, records: Records, number: u32, clock: RealClock, span: Span) -> Result<Tally> {
+pub(crate) async fn write_over_tls(
+    client: Client,
+    records: Records,
+    number: u32,
+    clock: RealClock,
+    span: Span,
+) -> Result<Tally> {
     repeat_writes(clock, span, || async { records.set_through(&client, number).await.map(drop) }).await
 }
 
@@ -116,7 +128,11 @@ async fn write_bare(bare: Arc<BareVoter>, number: u32, clock: RealClock, span: S
 }
 
 /// Writes until the span is over.
-async fn repeat_writes<F: Future<Output = Result<()>>>(clock: RealClock, span: Span, write: impl Fn() -> F) -> Result<Tally> {
+async fn repeat_writes<F: Future<Output = Result<()>>>(
+    clock: RealClock,
+    span: Span,
+    write: impl Fn() -> F,
+) -> Result<Tally> {
     let mut tally = Tally::new(span, clock)?;
     loop {
         let began = clock.monotonic();

@@ -64,12 +64,14 @@ impl Times {
 /// The results of one caller or of all.
 pub(crate) struct Tally {
     pub(crate) times: Times,
-    /// All operations, including those of the warm-up. Processor time is measured from the start, so it is divided by this.
+    /// All operations, including those of the warm-up. Processor time is measured from the start, so it is divided by
+    /// this.
     pub(crate) all: u64,
 }
 
-/// Runs `count` callers until the span is over. `asked` gives each caller, by its number, the function that it calls again and again. One
-/// call may stand for `each` operations on their way together. The time of the call then counts for each of them.
+/// Runs `count` callers until the span is over. `asked` gives each caller, by its number, the function that it calls
+/// again and again. One call may stand for `each` operations on their way together. The time of the call then counts
+/// for each of them.
 pub(crate) async fn all_at_once<A, F>(span: Span, count: u32, each: u32, asked: impl Fn(u32) -> A) -> Tally
 where
     A: FnMut() -> F + Send + 'static,

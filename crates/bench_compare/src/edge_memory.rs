@@ -24,8 +24,8 @@ pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
         rows.extend(measure_edges(&history, system, program, plan.keys, plan.versions).await);
         rows.extend(measure_edges(plan, system, program, plan.stored[0], 1).await);
     }
-    let note = "Resident memory, which includes the program's code, once the edge is idle. One edge has followed every write. The other \
-                started empty afterwards, and got a snapshot. One round.";
+    let note = "Resident memory, which includes the program's code, once the edge is idle. One edge has followed every \
+         write. The other started empty afterwards, and got a snapshot. One round.";
     Section::of("Memory of an edge", note, By::Bytes, OTHER_CINNABAR, &[rows])
 }
 

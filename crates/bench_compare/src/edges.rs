@@ -1,4 +1,5 @@
-//! Runs many edges in this process. Each has its own identity, connection, log and table. All join the cluster with the same token.
+//! Runs many edges in this process. Each has its own identity, connection, log and table. All join the cluster with the
+//! same token.
 
 use std::{
     path::{Path, PathBuf},
@@ -78,7 +79,8 @@ impl Edges {
     pub(crate) async fn start(ours: &Ours, count: u32, data: &Path) -> Self {
         let dir = tempfile::Builder::new().prefix(".edges-").tempdir_in(data).expect("a temporary folder");
         let entrance = ours.fleet.open_entrance(v1::NodeRole::Edge, count).await.expect("a join token");
-        let mut edges = Self { edges: Vec::new(), seen: Vec::new(), moved: Arc::default(), clock: RealClock::new(), dir };
+        let mut edges =
+            Self { edges: Vec::new(), seen: Vec::new(), moved: Arc::default(), clock: RealClock::new(), dir };
         let numbers: Vec<u32> = (1..=count).collect();
         for numbers in numbers.chunks(AT_ONCE) {
             let starting = numbers.iter().map(|number| edges.start_edge(ours, *number, &entrance));
@@ -98,7 +100,10 @@ impl Edges {
         static METRICS: OnceLock<telemetry::Metrics> = OnceLock::new();
         let metrics = METRICS.get_or_init(|| telemetry::init_metrics().expect("a recorder of metrics")).clone();
         let config = self.config(ours, number);
-        entrance.enrol_edge(&Layout::edge(&config), &config.node.name, &config.certificate_names()).await.expect("the edge joins");
+        entrance
+            .enrol_edge(&Layout::edge(&config), &config.node.name, &config.certificate_names())
+            .await
+            .expect("the edge joins");
         let seen = Arc::new(Seen::default());
         let watcher = Watcher { clock: self.clock, seen: seen.clone(), moved: self.moved.clone() };
         let options = EdgeOptions { observer: Some(Arc::new(watcher)), ..EdgeOptions::new(config, metrics) };
@@ -108,10 +113,12 @@ impl Edges {
     fn config(&self, ours: &Ours, number: u32) -> EdgeConfig {
         let dir: PathBuf = self.dir.path().join(number.to_string());
         std::fs::create_dir(&dir).expect("a folder");
-        let endpoints = ours.fleet.voter_addresses().iter().map(|address| format!("\"{address}\"")).collect::<Vec<_>>().join(", ");
+        let endpoints =
+            ours.fleet.voter_addresses().iter().map(|address| format!("\"{address}\"")).collect::<Vec<_>>().join(", ");
         let text = format!(
-            "[node]\nname = \"bench-{number}\"\ndata_dir = {:?}\n\n[listen]\ngrpc = \"127.0.0.1:1\"\nhealth = \"127.0.0.1:2\"\nunix = {{ path = {:?}, mode = \"0600\" }}\n\n\
-             [control]\nendpoints = [{endpoints}]\n\n[limits]\nlog_segment_bytes = \"4MiB\"\n",
+            "[node]\nname = \"bench-{number}\"\ndata_dir = {:?}\n\n[listen]\ngrpc = \"127.0.0.1:1\"\nhealth = \
+             \"127.0.0.1:2\"\nunix = {{ path = {:?}, mode = \"0600\" }}\n\n[control]\nendpoints = [{endpoints}]\n\n\
+             [limits]\nlog_segment_bytes = \"4MiB\"\n",
             dir.join("data"),
             dir.join("sock"),
         );

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use bench::launcher::{Ports, Namespaces};
+use bench::launcher::{Namespaces, Ports};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
 use tokio::net::TcpStream;
@@ -44,7 +44,8 @@ pub(crate) struct Etcd {
 }
 
 impl Etcd {
-    /// Starts the members on loopback with their data below `dir`, and waits for a leader. With `tls`, clients and members speak TLS.
+    /// Starts the members on loopback with their data below `dir`, and waits for a leader. With `tls`, clients and
+    /// members speak TLS.
     pub(crate) async fn start(programs: &Path, dir: &Path, tls: bool) -> Self {
         Self::start_on(Arc::default(), programs, dir, tls).await
     }
@@ -56,7 +57,12 @@ impl Etcd {
         let clients = HOSTS.map(&mut claim).to_vec();
         let scheme = if tls { "https" } else { "http" };
         let (trust, files) = if tls { certificates(dir, &peers) } else { (None, Vec::new()) };
-        let all = peers.iter().enumerate().map(|(number, peer)| format!("m{number}={scheme}://{peer}")).collect::<Vec<_>>().join(",");
+        let all = peers
+            .iter()
+            .enumerate()
+            .map(|(number, peer)| format!("m{number}={scheme}://{peer}"))
+            .collect::<Vec<_>>()
+            .join(",");
         let starts = peers.iter().zip(&clients).enumerate().map(|(number, (peer, client))| {
             let peer = format!("{scheme}://{peer}");
             let client = format!("{scheme}://{client}");
@@ -73,10 +79,22 @@ impl Etcd {
                 ("log-level", "error"),
             ]
             .map(|(name, value)| format!("--{name}={value}"));
-            Launch { host: HOSTS[number], arguments: [&arguments[..], &files[..]].concat(), log: dir.join(format!("{name}.log")) }
+            Launch {
+                host: HOSTS[number],
+                arguments: [&arguments[..], &files[..]].concat(),
+                log: dir.join(format!("{name}.log")),
+            }
         });
         let starts = starts.collect();
-        let mut etcd = Self { members: Vec::new(), programs: programs.to_owned(), starts, namespaces, clients, trust, _ports: ports };
+        let mut etcd = Self {
+            members: Vec::new(),
+            programs: programs.to_owned(),
+            starts,
+            namespaces,
+            clients,
+            trust,
+            _ports: ports,
+        };
         etcd.restart().await;
         etcd
     }
@@ -85,7 +103,8 @@ impl Etcd {
     pub(crate) async fn restart(&mut self) {
         self.members.clear();
         for Launch { host, arguments, log } in &self.starts {
-            self.members.push(Peer::run(self.namespaces.build_command(host, &self.programs.join("etcd")).args(arguments), log));
+            self.members
+                .push(Peer::run(self.namespaces.build_command(host, &self.programs.join("etcd")).args(arguments), log));
         }
         self.elected().await;
     }
@@ -130,7 +149,8 @@ impl Etcd {
 
     /// Makes a connection that opens at its first call.
     fn channel(&self, address: SocketAddr) -> Channel {
-        let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address").timeout(Duration::from_secs(30));
+        let endpoint =
+            Endpoint::from_shared(format!("http://{address}")).expect("an address").timeout(Duration::from_secs(30));
         let trust = self.trust.clone();
         endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
             let trust = trust.clone();
@@ -139,17 +159,21 @@ impl Etcd {
                 stream.set_nodelay(true)?;
                 Ok::<_, std::io::Error>(match trust {
                     None => TokioIo::new(Either::Left(stream)),
-                    Some(trust) => TokioIo::new(Either::Right(trust.connect(ServerName::from(address.ip()), stream).await?)),
+                    Some(trust) => {
+                        TokioIo::new(Either::Right(trust.connect(ServerName::from(address.ip()), stream).await?))
+                    }
                 })
             }
         }))
     }
 }
 
-/// Writes a CA and one certificate for all members to files. Returns a client's side of TLS, and the arguments that name the files to etcd.
+/// Writes a CA and one certificate for all members to files. Returns a client's side of TLS, and the arguments that
+/// name the files to etcd.
 fn certificates(dir: &Path, members: &[SocketAddr]) -> (Option<TlsConnector>, Vec<String>) {
     let authority = rcgen::KeyPair::generate().expect("a key");
-    // The CA needs its own name. By default it would have the same name as the members' certificate, which would then look self-signed.
+    // The CA needs its own name. By default it would have the same name as the members' certificate, which would then
+    // look self-signed.
     let mut parameters = rcgen::CertificateParams::new(Vec::new()).expect("parameters");
     parameters.distinguished_name.push(rcgen::DnType::CommonName, "bench-peers CA");
     parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -157,8 +181,13 @@ fn certificates(dir: &Path, members: &[SocketAddr]) -> (Option<TlsConnector>, Ve
     let issuer = rcgen::Issuer::new(parameters, authority);
     let key = rcgen::KeyPair::generate().expect("a key");
     let names: Vec<_> = members.iter().map(|member| member.ip().to_string()).collect();
-    let certificate = rcgen::CertificateParams::new(names).expect("names").signed_by(&key, &issuer).expect("a certificate");
-    let files = [("ca.pem", authority_certificate.pem()), ("member.pem", certificate.pem()), ("member.key", key.serialize_pem())];
+    let certificate =
+        rcgen::CertificateParams::new(names).expect("names").signed_by(&key, &issuer).expect("a certificate");
+    let files = [
+        ("ca.pem", authority_certificate.pem()),
+        ("member.pem", certificate.pem()),
+        ("member.key", key.serialize_pem()),
+    ];
     for (name, text) in &files {
         std::fs::write(dir.join(name), text).expect("a file");
     }
@@ -174,7 +203,9 @@ fn certificates(dir: &Path, members: &[SocketAddr]) -> (Option<TlsConnector>, Ve
     ]
     .map(|(name, value)| format!("--{name}={value}"));
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(authority_certificate.pem().as_bytes()).expect("a certificate")).expect("a root");
+    roots
+        .add(CertificateDer::from_pem_slice(authority_certificate.pem().as_bytes()).expect("a certificate"))
+        .expect("a root");
     // If etcd knows a CA, it demands a certificate from its clients.
     let chain = vec![certificate.der().clone()];
     let own = PrivateKeyDer::try_from(member_key).expect("a key");
@@ -217,7 +248,8 @@ impl Client {
         let first = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         // The watch ends with the stream of requests, so the stream must stay open.
         let requests = futures::StreamExt::chain(futures::stream::iter([first]), futures::stream::pending());
-        let mut replies = WatchClient::new(self.channel(number)).watch(requests).await.expect("a watch of etcd").into_inner();
+        let mut replies =
+            WatchClient::new(self.channel(number)).watch(requests).await.expect("a watch of etcd").into_inner();
         let confirmed = replies.message().await.expect("an answer").is_some_and(|reply| reply.created);
         assert!(confirmed, "etcd did not open the watch");
         replies

@@ -18,11 +18,13 @@ use crate::{
     report::{By, NEVER, Row, Section},
 };
 
-/// A write that was forwarded to the old leader may wait for many seconds. Giving it up early shows the election, and not that timeout.
+/// A write that was forwarded to the old leader may wait for many seconds. Giving it up early shows the election, and
+/// not that timeout.
 const ATTEMPT: Duration = Duration::from_millis(100);
 /// A longer time without an acknowledged write is a pause.
 const GAP_MAX: Duration = Duration::from_millis(500);
-/// After a partial fault, writes may work for a while, or between two slow syncs. They have recovered after this long without a pause.
+/// After a partial fault, writes may work for a while, or between two slow syncs. They have recovered after this long
+/// without a pause.
 const STEADY_FOR: Duration = Duration::from_secs(7);
 const GIVE_UP_AFTER: Duration = Duration::from_secs(30);
 /// Partial faults take long to measure.
@@ -41,7 +43,8 @@ pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
     let mut rounds = Vec::new();
     for round in 1..=plan.rounds {
         let mut rows = Vec::new();
-        for (fault, case) in FAULTS.into_iter().filter(|(fault, _)| !fault.is_partial() || round <= PARTIAL_ROUNDS_MAX) {
+        for (fault, case) in FAULTS.into_iter().filter(|(fault, _)| !fault.is_partial() || round <= PARTIAL_ROUNDS_MAX)
+        {
             for (system, pause) in measure_all_systems(plan, &namespaces, fault).await {
                 said(&format!("failover, round {round}, {case}, {system}: {pause:.2?}"));
                 let p50_us = Some(pause.map_or(NEVER, |pause| pause.as_secs_f64() * 1e6));
@@ -52,15 +55,20 @@ pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
     }
 
     let note = format!(
-        "Three nodes with TLS and default settings. One writer at a follower gives up each attempt after {ATTEMPT:?}. The time runs from the \
-         fault to the end of the last pause; \"never\" means not within {GIVE_UP_AFTER:?}. The last four faults get at most \
-         {PARTIAL_ROUNDS_MAX} rounds. With dropped large packets, values have {LARGE_VALUE_BYTES} bytes. The last row is the time to write \
-         {IMPORT_VALUES} values of {IMPORT_VALUE_BYTES} bytes at the leader, without an election: one `secret import`, or one put each."
+        "Three nodes with TLS and default settings. One writer at a follower gives up each attempt after \
+         {ATTEMPT:?}. The time runs from the fault to the end of the last pause; \"never\" means not within \
+         {GIVE_UP_AFTER:?}. The last four faults get at most {PARTIAL_ROUNDS_MAX} rounds. With dropped large \
+         packets, values have {LARGE_VALUE_BYTES} bytes. The last row is the time to write {IMPORT_VALUES} values \
+         of {IMPORT_VALUE_BYTES} bytes at the leader, without an election: one `secret import`, or one put each."
     );
     Section::of("Pause in writes", &note, By::Median, "etcd", &rounds).with_ratios_to(OTHER_ETCD)
 }
 
-async fn measure_all_systems(plan: &Plan, namespaces: &Arc<Namespaces>, fault: Fault) -> Vec<(&'static str, Option<Duration>)> {
+async fn measure_all_systems(
+    plan: &Plan,
+    namespaces: &Arc<Namespaces>,
+    fault: Fault,
+) -> Vec<(&'static str, Option<Duration>)> {
     let value_bytes = if fault == Fault::LargePacketsDropped { LARGE_VALUE_BYTES } else { plan.value_bytes };
     let plan = Plan { value_bytes, ..plan.clone() };
 
@@ -77,7 +85,13 @@ async fn measure_all_systems(plan: &Plan, namespaces: &Arc<Namespaces>, fault: F
 async fn measure_etcd(plan: &Plan, namespaces: &Arc<Namespaces>, programs: &Path, fault: Fault) -> Option<Duration> {
     let scratch = plan.dir();
     let mut etcd = Etcd::start_on(namespaces.clone(), programs, scratch.path(), true).await;
-    let target = Target { namespaces, hosts: etcd.list_hosts(), leader_pid: etcd.pids()[0], programs: &plan.programs, scratch: scratch.path() };
+    let target = Target {
+        namespaces,
+        hosts: etcd.list_hosts(),
+        leader_pid: etcd.pids()[0],
+        programs: &plan.programs,
+        scratch: scratch.path(),
+    };
 
     if fault == Fault::SlowLinks {
         let leader = etcd.client(1);
@@ -93,7 +107,10 @@ async fn measure_etcd(plan: &Plan, namespaces: &Arc<Namespaces>, programs: &Path
     }
 
     let follower = etcd.connect_to_follower();
-    measure_pause(plan, &target, fault, async || follower.try_put(0, key(0), plan.value()).await.map_err(|error| error.to_string())).await
+    measure_pause(plan, &target, fault, async || {
+        follower.try_put(0, key(0), plan.value()).await.map_err(|error| error.to_string())
+    })
+    .await
 }
 
 async fn measure_cinnabar(plan: &Plan, namespaces: &Arc<Namespaces>, program: &Path, fault: Fault) -> Option<Duration> {
@@ -101,15 +118,24 @@ async fn measure_cinnabar(plan: &Plan, namespaces: &Arc<Namespaces>, program: &P
     let ours = Ours::start_empty_on(namespaces.clone(), plan, program, 1 + IMPORT_VALUES).await;
     ours.records.fill(1, &ProgressBar::hidden()).await.expect("a secret");
     let hosts = ours.fleet.leader_first().await.expect("a leader");
-    let target = Target { namespaces, hosts, leader_pid: ours.voters().await[0], programs: &plan.programs, scratch: scratch.path() };
+    let target = Target {
+        namespaces,
+        hosts,
+        leader_pid: ours.voters().await[0],
+        programs: &plan.programs,
+        scratch: scratch.path(),
+    };
 
     if fault == Fault::SlowLinks {
         let file = scratch.path().join("import.env").display().to_string();
-        let lines: Vec<_> = (1..=IMPORT_VALUES).map(|number| format!("{}={}\n", key(number), "v".repeat(IMPORT_VALUE_BYTES))).collect();
+        let lines: Vec<_> =
+            (1..=IMPORT_VALUES).map(|number| format!("{}={}\n", key(number), "v".repeat(IMPORT_VALUE_BYTES))).collect();
         std::fs::write(&file, lines.concat()).expect("a file");
 
         let arguments = ["--account", ours.fleet.account(), "secret", "import", bench::Records::STORE, &file];
-        let import = async { ours.fleet.run_command(&target.hosts[0], &arguments).await.inspect_err(|error| eprintln!("{error:#}")).ok() };
+        let import = async {
+            ours.fleet.run_command(&target.hosts[0], &arguments).await.inspect_err(|error| eprintln!("{error:#}")).ok()
+        };
         let took = target.strike(fault, time_import(import)).await?;
         return (ours.voters().await[0] == target.leader_pid).then_some(took);
     }
@@ -125,7 +151,12 @@ async fn time_import(import: impl Future<Output = Option<()>>) -> Option<Duratio
     Some(clock.monotonic())
 }
 
-async fn measure_pause(plan: &Plan, target: &Target<'_>, fault: Fault, write: impl AsyncFn() -> Result<(), String>) -> Option<Duration> {
+async fn measure_pause(
+    plan: &Plan,
+    target: &Target<'_>,
+    fault: Fault,
+    write: impl AsyncFn() -> Result<(), String>,
+) -> Option<Duration> {
     let attempt = async || tokio::time::timeout(ATTEMPT, write()).await.map_err(|error| error.to_string())?;
 
     // The random part keeps the fault from always falling on the same phase of the heartbeat.

@@ -1,4 +1,5 @@
-//! Measures how much memory and disk stored secrets take, how long a restart with them takes, and how they slow down writes.
+//! Measures how much memory and disk stored secrets take, how long a restart with them takes, and how they slow down
+//! writes.
 
 use std::{path::Path, time::Duration};
 
@@ -52,7 +53,8 @@ pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Vec<Section> {
             rounds.push(writes::measure_ours(plan, &cluster, &name_size(stored), &WRITERS, Some(stored)).await);
         }
     }
-    let note = "Cinnabar alone, when it is idle after that restart. Each write goes to a secret that is chosen at random. Server cpu is that of all three nodes.";
+    let note = "Cinnabar alone, when it is idle after that restart. Each write goes to a secret that is chosen at \
+         random. Server cpu is that of all three nodes.";
     let smallest = name_size(plan.stored.iter().copied().min().unwrap_or_default());
     sections.push(Section::of("Durable writes to a filled cluster", note, By::Rate, &smallest, &rounds));
     sections
@@ -70,7 +72,8 @@ async fn measure_others(plan: &Plan, stored: u32, said: &impl Fn(&str)) -> Vec<F
     all
 }
 
-/// Waits for the work that follows a start, such as a snapshot file. It would be counted as the cost of the first few writes.
+/// Waits for the work that follows a start, such as a snapshot file. It would be counted as the cost of the first few
+/// writes.
 pub(crate) async fn wait_until_idle(span: Duration, pids: &[u32]) {
     let clock = RealClock::new();
     for _ in 0..IDLE_TRIES {
@@ -99,7 +102,8 @@ fn summarise(plan: &Plan, stored: u32, all: &[Footprint]) -> [Section; 2] {
         ]
     });
     let title = format!("{} secrets of {} bytes, for each node", stored, plan.value_bytes);
-    let note = "Resident memory of the process, and what is allocated on the disk for all of its files, empty space that was preallocated included. One round.";
+    let note = "Resident memory of the process, and what is allocated on the disk for all of its files, empty space that \
+         was preallocated included. One round.";
     let room = Section::of(&title, note, By::Bytes, "etcd", &[rows.collect()]);
     let rows = all.iter().map(|footprint| Row {
         case: "start to ready".to_owned(),
@@ -109,7 +113,8 @@ fn summarise(plan: &Plan, stored: u32, all: &[Footprint]) -> [Section; 2] {
         p50_us: Some(footprint.restart_us),
         ..Row::default()
     });
-    let note = "From starting the killed processes, all at once, to a leader that answers; files come from the system's cache. One round.";
+    let note = "From starting the killed processes, all at once, to a leader that answers; files come from the system's \
+         cache. One round.";
     (room, Section::of(&format!("Restart with {stored} secrets"), note, By::Median, "etcd", &[rows.collect()])).into()
 }
 
@@ -156,7 +161,14 @@ async fn redis(plan: &Plan, stored: u32) -> Footprint {
     redis.restart().await;
     let restart_us = (clock.monotonic() - began).as_secs_f64() * 1e6;
     let memory_after = resident_bytes(&redis.pids()) as f64;
-    Footprint { system: "Redis", promise: "one node, plain text, a log synced once a second", memory, disk, restart_us, memory_after }
+    Footprint {
+        system: "Redis",
+        promise: "one node, plain text, a log synced once a second",
+        memory,
+        disk,
+        restart_us,
+        memory_after,
+    }
 }
 
 async fn ours(ours: &mut Ours, system: &'static str) -> Footprint {

@@ -1,4 +1,5 @@
-//! Measures writes and reads with a token over HTTPS, beside Vault. `wrk` sends all requests, in HTTP/1.1 with keep-alive.
+//! Measures writes and reads with a token over HTTPS, beside Vault. `wrk` sends all requests, in HTTP/1.1 with
+//! keep-alive.
 
 use std::{net::SocketAddr, path::Path, time::Duration};
 
@@ -52,14 +53,21 @@ struct Load {
 }
 
 impl Load {
-    fn read(system: &str, promise: &'static str, pids: &[u32], (address, path): (SocketAddr, &str), header: &str) -> Self {
+    fn read(
+        system: &str,
+        promise: &'static str,
+        pids: &[u32],
+        (address, path): (SocketAddr, &str),
+        header: &str,
+    ) -> Self {
         let system = system.to_owned();
         let path = path.to_owned();
         let header = header.to_owned();
         Self { system, promise, pids: pids.to_vec(), address, path, header, script: String::new() }
     }
 
-    /// Makes each request write to the next key, whose number is appended to the URL. `body` has `VALUE` in place of the value.
+    /// Makes each request write to the next key, whose number is appended to the URL. `body` has `VALUE` in place of
+    /// the value.
     fn write(self, plan: &Plan, method: &str, body: &str) -> Self {
         let body = body.replace("VALUE", "%s%012d");
         let fill = plan.value_bytes.saturating_sub(12);
@@ -71,8 +79,15 @@ impl Load {
         Self { script, ..self }
     }
 
-    /// With its recommended timing, Vault can lose its leader when the load takes all cores. Such a run is repeated at the new leader.
-    async fn measure_vault(&self, plan: &Plan, callers: u32, vault: &mut Vault, said: &impl Fn(&str)) -> Result<Row, String> {
+    /// With its recommended timing, Vault can lose its leader when the load takes all cores. Such a run is repeated at
+    /// the new leader.
+    async fn measure_vault(
+        &self,
+        plan: &Plan,
+        callers: u32,
+        vault: &mut Vault,
+        said: &impl Fn(&str),
+    ) -> Result<Row, String> {
         for _ in 1..VAULT_ATTEMPTS {
             match self.measure(plan, callers, vault.find_active().await).await {
                 Err(output) => said(&format!("repeating a run in which Vault failed requests:\n{output}")),
@@ -87,15 +102,22 @@ impl Load {
         let dir = plan.dir();
         let script = dir.path().join("load.lua");
         let (name, token) = self.header.split_once(": ").expect("a header");
-        std::fs::write(&script, format!("wrk.headers['{name}'] = '{token}'\n{}{SUMMARY}", self.script)).expect("a file");
+        std::fs::write(&script, format!("wrk.headers['{name}'] = '{token}'\n{}{SUMMARY}", self.script))
+            .expect("a file");
         let mut wrk = tokio::process::Command::from(command(&plan.programs.join("wrk")));
         // The time includes the TLS handshakes, which can take Vault a second for 64 callers on a busy machine.
         let seconds = plan.duration.max(Duration::from_secs(2)).as_secs();
         wrk.args(["-t1", &format!("-c{callers}"), &format!("-d{seconds}s"), "-H", "Content-Type: application/json"]);
         wait_until_idle(Duration::from_millis(200), &self.pids).await;
         let before = coarse_processor_time(&self.pids);
-        let output =
-            wrk.arg("-s").arg(script).arg(format!("https://{address}{}", self.path)).kill_on_drop(true).output().await.expect("wrk starts");
+        let output = wrk
+            .arg("-s")
+            .arg(script)
+            .arg(format!("https://{address}{}", self.path))
+            .kill_on_drop(true)
+            .output()
+            .await
+            .expect("wrk starts");
         let spent = coarse_processor_time(&self.pids).saturating_sub(before);
         let text = String::from_utf8_lossy(&output.stdout);
         let summary = serde_json::from_str::<Summary>(text.lines().last().unwrap_or_default()).ok();
@@ -124,10 +146,16 @@ pub(crate) async fn measure(plan: &Plan, program: &Path, said: &impl Fn(&str)) -
     let header = format!("X-Vault-Token: {}", vault.token);
     let first = kv.clone() + &key(0);
     let any = key(0).replace('0', "");
-    let in_vault = |system, promise, path: &str| Load::read(system, promise, &vault.pids(), (vault.address, path), &header);
-    let systems = [(VAULT, "token and policy checked, encrypted; no audit device"), (AUDITED_VAULT, "the same, with a file audit device")];
+    let in_vault =
+        |system, promise, path: &str| Load::read(system, promise, &vault.pids(), (vault.address, path), &header);
+    let systems = [
+        (VAULT, "token and policy checked, encrypted; no audit device"),
+        (AUDITED_VAULT, "the same, with a file audit device"),
+    ];
     let mut reads: Vec<_> = systems.iter().map(|(system, promise)| in_vault(system, promise, &first)).collect();
-    let write = |(system, promise)| in_vault(system, promise, &(kv.clone() + &any)).write(plan, "POST", r#"{"data":{"value":"VALUE"}}"#);
+    let write = |(system, promise)| {
+        in_vault(system, promise, &(kv.clone() + &any)).write(plan, "POST", r#"{"data":{"value":"VALUE"}}"#)
+    };
     let mut writes = Vec::from(systems.map(write));
 
     let mut clusters = Vec::new();
@@ -137,7 +165,13 @@ pub(crate) async fn measure(plan: &Plan, program: &Path, said: &impl Fn(&str)) -
         let leader = ours.fleet.address(&ours.fleet.leader_first().await.expect("a leader")[0]).expect("an address");
         let path = format!("/client/v4/accounts/{}/secrets_store/stores/bench/secrets/{any}", ours.fleet.account());
         let header = format!("Authorization: Bearer {}", ours.fleet.token().expect("a token"));
-        let load = Load::read(system, "token and role checked, encrypted, audited", &ours.voters().await, (leader, &path), &header);
+        let load = Load::read(
+            system,
+            "token and role checked, encrypted, audited",
+            &ours.voters().await,
+            (leader, &path),
+            &header,
+        );
         writes.push(load.write(plan, "PATCH", r#"{"value":"VALUE"}"#));
         clusters.push((system, ours));
     }
@@ -157,13 +191,24 @@ pub(crate) async fn measure(plan: &Plan, program: &Path, said: &impl Fn(&str)) -
         let header = format!("Authorization: Bearer {}", *token);
         reads.push(Load::read(system, promise, &pids, (address, &path), &header));
         let header = format!("X-Vault-Token: {}", *token);
-        reads.extend(vault_api.map(|address| Load::read("cinnabar, Vault API", promise, &pids, (address, &first), &header)));
+        reads.extend(
+            vault_api.map(|address| Load::read("cinnabar, Vault API", promise, &pids, (address, &first), &header)),
+        );
     }
     let reads = measure_rounds(plan, &reads, &mut vault, &|text| said(&format!("https reads, {text}"))).await;
 
-    let note = format!("Three nodes, fsync on. `wrk` writes {} keys in turn at the leader, through KV version 2 or REST.", plan.keys);
+    let note = format!(
+        "Three nodes, fsync on. `wrk` writes {} keys in turn at the leader, through KV version 2 or REST.",
+        plan.keys
+    );
     let writes = Section::of("Writes over HTTPS", &note, By::Rate, VAULT, &writes);
-    let reads = Section::of("Reads over HTTPS", "`wrk` reads one key, at Vault's active node or at an edge.", By::Rate, VAULT, &reads);
+    let reads = Section::of(
+        "Reads over HTTPS",
+        "`wrk` reads one key, at Vault's active node or at an edge.",
+        By::Rate,
+        VAULT,
+        &reads,
+    );
     [writes, reads].map(|section| section.with_ratios_to(AUDITED_VAULT))
 }
 
@@ -176,7 +221,10 @@ async fn add_imported_secret(ours: &Ours, value: &str) {
     client.create_store(v1::CreateStoreRequest { account, name, ..Default::default() }).await.expect("a store");
     let value = serde_json::json!({ "value": value }).to_string().into();
     let secrets = vec![v1::NewSecret { name: key(0), value, scopes: vec!["workers".into()], ..Default::default() }];
-    client.create_secrets(v1::CreateSecretsRequest { store: Some(store.clone()), secrets, ..Default::default() }).await.expect("a secret");
+    client
+        .create_secrets(v1::CreateSecretsRequest { store: Some(store.clone()), secrets, ..Default::default() })
+        .await
+        .expect("a secret");
     let consumer = ours.records.request(0).consumer;
     let name = types::name_store_binding(&store.store);
     let target = Some(v1::bind_request::Target::Store(store));

@@ -1,13 +1,18 @@
-//! Compares Cinnabar with Vault, etcd and Redis. The systems run one after another on this machine, with the same data. The callers are the
-//! same too: `wrk` over HTTPS, and otherwise tasks in this process. `scripts/bench-peers` starts the comparison, and
-//! `docs/internals/benchmarks.md` explains it.
+//! Compares Cinnabar with Vault, etcd and Redis. The systems run one after another on this machine, with the same data.
+//! The callers are the same too: `wrk` over HTTPS, and otherwise tasks in this process. `scripts/bench-peers` starts
+//! the comparison, and `docs/internals/benchmarks.md` explains it.
 //!
 //! **Invariants**
 //! 1. No server outlives its handle: dropping the handle kills the process by its id.
-//! 2. A caller does the same with every system: it sends a request, waits for the reply, checks the value's length, and takes the time.
+//! 2. A caller does the same with every system: it sends a request, waits for the reply, checks the value's length, and
+//!    takes the time.
 //! 3. The figures of a system stand beside what it promises when it answers.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "this is a program on a terminal")]
-#![allow(clippy::expect_used, clippy::panic, reason = "this is a measurement: what fails ends it where it stands, and says so")]
+#![allow(
+    clippy::expect_used,
+    clippy::panic,
+    reason = "this is a measurement: what fails ends it where it stands, and says so"
+)]
 
 mod callers;
 mod edge_memory;
@@ -110,7 +115,10 @@ fn main() -> ExitCode {
     runtime::tls::install_provider();
     let arguments = Arguments::parse();
     if cfg!(debug_assertions) && !arguments.quick {
-        eprintln!("This is a debug build: its figures say nothing. Run scripts/bench-peers, which makes a release build, or add --quick.");
+        eprintln!(
+            "This is a debug build: its figures say nothing. Run scripts/bench-peers, which makes a release \
+             build, or add --quick."
+        );
         return ExitCode::from(2);
     }
     if arguments.own_network {
@@ -184,7 +192,8 @@ fn main() -> ExitCode {
 
 /// Waits for a signal that asks the program to end.
 async fn interrupted() {
-    let mut signals = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()].map(|kind| signal(kind).expect("a signal"));
+    let mut signals = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()]
+        .map(|kind| signal(kind).expect("a signal"));
     let [interrupt, terminate, hangup] = &mut signals;
     tokio::select! {
         _ = interrupt.recv() => {}

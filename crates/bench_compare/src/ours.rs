@@ -1,4 +1,5 @@
-//! Runs a cluster of Cinnabar with three voters and perhaps an edge, each in a process of its own, and has callers for the edge.
+//! Runs a cluster of Cinnabar with three voters and perhaps an edge, each in a process of its own, and has callers for
+//! the edge.
 
 use std::{path::Path, sync::Arc};
 
@@ -41,7 +42,8 @@ impl Ours {
     pub(crate) async fn start_empty_on(namespaces: Arc<Namespaces>, plan: &Plan, program: &Path, secrets: u32) -> Self {
         let fleet = Fleet::start_on(namespaces, program, &plan.data, 3).await.expect("three voters");
         let operator = fleet.client(&fleet.leader_first().await.expect("a leader"), 1).expect("a client");
-        let records = Records::begin(operator, fleet.account().to_owned(), secrets, plan.value_bytes).await.expect("a store");
+        let records =
+            Records::begin(operator, fleet.account().to_owned(), secrets, plan.value_bytes).await.expect("a store");
         Self { fleet, records: records.without_comments() }
     }
 
@@ -66,7 +68,8 @@ impl Ours {
 
     /// Makes a reader that speaks gRPC at the edge's socket.
     pub(crate) fn reader(&self, connections: u32) -> Reader {
-        let client = Client::new(Config::unix(self.fleet.socket(EDGE)).connections(connections as usize)).expect("a client");
+        let client =
+            Client::new(Config::unix(self.fleet.socket(EDGE)).connections(connections as usize)).expect("a client");
         Reader { client, records: self.records.clone() }
     }
 }
@@ -85,7 +88,8 @@ impl Reader {
     }
 }
 
-/// One caller's connection to the edge's socket, which speaks HTTP/1.1. The client is hyper, on which most Rust programs build.
+/// One caller's connection to the edge's socket, which speaks HTTP/1.1. The client is hyper, on which most Rust
+/// programs build.
 pub(crate) struct PlainHttp {
     sender: http1::SendRequest<Empty<Bytes>>,
     /// The path of a lookup, up to the name of the binding.
@@ -103,7 +107,10 @@ impl PlainHttp {
 
     /// Looks up one key and returns the length of its value.
     pub(crate) async fn get(&mut self, number: u32) -> usize {
-        let request = Request::get(format!("{}{}", self.prefix, key(number))).header(HOST, "edge").body(Empty::new()).expect("a request");
+        let request = Request::get(format!("{}{}", self.prefix, key(number)))
+            .header(HOST, "edge")
+            .body(Empty::new())
+            .expect("a request");
         self.sender.ready().await.expect("the connection is open");
         let answer = self.sender.send_request(request).await.expect("an answer");
         assert!(answer.status().is_success(), "a lookup was answered with {}", answer.status());

@@ -68,7 +68,11 @@ impl Plan {
 
     /// Lists the name and the program of each build of Cinnabar.
     pub(crate) fn builds(&self) -> impl Iterator<Item = (&'static str, &Path)> {
-        self.beside.as_deref().map(|program| (OTHER_CINNABAR, program)).into_iter().chain([("cinnabar", self.cinnabar.as_path())])
+        self.beside
+            .as_deref()
+            .map(|program| (OTHER_CINNABAR, program))
+            .into_iter()
+            .chain([("cinnabar", self.cinnabar.as_path())])
     }
 
     pub(crate) fn value(&self) -> Vec<u8> {

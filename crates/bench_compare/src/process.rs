@@ -25,7 +25,10 @@ impl Peer {
     }
 
     pub(crate) fn run(command: &mut Command, log: &Path) -> Self {
-        Self(Process::start(command, log, None).unwrap_or_else(|error| panic!("cannot start {:?}: {error}", command.get_program())))
+        Self(
+            Process::start(command, log, None)
+                .unwrap_or_else(|error| panic!("cannot start {:?}: {error}", command.get_program())),
+        )
     }
 
     pub(crate) fn pid(&self) -> u32 {

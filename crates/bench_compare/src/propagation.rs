@@ -1,5 +1,5 @@
-//! Measures the time from a put until everyone who waits for it has it: the watchers of etcd, or our edges. The next put begins when all of
-//! them have seen the last one.
+//! Measures the time from a put until everyone who waits for it has it: the watchers of etcd, or our edges. The next
+//! put begins when all of them have seen the last one.
 
 use std::{
     path::Path,
@@ -25,7 +25,8 @@ use crate::{
     report::{By, Row, Section},
 };
 
-/// This directory is in memory. Real edges would each have a disk of their own, but here a hundred of them would have to share one.
+/// This directory is in memory. Real edges would each have a disk of their own, but here a hundred of them would have
+/// to share one.
 const MEMORY: &str = "/dev/shm";
 /// This many puts come before those that are timed.
 const WARM_UP: u32 = 10;
@@ -47,11 +48,13 @@ pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
         }
         rounds.push(rows);
     }
-    let note = "Three nodes, fsync on. From sending a put to each watcher having its event, or to each edge; all watchers and edges are in the process of the \
-                callers, each with its own connection. A watcher keeps nothing. An edge checks each change against the chain and its signature (*verified*, in \
-                memory), makes it durable in its own log, and only then shows it: *readable* is durable there. A hundred edges share the cores, and one disk \
-                that a hundred real ones would not: so once on the disk and once with their data in memory. Server cpu is that of the three nodes for one put; caller cpu that of this process: \
-                the writer, and all watchers or edges.";
+    let note = "Three nodes, fsync on. From sending a put to each watcher having its event, or to each edge; all \
+         watchers and edges are in the process of the callers, each with its own connection. A watcher keeps \
+         nothing. An edge checks each change against the chain and its signature (*verified*, in memory), makes it \
+         durable in its own log, and only then shows it: *readable* is durable there. A hundred edges share the \
+         cores, and one disk that a hundred real ones would not: so once on the disk and once with their data in \
+         memory. Server cpu is that of the three nodes for one put; caller cpu that of this process: the writer, \
+         and all watchers or edges.";
     Section::of("From a put to those who wait for it", note, By::Median, "etcd", &rounds)
 }
 
@@ -90,7 +93,8 @@ impl Spent {
 
     /// Returns the time used since then, divided by the number of puts.
     fn by_each(self, puts: u32) -> Cost {
-        let each = |now: Duration, then: Duration| now.saturating_sub(then).as_secs_f64() * 1e6 / f64::from(puts.max(1));
+        let each =
+            |now: Duration, then: Duration| now.saturating_sub(then).as_secs_f64() * 1e6 / f64::from(puts.max(1));
         Cost { servers: each(coarse_processor_time(&self.pids), self.servers), own: each(processor_time(), self.own) }
     }
 }
@@ -126,7 +130,8 @@ async fn watched(plan: &Plan, watchers: u32) -> Row {
         }
         sent.store(u64::try_from(clock.monotonic().as_nanos()).expect("an uptime"), Ordering::Release);
         writer.put(0, key(0), plan.value()).await;
-        let all = tokio::time::timeout(TIMEOUT, seen.acquire_many(watchers)).await.expect("every watcher sees every put");
+        let all =
+            tokio::time::timeout(TIMEOUT, seen.acquire_many(watchers)).await.expect("every watcher sees every put");
         all.expect("an open semaphore").forget();
     }
     let cost = spent.by_each(plan.puts);
@@ -159,6 +164,12 @@ async fn followed(plan: &Plan, count: u32, data: &Path, where_to: &str) -> [Row;
     let checked = "TLS, encrypted; checked against chain and signature";
     [
         row(count, format!("cinnabar, verified, {where_to}"), checked, &verified, cost),
-        row(count, format!("cinnabar, readable, {where_to}"), &format!("{checked}, durable at the edge"), &readable, cost),
+        row(
+            count,
+            format!("cinnabar, readable, {where_to}"),
+            &format!("{checked}, durable at the edge"),
+            &readable,
+            cost,
+        ),
     ]
 }

@@ -66,12 +66,14 @@ pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> [Section; 2] {
     }
     let keys = plan.keys;
     let note = format!(
-        "{keys} keys in turn. Redis, frames and plain HTTP: a connection for each caller. Over HTTP/2, callers share {CONNECTIONS} connections."
+        "{keys} keys in turn. Redis, frames and plain HTTP: a connection for each caller. Over HTTP/2, callers \
+         share {CONNECTIONS} connections."
     );
     let unary = Section::of("Point reads, one at a time", &note, By::Rate, "Redis", &unary);
     let note = format!(
-        "{keys} keys in turn, {DEPTH} on their way for each caller; the next {DEPTH} go when all have come. Times are those of {DEPTH} together. Redis: one \
-         pipeline of {DEPTH}. etcd, which has no such call: {DEPTH} calls at once."
+        "{keys} keys in turn, {DEPTH} on their way for each caller; the next {DEPTH} go when all have come. Times \
+         are those of {DEPTH} together. Redis: one pipeline of {DEPTH}. etcd, which has no such call: {DEPTH} \
+         calls at once."
     );
     [unary, Section::of("Point reads, pipelined", &note, By::Rate, "Redis", &pipelined)]
 }
@@ -213,7 +215,8 @@ async fn our_reads(plan: &Plan, system: &str, program: &Path) -> (Vec<Row>, Vec<
             connections.push(Arc::new(Mutex::new(PlainHttp::open(&ours).await)));
         }
         let promise = "UNIX socket, HTTP/1.1; caller, binding and scope checked, value decrypted";
-        let case = Case { case: people(readers, "caller"), system: &format!("{system}, plain HTTP"), promise, pids: &pids };
+        let case =
+            Case { case: people(readers, "caller"), system: &format!("{system}, plain HTTP"), promise, pids: &pids };
         let row = case.measure(plan, |span| {
             all_at_once(span, readers, 1, |number| {
                 let connection = connections[number as usize].clone();

@@ -14,8 +14,8 @@ pub(crate) struct Redis {
 }
 
 impl Redis {
-    /// Starts Redis with its socket in `dir`. With `durable` it keeps a log and syncs it once a second, as is usual. Otherwise it keeps
-    /// nothing on disk.
+    /// Starts Redis with its socket in `dir`. With `durable` it keeps a log and syncs it once a second, as is usual.
+    /// Otherwise it keeps nothing on disk.
     pub(crate) async fn start(programs: &Path, dir: &Path, durable: bool) -> Self {
         let socket = dir.join("redis.sock");
         let arguments = [

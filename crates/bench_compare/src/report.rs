@@ -1,4 +1,5 @@
-//! The results of the comparison. A report has sections, and a section has rows. Each row has its ratio to the section's reference system.
+//! The results of the comparison. A report has sections, and a section has rows. Each row has its ratio to the
+//! section's reference system.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -92,7 +93,8 @@ pub(crate) struct Section {
 }
 
 impl Section {
-    /// Computes the medians over the rounds for each case and system, and their ratios. A row may be missing in some rounds.
+    /// Computes the medians over the rounds for each case and system, and their ratios. A row may be missing in some
+    /// rounds.
     pub(crate) fn of(title: &str, note: &str, by: By, reference: &str, rounds: &[Vec<Row>]) -> Self {
         let mut groups: Vec<Vec<Row>> = Vec::new();
         for row in rounds.iter().flatten() {
@@ -110,7 +112,8 @@ impl Section {
                 own.zip(compared).map(|(own, compared)| own / compared).filter(|ratio| ratio.is_normal())
             };
             row.ratio = ratio(figure(row), compared.and_then(figure));
-            row.p99_ratio = (by == By::Median).then(|| ratio(row.p99_us, compared.and_then(|compared| compared.p99_us))).flatten();
+            row.p99_ratio =
+                (by == By::Median).then(|| ratio(row.p99_us, compared.and_then(|compared| compared.p99_us))).flatten();
         }
         // Sort by case, in the order in which the cases first appeared. Within a case, the systems keep their order.
         let mut cases: Vec<String> = Vec::new();
@@ -127,7 +130,8 @@ impl Section {
     pub(crate) fn with_ratios_to(mut self, system: &str) -> Self {
         let references: Vec<Row> = self.rows.iter().filter(|row| row.system == system).cloned().collect();
         for row in &mut self.rows {
-            let compared = references.iter().find(|other| other.case == row.case).and_then(|other| self.by.figure(other));
+            let compared =
+                references.iter().find(|other| other.case == row.case).and_then(|other| self.by.figure(other));
             if let Some((own, compared)) = self.by.figure(row).zip(compared).filter(|(_, compared)| *compared > 0.0) {
                 row.other_ratios.insert(system.to_owned(), own / compared);
             }
@@ -177,7 +181,8 @@ impl Report {
         serde_json::to_string_pretty(self).expect("text and numbers")
     }
 
-    /// Writes Markdown with a list of the facts and a table for each section. Columns that are empty in all rows are left out.
+    /// Writes Markdown with a list of the facts and a table for each section. Columns that are empty in all rows are
+    /// left out.
     pub(crate) fn markdown(&self) -> String {
         let mut text = String::from("# Cinnabar beside Vault, etcd and Redis\n\n");
         for Fact { name, fact } in &self.setup {
@@ -211,7 +216,9 @@ fn table(section: &Section) -> String {
     let used: Vec<_> = columns.iter().filter(|(_, cell)| section.rows.iter().any(|row| cell(row).is_some())).collect();
     let others: BTreeSet<&String> = section.rows.iter().flat_map(|row| row.other_ratios.keys()).collect();
     let line = |cells: Vec<String>| format!("| {} |\n", cells.join(" | "));
-    let mut text = line(used.iter().map(|(name, _)| name.clone()).chain(others.iter().map(|system| format!("to {system}"))).collect());
+    let mut text = line(
+        used.iter().map(|(name, _)| name.clone()).chain(others.iter().map(|system| format!("to {system}"))).collect(),
+    );
     text += &line(vec!["---".to_owned(); used.len() + others.len()]);
     for row in &section.rows {
         let ratios = others.iter().map(|system| row.other_ratios.get(*system).map(|ratio| format!("{ratio:.2}")));
@@ -283,8 +290,11 @@ mod tests {
     #[test]
     fn section_has_medians_by_case_and_the_ratio_of_each_to_the_reference() {
         let section = Section::of("writes", "", By::Rate, "etcd", &rounds());
-        let seen: Vec<_> =
-            section.rows.iter().map(|row| (row.case.as_str(), row.system.as_str(), row.count, row.per_second, row.ratio)).collect();
+        let seen: Vec<_> = section
+            .rows
+            .iter()
+            .map(|row| (row.case.as_str(), row.system.as_str(), row.count, row.per_second, row.ratio))
+            .collect();
         assert_eq!(
             seen,
             [
@@ -304,8 +314,11 @@ mod tests {
 
     #[test]
     fn section_without_its_reference_has_no_ratio_and_even_rounds_have_the_mean_of_the_middle() {
-        let rounds: Vec<_> =
-            rounds().into_iter().take(2).map(|round| round.into_iter().filter(|row| row.system != "etcd").collect()).collect();
+        let rounds: Vec<_> = rounds()
+            .into_iter()
+            .take(2)
+            .map(|round| round.into_iter().filter(|row| row.system != "etcd").collect())
+            .collect();
         let section = Section::of("writes", "", By::Rate, "etcd", &rounds);
         assert_eq!(section.rows.len(), 2);
         assert!(section.rows.iter().all(|row| row.ratio.is_none()));

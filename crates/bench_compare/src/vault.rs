@@ -1,5 +1,5 @@
-//! Runs three nodes of Vault as its guides for production recommend: integrated storage with the fastest Raft timing, TLS everywhere, and
-//! a token with a narrow policy.
+//! Runs three nodes of Vault as its guides for production recommend: integrated storage with the fastest Raft timing,
+//! TLS everywhere, and a token with a narrow policy.
 
 use std::{
     net::SocketAddr,
@@ -78,14 +78,21 @@ impl Vault {
         }
         until("Vault's nodes to vote", async || {
             let peers = vault.try_call(address, "operator raft list-peers")?;
-            let voters = peers["data"]["config"]["servers"].as_array().into_iter().flatten().filter(|server| server["voter"] == true);
+            let voters = peers["data"]["config"]["servers"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter(|server| server["voter"] == true);
             (voters.count() == NODES).then_some(()).ok_or_else(|| peers.to_string())
         })
         .await;
         write("policy.hcl", format!("path \"{MOUNT}/data/*\" {{ capabilities = [\"read\", \"create\", \"update\"] }}"));
         vault.call(address, "policy write bench policy.hcl").await;
         vault.call(address, &format!("kv put {MOUNT}/bench/{} value={value}", key(0))).await;
-        vault.token = vault.call(address, "token create -policy=bench").await["auth"]["client_token"].as_str().expect("a token").to_owned();
+        vault.token = vault.call(address, "token create -policy=bench").await["auth"]["client_token"]
+            .as_str()
+            .expect("a token")
+            .to_owned();
         vault
     }
 
@@ -97,7 +104,10 @@ impl Vault {
     pub(crate) async fn find_active(&mut self) -> SocketAddr {
         self.address = until("an active node of Vault", async || {
             let status = self.try_call(self.address, "status")?;
-            status["leader_address"].as_str().and_then(|url| url.strip_prefix("https://")?.parse().ok()).ok_or_else(|| status.to_string())
+            status["leader_address"]
+                .as_str()
+                .and_then(|url| url.strip_prefix("https://")?.parse().ok())
+                .ok_or_else(|| status.to_string())
         })
         .await;
         self.address
@@ -106,7 +116,8 @@ impl Vault {
     /// Turns the audit device on or off. Its file is removed afterwards, because it grows by megabytes each second.
     pub(crate) async fn set_audit(&mut self, is_on: bool) {
         let file = self.dir.join("audit.log");
-        self.call(self.address, if is_on { "audit enable file file_path=audit.log" } else { "audit disable file" }).await;
+        self.call(self.address, if is_on { "audit enable file file_path=audit.log" } else { "audit disable file" })
+            .await;
         if !is_on {
             std::fs::remove_file(file).expect("the audit device has written");
         }
@@ -120,10 +131,19 @@ impl Vault {
     fn try_call(&mut self, address: SocketAddr, arguments: &str) -> Result<Value, String> {
         self.nodes.iter_mut().for_each(Peer::must_run);
         let url = format!("https://{address}");
-        let variables =
-            [("VAULT_ADDR", url.as_str()), ("VAULT_TOKEN", &self.root_token), ("VAULT_CACERT", "vault.pem"), ("VAULT_FORMAT", "json")];
+        let variables = [
+            ("VAULT_ADDR", url.as_str()),
+            ("VAULT_TOKEN", &self.root_token),
+            ("VAULT_CACERT", "vault.pem"),
+            ("VAULT_FORMAT", "json"),
+        ];
         let mut vault = command(&self.program);
-        vault.current_dir(&self.dir).env("HOME", &self.dir).env(NO_METADATA, "true").envs(variables).args(arguments.split(' '));
+        vault
+            .current_dir(&self.dir)
+            .env("HOME", &self.dir)
+            .env(NO_METADATA, "true")
+            .envs(variables)
+            .args(arguments.split(' '));
         let output = vault.output().expect("vault starts");
         if !output.status.success() {
             return Err(String::from_utf8_lossy(&output.stderr).into_owned());

@@ -35,8 +35,9 @@ pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
         rounds.push(rows);
     }
     let note = format!(
-        "Three nodes, each with its own folder on one disk, fsync on. Each writer writes its own key at the leader, one write at a time; writers share \
-         {CONNECTIONS} connections. Server cpu is that of all three nodes."
+        "Three nodes, each with its own folder on one disk, fsync on. Each writer writes its own key at the \
+         leader, one write at a time; writers share {CONNECTIONS} connections. Server cpu is that of all three \
+         nodes."
     );
     Section::of("Durable writes", &note, By::Rate, "etcd", &rounds).with_ratios_to("etcd, TLS").with_ratios_to(&other)
 }
@@ -63,8 +64,15 @@ async fn measure_etcd(plan: &Plan, etcd: &Etcd, system: &str, promise: &str) -> 
     rows
 }
 
-/// Measures each number of writers. With `among`, each write goes to any of that many secrets. Otherwise each writer has its own.
-pub(crate) async fn measure_ours(plan: &Plan, ours: &Ours, system: &str, writers: &[u32], among: Option<u32>) -> Vec<Row> {
+/// Measures each number of writers. With `among`, each write goes to any of that many secrets. Otherwise each writer
+/// has its own.
+pub(crate) async fn measure_ours(
+    plan: &Plan,
+    ours: &Ours,
+    system: &str,
+    writers: &[u32],
+    among: Option<u32>,
+) -> Vec<Row> {
     let pids = ours.voters().await;
     let mut rows = Vec::new();
     for &writers in writers {

@@ -1,4 +1,5 @@
-//! Runs `cinnabar dev`, a whole cluster in this process. It is for trying Cinnabar, and for developing programs against it.
+//! Runs `cinnabar dev`, a whole cluster in this process. It is for trying Cinnabar, and for developing programs against
+//! it.
 
 use std::{
     error::Error,
@@ -35,7 +36,8 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
     let out = Output::new(global);
     let clock = RealClock::new();
     let admission = if arguments.prepare { Admission::Registered } else { Admission::JoinToken };
-    let prepared = prepare::prepare_tree(&arguments.data, arguments.relays, arguments.edges, Ports::Usual, admission).map_err(failed)?;
+    let prepared = prepare::prepare_tree(&arguments.data, arguments.relays, arguments.edges, Ports::Usual, admission)
+        .map_err(failed)?;
     if arguments.vault {
         let address = prepared.enable_vault_api().map_err(failed)?;
         out.line(&format!("for Vault's clients: VAULT_ADDR=https://{address} VAULT_CACERT={}", prepared.ca.display()))?;
@@ -43,12 +45,17 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
     if arguments.prepare {
         let data = arguments.data.display();
         let others = if arguments.relays == 0 { "the edges" } else { "the relays and the edges" };
-        out.line(&format!("prepared {data}: start `cinnabar control --config {}`, then {others}", prepared.control.display()))?;
-        out.say(&format!("this cluster has no account or context yet: run `cinnabar dev --data {data}` once to create them"));
+        out.line(&format!(
+            "prepared {data}: start `cinnabar control --config {}`, then {others}",
+            prepared.control.display()
+        ))?;
+        out.say(&format!(
+            "this cluster has no account or context yet: run `cinnabar dev --data {data}` once to create them"
+        ));
         return Ok(());
     }
-    let filter =
-        runtime::text_variable("CINNABAR_LOG").unwrap_or_else(|| if global.verbose { "info".to_owned() } else { "error".to_owned() });
+    let filter = runtime::text_variable("CINNABAR_LOG")
+        .unwrap_or_else(|| if global.verbose { "info".to_owned() } else { "error".to_owned() });
     let metrics = start_telemetry(&LogConfig { format: LogFormat::Pretty, filter })?;
     let signals = process::cancelled_by_signals(process::Hangup::Ends).map_err(failed)?;
 
@@ -63,14 +70,16 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
         arguments.data.display()
     ))?;
     // Many edges take a while to join. Nothing of the user's is written yet, and the next start goes on from here.
-    let Some(started) = signals.run_until_cancelled(Box::pin(Cluster::start(prepared, metrics))).await else { return Ok(()) };
+    let Some(started) = signals.run_until_cancelled(Box::pin(Cluster::start(prepared, metrics))).await else {
+        return Ok(());
+    };
     let mut cluster = started.map_err(|error| {
         let is_taken =
             |cause: &(dyn Error + 'static)| cause.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::AddrInUse);
         let is_running = error.chain().any(is_taken);
         let hint =
-            "`cinnabar dev` appears to be running in this directory already. Use that cluster, stop it, or choose another directory with \
-             --data";
+            "`cinnabar dev` appears to be running in this directory already. Use that cluster, stop it, or choose \
+             another directory with --data";
         failed(if is_running { error.context(hint) } else { error })
     })?;
     let stays = arguments.serve || !arguments.once && std::io::stdout().is_terminal();
@@ -85,7 +94,8 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
     ended
 }
 
-/// Writes the context and proves the main job. If the cluster should stay, it then runs until `q` is pressed or the voter stops.
+/// Writes the context and proves the main job. If the cluster should stay, it then runs until `q` is pressed or the
+/// voter stops.
 async fn prove_and_stay(cluster: &mut Cluster, clock: &RealClock, out: Output, stays: bool) -> Result<(), Failure> {
     // A run that ends after the proof must not replace the context of another `dev` that may still be running.
     let in_force = if stays { save_context(cluster)? } else { false };
@@ -144,24 +154,23 @@ fn your_turn(cluster: &Cluster, in_force: bool, is_new: bool) -> String {
     let last = cluster.edges.len();
     let call = name_command(in_force);
     format!(
-        "Your turn (another terminal):\n  \
-         printf s3cret | {call} secret {write} {store}/{TRIED} --scope workers --wait\n  \
-         {call} bind worker/web {TRIED}={store}/{TRIED}\n  \
-         {call} get worker/web {TRIED} --edge edge-{last}      # the consumer's lookup\n\
-         The same over REST, for wrangler, SDKs and curl; no token is shown:\n  \
-         {call} context exec -- npx wrangler secrets-store secret list {store} --remote\n  \
-         eval \"$({call} context env)\"      # then, in this shell:\n  \
-         printf 'Authorization: Bearer %s' \"$CLOUDFLARE_API_TOKEN\" | curl -H @- --cacert \"$NODE_EXTRA_CA_CERTS\" \\\n    \
+        "Your turn (another terminal):\n  printf s3cret | {call} secret {write} {store}/{TRIED} --scope workers \
+         --wait\n  {call} bind worker/web {TRIED}={store}/{TRIED}\n  {call} get worker/web {TRIED} --edge \
+         edge-{last}      # the consumer's lookup\nThe same over REST, for wrangler, SDKs and curl; no token is \
+         shown:\n  {call} context exec -- npx wrangler secrets-store secret list {store} --remote\n  eval \
+         \"$({call} context env)\"      # then, in this shell:\n  printf 'Authorization: Bearer %s' \
+         \"$CLOUDFLARE_API_TOKEN\" | curl -H @- --cacert \"$NODE_EXTRA_CA_CERTS\" \\\n    \
          \"$CLOUDFLARE_API_BASE_URL/accounts/$CLOUDFLARE_ACCOUNT_ID/secrets_store/stores\"\n",
         store = proof::STORE,
         write = if is_new { "create" } else { "set" },
     )
 }
 
-/// Writes the context for the other commands to a file of mode 0600. If there is no current context, it becomes the current one. Returns
-/// true if it is the current context afterwards.
+/// Writes the context for the other commands to a file of mode 0600. If there is no current context, it becomes the
+/// current one. Returns true if it is the current context afterwards.
 fn save_context(cluster: &Cluster) -> Result<bool, Failure> {
-    let edges = cluster.sockets().map_err(failed)?.into_iter().map(|(name, socket)| EdgeContext { name, socket }).collect();
+    let edges =
+        cluster.sockets().map_err(failed)?.into_iter().map(|(name, socket)| EdgeContext { name, socket }).collect();
     let context = Context {
         control: cluster.control.address().to_string(),
         ca: cluster.ca_pem().map_err(failed)?,
@@ -177,7 +186,12 @@ fn save_context(cluster: &Cluster) -> Result<bool, Failure> {
 }
 
 /// Shows each change of position and obeys keys, until `q`.
-async fn watch(cluster: &mut Cluster, clock: &RealClock, out: Output, keyboard: &mut Option<Keyboard>) -> Result<(), Failure> {
+async fn watch(
+    cluster: &mut Cluster,
+    clock: &RealClock,
+    out: Output,
+    keyboard: &mut Option<Keyboard>,
+) -> Result<(), Failure> {
     let mut shown: Vec<Option<Position>> = positions(cluster);
     loop {
         let key = async {

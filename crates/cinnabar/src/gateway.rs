@@ -18,7 +18,9 @@ pub(crate) async fn run(file: &Path, edge: Option<PathBuf>) -> Result<(), Failur
     let metrics = start_telemetry(&loaded.log)?;
     loaded.doubts().iter().for_each(|doubt| tracing::warn!("{doubt}"));
     let signals = process::cancelled_by_signals(Hangup::Reloads).map_err(failed)?;
-    let edge = edge.or_else(|| runtime::variable("CINNABAR_EDGE").filter(|_| loaded.edge == GatewayConfig::default().edge).map(Into::into));
+    let edge = edge.or_else(|| {
+        runtime::variable("CINNABAR_EDGE").filter(|_| loaded.edge == GatewayConfig::default().edge).map(Into::into)
+    });
     let config = GatewayConfig { edge: edge.unwrap_or_else(|| loaded.edge.clone()), ..loaded.clone() };
     let running = gateway::run(config, metrics).await.map_err(failed)?;
     process::notify_ready(&format!("serving at http://{}", running.http));

@@ -1,6 +1,8 @@
-//! The `cinnabar` binary. It runs the servers, the Worker runner, the gateway and `dev`, and dispatches other commands to their crates.
+//! The `cinnabar` binary. It runs the servers, the Worker runner, the gateway and `dev`, and dispatches other commands
+//! to their crates.
 //!
-//! `main` parses the arguments and runs the command. A server loads its configuration, runs until it receives a signal, then drains.
+//! `main` parses the arguments and runs the command. A server loads its configuration, runs until it receives a signal,
+//! then drains.
 //!
 //! **Invariants**
 //! 1. The allocator zeroes freed memory, so libraries leave no copies of secret values in it (P2).
@@ -31,8 +33,12 @@ fn main() -> ExitCode {
     if let Err(error) = runtime::process::harden() {
         return report(&Failure::failed(format!("cannot harden the process: {error}")));
     }
-    // This must come before the first thread. Other commands leave the sockets alone, because `exec` hands them on to its program.
-    let passed = match matches!(command, Command::Edge(_) | Command::RejectClients).then(PassedSockets::from_environment).transpose() {
+    // This must come before the first thread. Other commands leave the sockets alone, because `exec` hands them on to
+    // its program.
+    let passed = match matches!(command, Command::Edge(_) | Command::RejectClients)
+        .then(PassedSockets::from_environment)
+        .transpose()
+    {
         Ok(passed) => passed.unwrap_or_default(),
         Err(error) => return report(&Failure::usage(error.to_string())),
     };
@@ -58,7 +64,8 @@ fn main() -> ExitCode {
             Command::Node(NodeCommand::Leave { config }) => Box::pin(leave::run(&global, &config)).await,
             Command::Config(command) => servers::config(&global, command),
             Command::Completion { shell } => {
-                // Write the script into memory first. The generator panics if it cannot write, and the reader of a pipe may stop early.
+                // Write the script into memory first. The generator panics if it cannot write, and the reader of a pipe
+                // may stop early.
                 let mut script = Vec::new();
                 clap_complete::generate(shell, &mut Cli::command(), "cinnabar", &mut script);
                 Output::new(&global).bytes(&script, false)
@@ -67,7 +74,9 @@ fn main() -> ExitCode {
                 recover::run(&global, recovery_key_file.as_deref(), control.zip(ca)).await
             }
             Command::Worker(WorkerCommand::Run(arguments)) => workers::run(arguments).await,
-            Command::Worker(WorkerCommand::Config { consumer, edge }) => workers::config(&global, &consumer, &edge).await,
+            Command::Worker(WorkerCommand::Config { consumer, edge }) => {
+                workers::config(&global, &consumer, &edge).await
+            }
             Command::Gateway(GatewayCommand::Run { config, edge }) => gateway::run(&config, edge).await,
             Command::Audit(command) => audit::run(&global, command).await,
             Command::Snapshot(command) => snapshot::run(&global, command).await,

@@ -1,5 +1,5 @@
-//! Does the main job once and measures it: write a secret, wait until it is live everywhere, read it where it is bound, and be rejected
-//! where it is not.
+//! Does the main job once and measures it: write a secret, wait until it is live everywhere, read it where it is bound,
+//! and be rejected where it is not.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ pub(crate) async fn prove(cluster: &Cluster, clock: &dyn Clock, mut say: impl Fn
     create_first_records(&operator, &account).await?;
 
     let started = clock.monotonic();
-    let (version, position) = write(&operator, &account, cluster.control.position()).await.context("the write failed")?;
+    let (version, position) =
+        write(&operator, &account, cluster.control.position()).await.context("the write failed")?;
     say(format_step(
         &format!("wrote {SECRET} v{version}"),
         &format!("durable at revision {}", position.revision),
@@ -71,8 +72,9 @@ pub(crate) async fn prove(cluster: &Cluster, clock: &dyn Clock, mut say: impl Fn
         match edge.get(request(UNBOUND_CONSUMER)).await {
             Err(error) if error.kind() == ErrorKind::NotBound => {}
             Err(error) => {
-                return Err(error)
-                    .with_context(|| format!("{UNBOUND_CONSUMER} was denied at {name} for a reason other than the missing binding"));
+                return Err(error).with_context(|| {
+                    format!("{UNBOUND_CONSUMER} was denied at {name} for a reason other than the missing binding")
+                });
             }
             Ok(_) => bail!("{UNBOUND_CONSUMER} read a secret at {name} without a binding"),
         }
@@ -110,13 +112,20 @@ async fn create_first_records(operator: &Client, account: &str) -> Result<()> {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
         _ => Ok(()),
     };
-    let created = operator.create_account(v1::CreateAccountRequest { name: "dev".into(), id: account.into(), ..Default::default() }).await;
+    let created = operator
+        .create_account(v1::CreateAccountRequest { name: "dev".into(), id: account.into(), ..Default::default() })
+        .await;
     existing_is_fine(created.map(|_| ())).context("cannot create the account")?;
-    let created = operator.create_store(v1::CreateStoreRequest { account: account.into(), name: STORE.into(), ..Default::default() }).await;
+    let created = operator
+        .create_store(v1::CreateStoreRequest { account: account.into(), name: STORE.into(), ..Default::default() })
+        .await;
     existing_is_fine(created.map(|_| ())).context("cannot create the store")?;
     for consumer in [READER, UNBOUND_CONSUMER] {
         let created = operator
-            .create_consumer(v1::CreateConsumerRequest { consumer: Some(reference(account, consumer)), ..Default::default() })
+            .create_consumer(v1::CreateConsumerRequest {
+                consumer: Some(reference(account, consumer)),
+                ..Default::default()
+            })
             .await;
         existing_is_fine(created.map(|_| ())).context("cannot create a consumer")?;
     }
@@ -135,7 +144,10 @@ async fn write(operator: &Client, account: &str, before: Position) -> Result<(u6
     let position = |receipt: Option<v1::Receipt>| {
         receipt.and_then(|receipt| receipt.position).map(Position::from).context("the response has no position")
     };
-    match operator.create_secrets(v1::CreateSecretsRequest { store: Some(store), secrets: vec![item], ..Default::default() }).await {
+    match operator
+        .create_secrets(v1::CreateSecretsRequest { store: Some(store), secrets: vec![item], ..Default::default() })
+        .await
+    {
         Ok(reply) => {
             let version = reply.secrets.first().context("the response has no secret")?.current_version;
             Ok((version, position(reply.receipt)?))
@@ -145,8 +157,9 @@ async fn write(operator: &Client, account: &str, before: Position) -> Result<(u6
             let value = format!("hello again from every edge, after revision {}", before.revision).into_bytes();
             // An empty plan overrides the default plan of the store.
             let plan = Some(v1::RolloutPlan::default());
-            let reply =
-                operator.set_value(v1::SetValueRequest { secret: Some(secret(account)), value, plan, ..Default::default() }).await?;
+            let reply = operator
+                .set_value(v1::SetValueRequest { secret: Some(secret(account)), value, plan, ..Default::default() })
+                .await?;
             Ok((reply.version, position(reply.receipt)?))
         }
         Err(error) => Err(error.into()),
@@ -169,8 +182,12 @@ pub(crate) async fn exists(cluster: &Cluster, name: &str) -> Result<bool> {
 
 async fn bind(operator: &Client, account: &str) -> Result<()> {
     let target = v1::bind_request::Target::Secret(secret(account));
-    let request =
-        v1::BindRequest { consumer: Some(reference(account, READER)), name: SECRET.into(), target: Some(target), ..Default::default() };
+    let request = v1::BindRequest {
+        consumer: Some(reference(account, READER)),
+        name: SECRET.into(),
+        target: Some(target),
+        ..Default::default()
+    };
     match operator.bind(request).await {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error).context("cannot bind"),
         _ => Ok(()),

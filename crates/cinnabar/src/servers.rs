@@ -1,5 +1,5 @@
-//! Runs `control`, `edge` and `config`. A server loads its configuration, opens its keys, joins its cluster if necessary, runs, and drains.
-//! SIGHUP makes it load its rules anew.
+//! Runs `control`, `edge` and `config`. A server loads its configuration, opens its keys, joins its cluster if
+//! necessary, runs, and drains. SIGHUP makes it load its rules anew.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -28,7 +28,8 @@ use startup::{
 pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<(), Failure> {
     let mut hangups = Hangups::listen().map_err(failed)?;
     let config: ControlConfig = config::load(&arguments.server.config).map_err(misused)?;
-    let recovery_key = arguments.recovery_key_file.as_deref().map(|file| read_recovery_key(Some(file), global)).transpose()?;
+    let recovery_key =
+        arguments.recovery_key_file.as_deref().map(|file| read_recovery_key(Some(file), global)).transpose()?;
     let store = KeyStore::control(&config).with_config_file(&arguments.server.config).with_recovery_key(recovery_key);
     let deadline = config.shutdown.deadline;
     let metrics = start_telemetry(&config.log)?;
@@ -41,14 +42,19 @@ pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<
     };
     if keys.report().opened_by_recovery_key {
         tracing::warn!(
-            "this node's keys were decrypted with the recovery key: return it to offline storage and start without it once a keeper works"
+            "this node's keys were decrypted with the recovery key: return it to offline storage and start \
+             without it once a keeper works"
         );
     } else if arguments.recovery_key_file.is_some() {
-        tracing::warn!("the recovery key was not needed because this node's keys were not encrypted: return it to offline storage");
+        tracing::warn!(
+            "the recovery key was not needed because this node's keys were not encrypted: return it to offline storage"
+        );
     }
     let options = ControlOptions { keys: Some(keys), ..ControlOptions::new(config.clone(), metrics) };
     let control = Box::pin(Control::start(options)).await.map_err(failed)?;
-    let log_failure = |error| tracing::error!(error = types::with_causes(&error), "cannot start the dashboard; continuing without it");
+    let log_failure = |error| {
+        tracing::error!(error = types::with_causes(&error), "cannot start the dashboard; continuing without it")
+    };
     let listener = match &config.dashboard {
         Some(wanted) => dashboard::Listener::bind(wanted).await.map_err(log_failure).ok(),
         None => None,
@@ -94,7 +100,8 @@ pub(crate) async fn edge(arguments: &ServerArgs, passed: PassedSockets) -> Resul
             keys = Box::pin(joining::edge(&config, store, &metrics)) => turn_away_on_failure(keys, &passed).await?,
             () = signals.cancelled() => return Ok(None),
         };
-        let options = EdgeOptions { keys: Some(keys), passed: passed.clone(), ..EdgeOptions::new(config.clone(), metrics) };
+        let options =
+            EdgeOptions { keys: Some(keys), passed: passed.clone(), ..EdgeOptions::new(config.clone(), metrics) };
         tokio::select! {
             biased;
             edge = Edge::start(options) => turn_away_on_failure(edge.map_err(failed), &passed).await.map(Some),
@@ -122,7 +129,9 @@ pub(crate) async fn edge(arguments: &ServerArgs, passed: PassedSockets) -> Resul
     let drained = edge.shutdown(config.shutdown.deadline).await;
     if is_shut_out {
         rejoining::order_for_next_start(&config)?;
-        return Err(Failure::failed("this edge was removed or revoked. It will try to rejoin with its pod's token at the next start"));
+        return Err(Failure::failed(
+            "this edge was removed or revoked. It will try to rejoin with its pod's token at the next start",
+        ));
     }
     drained.map_err(failed)
 }
@@ -139,7 +148,9 @@ async fn turn_away_on_failure<T>(step: Result<T, Failure>, passed: &PassedSocket
 async fn turn_away_after(patience: Duration, passed: &PassedSockets) -> Infallible {
     let clock = RealClock::new();
     clock.sleep(patience).await;
-    tracing::warn!("startup is taking longer than connections.request_timeout; rejecting clients until the edge is ready");
+    tracing::warn!(
+        "startup is taking longer than connections.request_timeout; rejecting clients until the edge is ready"
+    );
     lookup_server::turn_away(passed, &clock).await
 }
 
@@ -157,7 +168,12 @@ pub(crate) fn config(global: &Global, command: ConfigCommand) -> Result<(), Fail
     }
 }
 
-fn inspect_config<C: Checks>(output: Output, command: &ConfigCommand, kind: &str, check: fn(&mut Preflight, &C)) -> Result<(), Failure> {
+fn inspect_config<C: Checks>(
+    output: Output,
+    command: &ConfigCommand,
+    kind: &str,
+    check: fn(&mut Preflight, &C),
+) -> Result<(), Failure> {
     let (ConfigCommand::Check { file, .. } | ConfigCommand::Show { file, .. }) = command;
     let config = config::load::<C>(file).map_err(misused)?;
     if matches!(command, ConfigCommand::Show { .. }) {
@@ -167,7 +183,8 @@ fn inspect_config<C: Checks>(output: Output, command: &ConfigCommand, kind: &str
     check(&mut files, &config);
     config.doubts().iter().chain(&files.notes).for_each(|note| output.say(note));
     files.problems.iter().for_each(|problem| output.warn(problem));
-    // The exit code stays 0: the systemd units run this before each start, and a server can wait for some files or do without them.
+    // The exit code stays 0: the systemd units run this before each start, and a server can wait for some files or do
+    // without them.
     if !files.problems.is_empty() {
         return output.line(&format!("{} is well-formed, but refers to files that {kind} cannot use", file.display()));
     }
@@ -181,7 +198,9 @@ fn check_workers_files(files: &mut Preflight, config: &WorkersConfig) {
 
 fn check_gateway_files(files: &mut Preflight, config: &gateway::GatewayConfig) {
     files.check("edge", config.edge_urls().is_none().then_some(&config.edge), require_socket);
-    files.check("edge_ca_file", config.edge_ca_file.as_ref(), |path| Ok(runtime::http::pooled_client::<String>(Some(path))?));
+    files.check("edge_ca_file", config.edge_ca_file.as_ref(), |path| {
+        Ok(runtime::http::pooled_client::<String>(Some(path))?)
+    });
     files.check("token_file", config.token_file.as_ref(), |path| Ok(std::fs::read_to_string(path)?));
     files.check("ca_file", config.ca_file.as_ref(), |path| Ok(runtime::http::pooled_client::<String>(Some(path))?));
     config.upstream.iter().for_each(|upstream| files.check_socket("upstream.socket", upstream.socket.as_deref()));

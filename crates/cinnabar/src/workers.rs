@@ -34,15 +34,16 @@ pub(crate) async fn run(arguments: WorkerRun) -> Result<(), Failure> {
 
 /// Prints the configuration for a `workerd` that somebody else runs.
 pub(crate) async fn config(global: &Global, consumer: &str, edge: &Path) -> Result<(), Failure> {
-    let parsed =
-        types::ConsumerRef::parse(types::AccountId::from_bytes([0; 16]), consumer).map_err(|error| Failure::usage(error.to_string()))?;
+    let parsed = types::ConsumerRef::parse(types::AccountId::from_bytes([0; 16]), consumer)
+        .map_err(|error| Failure::usage(error.to_string()))?;
     let consumer = format!("{}/{}", parsed.kind, parsed.name);
     let edge = std::path::absolute(edge).map_err(failed)?;
     let socket = EdgeSocket::new(&edge, Arc::new(RealClock::new()));
     let listed = socket.get(&format!("/v1/consumers/{consumer}/secrets")).await.map_err(failed)?;
     let listed: serde_json::Value = serde_json::from_slice(&listed).map_err(failed)?;
     let names = listed["secrets"].as_array().into_iter().flatten().filter_map(|secret| secret["name"].as_str());
-    // If a store is bound as a whole, its secrets have a `/` in their names here. They have no names of their own in `env`.
+    // If a store is bound as a whole, its secrets have a `/` in their names here. They have no names of their own in
+    // `env`.
     let names: Vec<String> = names.filter(|name| !name.contains('/')).map(str::to_owned).collect();
     Output::new(global).line(workers::render_consumer_config(&consumer, &names, &edge).trim_end())
 }

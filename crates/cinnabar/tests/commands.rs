@@ -1,5 +1,10 @@
 //! Runs the binary as a user does, without a cluster: help, completion, usage errors and configuration.
-#![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "this is a test: it fails where it stands, and says so")]
+#![allow(
+    clippy::expect_used,
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "this is a test: it fails where it stands, and says so"
+)]
 
 use std::{
     fs,
@@ -9,7 +14,11 @@ use std::{
 
 fn cinnabar(dir: &Path, arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_cinnabar"));
-    command.args(arguments).current_dir(dir).env("CINNABAR_CONFIG", dir.join("contexts.toml")).env_remove("CINNABAR_CONTEXT");
+    command
+        .args(arguments)
+        .current_dir(dir)
+        .env("CINNABAR_CONFIG", dir.join("contexts.toml"))
+        .env_remove("CINNABAR_CONTEXT");
     command.output().unwrap()
 }
 
@@ -23,7 +32,9 @@ fn help_names_the_way_in_and_the_exit_codes() {
     let output = cinnabar(dir.path(), &["--help"]);
     assert_eq!(output.status.code(), Some(0));
     let help = text(&output.stdout);
-    for word in ["cinnabar dev", "Exit codes", "secret", "status", "bench", "backup", "restore", "RBAC", "SSO", "auto-unseal"] {
+    for word in
+        ["cinnabar dev", "Exit codes", "secret", "status", "bench", "backup", "restore", "RBAC", "SSO", "auto-unseal"]
+    {
         assert!(help.contains(word), "{word} is missing in\n{help}");
     }
     let create = text(&cinnabar(dir.path(), &["secret", "create", "--help"]).stdout);
@@ -54,7 +65,10 @@ fn command_without_a_context_says_how_to_get_one() {
     let output = cinnabar(dir.path(), &["status"]);
     assert_eq!(output.status.code(), Some(2));
     let said = text(&output.stderr);
-    assert!(said.contains("(set by CINNABAR_CONFIG)") && said.contains("`cinnabar dev` or `cinnabar context add`"), "{said}");
+    assert!(
+        said.contains("(set by CINNABAR_CONFIG)") && said.contains("`cinnabar dev` or `cinnabar context add`"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -68,7 +82,8 @@ fn variable_that_is_empty_counts_as_not_set() {
     };
     let contexts = dir.path().join(".config/cinnabar/contexts.toml");
     fs::create_dir_all(contexts.parent().unwrap()).unwrap();
-    fs::write(&contexts, "current = \"mine\"\n[contexts.mine]\ncontrol = \"127.0.0.1:1\"\nca = \"\"\ntoken = \"t\"\n").unwrap();
+    fs::write(&contexts, "current = \"mine\"\n[contexts.mine]\ncontrol = \"127.0.0.1:1\"\nca = \"\"\ntoken = \"t\"\n")
+        .unwrap();
     fs::set_permissions(&contexts, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
     let (code, said) = run(&["context", "list"], &[("CINNABAR_CONFIG", ""), ("XDG_CONFIG_HOME", "")]);
     assert!(code == Some(0) && said.contains("mine"), "{said}");
@@ -77,7 +92,10 @@ fn variable_that_is_empty_counts_as_not_set() {
     assert!(said.contains("the context cannot be used"), "{said}");
     let (_, said) = run(&["status"], &[("CINNABAR_CONFIG", ""), ("CINNABAR_CONTEXT", "other")]);
     assert!(said.contains("no context \"other\" (set by CINNABAR_CONTEXT)"), "{said}");
-    let (_, said) = run(&["get", "worker/web", "X", "--edge", "./none", "--timeout", "1ms"], &[("CINNABAR_CONSUMER_TOKEN_FILE", "")]);
+    let (_, said) = run(
+        &["get", "worker/web", "X", "--edge", "./none", "--timeout", "1ms"],
+        &[("CINNABAR_CONSUMER_TOKEN_FILE", "")],
+    );
     assert!(said.contains("./none"), "{said}");
     assert_eq!(run(&["context", "list"], &[("HOME", ""), ("CINNABAR_CONFIG", "")]).0, Some(2), "no place was chosen");
 }
@@ -99,7 +117,11 @@ fn reader_that_has_enough_ends_a_command_without_a_word() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let mut command = Command::new(env!("CARGO_BIN_EXE_cinnabar"));
-    command.args(["cluster", "init", "--recovery-key-file"]).arg(at("recovery.key")).arg("--config").arg(at("control.toml"));
+    command
+        .args(["cluster", "init", "--recovery-key-file"])
+        .arg(at("recovery.key"))
+        .arg("--config")
+        .arg(at("control.toml"));
     command.env("CINNABAR_CONFIG", at("contexts.toml")).stdout(writer).stderr(std::process::Stdio::piped());
     let output = command.spawn().unwrap().wait_with_output().unwrap();
     assert_eq!((output.status.code(), text(&output.stderr).as_str()), (Some(0), ""));
@@ -140,7 +162,11 @@ fn config_check_warns_of_each_unusable_file_and_exits_0() {
     let dir = tempfile::tempdir().unwrap();
     runtime::write_secret_file(&dir.path().join("junk"), b"junk").unwrap();
     for (role, key, lines) in [
-        ("control", "dashboard.cert", "[dashboard]\nlisten = '127.0.0.1:1'\nurl = 'https://a.example'\ncert = '~/junk'\nkey = '~/junk'"),
+        (
+            "control",
+            "dashboard.cert",
+            "[dashboard]\nlisten = '127.0.0.1:1'\nurl = 'https://a.example'\ncert = '~/junk'\nkey = '~/junk'",
+        ),
         ("control", "snapshots.folder", "[snapshots]\nevery = '1h'\nfolder = '~/junk/below'"),
         ("control", "keys.root", "[keys]\nroot = '~/junk'"),
         ("control", "tls.cert", "[tls]\ncert = '~/junk'"),
@@ -149,10 +175,15 @@ fn config_check_warns_of_each_unusable_file_and_exits_0() {
         ("edge", "join.token_file", "[join]\ntoken_file = '~/absent'"),
         ("edge", "listen.unix.path", "[listen.unix]\npath = '~/absent/edge.sock'"),
         ("workers", "workerd.program", "[workerd]\nprogram = '~/absent'"),
-        ("gateway", "ca_file", "account = '0123456789abcdef0123456789abcdef'\nname = 'g'\nstore = 's'\nca_file = '~/junk'"),
+        (
+            "gateway",
+            "ca_file",
+            "account = '0123456789abcdef0123456789abcdef'\nname = 'g'\nstore = 's'\nca_file = '~/junk'",
+        ),
     ] {
         let node = if matches!(role, "control" | "edge") { "[node]\nname = 'n'\ndata_dir = '~/data'\n" } else { "" };
-        fs::write(dir.path().join("a.toml"), format!("{node}{lines}").replace('~', dir.path().to_str().unwrap())).unwrap();
+        fs::write(dir.path().join("a.toml"), format!("{node}{lines}").replace('~', dir.path().to_str().unwrap()))
+            .unwrap();
         let output = cinnabar(dir.path(), &["config", "check", "a.toml", "--role", role]);
         assert!(
             output.status.success() && text(&output.stderr).contains(key) && !text(&output.stdout).contains("valid"),
@@ -171,7 +202,10 @@ fn config_check_warns_of_a_joined_node_without_its_keeper_or_certificate() {
     }
     fs::write(dir.path().join("a.toml"), format!("[node]\nname = 'n'\ndata_dir = {data:?}")).unwrap();
     let output = cinnabar(dir.path(), &["config", "check", "a.toml", "--role", "edge"]);
-    assert!(["has no [[keeper]]", "has joined before"].iter().all(|warning| text(&output.stderr).contains(warning)), "{output:?}");
+    assert!(
+        ["has no [[keeper]]", "has joined before"].iter().all(|warning| text(&output.stderr).contains(warning)),
+        "{output:?}"
+    );
 }
 
 #[test]
@@ -196,7 +230,8 @@ fn context_is_checked_before_it_is_kept_and_each_change_is_told() {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cinnabar"));
         command.args(["context", "add", "prod", "--control", control, "--ca", ca]).current_dir(dir.path());
         command.env("CINNABAR_CONFIG", dir.path().join("contexts.toml")).stdin(std::process::Stdio::piped());
-        let mut child = command.stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::piped()).spawn().unwrap();
+        let mut child =
+            command.stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::piped()).spawn().unwrap();
         std::io::Write::write_all(&mut child.stdin.take().unwrap(), token.as_bytes()).unwrap();
         let output = child.wait_with_output().unwrap();
         (output.status.code(), text(&output.stderr))

@@ -9,7 +9,8 @@ use crate::Failure;
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
-        if error.call.starts_with("lookup.") && [reason::ISSUER_UNKNOWN, reason::CERTIFICATE_INVALID].contains(&error.error.reason.as_str())
+        if error.call.starts_with("lookup.")
+            && [reason::ISSUER_UNKNOWN, reason::CERTIFICATE_INVALID].contains(&error.error.reason.as_str())
         {
             return Self::with_advice(
                 &error,
@@ -63,55 +64,74 @@ fn choose_advice(error: &ClientError) -> &'static str {
             "Run `cinnabar doctor` to check for quorum loss, or increase `--timeout`."
         }
         // Membership changes carry no request id, because they are safe to repeat.
-        ErrorKind::DeadlineExceeded if ["cluster.add", "cluster.promote", "cluster.remove", "cluster.transfer"].contains(&error.call) => {
+        ErrorKind::DeadlineExceeded
+            if ["cluster.add", "cluster.promote", "cluster.remove", "cluster.transfer"].contains(&error.call) =>
+        {
             "The change may still take effect: check `cinnabar cluster status`. It is safe to repeat."
         }
-        ErrorKind::DeadlineExceeded if !error.is_change => "Try again, or increase `--timeout`. This command changes nothing.",
-        // The client has already repeated the call under its request id. A new run of the command would be a new request.
+        ErrorKind::DeadlineExceeded if !error.is_change => {
+            "Try again, or increase `--timeout`. This command changes nothing."
+        }
+        // The client has already repeated the call under its request id. A new run of the command would be a new
+        // request.
         ErrorKind::DeadlineExceeded => {
-            "The change may have been applied: check `cinnabar audit list` before retrying. Use `--timeout` to wait longer."
+            "The change may have been applied: check `cinnabar audit list` before retrying. Use `--timeout` to \
+             wait longer."
         }
         ErrorKind::Denied if public.reason == reason::CONSUMER_NOT_ALLOWED && public.argument("account").is_some() => {
-            "The account comes from `-a`, CINNABAR_ACCOUNT or the context. If this edge belongs to another cluster, select its account \
-             with `-a ID`."
+            "The account comes from `-a`, CINNABAR_ACCOUNT or the context. If this edge belongs to another \
+             cluster, select its account with `-a ID`."
         }
         // The message says what a consumer can do. It has no roles.
         ErrorKind::Denied | ErrorKind::Absent | ErrorKind::Revoked | ErrorKind::Unauthenticated if is_lookup => "",
-        ErrorKind::Unsupported if is_lookup => "Lookups use a separate port: usually 7500 on an edge, or 7402 on a control node.",
+        ErrorKind::Unsupported if is_lookup => {
+            "Lookups use a separate port: usually 7500 on an edge, or 7402 on a control node."
+        }
         ErrorKind::Unauthenticated if error.call == "consumers.create_read_token" => {
             "Your login has expired or was revoked: run `cinnabar login --oidc`."
         }
         ErrorKind::NotFound if public.subject == "account" => {
-            "The name comes from `-a`, CINNABAR_ACCOUNT, the context, or ROLE@ACCOUNT/STORE. List accounts with `cinnabar account list`, \
-             or create one with `cinnabar account create NAME`."
+            "The name comes from `-a`, CINNABAR_ACCOUNT, the context, or ROLE@ACCOUNT/STORE. List accounts with \
+             `cinnabar account list`, or create one with `cinnabar account create NAME`."
         }
-        ErrorKind::AlreadyExists if error.call == "secrets.create" => "To update an existing secret, use `cinnabar secret set`.",
+        ErrorKind::AlreadyExists if error.call == "secrets.create" => {
+            "To update an existing secret, use `cinnabar secret set`."
+        }
         // The message says why the identity was rejected. The context's token played no part.
         ErrorKind::Unauthenticated | ErrorKind::Precondition if error.call == "logins.create" => "",
-        ErrorKind::Precondition if matches!(error.call, "issuers.create" | "issuers.edit") && public.reason.is_empty() => {
-            "Check the URL, and HTTPS_PROXY on the control nodes. Use --ca to trust a private CA. Without SSO, --keys can supply the keys."
+        ErrorKind::Precondition
+            if matches!(error.call, "issuers.create" | "issuers.edit") && public.reason.is_empty() =>
+        {
+            "Check the URL, and HTTPS_PROXY on the control nodes. Use --ca to trust a private CA. Without SSO, \
+             --keys can supply the keys."
         }
         ErrorKind::Unauthenticated => {
-            "Save a new token with `cinnabar login` (add --oidc for SSO). `cinnabar context list` shows the current context."
+            "Save a new token with `cinnabar login` (add --oidc for SSO). `cinnabar context list` shows the \
+             current context."
         }
         ErrorKind::Unavailable if is_lookup => "Try again, or choose another edge with `--edge`.",
-        ErrorKind::Unavailable if public.reason == reason::NO_MAJORITY => "`cinnabar cluster status` shows whether there is a leader.",
+        ErrorKind::Unavailable if public.reason == reason::NO_MAJORITY => {
+            "`cinnabar cluster status` shows whether there is a leader."
+        }
         ErrorKind::Unavailable if public.reason == reason::CERTIFICATE_INVALID => {
-            "After a restore or a CA rotation, copy `identity/ca.pem` from a control node and run `cinnabar context ca NAME --ca FILE`. \
-             Otherwise check this machine's clock and the addresses in `cinnabar context list`."
+            "After a restore or a CA rotation, copy `identity/ca.pem` from a control node and run `cinnabar \
+             context ca NAME --ca FILE`. Otherwise check this machine's clock and the addresses in `cinnabar \
+             context list`."
         }
         ErrorKind::Unavailable if public.reason == reason::CONNECTION_FAILED => {
             "Is the server running? `cinnabar context list` shows the configured addresses."
         }
         ErrorKind::InvalidArgument if public.subject == "wanted.secret" => "Specify the secret with `--secret NAME`.",
-        ErrorKind::InvalidArgument if public.subject.ends_with("].version_id") => "`cinnabar worker versions NAME` lists the versions.",
+        ErrorKind::InvalidArgument if public.subject.ends_with("].version_id") => {
+            "`cinnabar worker versions NAME` lists the versions."
+        }
         ErrorKind::InvalidArgument => "Run the command with --help for usage.",
         kind => kind.advice(),
     }
 }
 
-/// Returns the server's message. But servers name a wrong field by its path in the protocol, such as `secrets[0].name`, and this names
-/// what the person typed instead.
+/// Returns the server's message. But servers name a wrong field by its path in the protocol, such as `secrets[0].name`,
+/// and this names what the person typed instead.
 fn describe_error(error: &PublicError) -> String {
     match (error.reason.as_str(), error.argument("field").and_then(name_argument), error.argument("problem")) {
         (reason::FIELD_EMPTY | reason::FIELD_INVALID, Some(argument), Some(problem)) => format!("{argument} {problem}"),
@@ -181,19 +201,29 @@ mod tests {
     }
 
     fn fail(error: PublicError) -> String {
-        Failure::from(ClientError { call: "bindings.bind", server: "node:1".into(), error, attempts: 1, is_change: true }).to_string()
+        Failure::from(ClientError {
+            call: "bindings.bind",
+            server: "node:1".into(),
+            error,
+            attempts: 1,
+            is_change: true,
+        })
+        .to_string()
     }
 
     #[test]
     fn advice_comes_from_the_reason_whatever_the_message_says() {
         let error = PublicError::new(ErrorKind::NotFound, "new words").with_reason("no_consumer");
-        assert!(fail(error.clone().with_argument("consumer", "worker/a")).contains("`cinnabar consumer create worker/a`"));
+        assert!(
+            fail(error.clone().with_argument("consumer", "worker/a")).contains("`cinnabar consumer create worker/a`")
+        );
         assert!(fail(error).contains("`cinnabar consumer create CONSUMER`"));
     }
 
     #[test]
     fn message_of_an_older_server_stands_as_it_is() {
-        let error = PublicError::new(ErrorKind::Precondition, "field `name`: A is bound by B; unbind it first, or use force");
+        let error =
+            PublicError::new(ErrorKind::Precondition, "field `name`: A is bound by B; unbind it first, or use force");
         assert_eq!(fail(error.clone()), format!("{error}\n  {} [precondition, node:1]", error.kind.advice()));
     }
 
@@ -201,7 +231,13 @@ mod tests {
     fn rejected_name_keeps_its_exit_code_and_shows_no_field() {
         let rejection = parse::new_secret(v1::NewSecret { name: "no.dots".into(), ..Default::default() }).unwrap_err();
         let error = rejection.under("secrets[0]").into();
-        let failure = Failure::from(ClientError { call: "secrets.create", server: "node:1".into(), error, attempts: 1, is_change: true });
+        let failure = Failure::from(ClientError {
+            call: "secrets.create",
+            server: "node:1".into(),
+            error,
+            attempts: 1,
+            is_change: true,
+        });
         let text = failure.to_string();
         assert!(text.starts_with("cannot use the secret's name: ") && !text.contains("field"), "{text}");
         assert_eq!(failure.code(), 2);

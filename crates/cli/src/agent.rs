@@ -1,5 +1,5 @@
-//! The agent that delivers secrets to a service on its machine: `exec` as environment variables, and `render` as files. It needs the
-//! control plane only to exchange a login for a token.
+//! The agent that delivers secrets to a service on its machine: `exec` as environment variables, and `render` as files.
+//! It needs the control plane only to exchange a login for a token.
 
 mod candidate;
 mod credential;

@@ -1,7 +1,7 @@
 //! Parses the arguments of this process, and reports errors without repeating a value.
 //!
-//! People sometimes type a secret's value where an option or a name belongs. An error that repeated it would put it into the log of a CI
-//! job.
+//! People sometimes type a secret's value where an option or a name belongs. An error that repeated it would put it
+//! into the log of a CI job.
 
 use std::{error::Error as _, ffi::OsString, io, num::ParseIntError, path::Path, time::Duration};
 
@@ -14,22 +14,31 @@ use clap::{
 use crate::{Cli, Failure, overview::group_commands};
 
 /// This advice follows when somebody typed a value as an argument.
-const TYPED: &str =
-    "secret values are read from stdin: `printf %s \"$VALUE\" | cinnabar …`. If you passed one as an argument, it is in your shell history";
+const TYPED: &str = "secret values are read from stdin: `printf %s \"$VALUE\" | cinnabar …`. If you passed one as an argument, it \
+     is in your shell history";
 /// People try these options to pass a secret's value.
 const FOR_VALUES: [&str; 6] = ["--value", "--secret", "--password", "--token", "--data", "--text"];
-/// Commands that people know from other tools: the parent command, the guesses, and the hint that replaces clap's suggestion.
+/// Commands that people know from other tools: the parent command, the guesses, and the hint that replaces clap's
+/// suggestion.
 const GUESSES: &[(&str, &[&str], &str)] = &[
     ("", &["run", "env"], "to run a program with its secrets: `cinnabar exec APP -- COMMAND`"),
     ("", &["setup", "bootstrap"], "`cinnabar init` creates a cluster; `cinnabar dev` starts a local one to try"),
     ("", &["restore"], "`cinnabar snapshot restore` restores a backup; `cinnabar secret undelete` restores a secret"),
-    ("", &["server", "serve", "start"], "`cinnabar control` and `cinnabar edge` run a node; `cinnabar dev` runs a local cluster"),
+    (
+        "",
+        &["server", "serve", "start"],
+        "`cinnabar control` and `cinnabar edge` run a node; `cinnabar dev` runs a local cluster",
+    ),
     ("", &["agent", "template"], "`cinnabar render` writes secrets to files; `cinnabar exec` passes them to a program"),
     ("", &["kv", "put", "set", "write", "list", "ls", "import"], "see `cinnabar secret --help`"),
     ("", &["read", "export"], "values are read as a consumer: see `cinnabar get` and `cinnabar render`"),
     ("", &["rotate"], "`cinnabar secret set` rotates a secret; `cinnabar key rotate` rotates encryption keys"),
     ("", &["policy", "rbac", "user", "member"], "see `cinnabar role --help`"),
-    ("", &["auth", "sso", "oidc"], "`cinnabar login` signs you in; `cinnabar issuer` configures SSO and workload identity"),
+    (
+        "",
+        &["auth", "sso", "oidc"],
+        "`cinnabar login` signs you in; `cinnabar issuer` configures SSO and workload identity",
+    ),
     ("", &["unseal"], "nodes unseal automatically: see `cinnabar keeper --help`"),
     ("", &["health"], "`cinnabar doctor` checks the cluster's health"),
     ("", &["upgrade"], "install the new version and restart each node, then see `cinnabar cluster level`"),
@@ -38,7 +47,11 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
     ("secret", &["get", "read"], "operators cannot read values. Read it as a consumer: `cinnabar get KIND/NAME VAR`"),
     ("secret", &["export"], "operators cannot read values. `cinnabar render` writes a consumer's secrets to files"),
     ("secret", &["duplicate"], "`cinnabar secret copy` copies a secret without showing its value"),
-    ("secret", &["rename", "move"], "secrets cannot be renamed. `cinnabar secret copy` copies one without showing its value"),
+    (
+        "secret",
+        &["rename", "move"],
+        "secrets cannot be renamed. `cinnabar secret copy` copies one without showing its value",
+    ),
 ];
 /// People try these verbs on anything, and may mean one of the verbs beside them.
 const SYNONYMS: [(&str, &[&str]); 8] = [
@@ -66,26 +79,37 @@ impl Cli {
     pub(crate) fn parse_from_arguments(arguments: &[OsString]) -> Result<Self, Error> {
         let matches = ignore_empty_variables(group_commands(Self::command())).try_get_matches_from(arguments);
         let parsed = matches.and_then(|mut matches| Self::from_arg_matches_mut(&mut matches));
-        parsed
-            .map_err(|error| if asks_for_one_version(&error, arguments) { explain_version_option() } else { hide_values(error, arguments) })
+        parsed.map_err(|error| {
+            if asks_for_one_version(&error, arguments) {
+                explain_version_option()
+            } else {
+                hide_values(error, arguments)
+            }
+        })
     }
 }
 
-/// Returns whether somebody wrote `--version 3` and meant a version of a secret. clap would print the program's version.
+/// Returns whether somebody wrote `--version 3` and meant a version of a secret. clap would print the program's
+/// version.
 fn asks_for_one_version(error: &Error, arguments: &[OsString]) -> bool {
     let is_number = |text: &OsString| text.to_str().is_some_and(|text| text.parse::<u64>().is_ok());
-    error.kind() == ErrorKind::DisplayVersion && arguments.windows(2).any(|pair| pair[0] == "--version" && is_number(&pair[1]))
+    error.kind() == ErrorKind::DisplayVersion
+        && arguments.windows(2).any(|pair| pair[0] == "--version" && is_number(&pair[1]))
 }
 
 fn explain_version_option() -> Error {
-    let message = "--version shows the version of cinnabar, so nothing was done. For a version of a secret: `cinnabar secret rollback \
-                   STORE/NAME VERSION`, `cinnabar secret destroy STORE/NAME --exact VERSION`, `cinnabar get KIND/NAME VAR --exact VERSION`";
+    let message = "--version shows the version of cinnabar, so nothing was done. For a version of a secret: `cinnabar \
+         secret rollback STORE/NAME VERSION`, `cinnabar secret destroy STORE/NAME --exact VERSION`, `cinnabar get \
+         KIND/NAME VAR --exact VERSION`";
     Cli::command().error(ErrorKind::ArgumentConflict, message)
 }
 
-/// Lets no option take its value from an environment variable that is empty. clap would take the empty text as a choice.
+/// Lets no option take its value from an environment variable that is empty. clap would take the empty text as a
+/// choice.
 fn ignore_empty_variables(command: Command) -> Command {
-    let is_empty = |option: &Arg| option.get_env().is_some_and(|name| name.to_str().is_some_and(|name| runtime::variable(name).is_none()));
+    let is_empty = |option: &Arg| {
+        option.get_env().is_some_and(|name| name.to_str().is_some_and(|name| runtime::variable(name).is_none()))
+    };
     command
         .mut_args(|option| if is_empty(&option) { option.env(None::<&'static str>) } else { option })
         .mut_subcommands(ignore_empty_variables)
@@ -103,12 +127,17 @@ fn hide_values(mut error: Error, arguments: &[OsString]) -> Error {
     let suggested = [ContextKind::SuggestedArg, ContextKind::SuggestedSubcommand, ContextKind::SuggestedValue];
     let has_similar = suggested.into_iter().any(|kind| error.get(kind).is_some());
     let is_word = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
-    let meant = if place == ContextKind::InvalidSubcommand { find_synonym(&find_command_words(&error), &text) } else { None };
+    let meant =
+        if place == ContextKind::InvalidSubcommand { find_synonym(&find_command_words(&error), &text) } else { None };
     let command = find_command_words(&error);
-    let guess =
-        GUESSES.iter().find(|(parent, words, _)| place == ContextKind::InvalidSubcommand && *parent == command && words.contains(&&*text));
+    let guess = GUESSES.iter().find(|(parent, words, _)| {
+        place == ContextKind::InvalidSubcommand && *parent == command && words.contains(&&*text)
+    });
     // clap gives an empty text when a value is missing.
-    let is_harmless = text.is_empty() || meant.is_some() || guess.is_some() || (has_similar && is_word && place != ContextKind::InvalidArg);
+    let is_harmless = text.is_empty()
+        || meant.is_some()
+        || guess.is_some()
+        || (has_similar && is_word && place != ContextKind::InvalidArg);
     let option = if place == ContextKind::InvalidArg { parse_option_name(&text) } else { None };
     // `--value x` and `--password=x` came with a value. Other unknown options are only misspelt.
     let brings_value = option.is_none() || text.contains('=') || option.is_some_and(|name| FOR_VALUES.contains(&name));
@@ -120,11 +149,14 @@ fn hide_values(mut error: Error, arguments: &[OsString]) -> Error {
         // The place tells which argument is meant, where its text must not.
         let at = arguments.iter().position(|argument| argument.to_str() == Some(text.as_str()));
         advice = match at {
-            _ if command.is_empty() && place == ContextKind::InvalidSubcommand => Some("`cinnabar --help` lists the commands".to_owned()),
-            _ if brings_value && TAKES_VALUE.contains(&command.as_str()) => Some(TYPED.to_owned()),
-            Some(at) if shown == HIDDEN => {
-                Some(format!("see argument {at} after `cinnabar` ({} characters, hidden in case it is a secret)", text.chars().count()))
+            _ if command.is_empty() && place == ContextKind::InvalidSubcommand => {
+                Some("`cinnabar --help` lists the commands".to_owned())
             }
+            _ if brings_value && TAKES_VALUE.contains(&command.as_str()) => Some(TYPED.to_owned()),
+            Some(at) if shown == HIDDEN => Some(format!(
+                "see argument {at} after `cinnabar` ({} characters, hidden in case it is a secret)",
+                text.chars().count()
+            )),
             _ => None,
         };
     }
@@ -148,7 +180,8 @@ fn hide_values(mut error: Error, arguments: &[OsString]) -> Error {
     }
 }
 
-/// Says which numbers an option takes, if the error is about a number. clap passes on the words of the standard library.
+/// Says which numbers an option takes, if the error is about a number. clap passes on the words of the standard
+/// library.
 fn describe_number_range(error: &Error) -> Option<String> {
     let reason = error.source()?;
     if reason.is::<ParseIntError>() {
@@ -160,7 +193,8 @@ fn describe_number_range(error: &Error) -> Option<String> {
     Some(format!("expected an integer from {least}{upper_end}"))
 }
 
-/// Returns the words of the command that an error is about, such as `secret create`. For a wrong command of `secret` this is `secret`.
+/// Returns the words of the command that an error is about, such as `secret create`. For a wrong command of `secret`
+/// this is `secret`.
 fn find_command_words(error: &Error) -> String {
     let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
     let words = usage.split_whitespace().skip_while(|word| *word != "cinnabar").skip(1);
@@ -184,14 +218,15 @@ fn find_synonym(command: &str, verb: &str) -> Option<&'static str> {
 fn parse_option_name(text: &str) -> Option<&str> {
     let name = text.split('=').next()?;
     let letters = name.strip_prefix("--").or_else(|| name.strip_prefix('-').filter(|letter| letter.len() == 1))?;
-    let is_name =
-        letters.starts_with(|c: char| c.is_ascii_lowercase()) && letters.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
+    let is_name = letters.starts_with(|c: char| c.is_ascii_lowercase())
+        && letters.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
     is_name.then_some(name)
 }
 
 /// Parses a duration. Unlike the library's error, this one repeats no part of the text.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
-    humantime::parse_duration(text).map_err(|_| "invalid duration: expected a number and a unit, such as 500ms, 30s, 2m or 90d")
+    humantime::parse_duration(text)
+        .map_err(|_| "invalid duration: expected a number and a unit, such as 500ms, 30s, 2m or 90d")
 }
 
 /// Rejects `NAME=VALUE` where a name belongs. The error repeats neither part,
@@ -206,11 +241,12 @@ pub(crate) fn reject_value(name: &str) -> Result<(), Failure> {
 /// Names that end like this are those of files.
 const FILE_ENDINGS: [&str; 11] = ["cbsnap", "cer", "crt", "env", "json", "key", "pem", "toml", "token", "txt", "vars"];
 
-/// Reports that a file cannot be read. If neither the file nor a directory for it exists, the text may be a value in the wrong place, so the
-/// error leaves it out.
+/// Reports that a file cannot be read. If neither the file nor a directory for it exists, the text may be a value in
+/// the wrong place, so the error leaves it out.
 pub fn explain_unreadable(what: &str, path: &Path, error: &io::Error) -> Failure {
     let has_dir = path.parent().is_some_and(|dir| !dir.as_os_str().is_empty() && dir.is_dir());
-    let is_file_name = has_dir || path.extension().is_some_and(|ending| FILE_ENDINGS.iter().any(|known| ending == *known));
+    let is_file_name =
+        has_dir || path.extension().is_some_and(|ending| FILE_ENDINGS.iter().any(|known| ending == *known));
     match error.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename | io::ErrorKind::NotADirectory if !is_file_name => {
             Failure::usage(format!("cannot read {what}: no such file (the name is hidden in case it is a secret)"))
@@ -267,7 +303,11 @@ mod tests {
         assert!(rejection(&["secret", "creat"]).contains("'creat'"), "{}", rejection(&["secret", "creat"]));
         assert!(rejection(&["secret", "create", "default/K", "--comments", "x"]).contains("'--comments'"));
         assert!(rejection(&["secret", "list", "default", "--format", "jsn"]).contains("'jsn'"));
-        assert!(rejection(&["secret", "get", "default/K"]).contains("as a consumer"), "{}", rejection(&["secret", "get", "default/K"]));
+        assert!(
+            rejection(&["secret", "get", "default/K"]).contains("as a consumer"),
+            "{}",
+            rejection(&["secret", "get", "default/K"])
+        );
         let unknown = rejection(&["secret", "list", "default", "--frobnicate"]);
         assert!(unknown.contains("'--frobnicate'") && !unknown.contains("read from stdin"), "{unknown}");
         let synonym = rejection(&["secret", "rm", "default/K"]);
@@ -277,7 +317,10 @@ mod tests {
     #[test]
     fn rejected_number_says_which_are_taken() {
         for (arguments, wanted) in [
-            (&["secret", "set", "default/K", "--generate", "8"][..], "for '--generate <LENGTH>': expected an integer from 16 to 4096"),
+            (
+                &["secret", "set", "default/K", "--generate", "8"][..],
+                "for '--generate <LENGTH>': expected an integer from 16 to 4096",
+            ),
             (&["secret", "set", "default/K", "--cas", "latest"], "for '--cas <VERSION>': expected an integer"),
         ] {
             assert!(rejection(arguments).contains(wanted), "{}", rejection(arguments));
@@ -287,16 +330,24 @@ mod tests {
     #[test]
     fn argument_too_many_is_found_by_its_place() {
         let said = rejection(&["secret", "undelete", "default/A", "default/s3cret"]);
-        assert!(said.contains("see argument 4 after") && !said.contains("s3cret") && !said.contains("read from stdin"), "{said}");
+        assert!(
+            said.contains("see argument 4 after") && !said.contains("s3cret") && !said.contains("read from stdin"),
+            "{said}"
+        );
     }
 
     #[test]
     fn version_of_a_secret_is_not_taken_for_the_programs_own() {
-        for arguments in [&["secret", "destroy", "default/K", "--version", "1", "--yes"][..], &["get", "worker/web", "K", "--version", "2"]]
-        {
+        for arguments in [
+            &["secret", "destroy", "default/K", "--version", "1", "--yes"][..],
+            &["get", "worker/web", "K", "--version", "2"],
+        ] {
             assert!(rejection(arguments).contains("nothing was done"), "{arguments:?}");
         }
-        assert_eq!(rejection(&["secret", "destroy", "--version"]), format!("cinnabar-secret-destroy {}\n", env!("CARGO_PKG_VERSION")));
+        assert_eq!(
+            rejection(&["secret", "destroy", "--version"]),
+            format!("cinnabar-secret-destroy {}\n", env!("CARGO_PKG_VERSION"))
+        );
     }
 
     #[test]
@@ -325,7 +376,10 @@ mod tests {
             ("xyzzy", "lists the commands"),
         ] {
             let error = rejection(&guess.split(' ').collect::<Vec<_>>());
-            assert!(error.contains(hint) && !error.contains("shell history") && !error.contains("similar"), "{guess}: {error}");
+            assert!(
+                error.contains(hint) && !error.contains("shell history") && !error.contains("similar"),
+                "{guess}: {error}"
+            );
         }
     }
 
@@ -333,7 +387,10 @@ mod tests {
     fn hints_are_reachable_and_name_real_commands() {
         for (parent, guesses, hint) in GUESSES {
             for guess in *guesses {
-                assert!(rejection(&parent.split_whitespace().chain([*guess]).collect::<Vec<_>>()).contains(hint), "{guess}");
+                assert!(
+                    rejection(&parent.split_whitespace().chain([*guess]).collect::<Vec<_>>()).contains(hint),
+                    "{guess}"
+                );
             }
             for command in hint.split('`').skip(1).step_by(2) {
                 assert_ne!(

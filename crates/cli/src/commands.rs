@@ -55,7 +55,8 @@ pub use tokens::recover as recover_access;
 
 /// Runs an operator command. The binary runs servers, `dev`, `bench`, `config` and `completion` itself.
 pub fn run(global: &Global, command: Command) -> LocalBoxFuture<'_, Result<(), Failure>> {
-    // Box the future, so that the commands are compiled in this crate. Every crate that awaits an `async fn` compiles it again.
+    // Box the future, so that the commands are compiled in this crate. Every crate that awaits an `async fn` compiles
+    // it again.
     Box::pin(async move {
         if global.verbose {
             trace_calls()?;
@@ -94,7 +95,9 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
             let target = (name.unwrap_or(derived), target);
             bindings::bind(session, &consumer, target, replace, wait).await
         }
-        Command::Unbind { consumer, binding, store, wait } => bindings::unbind(session, &consumer, binding.or(store), wait).await,
+        Command::Unbind { consumer, binding, store, wait } => {
+            bindings::unbind(session, &consumer, binding.or(store), wait).await
+        }
         Command::Binding(command) => bindings::run(session, command).await,
         Command::Consumer(command) => consumers::run(session, command).await,
         Command::Node(command) => nodes::run(session, command).await,
@@ -102,7 +105,9 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Role(command) => roles::run(session, command).await,
         Command::Token(command) => tokens::run(session, command).await,
         Command::Issuer(command) => issuers::run(session, command).await,
-        Command::Snapshot(SnapshotCommand::Save(arguments)) => snapshots::save(session, &arguments.file, arguments.force).await,
+        Command::Snapshot(SnapshotCommand::Save(arguments)) => {
+            snapshots::save(session, &arguments.file, arguments.force).await
+        }
         Command::Exec(arguments) => exec::run(session, arguments).await,
         Command::Render(arguments) => render::run(session, arguments).await,
         Command::Get(arguments) => lookups::get(session, arguments).await,
@@ -126,8 +131,8 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
     }
 }
 
-/// Logs each call on stderr for `-v`: the server, the request id, the outcome and the time that it took. It never logs messages, because
-/// they may hold values and tokens.
+/// Logs each call on stderr for `-v`: the server, the request id, the outcome and the time that it took. It never logs
+/// messages, because they may hold values and tokens.
 fn trace_calls() -> Result<(), Failure> {
     let config = LogConfig { format: LogFormat::Pretty, filter: "client=debug".to_owned() };
     telemetry::init_logging(&config).map_err(|error| Failure::failed(error.to_string()))

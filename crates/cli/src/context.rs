@@ -1,5 +1,5 @@
-//! Contexts. Each one has the address and the CA of a cluster, a token, and the account to work in. A user has one file of contexts, with
-//! mode 0600.
+//! Contexts. Each one has the address and the CA of a cluster, a token, and the account to work in. A user has one file
+//! of contexts, with mode 0600.
 
 use std::{
     collections::BTreeMap,
@@ -32,7 +32,10 @@ pub enum ContextError {
         #[source]
         source: io::Error,
     },
-    #[error("no context {name:?}{origin}; known contexts: {known}. Add one with `cinnabar context add`, or start `cinnabar dev`")]
+    #[error(
+        "no context {name:?}{origin}; known contexts: {known}. Add one with `cinnabar context add`, or start \
+         `cinnabar dev`"
+    )]
     Unknown {
         name: String,
         /// Says which variable has the name, if one has.
@@ -42,13 +45,15 @@ pub enum ContextError {
     },
     /// There is no context, because a variable names a file that does not exist.
     #[error(
-        "context file {} (set by CINNABAR_CONFIG) does not exist: create it with `cinnabar dev` or `cinnabar context add`",
+        "context file {} (set by CINNABAR_CONFIG) does not exist: create it with `cinnabar dev` or `cinnabar \
+         context add`",
         path.display()
     )]
     NoFile { path: PathBuf },
     /// No context was named, and none is current.
     #[error(
-        "no context is selected: choose one with `cinnabar context use NAME`, start `cinnabar dev`, or add one with `cinnabar context add`"
+        "no context is selected: choose one with `cinnabar context use NAME`, start `cinnabar dev`, or add one \
+         with `cinnabar context add`"
     )]
     None,
 }
@@ -68,7 +73,8 @@ pub struct Context {
     pub account: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub edges: Vec<EdgeContext>,
-    /// The addresses of all control nodes, as the cluster last reported them. Commands try them when `control` is unreachable.
+    /// The addresses of all control nodes, as the cluster last reported them. Commands try them when `control` is
+    /// unreachable.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<String>,
     /// Remote edges as `https://HOST:PORT`. Readers use them instead of the first of `edges`.
@@ -100,7 +106,8 @@ pub struct EdgeContext {
     pub socket: PathBuf,
 }
 
-/// The CLI's saved connections. `cinnabar context` writes this file. It holds tokens, so it is rejected if other users can read it.
+/// The CLI's saved connections. `cinnabar context` writes this file. It holds tokens, so it is rejected if other users
+/// can read it.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Contexts {
@@ -115,8 +122,8 @@ pub struct Contexts {
 }
 
 impl Contexts {
-    /// Returns the path of the context file. It is `$CINNABAR_CONFIG`, or else `cinnabar/contexts.toml` below `$XDG_CONFIG_HOME` or
-    /// `$HOME/.config`.
+    /// Returns the path of the context file. It is `$CINNABAR_CONFIG`, or else `cinnabar/contexts.toml` below
+    /// `$XDG_CONFIG_HOME` or `$HOME/.config`.
     pub fn path() -> Result<PathBuf, ContextError> {
         if let Some(file) = runtime::variable("CINNABAR_CONFIG") {
             return Ok(file.into());
@@ -135,10 +142,13 @@ impl Contexts {
     /// [`ContextError`] when the file is open to others, corrupt or unreadable.
     pub fn load(path: &Path) -> Result<Self, ContextError> {
         let bytes = match runtime::read_secret_file(path) {
-            Err(SecretFileError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
+            Err(SecretFileError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+                return Ok(Self::default());
+            }
             read => Zeroizing::new(read?),
         };
-        let text = str::from_utf8(&bytes).map_err(|_| ContextError::Invalid { path: path.into(), reason: "it is not text".to_owned() })?;
+        let text = str::from_utf8(&bytes)
+            .map_err(|_| ContextError::Invalid { path: path.into(), reason: "it is not text".to_owned() })?;
         Self::parse(path, text)
     }
 
@@ -150,8 +160,12 @@ impl Contexts {
         Ok(Self { read, ..contexts })
     }
 
-    /// Reads the file, lets `change` edit the contexts, and writes what has changed. If `change` fails, the file stays as it was.
-    pub fn change<T, E: From<ContextError>>(path: &Path, change: impl FnOnce(&mut Self) -> Result<T, E>) -> Result<T, E> {
+    /// Reads the file, lets `change` edit the contexts, and writes what has changed. If `change` fails, the file stays
+    /// as it was.
+    pub fn change<T, E: From<ContextError>>(
+        path: &Path,
+        change: impl FnOnce(&mut Self) -> Result<T, E>,
+    ) -> Result<T, E> {
         let mut contexts = Self::load(path)?;
         let changed = change(&mut contexts)?;
         contexts.save(path)?;
@@ -163,14 +177,16 @@ impl Contexts {
     /// leaves either the old or the new one. If the path is a link, the file behind it is replaced.
     pub fn save(&self, path: &Path) -> Result<(), ContextError> {
         let disk = |source| ContextError::Disk { path: path.into(), source };
-        let invalid = |error: TomlError| ContextError::Invalid { path: path.into(), reason: error.message().to_owned() };
+        let invalid =
+            |error: TomlError| ContextError::Invalid { path: path.into(), reason: error.message().to_owned() };
         let file = follow_links(path);
         if fs::metadata(&file).is_ok_and(|found| !found.is_file()) {
             return Err(disk(io::Error::other("it is not a regular file")));
         }
         let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         fs::create_dir_all(dir).map_err(disk)?;
-        // Two commands at once must not undo each other's change. Some network disks have no locks, and there this is left to chance.
+        // Two commands at once must not undo each other's change. Some network disks have no locks, and there this is
+        // left to chance.
         let lock = fs::File::open(dir).map_err(disk)?;
         let _ = lock.lock();
         let (text, read) = match fs::read_to_string(&file) {
@@ -200,11 +216,10 @@ impl Contexts {
         let known = || self.contexts.keys().cloned().collect::<Vec<_>>().join(", ");
         let is_variable = runtime::variable("CINNABAR_CONTEXT").is_some_and(|value| value == *name);
         let origin = if is_variable { " (set by CINNABAR_CONTEXT)" } else { "" };
-        self.contexts.get_key_value(name).map(|(name, context)| (name.as_str(), context)).ok_or_else(|| ContextError::Unknown {
-            name: name.into(),
-            origin,
-            known: known(),
-        })
+        self.contexts
+            .get_key_value(name)
+            .map(|(name, context)| (name.as_str(), context))
+            .ok_or_else(|| ContextError::Unknown { name: name.into(), origin, known: known() })
     }
 
     /// Returns the context called `name`, or the current one, to change it.
@@ -275,7 +290,9 @@ mod tests {
     fn contexts_round_trip_in_a_file_that_only_the_owner_reads() {
         let (_dir, path) = place();
         let mut contexts = Contexts { current: Some("dev".into()), ..Contexts::default() };
-        contexts.contexts.insert("dev".into(), Context { control: "127.0.0.1:1".into(), token: "t".into(), ..Context::default() });
+        contexts
+            .contexts
+            .insert("dev".into(), Context { control: "127.0.0.1:1".into(), token: "t".into(), ..Context::default() });
         contexts.save(&path).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         let read = Contexts::load(&path).unwrap();
@@ -326,7 +343,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("dots.toml");
         let link = dir.path().join("contexts.toml");
-        let text = "# mine\ncurrent = \"a\"\n\n# the old cluster\n[contexts.a]\ncontrol = \"h:1\" # by cable\nca = \"\"\ntoken = \"t\"\n";
+        let text = "# mine\ncurrent = \"a\"\n\n# the old cluster\n[contexts.a]\ncontrol = \"h:1\" # by cable\nca = \"\"\n\
+             token = \"t\"\n";
         fs::write(&file, text).unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
         std::os::unix::fs::symlink("dots.toml", &link).unwrap();
@@ -352,13 +370,15 @@ mod tests {
     fn contexts_saved_keep_the_comments_of_removed_values_and_windows_lines() {
         let (_dir, path) = place();
         Contexts::default().save(&path).unwrap();
-        let text = "# mine\r\ncurrent = \"a\"\r\n\r\n# by cable\r\n[contexts.a]\r\ncontrol = \"h:1\"\r\nca = \"\"\r\ntoken = \"t\"\r\n# of the shop\r\naccount = \"x\"\r\n";
+        let text = "# mine\r\ncurrent = \"a\"\r\n\r\n# by cable\r\n[contexts.a]\r\ncontrol = \"h:1\"\r\nca = \"\"\r\n\
+             token = \"t\"\r\n# of the shop\r\naccount = \"x\"\r\n";
         fs::write(&path, text).unwrap();
         let mut contexts = Contexts::load(&path).unwrap();
         contexts.current = None;
         contexts.contexts.get_mut("a").unwrap().account = None;
         contexts.save(&path).unwrap();
-        let kept = "# mine\r\n\r\n# by cable\r\n# of the shop\r\n[contexts.a]\r\ncontrol = \"h:1\"\r\nca = \"\"\r\ntoken = \"t\"\r\n";
+        let kept = "# mine\r\n\r\n# by cable\r\n# of the shop\r\n[contexts.a]\r\ncontrol = \"h:1\"\r\nca = \"\"\r\ntoken \
+             = \"t\"\r\n";
         assert_eq!(fs::read_to_string(&path).unwrap(), kept);
     }
 
@@ -385,7 +405,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("contexts.toml");
         runtime::write_secret_file(&path, b"# no contexts\n").unwrap();
-        Contexts::change(&path, |contexts| Ok::<_, ContextError>(contexts.contexts.insert("new".into(), Context::default()))).unwrap();
+        Contexts::change(&path, |contexts| {
+            Ok::<_, ContextError>(contexts.contexts.insert("new".into(), Context::default()))
+        })
+        .unwrap();
         assert!(Contexts::load(&path).unwrap().contexts.contains_key("new"));
     }
 }

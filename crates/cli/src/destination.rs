@@ -49,7 +49,9 @@ impl Destination {
         let kind = match (fs::metadata(path), force) {
             _ if path == Path::new("-") => DestinationKind::Stdout,
             (Ok(found), _) if found.is_dir() => return reject("is a directory: specify a file"),
-            (Ok(found), _) if is_stdout(&found) && (found.file_type().is_fifo() || is_descriptor(path)) => DestinationKind::Stdout,
+            (Ok(found), _) if is_stdout(&found) && (found.file_type().is_fifo() || is_descriptor(path)) => {
+                DestinationKind::Stdout
+            }
             (Ok(found), _) if found.file_type().is_fifo() => DestinationKind::Stream,
             _ if is_descriptor(path) => DestinationKind::Stream,
             (Ok(found), Some(true)) if !found.is_file() => DestinationKind::Stream,
@@ -57,7 +59,9 @@ impl Destination {
             (Ok(found), Some(false)) if found.is_file() => {
                 return reject("already exists: choose another file, or overwrite it with --force");
             }
-            (Ok(_), Some(false)) => return reject("is not a regular file: choose another file, or write to it with --force"),
+            (Ok(_), Some(false)) => {
+                return reject("is not a regular file: choose another file, or write to it with --force");
+            }
             (Ok(_), None) => return reject("already exists: specify a new file, or - for stdout"),
         };
         Ok(Self { path: path.to_owned(), kind })
@@ -82,7 +86,9 @@ impl Destination {
         let sink = match self.kind {
             DestinationKind::Stdout => duplicate_stdout().map(Sink::Stream),
             // The shell has emptied a file behind a descriptor, unless the user wants to add to it.
-            DestinationKind::Stream => OpenOptions::new().write(true).append(self.path.is_file()).open(&self.path).map(Sink::Stream),
+            DestinationKind::Stream => {
+                OpenOptions::new().write(true).append(self.path.is_file()).open(&self.path).map(Sink::Stream)
+            }
             DestinationKind::File => disk::start_file(&self.path).map(Sink::File),
         };
         let sink = sink.map_err(|error| Failure::failed(format!("cannot write to {self}: {error}")))?;
@@ -92,7 +98,9 @@ impl Destination {
     fn explain_error(&self, error: &io::Error) -> Failure {
         match self.kind {
             DestinationKind::Stdout => Failure::from_stdout_error(error),
-            DestinationKind::Stream => Failure::failed(format!("cannot write to {self}: {error}; the output is incomplete")),
+            DestinationKind::Stream => {
+                Failure::failed(format!("cannot write to {self}: {error}; the output is incomplete"))
+            }
             DestinationKind::File => Failure::failed(format!("cannot write {self}: {error}; no file was kept")),
         }
     }
@@ -128,9 +136,9 @@ impl OpenDestination<'_> {
     pub fn finish(self) -> Result<(), Failure> {
         let finished = match self.sink {
             // Pipes and terminals cannot be synced, and say so with this error.
-            Sink::Stream(stream) => {
-                stream.sync_data().or_else(|error| (error.kind() == io::ErrorKind::InvalidInput).then_some(()).ok_or(error))
-            }
+            Sink::Stream(stream) => stream
+                .sync_data()
+                .or_else(|error| (error.kind() == io::ErrorKind::InvalidInput).then_some(()).ok_or(error)),
             Sink::File(file) => file.finish(),
         };
         finished.map_err(|error| self.destination.explain_error(&error))
@@ -142,11 +150,13 @@ fn duplicate_stdout() -> io::Result<File> {
 }
 
 fn is_stdout(found: &Metadata) -> bool {
-    duplicate_stdout().and_then(|stdout| stdout.metadata()).is_ok_and(|stdout| (stdout.dev(), stdout.ino()) == (found.dev(), found.ino()))
+    duplicate_stdout()
+        .and_then(|stdout| stdout.metadata())
+        .is_ok_and(|stdout| (stdout.dev(), stdout.ino()) == (found.dev(), found.ino()))
 }
 
-/// Returns true if the path leads through `/proc`, as `/dev/stdout` and `/dev/fd/3` do. It may then end at a plain file, but it stands
-/// for a descriptor that the user has opened.
+/// Returns true if the path leads through `/proc`, as `/dev/stdout` and `/dev/fd/3` do. It may then end at a plain
+/// file, but it stands for a descriptor that the user has opened.
 fn is_descriptor(path: &Path) -> bool {
     let follow = |link: &PathBuf| Some(link.parent()?.join(fs::read_link(link).ok()?));
     let mut steps = std::iter::successors(std::path::absolute(path).ok(), follow).take(LINKS_MAX);

@@ -49,13 +49,14 @@ impl Failure {
         Self { code, message: message.into(), kind: None, public: None }
     }
 
-    /// Makes a failure with exit code 7: the change is written, but it was not live at every edge when the time ran out.
+    /// Makes a failure with exit code 7: the change is written, but it was not live at every edge when the time ran
+    /// out.
     pub fn deadline(message: impl Into<String>) -> Self {
         Self::with_code(7, message)
     }
 
-    /// Makes the failure of a write to stdout. The reader of a pipe may stop early, as `head` does. Then the failure is silent and has the
-    /// exit code of any tool in a pipe.
+    /// Makes the failure of a write to stdout. The reader of a pipe may stop early, as `head` does. Then the failure is
+    /// silent and has the exit code of any tool in a pipe.
     pub fn from_stdout_error(error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Self::with_code(READER_GONE, "stdout was closed"),
@@ -63,7 +64,8 @@ impl Failure {
         }
     }
 
-    /// Makes a silent failure with the exit code of a command that this process ran. That command has already said why it failed.
+    /// Makes a silent failure with the exit code of a command that this process ran. That command has already said why
+    /// it failed.
     pub fn from_child_exit(code: u8) -> Self {
         Self::with_code(code, "")
     }
@@ -73,8 +75,8 @@ impl Failure {
         Self { message: format!("{prefix}{}", self.message), ..self }
     }
 
-    /// Adds the chosen context and account to each command that the message advises. Without them, a person who follows the advice could
-    /// change a secret of the same name in another account or cluster.
+    /// Adds the chosen context and account to each command that the message advises. Without them, a person who follows
+    /// the advice could change a secret of the same name in another account or cluster.
     pub(crate) fn with_options_of(self, global: &Global) -> Self {
         let message = add_options(&self.message, global.context.as_deref(), global.account.as_deref());
         Self { message, ..self }
@@ -94,7 +96,13 @@ impl Failure {
     pub fn to_json(&self) -> Option<String> {
         let PublicError { kind, reason, arguments, message, request_id, .. } = self.public.as_deref()?;
         let [reason, request_id] = [reason, request_id].map(|text| Some(text).filter(|text| !text.is_empty()));
-        let error = serde_json::json!({ "kind": kind.name(), "reason": reason, "arguments": arguments, "message": message, "request_id": request_id });
+        let error = serde_json::json!({
+            "kind": kind.name(),
+            "reason": reason,
+            "arguments": arguments,
+            "message": message,
+            "request_id": request_id
+        });
         Some(serde_json::json!({ "error": error }).to_string())
     }
 
@@ -113,10 +121,16 @@ fn add_options(message: &str, context: Option<&str>, account: Option<&str>) -> S
         let words: Vec<&str> = part.split(' ').collect();
         let mut part = part.to_owned();
         let (1, ["cinnabar", command, ..]) = (index % 2, &words[..]) else { return part };
-        let options = [("-c", context.filter(|_| *command != "context")), ("-a", account.filter(|_| ACCOUNT_COMMANDS.contains(command)))];
+        let options = [
+            ("-c", context.filter(|_| *command != "context")),
+            ("-a", account.filter(|_| ACCOUNT_COMMANDS.contains(command))),
+        ];
         for (option, value) in options {
-            if let Some(value) = value.filter(|value| !value.is_empty() && !words.contains(&option) && !words.contains(&"--")) {
-                // Advice may end with an option whose value the person must add, so the new options go before the first one.
+            if let Some(value) =
+                value.filter(|value| !value.is_empty() && !words.contains(&option) && !words.contains(&"--"))
+            {
+                // Advice may end with an option whose value the person must add, so the new options go before the first
+                // one.
                 part.insert_str(part.find(" --").unwrap_or(part.len()), &format!(" {option} {value}"));
             }
         }
@@ -125,7 +139,8 @@ fn add_options(message: &str, context: Option<&str>, account: Option<&str>) -> S
     message.split('`').enumerate().map(complete).collect::<Vec<_>>().join("`")
 }
 
-/// The message of a server has details that change, such as a position or a request id. So its kind stands for the cause.
+/// The message of a server has details that change, such as a position or a request id. So its kind stands for the
+/// cause.
 impl runtime::follow::Cause for Failure {
     fn is_same_cause(&self, earlier: &Self) -> bool {
         self.kind == earlier.kind && (self.kind.is_some() || self.message == earlier.message)
@@ -145,7 +160,8 @@ pub fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> Failure {
     Failure::failed(types::with_causes(&*error.into()))
 }
 
-/// Turns an error with all its causes into a failure with exit code 2: the arguments, or the files that they name, are wrong.
+/// Turns an error with all its causes into a failure with exit code 2: the arguments, or the files that they name, are
+/// wrong.
 pub fn misused(error: impl Into<Box<dyn Error + Send + Sync>>) -> Failure {
     Failure::usage(types::with_causes(&*error.into()))
 }
@@ -157,8 +173,14 @@ mod tests {
     #[test]
     fn advised_command_keeps_the_chosen_context_and_account() {
         for (advice, expected) in [
-            ("Run `cinnabar secret edit a/B --add-scope dex`.", "Run `cinnabar secret edit a/B -c prod -a two --add-scope dex`."),
-            ("`cinnabar account list`, `cinnabar context list`", "`cinnabar account list -c prod`, `cinnabar context list`"),
+            (
+                "Run `cinnabar secret edit a/B --add-scope dex`.",
+                "Run `cinnabar secret edit a/B -c prod -a two --add-scope dex`.",
+            ),
+            (
+                "`cinnabar account list`, `cinnabar context list`",
+                "`cinnabar account list -c prod`, `cinnabar context list`",
+            ),
             ("`cinnabar store list -c dev` or `-a`", "`cinnabar store list -c dev -a two` or `-a`"),
             ("cinnabar secret is no advice", "cinnabar secret is no advice"),
         ] {

@@ -1,6 +1,7 @@
 //! The grammar of the command line. A command is a noun and then a verb, such as `secret create`.
 //!
-//! The doc comments of commands and options are their help texts. `docs/reference/commands.md` is generated from them, and a test compares the two.
+//! The doc comments of commands and options are their help texts. `docs/reference/commands.md` is generated from them,
+//! and a test compares the two.
 
 mod accounts;
 mod audit;
@@ -29,7 +30,8 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use crate::arguments::parse_duration;
 
 pub use accounts::{
-    AccountCommand, BindingCommand, ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand, QuotaCommand, StoreCommand,
+    AccountCommand, BindingCommand, ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand, QuotaCommand,
+    StoreCommand,
 };
 pub use audit::{AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify};
 pub use bench::{BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite};
@@ -46,16 +48,26 @@ pub use roles::{Permission, RoleCommand, TokenCommand};
 pub use rollout::{PlanArgs, RolloutCommand, StagingArgs, SteerArgs};
 pub use rotator::{RotatorCommand, RotatorRunArgs};
 pub use secret::{FileForm, ImportArgs, SecretCommand, SourceArgs, UsageArgs};
-pub use secrets_store::{AliasSecretCommand, AliasStoreCommand, PageArgs, RemoteArgs, SecretArgs, SecretsStoreCommand, ValueArgs};
+pub use secrets_store::{
+    AliasSecretCommand, AliasStoreCommand, PageArgs, RemoteArgs, SecretArgs, SecretsStoreCommand, ValueArgs,
+};
 pub use setup::{AppAccess, AppCommand, AppCreate, InitArgs, JoinArgs, MachineArgs};
 pub use snapshot::{FromData, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify};
 pub use worker::{WorkerCommand, WorkerRelease, WorkerRun};
 
 /// A self-hosted secret store with a replicated control plane and an encrypted replica on every edge
 #[derive(Debug, Parser)]
-#[command(name = "cinnabar", version, propagate_version = true, subcommand_required = true, arg_required_else_help = true)]
-#[command(after_help = "To get started, run `cinnabar init` on a server, or `cinnabar dev` for a local trial.\n\
-    Exit codes: 0 success, 1 failure, 2 usage error, 3 not found, 4 denied, 5 conflict, 6 unavailable (retry), 7 timeout.")]
+#[command(
+    name = "cinnabar",
+    version,
+    propagate_version = true,
+    subcommand_required = true,
+    arg_required_else_help = true
+)]
+#[command(
+    after_help = "To get started, run `cinnabar init` on a server, or `cinnabar dev` for a local trial.\nExit codes: 0 \
+     success, 1 failure, 2 usage error, 3 not found, 4 denied, 5 conflict, 6 unavailable (retry), 7 timeout."
+)]
 pub struct Cli {
     #[command(flatten)]
     pub global: Global,
@@ -101,13 +113,13 @@ pub enum Format {
 pub enum Command {
     /// Run a local development cluster.
     ///
-    /// Starts one control node and its edges in a single process on loopback, then runs a self-test. In a terminal, it keeps running until
-    /// you quit.
+    /// Starts one control node and its edges in a single process on loopback, then runs a self-test. In a terminal, it
+    /// keeps running until you quit.
     Dev(DevArgs),
     /// Create a cluster on this machine, and start a control node and an edge.
     ///
-    /// Also creates an account and a context, and enables hourly backups and the dashboard. If it fails, run it again: it never replaces a
-    /// cluster or an edited file.
+    /// Also creates an account and a context, and enables hourly backups and the dashboard. If it fails, run it again:
+    /// it never replaces a cluster or an edited file.
     Init(InitArgs),
     /// Add this machine to a cluster, with the role in its join token.
     ///
@@ -172,7 +184,8 @@ pub enum Command {
     Consumer(ConsumerCommand),
     /// Run a command with a consumer's secrets as environment variables.
     ///
-    /// Secrets are read from a local or remote edge. If it is not ready yet, for example at boot, `exec` waits up to --timeout.
+    /// Secrets are read from a local or remote edge. If it is not ready yet, for example at boot, `exec` waits up to
+    /// --timeout.
     Exec(ExecArgs),
     /// Write secrets to files, directly or through templates.
     ///
@@ -193,7 +206,8 @@ pub enum Command {
     Login(LoginArgs),
     /// Revoke your login, or all logins of a person
     Logout {
-        /// Revoke the logins of this person, by email address, name or subject. Disable them at the provider first, or they can sign in again
+        /// Revoke the logins of this person, by email address, name or subject. Disable them at the provider first, or
+        /// they can sign in again
         #[arg(long, value_name = "NAME")]
         user: Option<String>,
     },
@@ -201,7 +215,8 @@ pub enum Command {
     Whoami,
     /// Print a sign-in link for the web dashboard (alias: ui).
     ///
-    /// The link works once and expires after a minute. The session has your token's permissions and lasts up to 8 hours.
+    /// The link works once and expires after a minute. The session has your token's permissions and lasts up to 8
+    /// hours.
     #[command(alias = "ui")]
     Dashboard,
     /// Manage accounts, which own stores and consumers
@@ -233,8 +248,8 @@ pub enum Command {
     SecretsStore(SecretsStoreCommand),
     /// Show a control node's status and each edge's replication lag.
     ///
-    /// Reports one control node's local view, which stays available for 60 s (the lease) after it loses quorum. SEEN is the edge's last
-    /// contact with any control node.
+    /// Reports one control node's local view, which stays available for 60 s (the lease) after it loses quorum. SEEN is
+    /// the edge's last contact with any control node.
     Status,
     /// Show each node's connection, replication lag and certificate expiry.
     ///
@@ -400,7 +415,8 @@ pub enum ContextCommand {
     },
     /// Run a command such as wrangler with the context in its environment.
     ///
-    /// Sets the cluster's address, account, token and CA in the variables that wrangler, Cloudflare's SDKs and Terraform read.
+    /// Sets the cluster's address, account, token and CA in the variables that wrangler, Cloudflare's SDKs and
+    /// Terraform read.
     Exec {
         /// The command and its arguments
         #[arg(trailing_var_arg = true, required = true, value_name = "COMMAND")]

@@ -39,23 +39,29 @@ pub(crate) fn read(path: &Path, reading: ReadOptions, timeout: Duration) -> Resu
     })
 }
 
-/// Reads values that each have a file of their own, such as a certificate and its key. Each of `pairs` is `NAME=FILE`. `say` receives
-/// messages for the person.
+/// Reads values that each have a file of their own, such as a certificate and its key. Each of `pairs` is `NAME=FILE`.
+/// `say` receives messages for the person.
 ///
 /// # Errors
 /// [`Failure`] with exit code 2. It repeats no text that may be a value.
 pub(crate) fn read_value_files(pairs: &[String], timeout: Duration, say: impl Fn(&str)) -> Result<Vec<Entry>, Failure> {
     let mut entries = Vec::<Entry>::new();
     for pair in pairs {
-        let parts = pair.split_once('=').filter(|(name, file)| types::SecretName::new(*name).is_ok() && !file.trim_matches('=').is_empty());
+        let parts = pair
+            .split_once('=')
+            .filter(|(name, file)| types::SecretName::new(*name).is_ok() && !file.trim_matches('=').is_empty());
         let (name, file) = parts.ok_or_else(|| {
-            Failure::usage("--from-file takes NAME=FILE, such as TLS_KEY=key.pem. Names can contain only letters, digits, `-` and `_`")
+            Failure::usage(
+                "--from-file takes NAME=FILE, such as TLS_KEY=key.pem. Names can contain only letters, digits, \
+                 `-` and `_`",
+            )
         })?;
         if entries.iter().any(|entry| entry.name == name) {
             return Err(Failure::usage(format!("--from-file specifies {name} twice; nothing was done")));
         }
         let prompt = format!("value of {name}");
-        let value = value::read_secret(Some(Path::new(file)), false, &prompt, timeout, |said| say(&format!("{name}: {said}")))?;
+        let value =
+            value::read_secret(Some(Path::new(file)), false, &prompt, timeout, |said| say(&format!("{name}: {said}")))?;
         entries.push(Entry { name: name.to_owned(), value, scopes: None, comment: None, line: 0 });
     }
     Ok(entries)
@@ -89,6 +95,9 @@ mod tests {
         let faults: Vec<_> = (1..=50).map(|line| Fault { line, what: "odd".into() }).collect();
         assert_eq!(reject_file("f", &faults[..1]).to_string(), "f:1: odd; nothing was done");
         let text = reject_file("f", &faults).to_string();
-        assert!(text.contains("f has 50 errors:\n  f:1: odd\n") && text.ends_with("\n  f:40: odd\n  and 10 more"), "{text}");
+        assert!(
+            text.contains("f has 50 errors:\n  f:1: odd\n") && text.ends_with("\n  f:40: odd\n  and 10 more"),
+            "{text}"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Gets the signed identity of a job from its CI system. GitLab puts it into a variable, and GitHub hands it out on request.
+//! Gets the signed identity of a job from its CI system. GitLab puts it into a variable, and GitHub hands it out on
+//! request.
 
 use std::{error::Error, time::Duration};
 
@@ -25,7 +26,9 @@ struct GitHubResponse {
 /// Returns none outside a job. A job without a token fails at once, because nobody would come with a browser.
 pub(crate) async fn fetch_token(audience: &str, timeout: Duration) -> Result<Option<String>, Failure> {
     if let Some(token) = text_variable(TOKEN_VARIABLE) {
-        return check_signed_token(token.as_bytes()).map(Some).map_err(|failure| failure.prefixed(&format!("{TOKEN_VARIABLE}: ")));
+        return check_signed_token(token.as_bytes())
+            .map(Some)
+            .map_err(|failure| failure.prefixed(&format!("{TOKEN_VARIABLE}: ")));
     }
     if let Some(github) = GitHub::find() {
         check_audience(audience)?;
@@ -49,7 +52,10 @@ pub(crate) struct GitHub {
 
 impl GitHub {
     pub(crate) fn find() -> Option<Self> {
-        Some(Self { url: text_variable("ACTIONS_ID_TOKEN_REQUEST_URL")?, credential: text_variable("ACTIONS_ID_TOKEN_REQUEST_TOKEN")? })
+        Some(Self {
+            url: text_variable("ACTIONS_ID_TOKEN_REQUEST_URL")?,
+            credential: text_variable("ACTIONS_ID_TOKEN_REQUEST_TOKEN")?,
+        })
     }
 
     pub(crate) async fn fetch_token(&self, audience: &str, timeout: Duration) -> Result<String, Failure> {
@@ -64,7 +70,10 @@ impl GitHub {
             };
             let pause = backoff.next_pause();
             if start.elapsed() + pause >= timeout {
-                return Err(Failure::with_kind(ErrorKind::Unavailable, format!("cannot get the job's token from GitHub: {error}")));
+                return Err(Failure::with_kind(
+                    ErrorKind::Unavailable,
+                    format!("cannot get the job's token from GitHub: {error}"),
+                ));
             }
             tokio::time::sleep_until(Instant::now() + pause).await;
         }
@@ -76,18 +85,24 @@ fn check_audience(audience: &str) -> Result<(), Failure> {
     let cluster = audience.strip_prefix(types::prefixes::AUDIENCE).and_then(|rest| rest.strip_suffix(":login"));
     match cluster.map(str::parse::<types::ClusterId>) {
         Some(Ok(_)) => Ok(()),
-        _ => Err(Failure::failed("the control node requested an audience that is not for a Cinnabar login; no token was sent")),
+        _ => Err(Failure::failed(
+            "the control node requested an audience that is not for a Cinnabar login; no token was sent",
+        )),
     }
 }
 
 async fn ask_github(url: &str, credential: &str, audience: &str) -> Result<String, Box<dyn Error + Send + Sync>> {
     let mut bearer = header::HeaderValue::try_from(format!("Bearer {credential}"))?;
     bearer.set_sensitive(true);
-    let request = Request::get(format!("{url}{}audience={}", if url.contains('?') { '&' } else { '?' }, audience.replace(':', "%3A")))
-        .header(header::AUTHORIZATION, bearer)
-        .header(header::ACCEPT, "application/json")
-        .header(header::USER_AGENT, concat!("cinnabar/", env!("CARGO_PKG_VERSION")))
-        .body(Empty::<Bytes>::new())?;
+    let request = Request::get(format!(
+        "{url}{}audience={}",
+        if url.contains('?') { '&' } else { '?' },
+        audience.replace(':', "%3A")
+    ))
+    .header(header::AUTHORIZATION, bearer)
+    .header(header::ACCEPT, "application/json")
+    .header(header::USER_AGENT, concat!("cinnabar/", env!("CARGO_PKG_VERSION")))
+    .body(Empty::<Bytes>::new())?;
     let client = pooled_client::<Empty<Bytes>>(None)?;
     let response = client.request(request).await?;
     if !response.status().is_success() {
@@ -106,7 +121,9 @@ mod tests {
     #[test]
     fn audience_for_anything_but_a_login_is_rejected() {
         check_audience("cinnabar:00112233445566778899aabbccddeeff:login").unwrap();
-        for other in ["sts.amazonaws.com", "cinnabar:00112233445566778899aabbccddeeff:admission", "cinnabar:&audience=x&:login"] {
+        for other in
+            ["sts.amazonaws.com", "cinnabar:00112233445566778899aabbccddeeff:admission", "cinnabar:&audience=x&:login"]
+        {
             assert!(check_audience(other).is_err(), "{other}");
         }
     }

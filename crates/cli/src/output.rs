@@ -40,7 +40,12 @@ impl Output {
     }
 
     /// Prints rows as a table with headers, or as JSON. A cell is one line.
-    pub fn rows<T: Serialize>(self, headers: &[&str], rows: &[T], cells: impl Fn(&T) -> Vec<String>) -> Result<(), Failure> {
+    pub fn rows<T: Serialize>(
+        self,
+        headers: &[&str],
+        rows: &[T],
+        cells: impl Fn(&T) -> Vec<String>,
+    ) -> Result<(), Failure> {
         if self.is_json() {
             return self.json(&rows);
         }
@@ -76,8 +81,8 @@ impl Output {
 
     /// Prints a value as JSON, whatever format was asked for.
     pub fn json<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Failure> {
-        let text =
-            serde_json::to_string_pretty(value).map_err(|error| Failure::failed(format!("cannot print the result as JSON: {error}")))?;
+        let text = serde_json::to_string_pretty(value)
+            .map_err(|error| Failure::failed(format!("cannot print the result as JSON: {error}")))?;
         self.line(&text)
     }
 
@@ -88,9 +93,12 @@ impl Output {
 
     /// Prints bytes unchanged, followed by a line break if `line_break` is set.
     pub fn bytes(self, bytes: &[u8], line_break: bool) -> Result<(), Failure> {
-        let mut stream: Box<dyn Write> = if self.is_diverted { Box::new(io::stderr().lock()) } else { Box::new(io::stdout().lock()) };
-        let written =
-            stream.write_all(bytes).and_then(|()| if line_break { stream.write_all(b"\n") } else { Ok(()) }).and_then(|()| stream.flush());
+        let mut stream: Box<dyn Write> =
+            if self.is_diverted { Box::new(io::stderr().lock()) } else { Box::new(io::stdout().lock()) };
+        let written = stream
+            .write_all(bytes)
+            .and_then(|()| if line_break { stream.write_all(b"\n") } else { Ok(()) })
+            .and_then(|()| stream.flush());
         written.map_err(|error| Failure::from_stdout_error(&error))
     }
 

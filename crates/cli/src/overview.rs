@@ -7,7 +7,10 @@ use clap::Command;
 /// Every command belongs to one of these groups.
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Get started", &["init", "join", "app", "dev"]),
-    ("Manage secrets", &["secret", "rollout", "rotator", "store", "bind", "unbind", "binding", "consumer", "secrets-store"]),
+    (
+        "Manage secrets",
+        &["secret", "rollout", "rotator", "store", "bind", "unbind", "binding", "consumer", "secrets-store"],
+    ),
     ("Use secrets", &["exec", "render", "get", "watch", "worker", "gateway"]),
     (
         "Authentication and access control",
@@ -27,13 +30,15 @@ pub(crate) fn group_commands(command: Command) -> Command {
         // clap removes these colours when the output is not a terminal.
         let _ = writeln!(groups, "\u{1b}[1m\u{1b}[4m{heading}:\u{1b}[0m");
         for name in names {
-            let about = built.find_subcommand(name).and_then(Command::get_about).map(ToString::to_string).unwrap_or_default();
+            let about =
+                built.find_subcommand(name).and_then(Command::get_about).map(ToString::to_string).unwrap_or_default();
             let _ = writeln!(groups, "  \u{1b}[1m{name:<13}\u{1b}[0m  {about}");
         }
         groups.push('\n');
     }
     command.help_template(format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}\u{1b}[1m\u{1b}[4mGlobal options:\u{1b}[0m\n{{options}}{{after-help}}"
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}\u{1b}[1m\u{1b}[4mGlobal \
+         options:\u{1b}[0m\n{{options}}{{after-help}}"
     ))
 }
 
@@ -49,8 +54,10 @@ mod tests {
         let mut command = group_commands(Cli::command());
         let help = command.render_help().to_string();
         for name in command.get_subcommands().filter(|one| !one.is_hide_set()).map(|one| one.get_name().to_owned()) {
-            let lines =
-                help.lines().filter(|line| line.strip_prefix("  ").is_some_and(|rest| rest.starts_with(&format!("{name}  ")))).count();
+            let lines = help
+                .lines()
+                .filter(|line| line.strip_prefix("  ").is_some_and(|rest| rest.starts_with(&format!("{name}  "))))
+                .count();
             assert_eq!(lines, 1, "{name}:\n{help}");
         }
         let groups = help.lines().take_while(|line| !line.starts_with("Global options:"));

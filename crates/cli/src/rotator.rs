@@ -1,11 +1,12 @@
-//! Runs `cinnabar rotator run`. It keeps no state: each pass reads a group's record from the cluster, compares it with the database, and
-//! takes the steps that are due. `state/src/apply/rotators.rs` decides whether a step is still valid.
+//! Runs `cinnabar rotator run`. It keeps no state: each pass reads a group's record from the cluster, compares it with
+//! the database, and takes the steps that are due. `state/src/apply/rotators.rs` decides whether a step is still valid.
 //!
 //! **Invariants**
 //! 1. A user is recorded before it is created, and tested before it is published.
 //! 2. Only a user that the cluster calls retired is revoked. A `Publish` without a response may have succeeded.
 //! 3. The record is read before the database is listed, so a user that was just issued is never taken for missing.
-//! 4. A database that lacks a served user may be the wrong one. Only `--repair`, or a restore of the cluster, lets a rotator act on it.
+//! 4. A database that lacks a served user may be the wrong one. Only `--repair`, or a restore of the cluster, lets a
+//!    rotator act on it.
 
 pub(crate) mod config;
 mod recipe;
@@ -28,36 +29,44 @@ use self::{
 use crate::{Failure, Output, failed, grammar::RotatorRunArgs, misused};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// Enough for a survey, a rotation, another survey, a retirement and a revocation. A busy database could otherwise keep a round going.
+/// Enough for a survey, a rotation, another survey, a retirement and a revocation. A busy database could otherwise keep
+/// a round going.
 const PASSES_MAX: usize = 6;
 const UNKNOWN_REPORTED_MAX: usize = 100;
 
 pub(crate) async fn run(out: Output, arguments: RotatorRunArgs) -> Result<(), Failure> {
     let config: RotatorConfig = runtime::config::load(&arguments.config).map_err(misused)?;
     let client = connect(&config, &arguments)?;
-    let rotators: Vec<_> = config.rotate.iter().map(|group| Rotator::new(out, &client, &config, group, arguments.repair)).collect();
+    let rotators: Vec<_> =
+        config.rotate.iter().map(|group| Rotator::new(out, &client, &config, group, arguments.repair)).collect();
     // Dropping the work kills running recipes, which is as safe as a crash.
     let stop = process::cancelled_by_signals(process::Hangup::Ends).map_err(failed)?;
     if !arguments.once {
         process::notify_ready("rotating");
-        stop.run_until_cancelled(join_all(rotators.iter().map(|rotator| rotator.run_forever(config.check_every)))).await;
+        stop.run_until_cancelled(join_all(rotators.iter().map(|rotator| rotator.run_forever(config.check_every))))
+            .await;
         return Ok(());
     }
-    let results =
-        stop.run_until_cancelled(join_all(rotators.iter().map(Rotator::run_once))).await.ok_or_else(|| Failure::failed("interrupted"))?;
-    let errors: Vec<_> = rotators.iter().zip(results).filter_map(|(rotator, result)| Some(rotator.label(&result.err()?))).collect();
+    let results = stop
+        .run_until_cancelled(join_all(rotators.iter().map(Rotator::run_once)))
+        .await
+        .ok_or_else(|| Failure::failed("interrupted"))?;
+    let errors: Vec<_> =
+        rotators.iter().zip(results).filter_map(|(rotator, result)| Some(rotator.label(&result.err()?))).collect();
     if errors.is_empty() { Ok(()) } else { Err(Failure::failed(errors.join("\n"))) }
 }
 
 fn connect(config: &RotatorConfig, arguments: &RotatorRunArgs) -> Result<Client, Failure> {
     let [ca_file, token_file] =
         [&config.ca_file, &config.token_file].map(|file| arguments.config.parent().unwrap_or(Path::new("")).join(file));
-    let ca_pem =
-        std::fs::read_to_string(&ca_file).map_err(|error| Failure::usage(format!("cannot read {}: {error}", ca_file.display())))?;
+    let ca_pem = std::fs::read_to_string(&ca_file)
+        .map_err(|error| Failure::usage(format!("cannot read {}: {error}", ca_file.display())))?;
     let token = runtime::read_secret_file(&token_file).map_err(misused)?;
     let token = Token::new(String::from_utf8_lossy(&token).trim().to_owned()).map_err(misused)?;
-    let addresses =
-        arguments.control.clone().map_or_else(|| config.control.iter().map(ToString::to_string).collect(), |address| vec![address]);
+    let addresses = arguments
+        .control
+        .clone()
+        .map_or_else(|| config.control.iter().map(ToString::to_string).collect(), |address| vec![address]);
     // Giving up on a `Publish` during an election would waste the attempt.
     Client::new(
         Config::tls(addresses, Tls { ca_pem, ..Tls::default() })
@@ -89,7 +98,13 @@ impl<'a> Rotator<'a> {
             store: group.store.clone(),
             secret: group.values.keys().next().cloned().unwrap_or_default(),
         };
-        Self { out, client, secret, may_repair, recipe: Recipe { group, time_limit: config.recipe_timeout, is_urgent: false } }
+        Self {
+            out,
+            client,
+            secret,
+            may_repair,
+            recipe: Recipe { group, time_limit: config.recipe_timeout, is_urgent: false },
+        }
     }
 
     fn label(&self, message: &str) -> String {
@@ -101,9 +116,10 @@ impl<'a> Rotator<'a> {
         let record = self.fetch_record().await?;
         match record.users.iter().find(|user| is_served(user) && user.missing) {
             _ if !record.problem.is_empty() => Err(record.problem),
-            Some(user) => {
-                Err(format!("{} is still served, but is not in the database: run `cinnabar secret rotate`, and try again", user.name))
-            }
+            Some(user) => Err(format!(
+                "{} is still served, but is not in the database: run `cinnabar secret rotate`, and try again",
+                user.name
+            )),
             None => Ok(()),
         }
     }
@@ -164,7 +180,11 @@ impl<'a> Rotator<'a> {
         if is_news {
             self.send(Step::Survey(survey.clone())).await?;
         }
-        for user in record.users.iter().filter(|user| !record.urgent && is_unused(user) && !survey.connected.contains(&user.name)) {
+        for user in record
+            .users
+            .iter()
+            .filter(|user| !record.urgent && is_unused(user) && !survey.connected.contains(&user.name))
+        {
             self.send(Step::Retire(user.name.clone())).await?;
         }
         // A user that cannot be revoked must hold up neither the others nor a rotation.
@@ -183,14 +203,18 @@ impl<'a> Rotator<'a> {
             return Err(format!("`values` must have exactly these secrets: {}", record.secrets.join(", ")));
         }
         let foreign = record.users.iter().find(|user| is_issued(user) && !self.recipe.is_own_name(&user.name));
-        foreign.map_or(Ok(()), |user| Err(format!("`prefix` does not match {}. To change it, disable and enable the rotation", user.name)))
+        foreign.map_or(Ok(()), |user| {
+            Err(format!("`prefix` does not match {}. To change it, disable and enable the rotation", user.name))
+        })
     }
 
     fn check_database(&self, record: &v1::Rotator, survey: &v1::UserSurvey) -> Result<(), String> {
-        let lost = record.users.iter().find(|user| is_served(user) && !user.missing && survey.missing.contains(&user.name));
+        let lost =
+            record.users.iter().find(|user| is_served(user) && !user.missing && survey.missing.contains(&user.name));
         lost.filter(|_| !self.may_repair && !record.restored).map_or(Ok(()), |user| {
             Err(format!(
-                "a rotator's database lacks {}. If it is the right database, run `cinnabar rotator run --once --repair`",
+                "a rotator's database lacks {}. If it is the right database, run `cinnabar rotator run --once \
+                 --repair`",
                 user.name
             ))
         })
@@ -210,8 +234,11 @@ impl<'a> Rotator<'a> {
                 value: template.replace("{user}", &user).replace("{password}", &password).into(),
                 ..Default::default()
             };
-            self.send(Step::Publish(v1::PublishUser { user: user.clone(), values: self.recipe.group.values.iter().map(fill).collect() }))
-                .await
+            self.send(Step::Publish(v1::PublishUser {
+                user: user.clone(),
+                values: self.recipe.group.values.iter().map(fill).collect(),
+            }))
+            .await
         };
         match publish.await {
             Ok(true) => self.out.say(&self.label(&format!("published {user}"))),
@@ -251,7 +278,11 @@ impl<'a> Rotator<'a> {
     async fn send(&self, step: Step) -> Result<bool, String> {
         match self
             .client
-            .step_rotator(v1::StepRotatorRequest { secret: Some(self.secret.clone()), step: Some(step), ..Default::default() })
+            .step_rotator(v1::StepRotatorRequest {
+                secret: Some(self.secret.clone()),
+                step: Some(step),
+                ..Default::default()
+            })
             .await
         {
             Err(failed) if failed.error.reason == "rotation_overtaken" => Ok(false),
@@ -278,7 +309,9 @@ fn is_unused(user: &v1::RotatedUser) -> bool {
 }
 
 fn has_work(record: &v1::Rotator) -> bool {
-    record.may_begin || record.needs_survey || record.users.iter().any(|user| user.state() == UserState::Retired || is_unused(user))
+    record.may_begin
+        || record.needs_survey
+        || record.users.iter().any(|user| user.state() == UserState::Retired || is_unused(user))
 }
 
 /// Also returns whether the cluster needs this survey.
@@ -288,10 +321,12 @@ fn compare_users(record: &v1::Rotator, listed: Option<&Users>) -> (v1::UserSurve
         record.users.iter().filter(|user| keep(user)).map(|user| user.name.clone()).collect::<Vec<_>>()
     };
     let tracked = select(&|user| user.state() != UserState::Unmanaged);
-    let unknown: Vec<_> = listed.keys().filter(|name| !tracked.contains(name)).take(UNKNOWN_REPORTED_MAX).cloned().collect();
+    let unknown: Vec<_> =
+        listed.keys().filter(|name| !tracked.contains(name)).take(UNKNOWN_REPORTED_MAX).cloned().collect();
     let has_sessions = |name: &String| listed.get(name).is_some_and(|user| user.has_sessions);
     let connected = select(&|user| {
-        user.state() == UserState::Old && (has_sessions(&user.name) || user.name == ORIGINAL_USER && unknown.iter().any(has_sessions))
+        user.state() == UserState::Old
+            && (has_sessions(&user.name) || user.name == ORIGINAL_USER && unknown.iter().any(has_sessions))
     });
     let survey = v1::UserSurvey {
         missing: select(&|user| is_issued(user) && listed.get(&user.name).is_none_or(|user| user.is_partial)),

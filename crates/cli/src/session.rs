@@ -36,7 +36,10 @@ fn configure(context: &Context, addresses: Vec<String>, token: Option<Token>) ->
 
 fn read_token(context: &Context) -> Result<Token, Failure> {
     if context.token.is_empty() {
-        return Err(Failure::with_kind(ErrorKind::Unauthenticated, "the context has no token yet: sign in with `cinnabar login --oidc`"));
+        return Err(Failure::with_kind(
+            ErrorKind::Unauthenticated,
+            "the context has no token yet: sign in with `cinnabar login --oidc`",
+        ));
     }
     Token::new(context.token.clone()).map_err(explain_bad_context)
 }
@@ -69,11 +72,13 @@ impl Session {
 
     /// Changes this session's context in the user's file.
     pub(crate) fn change_context(&self, change: impl FnOnce(&mut Context)) -> Result<(), Failure> {
-        Ok(Contexts::change(&Contexts::path()?, |contexts| contexts.choose_mut(self.global.context.as_deref()).map(change))?)
+        Ok(Contexts::change(&Contexts::path()?, |contexts| {
+            contexts.choose_mut(self.global.context.as_deref()).map(change)
+        })?)
     }
 
-    /// Stores the addresses of the control nodes in the context, so that later commands reach the cluster when one node is down. If the
-    /// file cannot be written, the command still succeeds.
+    /// Stores the addresses of the control nodes in the context, so that later commands reach the cluster when one node
+    /// is down. If the file cannot be written, the command still succeeds.
     pub(crate) fn remember_members(&self, members: impl Iterator<Item = String>) {
         let members: Vec<String> = members.filter(|address| !address.is_empty()).collect();
         if self.context().is_ok_and(|context| context.members == members) {
@@ -99,14 +104,17 @@ impl Session {
         self.control_as(Some(read_token(&self.context()?)?))
     }
 
-    /// Returns the address of a control node that answers now, for programs that take only one. If none answers, it is the context's own.
+    /// Returns the address of a control node that answers now, for programs that take only one. If none answers, it is
+    /// the context's own.
     pub(crate) async fn find_live_address(&self) -> Result<String, Failure> {
         let context = self.context()?;
         let addresses = context.addresses();
         for address in addresses.iter().filter(|_| addresses.len() > 1) {
             let response = make_quick_client(&context, vec![address.clone()])?.who_am_i(v1::WhoAmIRequest {}).await;
             // A rejection is a response, too.
-            if !response.is_err_and(|error| matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded)) {
+            if !response
+                .is_err_and(|error| matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded))
+            {
                 return Ok(address.clone());
             }
         }
@@ -118,7 +126,8 @@ impl Session {
         let contexts = self.contexts()?;
         let (name, context) = contexts.choose(self.global.context.as_deref())?;
         let config = configure(context, context.addresses(), token).trust_seen(self.trust.clone()).control_only();
-        let config = self.add_patience(config, format!("the control node of context {name}")).changes_seen(self.changed.clone());
+        let config =
+            self.add_patience(config, format!("the control node of context {name}")).changes_seen(self.changed.clone());
         Client::new(config.expiry_seen(self.token_expires_in_ms.clone())).map_err(explain_bad_context)
     }
 
@@ -127,15 +136,18 @@ impl Session {
         let context = self.context()?;
         let connect = |address: String| {
             let config = configure(&context, vec![address.clone()], Some(read_token(&context)?));
-            let config =
-                config.trust_seen(self.trust.clone()).control_only().retries(Retries::NONE).timeout(within.min(self.global.timeout));
+            let config = config
+                .trust_seen(self.trust.clone())
+                .control_only()
+                .retries(Retries::NONE)
+                .timeout(within.min(self.global.timeout));
             Ok((address, Client::new(config).map_err(explain_bad_context)?))
         };
         context.addresses().into_iter().map(connect).collect()
     }
 
-    /// Lets a client wait for its server as long as `--timeout` says. When the usual attempts have failed, which takes about a second, the
-    /// person learns what the command waits for.
+    /// Lets a client wait for its server as long as `--timeout` says. When the usual attempts have failed, which takes
+    /// about a second, the person learns what the command waits for.
     pub(crate) fn add_patience(&self, config: Config, whom: String) -> Config {
         let out = self.out;
         let said = AtomicBool::new(false);
@@ -143,11 +155,15 @@ impl Session {
             let public = &error.error;
             let cause = error.error.argument("cause");
             // Waiting does not help with these.
-            let is_final =
-                [reason::CERTIFICATE_INVALID, reason::ISSUER_UNKNOWN, reason::CONNECTION_FORBIDDEN].contains(&public.reason.as_str());
+            let is_final = [reason::CERTIFICATE_INVALID, reason::ISSUER_UNKNOWN, reason::CONNECTION_FORBIDDEN]
+                .contains(&public.reason.as_str());
             if !is_final && !said.swap(true, Ordering::Relaxed) {
                 // If the connection to a socket fails, the cause already names its path.
-                let place = if cause.is_some() && error.server.contains('/') { String::new() } else { format!(" at {}", error.server) };
+                let place = if cause.is_some() && error.server.contains('/') {
+                    String::new()
+                } else {
+                    format!(" at {}", error.server)
+                };
                 let cause = cause.unwrap_or(&public.message);
                 out.say(&format!("waiting for {whom}{place}: {cause}"));
             }
@@ -158,7 +174,10 @@ impl Session {
     pub(crate) fn warn_of_token_expiry(&self) {
         let left = Duration::from_millis(self.token_expires_in_ms.load(Ordering::Relaxed));
         if !left.is_zero() {
-            self.out.warn(&format!("your token expires in {}: get a new one and save it with `cinnabar login`", types::roughly(left)));
+            self.out.warn(&format!(
+                "your token expires in {}: get a new one and save it with `cinnabar login`",
+                types::roughly(left)
+            ));
         }
     }
 
@@ -175,7 +194,8 @@ impl Session {
         }
     }
 
-    /// Returns the account that `--account` names, or else the context's. If there is neither, the text is empty and the server decides.
+    /// Returns the account that `--account` names, or else the context's. If there is neither, the text is empty and
+    /// the server decides.
     pub(crate) fn account(&self) -> Result<String, Failure> {
         match &self.global.account {
             Some(account) => Ok(account.clone()),
@@ -188,7 +208,8 @@ impl Session {
         Self::parse_consumer(self.account()?, text)
     }
 
-    /// Parses a consumer for a call to an edge. This works without a context, because the edge knows the caller's account.
+    /// Parses a consumer for a call to an edge. This works without a context, because the edge knows the caller's
+    /// account.
     pub(crate) fn consumer_at_edge(&self, text: &str) -> Result<v1::ConsumerRef, Failure> {
         let context = || self.context().ok().and_then(|context| context.account);
         Self::parse_consumer(self.global.account.clone().or_else(context).unwrap_or_default(), text)
@@ -198,7 +219,9 @@ impl Session {
         let none = types::AccountId::from_bytes([0; 16]);
         let text = if text.contains('/') { text.to_owned() } else { format!("worker/{text}") };
         let parsed = types::ConsumerRef::parse(none, &text).map_err(|error| {
-            Failure::usage(format!("{error}. The first argument must be an app's name, or a consumer in the form KIND/NAME"))
+            Failure::usage(format!(
+                "{error}. The first argument must be an app's name, or a consumer in the form KIND/NAME"
+            ))
         })?;
         Ok(v1::ConsumerRef { account, kind: v1::ConsumerKind::from(parsed.kind).into(), name: parsed.name.to_string() })
     }
@@ -211,8 +234,12 @@ impl Session {
             Some((store, secret)) if !store.is_empty() && !secret.is_empty() && !secret.contains('/') => {
                 Ok(v1::SecretRef { account, store: store.into(), secret: secret.into() })
             }
-            None if text.parse::<types::SecretId>().is_ok() => Ok(v1::SecretRef { account, store: String::new(), secret: text.into() }),
-            _ => Err(Failure::usage("specify the secret as STORE/NAME, such as default/API_KEY, or by its id (32 hex digits)")),
+            None if text.parse::<types::SecretId>().is_ok() => {
+                Ok(v1::SecretRef { account, store: String::new(), secret: text.into() })
+            }
+            _ => Err(Failure::usage(
+                "specify the secret as STORE/NAME, such as default/API_KEY, or by its id (32 hex digits)",
+            )),
         }
     }
 
@@ -227,7 +254,12 @@ impl Session {
         Ok(v1::StoreRef { account: self.account()?, store: text.into() })
     }
 
-    pub(crate) async fn wait_if(&self, wait: bool, client: &Client, receipt: Option<v1::Receipt>) -> Result<(), Failure> {
+    pub(crate) async fn wait_if(
+        &self,
+        wait: bool,
+        client: &Client,
+        receipt: Option<v1::Receipt>,
+    ) -> Result<(), Failure> {
         self.wait_for_store_if(wait, client, None, receipt).await
     }
 
@@ -260,7 +292,8 @@ impl Session {
             return Ok(());
         }
         if reply.edges_known == 0 {
-            let message = format!("written at {position}, but the cluster has no edge that can serve it; see `cinnabar status`");
+            let message =
+                format!("written at {position}, but the cluster has no edge that can serve it; see `cinnabar status`");
             return Err(Failure::deadline(message));
         }
         if reply.edges_live >= reply.edges_known {
@@ -284,7 +317,8 @@ impl Session {
             return Err(Failure::usage(format!("{what}: add --yes to confirm")));
         }
         let mut response = String::new();
-        let asked = write!(std::io::stderr(), "{what}. Continue? [y/N] ").and_then(|()| std::io::stdin().lock().read_line(&mut response));
+        let asked = write!(std::io::stderr(), "{what}. Continue? [y/N] ")
+            .and_then(|()| std::io::stdin().lock().read_line(&mut response));
         match asked {
             Ok(_) if matches!(response.trim(), "y" | "Y" | "yes") => Ok(()),
             _ => Err(Failure::failed("nothing was done")),
@@ -316,18 +350,24 @@ fn describe_missing(position: Position, reply: &v1::WaitLiveReply) -> String {
             let silent = if only.silent { ", which is silent or was removed" } else { "" };
             format!("{who} downstream of {}{silent}. See `cinnabar fleet --tree`", only.relay)
         }
-        relays => format!("By relay: {}. See `cinnabar fleet --tree`", display::tree::describe_missing(relays, RELAYS_SHOWN)),
+        relays => {
+            format!("By relay: {}. See `cinnabar fleet --tree`", display::tree::describe_missing(relays, RELAYS_SHOWN))
+        }
     };
     format!("written at {position}, but timed out with the change live on {live} of {known} edges{names}. {advice}")
 }
 
-/// Describes an incomplete wait. Every edge that the asked control node knows holds the position. But it does not hear some other nodes,
-/// which may know of edges that are behind.
+/// Describes an incomplete wait. Every edge that the asked control node knows holds the position. But it does not hear
+/// some other nodes, which may know of edges that are behind.
 fn describe_unheard(position: Position, reply: &v1::WaitLiveReply) -> String {
-    let who = if reply.unheard.is_empty() { format!("{} control nodes", reply.controls_unheard) } else { reply.unheard.join(", ") };
+    let who = if reply.unheard.is_empty() {
+        format!("{} control nodes", reply.controls_unheard)
+    } else {
+        reply.unheard.join(", ")
+    };
     format!(
-        "written at {position} and live on all {} edges known to this control node, but it cannot reach {who}, so other edges may be \
-         behind. Check connectivity between the control nodes with `cinnabar fleet`",
+        "written at {position} and live on all {} edges known to this control node, but it cannot reach {who}, so \
+         other edges may be behind. Check connectivity between the control nodes with `cinnabar fleet`",
         reply.edges_known
     )
 }

@@ -18,7 +18,11 @@ pub fn run_tool(program: &str, arguments: &[&str]) -> Result<(), Failure> {
     if output.status.success() {
         return Ok(());
     }
-    Err(Failure::failed(format!("`{program} {}` failed: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim())))
+    Err(Failure::failed(format!(
+        "`{program} {}` failed: {}",
+        arguments.join(" "),
+        String::from_utf8_lossy(&output.stderr).trim()
+    )))
 }
 
 /// Sends a GET request to a local node. Returns whether it succeeded, and the body.
@@ -27,7 +31,10 @@ pub async fn query_node(
     url: &str,
 ) -> Result<(bool, String), Failure> {
     let response = client.get(url.parse().map_err(failed)?).await.map_err(failed)?;
-    Ok((response.status().is_success(), String::from_utf8_lossy(&response.collect().await.map_err(failed)?.to_bytes()).into_owned()))
+    Ok((
+        response.status().is_success(),
+        String::from_utf8_lossy(&response.collect().await.map_err(failed)?.to_bytes()).into_owned(),
+    ))
 }
 
 /// Puts a value into single quotes, so that a shell changes nothing in it.

@@ -7,11 +7,11 @@ use wire::v1;
 
 use crate::{Failure, session::Session};
 
-/// Replaces the context's list of trusted authorities by the cluster's, whatever the context holds. The cluster's list was read from the
-/// newest state, over a connection that the context's list verified.
+/// Replaces the context's list of trusted authorities by the cluster's, whatever the context holds. The cluster's list
+/// was read from the newest state, over a connection that the context's list verified.
 ///
-/// The context's list may claim to be newer. Then it is from before a restore, or somebody with a stolen authority has forged it. It must
-/// give way too, or the context would trust that authority for ever.
+/// The context's list may claim to be newer. Then it is from before a restore, or somebody with a stolen authority has
+/// forged it. It must give way too, or the context would trust that authority for ever.
 pub(crate) fn store_authorities(session: &Session, reply: &v1::ShowAuthorityReply) -> Result<(), Failure> {
     let context = session.context()?;
     let held = trust_version(&context.ca);
@@ -24,7 +24,12 @@ pub(crate) fn store_authorities(session: &Session, reply: &v1::ShowAuthorityRepl
         return Ok(());
     }
     if reply.version < held {
-        session.out.say(&format!("the context had version {held} of the trusted CA list, but the cluster has only version {}. The context now uses the cluster's list. Unless you restored a backup, a CA may be compromised: rotate the context's token and check `cinnabar cluster ca show`", reply.version));
+        session.out.say(&format!(
+            "the context had version {held} of the trusted CA list, but the cluster has only version {}. The \
+             context now uses the cluster's list. Unless you restored a backup, a CA may be compromised: rotate \
+             the context's token and check `cinnabar cluster ca show`",
+            reply.version
+        ));
     }
     session.change_context(|context| context.ca = pem)
 }

@@ -14,8 +14,8 @@ use zeroize::Zeroizing;
 
 use crate::{Failure, SourceArgs, arguments::explain_unreadable};
 
-/// Read at most this many bytes: the longest value, a line break of two bytes, and one byte more. So a value that is too long is rejected,
-/// never cut.
+/// Read at most this many bytes: the longest value, a line break of two bytes, and one byte more. So a value that is
+/// too long is rejected, never cut.
 const READ_BYTES_MAX: usize = types::VALUE_BYTES_MAX + 3;
 
 /// Reads or generates the value of a secret, as the arguments ask. `say` receives messages for the person.
@@ -35,11 +35,12 @@ pub(crate) fn read_or_generate(
     }
 }
 
-/// Reads the value of a secret. A file is taken byte for byte. Text from stdin loses the line break that `echo` adds, unless `raw` is set.
-/// `say` receives messages for the person.
+/// Reads the value of a secret. A file is taken byte for byte. Text from stdin loses the line break that `echo` adds,
+/// unless `raw` is set. `say` receives messages for the person.
 ///
 /// # Errors
-/// [`Failure`] with exit code 2 when there is nothing to read, or more than any limit allows, and 7 when the time is over.
+/// [`Failure`] with exit code 2 when there is nothing to read, or more than any limit allows, and 7 when the time is
+/// over.
 pub(crate) fn read_secret(
     file: Option<&Path>,
     raw: bool,
@@ -52,9 +53,10 @@ pub(crate) fn read_secret(
     if !is_file && !raw && is_text(&value) && strip_line_break(&mut value) {
         say("removed the trailing line break; --raw keeps it");
     } else if is_file && !raw && is_text(&value) && is_one_line(&value) {
-        // A file with a single line is usually a password, whose line break is a mistake. Keep it, because a file is taken byte for byte,
-        // but say so.
-        say("the value includes the file's trailing line break. To strip it, pass the file on stdin: `cinnabar … < FILE`");
+        // A file with a single line is usually a password, whose line break is a mistake. Keep it, because a file is
+        // taken byte for byte, but say so.
+        say("the value includes the file's trailing line break. To strip it, pass the file on stdin: `cinnabar … \
+             < FILE`");
     }
     if let Some(warning) = find_hidden_part(&value) {
         say(&format!("{warning}. The value is stored unchanged"));
@@ -73,7 +75,8 @@ fn describe_empty(file: Option<&Path>) -> String {
 /// Reads a key or a token, and changes nothing in it.
 ///
 /// # Errors
-/// [`Failure`] with exit code 2 when there is nothing to read, or more than any limit allows, and 7 when the time is over.
+/// [`Failure`] with exit code 2 when there is nothing to read, or more than any limit allows, and 7 when the time is
+/// over.
 pub fn read(file: Option<&Path>, prompt: &str, timeout: Duration) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let missing = match file {
         Some(file) if file != Path::new("-") => describe_empty(Some(file)),
@@ -89,11 +92,14 @@ pub(crate) fn read_text(what: &str, file: &Path, timeout: Duration) -> Result<Ze
     Ok(Zeroizing::new(text.trim_start_matches('\u{feff}').to_owned()))
 }
 
-/// Reads an operator's token from stdin or a hidden prompt, and removes blanks around it. With `from_stdin`, it reads stdin even if that is a
-/// terminal.
+/// Reads an operator's token from stdin or a hidden prompt, and removes blanks around it. With `from_stdin`, it reads
+/// stdin even if that is a terminal.
 pub(crate) fn read_token(from_stdin: bool, prompt: &str, timeout: Duration) -> Result<Zeroizing<String>, Failure> {
     let source = from_stdin.then_some(Path::new("-"));
-    let bytes = check_length(read_or_prompt(source, prompt, timeout)?, "no token was given: pipe it in, as in `cinnabar … < FILE`")?;
+    let bytes = check_length(
+        read_or_prompt(source, prompt, timeout)?,
+        "no token was given: pipe it in, as in `cinnabar … < FILE`",
+    )?;
     let text = std::str::from_utf8(&bytes).map_err(|_| Failure::usage("the token is not text"))?;
     let text = Zeroizing::new(text.trim().to_owned());
     // Anything else must not be stored, nor sent to a server.
@@ -114,13 +120,17 @@ pub(crate) fn read_signed_token(file: Option<&Path>, timeout: Duration) -> Resul
 /// Another secret that was given by mistake must not be sent to a server.
 pub(crate) fn check_signed_token(bytes: &[u8]) -> Result<String, Failure> {
     let text = std::str::from_utf8(bytes).map(str::trim).ok().filter(|text| text.starts_with(prefixes::SIGNED_TOKEN));
-    text.map(str::to_owned)
-        .ok_or_else(|| Failure::usage(format!("this is not a JWT: expected a token that begins with {}", prefixes::SIGNED_TOKEN)))
+    text.map(str::to_owned).ok_or_else(|| {
+        Failure::usage(format!("this is not a JWT: expected a token that begins with {}", prefixes::SIGNED_TOKEN))
+    })
 }
 
 /// Keys and tokens that people have at hand beside an operator's token.
-const OTHER_KEYS: [(&str, &str); 3] =
-    [(prefixes::RECOVERY_KEY, "a recovery key"), (prefixes::CONSUMER_TOKEN, "a consumer token"), (prefixes::JOIN_TOKEN, "a join token")];
+const OTHER_KEYS: [(&str, &str); 3] = [
+    (prefixes::RECOVERY_KEY, "a recovery key"),
+    (prefixes::CONSUMER_TOKEN, "a consumer token"),
+    (prefixes::JOIN_TOKEN, "a join token"),
+];
 
 fn read_or_prompt(file: Option<&Path>, prompt: &str, timeout: Duration) -> Result<Zeroizing<Vec<u8>>, Failure> {
     if file.is_none() && io::stdin().is_terminal() {
@@ -135,8 +145,8 @@ fn read_or_prompt(file: Option<&Path>, prompt: &str, timeout: Duration) -> Resul
 /// Wait in silence for this long. After that, say what the command waits for.
 const SILENT: Duration = Duration::from_secs(1);
 
-/// Reads a file, or stdin for `-`. Stdin or a named pipe may stay open without anybody writing to it, as under some CI runners. So the
-/// reading happens in a thread, which is left behind when the time is over.
+/// Reads a file, or stdin for `-`. Stdin or a named pipe may stay open without anybody writing to it, as under some CI
+/// runners. So the reading happens in a thread, which is left behind when the time is over.
 fn read_within(timeout: Duration, path: &Path, bytes_max: usize, what: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let source = path.to_owned();
     let shown = if path == Path::new("-") { "stdin".to_owned() } else { path.display().to_string() };
@@ -161,11 +171,13 @@ fn open(path: &Path) -> io::Result<Box<dyn Read>> {
     if path == Path::new("-") { Ok(Box::new(io::stdin().lock())) } else { Ok(Box::new(fs::File::open(path)?)) }
 }
 
-/// Describes a part of a value that hardly anybody wants, such as a byte-order mark. Nobody sees it, but services would answer
-/// "unauthorized" to a token that looks right. Returns none for binary values.
+/// Describes a part of a value that hardly anybody wants, such as a byte-order mark. Nobody sees it, but services would
+/// answer "unauthorized" to a token that looks right. Returns none for binary values.
 pub(crate) fn find_hidden_part(value: &[u8]) -> Option<String> {
     if looks_like_utf16(value) {
-        return Some("the value looks like UTF-16 text, which most services cannot read. Save the file as UTF-8".to_owned());
+        return Some(
+            "the value looks like UTF-16 text, which most services cannot read. Save the file as UTF-8".to_owned(),
+        );
     }
     let Ok(text) = std::str::from_utf8(value) else {
         let is_latin = value.iter().all(|byte| matches!(byte, b'\t' | b'\r' | b'\n' | 0x20..=0x7e | 0xa0..=0xff));
@@ -185,7 +197,10 @@ pub(crate) fn find_hidden_part(value: &[u8]) -> Option<String> {
         return Some(describe_invisible(at, character));
     }
     if text.contains("-----BEGIN ") && text.contains('\r') {
-        return Some("the key has Windows line breaks, which some programs reject. Save the file with Unix line breaks".to_owned());
+        return Some(
+            "the key has Windows line breaks, which some programs reject. Save the file with Unix line breaks"
+                .to_owned(),
+        );
     }
     if text.starts_with(CURLY_QUOTES) && text.trim_end().ends_with(CURLY_QUOTES) {
         return Some("the value is enclosed in typographic quotes. Remove them".to_owned());
@@ -204,8 +219,8 @@ fn looks_like_utf16(value: &[u8]) -> bool {
     let marked = value.strip_prefix(b"\xff\xfe").or_else(|| value.strip_prefix(b"\xfe\xff"));
     let (pairs, rest) = marked.unwrap_or(value).as_chunks::<2>();
     let is_letter = |byte: u8| matches!(byte, b'\t' | b'\r' | b'\n' | 0x20..=0x7e);
-    let is_text =
-        pairs.iter().all(|[low, high]| is_letter(*low) && *high == 0) || pairs.iter().all(|[high, low]| is_letter(*low) && *high == 0);
+    let is_text = pairs.iter().all(|[low, high]| is_letter(*low) && *high == 0)
+        || pairs.iter().all(|[high, low]| is_letter(*low) && *high == 0);
     rest.is_empty() && pairs.len() > 1 && is_text
 }
 
@@ -215,7 +230,10 @@ fn check_length(value: Zeroizing<Vec<u8>>, empty: &str) -> Result<Zeroizing<Vec<
         return Err(Failure::usage(empty));
     }
     if value.len() > types::VALUE_BYTES_MAX {
-        return Err(Failure::usage(format!("the value is longer than the hard limit of {} bytes", types::VALUE_BYTES_MAX)));
+        return Err(Failure::usage(format!(
+            "the value is longer than the hard limit of {} bytes",
+            types::VALUE_BYTES_MAX
+        )));
     }
     Ok(value)
 }
@@ -230,13 +248,16 @@ const FILE_BYTES_MAX: usize = 8 << 20;
 pub(crate) fn read_file(path: &Path, timeout: Duration) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let bytes = read_within(timeout, path, FILE_BYTES_MAX + 1, "secrets")?;
     if bytes.len() > FILE_BYTES_MAX {
-        return Err(Failure::usage(format!("the file is larger than the import limit of {} MiB", FILE_BYTES_MAX >> 20)));
+        return Err(Failure::usage(format!(
+            "the file is larger than the import limit of {} MiB",
+            FILE_BYTES_MAX >> 20
+        )));
     }
     Ok(bytes)
 }
 
-/// Reads at most `bytes_max` bytes. The buffer has its final size from the start, because a growing buffer would leave copies of the value
-/// in memory.
+/// Reads at most `bytes_max` bytes. The buffer has its final size from the start, because a growing buffer would leave
+/// copies of the value in memory.
 fn read_at_most(mut source: impl Read, bytes_max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
     let mut buffer = Zeroizing::new(vec![0; bytes_max]);
     let mut filled = 0;
@@ -254,7 +275,8 @@ fn read_at_most(mut source: impl Read, bytes_max: usize) -> io::Result<Zeroizing
 
 /// Returns whether the value is text. The last byte of a binary key may happen to be a line feed, which must stay.
 fn is_text(value: &[u8]) -> bool {
-    std::str::from_utf8(value).is_ok_and(|text| !text.contains(|c: char| c.is_control() && !matches!(c, '\t' | '\r' | '\n')))
+    std::str::from_utf8(value)
+        .is_ok_and(|text| !text.contains(|c: char| c.is_control() && !matches!(c, '\t' | '\r' | '\n')))
 }
 
 /// Returns whether the value is a single line that ends in a line break.
@@ -300,7 +322,8 @@ mod tests {
         ] {
             assert!(find_hidden_part(value).unwrap().contains(part), "{:?}", find_hidden_part(value));
         }
-        for value in ["tok-123".as_bytes(), b"a\tb\r\n", "\u{e4} \u{20ac}".as_bytes(), b"\x01\x02\xff", b"\xff\xfe\x01"] {
+        for value in ["tok-123".as_bytes(), b"a\tb\r\n", "\u{e4} \u{20ac}".as_bytes(), b"\x01\x02\xff", b"\xff\xfe\x01"]
+        {
             assert_eq!(find_hidden_part(value), None, "{value:?}");
         }
     }
@@ -313,7 +336,10 @@ mod tests {
             fs::write(&path, content).unwrap();
             for raw in [false, true] {
                 let told = std::cell::Cell::new(false);
-                assert_eq!(read_secret(Some(&path), raw, "value", LONG, |_| told.set(true)).unwrap().as_slice(), content);
+                assert_eq!(
+                    read_secret(Some(&path), raw, "value", LONG, |_| told.set(true)).unwrap().as_slice(),
+                    content
+                );
                 assert_eq!(told.get(), !raw && content == b"s3cret\n", "a password of one line is pointed at");
             }
         }

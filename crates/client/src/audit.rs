@@ -7,13 +7,15 @@ use wire::{ErrorKind, PublicError, v1, v1::audit_client::AuditClient};
 
 use crate::{Client, ClientError, connect::Route, error::to_public_error};
 
-/// The server may be silent for this long between two parts. It may have to read a gibibyte of entries that the filter leaves out.
+/// The server may be silent for this long between two parts. It may have to read a gibibyte of entries that the filter
+/// leaves out.
 const PART_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest part. An entry names at most some thousand secrets.
 const PART_BYTES_MAX: usize = 4 << 20;
 
 impl Client {
-    /// Starts an audit log export. A broken stream is not resumed, because parts from different attempts cannot be combined.
+    /// Starts an audit log export. A broken stream is not resumed, because parts from different attempts cannot be
+    /// combined.
     pub async fn export_audit(&self, request: v1::ExportAuditRequest) -> Result<AuditParts, ClientError> {
         let opened = self.open_at_any("audit.export", request, |channel, request| async move {
             AuditClient::new(channel).max_decoding_message_size(PART_BYTES_MAX).export(request).await
@@ -31,7 +33,8 @@ pub struct AuditParts {
 }
 
 impl AuditParts {
-    /// Returns the next part, or `None` at the end. A truncated stream is an error, so `None` means that the export is complete.
+    /// Returns the next part, or `None` at the end. A truncated stream is an error, so `None` means that the export is
+    /// complete.
     ///
     /// # Errors
     /// Returns [`ClientError`] if the stream fails, is truncated, or is idle for a minute.
@@ -40,11 +43,23 @@ impl AuditParts {
             return Ok(None);
         }
         let failed = |error| ClientError::new("audit.export", &self.route.server, error);
-        let silent =
-            || PublicError::new(ErrorKind::DeadlineExceeded, format!("no audit entry received within {} s", PART_TIMEOUT.as_secs()));
-        let cut = || PublicError::new(ErrorKind::Unavailable, "the connection closed before the export was complete: run it again");
+        let silent = || {
+            PublicError::new(
+                ErrorKind::DeadlineExceeded,
+                format!("no audit entry received within {} s", PART_TIMEOUT.as_secs()),
+            )
+        };
+        let cut = || {
+            PublicError::new(
+                ErrorKind::Unavailable,
+                "the connection closed before the export was complete: run it again",
+            )
+        };
         let next = tokio::time::timeout(PART_TIMEOUT, self.stream.message()).await.map_err(|_| failed(silent()))?;
-        let part = next.map_err(|status| failed(to_public_error(&status)))?.and_then(|reply| reply.part).ok_or_else(|| failed(cut()))?;
+        let part = next
+            .map_err(|status| failed(to_public_error(&status)))?
+            .and_then(|reply| reply.part)
+            .ok_or_else(|| failed(cut()))?;
         self.ended = matches!(part, v1::export_audit_reply::Part::End(_));
         Ok(Some(part))
     }

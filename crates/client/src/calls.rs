@@ -1,8 +1,9 @@
-//! This module has one typed method for each unary call of the public API. Most are made from the files in `proto`, and named after
-//! their request: `CreateStoreRequest` goes to `create_store`.
+//! This module has one typed method for each unary call of the public API. Most are made from the files in `proto`, and
+//! named after their request: `CreateStoreRequest` goes to `create_store`.
 //!
-//! A call that creates a token is retried like any change, but only the attempt that creates the token gets its text. If that response is
-//! lost, the call fails with the token's id. A caller who chose the request id gets the reply without the text instead.
+//! A call that creates a token is retried like any change, but only the attempt that creates the token gets its text.
+//! If that response is lost, the call fails with the token's id. A caller who chose the request id gets the reply
+//! without the text instead.
 
 use std::time::Duration;
 
@@ -13,8 +14,15 @@ use wire::{LOOKUP_REPLY_BYTES_MAX, PublicError, internal, v1};
 use crate::{Client, ClientError, client::Ticket};
 
 /// These calls may take long to answer, so one attempt gets all the time that the client has.
-const SLOW_CALLS: [&str; 7] =
-    ["cluster.add", "cluster.promote", "cluster.remove", "cluster.transfer", "issuers.create", "logins.create", "receipts.wait_live"];
+const SLOW_CALLS: [&str; 7] = [
+    "cluster.add",
+    "cluster.promote",
+    "cluster.remove",
+    "cluster.transfer",
+    "issuers.create",
+    "logins.create",
+    "receipts.wait_live",
+];
 
 macro_rules! write_methods {
     ($($service:ident $module:ident $_server:ident $client_module:ident :: $client:ident {
@@ -54,8 +62,8 @@ const WAIT_STEP: Duration = Duration::from_secs(20);
 const WAIT_MARGIN: Duration = Duration::from_secs(5);
 
 impl Client {
-    /// Registers a token signed with the recovery key. The client's own token is ignored. Repeating the call changes nothing and returns an
-    /// `already_exists` error.
+    /// Registers a token signed with the recovery key. The client's own token is ignored. Repeating the call changes
+    /// nothing and returns an `already_exists` error.
     pub async fn recover_access(&self, request: internal::RecoverRequest) -> Result<(), ClientError> {
         self.call("enrol.recover", Ticket::once(), request, |channel, request| async move {
             internal::enrol_client::EnrolClient::new(channel).recover(request).await
@@ -64,8 +72,8 @@ impl Client {
         .map(drop)
     }
 
-    /// Waits until `position` is durable on every known edge, or until `wait` has elapsed. Either way, returns the number of edges that
-    /// have it.
+    /// Waits until `position` is durable on every known edge, or until `wait` has elapsed. Either way, returns the
+    /// number of edges that have it.
     pub async fn wait_live(&self, position: Position, wait: Duration) -> Result<v1::WaitLiveReply, ClientError> {
         self.wait_live_for_store(None, position, wait).await
     }
@@ -93,12 +101,15 @@ impl Client {
     pub async fn get(&self, mut request: v1::GetRequest) -> Result<v1::Found, ClientError> {
         self.raise_freshness(&mut request.freshness);
         let send = |channel, request| async move { v1::lookup_client::LookupClient::new(channel).get(request).await };
-        self.call("lookup.get", Ticket::lookup(), request, send).await.inspect(|found| self.require_position(found.position))
+        self.call("lookup.get", Ticket::lookup(), request, send)
+            .await
+            .inspect(|found| self.require_position(found.position))
     }
 
     /// Reports which values this instance has in use.
     pub async fn report_use(&self, request: v1::ReportUseRequest) -> Result<v1::ReportUseReply, ClientError> {
-        let send = |channel, request| async move { v1::lookup_client::LookupClient::new(channel).report_use(request).await };
+        let send =
+            |channel, request| async move { v1::lookup_client::LookupClient::new(channel).report_use(request).await };
         self.call("lookup.report_use", Ticket::lookup(), request, send).await
     }
 
@@ -113,23 +124,33 @@ impl Client {
         .inspect(|listed| self.require_position(listed.position))
     }
 
-    /// Reads several values from the same state. The outcomes are in the order of the request. A failed one does not affect the others.
+    /// Reads several values from the same state. The outcomes are in the order of the request. A failed one does not
+    /// affect the others.
     ///
     /// # Errors
     /// Returns [`ClientError`] if there is no reply at all.
-    pub async fn get_many(&self, mut request: v1::GetManyRequest) -> Result<Vec<Result<v1::Found, PublicError>>, ClientError> {
+    pub async fn get_many(
+        &self,
+        mut request: v1::GetManyRequest,
+    ) -> Result<Vec<Result<v1::Found, PublicError>>, ClientError> {
         self.raise_freshness(&mut request.freshness);
         let reply = self.call("lookup.get_many", Ticket::lookup(), request, |channel, request| async move {
             let client = v1::lookup_client::LookupClient::new(channel);
             let reply = client.max_decoding_message_size(LOOKUP_REPLY_BYTES_MAX).get_many(request).await?;
             let reply = reply.map(|reply| reply.outcomes.into_iter().map(v1::Outcome::into_result).collect::<Vec<_>>());
             // Another edge may have the key that this one lacks.
-            let transient = reply.get_ref().iter().filter_map(|outcome| outcome.as_ref().err()).find(|error| error.kind.retryable());
+            let transient = reply
+                .get_ref()
+                .iter()
+                .filter_map(|outcome| outcome.as_ref().err())
+                .find(|error| error.kind.retryable());
             match transient.filter(|_| self.remote().is_some()) {
                 Some(error) => Err(error.clone().into()),
                 None => Ok(reply),
             }
         });
-        reply.await.inspect(|outcomes| self.require_position(outcomes.iter().flatten().find_map(|found| found.position)))
+        reply
+            .await
+            .inspect(|outcomes| self.require_position(outcomes.iter().flatten().find_map(|found| found.position)))
     }
 }

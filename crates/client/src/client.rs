@@ -41,7 +41,8 @@ struct Shared {
     trust: Trust,
     /// The number of servers that the routes lead to.
     servers: usize,
-    /// The server that answered last. All calls use it until it fails. For remote edges, this counts on instead of wrapping around.
+    /// The server that answered last. All calls use it until it fails. For remote edges, this counts on instead of
+    /// wrapping around.
     current: AtomicUsize,
     /// Counts the calls, so that they take the connections in turn.
     turn: AtomicUsize,
@@ -75,15 +76,17 @@ enum Failover {
 /// A change above this size counts as an upload.
 const UPLOAD_BYTES_MIN: usize = 32 << 10;
 
-/// The first attempt of a call leaves a frozen or partitioned server after this time. Such a server still looks alive to the transport. The
-/// time doubles with each server that is left, so that a call finishes even if all of them only seem to be down.
+/// The first attempt of a call leaves a frozen or partitioned server after this time. Such a server still looks alive
+/// to the transport. The time doubles with each server that is left, so that a call finishes even if all of them only
+/// seem to be down.
 ///
-/// The time must not be shorter. While the leader hangs, a healthy server waits two seconds for it before it asks the next one. A client
-/// that gives up sooner would leave the server that is about to answer, and might come to the one that hangs.
+/// The time must not be shorter. While the leader hangs, a healthy server waits two seconds for it before it asks the
+/// next one. A client that gives up sooner would leave the server that is about to answer, and might come to the one
+/// that hangs.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// A call is repeated only if this much time is left, or a tenth of a short timeout. An attempt that the deadline cuts off would replace a
-/// clear error, such as "connection refused", with "no response".
+/// A call is repeated only if this much time is left, or a tenth of a short timeout. An attempt that the deadline cuts
+/// off would replace a clear error, such as "connection refused", with "no response".
 const ATTEMPT_MIN: Duration = Duration::from_millis(200);
 
 impl Ticket {
@@ -106,7 +109,12 @@ impl Ticket {
         if request_id.is_empty() {
             *request_id = retry::make_request_id();
         }
-        Self { id: request_id.clone(), repeatable: !request_id.is_empty(), changes: true, failover: Failover::WhenUnhealthy }
+        Self {
+            id: request_id.clone(),
+            repeatable: !request_id.is_empty(),
+            changes: true,
+            failover: Failover::WhenUnhealthy,
+        }
     }
 
     /// For a change without a request id. It is repeated only if it was never sent.
@@ -133,7 +141,8 @@ impl Client {
         let trust = Trust::new(config)?;
         let current = AtomicUsize::new(0);
         let turn = AtomicUsize::new(0);
-        let shared = Arc::new(Shared { trust, servers, current, turn, remote, reader, retries, patience, changes_seen });
+        let shared =
+            Arc::new(Shared { trust, servers, current, turn, remote, reader, retries, patience, changes_seen });
         let client = Self { shared, timeout, token: token.clone(), is_patient: true };
         if let Some(every) = every {
             let shared = Arc::downgrade(&client.shared);
@@ -219,15 +228,23 @@ impl Client {
                     return Ok(response.into_inner());
                 }
                 Some(Err(status)) => (to_public_error(&status), connect::never_sent(&status)),
-                None => (PublicError::new(ErrorKind::Unavailable, format!("no response within {:.0?}", begun.elapsed())), false),
+                None => (
+                    PublicError::new(ErrorKind::Unavailable, format!("no response within {:.0?}", begun.elapsed())),
+                    false,
+                ),
             };
             // A server reports a timeout shortly before it is due.
             if begun.elapsed() > silence / 2 {
                 silence = silence.saturating_mul(2).min(self.timeout);
             }
             let left = deadline.saturating_duration_since(Instant::now());
-            // The transport has a timer for the same deadline. If it fires first, the transport reports a cancelled call.
-            let error = if left.is_zero() && error.kind == ErrorKind::Unavailable { deadline_exceeded(self.timeout) } else { error };
+            // The transport has a timer for the same deadline. If it fires first, the transport reports a cancelled
+            // call.
+            let error = if left.is_zero() && error.kind == ErrorKind::Unavailable {
+                deadline_exceeded(self.timeout)
+            } else {
+                error
+            };
             trace(error.kind.name());
             if error.kind.retryable() && !self.deserves_second_attempt(&error, attempts, unsent) {
                 self.leave_server(server);
@@ -251,7 +268,8 @@ impl Client {
         }
     }
 
-    /// A healthy edge closes old connections, which can cut off a request. Leaving it for that would lose the reports on its candidates.
+    /// A healthy edge closes old connections, which can cut off a request. Leaving it for that would lose the reports
+    /// on its candidates.
     fn deserves_second_attempt(&self, error: &PublicError, attempts: u32, unsent: bool) -> bool {
         self.remote().is_some() && attempts == 1 && !unsent && error.reason == wire::reason::CONNECTION_FAILED
     }
@@ -273,7 +291,9 @@ impl Client {
         loop {
             let (server, route) = self.pick_route();
             attempts += 1;
-            let opened = timeout_at(deadline, send(route.channel.clone(), self.build_request(&ticket.id, request.clone()))).await;
+            let opened =
+                timeout_at(deadline, send(route.channel.clone(), self.build_request(&ticket.id, request.clone())))
+                    .await;
             let outcome = if matches!(opened, Ok(Ok(_))) { "open" } else { "failed" };
             tracing::debug!(call, server = &*route.server, request = ticket.id, outcome, "opened a stream");
             let (error, unsent) = match opened {
@@ -290,7 +310,10 @@ impl Client {
             if error.kind.retryable() {
                 self.leave_server(server);
             }
-            return Err(ClientError { attempts, ..ClientError::new(call, &route.server, error).or_request_id(&ticket.id) });
+            return Err(ClientError {
+                attempts,
+                ..ClientError::new(call, &route.server, error).or_request_id(&ticket.id)
+            });
         }
     }
 
@@ -315,7 +338,8 @@ impl Client {
         }
     }
 
-    /// Returns the pause before the next attempt, or none if this failure ends the call. Streams need it to reopen themselves.
+    /// Returns the pause before the next attempt, or none if this failure ends the call. Streams need it to reopen
+    /// themselves.
     pub(crate) fn pause_after(&self, error: &ClientError, attempts: u32, left: Duration) -> Option<Duration> {
         let Shared { retries, patience, .. } = &*self.shared;
         let random = retry::random().map_or(0, u64::from_le_bytes);
@@ -333,16 +357,18 @@ impl Client {
         let server = current.load(Ordering::Relaxed);
         trust.routes(|routes| {
             let connection = turn.fetch_add(1, Ordering::Relaxed) % (routes.len() / servers);
-            // `connect::make_routes` makes at least one connection for each server. It lists the first connections of all servers, then the
-            // second ones.
+            // `connect::make_routes` makes at least one connection for each server. It lists the first connections of
+            // all servers, then the second ones.
             (server, routes[connection * servers + server % servers].clone())
         })
     }
 
-    /// Makes the error for a token that an earlier attempt has created. The server stores only its hash, and cannot return it again.
+    /// Makes the error for a token that an earlier attempt has created. The server stores only its hash, and cannot
+    /// return it again.
     pub(crate) fn explain_lost_token(&self, call: &'static str, request_id: &str, token_id: &str) -> ClientError {
         let message = format!("token {token_id} was created, but the response was lost: revoke it, and create another");
-        let error = ClientError::new(call, &self.pick_route().1.server, PublicError::new(ErrorKind::Unavailable, message));
+        let error =
+            ClientError::new(call, &self.pick_route().1.server, PublicError::new(ErrorKind::Unavailable, message));
         ClientError { is_change: true, ..error.or_request_id(request_id) }
     }
 
@@ -357,7 +383,8 @@ impl Client {
 
     /// Moves on to the next server, unless another call has done so already.
     fn leave_server(&self, server: usize) {
-        let advance = |next| self.shared.current.compare_exchange(server, next, Ordering::Relaxed, Ordering::Relaxed).is_ok();
+        let advance =
+            |next| self.shared.current.compare_exchange(server, next, Ordering::Relaxed, Ordering::Relaxed).is_ok();
         if self.remote().is_some() {
             // Behind a load balancer, only a new connection leads to another edge.
             self.trust().reconnect_if(|| advance(server + 1));

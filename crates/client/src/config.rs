@@ -129,7 +129,8 @@ impl Config {
         Self::new(Target::Unix(socket.into()))
     }
 
-    /// Connects to servers over TLS. Each address is `HOST:PORT`. A call that fails on one server is retried on the next.
+    /// Connects to servers over TLS. Each address is `HOST:PORT`. A call that fails on one server is retried on the
+    /// next.
     pub fn tls(addresses: impl IntoIterator<Item = impl Into<String>>, tls: Tls) -> Self {
         Self::new(Target::Tls { addresses: addresses.into_iter().map(Into::into).collect(), tls })
     }
@@ -167,7 +168,8 @@ impl Config {
         self
     }
 
-    /// Tells edges how this client uses values, and which instance it is. `instance` may be empty, or up to 200 printable ASCII characters.
+    /// Tells edges how this client uses values, and which instance it is. `instance` may be empty, or up to 200
+    /// printable ASCII characters.
     #[must_use]
     pub fn reader(mut self, kind: ReaderKind, instance: impl Into<String>) -> Self {
         self.reader = Some((kind, instance.into()));
@@ -181,8 +183,9 @@ impl Config {
         self
     }
 
-    /// Calls `goes_on` after each transient failure once [`Retries`] is exhausted. While it returns true, calls are retried until their
-    /// deadline and watches indefinitely. Use it to wait for a server to start and to report the delay.
+    /// Calls `goes_on` after each transient failure once [`Retries`] is exhausted. While it returns true, calls are
+    /// retried until their deadline and watches indefinitely. Use it to wait for a server to start and to report the
+    /// delay.
     #[must_use]
     pub fn patience(mut self, goes_on: impl Fn(&ClientError) -> bool + Send + Sync + 'static) -> Self {
         self.patience = Some(Patience(Arc::new(goes_on)));
@@ -196,8 +199,9 @@ impl Config {
         self
     }
 
-    /// Stores in `seen` the highest CA bundle version reported by a server, and disables automatic bundle updates. The program must then
-    /// update the bundle while the old one is still valid. By default, a client connected to control nodes updates it automatically.
+    /// Stores in `seen` the highest CA bundle version reported by a server, and disables automatic bundle updates. The
+    /// program must then update the bundle while the old one is still valid. By default, a client connected to control
+    /// nodes updates it automatically.
     #[must_use]
     pub fn trust_seen(mut self, seen: Arc<AtomicU32>) -> Self {
         self.trust_seen = Some(seen);
@@ -211,12 +215,13 @@ impl Config {
         self
     }
 
-    /// Persists the CA bundle in this file. The client starts with the file's bundle if it is newer than the configured one, and saves
-    /// newer bundles to it.
+    /// Persists the CA bundle in this file. The client starts with the file's bundle if it is newer than the configured
+    /// one, and saves newer bundles to it.
     ///
-    /// Other programs may update the file, for example with a copy of a node's `identity/ca.pem`, including its first line. They must
-    /// replace it atomically with a rename. A running client detects the change only if it [polls](Config::trust_asked_every). The file is
-    /// not secret, but write access to it controls which servers the client trusts.
+    /// Other programs may update the file, for example with a copy of a node's `identity/ca.pem`, including its first
+    /// line. They must replace it atomically with a rename. A running client detects the change only if it
+    /// [polls](Config::trust_asked_every). The file is not secret, but write access to it controls which servers the
+    /// client trusts.
     #[must_use]
     pub fn trust_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.trust_file = Some(path.into());
@@ -225,24 +230,25 @@ impl Config {
 
     /// Polls the servers and the [`Config::trust_file`] for a newer CA bundle. The minimum interval is one second.
     ///
-    /// A client that may be idle for long periods needs this to avoid missing a CA rotation: after a control node is revoked, the previous
-    /// CA is trusted for only ten minutes. A client connected to edges also needs it, because it receives new bundles only through the
-    /// file.
+    /// A client that may be idle for long periods needs this to avoid missing a CA rotation: after a control node is
+    /// revoked, the previous CA is trusted for only ten minutes. A client connected to edges also needs it, because it
+    /// receives new bundles only through the file.
     #[must_use]
     pub fn trust_asked_every(mut self, every: Duration) -> Self {
         self.trust_asked_every = Some(every.max(Duration::from_secs(1)));
         self
     }
 
-    /// Accepts only control nodes as servers. Certificates issued for another role are rejected, even if the name matches.
+    /// Accepts only control nodes as servers. Certificates issued for another role are rejected, even if the name
+    /// matches.
     #[must_use]
     pub fn control_only(mut self) -> Self {
         self.control_only = true;
         self
     }
 
-    /// Sets the number of connections per server, from 1 to 64. Calls use them round-robin. One is enough for most programs; two to four
-    /// help under heavy load.
+    /// Sets the number of connections per server, from 1 to 64. Calls use them round-robin. One is enough for most
+    /// programs; two to four help under heavy load.
     #[must_use]
     pub fn connections(mut self, connections: usize) -> Self {
         self.connections = connections.clamp(1, 64);

@@ -1,4 +1,5 @@
-//! This module creates the connections to the servers. A channel connects at its first call, and again after the connection was lost.
+//! This module creates the connections to the servers. A channel connects at its first call, and again after the
+//! connection was lost.
 
 use std::{
     io,
@@ -32,7 +33,8 @@ use crate::{
 
 /// The time for connecting and the TLS handshake together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The client probes a connection that has calls but was silent for this long. It would not notice a cut without a reset otherwise.
+/// The client probes a connection that has calls but was silent for this long. It would not notice a cut without a
+/// reset otherwise.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The client closes the connection if a probe has no response after this time.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,7 +45,8 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// The flow-control window of one connection. It allows four streams at full speed.
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
-/// Edges close connections after an hour. Behind a load balancer, the client redials this often to find the same edge again.
+/// Edges close connections after an hour. Behind a load balancer, the client redials this often to find the same edge
+/// again.
 const REDIALS_MAX: usize = 8;
 
 /// The connection could not be made, so the request was not sent.
@@ -62,7 +65,10 @@ pub(crate) fn find_connect_error(status: &Status) -> Option<&io::Error> {
 }
 
 /// Connects within a time limit. tonic has such a limit too, but its error does not say that nothing was sent.
-async fn connect_timeout<T>(limit: Duration, connect: impl Future<Output = io::Result<T>>) -> Result<TokioIo<T>, Unconnected> {
+async fn connect_timeout<T>(
+    limit: Duration,
+    connect: impl Future<Output = io::Result<T>>,
+) -> Result<TokioIo<T>, Unconnected> {
     let connected = tokio::time::timeout(limit, connect).await;
     let late = || io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {limit:?}"));
     Ok(TokioIo::new(connected.unwrap_or_else(|_| Err(late()))?))
@@ -72,7 +78,8 @@ async fn connect_timeout<T>(limit: Duration, connect: impl Future<Output = io::R
 #[derive(Clone)]
 pub(crate) struct Route {
     pub(crate) channel: Channel,
-    /// Large changes have their own TCP connection, so that other calls and health probes do not queue behind them on a slow link.
+    /// Large changes have their own TCP connection, so that other calls and health probes do not queue behind them on a
+    /// slow link.
     pub(crate) uploads: Channel,
     /// The name of the server in errors.
     pub(crate) server: Arc<str>,
@@ -96,7 +103,13 @@ pub(crate) fn make_routes(config: &Config) -> Result<Vec<Route>, ConfigError> {
             for _ in 0..config.connections {
                 for address in addresses {
                     let make = |keep_alive| {
-                        make_tcp_channel(address, tls.server_name.as_deref(), connector.clone(), config.remote.clone(), keep_alive)
+                        make_tcp_channel(
+                            address,
+                            tls.server_name.as_deref(),
+                            connector.clone(),
+                            config.remote.clone(),
+                            keep_alive,
+                        )
                     };
                     let channel = make(KEEP_ALIVE_TIMEOUT)?;
                     let uploads = make(UPLOAD_KEEP_ALIVE_TIMEOUT)?;
@@ -131,10 +144,12 @@ fn explain_socket_error(socket: &Path, error: io::Error) -> io::Error {
         io::ErrorKind::NotFound => "this socket does not exist: the edge has not started yet, or uses another path",
         io::ErrorKind::ConnectionRefused if !is_socket(socket) => "this is not a socket",
         io::ErrorKind::ConnectionRefused => {
-            "no edge is listening on this socket: it has stopped, or has restarted with a new socket. In a container, mount the socket's directory instead of the socket"
+            "no edge is listening on this socket: it has stopped, or has restarted with a new socket. In a \
+             container, mount the socket's directory instead of the socket"
         }
         io::ErrorKind::PermissionDenied => {
-            "this user may not open the socket: add the user to the group that owns the file (`cinnabar app allow` does), and log in again"
+            "this user may not open the socket: add the user to the group that owns the file (`cinnabar app \
+             allow` does), and log in again"
         }
         _ => return error,
     };
@@ -176,7 +191,11 @@ fn make_tcp_channel(
 
 impl Remote {
     /// `last` is the subject of the edge that the channel was connected to.
-    async fn connect<F>(&self, last: &Mutex<Option<String>>, dial: impl Fn(TlsConnector) -> F) -> io::Result<TlsStream<TcpStream>>
+    async fn connect<F>(
+        &self,
+        last: &Mutex<Option<String>>,
+        dial: impl Fn(TlsConnector) -> F,
+    ) -> io::Result<TlsStream<TcpStream>>
     where
         F: Future<Output = io::Result<TlsStream<TcpStream>>>,
     {
@@ -199,14 +218,18 @@ pub(crate) fn read_subject(certificate: &[u8]) -> Option<String> {
     Some(parse_x509_certificate(certificate).ok()?.1.subject().to_string())
 }
 
-async fn dial_tls(address: (&str, u16), name: ServerName<'static>, tls: TlsConnector) -> io::Result<TlsStream<TcpStream>> {
+async fn dial_tls(
+    address: (&str, u16),
+    name: ServerName<'static>,
+    tls: TlsConnector,
+) -> io::Result<TlsStream<TcpStream>> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     tls.connect(name, stream).await
 }
 
-/// The connector decides where to connect. The URI only sets the `:authority` header. It says `http` because tonic must not start TLS a
-/// second time.
+/// The connector decides where to connect. The URI only sets the `:authority` header. It says `http` because tonic must
+/// not start TLS a second time.
 fn make_endpoint(authority: &str) -> Result<Endpoint, ConfigError> {
     let reject = || ConfigError::Address { address: authority.to_owned() };
     let endpoint = Endpoint::from_shared(format!("http://{authority}")).map_err(|_| reject())?;
@@ -218,8 +241,8 @@ fn make_endpoint(authority: &str) -> Result<Endpoint, ConfigError> {
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES))
 }
 
-/// Creates the TLS settings: TLS 1.3 with aws-lc-rs, no resumed sessions, and only the cluster's CA. The only key exchange is the hybrid
-/// one, so that a future quantum computer cannot decrypt traffic that someone records today.
+/// Creates the TLS settings: TLS 1.3 with aws-lc-rs, no resumed sessions, and only the cluster's CA. The only key
+/// exchange is the hybrid one, so that a future quantum computer cannot decrypt traffic that someone records today.
 fn tls_config(tls: &Tls, control_only: bool) -> Result<ClientConfig, ConfigError> {
     let mut provider = aws_lc_rs::default_provider();
     provider.kx_groups = vec![aws_lc_rs::kx_group::X25519MLKEM768];
@@ -228,9 +251,13 @@ fn tls_config(tls: &Tls, control_only: bool) -> Result<ClientConfig, ConfigError
         roots.add(certificate).map_err(ConfigError::Tls)?;
     }
     let provider = Arc::new(provider);
-    let builder = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&rustls::version::TLS13]);
     let builder =
-        builder.map_err(ConfigError::Tls)?.dangerous().with_custom_certificate_verifier(server::verifier(roots, provider, control_only)?);
+        ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&rustls::version::TLS13]);
+    let builder = builder.map_err(ConfigError::Tls)?.dangerous().with_custom_certificate_verifier(server::verifier(
+        roots,
+        provider,
+        control_only,
+    )?);
     let mut config = match &tls.identity {
         None => builder.with_no_client_auth(),
         Some(identity) => {
@@ -248,7 +275,9 @@ fn tls_config(tls: &Tls, control_only: bool) -> Result<ClientConfig, ConfigError
 fn parse_certificates(what: &'static str, pem: &str) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     match certificates {
-        Ok(certificates) if certificates.is_empty() => Err(ConfigError::Pem { what, reason: "no PEM certificate found".into() }),
+        Ok(certificates) if certificates.is_empty() => {
+            Err(ConfigError::Pem { what, reason: "no PEM certificate found".into() })
+        }
         Ok(certificates) => Ok(certificates),
         Err(error) => Err(ConfigError::Pem { what, reason: error.to_string() }),
     }
@@ -260,7 +289,9 @@ mod tests {
 
     #[tokio::test]
     async fn server_that_is_silent_while_connecting_was_sent_nothing() {
-        let connector = tower::service_fn(|_: Uri| connect_timeout(Duration::ZERO, std::future::pending::<io::Result<UnixStream>>()));
+        let connector = tower::service_fn(|_: Uri| {
+            connect_timeout(Duration::ZERO, std::future::pending::<io::Result<UnixStream>>())
+        });
         let channel = make_endpoint("localhost").unwrap().connect_with_connector_lazy(connector);
         let request = wire::v1::CreateTokenRequest::default();
         let status = wire::v1::tokens_client::TokensClient::new(channel).create(request).await.unwrap_err();

@@ -87,7 +87,8 @@ impl ClientError {
     }
 }
 
-/// Returns the error that the server sent. If it sent none, the connection has failed, and the message lists all causes.
+/// Returns the error that the server sent. If it sent none, the connection has failed, and the message lists all
+/// causes.
 pub(crate) fn to_public_error(status: &Status) -> PublicError {
     let error = PublicError::from_status(status);
     if status.metadata().get_bin(ERROR_METADATA).is_some() || status.source().is_none() {
@@ -95,7 +96,9 @@ pub(crate) fn to_public_error(status: &Status) -> PublicError {
     }
     let mut cause = types::and_causes(error.message, status).replace(": transport error", "");
     if was_closed(status) {
-        cause.push_str("; the server closed it. It may be stopping, or have too many connections: see its log or /readyz");
+        cause.push_str(
+            "; the server closed it. It may be stopping, or have too many connections: see its log or /readyz",
+        );
     }
     // The transport calls a broken connection an internal error. That would tell people to report a bug.
     let kind = if error.kind == ErrorKind::Internal { ErrorKind::Unavailable } else { error.kind };
@@ -106,7 +109,9 @@ pub(crate) fn to_public_error(status: &Status) -> PublicError {
 /// Recognises the failures of a connection that do not pass with time.
 fn find_reason(error: &io::Error) -> Option<&'static str> {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-        Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => Some(reason::ISSUER_UNKNOWN),
+        Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
+            Some(reason::ISSUER_UNKNOWN)
+        }
         Some(rustls::Error::InvalidCertificate(_)) => Some(reason::CERTIFICATE_INVALID),
         _ => (error.kind() == io::ErrorKind::PermissionDenied).then_some(reason::CONNECTION_FORBIDDEN),
     }

@@ -1,5 +1,5 @@
-//! This client sends lookups over the UNIX socket in frames ([`wire::frames`]) instead of gRPC. That is several times cheaper, which helps
-//! a service that looks up a secret at each request.
+//! This client sends lookups over the UNIX socket in frames ([`wire::frames`]) instead of gRPC. That is several times
+//! cheaper, which helps a service that looks up a secret at each request.
 
 use std::{
     io,
@@ -24,14 +24,14 @@ use crate::{ClientError, Token, connect::connect_unix, error::deadline_exceeded}
 const CALL: &str = "lookup.frames";
 /// The buffer space for one read.
 const READ_BYTES: usize = 32 << 10;
-/// The client sends this many bytes of requests before it reads the replies. A socket buffer holds them. Otherwise both sides could wait
-/// for the other to read.
+/// The client sends this many bytes of requests before it reads the replies. A socket buffer holds them. Otherwise both
+/// sides could wait for the other to read.
 const WRITE_AT: usize = 8 << 10;
 /// The same requests are sent on at most this many new connections.
 const RECONNECTS_MAX: u32 = 3;
 
-/// A lookup connection for one caller at a time. Open one per concurrent lookup. If the edge closes the connection, for example on restart,
-/// it reconnects and retries the requests. After [`Frames::get_each`] fails, open a new connection.
+/// A lookup connection for one caller at a time. Open one per concurrent lookup. If the edge closes the connection, for
+/// example on restart, it reconnects and retries the requests. After [`Frames::get_each`] fails, open a new connection.
 pub struct Frames {
     stream: UnixStream,
     socket: PathBuf,
@@ -44,14 +44,17 @@ pub struct Frames {
 }
 
 impl Frames {
-    /// Connects to an edge's socket. Without a token, the edge identifies the caller by this process's uid. `timeout_each` applies to
-    /// connecting and to each call.
+    /// Connects to an edge's socket. Without a token, the edge identifies the caller by this process's uid.
+    /// `timeout_each` applies to connecting and to each call.
     ///
     /// # Errors
-    /// Returns [`ClientError`] if nothing is listening on the socket. A caller without permission gets its error at the first lookup.
+    /// Returns [`ClientError`] if nothing is listening on the socket. A caller without permission gets its error at the
+    /// first lookup.
     pub async fn open(socket: &Path, token: Option<&Token>, timeout_each: Duration) -> Result<Self, ClientError> {
         let server = socket.display().to_string();
-        let connected = timeout(timeout_each, connect(socket, token)).await.unwrap_or_else(|_| Err(deadline_exceeded(timeout_each)));
+        let connected = timeout(timeout_each, connect(socket, token))
+            .await
+            .unwrap_or_else(|_| Err(deadline_exceeded(timeout_each)));
         let stream = connected.map_err(|error| ClientError::new(CALL, &server, error))?;
         Ok(Self {
             stream,
@@ -71,21 +74,29 @@ impl Frames {
     /// Returns [`ClientError`] if the edge rejected the lookup, or the connection broke.
     pub async fn get(&mut self, request: v1::GetRequest) -> Result<v1::Found, ClientError> {
         let mut outcomes = self.get_each(vec![request]).await?;
-        let outcome = outcomes.pop().unwrap_or_else(|| Err(PublicError::new(ErrorKind::Internal, "the edge sent no reply")));
+        let outcome =
+            outcomes.pop().unwrap_or_else(|| Err(PublicError::new(ErrorKind::Internal, "the edge sent no reply")));
         outcome.map_err(|error| ClientError::new(CALL, &self.server, error))
     }
 
     /// Reads several values. Requests are sent in batches of about 8 KiB. Outcomes are returned in request order.
     ///
     /// # Errors
-    /// Returns [`ClientError`] if the connection was lost and reconnecting failed. Lookups are read-only and safe to retry.
-    pub async fn get_each(&mut self, requests: Vec<v1::GetRequest>) -> Result<Vec<Result<v1::Found, PublicError>>, ClientError> {
+    /// Returns [`ClientError`] if the connection was lost and reconnecting failed. Lookups are read-only and safe to
+    /// retry.
+    pub async fn get_each(
+        &mut self,
+        requests: Vec<v1::GetRequest>,
+    ) -> Result<Vec<Result<v1::Found, PublicError>>, ClientError> {
         let limit = self.timeout;
         let outcomes = timeout(limit, self.exchange(requests)).await.unwrap_or_else(|_| Err(deadline_exceeded(limit)));
         outcomes.map_err(|error| ClientError::new(CALL, &self.server, error))
     }
 
-    async fn exchange(&mut self, requests: Vec<v1::GetRequest>) -> Result<Vec<Result<v1::Found, PublicError>>, PublicError> {
+    async fn exchange(
+        &mut self,
+        requests: Vec<v1::GetRequest>,
+    ) -> Result<Vec<Result<v1::Found, PublicError>>, PublicError> {
         let mut outcomes = Vec::with_capacity(requests.len());
         let mut requests = requests.into_iter();
         loop {
@@ -94,7 +105,10 @@ impl Frames {
                 && let Some(get) = requests.next()
             {
                 self.tag += 1;
-                frames::append(&v1::StreamRequest { tag: self.tag, get: Some(get), ..Default::default() }, &mut self.out);
+                frames::append(
+                    &v1::StreamRequest { tag: self.tag, get: Some(get), ..Default::default() },
+                    &mut self.out,
+                );
             }
             if self.out.is_empty() {
                 return Ok(outcomes);
@@ -112,8 +126,13 @@ impl Frames {
         }
     }
 
-    /// Sends the requests in `out`, whose tags begin at `first`, and reads their replies. It adds all outcomes, or none.
-    async fn send_and_read(&mut self, first: u64, outcomes: &mut Vec<Result<v1::Found, PublicError>>) -> Result<(), PublicError> {
+    /// Sends the requests in `out`, whose tags begin at `first`, and reads their replies. It adds all outcomes, or
+    /// none.
+    async fn send_and_read(
+        &mut self,
+        first: u64,
+        outcomes: &mut Vec<Result<v1::Found, PublicError>>,
+    ) -> Result<(), PublicError> {
         self.stream.write_all(&self.out).await.map_err(connection_lost)?;
         let count = usize::try_from(self.tag - first + 1).unwrap_or(usize::MAX);
         let mut places: Vec<Option<Result<v1::Found, PublicError>>> = Vec::new();
@@ -148,7 +167,9 @@ impl Frames {
     /// Returns the next complete reply, or none if more bytes are needed.
     fn take_reply(&mut self) -> Result<Option<v1::StreamReply>, PublicError> {
         let broken = |error: FrameError| PublicError::new(ErrorKind::Internal, error.to_string());
-        let Some((frame, rest)) = frames::split(&self.received, frames::REPLY_BYTES_MAX).map_err(broken)? else { return Ok(None) };
+        let Some((frame, rest)) = frames::split(&self.received, frames::REPLY_BYTES_MAX).map_err(broken)? else {
+            return Ok(None);
+        };
         let reply = frames::decode(frame).map_err(broken)?;
         let used = self.received.len() - rest.len();
         self.received.advance(used);

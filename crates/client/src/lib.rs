@@ -1,18 +1,19 @@
 //! The typed client for a Cinnabar cluster. Control nodes serve writes and metadata queries, and edges serve lookups.
 //!
-//! Create a [`Client`] from a [`Config`]. It connects on the first call, over a UNIX socket or TLS 1.3, and trusts only the cluster's CA.
-//! Every call has a deadline and a request id. Transient errors are retried with exponential backoff and jitter, as set by [`Retries`].
-//! Over TLS, the client follows CA rotations without a restart. For lookups, use [`Client::get`], [`Client::get_many`], [`Client::watch`]
-//! or the pipelined [`Client::stream`].
+//! Create a [`Client`] from a [`Config`]. It connects on the first call, over a UNIX socket or TLS 1.3, and trusts only
+//! the cluster's CA. Every call has a deadline and a request id. Transient errors are retried with exponential backoff
+//! and jitter, as set by [`Retries`]. Over TLS, the client follows CA rotations without a restart. For lookups, use
+//! [`Client::get`], [`Client::get_many`], [`Client::watch`] or the pipelined [`Client::stream`].
 //!
 //! **Invariants**
 //! 1. Neither `Debug` output nor an error shows a token. The client sends it over TLS or a UNIX socket only.
-//! 2. A call is retried only if it cannot take effect twice. Reads are always safe to retry. The server deduplicates writes by request id.
+//! 2. A call is retried only if it cannot take effect twice. Reads are always safe to retry. The server deduplicates
+//!    writes by request id.
 //! 3. The client sends nothing after a call's deadline.
 //! 4. An error preserves the kind and request id returned by the server.
 //!
-//! **Concurrency**: a [`Client`] is cheap to clone, and tasks may share it. Dropping a call's future discards the response, but the server
-//! may still apply the change. To get the outcome, retry with the same request id.
+//! **Concurrency**: a [`Client`] is cheap to clone, and tasks may share it. Dropping a call's future discards the
+//! response, but the server may still apply the change. To get the outcome, retry with the same request id.
 
 #![warn(missing_docs)]
 

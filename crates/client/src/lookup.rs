@@ -10,7 +10,8 @@ use wire::{ErrorKind, PublicError, v1, v1::lookup_client::LookupClient};
 use crate::{Client, ClientError, client::Ticket, connect::Route, error::to_public_error, retry};
 
 impl Client {
-    /// Watches one value. [`Watch::next`] connects on first use, and returns the current value followed by each new one.
+    /// Watches one value. [`Watch::next`] connects on first use, and returns the current value followed by each new
+    /// one.
     pub fn watch(&self, mut request: v1::GetRequest) -> Watch {
         self.raise_freshness(&mut request.freshness);
         Watch { client: self.clone(), request, open: None, failures: 0 }
@@ -30,16 +31,25 @@ impl Client {
         Ok((Requests { sender, server: route.server.to_string() }, Replies { stream, route }))
     }
 
-    /// Looks up a token's owner, for a proxy that authenticates its clients. An inner error means that this token cannot be checked now.
+    /// Looks up a token's owner, for a proxy that authenticates its clients. An inner error means that this token
+    /// cannot be checked now.
     ///
     /// # Errors
     /// Returns [`ClientError`] if no edge serves the proxy itself.
-    pub async fn identify(&self, request: v1::IdentifyRequest) -> Result<Result<v1::Identity, PublicError>, ClientError> {
+    pub async fn identify(
+        &self,
+        request: v1::IdentifyRequest,
+    ) -> Result<Result<v1::Identity, PublicError>, ClientError> {
         let mut get = v1::GetRequest::default();
         self.raise_freshness(&mut get.freshness);
         let request = v1::StreamRequest { tag: 1, identify: Some(request), get: Some(get), ..Default::default() };
         let send = |channel, request: tonic::Request<v1::StreamRequest>| async move {
-            let reply = LookupClient::new(channel).stream(request.map(tokio_stream::once)).await?.into_inner().message().await?;
+            let reply = LookupClient::new(channel)
+                .stream(request.map(tokio_stream::once))
+                .await?
+                .into_inner()
+                .message()
+                .await?;
             let v1::StreamReply { identity, outcome, .. } =
                 reply.ok_or_else(|| tonic::Status::unavailable("the edge closed the stream"))?;
             match outcome.and_then(|outcome| outcome.into_result().err()) {
@@ -53,10 +63,12 @@ impl Client {
             .inspect(|identity| self.require_position(identity.position)))
     }
 
-    /// Reports a failed rollout candidate to the edge. `reason` is written to the audit log, so it must not contain a secret value.
+    /// Reports a failed rollout candidate to the edge. `reason` is written to the audit log, so it must not contain a
+    /// secret value.
     ///
     /// # Errors
-    /// Returns [`ClientError`] if the edge has not served this consumer a candidate under that name, or the rollout is over.
+    /// Returns [`ClientError`] if the edge has not served this consumer a candidate under that name, or the rollout is
+    /// over.
     pub async fn report_failure(&self, get: v1::GetRequest, reason: &str) -> Result<(), ClientError> {
         self.report_result(get, v1::UseResult::Unspecified, Some(reason)).await
     }
@@ -65,7 +77,12 @@ impl Client {
     ///
     /// # Errors
     /// See [`Client::report_failure`].
-    pub async fn report_result(&self, get: v1::GetRequest, result: v1::UseResult, failure: Option<&str>) -> Result<(), ClientError> {
+    pub async fn report_result(
+        &self,
+        get: v1::GetRequest,
+        result: v1::UseResult,
+        failure: Option<&str>,
+    ) -> Result<(), ClientError> {
         const CALL: &str = "lookup.report_failure";
         let result = result.into();
         let failure = failure.map(str::to_owned);
@@ -108,8 +125,8 @@ pub struct Replies {
 }
 
 impl Replies {
-    /// Returns the next reply and its tag. Replies may arrive in any order. Returns `None` once [`Requests`] is dropped and all replies
-    /// have arrived. Cancel-safe.
+    /// Returns the next reply and its tag. Replies may arrive in any order. Returns `None` once [`Requests`] is dropped
+    /// and all replies have arrived. Cancel-safe.
     ///
     /// # Errors
     /// Returns [`ClientError`] if the stream broke. The requests without a reply may be sent again on another stream.
@@ -122,8 +139,8 @@ impl Replies {
     }
 }
 
-/// A watch on one value. It reconnects automatically, and requires the edge to have reached the last position seen, so it never returns an
-/// older value. The first value after a reconnection may be a duplicate.
+/// A watch on one value. It reconnects automatically, and requires the edge to have reached the last position seen, so
+/// it never returns an older value. The first value after a reconnection may be a duplicate.
 pub struct Watch {
     client: Client,
     request: v1::GetRequest,
@@ -133,12 +150,12 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Returns the current value, then each new one. An inner error explains why no value is currently available. Cancel-safe, but
-    /// cancelling restarts any reconnection delay.
+    /// Returns the current value, then each new one. An inner error explains why no value is currently available.
+    /// Cancel-safe, but cancelling restarts any reconnection delay.
     ///
     /// # Errors
-    /// Returns [`ClientError`] if the edge returns a permanent error, or is unreachable within the number of attempts that
-    /// [`Retries`](crate::Retries) allows. The next call tries again.
+    /// Returns [`ClientError`] if the edge returns a permanent error, or is unreachable within the number of attempts
+    /// that [`Retries`](crate::Retries) allows. The next call tries again.
     pub async fn next(&mut self) -> Result<Result<v1::Found, PublicError>, ClientError> {
         loop {
             match self.receive().await {
@@ -177,9 +194,9 @@ impl Watch {
             Some(open) => open,
             none => {
                 let request = self.request.clone();
-                let opened = self
-                    .client
-                    .open("lookup.watch", request, |channel, request| async move { LookupClient::new(channel).watch(request).await });
+                let opened = self.client.open("lookup.watch", request, |channel, request| async move {
+                    LookupClient::new(channel).watch(request).await
+                });
                 none.insert(opened.await?)
             }
         };

@@ -1,7 +1,9 @@
-//! Lookups from edges on other machines. Unlike a UNIX socket, a list of addresses or a load balancer leads to several replicas.
+//! Lookups from edges on other machines. Unlike a UNIX socket, a list of addresses or a load balancer leads to several
+//! replicas.
 //!
 //! **Invariants**
-//! 1. The client stays with one edge until that fails. Edges differ during a rollout, and only the one that served a value takes reports on it.
+//! 1. The client stays with one edge until that fails. Edges differ during a rollout, and only the one that served a
+//!    value takes reports on it.
 //! 2. Every lookup requires the newest position seen so far, so a failover never goes back in time.
 //! 3. Every new connection rereads the CA bundle. A bundle is never taken from an edge.
 
@@ -19,7 +21,9 @@ use crate::{Client, Config, Tls, Token, config::Remote, connect::read_subject};
 
 /// Returns the cluster that a PEM CA bundle belongs to.
 pub fn find_cluster(ca_pem: &str) -> Option<ClusterId> {
-    let mut subjects = CertificateDer::pem_slice_iter(ca_pem.as_bytes()).flatten().filter_map(|certificate| read_subject(&certificate));
+    let mut subjects = CertificateDer::pem_slice_iter(ca_pem.as_bytes())
+        .flatten()
+        .filter_map(|certificate| read_subject(&certificate));
     subjects.find_map(|subject| subject.strip_prefix("CN=cinnabar ")?.split(' ').find_map(|word| word.parse().ok()))
 }
 
@@ -30,34 +34,47 @@ pub fn find_cluster(ca_pem: &str) -> Option<ClusterId> {
 pub fn parse_edge_urls(urls: &str) -> Result<Vec<String>, &'static str> {
     let parse = |url: &str| {
         let authority: Authority = url.trim().strip_prefix("https://")?.trim_end_matches('/').parse().ok()?;
-        (authority.port_u16()? != 0 && !authority.host().is_empty() && !url.contains('@')).then(|| authority.to_string())
+        (authority.port_u16()? != 0 && !authority.host().is_empty() && !url.contains('@'))
+            .then(|| authority.to_string())
     };
     let addresses: Option<Vec<_>> = urls.split([',', '\n']).filter(|url| !url.trim().is_empty()).map(parse).collect();
-    addresses.filter(|all| !all.is_empty()).ok_or("write each edge as https://HOST:PORT, and separate several with commas")
+    addresses
+        .filter(|all| !all.is_empty())
+        .ok_or("write each edge as https://HOST:PORT, and separate several with commas")
 }
 
 impl Config {
-    /// Reads from remote edges, each given as `HOST:PORT`. The client stays with one edge until it fails, and never accepts an older
-    /// position than it has seen, except on [`Client::stream`]. It calls `read_ca` for the PEM CA bundle whenever it connects.
+    /// Reads from remote edges, each given as `HOST:PORT`. The client stays with one edge until it fails, and never
+    /// accepts an older position than it has seen, except on [`Client::stream`]. It calls `read_ca` for the PEM CA
+    /// bundle whenever it connects.
     ///
     /// # Errors
     /// Returns the error of the first call to `read_ca`.
-    pub fn edges(addresses: Vec<String>, read_ca: impl Fn() -> io::Result<String> + Send + Sync + 'static) -> io::Result<Self> {
+    pub fn edges(
+        addresses: Vec<String>,
+        read_ca: impl Fn() -> io::Result<String> + Send + Sync + 'static,
+    ) -> io::Result<Self> {
         let config = Self::tls(addresses, Tls { ca_pem: read_ca()?, ..Tls::default() });
         Ok(Self { remote: Some(Arc::new(Remote { read_ca: Box::new(read_ca), newest: Mutex::default() })), ..config })
     }
 }
 
 impl Token {
-    /// Accepts only a consumer token or a JWT for lookups. A compromised edge could replay any other credential elsewhere.
+    /// Accepts only a consumer token or a JWT for lookups. A compromised edge could replay any other credential
+    /// elsewhere.
     ///
     /// # Errors
     /// Returns a message that does not quote the input.
     pub fn for_edge(text: &str) -> Result<Self, &'static str> {
-        let claims = text.split('.').nth(1).and_then(|claims| BASE64_URL_SAFE_NO_PAD.decode(claims).ok()).unwrap_or_default();
-        let is_for_lookups = text.trim().starts_with(prefixes::CONSUMER_TOKEN) || String::from_utf8_lossy(&claims).contains(":lookup\"");
+        let claims =
+            text.split('.').nth(1).and_then(|claims| BASE64_URL_SAFE_NO_PAD.decode(claims).ok()).unwrap_or_default();
+        let is_for_lookups =
+            text.trim().starts_with(prefixes::CONSUMER_TOKEN) || String::from_utf8_lossy(&claims).contains(":lookup\"");
         let token = Self::new(Zeroizing::new(text.to_owned())).ok().filter(|_| is_for_lookups);
-        token.ok_or("the token was not sent: an edge takes a consumer token, or a JWT with the audience cinnabar:CLUSTER_ID:lookup")
+        token.ok_or(
+            "the token was not sent: an edge takes a consumer token, or a JWT with the audience \
+             cinnabar:CLUSTER_ID:lookup",
+        )
     }
 }
 

@@ -5,7 +5,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use types::{Backoff, RequestId, jitter_between, to_millis};
 use wire::PublicError;
 
-/// The retry policy. The delay doubles from `pause` up to `pause_max`, and is jittered to between 50% and 100% of that value.
+/// The retry policy. The delay doubles from `pause` up to `pause_max`, and is jittered to between 50% and 100% of that
+/// value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retries {
     /// The maximum number of attempts per call, including the first.
@@ -27,9 +28,15 @@ impl Retries {
     /// Sends each call only once.
     pub const NONE: Self = Self { attempts_max: 1, pause: Duration::ZERO, pause_max: Duration::ZERO };
 
-    /// Returns the pause before the next attempt. It returns none if the error is final, `attempts` has reached the limit, or the pause
-    /// would not end before the deadline.
-    pub(crate) fn pause_after(&self, error: &PublicError, attempts: u32, left: Duration, random: u64) -> Option<Duration> {
+    /// Returns the pause before the next attempt. It returns none if the error is final, `attempts` has reached the
+    /// limit, or the pause would not end before the deadline.
+    pub(crate) fn pause_after(
+        &self,
+        error: &PublicError,
+        attempts: u32,
+        left: Duration,
+        random: u64,
+    ) -> Option<Duration> {
         if !error.kind.retryable() || attempts >= self.attempts_max {
             return None;
         }
@@ -40,21 +47,27 @@ impl Retries {
 }
 
 /// Waits between two attempts.
-#[expect(clippy::disallowed_methods, reason = "a client is the rim: it runs in the caller's process and is never simulated")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a client is the rim: it runs in the caller's process and is never simulated"
+)]
 pub(crate) async fn wait(pause: Duration) {
     tokio::time::sleep(pause).await;
 }
 
 /// Returns random bytes for request ids and jitter, or none if the system has none.
-#[expect(clippy::disallowed_methods, reason = "a client is the rim: it runs in the caller's process and is never simulated")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a client is the rim: it runs in the caller's process and is never simulated"
+)]
 pub(crate) fn random<const N: usize>() -> Option<[u8; N]> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).ok()?;
     Some(bytes)
 }
 
-/// Returns 48 bits of time and 80 random bits, or an empty id if the system has no randomness. Control nodes index requests by id, so
-/// rising ids let a group of writes share the pages that it changes.
+/// Returns 48 bits of time and 80 random bits, or an empty id if the system has no randomness. Control nodes index
+/// requests by id, so rising ids let a group of writes share the pages that it changes.
 pub(crate) fn make_request_id() -> String {
     let Some(mut bytes) = random::<16>() else { return String::new() };
     bytes[..6].copy_from_slice(&to_millis(UNIX_EPOCH.elapsed().unwrap_or_default()).to_be_bytes()[2..]);
@@ -85,7 +98,10 @@ mod tests {
         for (attempts, most) in [(1, 50), (2, 100), (3, 200), (6, 1600), (7, 2000), (39, 2000)] {
             for random in [0, 1, 977, u64::MAX] {
                 let pause = rule.pause_after(&error, attempts, LEFT, random).unwrap();
-                assert!(pause >= Duration::from_millis(most / 2) && pause <= Duration::from_millis(most), "{attempts}: {pause:?}");
+                assert!(
+                    pause >= Duration::from_millis(most / 2) && pause <= Duration::from_millis(most),
+                    "{attempts}: {pause:?}"
+                );
             }
         }
     }

@@ -1,5 +1,5 @@
-//! The client accepts a server if the cluster's CA signed its certificate for the dialled name. Where only control nodes may answer, it
-//! also rejects certificates that were issued to edges and relays.
+//! The client accepts a server if the cluster's CA signed its certificate for the dialled name. Where only control
+//! nodes may answer, it also rejects certificates that were issued to edges and relays.
 
 use std::sync::Arc;
 
@@ -30,7 +30,8 @@ pub(crate) fn verifier(
     Ok(if control_only { Arc::new(ControlNodeVerifier(by_name)) } else { by_name })
 }
 
-/// Rejects a certificate that the CA issued for another role than control node. A certificate without a role only needs the right name.
+/// Rejects a certificate that the CA issued for another role than control node. A certificate without a role only needs
+/// the right name.
 #[derive(Debug)]
 struct ControlNodeVerifier(Arc<WebPkiServerVerifier>);
 

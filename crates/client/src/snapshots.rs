@@ -7,30 +7,34 @@ use wire::{ErrorKind, PublicError, v1, v1::snapshots_client::SnapshotsClient};
 
 use crate::{Client, ClientError, connect::Route, error::to_public_error};
 
-/// The server may be silent for this long between two parts. It seals a part in milliseconds, but hashes the whole state before the first.
+/// The server may be silent for this long between two parts. It seals a part in milliseconds, but hashes the whole
+/// state before the first.
 const PART_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Client {
-    /// Starts a backup of the latest state. A broken stream is not resumed, because parts from different attempts cannot be combined.
+    /// Starts a backup of the latest state. A broken stream is not resumed, because parts from different attempts
+    /// cannot be combined.
     pub async fn save_snapshot(&self) -> Result<SavedParts, ClientError> {
         self.open_snapshot(v1::SaveSnapshotRequest { will_confirm: false }).await
     }
 
-    /// Like [`Client::save_snapshot`], but the file is recorded as the cluster's latest backup only after [`Client::confirm_snapshot`], so
-    /// a backup that could not be stored raises an alert.
+    /// Like [`Client::save_snapshot`], but the file is recorded as the cluster's latest backup only after
+    /// [`Client::confirm_snapshot`], so a backup that could not be stored raises an alert.
     pub async fn save_snapshot_to_confirm(&self) -> Result<SavedParts, ClientError> {
         self.open_snapshot(v1::SaveSnapshotRequest { will_confirm: true }).await
     }
 
     async fn open_snapshot(&self, request: v1::SaveSnapshotRequest) -> Result<SavedParts, ClientError> {
-        let opened = self
-            .open_at_any("snapshots.save", request, |channel, request| async move { SnapshotsClient::new(channel).save(request).await });
+        let opened = self.open_at_any("snapshots.save", request, |channel, request| async move {
+            SnapshotsClient::new(channel).save(request).await
+        });
         let (stream, route) = opened.await?;
         Ok(SavedParts { stream, route, ended: false })
     }
 }
 
-/// Describes why a stream ended: with the server's own error, or as a lost connection, after which the caller may try again.
+/// Describes why a stream ended: with the server's own error, or as a lost connection, after which the caller may try
+/// again.
 fn explain_broken_stream(status: &Status) -> PublicError {
     let error = to_public_error(status);
     if status.source().is_none() {
@@ -47,7 +51,8 @@ pub struct SavedParts {
 }
 
 impl SavedParts {
-    /// Returns the next part, or `None` at the end. A truncated stream is an error, so `None` means that the backup is complete.
+    /// Returns the next part, or `None` at the end. A truncated stream is an error, so `None` means that the backup is
+    /// complete.
     ///
     /// # Errors
     /// Returns [`ClientError`] if the stream fails, is truncated, or is idle for a minute.
@@ -56,12 +61,23 @@ impl SavedParts {
             return Ok(None);
         }
         let failed = |error| ClientError::new("snapshots.save", &self.route.server, error);
-        let silent =
-            || PublicError::new(ErrorKind::DeadlineExceeded, format!("no backup data received within {} s", PART_TIMEOUT.as_secs()));
-        let cut = || PublicError::new(ErrorKind::Unavailable, "the connection closed before the backup was complete: save it again");
+        let silent = || {
+            PublicError::new(
+                ErrorKind::DeadlineExceeded,
+                format!("no backup data received within {} s", PART_TIMEOUT.as_secs()),
+            )
+        };
+        let cut = || {
+            PublicError::new(
+                ErrorKind::Unavailable,
+                "the connection closed before the backup was complete: save it again",
+            )
+        };
         let next = tokio::time::timeout(PART_TIMEOUT, self.stream.message()).await.map_err(|_| failed(silent()))?;
-        let part =
-            next.map_err(|status| failed(explain_broken_stream(&status)))?.and_then(|reply| reply.part).ok_or_else(|| failed(cut()))?;
+        let part = next
+            .map_err(|status| failed(explain_broken_stream(&status)))?
+            .and_then(|reply| reply.part)
+            .ok_or_else(|| failed(cut()))?;
         self.ended = matches!(part, v1::save_snapshot_reply::Part::End(_));
         Ok(Some(part))
     }

@@ -25,7 +25,8 @@ fn token() -> Token {
 }
 
 /// These repetitions have short pauses, so that the tests stay fast.
-const QUICK: Retries = Retries { attempts_max: 3, pause: Duration::from_millis(2), pause_max: Duration::from_millis(4) };
+const QUICK: Retries =
+    Retries { attempts_max: 3, pause: Duration::from_millis(2), pause_max: Duration::from_millis(4) };
 
 fn client(socket: &Path) -> Client {
     Client::new(Config::unix(socket).token(token()).retries(QUICK)).unwrap()
@@ -100,7 +101,8 @@ async fn token_whose_response_was_lost_is_an_error_unless_the_caller_chose_the_r
     let server = Server::unix(script).await;
     let error = client(&server.socket).create_consumer_token(Default::default()).await.unwrap_err();
     assert!(error.is_change && error.error.message.contains("token 70ce"), "{error:?}");
-    let request = v1::CreateConsumerTokenRequest { request_id: "00112233445566778899aabbccddeeff".into(), ..Default::default() };
+    let request =
+        v1::CreateConsumerTokenRequest { request_id: "00112233445566778899aabbccddeeff".into(), ..Default::default() };
     assert_eq!(client(&server.socket).create_consumer_token(request).await.unwrap().token_id, "70ce");
 }
 
@@ -150,7 +152,8 @@ async fn call_of_a_patient_client_waits_for_its_server_and_ends_when_patience_do
     let patient = |most: u32| {
         let asked = asked.clone();
         let config = Config::unix(&socket).retries(QUICK).changes_seen(seen.clone());
-        Client::new(config.patience(move |error| error.attempts >= 3 && asked.fetch_add(1, Ordering::Relaxed) < most)).unwrap()
+        Client::new(config.patience(move |error| error.attempts >= 3 && asked.fetch_add(1, Ordering::Relaxed) < most))
+            .unwrap()
     };
     let error = patient(4).create_store(create("")).await.unwrap_err();
     assert_eq!((error.kind(), error.attempts, asked.load(Ordering::Relaxed)), (ErrorKind::Unavailable, 7, 5));
@@ -179,7 +182,10 @@ async fn server_that_dies_within_a_call_is_unavailable() {
 #[tokio::test]
 async fn get_many_of_the_greatest_size_passes_with_each_outcome_in_its_place() {
     let server = Server::unix(Script::default()).await;
-    let wanted = |place: usize| v1::Wanted { binding: if place == 7 { "UNBOUND".into() } else { "LARGE".into() }, ..Default::default() };
+    let wanted = |place: usize| v1::Wanted {
+        binding: if place == 7 { "UNBOUND".into() } else { "LARGE".into() },
+        ..Default::default()
+    };
     let request = v1::GetManyRequest { wanted: (0..wire::GET_MANY_MAX).map(wanted).collect(), ..Default::default() };
     let outcomes = client(&server.socket).get_many(request).await.unwrap();
     assert_eq!(outcomes.len(), wire::GET_MANY_MAX);
@@ -261,7 +267,10 @@ async fn tls_with_another_ca_or_another_name_never_sends_the_token() {
         let client = Client::new(Config::tls([&server.address], tls).token(token()).retries(QUICK)).unwrap();
         let error = client.create_store(create("")).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unavailable);
-        assert!([wire::reason::ISSUER_UNKNOWN, wire::reason::CERTIFICATE_INVALID].contains(&error.error.reason.as_str()), "{error:?}");
+        assert!(
+            [wire::reason::ISSUER_UNKNOWN, wire::reason::CERTIFICATE_INVALID].contains(&error.error.reason.as_str()),
+            "{error:?}"
+        );
     }
     assert!(server.script.seen().is_empty());
 }
@@ -291,8 +300,8 @@ async fn client_follows_its_cluster_from_authority_to_authority_and_keeps_the_li
     client.create_store(create("")).await.unwrap();
     assert_eq!(client.trust_held(), 0);
 
-    // Each round has three steps. The next authority issues certificates beside the old one, the server gets such a certificate, and the
-    // old one is dropped.
+    // Each round has three steps. The next authority issues certificates beside the old one, the server gets such a
+    // certificate, and the old one is dropped.
     for (version, (before, next)) in [(1, (&first, &second)), (3, (&second, &third))] {
         server.script.trusts(version, &[next, before]);
         until_held(&client, version).await;
@@ -301,7 +310,8 @@ async fn client_follows_its_cluster_from_authority_to_authority_and_keeps_the_li
         server.script.trusts(version + 1, &[next]);
         until_held(&client, version + 1).await;
     }
-    // A new client with the file starts with the newest list. One without the file starts with the first list, and fails.
+    // A new client with the file starts with the newest list. One without the file starts with the first list, and
+    // fails.
     Client::new(config()).unwrap().create_store(create("")).await.unwrap();
     std::fs::remove_file(&file).unwrap();
     let error = Client::new(config()).unwrap().create_store(create("")).await.unwrap_err();
@@ -419,13 +429,15 @@ async fn stream_is_opened_at_the_next_server_when_one_is_not_there() {
 #[tokio::test]
 async fn remote_edge_is_kept_after_one_closed_connection_and_left_after_two_by_every_kind_of_call() {
     let authority = Authority::new();
-    let closed = || PublicError::new(ErrorKind::Unavailable, "closed").with_reason(wire::reason::CONNECTION_FAILED).into();
+    let closed =
+        || PublicError::new(ErrorKind::Unavailable, "closed").with_reason(wire::reason::CONNECTION_FAILED).into();
     for kind in ["get", "watch", "stream", "report"] {
         for (closes, edge) in [(1, 0), (2, 1)] {
             let first = Server::tls(&authority, Script::failing(std::iter::repeat_with(closed).take(closes))).await;
             let second = Server::tls(&authority, Script::default()).await;
             let ca = authority.ca_pem();
-            let config = Config::edges(vec![first.address.clone(), second.address.clone()], move || Ok(ca.clone())).unwrap();
+            let config =
+                Config::edges(vec![first.address.clone(), second.address.clone()], move || Ok(ca.clone())).unwrap();
             let client = Client::new(config.retries(QUICK)).unwrap();
             let has_succeeded = match kind {
                 "get" => client.get(get("A")).await.is_ok(),
@@ -468,7 +480,10 @@ async fn config_that_cannot_be_used_is_rejected_before_any_call() {
     assert!(matches!(Client::new(Config::tls([""; 0], tls())), Err(ConfigError::NoAddress)));
     for pem in ["", "text", "-----BEGIN CERTIFICATE-----\n%%%\n-----END CERTIFICATE-----\n"] {
         let error = Client::new(Config::tls(["a:1"], Tls { ca_pem: pem.into(), ..Default::default() })).unwrap_err();
-        assert!(matches!(error, ConfigError::Pem { what: "CA certificate", .. } | ConfigError::Tls(_)), "{pem}: {error}");
+        assert!(
+            matches!(error, ConfigError::Pem { what: "CA certificate", .. } | ConfigError::Tls(_)),
+            "{pem}: {error}"
+        );
     }
     let identity = Identity { certificate_pem: ca_pem.clone(), key_pem: Zeroizing::new(CANARY.into()) };
     let error = Client::new(Config::tls(["a:1"], Tls { identity: Some(identity), ..tls() })).unwrap_err();
@@ -491,7 +506,10 @@ async fn nothing_printed_shows_a_token_or_a_key() {
 }
 
 /// Makes one call with a client of three servers, and returns how many attempts each of them got.
-async fn count_attempts<T>(scripts: [Script; 3], call: impl AsyncFn(Client) -> Result<T, crate::ClientError>) -> [usize; 3] {
+async fn count_attempts<T>(
+    scripts: [Script; 3],
+    call: impl AsyncFn(Client) -> Result<T, crate::ClientError>,
+) -> [usize; 3] {
     let authority = Authority::new();
     let mut addresses = Vec::new();
     for script in &scripts {
@@ -528,7 +546,10 @@ async fn response_that_blocks_its_connection_is_not_cut_off() {
     let server = Server::tls(&authority, slow.clone()).await;
     let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let host = server.address.rsplit_once(':').unwrap().0;
-    let addresses = vec![format!("{host}:{}", proxy.local_addr().unwrap().port()), Server::tls(&authority, other.clone()).await.address];
+    let addresses = vec![
+        format!("{host}:{}", proxy.local_addr().unwrap().port()),
+        Server::tls(&authority, other.clone()).await.address,
+    ];
     tokio::spawn(async move {
         for mut is_blocked in [true, false] {
             let (mut from_client, mut to_client) = proxy.accept().await.unwrap().0.into_split();

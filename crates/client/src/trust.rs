@@ -1,26 +1,28 @@
 //! A client trusts a list of certificate authorities, and updates the list when the cluster replaces its authority.
 //!
-//! Each reply of a control node names the version of the current list ([`wire::TRUST_METADATA`]). If that is newer than the client's list,
-//! the client takes four steps:
+//! Each reply of a control node names the version of the current list ([`wire::TRUST_METADATA`]). If that is newer than
+//! the client's list, the client takes four steps:
 //!
 //! 1. It asks for the new list over a connection that its own list verifies.
 //! 2. It opens new connections, which only the new list verifies, and asks again.
-//! 3. If both answers are the same, new calls use the new connections. Running calls and open streams end on the old ones.
+//! 3. If both answers are the same, new calls use the new connections. Running calls and open streams end on the old
+//!    ones.
 //! 4. It keeps the new list in memory, and in the file that [`Config::trust_file`] names.
 //!
-//! Edges do not report the list, so a client of edges learns of a new one from that file. It looks there if the program has set
-//! [`Config::trust_asked_every`].
+//! Edges do not report the list, so a client of edges learns of a new one from that file. It looks there if the program
+//! has set [`Config::trust_asked_every`].
 //!
 //! **Invariants**
-//! 1. The client takes a list from a server only if it is newer, and if both a server that the old list verifies and one that the new list
-//!    verifies return it. It trusts a newer list in the file as it trusts its configuration.
-//! 2. Only one attempt runs at a time. After a failed one, the next waits [`RETRY_AFTER`]. No call waits for an attempt.
+//! 1. The client takes a list from a server only if it is newer, and if both a server that the old list verifies and
+//!    one that the new list verifies return it. It trusts a newer list in the file as it trusts its configuration.
+//! 2. Only one attempt runs at a time. After a failed one, the next waits [`RETRY_AFTER`]. No call waits for an
+//!    attempt.
 //!
 //! **Limits**
-//! - The client never takes a list from an edge. The harm that a stolen edge can do ends with its certificate, but a false list would stay
-//!   for ever.
-//! - Someone who holds the key of a former authority can pass for a server, and return any list, until the client has learned of the
-//!   replacement.
+//! - The client never takes a list from an edge. The harm that a stolen edge can do ends with its certificate, but a
+//!   false list would stay for ever.
+//! - Someone who holds the key of a former authority can pass for a server, and return any list, until the client has
+//!   learned of the replacement.
 
 use std::{
     fs, io,
@@ -41,8 +43,8 @@ use crate::{
     retry,
 };
 
-/// The line before the first certificate names the version of the list. PEM readers skip it (RFC 7468, section 2). Nodes write the same
-/// format.
+/// The line before the first certificate names the version of the list. PEM readers skip it (RFC 7468, section 2).
+/// Nodes write the same format.
 const VERSION: &str = "cinnabar-trust-version: ";
 /// The time to ask for a list, and again to try it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,7 +59,10 @@ pub fn trust_version(text: &str) -> u32 {
 /// Encodes a reply's CA bundle as PEM, in the format that nodes use.
 pub fn trust_pem(reply: &v1::ShowAuthorityReply) -> String {
     let lines = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-    let blocks = reply.authorities.iter().map(|one| pem::encode_config(&pem::Pem::new("CERTIFICATE", &one.certificate[..]), lines));
+    let blocks = reply
+        .authorities
+        .iter()
+        .map(|one| pem::encode_config(&pem::Pem::new("CERTIFICATE", &one.certificate[..]), lines));
     std::iter::once(format!("{VERSION}{}\n", reply.version)).chain(blocks).collect()
 }
 
@@ -85,7 +90,12 @@ impl Trust {
             held = trust_version(&tls.ca_pem);
         }
         let routes = connect::make_routes(&config)?;
-        Ok(Self { routes: RwLock::new(routes), held: AtomicU32::new(held), config: RwLock::new(config), busy: AtomicBool::new(false) })
+        Ok(Self {
+            routes: RwLock::new(routes),
+            held: AtomicU32::new(held),
+            config: RwLock::new(config),
+            busy: AtomicBool::new(false),
+        })
     }
 
     pub(crate) fn routes<T>(&self, look: impl FnOnce(&[Route]) -> T) -> T {
@@ -188,7 +198,11 @@ impl Client {
     /// Takes the cluster's list of authorities if it is newer.
     async fn update_from_cluster(&self) -> Result<(), UpdateError> {
         let trust = self.trust();
-        let offered = self.timeout(REQUEST_TIMEOUT).show_authority(v1::ShowAuthorityRequest {}).await.map_err(UpdateError::NotSent)?;
+        let offered = self
+            .timeout(REQUEST_TIMEOUT)
+            .show_authority(v1::ShowAuthorityRequest {})
+            .await
+            .map_err(UpdateError::NotSent)?;
         if offered.version <= trust.held.load(Ordering::Acquire) {
             return Ok(());
         }
@@ -198,14 +212,24 @@ impl Client {
         // The trial client must not start an update of its own.
         let trial = Self::new(Config { trust_seen: Some(Default::default()), trust_file: None, ..config.clone() })
             .map_err(UpdateError::Unusable)?;
-        let again = trial.timeout(REQUEST_TIMEOUT).show_authority(v1::ShowAuthorityRequest {}).await.map_err(UpdateError::NotProven)?;
+        let again = trial
+            .timeout(REQUEST_TIMEOUT)
+            .show_authority(v1::ShowAuthorityRequest {})
+            .await
+            .map_err(UpdateError::NotProven)?;
         if again.version != offered.version || trust_pem(&again) != trust_pem(&offered) {
             return Err(UpdateError::ListsDiffer);
         }
         // Keep the connections that the trial has just used.
         let routes = trial.trust().routes(<[Route]>::to_vec);
-        if let Some((path, Err(error))) = config.trust_file.as_deref().map(|path| (path, write_list(path, &trust_pem(&offered)))) {
-            tracing::warn!(path = %path.display(), %error, "cannot save the new CA bundle; this client will revert to the old one on restart");
+        if let Some((path, Err(error))) =
+            config.trust_file.as_deref().map(|path| (path, write_list(path, &trust_pem(&offered))))
+        {
+            tracing::warn!(
+                path = %path.display(),
+                %error,
+                "cannot save the new CA bundle; this client will revert to the old one on restart"
+            );
         }
         trust.switch_list(config, routes, offered.version);
         Ok(())
@@ -244,7 +268,10 @@ pub(crate) async fn ask_every(every: Duration, client: impl Fn() -> Option<Clien
         let trust = client.trust();
         if !trust.busy.swap(true, Ordering::AcqRel) {
             if let Err(error) = trust.update_from_file() {
-                tracing::warn!(error = types::with_causes(&error), "cannot load the CA bundle file; keeping the current bundle");
+                tracing::warn!(
+                    error = types::with_causes(&error),
+                    "cannot load the CA bundle file; keeping the current bundle"
+                );
             }
             trust.busy.store(false, Ordering::Release);
         }

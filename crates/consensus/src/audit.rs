@@ -1,22 +1,25 @@
-//! Keeps the audit log: the entries that `apply` emits, in append-only files beside the Raft log, bounded by age and size.
+//! Keeps the audit log: the entries that `apply` emits, in append-only files beside the Raft log, bounded by age and
+//! size.
 //!
-//! Each audit entry follows from an entry of the Raft log, which is durable already, so nobody waits for it. [`AuditSink::emit`] keeps the
-//! entries in memory, and [`AuditSink::sync`] writes all that wait with one fdatasync. If a crash loses some, the replay of the Raft log
-//! makes them again. Entries that are stored already are skipped by their sequence.
+//! Each audit entry follows from an entry of the Raft log, which is durable already, so nobody waits for it.
+//! [`AuditSink::emit`] keeps the entries in memory, and [`AuditSink::sync`] writes all that wait with one fdatasync. If
+//! a crash loses some, the replay of the Raft log makes them again. Entries that are stored already are skipped by
+//! their sequence.
 //!
 //! **Invariants**
-//! 1. An audit entry is durable before any snapshot file that accounts for it. Replay begins at such a file, so it makes every entry that
-//!    is not stored. The Raft log is purged only below a snapshot file, and therefore only below stored entries.
+//! 1. An audit entry is durable before any snapshot file that accounts for it. Replay begins at such a file, so it
+//!    makes every entry that is not stored. The Raft log is purged only below a snapshot file, and therefore only below
+//!    stored entries.
 //! 2. A stored sequence is never stored again.
-//! 3. A cut leaves a record of where the chain goes on ([`AuditCut`]). The node signs the record, and the record is durable before the
-//!    first file is removed. The state itself holds the newest hash of the chain. So the entries that are kept can be verified without a
-//!    cluster (`cinnabar audit verify`).
+//! 3. A cut leaves a record of where the chain goes on ([`AuditCut`]). The node signs the record, and the record is
+//!    durable before the first file is removed. The state itself holds the newest hash of the chain. So the entries
+//!    that are kept can be verified without a cluster (`cinnabar audit verify`).
 //!
-//! **Concurrency**: The applying task calls `emit`, which takes a lock that is never held during I/O. `sync` blocks, so it must run where
-//! blocking work runs.
+//! **Concurrency**: The applying task calls `emit`, which takes a lock that is never held during I/O. `sync` blocks, so
+//! it must run where blocking work runs.
 //!
-//! **Failure**: The log remembers the first failure of its disk, and every later call fails with it. The voter then stops, because no
-//! change may go unaudited.
+//! **Failure**: The log remembers the first failure of its disk, and every later call fails with it. The voter then
+//! stops, because no change may go unaudited.
 //!
 //! **Left out**: Filters and permissions to read belong to the control node.
 
@@ -39,14 +42,16 @@ pub use proof::{AuditFault, CutSignature, CutSigner, audit_head_signing_bytes};
 ///
 /// Replay at a start emits entries again that are stored already. A sink must keep each sequence only once.
 pub trait AuditSink: Send + Sync + 'static {
-    /// Takes the entries of a batch, of which there may be none. `now` is log time after the batch. Does no I/O. Returns true if
-    /// [`AuditSink::sync`] is due before more entries come, because many are waiting or one has waited for long.
+    /// Takes the entries of a batch, of which there may be none. `now` is log time after the batch. Does no I/O.
+    /// Returns true if [`AuditSink::sync`] is due before more entries come, because many are waiting or one has waited
+    /// for long.
     ///
     /// # Errors
     /// The failure of an earlier sync. The voter then stops.
     fn emit(&self, entries: Vec<AuditEntry>, now: UnixMillis) -> io::Result<bool>;
 
-    /// Makes all entries so far durable, and cuts what exceeds the bounds. It is called before a snapshot file is written. Blocks.
+    /// Makes all entries so far durable, and cuts what exceeds the bounds. It is called before a snapshot file is
+    /// written. Blocks.
     ///
     /// # Errors
     /// An error of the disk. The snapshot file is then not written, and the voter stops.
@@ -63,8 +68,8 @@ pub struct AuditOptions {
     pub dir: PathBuf,
     /// The largest size on disk, in bytes. Above it, the oldest part is removed, about a sixteenth.
     pub bytes_max: u64,
-    /// The largest age of an entry, in log time. With none, only the size bounds the log. An entry that is too old is removed within a
-    /// sixteenth of this time.
+    /// The largest age of an entry, in log time. With none, only the size bounds the log. An entry that is too old is
+    /// removed within a sixteenth of this time.
     pub age_max: Option<Duration>,
 }
 
@@ -80,7 +85,8 @@ impl AuditOptions {
     }
 }
 
-/// The record of a cut, which describes the last entry that was removed. The first entry that is kept names `hash` as its previous hash.
+/// The record of a cut, which describes the last entry that was removed. The first entry that is kept names `hash` as
+/// its previous hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuditCut {
     /// The entry's sequence. All entries up to it are gone.
@@ -97,7 +103,8 @@ pub struct AuditCut {
 
 /// A sink that keeps entries in files, in the order of their sequence.
 ///
-/// A voter that received its state in a snapshot has a gap in its own copy of the chain. Other voters hold the missing entries.
+/// A voter that received its state in a snapshot has a gap in its own copy of the chain. Other voters hold the missing
+/// entries.
 pub struct AuditLog {
     waiting: Mutex<Waiting>,
     parts: Mutex<Parts>,
@@ -139,7 +146,11 @@ impl AuditLog {
     }
 
     /// Opens the log like [`AuditLog::open`]. `signer` signs the records of cuts.
-    pub fn open_signing(disk: Arc<dyn Disk>, options: AuditOptions, signer: Option<Arc<dyn CutSigner>>) -> Result<Self, LogError> {
+    pub fn open_signing(
+        disk: Arc<dyn Disk>,
+        options: AuditOptions,
+        signer: Option<Arc<dyn CutSigner>>,
+    ) -> Result<Self, LogError> {
         let parts = Parts::open(disk, options, signer)?;
         let next = parts.next();
         let waiting = Waiting {
@@ -154,8 +165,9 @@ impl AuditLog {
         Ok(Self { waiting: Mutex::new(waiting), parts: Mutex::new(parts) })
     }
 
-    /// Returns the stored entries of a range of sequences, in order, until `bytes_max` is reached. Returns at least one if there is one.
-    /// Entries that were cut, or that this voter never had, are missing. Blocks. Writers wait only while a part is opened.
+    /// Returns the stored entries of a range of sequences, in order, until `bytes_max` is reached. Returns at least one
+    /// if there is one. Entries that were cut, or that this voter never had, are missing. Blocks. Writers wait only
+    /// while a part is opened.
     pub fn read(&self, sequences: std::ops::Range<u64>, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, Arc<LogError>> {
         let mut entries = Vec::new();
         let mut bytes = 0;
@@ -178,9 +190,13 @@ impl AuditLog {
         Ok(entries)
     }
 
-    /// Returns the last `count_max` stored entries of a range of sequences, in order. Returns fewer if they lie in two parts, and none if
-    /// none is stored. Blocks.
-    pub fn read_last(&self, sequences: std::ops::Range<u64>, count_max: u64) -> Result<Vec<(u64, Bytes)>, Arc<LogError>> {
+    /// Returns the last `count_max` stored entries of a range of sequences, in order. Returns fewer if they lie in two
+    /// parts, and none if none is stored. Blocks.
+    pub fn read_last(
+        &self,
+        sequences: std::ops::Range<u64>,
+        count_max: u64,
+    ) -> Result<Vec<(u64, Bytes)>, Arc<LogError>> {
         let mut high = sequences.end;
         while sequences.start < high {
             let Some(LentPart { from, reader, .. }) = self.parts.lock().lend_part_before(high)? else { break };
@@ -195,9 +211,11 @@ impl AuditLog {
         Ok(Vec::new())
     }
 
-    /// Writes the entries that are only in memory, so that [`AuditLog::read`] returns everything that was emitted. Blocks.
+    /// Writes the entries that are only in memory, so that [`AuditLog::read`] returns everything that was emitted.
+    /// Blocks.
     pub fn store_waiting(&self) -> io::Result<()> {
-        // Another call may have taken the entries out already. It writes them under the lock of the parts, and readers wait for that lock.
+        // Another call may have taken the entries out already. It writes them under the lock of the parts, and readers
+        // wait for that lock.
         if self.waiting.lock().entries.is_empty() { self.check_not_failed() } else { self.sync() }
     }
 
@@ -217,7 +235,8 @@ impl AuditLog {
         Some(time) > self.waiting.lock().unsorted_until
     }
 
-    /// Returns the sequence at which to start reading for entries of this time or later. It is past the end if there are none. Blocks.
+    /// Returns the sequence at which to start reading for entries of this time or later. It is past the end if there
+    /// are none. Blocks.
     pub fn seek(&self, time: UnixMillis) -> Result<u64, Arc<LogError>> {
         if !self.is_sorted_at(time) {
             return Ok(self.bounds().0);

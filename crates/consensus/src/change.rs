@@ -1,12 +1,15 @@
 //! Changes the membership and the leader. Any node accepts a change, and the leader makes it.
 //!
-//! A change adds or removes one voter, so the old and new quorums overlap and one log entry is enough. Releases up to 0.2.0 use a joint
-//! membership and two entries. If such a leader is lost between them, the next change finishes the interrupted one first.
+//! A change adds or removes one voter, so the old and new quorums overlap and one log entry is enough. Releases up to
+//! 0.2.0 use a joint membership and two entries. If such a leader is lost between them, the next change finishes the
+//! interrupted one first.
 //!
 //! **Invariants**
 //! 1. A leader makes one change at a time.
-//! 2. A learner becomes a voter only once its log reaches the point where the leader's log ended when the promotion began.
-//! 3. A change counts as done only once its entry is committed. An entry that only the leader has may be lost with that leader.
+//! 2. A learner becomes a voter only once its log reaches the point where the leader's log ended when the promotion
+//!    began.
+//! 3. A change counts as done only once its entry is committed. An entry that only the leader has may be lost with that
+//!    leader.
 //! 4. A removal that would leave no reachable quorum is rejected, unless it is forced. The last voter is never removed.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -29,14 +32,15 @@ use crate::{
     voter::{RETRIES, Voter, back_off, describe_unconfirmed},
 };
 
-/// A member that answered within this time counts as reachable. The time is several times that of an election, so that a busy member does
-/// not count as dead.
+/// A member that answered within this time counts as reachable. The time is several times that of an election, so that
+/// a busy member does not count as dead.
 const REACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The leader stops waiting this long before the deadline, so that its response still arrives.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
 /// How long a handover of leadership may take.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a handover may take when the node is about to end. Without it, the others elect a leader in little more time.
+/// How long a handover may take when the node is about to end. Without it, the others elect a leader in little more
+/// time.
 const LAST_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two checks, for example whether a learner has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -59,7 +63,9 @@ impl<R: Runtime> Voter<R> {
                 return Err(LeaderResponse::NotLeader(None));
             }
             if R::Instant::now() + RESPONSE_MARGIN >= deadline {
-                return Err(LeaderResponse::Unknown("a quorum has not confirmed the previous membership change yet".to_owned()));
+                return Err(LeaderResponse::Unknown(
+                    "a quorum has not confirmed the previous membership change yet".to_owned(),
+                ));
             }
             R::sleep(POLL_INTERVAL).await;
         }
@@ -73,17 +79,21 @@ impl<R: Runtime> Voter<R> {
         let mut unknown = false;
         let mut attempts = 0;
         loop {
-            self.check_running().map_err(|reason| ChangeError::Unavailable { reason: format!("this node has stopped: {reason}") })?;
+            self.check_running()
+                .map_err(|reason| ChangeError::Unavailable { reason: format!("this node has stopped: {reason}") })?;
             let left = deadline - R::Instant::now();
             let mut response = match self.leader_elsewhere().or_else(|| self.pick_member_to_ask(attempts)) {
                 Some(leader) => self.ask_for_change(leader, &change, left).await,
                 None => self.change_tracked(change.clone(), left).await,
             };
-            // This may be a leader that this node does not hear from, for example because the leader looks for it at an old address.
+            // This may be a leader that this node does not hear from, for example because the leader looks for it at an
+            // old address.
             if let LeaderResponse::NotLeader(Some((leader, address))) = &response
                 && *leader != self.node.get()
             {
-                response = self.ask_for_change((NodeId::new(*leader), address.clone()), &change, deadline - R::Instant::now()).await;
+                response = self
+                    .ask_for_change((NodeId::new(*leader), address.clone()), &change, deadline - R::Instant::now())
+                    .await;
             }
             attempts += 1;
             let reason = match response {
@@ -92,7 +102,10 @@ impl<R: Runtime> Voter<R> {
                 LeaderResponse::Rejected(_) if unknown && self.is_done(&change) => return Ok(self.node),
                 LeaderResponse::Rejected(reason) => return Err(ChangeError::Rejected { reason }),
                 LeaderResponse::Behind { matched, last } => {
-                    return Err(ChangeError::Behind { matched: matched.map(LogIndex::new), last: last.map(LogIndex::new) });
+                    return Err(ChangeError::Behind {
+                        matched: matched.map(LogIndex::new),
+                        last: last.map(LogIndex::new),
+                    });
                 }
                 LeaderResponse::Unknown(reason) => {
                     unknown = true;
@@ -101,7 +114,11 @@ impl<R: Runtime> Voter<R> {
                 other @ (LeaderResponse::NotLeader(_) | LeaderResponse::NotDone(_)) => other.into_reason(),
             };
             if R::Instant::now() + POLL_INTERVAL * 4 >= deadline || self.gives_up() {
-                return Err(if unknown { ChangeError::Unknown { reason } } else { ChangeError::Unavailable { reason } });
+                return Err(if unknown {
+                    ChangeError::Unknown { reason }
+                } else {
+                    ChangeError::Unavailable { reason }
+                });
             }
             back_off::<R>(&mut backoff).await;
         }
@@ -116,7 +133,8 @@ impl<R: Runtime> Voter<R> {
     }
 
     fn is_done(&self, change: &Change) -> bool {
-        // Read the members first. If the newest membership is settled afterwards, the one that was read is committed too.
+        // Read the members first. If the newest membership is settled afterwards, the one that was read is committed
+        // too.
         let members = self.members();
         if !self.is_membership_committed() {
             return false;
@@ -129,7 +147,12 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    pub(crate) async fn ask_for_change(&self, leader: (NodeId, String), change: &Change, within: Duration) -> LeaderResponse<u64> {
+    pub(crate) async fn ask_for_change(
+        &self,
+        leader: (NodeId, String),
+        change: &Change,
+        within: Duration,
+    ) -> LeaderResponse<u64> {
         self.ask_leader(&leader, PeerRpc::Change, encode_forward(&Timed::new(within, change.clone())), within).await
     }
 
@@ -181,14 +204,17 @@ impl<R: Runtime> Voter<R> {
             return Ok(node);
         }
         if address.is_empty() || address.len() > ADDRESS_BYTES_MAX {
-            return Err(LeaderResponse::Rejected(format!("the address must be HOST:PORT and at most {ADDRESS_BYTES_MAX} bytes long")));
+            return Err(LeaderResponse::Rejected(format!(
+                "the address must be HOST:PORT and at most {ADDRESS_BYTES_MAX} bytes long"
+            )));
         }
         if known.is_none() && members.voters.len() + members.learners.len() >= MEMBERS_MAX {
             return Err(LeaderResponse::Rejected(format!("cluster member limit reached ({MEMBERS_MAX})")));
         }
         let moved = known.is_some();
         let rows = [(node, BasicNode { addr: address })].into();
-        // A peer proves by its certificate that it is the node that was called, so a new address cannot lead to another node.
+        // A peer proves by its certificate that it is the node that was called, so a new address cannot lead to another
+        // node.
         let change = if moved { ChangeMembers::SetNodes(rows) } else { ChangeMembers::AddNodes(rows) };
         self.commit_membership(change, true, deadline).await?;
         tracing::info!(node, moved, "added a member, or changed its address");
@@ -227,12 +253,22 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    async fn remove_member(&self, node: u64, force: bool, interrupted: bool, deadline: R::Instant) -> Result<u64, Unfinished> {
+    async fn remove_member(
+        &self,
+        node: u64,
+        force: bool,
+        interrupted: bool,
+        deadline: R::Instant,
+    ) -> Result<u64, Unfinished> {
         let members = self.members();
         let id = NodeId::new(node);
         if !members.is_member(id) {
             // The interrupted change may have been this removal.
-            return if interrupted { Ok(node) } else { Err(LeaderResponse::Rejected(format!("node {node} is not a member of the cluster"))) };
+            return if interrupted {
+                Ok(node)
+            } else {
+                Err(LeaderResponse::Rejected(format!("node {node} is not a member of the cluster")))
+            };
         }
         if !members.votes(id) {
             self.commit_membership(ChangeMembers::RemoveNodes([node].into()), true, deadline).await?;
@@ -242,14 +278,22 @@ impl<R: Runtime> Voter<R> {
         self.check_quorum_without(id, &members, force, deadline).await?;
         if id == self.node {
             let leader = self.hand_over(None, deadline).await?;
-            return Err(LeaderResponse::NotLeader(members.address(NodeId::new(leader)).map(|address| (leader, address.to_owned()))));
+            return Err(LeaderResponse::NotLeader(
+                members.address(NodeId::new(leader)).map(|address| (leader, address.to_owned())),
+            ));
         }
         self.commit_membership(ChangeMembers::RemoveVoters([node].into()), false, deadline).await?;
         tracing::info!(node, force, "a voter was removed");
         Ok(node)
     }
 
-    async fn check_quorum_without(&self, id: NodeId, members: &Membership, force: bool, deadline: R::Instant) -> Result<(), Unfinished> {
+    async fn check_quorum_without(
+        &self,
+        id: NodeId,
+        members: &Membership,
+        force: bool,
+        deadline: R::Instant,
+    ) -> Result<(), Unfinished> {
         let left: Vec<NodeId> = members.voters.iter().map(|(voter, _)| *voter).filter(|voter| *voter != id).collect();
         if left.is_empty() {
             return Err(LeaderResponse::Rejected(format!("node {id} is the last voter. Promote another node first")));
@@ -257,13 +301,16 @@ impl<R: Runtime> Voter<R> {
         if force {
             return Ok(());
         }
-        let is_quorum = |reachable: &BTreeSet<NodeId>| left.iter().filter(|voter| reachable.contains(voter)).count() > left.len() / 2;
+        let is_quorum = |reachable: &BTreeSet<NodeId>| {
+            left.iter().filter(|voter| reachable.contains(voter)).count() > left.len() / 2
+        };
         let reachable = self.find_reachable(deadline, is_quorum).await?;
         if !is_quorum(&reachable) {
-            let dead: Vec<String> = left.iter().filter(|voter| !reachable.contains(voter)).map(ToString::to_string).collect();
+            let dead: Vec<String> =
+                left.iter().filter(|voter| !reachable.contains(voter)).map(ToString::to_string).collect();
             return Err(LeaderResponse::Rejected(format!(
-                "removing node {id} would lose quorum: {} of the other {} voters are unreachable (nodes {}). Recover or remove them \
-                 first, or use force",
+                "removing node {id} would lose quorum: {} of the other {} voters are unreachable (nodes {}). \
+                 Recover or remove them first, or use force",
                 dead.len(),
                 left.len(),
                 dead.join(", ")
@@ -277,8 +324,9 @@ impl<R: Runtime> Voter<R> {
         self.list_peer_faults().remove(&node).filter(|fault| !matches!(fault, DataFault::Mismatch { .. }))
     }
 
-    /// Returns the intact members that have responded lately, including this node. A leader that was just elected has heard nobody yet. So while
-    /// these members are not `enough`, this waits for those that have never answered, but not until the deadline.
+    /// Returns the intact members that have responded lately, including this node. A leader that was just elected has
+    /// heard nobody yet. So while these members are not `enough`, this waits for those that have never answered, but
+    /// not until the deadline.
     async fn find_reachable(
         &self,
         deadline: R::Instant,
@@ -291,8 +339,10 @@ impl<R: Runtime> Voter<R> {
                 return Err(LeaderResponse::NotLeader(None));
             }
             let is_new = rows.iter().any(|row| row.contact.is_none());
-            let answered = rows.into_iter().filter(|row| row.contact.is_some_and(|contact| contact <= REACHABLE_TIMEOUT));
-            let reachable = answered.map(|row| row.node).filter(|node| self.find_voting_fault(*node).is_none()).collect();
+            let answered =
+                rows.into_iter().filter(|row| row.contact.is_some_and(|contact| contact <= REACHABLE_TIMEOUT));
+            let reachable =
+                answered.map(|row| row.node).filter(|node| self.find_voting_fault(*node).is_none()).collect();
             let now = R::Instant::now();
             if enough(&reachable) || !is_new || now - begun >= REACHABLE_TIMEOUT || now + RESPONSE_MARGIN >= deadline {
                 return Ok(reachable);
@@ -306,7 +356,9 @@ impl<R: Runtime> Voter<R> {
         let able: Vec<NodeId> = match to {
             Some(to) if to == self.node => return Ok(to.get()),
             Some(to) if !members.votes(to) => {
-                return Err(LeaderResponse::Rejected(format!("node {to} is not a voter, so it cannot become the leader")));
+                return Err(LeaderResponse::Rejected(format!(
+                    "node {to} is not a voter, so it cannot become the leader"
+                )));
             }
             Some(to) => match self.find_voting_fault(to) {
                 Some(fault) => return Err(LeaderResponse::Rejected(format!("node {to} {fault}"))),
@@ -314,7 +366,8 @@ impl<R: Runtime> Voter<R> {
             },
             None => members.voters.iter().map(|(voter, _)| *voter).filter(|voter| *voter != self.node).collect(),
         };
-        let reachable = self.find_reachable(deadline, |reachable| able.iter().any(|voter| reachable.contains(voter))).await?;
+        let reachable =
+            self.find_reachable(deadline, |reachable| able.iter().any(|voter| reachable.contains(voter))).await?;
         let rows = self.progress().into_iter().filter(|row| able.contains(&row.node) && reachable.contains(&row.node));
         let best = rows.max_by_key(|row| (row.matched, std::cmp::Reverse(row.node)));
         let nobody = || match to {
@@ -326,13 +379,17 @@ impl<R: Runtime> Voter<R> {
         self.raft.trigger().transfer_leader(to.get()).await.map_err(failed)?;
         let wait = self.raft.wait(Some(TRANSFER_TIMEOUT));
         let node = self.node.get();
-        let moved = wait.metrics(move |metrics| metrics.current_leader.is_some_and(|leader| leader != node), "another leader").await;
+        let moved = wait
+            .metrics(move |metrics| metrics.current_leader.is_some_and(|leader| leader != node), "another leader")
+            .await;
         match moved.ok().and_then(|metrics| metrics.current_leader) {
             Some(leader) => {
                 tracing::info!(leader, "transferred leadership");
                 Ok(leader)
             }
-            None => Err(LeaderResponse::NotDone(format!("node {to} did not become the leader within {TRANSFER_TIMEOUT:?}"))),
+            None => {
+                Err(LeaderResponse::NotDone(format!("node {to} did not become the leader within {TRANSFER_TIMEOUT:?}")))
+            }
         }
     }
 
@@ -348,12 +405,20 @@ impl<R: Runtime> Voter<R> {
             Err(_) => Some(format!("no other voter became the leader within {LAST_TRANSFER_TIMEOUT:?}")),
         };
         if let Some(reason) = failure {
-            tracing::info!(reason, "leadership transfer failed; the other nodes will elect a leader after this node stops");
+            tracing::info!(
+                reason,
+                "leadership transfer failed; the other nodes will elect a leader after this node stops"
+            );
         }
     }
 
     /// Commits a new membership before the deadline. With `retain`, a voter that loses its vote stays as a learner.
-    async fn commit_membership(&self, change: ChangeMembers<u64, BasicNode>, retain: bool, deadline: R::Instant) -> Result<(), Unfinished> {
+    async fn commit_membership(
+        &self,
+        change: ChangeMembers<u64, BasicNode>,
+        retain: bool,
+        deadline: R::Instant,
+    ) -> Result<(), Unfinished> {
         match R::timeout(deadline - R::Instant::now(), self.raft.change_membership(change, retain)).await {
             Err(_) => Err(LeaderResponse::Unknown("timed out waiting for a quorum to confirm the change".to_owned())),
             Ok(Ok(_)) => Ok(()),
@@ -368,7 +433,8 @@ impl<R: Runtime> Voter<R> {
                     error @ (ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_)),
                 ) => LeaderResponse::NotDone(error.to_string()),
                 ClientWriteError::ChangeMembershipError(error) => LeaderResponse::Rejected(error.to_string()),
-                // The second step was rejected. The joint membership is in force, and the next attempt finishes the change.
+                // The second step was rejected. The joint membership is in force, and the next attempt finishes the
+                // change.
                 ClientWriteError::PreconditionFailed(error) => LeaderResponse::Unknown(error.to_string()),
             }),
         }

@@ -1,9 +1,9 @@
 //! Chooses the stamp of each command, so that no single clock can spoil log time.
 //!
-//! `apply` takes the later of a command's stamp and log time, and knows nothing but the log. A stamp that is an hour ahead would therefore
-//! stay for good, so no node may give one. Once a second, every node asks the voters what their wall clocks show ([`PeerRpc::Clock`]), and
-//! judges its own clock by a quorum of them ([`judge::judge_clock`]). The leader, or a node that has become the leader since, stamps a command
-//! in one of three ways ([`Voter::stamp`]):
+//! `apply` takes the later of a command's stamp and log time, and knows nothing but the log. A stamp that is an hour
+//! ahead would therefore stay for good, so no node may give one. Once a second, every node asks the voters what their
+//! wall clocks show ([`PeerRpc::Clock`]), and judges its own clock by a quorum of them ([`judge::judge_clock`]). The
+//! leader, or a node that has become the leader since, stamps a command in one of three ways ([`Voter::stamp`]):
 //!
 //! | the node's own clock | the stamp |
 //! |---|---|
@@ -11,21 +11,23 @@
 //! | differs, and a quorum agrees without it | the time that the middle clock of that quorum shows |
 //! | cannot be judged: no quorum agrees, or too few clocks are known | the last log time, plus the monotonic time since |
 //!
-//! A leader whose clock a quorum contradicts hands leadership to a voter of that quorum. It may be elected again, because it may be the
-//! only voter with the whole log. It does no harm meanwhile, since its own clock is not used.
+//! A leader whose clock a quorum contradicts hands leadership to a voter of that quorum. It may be elected again,
+//! because it may be the only voter with the whole log. It does no harm meanwhile, since its own clock is not used.
 //!
 //! **Invariants**
-//! 1. A stamp is ahead of a clock in some quorum by at most [`judge::TOLERANCE`] and half of the round trip that read this clock.
+//! 1. A stamp is ahead of a clock in some quorum by at most [`judge::TOLERANCE`] and half of the round trip that read
+//!    this clock.
 //! 2. The stamps of a node never stand still. If log time is ahead of the quorum, it runs more slowly until they meet.
-//! 3. A node sees a step of its own clock at the next stamp, and a step of another clock within about a second. After a step of its own
-//!    clock, only later readings can confirm it. Otherwise it could agree with what another clock showed a moment ago.
+//! 3. A node sees a step of its own clock at the next stamp, and a step of another clock within about a second. After a
+//!    step of its own clock, only later readings can confirm it. Otherwise it could agree with what another clock
+//!    showed a moment ago.
 //!
-//! **Failure**: The clock of a voter that does not answer counts as unknown. A cluster of one has nobody to ask, so it follows its own
-//! clock: a machine that slept looks the same as one whose clock went wrong. Log time jumps ahead with the clock. If the clock steps back,
-//! log time slows down until they meet.
+//! **Failure**: The clock of a voter that does not answer counts as unknown. A cluster of one has nobody to ask, so it
+//! follows its own clock: a machine that slept looks the same as one whose clock went wrong. Log time jumps ahead with
+//! the clock. If the clock steps back, log time slows down until they meet.
 //!
-//! **Left out**: If a quorum of clocks is wrong in the same way, it is believed. Followers do not judge stamps: they must take what a
-//! leader has appended, and `apply` may not ask a clock.
+//! **Left out**: If a quorum of clocks is wrong in the same way, it is believed. Followers do not judge stamps: they
+//! must take what a leader has appended, and `apply` may not ask a clock.
 
 pub(crate) mod judge;
 pub(crate) mod readings;
@@ -52,8 +54,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a response may take. A slower one says too little about the moment.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a clock must be contradicted before the node reports it and hands leadership over. This is enough for two readings of each
-/// clock.
+/// How long a clock must be contradicted before the node reports it and hands leadership over. This is enough for two
+/// readings of each clock.
 const TOLD_AFTER: Duration = Duration::from_secs(2);
 /// The pause between two attempts to hand leadership over.
 const HAND_OVER_INTERVAL: Duration = Duration::from_secs(5);
@@ -81,8 +83,8 @@ pub enum ClockStatus {
 pub struct Clocks {
     /// The verdict on this node's own clock.
     pub standing: ClockStatus,
-    /// The members whose clocks are known, including this node, and how many milliseconds each clock is ahead. They are compared with the
-    /// time that the quorum agrees on, or with this node's clock if no quorum agrees.
+    /// The members whose clocks are known, including this node, and how many milliseconds each clock is ahead. They are
+    /// compared with the time that the quorum agrees on, or with this node's clock if no quorum agrees.
     pub ahead_ms: Vec<(NodeId, i64)>,
 }
 
@@ -94,8 +96,8 @@ impl Clocks {
 }
 
 impl<R: Runtime> Voter<R> {
-    /// Returns the stamp for the next proposal of this node. A leader that has just started first waits for readings of the other clocks.
-    /// Returns none if the deadline passes meanwhile.
+    /// Returns the stamp for the next proposal of this node. A leader that has just started first waits for readings of
+    /// the other clocks. Returns none if the deadline passes meanwhile.
     pub(crate) async fn stamp(&self, deadline: R::Instant) -> Option<UnixMillis> {
         let mut backoff = RETRIES;
         while self.verdict() == Verdict::Unknown && self.leads() && self.has_just_started() {
@@ -154,7 +156,8 @@ impl<R: Runtime> Voter<R> {
         if !alone {
             return verdict;
         }
-        // The first membership, or new voters, may have come only a moment ago. A node that is no longer alone is not its own quorum.
+        // The first membership, or new voters, may have come only a moment ago. A node that is no longer alone is not
+        // its own quorum.
         let members = self.members();
         let mut known = self.clocks.lock();
         if known.nodes.is_empty() {
@@ -178,20 +181,24 @@ impl<R: Runtime> Voter<R> {
             Verdict::Split | Verdict::Unknown => own,
         };
         let others = known.nodes.iter().zip(&known.others).filter_map(|(node, read)| Some((*node, (*read)?.offset)));
-        let ahead_ms = others.chain([(self.node, own)]).map(|(node, offset)| (node, offset.saturating_sub(base))).collect();
+        let ahead_ms =
+            others.chain([(self.node, own)]).map(|(node, offset)| (node, offset.saturating_sub(base))).collect();
         Clocks { standing: self.convert_verdict(verdict), ahead_ms }
     }
 
     pub(crate) fn convert_verdict(&self, verdict: Verdict) -> ClockStatus {
         match verdict {
             Verdict::Agrees => ClockStatus::Agrees,
-            Verdict::Differs { quorum } => ClockStatus::Differs { ahead_ms: self.own_offset().0.saturating_sub(quorum) },
+            Verdict::Differs { quorum } => {
+                ClockStatus::Differs { ahead_ms: self.own_offset().0.saturating_sub(quorum) }
+            }
             Verdict::Split => ClockStatus::Split,
             Verdict::Unknown => ClockStatus::Unknown,
         }
     }
 
-    /// Reads the clocks of the other voters, reports a wrong clock, and gives up leadership because of it. Ends with the voter.
+    /// Reads the clocks of the other voters, reports a wrong clock, and gives up leadership because of it. Ends with
+    /// the voter.
     pub(crate) async fn watch_clocks(self: Arc<Self>) {
         let mut pause = FIRST_INTERVAL;
         loop {
@@ -255,19 +262,24 @@ impl<R: Runtime> Voter<R> {
                 let ahead_ms = own.saturating_sub(quorum);
                 tracing::error!(
                     ahead_ms,
-                    "this node's clock is wrong; ignoring it and giving up leadership. Check time synchronisation on this machine"
+                    "this node's clock is wrong; ignoring it and giving up leadership. Check time synchronisation \
+                     on this machine"
                 );
             }
             Verdict::Split => {
                 tracing::error!(
-                    "no quorum of control nodes agrees on the time. Check time synchronisation on each node, and start any that are down"
+                    "no quorum of control nodes agrees on the time. Check time synchronisation on each node, and \
+                     start any that are down"
                 );
             }
-            Verdict::Agrees | Verdict::Unknown => tracing::info!("this node's clock agrees with a quorum of voters again"),
+            Verdict::Agrees | Verdict::Unknown => {
+                tracing::info!("this node's clock agrees with a quorum of voters again")
+            }
         }
     }
 
-    /// Hands leadership to a voter whose clock agrees with the quorum, once this node's clock has been wrong for a while.
+    /// Hands leadership to a voter whose clock agrees with the quorum, once this node's clock has been wrong for a
+    /// while.
     async fn give_way(&self, quorum: i64) {
         let now = self.clock.monotonic();
         let able = {
@@ -287,8 +299,11 @@ impl<R: Runtime> Voter<R> {
         match self.hand_over(Some(to.node), R::Instant::now()).await {
             Ok(_) => tracing::warn!(to = %to.node, "stepped down as leader because this node's clock is wrong"),
             Err(error) => {
-                tracing::warn!(to = %to.node, reason = error.into_reason(), "this node's clock is wrong, but the leadership transfer \
-                    failed; retrying");
+                tracing::warn!(
+                    to = %to.node,
+                    reason = error.into_reason(),
+                    "this node's clock is wrong, but the leadership transfer failed; retrying"
+                );
             }
         }
     }

@@ -16,8 +16,8 @@ use crate::{
     start,
 };
 
-/// A handle of a voter. Clones refer to the same voter. Dropping all of them does not stop it: call [`Engine::shutdown`]. Most of the
-/// methods are those of [`Engine`].
+/// A handle of a voter. Clones refer to the same voter. Dropping all of them does not stop it: call
+/// [`Engine::shutdown`]. Most of the methods are those of [`Engine`].
 #[derive(Clone)]
 pub struct Consensus {
     engine: Arc<dyn Engine>,
@@ -31,8 +31,9 @@ impl Deref for Consensus {
 }
 
 impl Consensus {
-    /// Starts a voter on the tokio runtime. It opens the log, loads the state from the newest snapshot file, and replays the log up to the
-    /// committed hint. When this returns, [`Engine::local_state`] is at least as new as that hint.
+    /// Starts a voter on the tokio runtime. It opens the log, loads the state from the newest snapshot file, and
+    /// replays the log up to the committed hint. When this returns, [`Engine::local_state`] is at least as new as that
+    /// hint.
     ///
     /// # Errors
     /// [`StartError`]. Nothing is left running.
@@ -42,21 +43,24 @@ impl Consensus {
 
     /// Starts a voter like [`Consensus::start`], but on another runtime, such as the simulated one.
     pub fn start_on<R: Runtime>(options: Options) -> BoxFuture<'static, Result<Self, StartError>> {
-        // The future is boxed, so that openraft is compiled once for each runtime. Every crate that awaits an `async fn` compiles it anew.
+        // The future is boxed, so that openraft is compiled once for each runtime. Every crate that awaits an
+        // `async fn` compiles it anew.
         Box::pin(async move { Ok(Self { engine: start::start::<R>(options).await? }) })
     }
 
-    /// Proposes a command and waits until it is applied. A node that does not lead sends the command to the leader. The leader replaces the
-    /// command's stamp with its own. While there is no leader, the call retries until the deadline.
+    /// Proposes a command and waits until it is applied. A node that does not lead sends the command to the leader. The
+    /// leader replaces the command's stamp with its own. While there is no leader, the call retries until the deadline.
     ///
-    /// If a response is lost, a command with a request key is sent again, because `apply` then returns the first reply. A command without
-    /// one is sent again only if it certainly did not arrive. If the future is dropped, the command may still be applied.
+    /// If a response is lost, a command with a request key is sent again, because `apply` then returns the first reply.
+    /// A command without one is sent again only if it certainly did not arrive. If the future is dropped, the command
+    /// may still be applied.
     pub async fn propose(&self, command: Command) -> Result<Reply, ProposeError> {
         self.engine.propose_within(command, Duration::MAX).await
     }
 
-    /// Adds `node` as a learner, which receives the log and the state but does not vote. If `node` is a member already, this sets its
-    /// address. Repeating the call changes nothing. Any node accepts this and the other changes, and sends them to the leader.
+    /// Adds `node` as a learner, which receives the log and the state but does not vote. If `node` is a member already,
+    /// this sets its address. Repeating the call changes nothing. Any node accepts this and the other changes, and
+    /// sends them to the leader.
     pub async fn add_learner(&self, node: NodeId, address: impl Into<String>) -> Result<(), ChangeError> {
         self.engine.change(Change::Add { node: node.get(), address: address.into() }).await.map(|_| ())
     }
@@ -69,8 +73,8 @@ impl Consensus {
         self.engine.change(Change::Promote { node: node.get() }).await.map(|_| ())
     }
 
-    /// Removes a member. The last voter cannot be removed. Without `force`, neither can a voter without which no quorum would be
-    /// reachable. A leader hands over its leadership before it is removed.
+    /// Removes a member. The last voter cannot be removed. Without `force`, neither can a voter without which no quorum
+    /// would be reachable. A leader hands over its leadership before it is removed.
     pub async fn remove(&self, node: NodeId, force: bool) -> Result<(), ChangeError> {
         self.engine.change(Change::Remove { node: node.get(), force }).await.map(|_| ())
     }

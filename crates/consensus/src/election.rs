@@ -1,8 +1,8 @@
-//! Elections that do not wait for Raft's timeout: when a voter starts, when the leader's process has exited, when its lease ends, and when
-//! nobody can call the leader.
+//! Elections that do not wait for Raft's timeout: when a voter starts, when the leader's process has exited, when its
+//! lease ends, and when nobody can call the leader.
 //!
-//! The first three begin with pre-votes. A leader with a quorum rejects those, and so does every voter that holds a lease. So one voter that
-//! is mistaken cannot cause an election.
+//! The first three begin with pre-votes. A leader with a quorum rejects those, and so does every voter that holds a
+//! lease. So one voter that is mistaken cannot cause an election.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,8 +30,9 @@ impl<R: Runtime> Voter<R> {
             return Ok(());
         }
         let node = self.node.get();
-        let read =
-            self.raft.with_raft_state(move |state| (state.membership_state.effective().voter_ids().eq([node]), state.vote_last_modified()));
+        let read = self.raft.with_raft_state(move |state| {
+            (state.membership_state.effective().voter_ids().eq([node]), state.vote_last_modified())
+        });
         let (alone, known_since) = read.await.map_err(|fatal| StopReason(types::with_causes(&fatal)))?;
         if alone {
             return self.raft.trigger().elect(true).await.map_err(|fatal| StopReason(types::with_causes(&fatal)));
@@ -42,13 +43,15 @@ impl<R: Runtime> Voter<R> {
         Ok(())
     }
 
-    /// At startup, openraft renews the lease of the stored leader, which would delay the election after a restart of the whole cluster.
-    /// A dropped lease stays disabled for the rest of the term, so it is kept if that node still leads.
+    /// At startup, openraft renews the lease of the stored leader, which would delay the election after a restart of
+    /// the whole cluster. A dropped lease stays disabled for the rest of the term, so it is kept if that node still
+    /// leads.
     async fn campaign_at_startup(&self, known_since: Option<R::Instant>) -> Result<(), Fatal<R>> {
         if let Some((leader, address)) = self.leader_elsewhere()
             && !self.is_peer_leading(leader, &address).await
         {
-            let (vote, changed_at) = self.raft.with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified())).await?;
+            let (vote, changed_at) =
+                self.raft.with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified())).await?;
             if changed_at == known_since {
                 self.drop_lease(vote, leader).await?;
             }
@@ -60,15 +63,19 @@ impl<R: Runtime> Voter<R> {
     async fn is_peer_leading(&self, peer: NodeId, address: &str) -> bool {
         let timeout = self.timing.heartbeat;
         let request = encode_forward(&Timed::new(timeout, ()));
-        let Ok(response) = call_within::<R>(&*self.transport, peer, address, PeerRpc::Progress, request, timeout).await else {
+        let Ok(response) = call_within::<R>(&*self.transport, peer, address, PeerRpc::Progress, request, timeout).await
+        else {
             return false;
         };
 
-        matches!(decode_forward::<LeaderResponse<EncodedOverview>>("progress response", response), Ok(LeaderResponse::Done(_)))
+        matches!(
+            decode_forward::<LeaderResponse<EncodedOverview>>("progress response", response),
+            Ok(LeaderResponse::Done(_))
+        )
     }
 
-    /// openraft ends a lease only for a transfer of leadership. One to the old leader itself makes nobody a candidate. Reads and writes do
-    /// not rely on leases, so this is safe even if the leader is alive.
+    /// openraft ends a lease only for a transfer of leadership. One to the old leader itself makes nobody a candidate.
+    /// Reads and writes do not rely on leases, so this is safe even if the leader is alive.
     async fn drop_lease(&self, vote: Vote, leader: NodeId) -> Result<(), Fatal<R>> {
         *self.lease_dropped.lock() = Some(R::Instant::now());
         self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader.get(), None)).await.map(drop)
@@ -81,7 +88,8 @@ impl<R: Runtime> Voter<R> {
         let mut backoff = Backoff::new(pause_max / 8, pause_max);
         while R::Instant::now() < end {
             back_off::<R>(&mut backoff).await;
-            let (granted, changed_at) = self.raft.with_raft_state(|state| (state.vote_ref().committed, state.vote_last_modified())).await?;
+            let (granted, changed_at) =
+                self.raft.with_raft_state(|state| (state.vote_ref().committed, state.vote_last_modified())).await?;
             match changed_at.filter(|_| changed_at != known_since) {
                 _ if !self.core.integrity.is_intact() => break,
                 Some(_) if granted => break,
@@ -93,8 +101,9 @@ impl<R: Runtime> Voter<R> {
         Ok(())
     }
 
-    /// Runs after each round of clock readings. Behind a firewall that blocks only inbound connections, a leader keeps its quorum, but no
-    /// write reaches it. It notices that the others, which answer, have stopped asking for its clock.
+    /// Runs after each round of clock readings. Behind a firewall that blocks only inbound connections, a leader keeps
+    /// its quorum, but no write reaches it. It notices that the others, which answer, have stopped asking for its
+    /// clock.
     pub(crate) async fn step_down_if_unreachable(&self) {
         let counts = self.leads() && self.reaches_quorum() && self.members().voters.len() > 1;
         let rounds = {
@@ -116,13 +125,18 @@ impl<R: Runtime> Voter<R> {
         match transferred {
             Ok(to) => {
                 known.rounds_unasked = 0;
-                tracing::warn!(%to, "stepped down as leader because no control node can connect to this one. Check its address and firewall");
+                tracing::warn!(
+                    %to,
+                    "stepped down as leader because no control node can connect to this one. Check its address \
+                     and firewall"
+                );
             }
             Err(reason) if !known.has_warned_unreachable => {
                 known.has_warned_unreachable = true;
                 tracing::warn!(
                     reason,
-                    "no control node can connect to this leader, and it cannot step down. Check its address and firewall"
+                    "no control node can connect to this leader, and it cannot step down. Check its address and \
+                     firewall"
                 );
             }
             Err(_) => {}
@@ -133,7 +147,8 @@ impl<R: Runtime> Voter<R> {
         let to = successor.ok_or("no other voter confirms that it reaches a quorum")?;
         let _alone = self.changing.try_lock().map_err(|_| "a membership change is in progress")?;
         match self.hand_over(Some(to), R::Instant::now()).await {
-            // The transfer has begun, but the successor cannot call this node to confirm it. If it expires, this node campaigns again.
+            // The transfer has begun, but the successor cannot call this node to confirm it. If it expires, this node
+            // campaigns again.
             Ok(_) | Err(LeaderResponse::NotDone(_)) => Ok(to),
             Err(failure) => Err(failure.into_reason()),
         }
@@ -144,13 +159,18 @@ impl<R: Runtime> Voter<R> {
         self.verdict() != Verdict::Unknown
     }
 
-    /// Finds a voter that can win an election without calling this node. A transfer to any other would leave the cluster without a leader,
-    /// for example with two voters, or if the fault is in the followers' outbound connections.
+    /// Finds a voter that can win an election without calling this node. A transfer to any other would leave the
+    /// cluster without a leader, for example with two voters, or if the fault is in the followers' outbound
+    /// connections.
     async fn find_successor(&self) -> Option<NodeId> {
         for (voter, address) in self.members().voters.into_iter().filter(|(voter, _)| *voter != self.node) {
             let within = self.timing.election_max;
-            let response = R::timeout(within, self.transport.call(voter, &address, PeerRpc::Reach, encode_forward(&()), within)).await;
-            if response.is_ok_and(|response| response.is_ok_and(|response| decode_forward("reach response", response).unwrap_or(false))) {
+            let response =
+                R::timeout(within, self.transport.call(voter, &address, PeerRpc::Reach, encode_forward(&()), within))
+                    .await;
+            if response.is_ok_and(|response| {
+                response.is_ok_and(|response| decode_forward("reach response", response).unwrap_or(false))
+            }) {
                 return Some(voter);
             }
         }
@@ -159,7 +179,8 @@ impl<R: Runtime> Voter<R> {
 
     /// See [`Engine::replace_leader`](crate::Engine::replace_leader).
     pub(crate) async fn replace_exited_leader(&self, leader: NodeId, term: u64) -> Result<(), Fatal<R>> {
-        let (vote, last_contact) = self.raft.with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified())).await?;
+        let (vote, last_contact) =
+            self.raft.with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified())).await?;
         let Some(delay) = self.find_turn_after(vote) else { return Ok(()) };
         if vote.leader_id.term != term {
             return Ok(());
@@ -170,20 +191,23 @@ impl<R: Runtime> Voter<R> {
         self.ask_for_pre_votes(last_contact).await
     }
 
-    /// Returns how long this node waits before it tries to succeed the leader with this vote, or `None` if it cannot. All followers notice
-    /// a failure at the same moment. They take turns, or they would split the vote.
+    /// Returns how long this node waits before it tries to succeed the leader with this vote, or `None` if it cannot.
+    /// All followers notice a failure at the same moment. They take turns, or they would split the vote.
     fn find_turn_after(&self, vote: Vote) -> Option<Duration> {
         if !vote.committed {
             return None;
         }
 
         let voters = self.members().voters;
-        let rank = voters.iter().filter(|(voter, _)| voter.get() != vote.leader_id.voted_for).position(|(voter, _)| *voter == self.node)?;
+        let rank = voters
+            .iter()
+            .filter(|(voter, _)| voter.get() != vote.leader_id.voted_for)
+            .position(|(voter, _)| *voter == self.node)?;
         Some(self.timing.election_min / 4 * rank as u32)
     }
 
-    /// openraft waits for the lease and then for an election timeout. The second wait spares no election, because a leader whose lease has
-    /// ended pauses its heartbeats anyway.
+    /// openraft waits for the lease and then for an election timeout. The second wait spares no election, because a
+    /// leader whose lease has ended pauses its heartbeats anyway.
     pub(crate) async fn campaign_when_leases_end(self: Arc<Self>) {
         // If Raft has failed, the ticks say so.
         while let Ok(pause) = self.campaign_if_lease_ended().await {
@@ -200,7 +224,8 @@ impl<R: Runtime> Voter<R> {
     /// Returns the time until the next check.
     async fn campaign_if_lease_ended(&self) -> Result<Duration, Fatal<R>> {
         let Timing { heartbeat, election_min, election_max: lease, .. } = self.timing;
-        let (vote, last_contact) = self.raft.with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified())).await?;
+        let (vote, last_contact) =
+            self.raft.with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified())).await?;
         let Some((last_contact, delay)) = last_contact.zip(self.find_turn_after(vote)) else { return Ok(lease) };
 
         // The other followers' leases end a moment later.
@@ -220,13 +245,16 @@ impl<R: Runtime> Voter<R> {
         Ok(heartbeat / 3)
     }
 
-    /// Tells if a leader is in contact again after this node dropped its lease. openraft would grant pre-votes for the rest of the term, so
-    /// two mistakes that are days apart would add up to an election.
+    /// Tells if a leader is in contact again after this node dropped its lease. openraft would grant pre-votes for the
+    /// rest of the term, so two mistakes that are days apart would add up to an election.
     pub(crate) async fn has_regained_lease(&self) -> bool {
         let Some(dropped) = *self.lease_dropped.lock() else { return false };
         // The last messages of a leader that has exited may still be on their way.
         let since = dropped + self.timing.heartbeat / 2;
-        let contact = self.raft.with_raft_state(|state| state.vote_last_modified().filter(|_| state.vote_ref().committed)).await;
-        contact.is_ok_and(|contact| contact.is_some_and(|at| at > since && R::Instant::now() - at < self.timing.election_max))
+        let contact =
+            self.raft.with_raft_state(|state| state.vote_last_modified().filter(|_| state.vote_ref().committed)).await;
+        contact.is_ok_and(|contact| {
+            contact.is_some_and(|at| at > since && R::Instant::now() - at < self.timing.election_max)
+        })
     }
 }

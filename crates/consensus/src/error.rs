@@ -13,11 +13,12 @@ pub enum ProposeError {
     /// `apply` rejected the command. The rejection is final, because it is part of the replicated outcome.
     #[error("rejected: {0}")]
     Rejected(Rejection),
-    /// Nothing was proposed, because no leader was found within the deadline or too many proposals are in flight. Try again here, a little
-    /// later.
+    /// Nothing was proposed, because no leader was found within the deadline or too many proposals are in flight. Try
+    /// again here, a little later.
     #[error("nothing was changed: {reason}. Try again")]
     Unavailable { reason: String },
-    /// The command was proposed, and may or may not be applied. Send it again with the same request id to get the first reply.
+    /// The command was proposed, and may or may not be applied. Send it again with the same request id to get the first
+    /// reply.
     #[error("the change may or may not have been applied: {reason}")]
     Unknown { reason: String },
     /// The command is larger than a log entry may be. Nothing was proposed.
@@ -50,13 +51,13 @@ pub enum StartError {
     },
     /// Data is missing or corrupt, and there is no peer to repair it from.
     #[error(
-        "{cause}. This node knows no other control node to repair itself from. Put the original files back, replace the node, or see \
-         \"Recover from quorum loss\" in the manual"
+        "{cause}. This node knows no other control node to repair itself from. Put the original files back, \
+         replace the node, or see \"Recover from quorum loss\" in the manual"
     )]
     Lost { cause: String },
     #[error(
-        "this node has diverged from the other voters: {cause}. Keep its data directory, which may hold the only copy of a write, and \
-         see \"Recover from corruption or divergence\" in the manual"
+        "this node has diverged from the other voters: {cause}. Keep its data directory, which may hold the only \
+         copy of a write, and see \"Recover from corruption or divergence\" in the manual"
     )]
     Diverged { cause: String },
     /// The marker file cannot be used, or the runtime is shutting down.

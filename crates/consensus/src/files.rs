@@ -15,14 +15,18 @@ use crate::{
     voter::Voter,
 };
 
-/// The pause between two checks whether a file is there. openraft ignores requests while it writes one, so they are repeated this often.
+/// The pause between two checks whether a file is there. openraft ignores requests while it writes one, so they are
+/// repeated this often.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl<R: Runtime> Voter<R> {
     /// Ends with the voter.
     pub(crate) async fn write_files_when_due(self: Arc<Self>) {
         loop {
-            if matches!(select(pin!(self.core.stopped.wait()), pin!(self.core.file_due.notified())).await, Either::Left(_)) {
+            if matches!(
+                select(pin!(self.core.stopped.wait()), pin!(self.core.file_due.notified())).await,
+                Either::Left(_)
+            ) {
                 return;
             }
             let state_bytes = self.core.shown.lock().stored_bytes();
@@ -54,10 +58,16 @@ impl<R: Runtime> Voter<R> {
                 return Err(ReadError::Unavailable { reason });
             }
             if R::Instant::now() >= deadline {
-                return Err(ReadError::Unavailable { reason: format!("no snapshot file was written within {:?}", self.timing.deadline) });
+                return Err(ReadError::Unavailable {
+                    reason: format!("no snapshot file was written within {:?}", self.timing.deadline),
+                });
             }
             if self.core.file_wanted.load(Ordering::Relaxed) {
-                self.raft.trigger().snapshot().await.map_err(|fatal| ReadError::Stopped(StopReason(fatal.to_string())))?;
+                self.raft
+                    .trigger()
+                    .snapshot()
+                    .await
+                    .map_err(|fatal| ReadError::Stopped(StopReason(fatal.to_string())))?;
             }
             R::sleep(POLL_INTERVAL).await;
         }
@@ -67,9 +77,13 @@ impl<R: Runtime> Voter<R> {
     /// Spares the next start a long replay, or a log that is known to be corrupt.
     pub(crate) async fn write_file_before_stop(&self) {
         let state_bytes = self.core.shown.lock().stored_bytes();
-        let is_due = self.core.replay.lock().is_file_due_at_stop(state_bytes) || self.core.scrub.has_corrupt_log.load(Ordering::Relaxed);
+        let is_due = self.core.replay.lock().is_file_due_at_stop(state_bytes)
+            || self.core.scrub.has_corrupt_log.load(Ordering::Relaxed);
         if is_due && let Err(ReadError::Unavailable { reason }) = self.write_file().await {
-            tracing::warn!(reason, "stopping without a new snapshot file. No data is lost, but the next start takes longer");
+            tracing::warn!(
+                reason,
+                "stopping without a new snapshot file. No data is lost, but the next start takes longer"
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Encodes and decodes log records, slots and calls between voters.
 //!
-//! These formats are our own, and not openraft's serde forms, so that another version of openraft cannot change a stored byte. Numbers are
-//! little-endian. Every form begins with one format byte, which is 1 today.
+//! These formats are our own, and not openraft's serde forms, so that another version of openraft cannot change a
+//! stored byte. Numbers are little-endian. Every form begins with one format byte, which is 1 today.
 //!
 //! | form | bytes after the format byte |
 //! |---|---|
@@ -11,7 +11,8 @@
 //! | membership | count u16 of configs, each: count u16 of voters, each u64; count u16 of nodes, each: u64, length u16, address |
 //! | optional | 0, or 1 and the value |
 //!
-//! **Failure**: [`FormatError`] names the form and what is wrong. If the format byte is above the known one, a newer binary wrote the form.
+//! **Failure**: [`FormatError`] names the form and what is wrong. If the format byte is above the known one, a newer
+//! binary wrote the form.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -125,13 +126,15 @@ impl Reader {
         for _ in 0..self.u16()? {
             let node = self.u64()?;
             let length = self.u16()?;
-            let address = String::from_utf8(self.take(length.into())?.into()).map_err(|_| self.malformed("address is not UTF-8"))?;
+            let address = String::from_utf8(self.take(length.into())?.into())
+                .map_err(|_| self.malformed("address is not UTF-8"))?;
             nodes.insert(node, BasicNode { addr: address });
         }
         if configs.is_empty() && nodes.is_empty() {
             return Ok(Membership::default());
         }
-        Membership::new(configs, nodes).map_err(|_| self.malformed("membership has no voters, or a voter that is not in its node list"))
+        Membership::new(configs, nodes)
+            .map_err(|_| self.malformed("membership has no voters, or a voter that is not in its node list"))
     }
 
     pub(crate) fn stored_membership(&mut self) -> Result<StoredMembership, FormatError> {
@@ -290,7 +293,8 @@ mod tests {
     /// These are stored bytes of format 1, which must decode for ever. Whoever has to change them changes the format.
     #[test]
     fn entry_bytes_are_as_they_were_first_written() {
-        let command = Entry { log_id: log_id(258, 9), payload: EntryPayload::Normal(Proposal(Bytes::from_static(b"hi"))) };
+        let command =
+            Entry { log_id: log_id(258, 9), payload: EntryPayload::Normal(Proposal(Bytes::from_static(b"hi"))) };
         assert_eq!(&encode_entry(&command)[..], b"\x01\x01\x02\x01\0\0\0\0\0\0hi");
         let vote = Vote { leader_id: RaftLeaderId::new(3, 4), committed: true };
         assert_eq!(&encode_vote(&vote)[..], b"\x01\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x01");
@@ -311,12 +315,16 @@ mod tests {
     #[test]
     fn entry_of_newer_format_says_so() {
         let error = decode_entry(1, Bytes::from_static(&[2, 0, 0, 0, 0, 0, 0, 0, 0, 0])).unwrap_err();
-        assert_eq!(error.to_string(), "log record has format 2, but this binary supports only 1: run the newer binary that wrote it");
+        assert_eq!(
+            error.to_string(),
+            "log record has format 2, but this binary supports only 1: run the newer binary that wrote it"
+        );
     }
 
     #[test]
     fn proposal_prints_its_length_and_nothing_else() {
-        let entry = Entry { log_id: log_id(1, 1), payload: EntryPayload::Normal(Proposal(Bytes::from_static(b"canary"))) };
+        let entry =
+            Entry { log_id: log_id(1, 1), payload: EntryPayload::Normal(Proposal(Bytes::from_static(b"canary"))) };
         for text in [format!("{entry}"), format!("{entry:?}")] {
             assert!(text.contains("command (6 bytes)") && !text.contains("canary"), "{text}");
         }

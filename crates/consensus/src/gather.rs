@@ -1,10 +1,11 @@
 //! Collects waiting proposals, so that they enter the log together.
 //!
-//! One more entry costs little, at the leader and at every follower. One more group of entries costs much more: a message to each follower
-//! and its response, an fdatasync, copies of the shown nodes of the state, and the tasks that all of this wakes. So at most [`GROUPS_MAX`]
-//! groups are on their way from proposal to reply, and the second leaves only if it is as large as the first. Without that rule, a few
-//! early proposals would take the second place, and 16 writers would form groups of four. Meanwhile new proposals gather here. If nothing
-//! is on its way, a proposal leaves at once.
+//! One more entry costs little, at the leader and at every follower. One more group of entries costs much more: a
+//! message to each follower and its response, an fdatasync, copies of the shown nodes of the state, and the tasks that
+//! all of this wakes. So at most [`GROUPS_MAX`] groups are on their way from proposal to reply, and the second leaves
+//! only if it is as large as the first. Without that rule, a few early proposals would take the second place, and 16
+//! writers would form groups of four. Meanwhile new proposals gather here. If nothing is on its way, a proposal leaves
+//! at once.
 //!
 //! **Invariants**
 //! 1. While a proposal waits, a carrier task runs. The last one ends only when nothing waits.
@@ -24,7 +25,8 @@ use crate::{
 
 /// How many groups may be on their way. While one is on the disks, the other is encoded, sent or applied.
 const GROUPS_MAX: usize = 2;
-/// The limits of a group, in commands and roughly in bytes. Small groups keep the wait short for the proposals behind them.
+/// The limits of a group, in commands and roughly in bytes. Small groups keep the wait short for the proposals behind
+/// them.
 const GROUP_COMMANDS_MAX: usize = 512;
 const GROUP_BYTES_MAX: usize = 4 << 20;
 
@@ -79,7 +81,8 @@ impl<R: Runtime> Gather<R> {
         let mut bytes = 0;
         while is_due
             && group.len() < GROUP_COMMANDS_MAX
-            && let Some(next) = inner.waiting.pop_front_if(|next| group.is_empty() || bytes + next.command.len() <= GROUP_BYTES_MAX)
+            && let Some(next) =
+                inner.waiting.pop_front_if(|next| group.is_empty() || bytes + next.command.len() <= GROUP_BYTES_MAX)
         {
             bytes += next.command.len();
             group.push(next);
@@ -101,8 +104,12 @@ mod tests {
     fn second_group_leaves_when_it_is_as_large_as_the_first_or_after_it() {
         SimRuntime::with_seed(1).block_on(async {
             let gather = Gather::<SimRuntime>::new();
-            let waiting =
-                || Waiting { command: Bytes::new(), room: Room::default(), until: SimInstant::now(), response: oneshot::channel().0 };
+            let waiting = || Waiting {
+                command: Bytes::new(),
+                room: Room::default(),
+                until: SimInstant::now(),
+                response: oneshot::channel().0,
+            };
             let push = || gather.push(waiting());
             let take = |finished| gather.take_group(finished).map(|group| group.len());
             assert_eq!([push(), push(), push()], [true, true, false]);

@@ -1,7 +1,8 @@
-//! Judges a voter by its progress. Heartbeats are small and need no disk, so Raft alone would keep a leader that can commit nothing.
+//! Judges a voter by its progress. Heartbeats are small and need no disk, so Raft alone would keep a leader that can
+//! commit nothing.
 //!
-//! The log, the state machine and the network record their progress in [`Vitals`]. One task (`monitor`) reads them. If this node is in
-//! trouble and the other voters form a healthy quorum (`quorum`), it gets out of their way:
+//! The log, the state machine and the network record their progress in [`Vitals`]. One task (`monitor`) reads them. If
+//! this node is in trouble and the other voters form a healthy quorum (`quorum`), it gets out of their way:
 //!
 //! | trouble, for [`Timing::stall`](crate::Timing::stall) | consequence |
 //! |---|---|
@@ -12,8 +13,8 @@
 //!
 //! **Invariants**
 //! 1. None of this waits for the disk or for openraft's core, which may be blocked on the disk.
-//! 2. A leader resigns by sending no Raft message for a while. To Raft that is a partition, so it is always safe. If the others elect
-//!    nobody, the node continues to lead.
+//! 2. A leader resigns by sending no Raft message for a while. To Raft that is a partition, so it is always safe. If
+//!    the others elect nobody, the node continues to lead.
 
 mod forwarding;
 mod monitor;
@@ -35,7 +36,8 @@ use types::{Backoff, NodeId, roughly};
 
 use crate::options::Timing;
 
-/// After it has resigned, a node neither resigns again nor counts as healthy for this long. So leadership cannot keep circling.
+/// After it has resigned, a node neither resigns again nor counts as healthy for this long. So leadership cannot keep
+/// circling.
 const RESIGNATION_BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(160));
 /// After this long, a resignation is no longer reported, and the backoff starts again.
 const RESIGNATION_MEMORY: Duration = Duration::from_secs(600);
@@ -49,7 +51,8 @@ pub struct Health {
     pub is_transferring: bool,
     /// The duration of the last write to disk, or the age of one that has not returned.
     pub disk_latency: Duration,
-    /// True if the disk takes seconds while the other voters form a healthy quorum. The node then rejects reads and writes.
+    /// True if the disk takes seconds while the other voters form a healthy quorum. The node then rejects reads and
+    /// writes.
     pub is_sidelined: bool,
     /// The reason why this node gave up leadership, if it did so recently.
     pub resigned_because: Option<String>,
@@ -141,7 +144,10 @@ impl Vitals {
     /// Returns the reason why clients should use another node, if there is one.
     pub(crate) fn check_serving(&self) -> Result<(), String> {
         if self.is_sidelined() {
-            return Err(format!("a write to this node's disk has taken {}, so use another control node", roughly(self.disk.latency())));
+            return Err(format!(
+                "a write to this node's disk has taken {}, so use another control node",
+                roughly(self.disk.latency())
+            ));
         }
         Ok(())
     }
@@ -167,7 +173,8 @@ impl Vitals {
     }
 
     fn is_backing_off(&self) -> bool {
-        self.find_recent_resignation().is_some_and(|last| self.now() < last.at + RESIGNATION_BACKOFF.pause_after(last.earlier))
+        self.find_recent_resignation()
+            .is_some_and(|last| self.now() < last.at + RESIGNATION_BACKOFF.pause_after(last.earlier))
     }
 }
 

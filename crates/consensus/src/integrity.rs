@@ -1,7 +1,7 @@
 //! Keeps a voter that may have forgotten something, or whose state is wrong, out of every quorum.
 //!
-//! Raft assumes that a voter never forgets a vote or an acknowledged entry. Disks and operators break that assumption, so every Raft
-//! message, in either direction, first passes [`Integrity::admit`]:
+//! Raft assumes that a voter never forgets a vote or an acknowledged entry. Disks and operators break that assumption,
+//! so every Raft message, in either direction, first passes [`Integrity::admit`]:
 //!
 //! | phase | entered when | replicates | votes and leads |
 //! |---|---|---|---|
@@ -15,8 +15,8 @@
 //! 2. A fenced node moves no file.
 //! 3. A diverged node stops, and never starts again. It may hold the only copy of a write.
 //!
-//! **Concurrency**: any task may fence the node or mark it as diverged, with immediate effect. One task (`repair`) stores the phase, and
-//! makes all other transitions.
+//! **Concurrency**: any task may fence the node or mark it as diverged, with immediate effect. One task (`repair`)
+//! stores the phase, and makes all other transitions.
 
 pub(crate) mod exchange;
 pub(crate) mod hashes;
@@ -98,7 +98,8 @@ impl Integrity {
         }
     }
 
-    /// Checks that this node may send or receive a Raft message of this kind. Just after startup, this waits for the peers' reports.
+    /// Checks that this node may send or receive a Raft message of this kind. Just after startup, this waits for the
+    /// peers' reports.
     pub(crate) async fn admit(&self, rpc: PeerRpc) -> Result<(), PeerError> {
         self.has_asked_peers.wait().await;
         self.check(rpc)
@@ -122,11 +123,15 @@ impl Integrity {
     /// Takes this node out of all quorums, because it may have forgotten a vote or an entry.
     pub(crate) fn fence(&self, cause: String) {
         let mut phase = self.phase.lock();
-        if matches!(*phase, Phase::Fenced { .. } | Phase::Diverged { .. }) || mutation::is_on(Mutation::DataLossIgnored) {
+        if matches!(*phase, Phase::Fenced { .. } | Phase::Diverged { .. }) || mutation::is_on(Mutation::DataLossIgnored)
+        {
             return;
         }
 
-        tracing::error!(cause, "this node has lost data; it does not vote until it has repaired itself from the other voters");
+        tracing::error!(
+            cause,
+            "this node has lost data; it does not vote until it has repaired itself from the other voters"
+        );
         *phase = Phase::Fenced { cause };
         self.phase_changed.notify_one();
     }

@@ -1,12 +1,13 @@
 //! Implements openraft's log storage on the segment log.
 //!
-//! Every write goes through the single writer of the segment log, in order: votes, entries, truncations, purge marks and committed hints.
-//! An append returns when its entries can be read, and calls back when they are durable. The store groups the writes that share a sync.
+//! Every write goes through the single writer of the segment log, in order: votes, entries, truncations, purge marks
+//! and committed hints. An append returns when its entries can be read, and calls back when they are durable. The store
+//! groups the writes that share a sync.
 //!
 //! **Invariants**
 //! 1. A vote is durable before [`RaftLogStorage::save_vote`] returns.
-//! 2. Nothing is purged above the newest durable snapshot file. The log is also kept from the end of the file before it, so that a start
-//!    can do without either of the two files ([`SnapshotReach`]).
+//! 2. Nothing is purged above the newest durable snapshot file. The log is also kept from the end of the file before
+//!    it, so that a start can do without either of the two files ([`SnapshotReach`]).
 //! 3. The committed hint costs no write of its own. It becomes durable with the next group of entries.
 
 use std::{
@@ -33,11 +34,12 @@ use crate::{
 
 /// How many bytes of entries are read at a time, for applying.
 const READ_BYTES_MAX: usize = 2 << 20;
-/// How many bytes of entries go into one append request, unless a single entry is larger. A retry sends no more than this again.
+/// How many bytes of entries go into one append request, unless a single entry is larger. A retry sends no more than
+/// this again.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 
-/// How many bytes go to the segment log in one append. openraft hands over everything that waits, which may be more than the segment log
-/// takes.
+/// How many bytes go to the segment log in one append. openraft hands over everything that waits, which may be more
+/// than the segment log takes.
 const APPEND_BYTES_MAX: usize = 16 << 20;
 
 /// Notes how far the durable snapshot files reach. It holds nothing in openraft's own test suite, which has no files.
@@ -74,8 +76,8 @@ impl SnapshotReach {
         reach.newest
     }
 
-    /// Returns how far the log may be purged, if openraft wants to purge it up to `upto` and the next entry will be `next`. Returns none if
-    /// nothing may be purged yet.
+    /// Returns how far the log may be purged, if openraft wants to purge it up to `upto` and the next entry will be
+    /// `next`. Returns none if nothing may be purged yet.
     fn purgeable(&self, upto: LogId, next: u64) -> io::Result<Option<LogId>> {
         let Some(reach) = &self.0 else { return Ok(Some(upto)) };
         let reach = reach.lock();
@@ -83,8 +85,8 @@ impl SnapshotReach {
             let detail = format!("cannot purge the log up to entry {}: no durable snapshot file covers it", upto.index);
             return Err(io::Error::other(detail));
         }
-        // A log that ends at `upto` is no longer needed. This voter goes on from a state that came from elsewhere, and the entries may
-        // never have been committed.
+        // A log that ends at `upto` is no longer needed. This voter goes on from a state that came from elsewhere, and
+        // the entries may never have been committed.
         if upto.index + 1 >= next { Ok(Some(upto)) } else { Ok(reach.before.map(|before| before.min(upto))) }
     }
 }
@@ -225,7 +227,10 @@ impl<R: Runtime> RaftLog<R> {
 }
 
 impl<R: Runtime> RaftLogReader<Types<R>> for RaftLog<R> {
-    async fn try_get_log_entries<B: RangeBounds<u64> + Clone + Debug + OptionalSend>(&mut self, range: B) -> io::Result<Vec<Entry>> {
+    async fn try_get_log_entries<B: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: B,
+    ) -> io::Result<Vec<Entry>> {
         let (mut next, end) = self.bounds(&range);
         let mut entries = Vec::new();
         while next < end {
@@ -255,28 +260,32 @@ impl<R: Runtime> RaftLogReader<Types<R>> for RaftLog<R> {
         }
     }
 
-    /// Reads the entries to apply in bounded pieces. openraft still collects each newly committed range in memory before applying it.
+    /// Reads the entries to apply in bounded pieces. openraft still collects each newly committed range in memory
+    /// before applying it.
     async fn entries_stream<B: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: B,
     ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend {
         let (start, end) = self.bounds(&range);
         let ahead = (self.clone(), start, end, Vec::new().into_iter());
-        stream::try_unfold(ahead, |(log, mut next, end, mut entries): (Self, u64, u64, std::vec::IntoIter<Entry>)| async move {
-            loop {
-                if let Some(entry) = entries.next() {
-                    next = entry.log_id.index + 1;
-                    return Ok(Some((entry, (log, next, end, entries))));
+        stream::try_unfold(
+            ahead,
+            |(log, mut next, end, mut entries): (Self, u64, u64, std::vec::IntoIter<Entry>)| async move {
+                loop {
+                    if let Some(entry) = entries.next() {
+                        next = entry.log_id.index + 1;
+                        return Ok(Some((entry, (log, next, end, entries))));
+                    }
+                    if next >= end {
+                        return Ok(None);
+                    }
+                    entries = log.read(next, end, READ_BYTES_MAX).await?.into_iter();
+                    if entries.len() == 0 {
+                        return Ok(None);
+                    }
                 }
-                if next >= end {
-                    return Ok(None);
-                }
-                entries = log.read(next, end, READ_BYTES_MAX).await?.into_iter();
-                if entries.len() == 0 {
-                    return Ok(None);
-                }
-            }
-        })
+            },
+        )
     }
 }
 
@@ -316,8 +325,8 @@ impl<R: Runtime> RaftLogStorage<Types<R>> for RaftLog<R> {
             Some(bytes) if !bytes.is_empty() => format::decode_log_id(bytes).map_err(malformed)?,
             _ => return Ok(None),
         };
-        // The hint may have survived a crash that entries below it did not, because other voters had committed them. The rest of the log
-        // was a prefix of the committed log when the hint was written, so all of it is committed.
+        // The hint may have survived a crash that entries below it did not, because other voters had committed them.
+        // The rest of the log was a prefix of the committed log when the hint was written, so all of it is committed.
         let last = self.last().await?;
         Ok(if last.is_none_or(|last| last.index < hint.index) { last } else { Some(hint) })
     }
@@ -350,7 +359,8 @@ impl<R: Runtime> RaftLogStorage<Types<R>> for RaftLog<R> {
         let last = parts.pop().unwrap_or_default();
         for part in parts {
             let count = part.len() as u64;
-            // The callback of the last part speaks for all parts: the log becomes durable in order, and a failure stops it.
+            // The callback of the last part speaks for all parts: the log becomes durable in order, and a failure stops
+            // it.
             self.writer.append(first, part, Box::new(|_| ())).await.map_err(failed)?;
             first += count;
         }

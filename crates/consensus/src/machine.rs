@@ -1,19 +1,21 @@
 //! Implements openraft's state machine on [`State`].
 //!
-//! The machine applies a batch of committed entries to a working copy. Then it hands the audit entries to the audit log, shows the new
-//! state ([`Shared::shown_state`]), sends the replies to the proposers, and reports the change sets to the listener, in this order. The
-//! state lives in memory. On disk are the log and, now and then, a new snapshot file. The next start rebuilds the state from them.
+//! The machine applies a batch of committed entries to a working copy. Then it hands the audit entries to the audit
+//! log, shows the new state ([`Shared::shown_state`]), sends the replies to the proposers, and reports the change sets
+//! to the listener, in this order. The state lives in memory. On disk are the log and, now and then, a new snapshot
+//! file. The next start rebuilds the state from them.
 //!
 //! **Invariants**
 //! 1. A reply is sent only after its state is shown, so that a caller can read its own write.
 //! 2. The shown state only moves forward in the log, or is replaced as a whole by a snapshot that is further.
-//! 3. A snapshot file is written only after the audit entries behind it are durable, because replay could not make them again.
+//! 3. A snapshot file is written only after the audit entries behind it are durable, because replay could not make them
+//!    again.
 //!
-//! **Failure**: A command that cannot be decoded or applied stops the voter, and so does an audit sink that fails. The entries of the batch
-//! before such a command are still shown and answered.
+//! **Failure**: A command that cannot be decoded or applied stops the voter, and so does an audit sink that fails. The
+//! entries of the batch before such a command are still shown and answered.
 //!
-//! **Left out**: There is no table on disk that follows each write. It would save the replay at a start, but it took a third of the
-//! processor time of every write.
+//! **Left out**: There is no table on disk that follows each write. It would save the replay at a start, but it took a
+//! third of the processor time of every write.
 
 use std::{
     collections::BTreeMap,
@@ -69,8 +71,8 @@ pub(crate) struct Shared {
     pub(crate) retention: Mutex<Retention>,
     /// Wakes the task that asks openraft for a snapshot file.
     pub(crate) file_due: Notify,
-    /// The reason why the last snapshot file could not be written. The log keeps the entries that the file would have covered, so the voter
-    /// goes on.
+    /// The reason why the last snapshot file could not be written. The log keeps the entries that the file would have
+    /// covered, so the voter goes on.
     pub(crate) file_trouble: Mutex<Option<String>>,
     pub(crate) integrity: Arc<Integrity>,
     pub(crate) scrub: ScrubHandle,
@@ -188,7 +190,12 @@ impl<R: Runtime> Machine<R> {
         Ok(())
     }
 
-    fn apply_command(&mut self, index: u64, Proposal(bytes): &Proposal, batch: &mut Batch<R>) -> Result<ApplyOutcome, StopReason> {
+    fn apply_command(
+        &mut self,
+        index: u64,
+        Proposal(bytes): &Proposal,
+        batch: &mut Batch<R>,
+    ) -> Result<ApplyOutcome, StopReason> {
         let stop = |error: &dyn std::error::Error| StopReason(format!("cannot apply log entry {index}: {error}"));
         let command = Command::decode(bytes).map_err(|error| stop(&error))?;
         let index = LogIndex::new(index);
@@ -243,8 +250,8 @@ impl<R: Runtime> Machine<R> {
         Ok(())
     }
 
-    /// Hands audit entries to the sink. A background task stores them, one group at a time. If the next group is due before that, this
-    /// waits for the task.
+    /// Hands audit entries to the sink. A background task stores them, one group at a time. If the next group is due
+    /// before that, this waits for the task.
     async fn emit_audit(&mut self, entries: Vec<AuditEntry>) -> io::Result<()> {
         if !self.core.audit.emit(entries, self.state.last_time())? {
             return Ok(());
@@ -376,8 +383,10 @@ impl<R: Runtime> RaftSnapshotBuilder<Types<R>> for SnapshotBuilder<R> {
             *core.file_trouble.lock() = written.as_ref().err().map(|error| types::with_causes(error));
             Ok(written.unwrap_or_else(|error| {
                 metrics::counter!("cinnabar_consensus_snapshots_failed_total").increment(1);
-                tracing::error!(error = %types::with_causes(&error), "could not write a snapshot file; retrying. No data is lost. Check \
-                    the free disk space");
+                tracing::error!(
+                    error = %types::with_causes(&error),
+                    "could not write a snapshot file; retrying. No data is lost. Check the free disk space"
+                );
                 core.file_wanted.store(true, Ordering::Relaxed);
                 snapshots.newest().unwrap_or_default()
             }))

@@ -13,7 +13,8 @@ pub struct Membership {
     pub voters: Vec<(NodeId, String)>,
     /// The learners and their addresses, by id.
     pub learners: Vec<(NodeId, String)>,
-    /// Tells whether a two-step change, begun by release 0.2.0 or older, is running or was interrupted. The next change finishes it first.
+    /// Tells whether a two-step change, begun by release 0.2.0 or older, is running or was interrupted. The next change
+    /// finishes it first.
     pub joint: bool,
 }
 
@@ -28,7 +29,11 @@ impl Membership {
     }
 
     pub fn address(&self, node: NodeId) -> Option<&str> {
-        self.voters.iter().chain(&self.learners).find(|(member, _)| *member == node).map(|(_, address)| address.as_str())
+        self.voters
+            .iter()
+            .chain(&self.learners)
+            .find(|(member, _)| *member == node)
+            .map(|(_, address)| address.as_str())
     }
 
     /// Tells whether `node` is a voter or a learner.
@@ -58,7 +63,8 @@ pub struct Status {
     pub applied: Option<LogIndex>,
     /// The last entry that the newest snapshot file covers.
     pub snapshot: Option<LogIndex>,
-    /// The reason why the last snapshot file could not be written, or none if it was. The voter goes on, and tries again.
+    /// The reason why the last snapshot file could not be written, or none if it was. The voter goes on, and tries
+    /// again.
     pub snapshot_trouble: Option<String>,
     /// The reason why the Raft files could not be verified or replaced.
     pub scrub_failure: Option<String>,
@@ -78,7 +84,8 @@ pub struct Status {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     pub node: NodeId,
-    /// The last entry up to which the member's log is known to match the leader's. There is none before the first answer.
+    /// The last entry up to which the member's log is known to match the leader's. There is none before the first
+    /// answer.
     pub matched: Option<LogIndex>,
     /// The time since the member last answered. There is none if it never did in this term.
     pub contact: Option<Duration>,
@@ -103,7 +110,8 @@ pub enum ChangeError {
     Rejected { reason: String },
     /// The learner is too far behind to vote. Nothing was changed. Ask again later, because it goes on catching up.
     #[error(
-        "the node has received {} of {} log entries, and must catch up before it can vote. Run the same command again in a moment",
+        "the node has received {} of {} log entries, and must catch up before it can vote. Run the same command \
+         again in a moment",
         matched.map_or(0, |index| index.get() + 1),
         last.map_or(0, |index| index.get() + 1)
     )]

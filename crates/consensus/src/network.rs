@@ -1,14 +1,15 @@
 //! Carries openraft's calls between voters as bytes, over any [`PeerTransport`].
 //!
-//! Each request and each answer is one form of `format`. An entry travels as its log record, so a follower appends exactly the bytes that
-//! the leader has. A snapshot travels as its file, in chunks. The response to each chunk says how many bytes have arrived so far.
-//! A large entry is sent ahead in parts (`upload`).
+//! Each request and each answer is one form of `format`. An entry travels as its log record, so a follower appends
+//! exactly the bytes that the leader has. A snapshot travels as its file, in chunks. The response to each chunk says
+//! how many bytes have arrived so far. A large entry is sent ahead in parts (`upload`).
 //!
 //! **Invariants**
-//! 1. Only a real answer counts as one. A call that fails, hangs past its deadline or returns nonsense is an error. This holds for pre-vote
-//!    too: openraft's default would grant it, and an isolated voter could raise its term.
+//! 1. Only a real answer counts as one. A call that fails, hangs past its deadline or returns nonsense is an error.
+//!    This holds for pre-vote too: openraft's default would grant it, and an isolated voter could raise its term.
 //! 2. A received snapshot file is verified before Raft hears of it.
-//! 3. A node that has lost data sends nothing, and its vote is not counted (`integrity`). Nor does a resigning leader send anything (`health`).
+//! 3. A node that has lost data sends nothing, and its vote is not counted (`integrity`). Nor does a resigning leader
+//!    send anything (`health`).
 
 mod calls;
 mod commits;
@@ -26,7 +27,9 @@ pub(crate) use calls::encode_append;
 #[cfg(feature = "fuzz")]
 pub use forms::{Form, forms};
 pub use forwards::Change;
-pub(crate) use forwards::{AppliedEntry, EncodedOverview, LeaderResponse, ProposeCall, Timed, decode_forward, encode_forward};
+pub(crate) use forwards::{
+    AppliedEntry, EncodedOverview, LeaderResponse, ProposeCall, Timed, decode_forward, encode_forward,
+};
 use futures::{
     Stream, StreamExt,
     channel::oneshot,
@@ -119,7 +122,9 @@ impl<R> Clone for Peer<R> {
 fn rpc_error<R: Runtime>(error: PeerError) -> RPCError<Types<R>> {
     match error {
         PeerError::Unreachable { .. } | PeerError::Fenced => RPCError::Unreachable(Unreachable::new(&error)),
-        PeerError::Failed { .. } | PeerError::Malformed { .. } | PeerError::Stopped => RPCError::Network(NetworkError::new(&error)),
+        PeerError::Failed { .. } | PeerError::Malformed { .. } | PeerError::Stopped => {
+            RPCError::Network(NetworkError::new(&error))
+        }
     }
 }
 
@@ -135,8 +140,13 @@ impl<R: Runtime> Peer<R> {
     /// Encodes an append, and uploads its entries first if they are large.
     async fn prepare_append(&self, request: &AppendEntriesRequest<Types<R>>) -> Result<Bytes, PeerError> {
         self.check_may_send(self.append)?;
-        let uploader =
-            Uploader { transport: &*self.transport, to: self.to, address: &self.address, timing: &self.timing, vitals: &self.core.vitals };
+        let uploader = Uploader {
+            transport: &*self.transport,
+            to: self.to,
+            address: &self.address,
+            timing: &self.timing,
+            vitals: &self.core.vitals,
+        };
         uploader.upload_if_large::<R>(calls::encode_append(request), calls::measure_append_header(request)).await
     }
 
@@ -146,23 +156,29 @@ impl<R: Runtime> Peer<R> {
         requests: BoxStream<'static, AppendEntriesRequest<Types<R>>>,
     ) -> BoxStream<'static, Result<Bytes, PeerError>> {
         let (report_failure, mut failure) = oneshot::channel();
-        let prepared = stream::unfold((self.clone(), requests, report_failure), |(peer, mut requests, report_failure)| async move {
-            match peer.prepare_append(&requests.next().await?).await {
-                Ok(request) => Some((request, (peer, requests, report_failure))),
-                Err(error) => {
-                    drop(report_failure.send(error));
-                    None
+        let prepared = stream::unfold(
+            (self.clone(), requests, report_failure),
+            |(peer, mut requests, report_failure)| async move {
+                match peer.prepare_append(&requests.next().await?).await {
+                    Ok(request) => Some((request, (peer, requests, report_failure))),
+                    Err(error) => {
+                        drop(report_failure.send(error));
+                        None
+                    }
                 }
-            }
-        });
+            },
+        );
 
-        // openraft also opens a stream when it has nothing to send, so dial only when there is a request. Otherwise this node would keep
-        // dialling a peer that is down, and log its absence each time.
+        // openraft also opens a stream when it has nothing to send, so dial only when there is a request. Otherwise
+        // this node would keep dialling a peer that is down, and log its absence each time.
         let mut prepared = prepared.boxed();
         let responses = match prepared.next().await {
-            Some(first) => {
-                self.transport.appends(self.to, &self.address, stream::iter([first]).chain(prepared).boxed(), self.timing.stall())
-            }
+            Some(first) => self.transport.appends(
+                self.to,
+                &self.address,
+                stream::iter([first]).chain(prepared).boxed(),
+                self.timing.stall(),
+            ),
             None => stream::empty().boxed(),
         };
         let failure = std::iter::from_fn(move || failure.try_recv().ok().flatten().map(Err));
@@ -188,7 +204,8 @@ impl<R: Runtime> Peer<R> {
         request: &VoteRequest<Types<R>>,
         timeout: Duration,
     ) -> Result<VoteResponse<Types<R>>, PeerError> {
-        let response = self.exchange(rpc, calls::encode_vote_request(request), timeout, calls::decode_vote_response).await?;
+        let response =
+            self.exchange(rpc, calls::encode_vote_request(request), timeout, calls::decode_vote_response).await?;
         if response.vote_granted
             && self.core.integrity.reports.lock().is_rolled_back(self.to.get(), response.last_log_id.map(|id| id.index))
         {
@@ -201,13 +218,20 @@ impl<R: Runtime> Peer<R> {
     }
 
     /// Sends the file chunk by chunk. The last answer carries the peer's vote, after the peer has installed the file.
-    async fn send_file(&self, vote: &Vote, meta: &SnapshotMeta, file: &SnapshotFile, deadline: Duration) -> Result<Vote, PeerError> {
+    async fn send_file(
+        &self,
+        vote: &Vote,
+        meta: &SnapshotMeta,
+        file: &SnapshotFile,
+        deadline: Duration,
+    ) -> Result<Vote, PeerError> {
         let read_failed = |error: std::io::Error| {
             self.core.scrub.request_pass();
             PeerError::Failed { to: self.to, reason: format!("cannot read the snapshot file: {error}") }
         };
         let length = file.bytes;
-        // An interrupted transfer goes on where it stopped. An empty chunk asks how much of this very file the peer has.
+        // An interrupted transfer goes on where it stopped. An empty chunk asks how much of this very file the peer
+        // has.
         let ask = calls::SnapshotChunk { vote: *vote, meta: meta.clone(), length, offset: length, bytes: Bytes::new() };
         let asked = R::Instant::now();
         let held = self.exchange(PeerRpc::Snapshot, ask.encode(), deadline, calls::SnapshotResponse::decode).await?;
@@ -218,12 +242,14 @@ impl<R: Runtime> Peer<R> {
         loop {
             let snapshots = self.snapshots.clone();
             let opened = file.clone();
-            let wanted = (length - offset).min(self.transport.snapshot_chunk_bytes().clamp(1, size.bytes) as u64) as usize;
+            let wanted =
+                (length - offset).min(self.transport.snapshot_chunk_bytes().clamp(1, size.bytes) as u64) as usize;
             let bytes = self.offload.run(move || snapshots.read(&opened, offset, wanted)).await.map_err(read_failed)?;
             let last = offset + wanted as u64 == length;
             let request = calls::SnapshotChunk { vote: *vote, meta: meta.clone(), length, offset, bytes };
             let sent = R::Instant::now();
-            let response = self.exchange(PeerRpc::Snapshot, request.encode(), deadline, calls::SnapshotResponse::decode).await;
+            let response =
+                self.exchange(PeerRpc::Snapshot, request.encode(), deadline, calls::SnapshotResponse::decode).await;
             size.adjust(wanted, R::Instant::now() - sent);
             if last && response.is_err() {
                 // The peer verifies the file after the last chunk, so this node's copy may be corrupt.
@@ -238,7 +264,8 @@ impl<R: Runtime> Peer<R> {
             }
             match response.received {
                 received if last && received == length => return Ok(response.vote),
-                // The peer lost what it had, because it restarted or another leader sent a file. Go on from where it is now.
+                // The peer lost what it had, because it restarted or another leader sent a file. Go on from where it is
+                // now.
                 received if received <= length && received != offset => offset = received,
                 received => {
                     return Err(PeerError::Failed {
@@ -251,16 +278,23 @@ impl<R: Runtime> Peer<R> {
     }
 }
 
-/// Fails a stream of appends if either node is fenced, or if the peer's next entry was unreadable. openraft turns to a snapshot only
-/// after a failure, and purges no entry that a running stream needs.
-fn check_replication<R: Runtime>(core: &Shared, to: NodeId, result: AppendResult<Types<R>>) -> Result<AppendResult<Types<R>>, PeerError> {
+/// Fails a stream of appends if either node is fenced, or if the peer's next entry was unreadable. openraft turns to a
+/// snapshot only after a failure, and purges no entry that a running stream needs.
+fn check_replication<R: Runtime>(
+    core: &Shared,
+    to: NodeId,
+    result: AppendResult<Types<R>>,
+) -> Result<AppendResult<Types<R>>, PeerError> {
     core.integrity.check(PeerRpc::Append)?;
     core.integrity.check_peer(to.get())?;
 
     if let Ok(matched) = &result
         && core.scrub.failed_reads.lock().remove(&matched.map_or(0, |id| id.index.saturating_add(1)))
     {
-        return Err(PeerError::Unreachable { to, reason: "the log entries that it needs are corrupt on this node".to_owned() });
+        return Err(PeerError::Unreachable {
+            to,
+            reason: "the log entries that it needs are corrupt on this node".to_owned(),
+        });
     }
     Ok(result)
 }
@@ -276,12 +310,17 @@ impl<R: Runtime> RaftNetworkV2<Types<R>> for Peer<R> {
         rpc: AppendEntriesRequest<Types<R>>,
         _: RPCOption,
     ) -> Result<AppendResult<Types<R>>, RPCError<Types<R>>> {
-        // openraft suggests one heartbeat interval. On a congested link responses take longer, and still extend the lease.
+        // openraft suggests one heartbeat interval. On a congested link responses take longer, and still extend the
+        // lease.
         let deadline = if self.append == PeerRpc::Heartbeat { self.timing.election_min } else { self.timing.stall() };
         let request = self.prepare_append(&rpc).await.map_err(rpc_error)?;
-        let response = self.exchange(self.append, request, deadline, calls::decode_append_response).await.map_err(rpc_error)?;
+        let response =
+            self.exchange(self.append, request, deadline, calls::decode_append_response).await.map_err(rpc_error)?;
 
-        let invalid = || PeerError::Failed { to: self.to, reason: "the peer reported a conflict before the first log entry".to_owned() };
+        let invalid = || PeerError::Failed {
+            to: self.to,
+            reason: "the peer reported a conflict before the first log entry".to_owned(),
+        };
         let result = response.into_result(&rpc).ok_or_else(invalid).map_err(rpc_error)?;
         if self.append == PeerRpc::Heartbeat {
             return Ok(result);
@@ -290,7 +329,11 @@ impl<R: Runtime> RaftNetworkV2<Types<R>> for Peer<R> {
     }
 
     /// Sends appends without waiting for answers if the transport can do that, and otherwise one at a time.
-    fn stream_append<'s, S>(&'s mut self, input: S, option: RPCOption) -> BoxFuture<'s, Result<Answers<'s, R>, RPCError<Types<R>>>>
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<Answers<'s, R>, RPCError<Types<R>>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types<R>>> + OptionalSend + Unpin + 'static,
     {
@@ -306,18 +349,27 @@ impl<R: Runtime> RaftNetworkV2<Types<R>> for Peer<R> {
         let core = self.core.clone();
         let decode = move |response: Result<Bytes, PeerError>| {
             let decoded = response.and_then(|bytes| {
-                calls::decode_streamed_response(bytes).map_err(|error| PeerError::Failed { to, reason: error.to_string() })
+                calls::decode_streamed_response(bytes)
+                    .map_err(|error| PeerError::Failed { to, reason: error.to_string() })
             });
             decoded.and_then(|result| check_replication(&core, to, result)).map_err(rpc_error)
         };
         Box::pin(async move { Ok(responses.map(decode).boxed()) })
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<Types<R>>, option: RPCOption) -> Result<VoteResponse<Types<R>>, RPCError<Types<R>>> {
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<Types<R>>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types<R>>, RPCError<Types<R>>> {
         self.request_vote(PeerRpc::Vote, &rpc, option.hard_ttl()).await.map_err(rpc_error)
     }
 
-    async fn pre_vote(&mut self, rpc: VoteRequest<Types<R>>, option: RPCOption) -> Result<VoteResponse<Types<R>>, RPCError<Types<R>>> {
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<Types<R>>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types<R>>, RPCError<Types<R>>> {
         self.request_vote(PeerRpc::PreVote, &rpc, option.hard_ttl()).await.map_err(rpc_error)
     }
 
@@ -342,7 +394,9 @@ impl<R: Runtime> RaftNetworkV2<Types<R>> for Peer<R> {
         option: RPCOption,
     ) -> Result<openraft::raft::TransferLeaderResponse<Types<R>>, RPCError<Types<R>>> {
         let bytes = calls::encode_transfer(&request);
-        self.exchange(PeerRpc::Transfer, bytes, option.hard_ttl(), calls::decode_transfer_response).await.map_err(rpc_error)
+        self.exchange(PeerRpc::Transfer, bytes, option.hard_ttl(), calls::decode_transfer_response)
+            .await
+            .map_err(rpc_error)
     }
 }
 
@@ -366,7 +420,14 @@ mod tests {
     struct Down(AtomicUsize);
 
     impl PeerTransport for Down {
-        fn call(&self, to: NodeId, _: &str, _: PeerRpc, _: Bytes, _: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+        fn call(
+            &self,
+            to: NodeId,
+            _: &str,
+            _: PeerRpc,
+            _: Bytes,
+            _: Duration,
+        ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
             async move { Err(PeerError::Unreachable { to, reason: "down".to_owned() }) }.boxed()
         }
 
@@ -374,7 +435,13 @@ mod tests {
             true
         }
 
-        fn appends(&self, to: NodeId, _: &str, _: BoxStream<'static, Bytes>, _: Duration) -> BoxStream<'static, Result<Bytes, PeerError>> {
+        fn appends(
+            &self,
+            to: NodeId,
+            _: &str,
+            _: BoxStream<'static, Bytes>,
+            _: Duration,
+        ) -> BoxStream<'static, Result<Bytes, PeerError>> {
             self.0.fetch_add(1, Ordering::Relaxed);
             stream::once(ready(Err(PeerError::Unreachable { to, reason: "down".to_owned() }))).boxed()
         }
@@ -384,14 +451,21 @@ mod tests {
         let clock = Arc::new(ManualClock::at(Default::default()));
         let disk = Arc::new(SimDisk::new());
         let audit = AuditLog::open(disk.clone(), AuditOptions::new("/audit")).unwrap();
-        let snapshots = Snapshots::open(disk, Path::new("/snapshots"), "/incoming".into(), SnapshotReach::new()).unwrap();
+        let snapshots =
+            Snapshots::open(disk, Path::new("/snapshots"), "/incoming".into(), SnapshotReach::new()).unwrap();
         Peer {
             to: NodeId::new(2),
             address: "control-2:7400".to_owned(),
             append: PeerRpc::Append,
             transport,
             snapshots: Arc::new(snapshots),
-            core: Arc::new(Shared::new(state::State::empty(), Arc::new(()), Arc::new(audit), clock, state::FEATURE_LEVEL_MAX)),
+            core: Arc::new(Shared::new(
+                state::State::empty(),
+                Arc::new(()),
+                Arc::new(audit),
+                clock,
+                state::FEATURE_LEVEL_MAX,
+            )),
             timing: Timing::default(),
             offload: Offload::new(Drive::Manual),
         }
@@ -408,7 +482,8 @@ mod tests {
             assert!(responses.next().now_or_never().is_none(), "it waits for a request");
             assert_eq!(down.0.load(Ordering::Relaxed), 0);
         }
-        let request = AppendEntriesRequest { vote: Vote::new(1, 1), prev_log_id: None, entries: Vec::new(), leader_commit: None };
+        let request =
+            AppendEntriesRequest { vote: Vote::new(1, 1), prev_log_id: None, entries: Vec::new(), leader_commit: None };
         let opened = peer.stream_append(stream::iter([request]), option());
         let mut responses = opened.now_or_never().unwrap().unwrap();
         assert!(matches!(responses.next().now_or_never(), Some(Some(Err(RPCError::Unreachable(_))))));

@@ -28,7 +28,10 @@ impl<R: Runtime> Offload<R> {
     ///
     /// # Errors
     /// The error of `work`, or an error that the runtime is shutting down.
-    pub(crate) async fn run<T: Send + 'static>(self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    pub(crate) async fn run<T: Send + 'static>(
+        self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         match self.drive {
             Drive::Inline | Drive::Manual => work(),
             Drive::Thread => R::spawn_blocking(work).await?,

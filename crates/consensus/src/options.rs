@@ -9,20 +9,22 @@ use types::{FeatureLevel, NodeId, UnixMillis};
 
 use crate::{audit::AuditSink, peer::PeerTransport};
 
-/// Receives everything that the voter applies, in the order of the log. The applying task makes these calls, so they must return at once
-/// and never block.
+/// Receives everything that the voter applies, in the order of the log. The applying task makes these calls, so they
+/// must return at once and never block.
 ///
-/// Together the calls tell the history without gaps. [`Applied::replaced`] gives the state to begin from: once at the start, and again when
-/// a snapshot from the leader replaces everything. After that, each batch of entries reports its changes. Entries that a start replays are
-/// reported too.
+/// Together the calls tell the history without gaps. [`Applied::replaced`] gives the state to begin from: once at the
+/// start, and again when a snapshot from the leader replaces everything. After that, each batch of entries reports its
+/// changes. Entries that a start replays are reported too.
 pub trait Applied: Send + Sync + 'static {
     /// Makes `state` the new beginning. Everything reported before is void.
     fn replaced(&self, state: &State);
 
-    /// Reports an applied batch. `sets` are its change sets in order, possibly none, and `state` is the state after the last of them.
+    /// Reports an applied batch. `sets` are its change sets in order, possibly none, and `state` is the state after the
+    /// last of them.
     fn applied(&self, sets: &[Arc<ChangeSet>], state: &State);
 
-    /// Reports that the batch contained a `Tick`. `time` is the log time of the last one, and `state` is the state after the whole batch.
+    /// Reports that the batch contained a `Tick`. `time` is the log time of the last one, and `state` is the state
+    /// after the whole batch.
     fn ticked(&self, state: &State, time: UnixMillis);
 }
 
@@ -92,19 +94,21 @@ impl Default for Timing {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// How many proposals may be in flight. One more fails with [`ProposeError::Unavailable`](crate::ProposeError::Unavailable).
+    /// How many proposals may be in flight. One more fails with
+    /// [`ProposeError::Unavailable`](crate::ProposeError::Unavailable).
     pub proposals_max: usize,
     /// How many bytes of commands may be in flight. A command that exceeds this fails in the same way.
     pub proposal_bytes_max: usize,
-    /// The number of applied entries after which the next snapshot file is considered. A large state is written less often, because each
-    /// file holds all of it. A start then replays a longer log.
+    /// The number of applied entries after which the next snapshot file is considered. A large state is written less
+    /// often, because each file holds all of it. A start then replays a longer log.
     pub snapshot_entries: u64,
-    /// How many entries stay in the log below a snapshot, so that a follower that is only a little behind needs no snapshot.
+    /// How many entries stay in the log below a snapshot, so that a follower that is only a little behind needs no
+    /// snapshot.
     pub keep_entries: u64,
     /// The size of a segment file of the log.
     pub segment_bytes: u64,
-    /// The highest feature level that this voter supports, at most that of the build. The voter stops before a command that needs a higher
-    /// one.
+    /// The highest feature level that this voter supports, at most that of the build. The voter stops before a command
+    /// that needs a higher one.
     pub level_max: FeatureLevel,
 }
 
@@ -136,7 +140,12 @@ pub struct IntegrityOptions {
 
 impl IntegrityOptions {
     pub fn new(marker_file: impl Into<PathBuf>) -> Self {
-        Self { marker_file: marker_file.into(), peers: BTreeMap::new(), expects_log: false, scrub_interval: Duration::from_secs(3600) }
+        Self {
+            marker_file: marker_file.into(),
+            peers: BTreeMap::new(),
+            expects_log: false,
+            scrub_interval: Duration::from_secs(3600),
+        }
     }
 }
 
@@ -147,8 +156,9 @@ pub struct Options {
     pub disk: Arc<dyn Disk>,
     /// The directory of the log and the snapshot files. It is created if it is missing.
     pub dir: PathBuf,
-    /// Decides where disk work runs. Production uses separate threads. A simulation works in the calling task, or with [`Drive::Manual`] in
-    /// a task that waits for a random time first, so that a crash can fall between visible and durable.
+    /// Decides where disk work runs. Production uses separate threads. A simulation works in the calling task, or with
+    /// [`Drive::Manual`] in a task that waits for a random time first, so that a crash can fall between visible and
+    /// durable.
     pub drive: Drive,
     /// Provides the time for stamps and the pauses between ticks.
     pub clock: Arc<dyn Clock>,

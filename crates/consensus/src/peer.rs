@@ -8,8 +8,9 @@ use types::NodeId;
 
 use crate::Runtime;
 
-/// The kinds of call between nodes. A transport treats all of them alike. It should use separate connections for [`PeerRpc::Append`],
-/// [`PeerRpc::Snapshot`] and forwarded calls, so that a large transfer does not delay heartbeats and votes.
+/// The kinds of call between nodes. A transport treats all of them alike. It should use separate connections for
+/// [`PeerRpc::Append`], [`PeerRpc::Snapshot`] and forwarded calls, so that a large transfer does not delay heartbeats
+/// and votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum PeerRpc {
     /// Log entries.
@@ -87,14 +88,15 @@ pub enum PeerError {
     Fenced,
 }
 
-/// Calls other voters. The receiving side checks by the connection that the caller is a control node of this cluster. Then it gives the
-/// bytes to [`Engine::handle`](crate::Engine::handle), and sends back the result.
+/// Calls other voters. The receiving side checks by the connection that the caller is a control node of this cluster.
+/// Then it gives the bytes to [`Engine::handle`](crate::Engine::handle), and sends back the result.
 pub trait PeerTransport: Send + Sync + 'static {
-    /// Sends `request` and waits for the response, but no longer than `deadline`. A call that hangs would hold up replication, so this crate
-    /// also enforces the deadline from outside. Dropping the future gives the call up.
+    /// Sends `request` and waits for the response, but no longer than `deadline`. A call that hangs would hold up
+    /// replication, so this crate also enforces the deadline from outside. Dropping the future gives the call up.
     ///
     /// # Errors
-    /// [`PeerError::Unreachable`] or [`PeerError::Failed`], or [`PeerError::Malformed`] if the peer cannot read the request.
+    /// [`PeerError::Unreachable`] or [`PeerError::Failed`], or [`PeerError::Malformed`] if the peer cannot read the
+    /// request.
     fn call(
         &self,
         to: NodeId,
@@ -114,16 +116,16 @@ pub trait PeerTransport: Send + Sync + 'static {
         false
     }
 
-    /// Tells whether the peer has said that nobody waits there for commits. In a stream of appends, a commit then waits a moment for the
-    /// next entries, which saves a message and its response, and lets the peer apply them together.
+    /// Tells whether the peer has said that nobody waits there for commits. In a stream of appends, a commit then waits
+    /// a moment for the next entries, which saves a message and its response, and lets the peer apply them together.
     fn commit_may_wait(&self, _to: NodeId) -> bool {
         false
     }
 
-    /// Sends requests of [`PeerRpc::Append`] one after the other without waiting for answers, and returns the responses in the same order.
-    /// The receiving side is [`Engine::handle_appends`](crate::Engine::handle_appends). The stream ends with the first error. A response
-    /// that takes longer than `deadline` is an error, because a lost answer must not hold up what follows it. Dropping the stream gives up
-    /// what is under way.
+    /// Sends requests of [`PeerRpc::Append`] one after the other without waiting for answers, and returns the responses
+    /// in the same order. The receiving side is [`Engine::handle_appends`](crate::Engine::handle_appends). The stream
+    /// ends with the first error. A response that takes longer than `deadline` is an error, because a lost answer must
+    /// not hold up what follows it. Dropping the stream gives up what is under way.
     fn appends(
         &self,
         to: NodeId,
@@ -149,11 +151,14 @@ impl PeerTransport for Unconnected {
         _request: Bytes,
         _deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        Box::pin(async move { Err(PeerError::Unreachable { to, reason: "this voter has no transport to peers".to_owned() }) })
+        Box::pin(async move {
+            Err(PeerError::Unreachable { to, reason: "this voter has no transport to peers".to_owned() })
+        })
     }
 }
 
-/// Calls a peer. The deadline holds even if the transport ignores it, because a call that hangs would block replication forever.
+/// Calls a peer. The deadline holds even if the transport ignores it, because a call that hangs would block replication
+/// forever.
 pub(crate) async fn call_within<R: Runtime>(
     transport: &dyn PeerTransport,
     to: NodeId,

@@ -69,8 +69,8 @@ pub(crate) fn log_id(term: u64, index: u64) -> LogId {
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Proposal(pub(crate) Bytes);
 
-// openraft prints entries to its log. Commands hold ciphertext and names, so print only the kind and the length. Bytes 5 and 6 hold the
-// kind.
+// openraft prints entries to its log. Commands hold ciphertext and names, so print only the kind and the length. Bytes
+// 5 and 6 hold the kind.
 impl fmt::Debug for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let number = self.0.get(5..7).map(|bytes| u16::from_be_bytes([bytes[0], bytes[1]]));

@@ -1,7 +1,7 @@
 //! Reads the newest state, wherever the leader is.
 //!
-//! The node asks the leader how far it must have applied the log ([`PeerRpc::ReadIndex`]), and waits for that. The question costs a round
-//! of heartbeats to a quorum.
+//! The node asks the leader how far it must have applied the log ([`PeerRpc::ReadIndex`]), and waits for that. The
+//! question costs a round of heartbeats to a quorum.
 
 use std::time::Duration;
 
@@ -49,7 +49,8 @@ impl<R: Runtime> Voter<R> {
                 return Err(ReadError::Unavailable { reason });
             }
             if R::Instant::now() + RETRY_MAX >= deadline || self.gives_up() {
-                let what = if is_led { "this node has not caught up with the leader" } else { "no quorum confirmed a leader" };
+                let what =
+                    if is_led { "this node has not caught up with the leader" } else { "no quorum confirmed a leader" };
                 let reason = format!("{what} within {:?} ({reason})", self.timing.deadline);
                 return Err(ReadError::Unavailable { reason });
             }

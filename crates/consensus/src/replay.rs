@@ -1,8 +1,8 @@
 //! Decides when a snapshot file is worth writing.
 //!
-//! A start loads the newest file and applies the log above it again, which takes several times as long as loading the same records. But
-//! each file holds the whole state. So a file is due once the log above the last one outweighs a fixed part of the state, and each write
-//! pays the same share of a file, however large the state is.
+//! A start loads the newest file and applies the log above it again, which takes several times as long as loading the
+//! same records. But each file holds the whole state. So a file is due once the log above the last one outweighs a
+//! fixed part of the state, and each write pays the same share of a file, however large the state is.
 
 /// Applying a change to a record takes as long as this many bytes of commands.
 const RECORD_WEIGHT: u64 = 256;
@@ -42,7 +42,9 @@ impl Replay {
 
     /// Decides about a file when openraft offers one, which it does after every `snapshot_entries` entries.
     pub(crate) fn file_pays(&self, state_bytes: u64, snapshot_entries: u64) -> bool {
-        self.is_file_due(state_bytes) || self.outweighs(state_bytes, (0, BUSY.1)) || self.entries >= ENTRIES_TIMES * snapshot_entries
+        self.is_file_due(state_bytes)
+            || self.outweighs(state_bytes, (0, BUSY.1))
+            || self.entries >= ENTRIES_TIMES * snapshot_entries
     }
 
     fn outweighs(&self, state_bytes: u64, (least, part): (u64, u64)) -> bool {
@@ -60,7 +62,8 @@ pub(crate) struct Retention {
 }
 
 impl Retention {
-    /// Adds a batch that ends at `index`. A follower that lacks more bytes than the state has is better served by a snapshot.
+    /// Adds a batch that ends at `index`. A follower that lacks more bytes than the state has is better served by a
+    /// snapshot.
     pub(crate) fn add(&mut self, index: u64, bytes: usize, state_bytes: u64) {
         self.bytes_above_mark += bytes as u64;
         if self.bytes_above_mark >= RETAINED_BYTES_MIN.max(state_bytes) {
@@ -84,7 +87,10 @@ mod tests {
             (1..=200).for_each(|index| retention.add(index, bytes, state_bytes));
             retention.purgeable
         };
-        assert_eq!([purgeable(1 << 10, 0), purgeable(1 << 20, 0), purgeable(1 << 20, 100 << 20)], [None, Some(160), Some(100)]);
+        assert_eq!(
+            [purgeable(1 << 10, 0), purgeable(1 << 20, 0), purgeable(1 << 20, 100 << 20)],
+            [None, Some(160), Some(100)]
+        );
     }
 
     #[test]

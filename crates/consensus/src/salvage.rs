@@ -1,8 +1,9 @@
 //! Reads the state out of the directory of a voter that does not run, when its quorum is lost for good.
 //!
-//! A start applies the log only up to the committed hint, and waits for a leader to say more. But the hint lags: the leader may have
-//! acknowledged an entry that this voter holds and has never heard to be committed. So all entries are applied here. Some of the last ones
-//! may never have been committed. Their callers were told that the outcome is unknown, so either outcome is right.
+//! A start applies the log only up to the committed hint, and waits for a leader to say more. But the hint lags: the
+//! leader may have acknowledged an entry that this voter holds and has never heard to be committed. So all entries are
+//! applied here. Some of the last ones may never have been committed. Their callers were told that the outcome is
+//! unknown, so either outcome is right.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -30,7 +31,8 @@ pub struct Salvaged {
     /// Corruption in the log that cost nothing, because the snapshot file covers it.
     pub corruption: Option<String>,
     /// The term and the index of the last entry. Raft orders logs by this pair when it elects a leader.
-    /// A position does not do, because not every entry raises it, and a deposed leader may have entries that were never committed.
+    /// A position does not do, because not every entry raises it, and a deposed leader may have entries that were never
+    /// committed.
     pub end: (u64, u64),
 }
 
@@ -45,7 +47,12 @@ pub fn salvage(disk: Arc<dyn Disk>, dir: &Path) -> io::Result<Salvaged> {
     let (snapshot, mut state) = snapshots.load_newest()?.unwrap_or_default();
 
     let (tail, corruption) = read_log_above(disk, &dir.join("log"), &snapshots, &snapshot)?;
-    let committed = tail.committed.filter(|bytes| !bytes.is_empty()).map(format::decode_log_id).transpose().map_err(io::Error::other)?;
+    let committed = tail
+        .committed
+        .filter(|bytes| !bytes.is_empty())
+        .map(format::decode_log_id)
+        .transpose()
+        .map_err(io::Error::other)?;
 
     let mut audit = Vec::new();
     let mut unconfirmed = 0;
@@ -70,7 +77,12 @@ pub fn salvage(disk: Arc<dyn Disk>, dir: &Path) -> io::Result<Salvaged> {
 }
 
 /// Returns the entries above the snapshot, and a description of any corruption below it.
-fn read_log_above(disk: Arc<dyn Disk>, dir: &Path, snapshots: &Snapshots, snapshot: &LogPosition) -> io::Result<(LogTail, Option<String>)> {
+fn read_log_above(
+    disk: Arc<dyn Disk>,
+    dir: &Path,
+    snapshots: &Snapshots,
+    snapshot: &LogPosition,
+) -> io::Result<(LogTail, Option<String>)> {
     let options = LogOptions { name: "raft", cache_bytes_max: 0, ..LogOptions::new(dir) };
     let (_writer, log) = match LogWriter::open(disk.clone(), options, Drive::Inline) {
         Ok(opened) => opened,

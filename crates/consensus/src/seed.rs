@@ -21,8 +21,8 @@ use crate::{
 /// The term of the restored state. The first election gets a later one.
 const TERM: u64 = 1;
 
-/// Writes a snapshot file with `state`, from which a new voter can start in `dir`. The membership in the file has `voter`, at `address`,
-/// as its only voter. The file is durable when this returns. Blocks.
+/// Writes a snapshot file with `state`, from which a new voter can start in `dir`. The membership in the file has
+/// `voter`, at `address`, as its only voter. The file is durable when this returns. Blocks.
 ///
 /// # Errors
 /// [`io::ErrorKind::AlreadyExists`] if the directory is not empty, or an error of the disk.
@@ -32,7 +32,8 @@ pub fn seed(disk: Arc<dyn Disk>, dir: &Path, voter: NodeId, address: &str, state
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{} is not empty", dir.display())));
     }
     let nodes = BTreeMap::from([(voter.get(), BasicNode { addr: address.to_owned() })]);
-    let membership = Membership::new(vec![BTreeSet::from([voter.get()])], nodes).map_err(|error| io::Error::other(error.to_string()))?;
+    let membership = Membership::new(vec![BTreeSet::from([voter.get()])], nodes)
+        .map_err(|error| io::Error::other(error.to_string()))?;
     let id = log_id(TERM, state.applied_index().get());
     let standing = LogPosition { applied: Some(id), membership: StoredMembership::new(Some(id), membership) };
     let snapshots = Snapshots::open(disk.clone(), &dir.join("snapshots"), dir.join("incoming"), SnapshotReach::new())?;

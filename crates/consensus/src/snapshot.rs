@@ -1,9 +1,10 @@
-//! Keeps snapshot files. Each file holds the state at one entry of the log. A voter starts from its newest file, and a leader sends its own
-//! to a voter that is far behind.
+//! Keeps snapshot files. Each file holds the state at one entry of the log. A voter starts from its newest file, and a
+//! leader sends its own to a voter that is far behind.
 //!
-//! A file is a snapshot of `storage`. Its header carries a [`LogPosition`], and its records are those of the state. `storage` writes the
-//! file under a temporary name, makes it durable and renames it. Only then may the log be purged ([`SnapshotReach`]). A file from the
-//! leader arrives in the directory `incoming`. There it is made durable and verified, and a new name then makes it this voter's own.
+//! A file is a snapshot of `storage`. Its header carries a [`LogPosition`], and its records are those of the state.
+//! `storage` writes the file under a temporary name, makes it durable and renames it. Only then may the log be purged
+//! ([`SnapshotReach`]). A file from the leader arrives in the directory `incoming`. There it is made durable and
+//! verified, and a new name then makes it this voter's own.
 
 use std::{
     collections::BTreeSet,
@@ -19,7 +20,7 @@ use bytes::{BufMut, Bytes};
 use parking_lot::Mutex;
 use seams::{Disk, DiskFile, OpenMode};
 use state::{Key, State};
-use storage::{SnapshotError, SnapshotDir, SnapshotReader};
+use storage::{SnapshotDir, SnapshotError, SnapshotReader};
 
 use crate::{
     format::{self, FormatError, Reader},
@@ -29,7 +30,8 @@ use crate::{
 
 /// The position of a state in the log. The header of a snapshot file holds it.
 ///
-/// The bytes after the format byte are an optional log id, a stored membership (see [`mod@format`]), and the count of records as a u64.
+/// The bytes after the format byte are an optional log id, a stored membership (see [`mod@format`]), and the count of
+/// records as a u64.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogPosition {
     /// The last applied entry of any kind.
@@ -45,8 +47,8 @@ impl LogPosition {
     }
 }
 
-/// A standing, and how many records its state has. The state itself checks that the propagated records are right, against the state root in
-/// its head.
+/// A standing, and how many records its state has. The state itself checks that the propagated records are right,
+/// against the state root in its head.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Label {
     pub(crate) standing: LogPosition,
@@ -92,7 +94,8 @@ impl Label {
     }
 }
 
-/// A complete snapshot file, as openraft handles it. The open file can still be read after a newer one has taken its place.
+/// A complete snapshot file, as openraft handles it. The open file can still be read after a newer one has taken its
+/// place.
 #[derive(Clone, Default)]
 pub(crate) struct SnapshotFile {
     pub(crate) path: PathBuf,
@@ -120,7 +123,8 @@ pub(crate) struct Snapshots {
     corrupt: Mutex<Vec<PathBuf>>,
     /// True from the moment that the newest file is discarded until another one is durable.
     is_newest_corrupt: AtomicBool,
-    /// Held while a file is written. openraft may install the leader's file while this voter is still writing one of its own.
+    /// Held while a file is written. openraft may install the leader's file while this voter is still writing one of
+    /// its own.
     writing: Mutex<()>,
 }
 
@@ -139,7 +143,12 @@ fn order_of(standing: &LogPosition) -> u128 {
 
 impl Snapshots {
     /// Creates the handle, and calls [`Snapshots::prepare`].
-    pub(crate) fn open(disk: Arc<dyn Disk>, dir: &Path, incoming: PathBuf, snapshot_reach: SnapshotReach) -> io::Result<Self> {
+    pub(crate) fn open(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        incoming: PathBuf,
+        snapshot_reach: SnapshotReach,
+    ) -> io::Result<Self> {
         let snapshots = Self::new(disk, dir, incoming, snapshot_reach);
         snapshots.prepare()?;
         Ok(snapshots)
@@ -217,7 +226,8 @@ impl Snapshots {
         let (newest, skipped) = self.dir.read_newest(Contents::read).map_err(failed)?;
         for error in skipped {
             // A file that cannot even be opened may be fine, and must not be taken for a loss.
-            let (SnapshotError::Corrupt { file, .. } | SnapshotError::Io { operation: "read", file, .. }) = &error else {
+            let (SnapshotError::Corrupt { file, .. } | SnapshotError::Io { operation: "read", file, .. }) = &error
+            else {
                 return Err(failed(error));
             };
             tracing::error!(error = %types::with_causes(&error), "snapshot file is corrupt; trying the previous one");
@@ -240,7 +250,8 @@ impl Snapshots {
     fn write_alone(&self, standing: &LogPosition, state: &State) -> io::Result<(SnapshotMeta, SnapshotFile)> {
         // A file that covers as much is as good. openraft never goes back below the newest one.
         if let Some((meta, file)) = self.newest()
-            && (meta.last_log_id > standing.applied || meta.last_log_id == standing.applied && !self.is_newest_corrupt())
+            && (meta.last_log_id > standing.applied
+                || meta.last_log_id == standing.applied && !self.is_newest_corrupt())
         {
             return Ok((meta, file));
         }
@@ -253,7 +264,12 @@ impl Snapshots {
         let newest = self.remember(standing, &info.path)?;
         self.dir.keep_newest(2).map_err(failed)?;
         metrics::gauge!("cinnabar_consensus_snapshot_bytes").set(info.bytes as f64);
-        tracing::info!(index = standing.applied.map(|id| id.index), records = info.records, bytes = info.bytes, "wrote a snapshot file");
+        tracing::info!(
+            index = standing.applied.map(|id| id.index),
+            records = info.records,
+            bytes = info.bytes,
+            "wrote a snapshot file"
+        );
         Ok(newest)
     }
 
@@ -277,14 +293,16 @@ impl Snapshots {
         self.newest.lock().clone()
     }
 
-    /// Loads a file that openraft hands back for installation, and makes it this voter's own. The file is durable on return.
+    /// Loads a file that openraft hands back for installation, and makes it this voter's own. The file is durable on
+    /// return.
     pub(crate) fn install(&self, file: &SnapshotFile) -> io::Result<(LogPosition, State)> {
-        let (standing, state) = SnapshotReader::open(self.disk.as_ref(), &file.path).and_then(Contents::read).map_err(failed)?.check()?;
+        let (standing, state) =
+            SnapshotReader::open(self.disk.as_ref(), &file.path).and_then(Contents::read).map_err(failed)?.check()?;
         let _alone = self.writing.lock();
         let is_newer = self.newest().is_none_or(|(meta, _)| meta.last_log_id < standing.applied);
         match file.path.starts_with(&self.incoming) {
-            // openraft ends if this fails, so write nothing here that may not fit on the disk. The file has been durable since it was
-            // received.
+            // openraft ends if this fails, so write nothing here that may not fit on the disk. The file has been
+            // durable since it was received.
             true if is_newer => {
                 let path = self.dir.adopt(order_of(&standing), &file.path).map_err(failed)?;
                 self.remember(&standing, &path)?;
@@ -323,8 +341,8 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Makes a received file durable, and checks that it is whole and that it is what the leader announced. A file that fails the check is
-    /// removed.
+    /// Makes a received file durable, and checks that it is whole and that it is what the leader announced. A file that
+    /// fails the check is removed.
     pub(crate) fn finish(&self, incoming: Incoming, meta: &SnapshotMeta) -> io::Result<SnapshotFile> {
         let synced = incoming.file.as_ref().map_or(Ok(()), |file| file.sync_data());
         let verified = synced.and_then(|()| self.verify_received(&incoming.path, meta));
@@ -359,8 +377,11 @@ impl Snapshots {
         if incoming.file.is_some()
             && let Err(error) = self.disk.remove_file(&incoming.path)
         {
-            tracing::warn!(path = %incoming.path.display(), %error, "could not delete an incomplete snapshot transfer; it will be deleted \
-                at the next startup");
+            tracing::warn!(
+                path = %incoming.path.display(),
+                %error,
+                "could not delete an incomplete snapshot transfer; it will be deleted at the next startup"
+            );
         }
     }
 }
@@ -373,22 +394,26 @@ struct Contents {
 }
 
 impl Contents {
-    /// Builds the state chunk by chunk, so that the file is never in memory as a whole. The state root takes the place of the file's hash.
+    /// Builds the state chunk by chunk, so that the file is never in memory as a whole. The state root takes the place
+    /// of the file's hash.
     fn read(reader: SnapshotReader) -> Result<Self, SnapshotError> {
         let mut reader = reader.without_hash();
         let path = reader.path().to_owned();
         let label = Label::decode(reader.meta().clone());
         let mut failure = None;
-        let chunks = std::iter::from_fn(|| reader.next_chunk().unwrap_or_else(|error| failure.replace(error).and(None)));
+        let chunks =
+            std::iter::from_fn(|| reader.next_chunk().unwrap_or_else(|error| failure.replace(error).and(None)));
         let mut records = chunks.fuse().flatten().map(|(key, value)| (Key::from_bytes(&key), value));
-        let built =
-            label.map_err(|error| error.to_string()).and_then(|label| Ok((label.standing.clone(), label.build_state(&mut records)?)));
+        let built = label
+            .map_err(|error| error.to_string())
+            .and_then(|label| Ok((label.standing.clone(), label.build_state(&mut records)?)));
         // Read on after a wrong record. If the file turns out to be corrupt, the one before it is tried.
         records.for_each(drop);
         failure.map_or(Ok(Self { path, built }), Err)
     }
 
     fn check(self) -> io::Result<(LogPosition, State)> {
-        self.built.map_err(|detail| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {detail}", self.path.display())))
+        self.built
+            .map_err(|detail| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {detail}", self.path.display())))
     }
 }

@@ -40,7 +40,8 @@ use crate::{
     write::LargeProposals,
 };
 
-/// Shows counters that alarms watch before their first event. Prometheus sees an increase only if it knows the number from before.
+/// Shows counters that alarms watch before their first event. Prometheus sees an increase only if it knows the number
+/// from before.
 fn show_counters() {
     for outcome in ["applied", "refused", "unknown", "not_proposed"] {
         metrics::counter!("cinnabar_consensus_proposals_total", "outcome" => outcome).increment(0);
@@ -66,7 +67,8 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
         }
         opened => opened?,
     };
-    let Options { node, disk, drive, clock, transport, applied, audit, bootstrap, integrity, timing, limits, .. } = options;
+    let Options { node, disk, drive, clock, transport, applied, audit, bootstrap, integrity, timing, limits, .. } =
+        options;
     let is_new = store.is_pristine() && loss.is_none();
 
     let core = Arc::new(Shared::new(state, applied, audit, clock.clone(), limits.level_max));
@@ -83,10 +85,18 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
     }
 
     let snapshots = store.snapshots.clone();
-    let log = RaftLog::new(store.writer.clone(), store.reader.clone(), store.snapshot_reach.clone(), marker.clone(), core.clone(), offload);
+    let log = RaftLog::new(
+        store.writer.clone(),
+        store.reader.clone(),
+        store.snapshot_reach.clone(),
+        marker.clone(),
+        core.clone(),
+        offload,
+    );
     let vote_at_start = log.vote()?;
     let machine = Machine::new(core.clone(), position, snapshots.clone(), offload, limits.snapshot_entries);
-    let peers = Peers { transport: transport.clone(), snapshots: snapshots.clone(), core: core.clone(), timing, offload };
+    let peers =
+        Peers { transport: transport.clone(), snapshots: snapshots.clone(), core: core.clone(), timing, offload };
     let started = Raft::<R>::new(node.get(), Arc::new(config), peers, log.clone(), machine).await;
     let raft = started.map_err(|fatal| {
         pumping.store(false, Ordering::Relaxed);
@@ -172,7 +182,11 @@ async fn open_files<R: Runtime>(options: &Options, offload: Offload<R>) -> Resul
     offload.run(move || Ok(open_store(new_store, marker, &integrity))).await?
 }
 
-fn open_store(new_store: impl Fn() -> Arc<Store>, marker: Arc<MarkerFile>, options: &IntegrityOptions) -> Result<Opened, StartError> {
+fn open_store(
+    new_store: impl Fn() -> Arc<Store>,
+    marker: Arc<MarkerFile>,
+    options: &IntegrityOptions,
+) -> Result<Opened, StartError> {
     let has_peers = !options.peers.is_empty();
     let recorded = marker.load(has_peers)?;
     let expects_log = options.expects_log || recorded.is_some();
@@ -217,7 +231,8 @@ fn open_store(new_store: impl Fn() -> Arc<Store>, marker: Arc<MarkerFile>, optio
 impl<R: Runtime> Voter<R> {
     /// Sets the first membership, unless there is one already.
     async fn bootstrap(&self, bootstrap: Bootstrap) -> Result<(), StopReason> {
-        let members: BTreeMap<u64, BasicNode> = bootstrap.voters.into_iter().map(|(node, addr)| (node.get(), BasicNode { addr })).collect();
+        let members: BTreeMap<u64, BasicNode> =
+            bootstrap.voters.into_iter().map(|(node, addr)| (node.get(), BasicNode { addr })).collect();
         match self.raft.initialize(members).await {
             Ok(()) => Ok(()),
             // Another voter was faster, or this one has run before.
@@ -227,7 +242,8 @@ impl<R: Runtime> Voter<R> {
     }
 }
 
-/// Writes what waits for the disk, each group after a random pause. So a simulated crash can fall between visible and durable.
+/// Writes what waits for the disk, each group after a random pause. So a simulated crash can fall between visible and
+/// durable.
 async fn pump<R: Runtime>(disk: Arc<dyn seams::Disk>, writer: LogWriter, pumping: Arc<AtomicBool>) {
     // openraft draws this number from the randomness of the runtime, which a simulation seeds.
     let draw = Config { election_timeout_min: 100, election_timeout_max: 3_000, ..Config::default() };
@@ -251,19 +267,21 @@ fn config(timing: &Timing, limits: &Limits) -> Result<Config, StartError> {
         heartbeat_interval: to_millis(timing.heartbeat),
         election_timeout_min: to_millis(timing.election_min),
         election_timeout_max: to_millis(timing.election_max),
-        // A leader that restarts would otherwise campaign without a pre-vote, and could disrupt the election of its successor.
+        // A leader that restarts would otherwise campaign without a pre-vote, and could disrupt the election of its
+        // successor.
         enable_leader_restore: Some(false),
         // A voter that was cut off must not raise the term when it comes back.
         enable_pre_vote: Some(true),
-        // A leader without a quorum must not keep the voters that it still reaches from electing another one. openraft demands at least
-        // the length of a lease and an election.
+        // A leader without a quorum must not keep the voters that it still reaches from electing another one. openraft
+        // demands at least the length of a lease and an election.
         quorum_loss_probe_interval: Some(2 * to_millis(timing.election_max)),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(limits.snapshot_entries),
         max_in_snapshot_log_to_keep: limits.keep_entries,
         // The deadline for one chunk of a snapshot file. The last chunk is answered only after the file is installed.
         install_snapshot_timeout: 60_000,
-        // This queue holds committed entries that wait to be applied. If it were full, everything else would wait too, even heartbeats, and
-        // a busy cluster would start elections. The proposals in flight and the log that is sent bound what it holds.
+        // This queue holds committed entries that wait to be applied. If it were full, everything else would wait too,
+        // even heartbeats, and a busy cluster would start elections. The proposals in flight and the log that is sent
+        // bound what it holds.
         state_machine_channel_size: Some(1 << 16),
         ..Config::default()
     };

@@ -8,8 +8,8 @@
 //! corrupt/      files that were moved aside
 //! ```
 //!
-//! Corruption costs nothing if a snapshot and the log above it are intact. Otherwise the files are *lost*: the voter runs with an empty,
-//! detached store, and leaves them alone until a leader can replace them.
+//! Corruption costs nothing if a snapshot and the log above it are intact. Otherwise the files are *lost*: the voter
+//! runs with an empty, detached store, and leaves them alone until a leader can replace them.
 //!
 //! All functions block.
 
@@ -70,7 +70,12 @@ impl Store {
         let snapshot_reach = SnapshotReach::new();
 
         Self {
-            snapshots: Arc::new(Snapshots::new(disk.clone(), &dir.join(SNAPSHOT_DIR), dir.join(INCOMING_DIR), snapshot_reach.clone())),
+            snapshots: Arc::new(Snapshots::new(
+                disk.clone(),
+                &dir.join(SNAPSHOT_DIR),
+                dir.join(INCOMING_DIR),
+                snapshot_reach.clone(),
+            )),
             quarantine: Quarantine::new(disk.clone(), dir),
             disk,
             dir: dir.to_owned(),
@@ -82,7 +87,8 @@ impl Store {
         }
     }
 
-    /// Opens the files, and returns the state on which the log must be replayed. After an error, the store must not be used.
+    /// Opens the files, and returns the state on which the log must be replayed. After an error, the store must not be
+    /// used.
     pub(crate) fn open(&self, expects_log: bool) -> Result<(LogPosition, State), OpenError> {
         let log_dir = &self.log_options.dir;
         let log_missing = || OpenError::Lost(format!("the Raft log in {} is missing", log_dir.display()));
@@ -106,7 +112,11 @@ impl Store {
             self.quarantine.move_in(&file).map_err(|error| self.snapshot_error(error))?;
         }
         self.is_attached.store(true, Ordering::Relaxed);
-        tracing::info!(applied = position.applied.map(|id| id.index), records = state.record_count(), "loaded the state");
+        tracing::info!(
+            applied = position.applied.map(|id| id.index),
+            records = state.record_count(),
+            "loaded the state"
+        );
         Ok((position, state))
     }
 
@@ -115,7 +125,8 @@ impl Store {
         self.reader.slot(Slot::Vote).is_none() && self.reader.next_index() == 0
     }
 
-    /// Moves the files of a detached store aside, and begins an empty log. A store that is only out of date keeps its files.
+    /// Moves the files of a detached store aside, and begins an empty log. A store that is only out of date keeps its
+    /// files.
     pub(crate) fn replace_lost_files(&self) -> io::Result<()> {
         if self.is_attached.load(Ordering::Relaxed) {
             return Ok(());
@@ -158,8 +169,8 @@ impl Store {
         let Err(error) = self.writer.attach(self.disk.clone()) else { return Ok(()) };
         let Some(corruption) = describe_corruption(&error) else { return Err(self.log_error(error)) };
 
-        let tail =
-            storage::read_tail(&*self.disk, &self.log_options.dir, snapshot.next_index()).map_err(|error| self.log_error(error))?;
+        let tail = storage::read_tail(&*self.disk, &self.log_options.dir, snapshot.next_index())
+            .map_err(|error| self.log_error(error))?;
         let Some(tail) = tail else { return Err(OpenError::Lost(corruption)) };
 
         tracing::warn!(corruption, "dropping a corrupt part of the Raft log, which a snapshot covers. No data is lost");
@@ -183,14 +194,19 @@ impl Store {
     }
 
     fn snapshot_error(&self, error: io::Error) -> OpenError {
-        OpenError::Failed(StartError::Snapshot { dir: self.dir.join(SNAPSHOT_DIR).display().to_string(), source: error.into() })
+        OpenError::Failed(StartError::Snapshot {
+            dir: self.dir.join(SNAPSHOT_DIR).display().to_string(),
+            source: error.into(),
+        })
     }
 }
 
 /// Returns `None` for any other error. The text omits the log's own advice, which does not apply to a Raft log.
 pub(crate) fn describe_corruption(error: &LogError) -> Option<String> {
     match error {
-        LogError::Corrupt { file, offset, detail } => Some(format!("log {} is corrupt at offset {offset}: {detail}", file.display())),
+        LogError::Corrupt { file, offset, detail } => {
+            Some(format!("log {} is corrupt at offset {offset}: {detail}", file.display()))
+        }
         _ => None,
     }
 }

@@ -1,15 +1,15 @@
-//! The crate's tests: openraft's own suite, one voter through crashes, and a cluster in one situation after another. The simulation
-//! (`crates/simulation`) runs whole histories with faults of all kinds.
+//! The crate's tests: openraft's own suite, one voter through crashes, and a cluster in one situation after another.
+//! The simulation (`crates/simulation`) runs whole histories with faults of all kinds.
 
 mod audit;
 mod clocks;
 mod cluster;
 mod commands;
+mod fixture;
 mod forward;
 mod integrity;
 mod members;
 mod mutations;
 mod one_voter;
 mod real;
-mod fixture;
 mod suite;

@@ -1,4 +1,5 @@
-//! Proposes ticks while this voter leads. They move log time on when nobody writes, and tell edges that their copy is current.
+//! Proposes ticks while this voter leads. They move log time on when nobody writes, and tell edges that their copy is
+//! current.
 
 use std::sync::Arc;
 
@@ -19,8 +20,8 @@ use crate::{
 const LOOKS_A_TICK: u32 = 10;
 
 impl<R: Runtime> Voter<R> {
-    /// Proposes ticks, one a second by default, while this voter leads. The first tick comes soon after the election, because edges and
-    /// lookups that have just started know no age before it. Ends with the voter.
+    /// Proposes ticks, one a second by default, while this voter leads. The first tick comes soon after the election,
+    /// because edges and lookups that have just started know no age before it. Ends with the voter.
     pub(crate) async fn run_ticks(self: Arc<Self>) {
         let mut led = false;
         loop {
@@ -48,8 +49,9 @@ impl<R: Runtime> Voter<R> {
             let Some(tick) = self.tick_command().await else { continue };
             match encode(&tick) {
                 Ok(bytes) => {
-                    if let Err(error) =
-                        self.send_until_applied(bytes, &Room::default(), false, &Deadline::new(&self, self.timing.deadline)).await
+                    if let Err(error) = self
+                        .send_until_applied(bytes, &Room::default(), false, &Deadline::new(&self, self.timing.deadline))
+                        .await
                     {
                         tracing::debug!(%error, "a tick was not applied");
                     }
@@ -72,8 +74,8 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Returns none while the state has no cluster, or does not know this node. A tick would be rejected then, and would only fill the audit
-    /// log.
+    /// Returns none while the state has no cluster, or does not know this node. A tick would be rejected then, and
+    /// would only fill the audit log.
     async fn tick_command(&self) -> Option<Command> {
         let state = self.core.shown_state();
         let level = state.settings().ok()??.feature_level;

@@ -1,8 +1,8 @@
 //! Sends the bulk of a large request ahead of it, in parts, so that it gets through a slow link.
 //!
-//! A log entry can have 8 MiB, and no fixed deadline suits both that and a peer that hangs. So each part has its own deadline. The receiver
-//! stores the parts under the SHA-256 of the whole, and a retry continues after the last part that arrived. The request itself then carries
-//! only that digest.
+//! A log entry can have 8 MiB, and no fixed deadline suits both that and a peer that hangs. So each part has its own
+//! deadline. The receiver stores the parts under the SHA-256 of the whole, and a retry continues after the last part
+//! that arrived. The request itself then carries only that digest.
 //!
 //! | message | bytes |
 //! |---|---|
@@ -41,7 +41,8 @@ const DIGEST_BYTES: usize = 32;
 const INBOX_BYTES_MAX: u64 = 64 << 20;
 const INBOX_RETENTION: Duration = Duration::from_secs(60);
 
-/// Chooses the size of each part so that it occupies the link for about `target`. A longer burst would delay heartbeats in a shared queue.
+/// Chooses the size of each part so that it occupies the link for about `target`. A longer burst would delay heartbeats
+/// in a shared queue.
 pub(crate) struct PartSize {
     pub(crate) bytes: usize,
     target: Duration,
@@ -71,8 +72,13 @@ pub(crate) struct Uploader<'a> {
 }
 
 impl Uploader<'_> {
-    /// Returns what to send in place of `request`. Its first `header_bytes` may differ in a retry, so they are not uploaded.
-    pub(crate) async fn upload_if_large<R: Runtime>(&self, request: Bytes, header_bytes: usize) -> Result<Bytes, PeerError> {
+    /// Returns what to send in place of `request`. Its first `header_bytes` may differ in a retry, so they are not
+    /// uploaded.
+    pub(crate) async fn upload_if_large<R: Runtime>(
+        &self,
+        request: Bytes,
+        header_bytes: usize,
+    ) -> Result<Bytes, PeerError> {
         if request.len() <= INLINE_BYTES_MAX {
             return Ok(request);
         }
@@ -86,7 +92,8 @@ impl Uploader<'_> {
         }
     }
 
-    /// Tells whether full-sized packets reach the peer. The part has an offset that the peer does not expect, so it stores nothing.
+    /// Tells whether full-sized packets reach the peer. The part has an offset that the peer does not expect, so it
+    /// stores nothing.
     pub(crate) async fn probe<R: Runtime>(&self) -> bool {
         let part = encode_part(&[0; DIGEST_BYTES], PROBE_BYTES + 1, 1, &[0; PROBE_BYTES]);
         matches!(self.send_part::<R>(part).await, Ok(_) | Err(PeerError::Malformed { .. }))
@@ -101,7 +108,10 @@ impl Uploader<'_> {
             size.adjust(part.len(), R::Instant::now() - started);
 
             if held < part.start {
-                return Err(PeerError::Failed { to: self.to, reason: "the peer has discarded an unfinished upload".to_owned() });
+                return Err(PeerError::Failed {
+                    to: self.to,
+                    reason: "the peer has discarded an unfinished upload".to_owned(),
+                });
             }
             let next = if held == part.start { part.end } else { held };
             if next > held {
@@ -113,7 +123,8 @@ impl Uploader<'_> {
     }
 
     async fn send_part<R: Runtime>(&self, part: Bytes) -> Result<usize, PeerError> {
-        let response = call_within::<R>(self.transport, self.to, self.address, PeerRpc::Upload, part, self.timing.stall()).await?;
+        let response =
+            call_within::<R>(self.transport, self.to, self.address, PeerRpc::Upload, part, self.timing.stall()).await?;
         let held = Reader::new("upload response", response).and_then(|mut reader| reader.u64());
         held.map(|held| held as usize).map_err(|error| PeerError::Failed { to: self.to, reason: error.to_string() })
     }
@@ -153,7 +164,8 @@ impl UploadInbox {
             return Err(reader.malformed("too many uploads are in progress"));
         }
         let now = vitals.now();
-        let upload = self.0.entry(digest).or_insert(Upload { length, received: Vec::new(), touched_at: now, is_used: false });
+        let upload =
+            self.0.entry(digest).or_insert(Upload { length, received: Vec::new(), touched_at: now, is_used: false });
         if offset.saturating_add(bytes.len() as u64) > upload.length {
             return Err(reader.malformed("the part extends beyond the upload"));
         }
@@ -208,14 +220,22 @@ mod tests {
     }
 
     impl PeerTransport for FlakyPeer {
-        fn call(&self, to: NodeId, _: &str, rpc: PeerRpc, request: Bytes, _: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+        fn call(
+            &self,
+            to: NodeId,
+            _: &str,
+            rpc: PeerRpc,
+            request: Bytes,
+            _: Duration,
+        ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
             let mut sizes = self.call_sizes.lock();
             sizes.push(request.len());
-            let response = match self.inbox.as_ref().map(|inbox| inbox.lock().receive_part(request, &self.vitals).unwrap()) {
-                None => Err(PeerError::Malformed { rpc, detail: String::new() }),
-                Some(_) if sizes.len().is_multiple_of(3) => Err(PeerError::Failed { to, reason: String::new() }),
-                Some(response) => Ok(response),
-            };
+            let response =
+                match self.inbox.as_ref().map(|inbox| inbox.lock().receive_part(request, &self.vitals).unwrap()) {
+                    None => Err(PeerError::Malformed { rpc, detail: String::new() }),
+                    Some(_) if sizes.len().is_multiple_of(3) => Err(PeerError::Failed { to, reason: String::new() }),
+                    Some(response) => Ok(response),
+                };
             std::future::ready(response).boxed()
         }
     }
@@ -225,7 +245,13 @@ mod tests {
     }
 
     fn upload(peer: &FlakyPeer, request: &Bytes) -> Option<Bytes> {
-        let uploader = Uploader { transport: peer, to: NodeId::new(2), address: "", timing: &Timing::default(), vitals: &peer.vitals };
+        let uploader = Uploader {
+            transport: peer,
+            to: NodeId::new(2),
+            address: "",
+            timing: &Timing::default(),
+            vitals: &peer.vitals,
+        };
         SimRuntime::with_seed(1).block_on(uploader.upload_if_large::<SimRuntime>(request.clone(), 5)).ok()
     }
 

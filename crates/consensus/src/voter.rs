@@ -1,4 +1,5 @@
-//! The parts of a running voter, and the steps that writes, reads and membership changes share: find the leader, ask it, and try again.
+//! The parts of a running voter, and the steps that writes, reads and membership changes share: find the leader, ask
+//! it, and try again.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,7 +40,8 @@ use crate::{
 /// The first and the longest pause before a retry, for example during an election.
 const RETRY_FIRST: Duration = Duration::from_millis(2);
 pub(crate) const RETRY_MAX: Duration = Duration::from_millis(50);
-/// How long to wait for the leader's answer if asking again does no harm. If the leader hangs, another one leads by then.
+/// How long to wait for the leader's answer if asking again does no harm. If the leader hangs, another one leads by
+/// then.
 pub(crate) const ATTEMPT: Duration = Duration::from_secs(2);
 
 /// Counts a proposal as in flight until the last clone is dropped. Ticks need no room, and use the default.
@@ -79,7 +81,8 @@ pub(crate) struct Voter<R: Runtime> {
     /// See [`IntegrityOptions::peers`](crate::IntegrityOptions::peers).
     pub(crate) saved_peers: BTreeMap<NodeId, String>,
     pub(crate) offload: Offload<R>,
-    /// Keeps the task running that does the disk work in a simulation. It must run for as long as Raft may wait for the disk.
+    /// Keeps the task running that does the disk work in a simulation. It must run for as long as Raft may wait for the
+    /// disk.
     pub(crate) pumping: Arc<AtomicBool>,
 }
 
@@ -131,7 +134,8 @@ impl<R: Runtime> Voter<R> {
         }
         let metrics = self.raft.metrics();
         let none = metrics.borrow_watched().membership_config.membership().nodes().next().is_none();
-        (none && waited > self.timing.election_max).then(|| "this node is not a member of the cluster yet, and must be added".to_owned())
+        (none && waited > self.timing.election_max)
+            .then(|| "this node is not a member of the cluster yet, and must be added".to_owned())
     }
 
     /// Waits until the entry is applied here. Returns false if that takes too long.
@@ -144,7 +148,8 @@ impl<R: Runtime> Voter<R> {
         let metrics = self.raft.metrics();
         let stored = metrics.borrow_watched().membership_config.clone();
         let membership = stored.membership();
-        let row = |id: u64| (NodeId::new(id), membership.get_node(&id).map(|node| node.addr.clone()).unwrap_or_default());
+        let row =
+            |id: u64| (NodeId::new(id), membership.get_node(&id).map(|node| node.addr.clone()).unwrap_or_default());
         Membership {
             voters: membership.voter_ids().collect::<BTreeSet<_>>().into_iter().map(row).collect(),
             learners: membership.non_write_voter_ids().collect::<BTreeSet<_>>().into_iter().map(row).collect(),
@@ -165,7 +170,11 @@ impl<R: Runtime> Voter<R> {
         let now = R::Instant::now();
         let row = |(id, _): (&u64, &BasicNode)| {
             if *id == self.node.get() {
-                return Progress { node: self.node, matched: metrics.last_log_index.map(LogIndex::new), contact: Some(Duration::ZERO) };
+                return Progress {
+                    node: self.node,
+                    matched: metrics.last_log_index.map(LogIndex::new),
+                    contact: Some(Duration::ZERO),
+                };
             }
             let matched = replication.get(id).copied().flatten().map(|matched| LogIndex::new(matched.index));
             let contact = heartbeats.get(id).copied().flatten().map(|heard| now - *heard);
@@ -179,8 +188,8 @@ impl<R: Runtime> Voter<R> {
         let ended = self.raft.metrics().borrow_watched().running_state.clone();
         match (fatal, ended) {
             (crate::raft::Fatal::<R>::Stopped, Err(cause)) => self.core.stop(StopReason(types::with_causes(&cause))),
-            // A call whose answer was dropped knows no cause. The core publishes the cause a moment later, when it ends, and `tick` sees
-            // it.
+            // A call whose answer was dropped knows no cause. The core publishes the cause a moment later, when it
+            // ends, and `tick` sees it.
             (crate::raft::Fatal::<R>::Stopped, Ok(())) => {}
             (fatal, _) => self.core.stop(StopReason(types::with_causes(fatal))),
         }
@@ -196,7 +205,8 @@ impl<R: Runtime> Voter<R> {
         Some((forward.leader_id.filter(|leader| *leader != self.node.get())?, forward.leader_node?.addr))
     }
 
-    /// Sends a request to the node that is taken for the leader. Once it may have arrived, each failure leaves the outcome unknown.
+    /// Sends a request to the node that is taken for the leader. Once it may have arrived, each failure leaves the
+    /// outcome unknown.
     pub(crate) async fn ask_leader<T: DeserializeOwned>(
         &self,
         (leader, address): &(NodeId, String),
@@ -206,18 +216,26 @@ impl<R: Runtime> Voter<R> {
     ) -> LeaderResponse<T> {
         metrics::counter!("cinnabar_consensus_forwards_total", "call" => rpc.name()).increment(1);
         match call_within::<R>(&*self.transport, *leader, address, rpc, request, within).await {
-            Ok(response) => decode_forward("leader response", response).unwrap_or_else(|error| LeaderResponse::Unknown(error.to_string())),
+            Ok(response) => decode_forward("leader response", response)
+                .unwrap_or_else(|error| LeaderResponse::Unknown(error.to_string())),
             Err(error @ PeerError::Unreachable { .. }) => LeaderResponse::NotDone(error.to_string()),
             Err(error) => LeaderResponse::Unknown(error.to_string()),
         }
     }
 
-    /// Waits for the response to a request that may be repeated. This gives up as soon as this node hears of another leader, or of none.
-    pub(crate) async fn while_it_leads<T>(&self, leader: NodeId, response: impl Future<Output = LeaderResponse<T>>) -> LeaderResponse<T> {
+    /// Waits for the response to a request that may be repeated. This gives up as soon as this node hears of another
+    /// leader, or of none.
+    pub(crate) async fn while_it_leads<T>(
+        &self,
+        leader: NodeId,
+        response: impl Future<Output = LeaderResponse<T>>,
+    ) -> LeaderResponse<T> {
         let deposed = async {
             let mut server = self.raft.server_metrics();
             while server.borrow_watched().current_leader == Some(leader.get()) && server.changed().await.is_ok() {}
-            LeaderResponse::Unknown(PeerError::Failed { to: leader, reason: "it is no longer the leader".to_owned() }.to_string())
+            LeaderResponse::Unknown(
+                PeerError::Failed { to: leader, reason: "it is no longer the leader".to_owned() }.to_string(),
+            )
         };
         select(pin!(response), pin!(deposed)).await.factor_first().0
     }
@@ -226,16 +244,19 @@ impl<R: Runtime> Voter<R> {
     pub(crate) fn take_room<T>(&self, bytes: usize) -> Result<Room, LeaderResponse<T>> {
         let slot = self.slots.clone().try_acquire_owned().map_err(|error| match error {
             TryAcquireError::Closed => LeaderResponse::NotLeader(None),
-            TryAcquireError::NoPermits => LeaderResponse::NotDone(format!("{} proposals are in flight", self.limits.proposals_max)),
+            TryAcquireError::NoPermits => {
+                LeaderResponse::NotDone(format!("{} proposals are in flight", self.limits.proposals_max))
+            }
         })?;
         let weight = self.bytes.clone().try_acquire_many_owned(bytes.min(self.limits.proposal_bytes_max) as u32);
-        let weight =
-            weight.map_err(|_| LeaderResponse::NotDone(format!("{} bytes of proposals are in flight", self.limits.proposal_bytes_max)))?;
+        let weight = weight.map_err(|_| {
+            LeaderResponse::NotDone(format!("{} bytes of proposals are in flight", self.limits.proposal_bytes_max))
+        })?;
         Ok(Room { _permits: Some(Arc::new([slot, weight])) })
     }
 
-    /// Returns how long to wait for work that has `within` to begin. This is longer, so that a command that was not proposed is not
-    /// reported as unknown. A caller in a hurry waits only a little longer.
+    /// Returns how long to wait for work that has `within` to begin. This is longer, so that a command that was not
+    /// proposed is not reported as unknown. A caller in a hurry waits only a little longer.
     pub(crate) fn add_grace(&self, within: Duration) -> Duration {
         within + if within + RETRY_MAX < self.timing.deadline { RETRY_MAX } else { Duration::from_secs(1) }
     }
@@ -248,7 +269,8 @@ pub(crate) fn describe_unconfirmed(within: Duration) -> String {
 /// The pauses between the attempts to reach a leader.
 pub(crate) const RETRIES: Backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
 
-/// Waits for the next attempt. The pause has jitter, so that callers who wait for the same election do not all come back at once.
+/// Waits for the next attempt. The pause has jitter, so that callers who wait for the same election do not all come
+/// back at once.
 pub(crate) async fn back_off<R: Runtime>(backoff: &mut Backoff) {
     let most = backoff.next_pause().as_micros() as u64;
     // openraft draws this number from the randomness of the runtime, which a simulation seeds.

@@ -1,13 +1,17 @@
 //! Proposes commands, wherever the leader is.
 //!
-//! [`Voter::propose`] stamps a command and sends it to the leader until it is applied. The leader appends it to the log, in a group with
-//! others that wait. Any other node calls the leader ([`PeerRpc::Propose`]), which checks the command and stamps it again. After the
-//! answer, that node waits until its own state has the entry too, so that callers can read their own writes there.
+//! [`Voter::propose`] stamps a command and sends it to the leader until it is applied. The leader appends it to the
+//! log, in a group with others that wait. Any other node calls the leader ([`PeerRpc::Propose`]), which checks the
+//! command and stamps it again. After the answer, that node waits until its own state has the entry too, so that
+//! callers can read their own writes there.
 //!
 //! **Invariants**
-//! 1. A command is proposed again only if it certainly was not accepted, or if it has a request key, by which `apply` recognises it.
-//! 2. Every command in the log has a stamp that this crate made ([`Voter::stamp`]). The stamp that a caller sent is always replaced.
-//! 3. A node that is asked as the leader but does not lead says so. It never forwards the call, so no call travels in circles.
+//! 1. A command is proposed again only if it certainly was not accepted, or if it has a request key, by which `apply`
+//!    recognises it.
+//! 2. Every command in the log has a stamp that this crate made ([`Voter::stamp`]). The stamp that a caller sent is
+//!    always replaced.
+//! 3. A node that is asked as the leader but does not lead says so. It never forwards the call, so no call travels in
+//!    circles.
 
 mod deadline;
 mod in_flight;
@@ -46,7 +50,10 @@ impl<R: Runtime> Voter<R> {
         self.check_running().map_err(ProposeError::Stopped)?;
         let deadline = Deadline::new(self, within);
         let may_repeat = command.request.is_some();
-        let stamp = self.stamp(deadline.end()).await.ok_or_else(|| ProposeError::Unavailable { reason: CLOCKS_UNKNOWN.to_owned() })?;
+        let stamp = self
+            .stamp(deadline.end())
+            .await
+            .ok_or_else(|| ProposeError::Unavailable { reason: CLOCKS_UNKNOWN.to_owned() })?;
         let bytes = encode(&Command { stamp, ..command })?;
         let room = self.take_room::<()>(bytes.len()).map_err(|response| match response {
             LeaderResponse::NotDone(reason) => ProposeError::Unavailable { reason },
@@ -65,7 +72,8 @@ impl<R: Runtime> Voter<R> {
         may_repeat: bool,
         deadline: &Deadline<'_, R>,
     ) -> Result<Reply, ProposeError> {
-        // After a lost attempt the command may be in the log. From then on only a reply or a rejection of `apply` tells the outcome.
+        // After a lost attempt the command may be in the log. From then on only a reply or a rejection of `apply` tells
+        // the outcome.
         let mut backoff = RETRIES;
         let mut lost = false;
         let reason = loop {
@@ -143,19 +151,23 @@ impl<R: Runtime> Voter<R> {
                 if is_watched {
                     self.core.vitals.end_forwarding();
                 }
-                // The command is committed, even if this node does not have it yet, so its reply stands. The caller may read here next, so
-                // wait for the entry in the time that is left. A linearizable read asks the leader anyway.
+                // The command is committed, even if this node does not have it yet, so its reply stands. The caller may
+                // read here next, so wait for the entry in the time that is left. A linearizable read asks the leader
+                // anyway.
                 self.await_applied(index, deadline.time_left()).await;
                 response
             }
-            LeaderResponse::NotLeader(_) => LeaderResponse::NotDone(format!("node {} is no longer the leader", leader.0)),
+            LeaderResponse::NotLeader(_) => {
+                LeaderResponse::NotDone(format!("node {} is no longer the leader", leader.0))
+            }
             response => response,
         }
     }
 
     async fn send_proposal(&self, leader: &(NodeId, String), call: ProposeCall) -> LeaderResponse<AppliedEntry> {
         let (to, address) = leader;
-        let uploader = Uploader { transport: &*self.transport, to: *to, address, timing: &self.timing, vitals: &self.core.vitals };
+        let uploader =
+            Uploader { transport: &*self.transport, to: *to, address, timing: &self.timing, vitals: &self.core.vitals };
         match uploader.upload_if_large::<R>(call.encode(), ProposeCall::HEADER_BYTES).await {
             Ok(request) => self.ask_leader(leader, PeerRpc::Propose, request, call.within).await,
             Err(error) => LeaderResponse::NotDone(error.to_string()),
@@ -163,7 +175,10 @@ impl<R: Runtime> Voter<R> {
     }
 
     /// Answers [`PeerRpc::Propose`].
-    pub(crate) async fn answer_proposal(self: &Arc<Self>, request: Bytes) -> Result<LeaderResponse<AppliedEntry>, PeerError> {
+    pub(crate) async fn answer_proposal(
+        self: &Arc<Self>,
+        request: Bytes,
+    ) -> Result<LeaderResponse<AppliedEntry>, PeerError> {
         let malformed = |detail: String| PeerError::Malformed { rpc: PeerRpc::Propose, detail };
         let Some(request) = self.server.uploads.lock().restore_request(request) else {
             return Ok(LeaderResponse::NotDone("the leader no longer has the uploaded command".to_owned()));
@@ -175,11 +190,14 @@ impl<R: Runtime> Voter<R> {
         let command = match Command::decode(&call.command) {
             Ok(command) => command,
             Err(error) => {
-                let reason = format!("the leader cannot read this request, perhaps because it runs an older version: {error}");
+                let reason =
+                    format!("the leader cannot read this request, perhaps because it runs an older version: {error}");
                 return Ok(LeaderResponse::Rejected(reason));
             }
         };
-        let Some(stamp) = self.stamp(deadline.end()).await else { return Ok(LeaderResponse::NotDone(CLOCKS_UNKNOWN.to_owned())) };
+        let Some(stamp) = self.stamp(deadline.end()).await else {
+            return Ok(LeaderResponse::NotDone(CLOCKS_UNKNOWN.to_owned()));
+        };
         let bytes = encode(&Command { stamp, ..command }).map_err(|error| malformed(error.to_string()))?;
         let room = match self.take_room(bytes.len()) {
             Ok(room) => room,
@@ -190,17 +208,26 @@ impl<R: Runtime> Voter<R> {
             loop {
                 match self.append_command(bytes.clone(), &room, deadline.end()).await {
                     // No quorum has confirmed this leader yet. That takes a few milliseconds after an election.
-                    LeaderResponse::NotLeader(None) if self.leads() && !deadline.time_left().is_zero() && !self.gives_up() => {}
+                    LeaderResponse::NotLeader(None)
+                        if self.leads() && !deadline.time_left().is_zero() && !self.gives_up() => {}
                     response => return response,
                 }
                 back_off::<R>(&mut backoff).await;
             }
         };
-        Ok(deadline.run(append).await.unwrap_or_else(|| LeaderResponse::Unknown(describe_unconfirmed(deadline.elapsed()))))
+        Ok(deadline
+            .run(append)
+            .await
+            .unwrap_or_else(|| LeaderResponse::Unknown(describe_unconfirmed(deadline.elapsed()))))
     }
 
     /// Appends a command with the next group if this node leads, but not after `until`. Returns when it is applied.
-    async fn append_command(self: &Arc<Self>, command: Bytes, room: &Room, until: R::Instant) -> LeaderResponse<AppliedEntry> {
+    async fn append_command(
+        self: &Arc<Self>,
+        command: Bytes,
+        room: &Room,
+        until: R::Instant,
+    ) -> LeaderResponse<AppliedEntry> {
         // A sole voter commits without any message that could be fenced.
         if let Some(fault @ DataFault::Diverged(_)) = self.core.integrity.own_fault() {
             return LeaderResponse::NotDone(format!("node {} {fault}", self.node));
@@ -230,20 +257,21 @@ impl<R: Runtime> Voter<R> {
     async fn append_group(&self, group: Vec<Waiting<R>>) {
         let now = R::Instant::now();
         let (group, late): (Vec<_>, Vec<_>) = group.into_iter().partition(|waiting| now < waiting.until);
-        late.into_iter().for_each(|waiting| drop(waiting.response.send(LeaderResponse::NotDone(OVERLOADED.to_owned()))));
+        late.into_iter()
+            .for_each(|waiting| drop(waiting.response.send(LeaderResponse::NotDone(OVERLOADED.to_owned()))));
         if group.is_empty() {
             return;
         }
         let commands: Vec<_> = group.iter().map(|waiting| Proposal(waiting.command.clone())).collect();
         let mut written = match self.raft.client_write_many(commands, WriteOption::default()).await {
-            // The stream ends at a failure, but the loop below polls it once for every proposal. A stream that is not fused would panic
-            // then.
+            // The stream ends at a failure, but the loop below polls it once for every proposal. A stream that is not
+            // fused would panic then.
             Ok(written) => written.fuse(),
             Err(fatal) => {
                 self.record_fatal(&fatal);
-                group
-                    .into_iter()
-                    .for_each(|waiting| drop(waiting.response.send(LeaderResponse::Unknown(format!("the voter stopped: {fatal}")))));
+                group.into_iter().for_each(|waiting| {
+                    drop(waiting.response.send(LeaderResponse::Unknown(format!("the voter stopped: {fatal}"))))
+                });
                 return;
             }
         };
@@ -253,7 +281,9 @@ impl<R: Runtime> Voter<R> {
                     Some(judged) => LeaderResponse::Done((written.log_id.index, judged)),
                     None => LeaderResponse::Unknown("the entry was applied without a reply".to_owned()),
                 },
-                Some(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => LeaderResponse::NotLeader(self.leader_named_by(forward)),
+                Some(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => {
+                    LeaderResponse::NotLeader(self.leader_named_by(forward))
+                }
                 Some(Ok(Err(error))) => LeaderResponse::Unknown(format!("the leader changed: {error}")),
                 Some(Err(fatal)) => {
                     self.record_fatal(&fatal);

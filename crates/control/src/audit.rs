@@ -1,8 +1,10 @@
-//! This node's copy of the audit log. It is scanned and filtered here for `operations::audit`, and it gets notes of reads and rejections.
+//! This node's copy of the audit log. It is scanned and filtered here for `operations::audit`, and it gets notes of
+//! reads and rejections.
 //!
-//! A control node answers from its own copy, which is complete up to what the node has applied. The caller is first identified on the
-//! newest state. So the response includes everything that was acknowledged before the question. A caller sees an entry if it has the right
-//! [`state::Right::ReadAudit`] for what the entry is about ([`filter::reach`]).
+//! A control node answers from its own copy, which is complete up to what the node has applied. The caller is first
+//! identified on the newest state. So the response includes everything that was acknowledged before the question. A
+//! caller sees an entry if it has the right [`state::Right::ReadAudit`] for what the entry is about
+//! ([`filter::reach`]).
 //!
 //! **Invariants**
 //! 1. One scan of the log reads a bounded number of stored bytes. A caller who wants more comes back with the cursor.
@@ -29,19 +31,28 @@ use wire::{ErrorKind, PublicError};
 
 use crate::{api::limits::acquire_permit, core::Core};
 pub(crate) use filter::{Filter, Sight};
-pub(crate) use notes::{Spool, note_denied_sign_in, note_read, note_rejection, note_start_by_recovery_key, write_notes};
+pub(crate) use notes::{
+    Spool, note_denied_sign_in, note_read, note_rejection, note_start_by_recovery_key, write_notes,
+};
 pub(crate) use scan::{Page, Span, scan};
 pub(crate) use search::{SearchResult, search};
 pub use show::exported;
 
 pub(crate) fn acquire_reader_permit(places: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, PublicError> {
-    acquire_permit(places, "too many clients are reading this node's audit log: try again in a moment", Duration::from_millis(250))
+    acquire_permit(
+        places,
+        "too many clients are reading this node's audit log: try again in a moment",
+        Duration::from_millis(250),
+    )
 }
 
 /// Makes the response of a node that cannot read its copy of the log.
 pub(crate) fn unread(error: &LogError) -> PublicError {
     tracing::error!(error = error as &dyn std::error::Error, "cannot read this node's audit log");
-    PublicError::new(ErrorKind::Unavailable, "this node cannot read its audit log: use another control node, and check this node's log")
+    PublicError::new(
+        ErrorKind::Unavailable,
+        "this node cannot read its audit log: use another control node, and check this node's log",
+    )
 }
 
 /// Reads the log on a thread for blocking work, if there is a place for one more reader.
@@ -52,8 +63,8 @@ pub(crate) async fn read_log<T: Send + 'static>(
     read_log_at(core, acquire_reader_permit(&core.audit.readers)?, work).await
 }
 
-/// Reads the log at a place that the caller holds already. The place stays taken until the work is done, because the caller may have gone
-/// by then.
+/// Reads the log at a place that the caller holds already. The place stays taken until the work is done, because the
+/// caller may have gone by then.
 async fn read_log_at<T: Send + 'static>(
     core: &Arc<Core>,
     place: impl Send + 'static,

@@ -46,7 +46,8 @@ pub(crate) struct Core {
     pub(crate) enrolment: Enrolment,
     pub(crate) publisher: Arc<Publisher>,
     pub(crate) recent: Arc<RecentChanges>,
-    /// The time when a leader was last confirmed, in milliseconds of the monotonic clock. At first, it is the time when the node started.
+    /// The time when a leader was last confirmed, in milliseconds of the monotonic clock. At first, it is the time when
+    /// the node started.
     pub(crate) leader_confirmed_ms: AtomicU64,
     /// The last reports of other control nodes about themselves.
     pub(crate) standings: Arc<Standings>,
@@ -82,7 +83,10 @@ pub(crate) struct Core {
 
 impl Core {
     /// Passes a report on to the other control nodes, and returns those that did not take it within a second.
-    pub(crate) async fn forward_report<F: Future<Output = bool>>(&self, send: impl Fn(tonic::transport::Channel) -> F) -> Vec<NodeId> {
+    pub(crate) async fn forward_report<F: Future<Output = bool>>(
+        &self,
+        send: impl Fn(tonic::transport::Channel) -> F,
+    ) -> Vec<NodeId> {
         let members = self.consensus.membership();
         let others = members.voters.into_iter().chain(members.learners).filter(|(node, _)| *node != self.node);
         let mut calls = Vec::new();
@@ -96,25 +100,28 @@ impl Core {
         futures::future::join_all(calls).await.into_iter().flatten().collect()
     }
 
-    /// Returns the time by which certificates and tokens are judged and dated. This is the node's wall clock, corrected if it is known to
-    /// differ from the clocks of a quorum of the voters. Log time would be wrong here: it stands still without a quorum, so after days
-    /// of downtime it would be days behind.
+    /// Returns the time by which certificates and tokens are judged and dated. This is the node's wall clock, corrected
+    /// if it is known to differ from the clocks of a quorum of the voters. Log time would be wrong here: it stands
+    /// still without a quorum, so after days of downtime it would be days behind.
     pub(crate) fn now(&self) -> UnixMillis {
         let wall = self.clock.wall();
         match self.consensus.clock_status() {
-            ClockStatus::Differs { ahead_ms } => UnixMillis::new(wall.get().saturating_add_signed(ahead_ms.saturating_neg())),
+            ClockStatus::Differs { ahead_ms } => {
+                UnixMillis::new(wall.get().saturating_add_signed(ahead_ms.saturating_neg()))
+            }
             ClockStatus::Agrees | ClockStatus::Split | ClockStatus::Unknown => wall,
         }
     }
 
-    /// Returns the node of this cluster that a connection's certificate names. The certificate may have expired, and the registry may
-    /// have another key.
+    /// Returns the node of this cluster that a connection's certificate names. The certificate may have expired, and
+    /// the registry may have another key.
     pub(crate) fn certified_node<'a>(&self, peer: Option<&'a Peer>) -> Option<(NodeId, &'a PeerCertificate)> {
         let certificate = peer?.certificate().filter(|certificate| certificate.identity.cluster() == self.cluster)?;
         Some((certificate.identity.node()?, certificate))
     }
 
-    /// Returns the leader, if it was confirmed within the time of an election. The leader that Raft names otherwise may have died long ago.
+    /// Returns the leader, if it was confirmed within the time of an election. The leader that Raft names otherwise may
+    /// have died long ago.
     pub(crate) async fn leader(&self) -> Option<NodeId> {
         let leader = self.consensus.confirmed_leader().await?;
         self.leader_confirmed_ms.fetch_max(to_millis(self.clock.monotonic()), Ordering::Relaxed);
@@ -122,7 +129,9 @@ impl Core {
     }
 
     pub(crate) fn time_without_leader(&self) -> Duration {
-        Duration::from_millis(to_millis(self.clock.monotonic()).saturating_sub(self.leader_confirmed_ms.load(Ordering::Relaxed)))
+        Duration::from_millis(
+            to_millis(self.clock.monotonic()).saturating_sub(self.leader_confirmed_ms.load(Ordering::Relaxed)),
+        )
     }
 
     pub(crate) fn is_leader(&self) -> bool {
@@ -133,7 +142,8 @@ impl Core {
         self.tasks.spawn(name, Box::pin(task));
     }
 
-    /// Returns the runner for jobs that only the leader does. Two nodes that took the same step would only fill the log.
+    /// Returns the runner for jobs that only the leader does. Two nodes that took the same step would only fill the
+    /// log.
     pub(crate) fn leader_jobs(self: &Arc<Self>) -> Jobs {
         let core = self.clone();
         self.jobs.only_while(move || core.is_leader())

@@ -1,5 +1,5 @@
-//! Converts inner errors to the public one. Apart from [`not_sealed`], no match has a wildcard arm, so that a new kind of inner error must
-//! be given a place here.
+//! Converts inner errors to the public one. Apart from [`not_sealed`], no match has a wildcard arm, so that a new kind
+//! of inner error must be given a place here.
 
 use consensus::{ProposeError, ReadError};
 use seal::SealError;
@@ -40,7 +40,9 @@ pub(crate) fn no_quorum(message: impl Into<String>) -> PublicError {
 
 /// Reports that `what` is not possible before the cluster is raised to the level `needed`.
 pub(crate) fn level_needed(kind: ErrorKind, what: &str, needed: FeatureLevel) -> PublicError {
-    PublicError::new(kind, format!("{what} needs feature level {needed}")).with_reason(reason::LEVEL_NEEDED).with_argument("needed", needed)
+    PublicError::new(kind, format!("{what} needs feature level {needed}"))
+        .with_reason(reason::LEVEL_NEEDED)
+        .with_argument("needed", needed)
 }
 
 /// Converts the error of a proposal. `DeadlineExceeded` means that the command may have been applied.
@@ -54,8 +56,8 @@ pub(crate) fn not_proposed(error: ProposeError) -> PublicError {
     }
 }
 
-/// Converts the error of a read of the newest state. It is never "not found", because a node without a quorum cannot know that something
-/// is absent.
+/// Converts the error of a read of the newest state. It is never "not found", because a node without a quorum cannot
+/// know that something is absent.
 pub(crate) fn not_read(error: ReadError) -> PublicError {
     match error {
         ReadError::Unavailable { .. } => no_quorum(error.to_string()),
@@ -63,12 +65,14 @@ pub(crate) fn not_read(error: ReadError) -> PublicError {
     }
 }
 
-/// Converts an error of sealing or opening a value. The log gets the details of the key hierarchy, and the caller does not.
+/// Converts an error of sealing or opening a value. The log gets the details of the key hierarchy, and the caller does
+/// not.
 pub(crate) fn not_sealed(error: SealError) -> PublicError {
     match error {
         SealError::KeyUnavailable { .. } => PublicError::new(
             ErrorKind::Locked,
-            "this node does not have the key for this value: use another control node, or install the root key on this one and restart it",
+            "this node does not have the key for this value: use another control node, or install the root key on \
+             this one and restart it",
         ),
         SealError::TooLong { .. } => PublicError::new(ErrorKind::TooLarge, error.to_string()),
         _ => {
@@ -78,8 +82,8 @@ pub(crate) fn not_sealed(error: SealError) -> PublicError {
     }
 }
 
-/// Converts the error of a read of this node's own state. The log names the corrupt record, and the caller learns only that this node
-/// cannot read it.
+/// Converts the error of a read of this node's own state. The log names the corrupt record, and the caller learns only
+/// that this node cannot read it.
 pub(crate) fn corrupt(error: state::RecordError) -> PublicError {
     match &error {
         state::RecordError::Format { source, .. } => {
@@ -89,17 +93,22 @@ pub(crate) fn corrupt(error: state::RecordError) -> PublicError {
         }
         state::RecordError::Unreadable { source, .. } => {
             tracing::warn!(%error, cause = %source, "cannot read a large value");
-            PublicError::new(ErrorKind::Unavailable, "this node currently cannot read a value from its disk; try another node")
+            PublicError::new(
+                ErrorKind::Unavailable,
+                "this node currently cannot read a value from its disk; try another node",
+            )
         }
     }
 }
 
-/// Reports a reply that does not belong to its command. Only a defect of Cinnabar can cause this, so the log gets an error.
+/// Reports a reply that does not belong to its command. Only a defect of Cinnabar can cause this, so the log gets an
+/// error.
 pub(crate) fn unexpected() -> PublicError {
     tracing::error!("the Raft log returned a reply for a different command");
     PublicError::new(
         ErrorKind::Internal,
-        "the response does not match the request, which is a bug in Cinnabar: check whether the change was applied before you retry",
+        "the response does not match the request, which is a bug in Cinnabar: check whether the change was \
+         applied before you retry",
     )
 }
 
@@ -116,14 +125,21 @@ mod tests {
     fn page_of_reasons_equals_the_tables() {
         let list = |arguments: &[&str]| arguments.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
         let mut page = String::from(
-            "# Reasons\n\nAn [error](errors.md#reasons) may include one of these reasons. This page is generated from the tables in \
-             `crates/state/src/rejection/reasons.rs`\nand `crates/wire/src/reason.rs`.\n\n\
-             ## Rejected changes\nThe [audit log](audit-events.md#rejected-changes) stores these by number. An error about a \
-             Worker binding also has the argument\n`worker_binding`. Text in square brackets is omitted if its argument is missing.\n\n\
-             | number | reason | kind | arguments | message |\n|---|---|---|---|---|\n",
+            "# Reasons\n\nAn [error](errors.md#reasons) may include one of these reasons. This page is generated \
+             from the tables in `crates/state/src/rejection/reasons.rs`\nand `crates/wire/src/reason.rs`.\n\n## \
+             Rejected changes\nThe [audit log](audit-events.md#rejected-changes) stores these by number. An error \
+             about a Worker binding also has the argument\n`worker_binding`. Text in square brackets is omitted if \
+             its argument is missing.\n\n| number | reason | kind | arguments | message |\n|---|---|---|---|---|\n",
         );
         for one in Reason::ALL {
-            page += &format!("| {} | `{}` | `{}` | {} | {} |\n", one.number, one.name(), one.kind, list(one.arguments), one.wording);
+            page += &format!(
+                "| {} | `{}` | `{}` | {} | {} |\n",
+                one.number,
+                one.name(),
+                one.kind,
+                list(one.arguments),
+                one.wording
+            );
         }
         page += "\n## Other errors\n\n| reason | arguments | meaning |\n|---|---|---|\n";
         for (name, arguments, meaning) in reason::ALL {
@@ -133,9 +149,18 @@ mod tests {
         if std::env::var_os("CINNABAR_REGENERATE").is_some() {
             std::fs::write(path, &page).unwrap();
         }
-        assert_eq!(std::fs::read_to_string(path).unwrap(), page, "run the test with CINNABAR_REGENERATE=1, then read the difference");
+        assert_eq!(
+            std::fs::read_to_string(path).unwrap(),
+            page,
+            "run the test with CINNABAR_REGENERATE=1, then read the difference"
+        );
 
-        let names = Reason::ALL.iter().map(|one| one.name()).chain(reason::ALL.iter().map(|(name, ..)| (*name).to_owned()));
-        assert_eq!(names.collect::<BTreeSet<_>>().len(), Reason::ALL.len() + reason::ALL.len(), "a name is in use twice");
+        let names =
+            Reason::ALL.iter().map(|one| one.name()).chain(reason::ALL.iter().map(|(name, ..)| (*name).to_owned()));
+        assert_eq!(
+            names.collect::<BTreeSet<_>>().len(),
+            Reason::ALL.len() + reason::ALL.len(),
+            "a name is in use twice"
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! The key service of a control node. It chooses the data key that seals a value, opens the key epochs (KEKs) that this node may use, and
-//! gives edges the envelopes from which they open theirs.
+//! The key service of a control node. It chooses the data key that seals a value, opens the key epochs (KEKs) that this
+//! node may use, and gives edges the envelopes from which they open theirs.
 
 pub(crate) mod client_secrets;
 pub(crate) mod epochs;
@@ -42,12 +42,25 @@ pub(crate) struct SealingKey {
 
 impl SealingKey {
     /// Chooses the key for the domain of a store that exists.
-    pub(crate) fn for_store(core: &Core, state: &State, account: AccountId, store: StoreId, uses: usize) -> Result<Self, PublicError> {
+    pub(crate) fn for_store(
+        core: &Core,
+        state: &State,
+        account: AccountId,
+        store: StoreId,
+        uses: usize,
+    ) -> Result<Self, PublicError> {
         Self::choose(core, state, account, &state.domain_of_store(store).map_err(corrupt)?, uses)
     }
 
-    /// Chooses the account's current data key in this domain if it is young and has `uses` left. Otherwise makes a new one.
-    pub(crate) fn choose(core: &Core, state: &State, account: AccountId, domain: &KeyDomain, uses: usize) -> Result<Self, PublicError> {
+    /// Chooses the account's current data key in this domain if it is young and has `uses` left. Otherwise makes a new
+    /// one.
+    pub(crate) fn choose(
+        core: &Core,
+        state: &State,
+        account: AccountId,
+        domain: &KeyDomain,
+        uses: usize,
+    ) -> Result<Self, PublicError> {
         // This also opens an epoch that has only just arrived.
         let epoch = active_epoch(core, state, domain)?;
         match state.sealing_dek(account, domain, now(core, state)).map_err(corrupt)? {
@@ -63,10 +76,17 @@ impl SealingKey {
     }
 
     fn from_record(dek: &DekRecord, domain: &KeyDomain) -> Result<Self, PublicError> {
-        let wrap = dek
-            .wrap(domain)
-            .ok_or_else(|| PublicError::new(ErrorKind::Locked, format!("data key {} is not wrapped for key domain {domain}", dek.id)))?;
-        Ok(Self { account: dek.account, domain: domain.clone(), id: dek.id, epoch: wrap.epoch, wrapped: wrap.bytes.clone(), new_dek: None })
+        let wrap = dek.wrap(domain).ok_or_else(|| {
+            PublicError::new(ErrorKind::Locked, format!("data key {} is not wrapped for key domain {domain}", dek.id))
+        })?;
+        Ok(Self {
+            account: dek.account,
+            domain: domain.clone(),
+            id: dek.id,
+            epoch: wrap.epoch,
+            wrapped: wrap.bytes.clone(),
+            new_dek: None,
+        })
     }
 
     fn mint(
@@ -90,7 +110,8 @@ impl SealingKey {
         value_id: ValueId,
         plaintext: &[u8],
     ) -> Result<SealedInput, PublicError> {
-        let context = ValueContext { account: self.account, store, secret, name, value_id, dek: self.id, domain: &self.domain };
+        let context =
+            ValueContext { account: self.account, store, secret, name, value_id, dek: self.id, domain: &self.domain };
         let wrap = DekWrap { epoch: self.epoch, bytes: &self.wrapped };
         let sealed = core.ring.seal_value(&*core.entropy, &context, wrap, plaintext).map_err(not_sealed)?;
         Ok(SealedInput { value_id, dek: self.id, domain: self.domain.clone(), sealed })
@@ -103,8 +124,15 @@ impl SealingKey {
         (store, secret, name): (StoreId, SecretId, &SecretName),
         value: &SealedInput,
     ) -> Result<seal::Plaintext, SealError> {
-        let context =
-            ValueContext { account: self.account, store, secret, name, value_id: value.value_id, dek: self.id, domain: &self.domain };
+        let context = ValueContext {
+            account: self.account,
+            store,
+            secret,
+            name,
+            value_id: value.value_id,
+            dek: self.id,
+            domain: &self.domain,
+        };
         core.ring.open_value(&context, DekWrap { epoch: self.epoch, bytes: &self.wrapped }, &value.sealed)
     }
 }
@@ -112,7 +140,8 @@ impl SealingKey {
 /// Returns the epoch whose KEK wraps new data keys of a domain.
 pub(crate) fn active_epoch(core: &Core, state: &State, domain: &KeyDomain) -> Result<KekEpoch, PublicError> {
     let active = state.active_kek_epoch(domain).map_err(corrupt)?;
-    let active = active.ok_or_else(|| PublicError::new(ErrorKind::Unavailable, "the cluster has no active key epoch yet"))?;
+    let active =
+        active.ok_or_else(|| PublicError::new(ErrorKind::Unavailable, "the cluster has no active key epoch yet"))?;
     if !core.ring.has_epoch(domain, active.n) {
         // A new epoch comes together with its envelope for this node, so the ring may be able to take it now.
         refresh_ring(core, state);
@@ -139,11 +168,13 @@ pub(crate) fn lacks_active_epoch(core: &Core) -> bool {
 
 /// Finds an active epoch that this node does not hold. A control node needs that of every domain.
 pub(crate) fn find_missing_epoch(core: &Core, state: &State) -> Result<Option<KekEpochRecord>, state::RecordError> {
-    Ok(all_epochs(state)?.into_iter().find(|epoch| epoch.state == KekState::Active && !core.ring.has_epoch(&epoch.domain, epoch.n)))
+    Ok(all_epochs(state)?
+        .into_iter()
+        .find(|epoch| epoch.state == KekState::Active && !core.ring.has_epoch(&epoch.domain, epoch.n)))
 }
 
-/// Opens every epoch that this root key wraps, or that is sealed for this node, and puts it into the ring. If an active epoch is then
-/// still missing, the node is locked.
+/// Opens every epoch that this root key wraps, or that is sealed for this node, and puts it into the ring. If an active
+/// epoch is then still missing, the node is locked.
 pub(crate) fn unlock(core: &Core, root: Option<&dyn RootProvider>) -> Result<(), UnlockError> {
     let ring = &core.ring;
     let state = &core.consensus.local_state();
@@ -157,20 +188,29 @@ pub(crate) fn unlock(core: &Core, root: Option<&dyn RootProvider>) -> Result<(),
         {
             ring.unlock_kek(root, &epoch.domain, epoch.n, &commitment, &envelope.bytes)?;
         } else if let Some(envelope) = state.envelope(&epoch.domain, epoch.n, EnvelopeHolder::Node(core.node))? {
-            ring.open_envelope(core.node, &core.enrolment.envelope_key(), &epoch.domain, epoch.n, &commitment, &envelope.bytes)?;
+            ring.open_envelope(
+                core.node,
+                &core.enrolment.envelope_key(),
+                &epoch.domain,
+                epoch.n,
+                &commitment,
+                &envelope.bytes,
+            )?;
         }
     }
     match find_missing_epoch(core, state)? {
         Some(active) => Err(UnlockError::NoKey {
             epoch: active.n,
-            root: root.map(RootProvider::root_key_id).map_or_else(|| "no root key".to_owned(), |id| format!("root key {id}")),
+            root: root
+                .map(RootProvider::root_key_id)
+                .map_or_else(|| "no root key".to_owned(), |id| format!("root key {id}")),
         }),
         None => Ok(()),
     }
 }
 
-/// Makes the ring follow the state. It takes epochs that are sealed for this node, and drops destroyed ones. If an epoch cannot be opened,
-/// the node stays as locked as it was. The result says why, and [`epochs::start_jobs`] logs it.
+/// Makes the ring follow the state. It takes epochs that are sealed for this node, and drops destroyed ones. If an
+/// epoch cannot be opened, the node stays as locked as it was. The result says why, and [`epochs::start_jobs`] logs it.
 pub(crate) fn refresh_ring(core: &Core, state: &State) -> Vec<String> {
     let epochs = match all_epochs(state) {
         Ok(epochs) => epochs,
@@ -182,7 +222,9 @@ pub(crate) fn refresh_ring(core: &Core, state: &State) -> Vec<String> {
         }
     }
     let mut problems = Vec::new();
-    for epoch in epochs.iter().filter(|epoch| epoch.state != KekState::Destroyed && !core.ring.has_epoch(&epoch.domain, epoch.n)) {
+    for epoch in
+        epochs.iter().filter(|epoch| epoch.state != KekState::Destroyed && !core.ring.has_epoch(&epoch.domain, epoch.n))
+    {
         let envelope = match state.envelope(&epoch.domain, epoch.n, EnvelopeHolder::Node(core.node)) {
             Ok(Some(envelope)) => envelope,
             Ok(None) => continue,
@@ -195,7 +237,9 @@ pub(crate) fn refresh_ring(core: &Core, state: &State) -> Vec<String> {
         let commitment = Hash::from_bytes(epoch.commitment);
         match core.ring.open_envelope(core.node, key, &epoch.domain, epoch.n, &commitment, &envelope.bytes) {
             Ok(()) => tracing::info!(domain = %epoch.domain, epoch = %epoch.n, "loaded a key epoch"),
-            Err(error) => problems.push(format!("epoch {} of domain {}: {}", epoch.n, epoch.domain, types::with_causes(&error))),
+            Err(error) => {
+                problems.push(format!("epoch {} of domain {}: {}", epoch.n, epoch.domain, types::with_causes(&error)))
+            }
         }
     }
     problems
@@ -212,8 +256,8 @@ pub(crate) enum UnlockError {
     Seal(#[from] SealError),
     /// This node has no key that opens the active epoch.
     #[error(
-        "cannot decrypt key epoch {epoch} with this node's key and {root}: wait for an unlocked control node to send the key, or install \
-         the cluster's root key on this node and restart it"
+        "cannot decrypt key epoch {epoch} with this node's key and {root}: wait for an unlocked control node to \
+         send the key, or install the cluster's root key on this node and restart it"
     )]
     NoKey {
         epoch: KekEpoch,
@@ -248,7 +292,8 @@ pub(crate) fn open_value(
     record: &state::record::SecretRecord,
     value_id: ValueId,
 ) -> Result<seal::Plaintext, PublicError> {
-    let gone = || PublicError::new(ErrorKind::Precondition, "the source secret's value changed concurrently: try again");
+    let gone =
+        || PublicError::new(ErrorKind::Precondition, "the source secret's value changed concurrently: try again");
     open_sealed(core, state, record, value_id, &state.value(secret, value_id).map_err(corrupt)?.ok_or_else(gone)?)
 }
 
@@ -311,7 +356,12 @@ pub(crate) async fn make_next_epoch(
     domain: &KeyDomain,
     recipients: Vec<Addressee>,
 ) -> Result<(NewEpoch, Kek), PublicError> {
-    let newest = all_epochs(state).map_err(corrupt)?.into_iter().filter(|epoch| epoch.domain == *domain).map(|epoch| epoch.n).max();
+    let newest = all_epochs(state)
+        .map_err(corrupt)?
+        .into_iter()
+        .filter(|epoch| epoch.domain == *domain)
+        .map(|epoch| epoch.n)
+        .max();
     let full = || PublicError::new(ErrorKind::Precondition, "the cluster has run out of key epoch numbers");
     let epoch = newest.map_or(Some(KekEpoch::new(1)), KekEpoch::next).ok_or_else(full)?;
     let cluster = core.cluster;
@@ -328,8 +378,12 @@ pub(crate) async fn make_next_epoch(
 }
 
 /// Runs work off the async threads. An envelope takes a tenth of a millisecond, and there can be thousands of them.
-pub(crate) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, PublicError> {
-    tokio::task::spawn_blocking(work).await.map_err(|_| PublicError::new(ErrorKind::Unavailable, "the node is shutting down"))
+pub(crate) async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, PublicError> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|_| PublicError::new(ErrorKind::Unavailable, "the node is shutting down"))
 }
 
 /// Converts a recipient to the form that the state uses in its keys.

@@ -1,4 +1,5 @@
-//! The control node. It accepts writes, encrypts their values, replicates them with Raft, and streams them to the edges.
+//! The control node. It accepts writes, encrypts their values, replicates them with Raft, and streams them to the
+//! edges.
 //!
 //! | directory | responsibility |
 //! |---|---|
@@ -9,20 +10,22 @@
 //! | `node` | startup, readiness, housekeeping, backups and local lookups |
 //! | `audit` | audit log queries, and recording reads and rejected requests |
 //!
-//! `core.rs` holds their shared state. Any node accepts any request. A locked node forwards the request to a node that has the keys, and a
-//! follower forwards the prepared command to the leader.
+//! `core.rs` holds their shared state. Any node accepts any request. A locked node forwards the request to a node that
+//! has the keys, and a follower forwards the prepared command to the leader.
 //!
 //! **Invariants**
 //! 1. A value is encrypted before it is proposed, so the log and everything derived from it contain only ciphertext.
-//! 2. A front end calls an operation only through its declaration, which states the required permission. The operation must authenticate
-//!    the caller and check that permission; a test tries every call with every role. `apply` checks permissions again for each command.
+//! 2. A front end calls an operation only through its declaration, which states the required permission. The operation
+//!    must authenticate the caller and check that permission; a test tries every call with every role. `apply` checks
+//!    permissions again for each command.
 //! 3. Metadata reads use the latest state or return `unavailable`. A node without a quorum never returns "not found".
-//! 4. An accepted change runs in a separate task, so a client disconnect cannot cancel it between proposal and response.
-//! 5. Callers need a token or a node certificate. The exceptions are health checks, the OpenAPI description, and enrolment, which has its
-//!    own checks.
+//! 4. An accepted change runs in a separate task, so a client disconnect cannot cancel it between proposal and
+//!    response.
+//! 5. Callers need a token or a node certificate. The exceptions are health checks, the OpenAPI description, and
+//!    enrolment, which has its own checks.
 //!
-//! **Failure**: [`Control::start`] returns a [`ControlError`] for a fatal startup error. If the voter stops later, [`Control::stopped`],
-//! the readiness checks and the log report it.
+//! **Failure**: [`Control::start`] returns a [`ControlError`] for a fatal startup error. If the voter stops later,
+//! [`Control::stopped`], the readiness checks and the log report it.
 
 mod api;
 mod audit;

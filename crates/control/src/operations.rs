@@ -1,5 +1,6 @@
-//! Each operation of the public API is one function for every protocol, with its [declaration](crate::api::operation) above it. gRPC and
-//! REST parse a request, run the operation, and show its result. Most requests and replies are the messages of gRPC.
+//! Each operation of the public API is one function for every protocol, with its [declaration](crate::api::operation)
+//! above it. gRPC and REST parse a request, run the operation, and show its result. Most requests and replies are the
+//! messages of gRPC.
 //!
 //! Each gRPC service has the module of its name. `CONTRIBUTING.md` has the steps for adding an operation.
 
@@ -68,7 +69,8 @@ fn compute_end(field: &str, now: UnixMillis, lifetime_ms: u64) -> Result<Option<
     Ok((lifetime_ms > 0).then(|| now.plus(lifetime)))
 }
 
-/// Returns the key after which a page starts, and the size of the page. The key is in the token that the page before it returned.
+/// Returns the key after which a page starts, and the size of the page. The key is in the token that the page before it
+/// returned.
 fn parse_page(page: Option<v1::Page>) -> Result<(Option<Key>, usize), PublicError> {
     let PageTarget { size, token } = page.into();
     let Some(token) = token else { return Ok((None, size)) };
@@ -88,8 +90,8 @@ fn page_token(key: Option<Key>) -> String {
 /// A receiver that leaves a part of a stream unread for this long loses the stream.
 const TAKE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Sends a part of a stream from one of tokio's threads for blocking work. Returns false if the receiver has gone or is too slow, or if
-/// the node stops while the part waits.
+/// Sends a part of a stream from one of tokio's threads for blocking work. Returns false if the receiver has gone or is
+/// too slow, or if the node stops while the part waits.
 fn send_part<T>(core: &Core, stream: &mpsc::Sender<T>, part: T) -> bool {
     let part = match stream.try_send(part) {
         Err(mpsc::error::TrySendError::Full(part)) => part,

@@ -48,7 +48,8 @@ impl Api {
 
     /// Calls in the name of a session or a token. The node rejects a text that is neither.
     pub(crate) fn with_credential(&self, credential: &str) -> Self {
-        let mut bearer = HeaderValue::try_from(format!("Bearer {credential}")).unwrap_or(HeaderValue::from_static("Bearer -"));
+        let mut bearer =
+            HeaderValue::try_from(format!("Bearer {credential}")).unwrap_or(HeaderValue::from_static("Bearer -"));
         bearer.set_sensitive(true);
         Self { authorization: Some(bearer), ..self.clone() }
     }
@@ -63,8 +64,10 @@ impl Api {
 
     /// This part is the same for all messages, so it is compiled once.
     async fn send(&self, path: &str, frame: Vec<u8>) -> Result<Bytes, PublicError> {
-        let mut request =
-            http::Request::post(path).header(header::CONTENT_TYPE, "application/grpc").body(Body::from(frame)).map_err(broken)?;
+        let mut request = http::Request::post(path)
+            .header(header::CONTENT_TYPE, "application/grpc")
+            .body(Body::from(frame))
+            .map_err(broken)?;
         request.headers_mut().extend(self.authorization.clone().map(|bearer| (header::AUTHORIZATION, bearer)));
         *request.extensions_mut() = self.make_extensions();
         let Ok(response) = self.operations.clone().oneshot(request).await;
@@ -80,7 +83,10 @@ impl Api {
         }
     }
 
-    pub(crate) async fn export_audit(&self, message: v1::ExportAuditRequest) -> Result<Streaming<v1::ExportAuditReply>, PublicError> {
+    pub(crate) async fn export_audit(
+        &self,
+        message: v1::ExportAuditRequest,
+    ) -> Result<Streaming<v1::ExportAuditReply>, PublicError> {
         let headers = self.authorization.clone().map(|bearer| (header::AUTHORIZATION, bearer)).into_iter().collect();
         let request = tonic::Request::from_parts(MetadataMap::from_headers(headers), self.make_extensions(), message);
         let reply = v1::audit_client::AuditClient::new(self.operations.clone()).export(request).await;

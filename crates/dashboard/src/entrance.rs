@@ -1,4 +1,5 @@
-//! Lets requests in: it checks where they come from, finds their session, and gives every answer its protective headers.
+//! Lets requests in: it checks where they come from, finds their session, and gives every answer its protective
+//! headers.
 
 use std::sync::Arc;
 
@@ -17,14 +18,14 @@ use crate::{
     fields::Fields,
     pages::sign_in,
     problem::Problem,
+    request::{PageRequest, add_query},
     routes::{Route, routes},
     site::{ACCOUNT_COOKIE, SESSION_COOKIE, Site},
     ui::frame,
-    request::{PageRequest, add_query},
 };
 
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; \
-                      base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action \
+     'self'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
 const HEADERS: [(&str, &str); 6] = [
     ("cache-control", "no-store"),
@@ -45,7 +46,8 @@ const ASSETS: [(&str, &str, &str); 3] = [
 /// The script sends this header. It wants to learn where a form leads, without loading that page twice.
 const FROM_SCRIPT: &str = "x-cinnabar-script";
 
-/// Serves the dashboard at `origin`, such as `https://secrets.example.com`. `operations` has the gRPC services of a control node.
+/// Serves the dashboard at `origin`, such as `https://secrets.example.com`. `operations` has the gRPC services of a
+/// control node.
 pub fn router(origin: &str, operations: Router) -> Router {
     let site = Arc::new(Site::new(origin, operations));
     let mut router = Router::new()
@@ -64,7 +66,8 @@ pub fn router(origin: &str, operations: Router) -> Router {
     if !site.is_secure {
         router = router.route("/", get(|| async { Redirect::to("/sign-in") }));
     }
-    let unknown = || async { frame::reject_stranger(&Problem::new(ErrorKind::NotFound, "There is no page at this address.")) };
+    let unknown =
+        || async { frame::reject_stranger(&Problem::new(ErrorKind::NotFound, "There is no page at this address.")) };
     router.fallback(unknown).layer(middleware::from_fn_with_state(site.clone(), guard)).with_state(site)
 }
 
@@ -77,23 +80,30 @@ async fn guard(State(site): State<Arc<Site>>, http_request: Request, next: Next)
     if is_from_script && response.status() == StatusCode::SEE_OTHER {
         *response.status_mut() = StatusCode::NO_CONTENT;
     }
-    response.headers_mut().extend(HEADERS.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))));
+    response
+        .headers_mut()
+        .extend(HEADERS.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))));
     response
 }
 
 async fn serve_page(site: Arc<Site>, route: &'static Route, params: RawPathParams, http_request: Request) -> Response {
     let (head, body) = http_request.into_parts();
     let params = Fields::from_pairs(params.iter());
-    let base = if site.is_secure { String::new() } else { format!("/s/{}", crate::request::encode(&params.text("scope"))) };
+    let base =
+        if site.is_secure { String::new() } else { format!("/s/{}", crate::request::encode(&params.text("scope"))) };
     let send_to_sign_in = || {
         // A form stays where it is, so that nothing typed is lost.
         if head.method == Method::POST || head.headers.contains_key(FROM_SCRIPT) {
             // On loopback, the next session has another path.
             let then = if site.is_secure { "send this form again" } else { "copy what you typed into the form there" };
-            let offer = maud::html! { p { a href="/sign-in" target="_blank" { "Sign in in a new tab" } ", and " (then) "." } };
-            return frame::reject_stranger(&Problem::new(ErrorKind::Unauthenticated, "Your session is no longer valid.").with_offer(offer));
+            let offer =
+                maud::html! { p { a href="/sign-in" target="_blank" { "Sign in in a new tab" } ", and " (then) "." } };
+            return frame::reject_stranger(
+                &Problem::new(ErrorKind::Unauthenticated, "Your session is no longer valid.").with_offer(offer),
+            );
         }
-        let next = head.uri.path_and_query().and_then(|asked| asked.as_str().strip_prefix(&base)).filter(|next| *next != "/");
+        let next =
+            head.uri.path_and_query().and_then(|asked| asked.as_str().strip_prefix(&base)).filter(|next| *next != "/");
         Redirect::to(&add_query("/sign-in", &[("next", next.unwrap_or_default())])).into_response()
     };
     let Some(session) = site.read_cookie(&head.headers, SESSION_COOKIE) else { return send_to_sign_in() };
@@ -101,7 +111,9 @@ async fn serve_page(site: Arc<Site>, route: &'static Route, params: RawPathParam
     let last_account = site.read_cookie(&head.headers, ACCOUNT_COOKIE).unwrap_or_default();
     let mut request = match PageRequest::begin(site.clone(), api, base.clone(), &head.uri, params, last_account).await {
         Ok(request) => request,
-        Err(error) if matches!(error.kind, ErrorKind::Unauthenticated | ErrorKind::Revoked) => return send_to_sign_in(),
+        Err(error) if matches!(error.kind, ErrorKind::Unauthenticated | ErrorKind::Revoked) => {
+            return send_to_sign_in();
+        }
         Err(error) => return frame::reject_stranger(&error.into()),
     };
     let answer = async {

@@ -31,12 +31,22 @@ impl Fields {
     /// Reads a form in either of the encodings that browsers use.
     pub(crate) async fn from_body(headers: &HeaderMap, body: Body, bytes_max: usize) -> Result<Self, Problem> {
         let late = |_| Problem::new(ErrorKind::DeadlineExceeded, "The upload timed out. No changes were made.");
-        let large = |_| Problem::new(ErrorKind::TooLarge, format!("The form exceeds {} KiB. No changes were made.", bytes_max >> 10));
-        let bytes = tokio::time::timeout(ARRIVAL_TIMEOUT, axum::body::to_bytes(body, bytes_max)).await.map_err(late)?.map_err(large)?;
+        let large = |_| {
+            Problem::new(
+                ErrorKind::TooLarge,
+                format!("The form exceeds {} KiB. No changes were made.", bytes_max >> 10),
+            )
+        };
+        let bytes = tokio::time::timeout(ARRIVAL_TIMEOUT, axum::body::to_bytes(body, bytes_max))
+            .await
+            .map_err(late)?
+            .map_err(large)?;
         let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
         match multer::parse_boundary(kind) {
             // The library's errors may quote the form.
-            Ok(boundary) => Self::from_parts(bytes, boundary).await.map_err(|_| Problem::invalid("", "The form data is invalid.")),
+            Ok(boundary) => {
+                Self::from_parts(bytes, boundary).await.map_err(|_| Problem::invalid("", "The form data is invalid."))
+            }
             Err(_) => Ok(Self::from_query(&bytes)),
         }
     }
@@ -107,7 +117,8 @@ impl Fields {
         self.text("request_id")
     }
 
-    /// Returns another request id for the second change of one form. It too is the same each time that the form is sent.
+    /// Returns another request id for the second change of one form. It too is the same each time that the form is
+    /// sent.
     pub(crate) fn second_request_id(&self) -> String {
         let first: Vec<u8> = types::from_hex(&self.request_id()).unwrap_or_default();
         types::to_hex(&first.iter().map(|byte| !byte).collect::<Vec<_>>())

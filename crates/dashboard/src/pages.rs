@@ -1,5 +1,5 @@
-//! The pages and their forms. A function that shows a page calls operations and renders their replies. One that takes a form makes a
-//! request of its fields, and sends the visitor on.
+//! The pages and their forms. A function that shows a page calls operations and renders their replies. One that takes a
+//! form makes a request of its fields, and sends the visitor on.
 
 pub(crate) mod accounts;
 pub(crate) mod apps;

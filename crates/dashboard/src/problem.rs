@@ -55,8 +55,10 @@ impl Problem {
     }
 
     pub(crate) fn render(&self) -> Markup {
-        // A change may have been made although no response came. The script then keeps the form's request id, so a retry is safe.
-        let is_undecided = self.kind.retryable() || matches!(self.kind, ErrorKind::DeadlineExceeded | ErrorKind::Internal);
+        // A change may have been made although no response came. The script then keeps the form's request id, so a
+        // retry is safe.
+        let is_undecided =
+            self.kind.retryable() || matches!(self.kind, ErrorKind::DeadlineExceeded | ErrorKind::Internal);
         html! {
             div.callout.bad role="alert" data-field=(self.field) data-rejected[!is_undecided] {
                 (ui::icon("warning"))

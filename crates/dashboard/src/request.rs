@@ -48,12 +48,26 @@ impl PageRequest {
         params: Fields,
         last_account: &str,
     ) -> Result<Self, PublicError> {
-        let (who, here) = futures::try_join!(api.call(v1::WhoAmIRequest {}), api.call(v1::ListAllowedRequest::default()))?;
+        let (who, here) =
+            futures::try_join!(api.call(v1::WhoAmIRequest {}), api.call(v1::ListAllowedRequest::default()))?;
         let path = uri.path().to_owned();
         let query = Fields::from_query(uri.query().unwrap_or_default().as_bytes());
         let anywhere = here.within.clone();
         let last_account = last_account.to_owned();
-        Ok(Self { site, api, base, path, params, query, form: Fields::default(), who, account: None, last_account, anywhere, here })
+        Ok(Self {
+            site,
+            api,
+            base,
+            path,
+            params,
+            query,
+            form: Fields::default(),
+            who,
+            account: None,
+            last_account,
+            anywhere,
+            here,
+        })
     }
 
     /// Rejects a visitor whom the node would reject, before their form is read. The node checks each call again.
@@ -84,9 +98,11 @@ impl PageRequest {
         self.anywhere.iter().any(|allowed| allowed == operation)
     }
 
-    /// Is false if the visitor has roles only in single stores. The node then shows neither workers, consumers nor the quota.
+    /// Is false if the visitor has roles only in single stores. The node then shows neither workers, consumers nor the
+    /// quota.
     pub(crate) fn sees_whole_account(&self) -> bool {
-        let covers = |account: &String| account.is_empty() || self.account.as_ref().is_none_or(|open| open.id == *account);
+        let covers =
+            |account: &String| account.is_empty() || self.account.as_ref().is_none_or(|open| open.id == *account);
         self.who.grants.iter().any(|grant| grant.store.is_empty() && covers(&grant.account))
     }
 
@@ -107,7 +123,11 @@ impl PageRequest {
     }
 
     pub(crate) fn secret(&self) -> v1::SecretRef {
-        v1::SecretRef { account: self.account_id(), store: self.params.text("store"), secret: self.params.text("secret") }
+        v1::SecretRef {
+            account: self.account_id(),
+            store: self.params.text("store"),
+            secret: self.params.text("secret"),
+        }
     }
 
     /// A form names its secret by id, so that it cannot change a later secret of the same name.
@@ -155,7 +175,8 @@ impl PageRequest {
 
     /// Does the same for another path, which takes the query of this page over.
     pub(crate) fn other_url_with(&self, path: &str, changes: &[(&str, &str)]) -> String {
-        let is_kept = |name: &str| !["done", "at", "undo"].contains(&name) && changes.iter().all(|(changed, _)| *changed != name);
+        let is_kept =
+            |name: &str| !["done", "at", "undo"].contains(&name) && changes.iter().all(|(changed, _)| *changed != name);
         let kept: Vec<_> = self.query.pairs().filter(|(name, _)| is_kept(name)).collect();
         let kept = kept.iter().map(|(name, value)| (*name, value.as_ref()));
         add_query(path, &kept.chain(changes.iter().copied()).collect::<Vec<_>>())
@@ -179,7 +200,8 @@ impl PageRequest {
 
 /// Ends a change. The next page says what was done, and shows the change arriving at the edges.
 pub(crate) fn finish(url: &str, done: &str, receipt: Option<v1::Receipt>) -> PageResult {
-    let position = receipt.and_then(|receipt| receipt.position).map(|position| types::Position::from(position).to_string());
+    let position =
+        receipt.and_then(|receipt| receipt.position).map(|position| types::Position::from(position).to_string());
     Ok(Redirect::to(&add_query(url, &[("done", done), ("at", &position.unwrap_or_default())])).into_response())
 }
 
@@ -203,7 +225,8 @@ pub(crate) fn quote(text: &str) -> String {
 }
 
 pub(crate) fn require(operation: &str, is_allowed: bool) -> Result<(), Problem> {
-    let message = || format!("Your token does not allow this ({operation}). Ask a Super Administrator for a role that does.");
+    let message =
+        || format!("Your token does not allow this ({operation}). Ask a Super Administrator for a role that does.");
     if is_allowed { Ok(()) } else { Err(Problem::new(ErrorKind::Denied, message())) }
 }
 

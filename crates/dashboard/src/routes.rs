@@ -5,10 +5,10 @@ use http::Method;
 
 use crate::{
     pages::{
-        accounts, apps, audit, binding, compare, consumers, deletion, fleet, import, issuers, live, members, quota, rollouts, search,
-        secret, secret_forms, secrets, selection, services, sign_in, stores, tokens, workers,
+        accounts, apps, audit, binding, compare, consumers, deletion, fleet, import, issuers, live, members, quota,
+        rollouts, search, secret, secret_forms, secrets, selection, services, sign_in, stores, tokens, workers,
     },
-    request::{PageResult, PageRequest},
+    request::{PageRequest, PageResult},
 };
 
 /// A form has room for the longest value twice over, since a text and a file may both be sent.

@@ -1,7 +1,8 @@
 //! The dashboard's listener. It has a port and a certificate of its own, because browsers cannot use those of the API.
 //!
-//! It speaks HTTP/1.1, and has the limits of `[connections]`. A browser keeps its slot once an operation has succeeded for it, so strangers
-//! cannot push out people who are signed in. Each request has the connection's [`Peer`](runtime::listen::Peer) in its extensions.
+//! It speaks HTTP/1.1, and has the limits of `[connections]`. A browser keeps its slot once an operation has succeeded
+//! for it, so strangers cannot push out people who are signed in. Each request has the connection's
+//! [`Peer`](runtime::listen::Peer) in its extensions.
 
 use std::{io, net::SocketAddr, pin::pin, time::Duration};
 
@@ -25,7 +26,8 @@ use tower::ServiceExt;
 
 /// A connection reads at most this much ahead, so the head of a request cannot be larger.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
-/// When the dashboard stops, open requests get this long. Some wait for edges much longer, and must not hold up the node.
+/// When the dashboard stops, open requests get this long. Some wait for edges much longer, and must not hold up the
+/// node.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The certificate's file is read this often.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -56,9 +58,16 @@ pub struct Server {
 
 impl Listener {
     pub async fn bind(config: &DashboardConfig) -> Result<Self, ListenError> {
-        let tls = config.cert.as_deref().zip(config.key.as_deref()).map(|(cert, key)| BrowserTls::new(cert, key)).transpose()?;
+        let tls = config
+            .cert
+            .as_deref()
+            .zip(config.key.as_deref())
+            .map(|(cert, key)| BrowserTls::new(cert, key))
+            .transpose()?;
         let unbound = |source| ListenError::Bind { address: config.listen, source };
-        let (socket, _) = runtime::listen::bind_tcp("dashboard.listen", config.listen).await.map_err(|error| unbound(error.source))?;
+        let (socket, _) = runtime::listen::bind_tcp("dashboard.listen", config.listen)
+            .await
+            .map_err(|error| unbound(error.source))?;
         let address = socket.local_addr().map_err(unbound)?;
         let origin = config.origin(address).map_err(|(key, problem)| ListenError::Config { key, problem })?;
         Ok(Self { socket, address, origin, tls })
@@ -84,7 +93,10 @@ impl Listener {
         let limits = limits.clone();
         let accepting = async move {
             while let Some(Some(Ok(connection))) = spawner.token().run_until_cancelled(connections.next()).await {
-                spawner.spawn("browser", Box::pin(serve_browser(connection, pages.clone(), limits.clone(), spawner.token().clone())));
+                spawner.spawn(
+                    "browser",
+                    Box::pin(serve_browser(connection, pages.clone(), limits.clone(), spawner.token().clone())),
+                );
             }
         };
         tasks.spawn("dashboard", Box::pin(accepting));
@@ -94,7 +106,8 @@ impl Listener {
 }
 
 impl Server {
-    /// Closes the port and lets open requests end. A change that was accepted goes on in the control node, even if its request is cut.
+    /// Closes the port and lets open requests end. A change that was accepted goes on in the control node, even if its
+    /// request is cut.
     pub async fn shutdown(self) {
         if let Err(undrained) = self.tasks.drain(STOP_TIMEOUT).await {
             tracing::debug!(%undrained, "dashboard shutdown aborted requests in progress");
@@ -102,7 +115,12 @@ impl Server {
     }
 }
 
-async fn serve_browser(connection: BrowserConnection, pages: Router, limits: ConnectionLimits, stop: CancellationToken) {
+async fn serve_browser(
+    connection: BrowserConnection,
+    pages: Router,
+    limits: ConnectionLimits,
+    stop: CancellationToken,
+) {
     let peer = connection.peer().clone();
     let within = limits.request_timeout;
     let response = service_fn(move |mut request: http::Request<Incoming>| {
@@ -140,7 +158,9 @@ async fn follow_certificate(tls: BrowserTls, mut is_failing: bool, stop: Cancell
 fn reload_certificate(tls: &BrowserTls, was_failing: bool) -> bool {
     let loaded = tls.reload_if_renewed();
     match &loaded {
-        Ok(is_renewed) if *is_renewed || was_failing => tracing::info!("the dashboard uses the certificate in dashboard.cert"),
+        Ok(is_renewed) if *is_renewed || was_failing => {
+            tracing::info!("the dashboard uses the certificate in dashboard.cert")
+        }
         Err(error) if !was_failing => {
             tracing::error!(error = types::with_causes(error), "cannot load the dashboard's certificate; will retry");
         }

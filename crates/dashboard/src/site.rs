@@ -1,7 +1,9 @@
-//! A [`Site`] is the dashboard at its one address. It knows which requests come from there, and how its cookies are set.
+//! A [`Site`] is the dashboard at its one address. It knows which requests come from there, and how its cookies are
+//! set.
 //!
-//! Cookies ignore ports, and workers may listen on another port of the same host. So a POST must name the dashboard's exact origin, which
-//! replaces CSRF tokens. Over plain HTTP on loopback, the pages of a session also lie below a random path, and its cookie goes only there.
+//! Cookies ignore ports, and workers may listen on another port of the same host. So a POST must name the dashboard's
+//! exact origin, which replaces CSRF tokens. Over plain HTTP on loopback, the pages of a session also lie below a
+//! random path, and its cookie goes only there.
 
 use axum::{Router, extract::Request, response::Response};
 use http::{HeaderMap, HeaderValue, header};
@@ -29,7 +31,9 @@ impl Site {
 
     pub(crate) fn check_sender(&self, request: &Request) -> Result<(), Problem> {
         let read = |name| request.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok());
-        let host = read(header::HOST).or_else(|| request.uri().authority().map(http::uri::Authority::as_str)).unwrap_or_default();
+        let host = read(header::HOST)
+            .or_else(|| request.uri().authority().map(http::uri::Authority::as_str))
+            .unwrap_or_default();
         let host = host.strip_suffix(if self.is_secure { ":443" } else { ":80" }).unwrap_or(host);
         // The usual proxy settings drop the port.
         let is_own = |own: &str| {
@@ -39,7 +43,8 @@ impl Site {
         // Another name that leads to this address may belong to somebody else's pages.
         if !self.origin.split_once("://").is_some_and(|(_, own)| is_own(own)) {
             let message = format!(
-                "This dashboard is served only at {}, but the request has Host: {host:.100}. A proxy must forward that header.",
+                "This dashboard is served only at {}, but the request has Host: {host:.100}. A proxy must forward \
+                 that header.",
                 self.origin
             );
             return Err(Problem::new(ErrorKind::Denied, message));
@@ -59,7 +64,8 @@ impl Site {
         if self.is_secure { String::new() } else { format!("/s/{}", types::to_hex(&OsEntropy::bytes::<12>())) }
     }
 
-    /// Browsers send the cookie with the longest path first, so one that another port has set for `/` cannot take its place.
+    /// Browsers send the cookie with the longest path first, so one that another port has set for `/` cannot take its
+    /// place.
     pub(crate) fn read_cookie<'a>(&self, headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
         let prefix = format!("{}{name}=", if self.is_secure { "__Host-" } else { "" });
         let lines = headers.get_all(header::COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
@@ -67,11 +73,21 @@ impl Site {
     }
 
     /// Without `seconds`, the cookie ends when the browser closes.
-    pub(crate) fn set_cookie(&self, response: &mut Response, base: &str, name: &str, value: &str, seconds: Option<u64>) {
-        // Safari drops secure cookies on plain loopback. With `Strict`, a link from another site would arrive signed out.
+    pub(crate) fn set_cookie(
+        &self,
+        response: &mut Response,
+        base: &str,
+        name: &str,
+        value: &str,
+        seconds: Option<u64>,
+    ) {
+        // Safari drops secure cookies on plain loopback. With `Strict`, a link from another site would arrive signed
+        // out.
         let (prefix, secure) = if self.is_secure { ("__Host-", "; Secure") } else { ("", "") };
         let end = seconds.map(|seconds| format!("; Max-Age={seconds}")).unwrap_or_default();
-        if let Ok(cookie) = HeaderValue::try_from(format!("{prefix}{name}={value}; Path={base}/; HttpOnly; SameSite=Lax{secure}{end}")) {
+        if let Ok(cookie) =
+            HeaderValue::try_from(format!("{prefix}{name}={value}; Path={base}/; HttpOnly; SameSite=Lax{secure}{end}"))
+        {
             response.headers_mut().append(header::SET_COOKIE, cookie);
         }
     }

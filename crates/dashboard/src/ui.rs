@@ -1,4 +1,5 @@
-//! The parts that pages are made of. `assets/style.css` gives them their looks, and `assets/script.js` acts on their `data-` attributes.
+//! The parts that pages are made of. `assets/style.css` gives them their looks, and `assets/script.js` acts on their
+//! `data-` attributes.
 
 pub(crate) mod command_template;
 pub(crate) mod form;
@@ -66,8 +67,8 @@ pub(crate) fn card(title: &str, actions: Markup, body: Markup) -> Markup {
     html! { section.card { header { h2 { (title) } div.actions { (actions) } } (body) } }
 }
 
-/// A heading that begins with `~` belongs to a column that narrow screens leave out, and its cells have the class `wide`. An empty one
-/// belongs to the buttons of a row.
+/// A heading that begins with `~` belongs to a column that narrow screens leave out, and its cells have the class
+/// `wide`. An empty one belongs to the buttons of a row.
 pub(crate) fn table(headings: &[&str], rows: Markup) -> Markup {
     html! {
         table {

@@ -55,14 +55,21 @@ impl Cluster {
         Self::start_watched(prepared, metrics, Watchers::default(), |_| ()).await
     }
 
-    /// Starts a cluster like [`Cluster::start`], with watchers. It calls `started` with the number of running edges after each start.
-    pub async fn start_watched(prepared: Prepared, metrics: Metrics, watchers: Watchers, started: impl Fn(usize)) -> Result<Self> {
+    /// Starts a cluster like [`Cluster::start`], with watchers. It calls `started` with the number of running edges
+    /// after each start.
+    pub async fn start_watched(
+        prepared: Prepared,
+        metrics: Metrics,
+        watchers: Watchers,
+        started: impl Fn(usize),
+    ) -> Result<Self> {
         let mut options = ControlOptions::new(config::load(&prepared.control)?, metrics.clone());
         options.disk = watchers.disk.clone().unwrap_or(options.disk);
         options.observer.clone_from(&watchers.control);
         // The future that starts a node is large and would be part of many others, so it is boxed.
         let control = Box::pin(Control::start(options)).await.context("the control node did not start")?;
-        let mut cluster = Self { prepared, metrics, watchers, dashboard: None, control, relays: Vec::new(), edges: Vec::new() };
+        let mut cluster =
+            Self { prepared, metrics, watchers, dashboard: None, control, relays: Vec::new(), edges: Vec::new() };
         cluster.wait_for_control().await?;
         for number in 0..cluster.prepared.relays.len() {
             cluster.relays.push(None);
@@ -89,12 +96,14 @@ impl Cluster {
         }
     }
 
-    /// Makes a join token as an operator would, and lets the edge join with it. The token stays in a file, because the control node
-    /// recognises an interrupted join only by its token.
+    /// Makes a join token as an operator would, and lets the edge join with it. The token stays in a file, because the
+    /// control node recognises an interrupted join only by its token.
     async fn join_edge(&self, config: &EdgeConfig) -> Result<()> {
         let file = config.keys.signers.with_extension("join.token");
         if let Ok(earlier) = enrol::read_token(&file)
-            && joining::edge_with_proof(config, KeyStore::edge(config), &self.metrics, Proof::JoinToken(&earlier)).await.is_ok()
+            && joining::edge_with_proof(config, KeyStore::edge(config), &self.metrics, Proof::JoinToken(&earlier))
+                .await
+                .is_ok()
         {
             return Ok(());
         }
@@ -102,15 +111,22 @@ impl Cluster {
         let request = v1::CreateJoinTokenRequest { role: role.into(), ..Default::default() };
         let token = Zeroizing::new(self.operator(1)?.create_join_token(request).await?.token);
         runtime::write_secret_file(&file, token.as_bytes())?;
-        joining::edge_with_proof(config, KeyStore::edge(config), &self.metrics, Proof::JoinToken(&JoinToken::parse(&token)?)).await?;
+        joining::edge_with_proof(
+            config,
+            KeyStore::edge(config),
+            &self.metrics,
+            Proof::JoinToken(&JoinToken::parse(&token)?),
+        )
+        .await?;
         Ok(())
     }
 
-    /// Serves the dashboard, and returns its origin. Unless the configuration has `[dashboard]`, it is on loopback: at the usual port, or at
-    /// any other if that is taken. Call this only once.
+    /// Serves the dashboard, and returns its origin. Unless the configuration has `[dashboard]`, it is on loopback: at
+    /// the usual port, or at any other if that is taken. Call this only once.
     pub async fn open_dashboard(&mut self) -> Result<String> {
         let config: ControlConfig = config::load(&self.prepared.control)?;
-        let bind_plain = async |port| dashboard::Listener::bind(&DashboardConfig::plain((Ipv4Addr::LOCALHOST, port).into())).await;
+        let bind_plain =
+            async |port| dashboard::Listener::bind(&DashboardConfig::plain((Ipv4Addr::LOCALHOST, port).into())).await;
         let listener = match &config.dashboard {
             Some(wanted) => dashboard::Listener::bind(wanted).await?,
             None if runtime::variable("CINNABAR_ANY_PORT").is_some() => bind_plain(0).await?,
@@ -172,7 +188,9 @@ impl Cluster {
     /// The names of the edges and their sockets.
     pub fn sockets(&self) -> Result<Vec<(String, std::path::PathBuf)>> {
         (0..self.prepared.edges.len())
-            .map(|number| self.edge_config(number).map(|config| (config.node.name.to_string(), config.listen.unix.path)))
+            .map(|number| {
+                self.edge_config(number).map(|config| (config.node.name.to_string(), config.listen.unix.path))
+            })
             .collect()
     }
 
@@ -183,15 +201,17 @@ impl Cluster {
 
     /// The CA certificate as PEM text.
     pub fn ca_pem(&self) -> Result<String> {
-        let pem = runtime::read_checked_file(&self.prepared.ca).with_context(|| format!("cannot read {}", self.prepared.ca.display()))?;
+        let pem = runtime::read_checked_file(&self.prepared.ca)
+            .with_context(|| format!("cannot read {}", self.prepared.ca.display()))?;
         Ok(String::from_utf8(pem)?)
     }
 
     /// A client for the control node with the first operator's token.
     pub fn operator(&self, connections: usize) -> Result<Client> {
         let tls = Tls { ca_pem: self.ca_pem()?, ..Tls::default() };
-        let config =
-            Config::tls([self.control.address().to_string()], tls).token(Token::new(self.operator_token()?)?).connections(connections);
+        let config = Config::tls([self.control.address().to_string()], tls)
+            .token(Token::new(self.operator_token()?)?)
+            .connections(connections);
         Ok(Client::new(config)?)
     }
 

@@ -1,7 +1,9 @@
-//! The directory of a development cluster, with its keys, certificates and configuration files. They are made once and kept.
+//! The directory of a development cluster, with its keys, certificates and configuration files. They are made once and
+//! kept.
 //!
-//! `dev` runs the cluster from the same files that `cinnabar control --config` and `cinnabar edge --config` read. So a cluster that was
-//! tried in one process can be split into several. It is bootstrapped like any other cluster, and its nodes renew their own certificates.
+//! `dev` runs the cluster from the same files that `cinnabar control --config` and `cinnabar edge --config` read. So a
+//! cluster that was tried in one process can be split into several. It is bootstrapped like any other cluster, and its
+//! nodes renew their own certificates.
 
 use std::{
     cell::RefCell,
@@ -20,8 +22,8 @@ use node_admin::identity::{FIRST_NODE, bootstrap_cluster};
 use runtime::{
     OsEntropy, RealClock, RealDisk,
     config::{
-        self, Checks, ConsumerPattern, ControlConfig, EdgeConfig, EdgeListen, FileMode, LogConfig, LogFormat, PeerRule, Registered,
-        RegisteredRole, RelayConfig, TlsFiles,
+        self, Checks, ConsumerPattern, ControlConfig, EdgeConfig, EdgeListen, FileMode, LogConfig, LogFormat, PeerRule,
+        Registered, RegisteredRole, RelayConfig, TlsFiles,
     },
     tls::{PeerIdentity, first_certificate},
     write_checked_file, write_secret_file,
@@ -65,8 +67,10 @@ impl Prepared {
         let file = self.edges.first().context("the cluster has no edge")?;
         let mut edge: EdgeConfig = config::load(file)?;
         let chooser = PortChooser { ports: Ports::Usual, held: RefCell::default() };
-        let address =
-            edge.listen.vault.map_or_else(|| chooser.choose_fixed_port(SocketAddr::new(edge.listen.grpc.ip(), VAULT_PORT)), Ok)?;
+        let address = edge
+            .listen
+            .vault
+            .map_or_else(|| chooser.choose_fixed_port(SocketAddr::new(edge.listen.grpc.ip(), VAULT_PORT)), Ok)?;
         edge.listen.vault = Some(address);
         write_config(file, &edge)?;
         Ok(address)
@@ -78,8 +82,8 @@ impl Prepared {
 pub enum Ports {
     /// Takes the usual ports if they are free, or else others. They are kept.
     Usual,
-    /// Lets the system choose at each start. This is for clusters that come and go beside others. Only the ports of the control node and of
-    /// relays are chosen here, because edges have to know them.
+    /// Lets the system choose at each start. This is for clusters that come and go beside others. Only the ports of the
+    /// control node and of relays are chosen here, because edges have to know them.
     EachStart,
 }
 
@@ -88,8 +92,8 @@ pub enum Ports {
 pub enum Admission {
     /// They join with a token once the control node runs.
     JoinToken,
-    /// They get their certificates now, and the control node's configuration names them under `[[register]]`. This is for `--prepare`,
-    /// which starts no node, and for benches, which start edges faster than one address may join.
+    /// They get their certificates now, and the control node's configuration names them under `[[register]]`. This is
+    /// for `--prepare`, which starts no node, and for benches, which start edges faster than one address may join.
     Registered,
 }
 
@@ -98,8 +102,8 @@ pub fn prepare(dir: &Path, edges: u16, ports: Ports, admission: Admission) -> Re
     prepare_tree(dir, 0, edges, ports, admission)
 }
 
-/// Like [`prepare`], with nodes of the role `relay` between the control node and the edges. The edges are spread evenly over the relays.
-/// Each falls back on the next relay, and knows no control node.
+/// Like [`prepare`], with nodes of the role `relay` between the control node and the edges. The edges are spread evenly
+/// over the relays. Each falls back on the next relay, and knows no control node.
 pub fn prepare_tree(dir: &Path, relays: u16, edges: u16, ports: Ports, admission: Admission) -> Result<Prepared> {
     ensure!(relays <= RELAYS_MAX, "a development cluster supports at most {RELAYS_MAX} relays");
     RealDisk.create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
@@ -114,11 +118,21 @@ pub fn prepare_tree(dir: &Path, relays: u16, edges: u16, ports: Ports, admission
     dir.found_once(&control)?;
     dir.prolong_old_authority()?;
     control.register.clear();
-    let relays = (0..relays).map(|number| dir.prepare_relay(&mut control, number, admission)).collect::<Result<Vec<_>>>()?;
+    let relays =
+        (0..relays).map(|number| dir.prepare_relay(&mut control, number, admission)).collect::<Result<Vec<_>>>()?;
     let (relays, addresses): (Vec<_>, Vec<_>) = relays.into_iter().unzip();
-    let edges = (0..edges).map(|number| dir.prepare_edge(&mut control, number, &addresses, admission)).collect::<Result<_>>()?;
+    let edges = (0..edges)
+        .map(|number| dir.prepare_edge(&mut control, number, &addresses, admission))
+        .collect::<Result<_>>()?;
     write_config(&control_file, &control)?;
-    Ok(Prepared { account, control: control_file, relays, edges, ca: path.join(CA), operator_token: path.join(OPERATOR_TOKEN) })
+    Ok(Prepared {
+        account,
+        control: control_file,
+        relays,
+        edges,
+        ca: path.join(CA),
+        operator_token: path.join(OPERATOR_TOKEN),
+    })
 }
 
 struct Dir<'a> {
@@ -134,8 +148,8 @@ impl Dir<'_> {
         if file.exists() {
             control = config::load(file)?;
         } else {
-            // A developer's machine has only one user, so there is nobody to be fair to. The bench also needs it without limits, to measure
-            // how much a node can take.
+            // A developer's machine has only one user, so there is nobody to be fair to. The bench also needs it
+            // without limits, to measure how much a node can take.
             control.rates.writes_per_second = 0;
             control.certificates.lifetime = CERTIFICATE_LIFETIME;
             control.listen.grpc = self.chooser.choose_fixed_port(control.listen.grpc)?;
@@ -151,14 +165,16 @@ impl Dir<'_> {
         Ok(control)
     }
 
-    /// Bootstraps the cluster, and keeps in files what `cluster init` gives to the operator. The token is written last. So if there is neither
-    /// a token nor a log, this was interrupted and starts over.
+    /// Bootstraps the cluster, and keeps in files what `cluster init` gives to the operator. The token is written last.
+    /// So if there is neither a token nor a log, this was interrupted and starts over.
     fn found_once(&self, control: &ControlConfig) -> Result<()> {
         if self.path.join(OPERATOR_TOKEN).exists() || control.node.data_dir.join("raft").exists() {
             return Ok(());
         }
         let new = bootstrap_cluster(control)?;
-        let write_line = |name: &str, text: &str| write_secret_file(&self.path.join(name), format!("{}\n", text.trim_end()).as_bytes());
+        let write_line = |name: &str, text: &str| {
+            write_secret_file(&self.path.join(name), format!("{}\n", text.trim_end()).as_bytes())
+        };
         write_line(CA_KEY, &pem::encode(&pem::Pem::new("PRIVATE KEY", new.bootstrap.authority_key.as_slice())))?;
         write_line("keys/signers", &new.signers.to_string())?;
         write_line("keys/recovery.key", new.recovery.text().expose())?;
@@ -166,8 +182,8 @@ impl Dir<'_> {
         Ok(write_line(OPERATOR_TOKEN, new.operator.text().expose())?)
     }
 
-    /// Older versions made the CA's certificate for 90 days, after which curl and Node reject it. This signs it again with the same key.
-    /// Only those versions wrote the file without a checksum in its first line.
+    /// Older versions made the CA's certificate for 90 days, after which curl and Node reject it. This signs it again
+    /// with the same key. Only those versions wrote the file without a checksum in its first line.
     fn prolong_old_authority(&self) -> Result<()> {
         let file = self.path.join(CA);
         if std::fs::read(&file).is_ok_and(|text| text.starts_with(b"-----BEGIN")) {
@@ -188,9 +204,17 @@ impl Dir<'_> {
     }
 
     /// Writes the configuration of a relay, and returns its file and the address at which edges reach it.
-    fn prepare_relay(&self, control: &mut ControlConfig, number: u16, admission: Admission) -> Result<(PathBuf, SocketAddr)> {
+    fn prepare_relay(
+        &self,
+        control: &mut ControlConfig,
+        number: u16,
+        admission: Admission,
+    ) -> Result<(PathBuf, SocketAddr)> {
         let name = format!("relay-{}", number + 1);
-        let usual = SocketAddr::new(RelayConfig::LOCAL.ip(), RelayConfig::LOCAL.port() + number * PORTS_PER_EDGE + RELAY_PORT_SHIFT);
+        let usual = SocketAddr::new(
+            RelayConfig::LOCAL.ip(),
+            RelayConfig::LOCAL.port() + number * PORTS_PER_EDGE + RELAY_PORT_SHIFT,
+        );
         let mut node = self.configure_edge(&name, SocketAddr::new(usual.ip(), usual.port() + 1))?;
         let listen = match &node.relay {
             Some(relay) => relay.listen,
@@ -202,10 +226,18 @@ impl Dir<'_> {
     }
 
     /// Writes the configuration of an edge, and returns its file.
-    fn prepare_edge(&self, control: &mut ControlConfig, number: u16, relays: &[SocketAddr], admission: Admission) -> Result<PathBuf> {
+    fn prepare_edge(
+        &self,
+        control: &mut ControlConfig,
+        number: u16,
+        relays: &[SocketAddr],
+        admission: Admission,
+    ) -> Result<PathBuf> {
         let usual = EdgeListen::default().grpc;
-        let mut edge =
-            self.configure_edge(&format!("edge-{}", number + 1), SocketAddr::new(usual.ip(), usual.port() + number * PORTS_PER_EDGE))?;
+        let mut edge = self.configure_edge(
+            &format!("edge-{}", number + 1),
+            SocketAddr::new(usual.ip(), usual.port() + number * PORTS_PER_EDGE),
+        )?;
         let own = relays.iter().cycle().skip(usize::from(number)).take(relays.len().min(2));
         edge.control.relays = own.map(|relay| (*relay).into()).collect();
         edge.control.endpoints = Vec::from_iter(relays.is_empty().then(|| control.listen.grpc.into()));
@@ -219,7 +251,8 @@ impl Dir<'_> {
         self.admit(control, edge, NodeId::new(FIRST_EDGE + u64::from(number)), admission)
     }
 
-    /// Returns the settings that edges and relays share. A new node listens at `usual`, and answers probes at the next port.
+    /// Returns the settings that edges and relays share. A new node listens at `usual`, and answers probes at the next
+    /// port.
     fn configure_edge(&self, name: &str, usual: SocketAddr) -> Result<EdgeConfig> {
         let file = self.path.join(format!("{name}.toml"));
         let mut edge = EdgeConfig { log: quiet_log(), ..EdgeConfig::default() };
@@ -241,7 +274,13 @@ impl Dir<'_> {
     }
 
     /// Registers an edge or relay as number `id`, unless it joins. Then writes its configuration, and returns the file.
-    fn admit(&self, control: &mut ControlConfig, mut edge: EdgeConfig, id: NodeId, admission: Admission) -> Result<PathBuf> {
+    fn admit(
+        &self,
+        control: &mut ControlConfig,
+        mut edge: EdgeConfig,
+        id: NodeId,
+        admission: Admission,
+    ) -> Result<PathBuf> {
         let file = self.path.join(format!("{}.toml", edge.node.name));
         // A node that has a key keeps the way in which it was admitted.
         let registered = self.tls_files(&format!("node-{id}"), CA);
@@ -272,12 +311,17 @@ impl Dir<'_> {
         }
         let name = edge.node.name.clone();
         let certificate = edge.tls.cert.clone();
-        let (role, envelope_key) = if edge.only_relays() { (RegisteredRole::Relay, None) } else { (RegisteredRole::Edge, Some(public)) };
+        let (role, envelope_key) =
+            if edge.only_relays() { (RegisteredRole::Relay, None) } else { (RegisteredRole::Edge, Some(public)) };
         Ok(Registered { id, name, role, certificate, envelope_key })
     }
 
     fn tls_files(&self, stem: &str, ca: &str) -> TlsFiles {
-        TlsFiles { cert: self.path.join(format!("tls/{stem}.pem")), key: self.path.join(format!("tls/{stem}.key")), ca: self.path.join(ca) }
+        TlsFiles {
+            cert: self.path.join(format!("tls/{stem}.pem")),
+            key: self.path.join(format!("tls/{stem}.key")),
+            ca: self.path.join(ca),
+        }
     }
 }
 
@@ -285,10 +329,14 @@ fn quiet_log() -> LogConfig {
     LogConfig { format: LogFormat::Pretty, filter: "warn".to_owned() }
 }
 
-/// Reads an id from its file, or chooses one if there is no file. A corrupt file is an error. A new id would make another cluster.
+/// Reads an id from its file, or chooses one if there is no file. A corrupt file is an error. A new id would make
+/// another cluster.
 fn read_or_make_id<T: FromStr<Err = ParseIdError> + Display>(path: &Path, make: impl FnOnce() -> T) -> Result<T> {
     match std::fs::read_to_string(path) {
-        Ok(text) => text.trim().parse().with_context(|| format!("{} is corrupt: move the directory away to start over", path.display())),
+        Ok(text) => text
+            .trim()
+            .parse()
+            .with_context(|| format!("{} is corrupt: move the directory away to start over", path.display())),
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let id = make();
             write_secret_file(path, format!("{id}\n").as_bytes())?;
@@ -313,7 +361,8 @@ impl PortChooser {
         }
     }
 
-    /// Returns the usual port if it is wanted and free, or else one that the system chooses. It is kept in the configuration file.
+    /// Returns the usual port if it is wanted and free, or else one that the system chooses. It is kept in the
+    /// configuration file.
     fn choose_fixed_port(&self, usual: SocketAddr) -> Result<SocketAddr> {
         let listen = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
         // Tests prepare several clusters at once, and these would fight over the usual ports.

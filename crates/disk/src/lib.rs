@@ -1,7 +1,7 @@
 //! File system access with permissions suitable for a secret store.
 //!
-//! [`RealDisk`] implements [`seams::Disk`] on `std::fs`. Commands and clients write to user directories with [`replace_file`] and
-//! [`start_file`].
+//! [`RealDisk`] implements [`seams::Disk`] on `std::fs`. Commands and clients write to user directories with
+//! [`replace_file`] and [`start_file`].
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -20,8 +20,8 @@ pub const DIR_MODE: u32 = 0o700;
 /// The mode of new files. Only the owner has access.
 const FILE_MODE: u32 = 0o600;
 
-/// The files and directories of the machine. New directories get mode 0700, and new files 0600. The name of a new directory is durable at once.
-/// Symbolic links are followed, because a data directory may be one.
+/// The files and directories of the machine. New directories get mode 0700, and new files 0600. The name of a new
+/// directory is durable at once. Symbolic links are followed, because a data directory may be one.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
@@ -35,7 +35,9 @@ impl Disk for RealDisk {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let entries = fs::read_dir(dir).map_err(|error| name_operation("list", dir, &error))?;
-        let mut names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect::<io::Result<Vec<_>>>()?;
+        let mut names = entries
+            .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+            .collect::<io::Result<Vec<_>>>()?;
         names.sort();
         Ok(names)
     }
@@ -47,10 +49,11 @@ impl Disk for RealDisk {
             .mode(DIR_MODE)
             .create(dir)
             .map_err(|error| name_operation("create directory", dir, &error))?;
-        // Sync the parent of each new directory. Without that, a power loss could remove the directory together with files in it that were
-        // synced.
+        // Sync the parent of each new directory. Without that, a power loss could remove the directory together with
+        // files in it that were synced.
         let mut parents = fresh.iter().filter_map(|made| made.parent());
-        parents.try_for_each(|parent| self.sync_dir(if parent.as_os_str().is_empty() { Path::new(".") } else { parent }))
+        parents
+            .try_for_each(|parent| self.sync_dir(if parent.as_os_str().is_empty() { Path::new(".") } else { parent }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -78,7 +81,8 @@ pub fn start_file(path: &Path) -> io::Result<PendingFile> {
     PendingFile::create(&RealDisk, path)
 }
 
-/// Replaces a file in one step. Several processes may do that at once, and the last one wins. Without `access`, only this user can read it.
+/// Replaces a file in one step. Several processes may do that at once, and the last one wins. Without `access`, only
+/// this user can read it.
 pub fn replace_file(path: &Path, bytes: &[u8], access: Option<FileAccess>) -> io::Result<()> {
     let mut beside = path.as_os_str().to_owned();
     beside.push(format!(".{}", std::process::id()));

@@ -17,7 +17,9 @@ const ROLLOUTS_SHOWN: usize = 2;
 pub fn parse_past_time(text: &str) -> Result<u64, String> {
     let time = match humantime::parse_duration(text) {
         Ok(ago) => RealClock::wall_millis().saturating_sub(to_millis(ago)),
-        Err(_) => runtime::parse_time(text).map_err(|error| format!("{error}. It also accepts an age, such as 2h"))?.get(),
+        Err(_) => {
+            runtime::parse_time(text).map_err(|error| format!("{error}. It also accepts an age, such as 2h"))?.get()
+        }
     };
     // In a filter, 0 means that there is no limit.
     Ok(time.max(1))
@@ -27,7 +29,9 @@ pub fn parse_past_time(text: &str) -> Result<u64, String> {
 pub fn find_shared_names(entries: &[AuditEntryLine]) -> BTreeSet<&str> {
     let mut tokens = BTreeMap::new();
     let mut shared = BTreeSet::new();
-    for principal in entries.iter().flat_map(|entry| entry.calls.iter().map(|call| &call.principal).chain([&entry.principal])) {
+    for principal in
+        entries.iter().flat_map(|entry| entry.calls.iter().map(|call| &call.principal).chain([&entry.principal]))
+    {
         if let Some(name) = principal.name.as_deref()
             && *tokens.entry(name).or_insert(&principal.token_id) != &principal.token_id
         {
@@ -37,9 +41,11 @@ pub fn find_shared_names(entries: &[AuditEntryLine]) -> BTreeSet<&str> {
     shared
 }
 
-/// Names a caller so that nobody passes for another one. The beginning of the token's id follows where a name alone could mislead.
+/// Names a caller so that nobody passes for another one. The beginning of the token's id follows where a name alone
+/// could mislead.
 pub fn describe_caller(principal: &AuditPrincipalLine, shared: &BTreeSet<&str>) -> String {
-    let is_misleading = |name: &str| shared.contains(name) || types::PrincipalName::new(name).is_ok_and(|name| name.is_of_system());
+    let is_misleading =
+        |name: &str| shared.contains(name) || types::PrincipalName::new(name).is_ok_and(|name| name.is_of_system());
     match (principal.name.as_deref(), principal.kind.as_str()) {
         (Some(name), _) if is_misleading(name) => {
             let id = principal.token_id.as_deref().unwrap_or_default();
@@ -68,7 +74,8 @@ fn describe_object(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> String {
         return join_first(&entry.calls.iter().map(describe).collect::<Vec<_>>(), CALLS_SHOWN);
     }
     if let Some(issuer) = &target.issuer {
-        let named = target.rule.as_ref().map_or_else(|| format!("issuer {issuer}"), |rule| format!("rule {issuer}/{rule}"));
+        let named =
+            target.rule.as_ref().map_or_else(|| format!("issuer {issuer}"), |rule| format!("rule {issuer}/{rule}"));
         let node = (target.node != 0).then(|| format!("node:{}", target.node));
         let given = target.member.clone().or_else(|| target.consumer.clone()).or(node);
         return given.map_or_else(|| named.clone(), |given| format!("{named}: {given}"));
@@ -82,8 +89,12 @@ fn describe_object(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> String {
             let named = target.store_name.as_ref().zip(target.secret_names.get(place).filter(|name| !name.is_empty()));
             named.map_or_else(|| id.clone(), |(store, name)| format!("{store}/{name}"))
         };
-        let source =
-            target.source_store_name.as_ref().or(target.source_store_id.as_ref()).map(|store| format!(" from {store}")).unwrap_or_default();
+        let source = target
+            .source_store_name
+            .as_ref()
+            .or(target.source_store_id.as_ref())
+            .map(|store| format!(" from {store}"))
+            .unwrap_or_default();
         let step = target.rotation.as_ref().map(|step| format!(": {step}")).unwrap_or_default();
         return format!(
             "secret {}{source}{step}",
@@ -93,7 +104,8 @@ fn describe_object(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> String {
     let token = target.token_id.as_ref().map(|token| format!("token {token}{}", describe_rights(target)));
     let member = target.member.as_ref().map(|member| format!("{member}{}", describe_rights(target)));
     let store = target.store_name.as_ref().or(target.store_id.as_ref()).map(|store| format!("store {store}"));
-    let account = target.account_name.as_ref().or(target.account_id.as_ref()).map(|account| format!("account {account}"));
+    let account =
+        target.account_name.as_ref().or(target.account_id.as_ref()).map(|account| format!("account {account}"));
     let domains = (!target.domains.is_empty()).then(|| format!("key domain {}", target.domains.join(", ")));
     match (node.or(token).or(member).or(store).or(account).or_else(|| target.token_name.clone()), domains) {
         (Some(named), Some(domains)) => format!("{named}: {domains}"),

@@ -30,7 +30,9 @@ pub fn describe_result(rule: &v1::Rule) -> String {
             let member = login.member.clone().unwrap_or_default();
             format!("member {}{} for {}", member.name, of(&member.account), format_duration(login.lifetime_ms))
         }
-        Some(Gives::Consumer(consumer)) => format!("{}{}", format_consumer(consumer.kind, &consumer.name), of(&consumer.account)),
+        Some(Gives::Consumer(consumer)) => {
+            format!("{}{}", format_consumer(consumer.kind, &consumer.name), of(&consumer.account))
+        }
         Some(Gives::Admission(admission)) if admission.domains.is_empty() => "an edge".to_owned(),
         Some(Gives::Admission(admission)) => format!("an edge with {}", admission.domains.join(",")),
         None => "unknown (not supported by this version)".to_owned(),

@@ -1,5 +1,5 @@
-//! Formats API fields for display and parses user input into them. The CLI and the dashboard share this crate to keep their wording
-//! consistent.
+//! Formats API fields for display and parses user input into them. The CLI and the dashboard share this crate to keep
+//! their wording consistent.
 
 pub mod audit;
 pub mod holders;
@@ -22,11 +22,15 @@ pub fn describe_exclusion(exclusion: &v1::ScopeExclusion) -> String {
     let v1::ScopeExclusion { store_name: store, scope, store_scopes, total, inheriting, own } = exclusion;
     let mut text = match total {
         0 => format!("store {store} lacks the scope {scope}, so its new secrets will be excluded"),
-        _ => format!("{} of {total} secrets in {store} are excluded because they lack the scope {scope}", inheriting + own),
+        _ => format!(
+            "{} of {total} secrets in {store} are excluded because they lack the scope {scope}",
+            inheriting + own
+        ),
     };
     if *inheriting > 0 || *total == 0 {
         let scopes = [store_scopes.as_slice(), std::slice::from_ref(scope)].concat().join(",");
-        text += &format!(". To allow all that inherit the store's scopes: `cinnabar store edit {store} --scope {scopes}`");
+        text +=
+            &format!(". To allow all that inherit the store's scopes: `cinnabar store edit {store} --scope {scopes}`");
     }
     text + &format!(". To allow one: `cinnabar secret edit {store}/NAME --add-scope {scope}`")
 }
@@ -100,8 +104,8 @@ pub fn generate_value(length: usize) -> Zeroizing<Vec<u8>> {
     let mut value = Zeroizing::new(Vec::with_capacity(length));
     while value.len() < length {
         let [byte] = OsEntropy::bytes();
-        // Six bits choose one of 62 characters. Two of the 64 numbers choose none, and the loop draws again, so that all characters are
-        // equally likely.
+        // Six bits choose one of 62 characters. Two of the 64 numbers choose none, and the loop draws again, so that
+        // all characters are equally likely.
         value.extend(GENERATED.get(usize::from(byte >> 2)));
     }
     value
@@ -111,8 +115,8 @@ pub fn generate_value(length: usize) -> Zeroizing<Vec<u8>> {
 pub fn describe_excess(quota: &v1::Quota, fresh: usize, longest: usize) -> Option<String> {
     if fresh > 0 && quota.secrets.saturating_add(fresh as u64) > quota.secrets_max {
         return Some(format!(
-            "the file adds {fresh} secrets, and the account already has {} (limit {}). Delete some, or raise the limit with `cinnabar \
-             quota set --secrets`",
+            "the file adds {fresh} secrets, and the account already has {} (limit {}). Delete some, or raise the \
+             limit with `cinnabar quota set --secrets`",
             quota.secrets, quota.secrets_max
         ));
     }

@@ -43,7 +43,12 @@ pub fn describe_edges(rollout: &v1::Rollout) -> String {
         0 => String::new(),
         failed => format!(", {failed} failed"),
     };
-    format!("{} of {} edges, {} healthy{failed}", add_up(|stage| stage.edges), rollout.edges, add_up(|stage| stage.healthy))
+    format!(
+        "{} of {} edges, {} healthy{failed}",
+        add_up(|stage| stage.edges),
+        rollout.edges,
+        add_up(|stage| stage.healthy)
+    )
 }
 
 /// Names the first secret, as in `default/DB and others`.
@@ -55,7 +60,8 @@ pub fn name_secrets(rollout: &v1::Rollout) -> String {
 /// Names the secrets that lack evidence, as in `DB (worker/pay), API_KEY (no known reader)`.
 pub fn describe_untried(rollout: &v1::Rollout) -> Option<String> {
     let describe = |secret: &v1::RolloutSecret| {
-        let readers = if secret.untried_by.is_empty() { "no known reader".to_owned() } else { secret.untried_by.join(", ") };
+        let readers =
+            if secret.untried_by.is_empty() { "no known reader".to_owned() } else { secret.untried_by.join(", ") };
         (secret.untried && !rollout.gathering).then(|| format!("{} ({readers})", secret.name))
     };
     rollout.secrets.iter().filter_map(describe).reduce(|all, next| format!("{all}, {next}"))

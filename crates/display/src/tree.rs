@@ -37,7 +37,8 @@ pub struct Below {
 #[derive(Clone, Copy, Debug)]
 pub struct Branch<'a> {
     pub node: &'a FleetNode,
-    /// The index of its upstream in the same list. Control nodes have none, and neither has a node whose upstream is not known.
+    /// The index of its upstream in the same list. Control nodes have none, and neither has a node whose upstream is
+    /// not known.
     pub parent: Option<usize>,
     pub depth: usize,
     pub below: Below,
@@ -50,10 +51,13 @@ impl Branch<'_> {
     }
 }
 
-/// Lists every node once, each one before the nodes that follow it. Control nodes come first, and then those without a known upstream.
+/// Lists every node once, each one before the nodes that follow it. Control nodes come first, and then those without a
+/// known upstream.
 pub fn arrange(nodes: &[FleetNode]) -> Vec<Branch<'_>> {
     let mut sorted: Vec<&FleetNode> = nodes.iter().collect();
-    sorted.sort_by_key(|&node| (node.role() != NodeRole::Control, node.role() == NodeRole::Edge, node.node_name.len(), &node.node_name));
+    sorted.sort_by_key(|&node| {
+        (node.role() != NodeRole::Control, node.role() == NodeRole::Edge, node.node_name.len(), &node.node_name)
+    });
     let ids: BTreeMap<&str, u64> = nodes.iter().map(|node| (node.node_name.as_str(), node.node_id)).collect();
     let known: BTreeSet<u64> = nodes.iter().map(|node| node.node_id).collect();
     let find_upstream = |node: &FleetNode| match node.upstream_id {
@@ -74,7 +78,9 @@ pub fn arrange(nodes: &[FleetNode]) -> Vec<Branch<'_>> {
         while let Some((node, parent)) = waiting.pop() {
             if placed.insert(node.node_id) {
                 let own = Some(tree.len());
-                waiting.extend(followers.get(&Some(node.node_id)).into_iter().flatten().rev().map(|&follower| (follower, own)));
+                waiting.extend(
+                    followers.get(&Some(node.node_id)).into_iter().flatten().rev().map(|&follower| (follower, own)),
+                );
                 let depth = parent.map_or(0, |parent: usize| tree[parent].depth + 1);
                 tree.push(Branch { node, parent, depth, below: Below::default() });
             }
@@ -92,14 +98,17 @@ fn count_below(tree: &mut [Branch<'_>]) {
         sum.nodes += below.nodes + 1;
         sum.behind += below.behind + u64::from(pace == Pace::Behind);
         sum.silent += below.silent + u64::from(pace == Pace::Silent);
-        sum.lag_revisions_max = sum.lag_revisions_max.max(below.lag_revisions_max).max(node.lag_revisions.filter(|_| pace != Pace::Silent));
+        sum.lag_revisions_max =
+            sum.lag_revisions_max.max(below.lag_revisions_max).max(node.lag_revisions.filter(|_| pace != Pace::Silent));
     }
 }
 
 /// Describes the nodes below one node, such as `100 nodes, 2 behind, 1 silent`.
 pub fn describe_below(below: Below) -> String {
     let mut text = format!("{} {}", below.nodes, if below.nodes == 1 { "node" } else { "nodes" });
-    for (count, what) in [(below.behind, "behind"), (below.silent, "silent")].into_iter().filter(|(count, _)| *count > 0) {
+    for (count, what) in
+        [(below.behind, "behind"), (below.silent, "silent")].into_iter().filter(|(count, _)| *count > 0)
+    {
         text.push_str(&format!(", {count} {what}"));
     }
     text
@@ -107,8 +116,9 @@ pub fn describe_below(below: Below) -> String {
 
 /// Says behind which relays edges lack a change, such as `100 behind relay-2 (silent)`. It names at most `most` relays.
 pub fn describe_missing(relays: &[MissingBehindRelay], most: usize) -> String {
-    let describe =
-        |relay: &MissingBehindRelay| format!("{} behind {}{}", relay.edges, relay.relay, if relay.silent { " (silent)" } else { "" });
+    let describe = |relay: &MissingBehindRelay| {
+        format!("{} behind {}{}", relay.edges, relay.relay, if relay.silent { " (silent)" } else { "" })
+    };
     let named = relays.iter().take(most).map(describe).collect::<Vec<_>>().join(", ");
     if relays.len() > most { format!("{named}, and more behind other relays") } else { named }
 }

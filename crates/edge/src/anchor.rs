@@ -1,7 +1,9 @@
-//! The anchor is what an edge believes before it has heard anything: a signer set of the generation in which it joined, pinned by its hash.
+//! The anchor is what an edge believes before it has heard anything: a signer set of the generation in which it joined,
+//! pinned by its hash.
 //!
-//! The edge reads it from the file `keys.signers`, which has one of these forms. All of them come from a control node. When a node joins by
-//! itself, it writes the file with `runtime::write_checked_file`, which puts a checksum before the content.
+//! The edge reads it from the file `keys.signers`, which has one of these forms. All of them come from a control node.
+//! When a node joins by itself, it writes the file with `runtime::write_checked_file`, which puts a checksum before the
+//! content.
 //!
 //! ```text
 //! 64 hex digits                         the set's hash, as a join token carries it
@@ -20,11 +22,13 @@ use types::{ClusterId, Hash};
 use crate::EdgeError;
 
 pub fn load_anchor(path: &Path, cluster: ClusterId) -> Result<Anchor, EdgeError> {
-    let bytes = runtime::read_checked_file(path).map_err(EdgeError::disk("read the initial signer set (keys.signers)", path))?;
+    let bytes = runtime::read_checked_file(path)
+        .map_err(EdgeError::disk("read the initial signer set (keys.signers)", path))?;
     if let Some(anchor) = std::str::from_utf8(&bytes).ok().and_then(parse_hex) {
         return Ok(anchor);
     }
-    let set = SignerSetRecord::decode(&bytes).map_err(|error| EdgeError::Signers { path: path.to_owned(), detail: error.to_string() })?;
+    let set = SignerSetRecord::decode(&bytes)
+        .map_err(|error| EdgeError::Signers { path: path.to_owned(), detail: error.to_string() })?;
     Ok(Anchor::from_signer_set(cluster, &set))
 }
 

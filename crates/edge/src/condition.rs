@@ -18,7 +18,8 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Free space changes all the time, so it is reported only this often. The wall clock counts, so that a step of it is reported at once.
+/// Free space changes all the time, so it is reported only this often. The wall clock counts, so that a step of it is
+/// reported at once.
 const REPEAT_INTERVAL_MS: u64 = 30_000;
 /// After a restart, the age is high until the first checkpoint arrives.
 const STALE_AFTER_LOOKS: u32 = 3;
@@ -34,7 +35,13 @@ pub(crate) struct ConditionWatch {
 
 impl ConditionWatch {
     pub(crate) fn measure(&self) -> NodeCondition {
-        enrol::measure_condition(&self.data, &self.join, &self.tls, &self.source.entrance, !self.source.read_status().keeping)
+        enrol::measure_condition(
+            &self.data,
+            &self.join,
+            &self.tls,
+            &self.source.entrance,
+            !self.source.read_status().keeping,
+        )
     }
 
     /// Says why lookups fail here. An edge without a copy is reported as behind instead.
@@ -47,7 +54,8 @@ impl ConditionWatch {
         }
     }
 
-    /// Keeps `reports` up to date until `stop` is cancelled. The follower is told only of changes that matter, and twice a minute.
+    /// Keeps `reports` up to date until `stop` is cancelled. The follower is told only of changes that matter, and
+    /// twice a minute.
     pub(crate) async fn run(self: Arc<Self>, reports: watch::Sender<NodeCondition>, stop: CancellationToken) {
         let clock = Arc::clone(self.source.lookup.serving().clock());
         let mut told = clock.wall().get();

@@ -1,7 +1,8 @@
 //! Opens the edge's stream to a relay or a control node.
 //!
-//! Each dial opens a new connection. So a renewed certificate is used at once, and a broken connection is never used again. The TLS
-//! handshake chooses the transport: frames, or gRPC if the server is an older control node (`dial/grpc.rs`).
+//! Each dial opens a new connection. So a renewed certificate is used at once, and a broken connection is never used
+//! again. The TLS handshake chooses the transport: frames, or gRPC if the server is an older control node
+//! (`dial/grpc.rs`).
 
 mod grpc;
 
@@ -25,8 +26,8 @@ use seams::{Dial, DialError, Link, LinkClosed, RecvHalf};
 use types::NodeId;
 use wire::internal::{RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message};
 
-/// Connecting and the handshake take two round trips, so this is enough for the other side of the earth. It doubles whenever a server has
-/// missed it, because many edges that come at once may keep a healthy server busy for longer.
+/// Connecting and the handshake take two round trips, so this is enough for the other side of the earth. It doubles
+/// whenever a server has missed it, because many edges that come at once may keep a healthy server busy for longer.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The doubled time ends here. An edge with only one upstream waits this long from the start.
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
@@ -81,7 +82,8 @@ impl Upstreams {
         }
     }
 
-    /// Lists the addresses for a call to a control node. The upstream whose feed works comes first. A relay passes the call on.
+    /// Lists the addresses for a call to a control node. The upstream whose feed works comes first. A relay passes the
+    /// call on.
     pub(crate) fn list_for_calls(&self) -> Vec<HostPort> {
         let mut addresses = self.0.addresses.lock().clone();
         if let Some(until_working) = addresses.get_mut(..=self.0.working.load(Ordering::Relaxed)) {
@@ -119,29 +121,45 @@ impl FeedDial {
         let Some(to) = &address else {
             return Err(DialError { peer: "nobody".to_owned(), source: "no such upstream is configured".into() });
         };
-        let stream = self.connect(peer, to).await.map_err(|error| DialError { peer: to.to_string(), source: error.into() })?;
+        let stream =
+            self.connect(peer, to).await.map_err(|error| DialError { peer: to.to_string(), source: error.into() })?;
         let session = stream.get_ref().1;
-        let server = session.peer_certificates().and_then(|chain| PeerCertificate::read(chain.first()?).ok()?.identity.node());
+        let server =
+            session.peer_certificates().and_then(|chain| PeerCertificate::read(chain.first()?).ok()?.identity.node());
         let link = if session.alpn_protocol() == Some(ALPN_FEED) {
             feed::subscribe_in_frames(stream, to.to_string(), Arc::new(RealClock::new()))
         } else {
             grpc::subscribe(stream, to)
         };
-        Ok(Link { receiver: Box::new(Watched { receiver: link.receiver, upstreams: self.upstreams.clone(), peer, server }), ..link })
+        Ok(Link {
+            receiver: Box::new(Watched { receiver: link.receiver, upstreams: self.upstreams.clone(), peer, server }),
+            ..link
+        })
     }
 
     async fn connect(&self, peer: usize, to: &HostPort) -> Result<ClientTlsStream, ConnectError> {
         let tls = if peer < self.relays() { &self.relay_tls } else { &self.control_tls };
         let timeouts = self.timeouts.lock().get(&peer).map_or(0, |count| *count.min(&2));
-        let limit = if self.peers() == 1 { CONNECT_TIMEOUT_MAX } else { (CONNECT_TIMEOUT * (1 << timeouts)).min(CONNECT_TIMEOUT_MAX) };
+        let limit = if self.peers() == 1 {
+            CONNECT_TIMEOUT_MAX
+        } else {
+            (CONNECT_TIMEOUT * (1 << timeouts)).min(CONNECT_TIMEOUT_MAX)
+        };
         let connected = tls.connect_for_feed(to, limit).await;
-        self.timeouts.lock().insert(peer, if matches!(connected, Err(ConnectError::Timeout { .. })) { timeouts + 1 } else { 0 });
-        // An edge of an older release names a relay's port as a control node's. It must keep its feed when it is upgraded.
+        self.timeouts
+            .lock()
+            .insert(peer, if matches!(connected, Err(ConnectError::Timeout { .. })) { timeouts + 1 } else { 0 });
+        // An edge of an older release names a relay's port as a control node's. It must keep its feed when it is
+        // upgraded.
         if peer >= self.relays()
             && matches!(connected, Err(ConnectError::Handshake { .. }))
             && let Ok(tunnel) = tls.connect(to).await
         {
-            tracing::warn!(%to, "this address appears to be a relay, so replication is being tunnelled: move it from control.endpoints to control.relays");
+            tracing::warn!(
+                %to,
+                "this address appears to be a relay, so replication is being tunnelled: move it from \
+                 control.endpoints to control.relays"
+            );
             return Ok(tunnel);
         }
         connected
@@ -183,12 +201,17 @@ impl RecvHalf<SubscribeDown> for Watched {
                 // The edge signs this number as its place in the tree.
                 Some(Message::Welcome(welcome)) if self.server != Some(NodeId::new(welcome.node)) => {
                     return Err(LinkClosed {
-                        reason: format!("the server claims to be node {}, but its certificate does not match", welcome.node),
+                        reason: format!(
+                            "the server claims to be node {}, but its certificate does not match",
+                            welcome.node
+                        ),
                     });
                 }
                 Some(Message::Welcome(_)) => self.upstreams.probe().is_wanted.store(true, Ordering::Relaxed),
                 Some(Message::Checkpoint(_)) => self.upstreams.0.working.store(self.peer, Ordering::Relaxed),
-                Some(Message::Refused(rejected)) if matches!(rejected.kind(), RefusedKind::Expired | RefusedKind::NotRegistered) => {
+                Some(Message::Refused(rejected))
+                    if matches!(rejected.kind(), RefusedKind::Expired | RefusedKind::NotRegistered) =>
+                {
                     self.upstreams.0.doubted.store(true, Ordering::Relaxed);
                 }
                 _ => {}

@@ -1,6 +1,8 @@
-//! Adds the cluster's current control nodes to the configured ones, so that growing or replacing the control plane needs no edit here.
+//! Adds the cluster's current control nodes to the configured ones, so that growing or replacing the control plane
+//! needs no edit here.
 //!
-//! The addresses come from the signed state. They only say where to dial: each server is still checked against the registry.
+//! The addresses come from the signed state. They only say where to dial: each server is still checked against the
+//! registry.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -44,7 +46,9 @@ fn list_control_nodes(state: &Propagated) -> Result<Peers, RecordError> {
     let mut peers = Vec::new();
     for node in state.signer_set()?.into_iter().flat_map(|set| set.keys).map(|signer| signer.node) {
         let record = state.node(node)?.filter(|record| record.is_active_control());
-        peers.extend(record.and_then(|record| Some(Peer { node, address: record.address?, public_key: record.public_key })));
+        peers.extend(
+            record.and_then(|record| Some(Peer { node, address: record.address?, public_key: record.public_key })),
+        );
     }
     Ok(Peers(peers))
 }

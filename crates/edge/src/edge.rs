@@ -70,23 +70,26 @@ pub struct Edge {
 }
 
 impl Edge {
-    /// Binds the sockets, recovers the last good state from disk, opens the listeners, and begins to follow the control plane. When it
-    /// returns, the edge serves that state, with or without a control plane. Call it on a tokio runtime; the edge runs its tasks there.
+    /// Binds the sockets, recovers the last good state from disk, opens the listeners, and begins to follow the control
+    /// plane. When it returns, the edge serves that state, with or without a control plane. Call it on a tokio runtime;
+    /// the edge runs its tasks there.
     ///
     /// # Errors
     /// [`EdgeError`] if a key, a certificate, an address or the data directory cannot be used.
     pub fn start(options: EdgeOptions) -> BoxFuture<'static, Result<Self, EdgeError>> {
-        // Boxing makes the compiler build the server in this crate. An `async fn` is compiled again in every crate that awaits it.
+        // Boxing makes the compiler build the server in this crate. An `async fn` is compiled again in every crate that
+        // awaits it.
         Box::pin(Self::open(options))
     }
 
     async fn open(options: EdgeOptions) -> Result<Self, EdgeError> {
         let EdgeOptions { config, keys, clock, entropy, disk, metrics, observer, level_max, passed } = options;
-        let level_max =
-            level_max.map_or_else(|| runtime::feature_level_max(FEATURE_LEVEL_MAX), |level| Ok(level.min(FEATURE_LEVEL_MAX)))?;
+        let level_max = level_max
+            .map_or_else(|| runtime::feature_level_max(FEATURE_LEVEL_MAX), |level| Ok(level.min(FEATURE_LEVEL_MAX)))?;
         let data = &config.node.data_dir;
         disk.create_dir_all(data).map_err(EdgeError::disk("create the directory (node.data_dir)", data))?;
-        let owner = std::fs::metadata(data).map_err(EdgeError::disk("inspect the directory (node.data_dir)", data))?.uid();
+        let owner =
+            std::fs::metadata(data).map_err(EdgeError::disk("inspect the directory (node.data_dir)", data))?.uid();
         let lock = runtime::DataLock::acquire(data)?;
         let node_keys = match keys {
             Some(keys) => keys,
@@ -112,21 +115,32 @@ impl Edge {
             None => None,
         }
         .unzip();
-        let addresses =
-            Addresses { unix: listen.unix.path.clone(), grpc: listeners.address().unwrap_or(listen.grpc), health, relay: relay_address };
+        let addresses = Addresses {
+            unix: listen.unix.path.clone(),
+            grpc: listeners.address().unwrap_or(listen.grpc),
+            health,
+            relay: relay_address,
+        };
 
         let ring = Arc::new(KeyRing::with_cache(cluster, config.limits.deks_cached_max));
-        let serving = Arc::new(Serving::new(Arc::clone(&clock), Arc::clone(&ring)).for_edge(node).only_relaying(config.only_relays()));
+        let serving = Arc::new(
+            Serving::new(Arc::clone(&clock), Arc::clone(&ring)).for_edge(node).only_relaying(config.only_relays()),
+        );
         let load_client = |judge: fn(ClusterId, Arc<Serving>, Peers) -> Upstream| {
-            ClientTls::load(&identity, Expect::AcceptedBy(Arc::new(judge(cluster, Arc::clone(&serving), peers.clone()))))
-                .map(ClientTls::for_node_calls)
+            ClientTls::load(
+                &identity,
+                Expect::AcceptedBy(Arc::new(judge(cluster, Arc::clone(&serving), peers.clone()))),
+            )
+            .map(ClientTls::for_node_calls)
         };
         let client_tls = load_client(Upstream::control)?;
         let relay_tls = load_client(Upstream::relay)?;
         let renewing_tls = load_client(Upstream::renewal)?;
-        let port_tls = config.relay.as_ref().map(|_| ServerTls::load(&identity, ClientCertificates::Required)).transpose()?;
+        let port_tls =
+            config.relay.as_ref().map(|_| ServerTls::load(&identity, ClientCertificates::Required)).transpose()?;
         let upstreams = Upstreams::new(config.control.relays.clone(), config.control.endpoints.clone());
-        let relay = config.relay.as_ref().map(|wanted| relay::open(wanted, (cluster, node), data.join("feed"), &clock, &disk));
+        let relay =
+            config.relay.as_ref().map(|wanted| relay::open(wanted, (cluster, node), data.join("feed"), &clock, &disk));
         let lookup = Arc::new(Lookup::new(Arc::clone(&serving), &config.node.name));
         let keys = Arc::new(EdgeKeys::open(node, pair, ring, Arc::clone(&disk), data.join("keks"))?);
         if config.only_relays() {
@@ -165,12 +179,21 @@ impl Edge {
             only_relays: config.only_relays(),
         });
 
-        let mut users = list_certificate_users([Some(&server_tls), port_tls.as_ref()], [&client_tls, &relay_tls, &renewing_tls]);
+        let mut users =
+            list_certificate_users([Some(&server_tls), port_tls.as_ref()], [&client_tls, &relay_tls, &renewing_tls]);
         let reloading = Arc::clone(&signer);
         users.push(Box::new(move |identity| reloading.reload(identity)));
         let shared = (Arc::clone(lookup.serving()), upstreams.clone(), readiness.clone(), shut_out.clone());
         let replacement = KeyReplacement { keys: node_keys.clone(), holder: Box::new(publisher.clone()) };
-        let renewal = renewal(&config, identity, replacement, (users, renewing_tls), shared, Arc::clone(&clock), Arc::clone(&entropy));
+        let renewal = renewal(
+            &config,
+            identity,
+            replacement,
+            (users, renewing_tls),
+            shared,
+            Arc::clone(&clock),
+            Arc::clone(&entropy),
+        );
         tasks.spawn("renew", Box::pin(renewal.run(tasks.token().child_token())));
         let (reports, keepers) = watch::channel(KeeperReport::default());
         let serving = Arc::clone(lookup.serving());
@@ -219,7 +242,10 @@ impl Edge {
 
         if !config.control.relays.is_empty() {
             let probing = probe_tunnel(Arc::clone(&source), reporter.clone(), Arc::clone(&entropy));
-            tasks.spawn("probe the tunnel", Box::pin(tasks.token().child_token().run_until_cancelled_owned(probing).map(drop)));
+            tasks.spawn(
+                "probe the tunnel",
+                Box::pin(tasks.token().child_token().run_until_cancelled_owned(probing).map(drop)),
+            );
         }
         let follower = following.open().await?;
         if config.control.may_discover() {
@@ -232,12 +258,22 @@ impl Edge {
             );
         }
         let access_log = start_reports(&config, &lookup, &jobs, &reporter, entropy);
-        if let (Some(wanted), Some(listener), Some(tls), Some(relay)) = (&config.relay, relay_listener, port_tls, relay) {
+        if let (Some(wanted), Some(listener), Some(tls), Some(relay)) = (&config.relay, relay_listener, port_tls, relay)
+        {
             let limits = AcceptLimits { entrance: listeners.entrance(), ..AcceptLimits::from(&config.connections) };
             let serving = Arc::clone(lookup.serving());
             let upstreams = upstreams.clone();
             let RelayConfig { tunnels_max, nodes_only, .. } = *wanted;
-            let port = RelayPort { listener, tls: tls.with_feed(), limits, tunnels_max, nodes_only, relay, serving, upstreams };
+            let port = RelayPort {
+                listener,
+                tls: tls.with_feed(),
+                limits,
+                tunnels_max,
+                nodes_only,
+                relay,
+                serving,
+                upstreams,
+            };
             tasks.spawn("relay", Box::pin(port.serve(tasks.token().child_token())));
         }
         tasks.spawn("follow", Box::pin(following.run(follower, tasks.token().child_token())));
@@ -251,18 +287,33 @@ impl Edge {
             tls: client_tls,
             stop: tasks.token().child_token(),
         };
-        let offer = make_offer(&config, &rules, &lookup, &source, readiness.clone(), &tasks).with_http(Arc::new(workers).router());
+        let offer = make_offer(&config, &rules, &lookup, &source, readiness.clone(), &tasks)
+            .with_http(Arc::new(workers).router());
         let probes = health::serve(health_listener, readiness, metrics, tasks.token().child_token());
-        tasks.spawn("health", Box::pin(probes.unwrap_or_else(|error| tracing::error!(%error, "the health endpoint has stopped"))));
+        tasks.spawn(
+            "health",
+            Box::pin(probes.unwrap_or_else(|error| tracing::error!(%error, "the health endpoint has stopped"))),
+        );
         tasks.spawn("wipe keys", Box::pin(Arc::clone(lookup.serving()).wipe_useless_keys(tasks.token().child_token())));
-        tasks.spawn("status", Box::pin(status::watch(Arc::clone(&source), Arc::clone(&checks), tasks.token().child_token())));
+        tasks.spawn(
+            "status",
+            Box::pin(status::watch(Arc::clone(&source), Arc::clone(&checks), tasks.token().child_token())),
+        );
         if callers_wait {
             status::wait_until_answering(&source).await;
         }
         listeners.open(offer, &config.connections, server_tls, &tasks, &clock);
         let edge = Self { addresses, lookup, checks, source, rules, shut_out, access_log, tasks, _lock: lock };
         let status = edge.status();
-        tracing::info!(node = %config.node.name, id = %node, position = ?status.position, age_ms = status.age_ms, grpc = %edge.addresses.grpc, health = %edge.addresses.health, "edge started");
+        tracing::info!(
+            node = %config.node.name,
+            id = %node,
+            position = ?status.position,
+            age_ms = status.age_ms,
+            grpc = %edge.addresses.grpc,
+            health = %edge.addresses.health,
+            "edge started"
+        );
         Ok(edge)
     }
 
@@ -333,7 +384,8 @@ fn start_reports(
 
 /// Lists everything that must load a renewed certificate.
 fn list_certificate_users(servers: [Option<&ServerTls>; 2], clients: [&ClientTls; 3]) -> Vec<Reload> {
-    let servers = servers.into_iter().flatten().cloned().map(|tls| -> Reload { Box::new(move |identity| tls.reload(identity)) });
+    let servers =
+        servers.into_iter().flatten().cloned().map(|tls| -> Reload { Box::new(move |identity| tls.reload(identity)) });
     let clients = clients.into_iter().cloned().map(|tls| -> Reload { Box::new(move |identity| tls.reload(identity)) });
     servers.chain(clients).collect()
 }
@@ -351,7 +403,8 @@ fn renewal(
     let doubted = upstreams.doubted();
     let layout = Layout::edge(config);
     let wall_clock = Arc::clone(&clock);
-    // This answer has no signature. It counts only once the certificate has expired, because the feed can then no longer send its proof.
+    // This answer has no signature. It counts only once the certificate has expired, because the feed can then no
+    // longer send its proof.
     let on_revoked = move || {
         if layout.certificate().is_ok_and(|own| own.is_expired(wall_clock.wall())) {
             shut_out.cancel();
@@ -423,7 +476,8 @@ fn own_identity(config: &EdgeConfig, tls: &ServerTls) -> Result<(ClusterId, Node
     }
 }
 
-/// A node that is meant to have no keys must not run with the identity of an edge, for which the control plane seals keys.
+/// A node that is meant to have no keys must not run with the identity of an edge, for which the control plane seals
+/// keys.
 fn check_role(config: &EdgeConfig, tls: &ServerTls) -> Result<(), EdgeError> {
     match (tls.own_certificate().role, config.only_relays()) {
         (Some(CertifiedRole::Relay), false) => Err(EdgeError::JoinedAsRelay),
@@ -436,7 +490,8 @@ fn core_options(config: &EdgeConfig, cluster: ClusterId, anchor: feed::Anchor, d
     let limits = &config.limits;
     CoreOptions {
         segment_bytes: limits.log_segment_bytes.bytes(),
-        // Two snapshot files are kept, and the log is cut below the older one. So the log grows to about twice this size.
+        // Two snapshot files are kept, and the log is cut below the older one. So the log grows to about twice this
+        // size.
         snapshot_every_bytes: (limits.log_bytes_max.bytes() / 2).max(limits.log_segment_bytes.bytes()),
         index_bytes_max: limits.index_bytes_max.bytes(),
         unsigned_bytes_max: usize::try_from(limits.received_bytes_max.bytes()).unwrap_or(usize::MAX),

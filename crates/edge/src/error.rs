@@ -19,16 +19,23 @@ pub enum EdgeError {
     /// The environment variable for the feature level has a level that does not exist.
     #[error("edge: invalid feature level in the environment")]
     Level(#[from] runtime::LevelMaxError),
-    #[error("edge: the certificate at {path} is not for node {node} (node.id); issue a matching certificate, or correct node.id")]
+    #[error(
+        "edge: the certificate at {path} is not for node {node} (node.id); issue a matching certificate, or \
+         correct node.id"
+    )]
     Certificate { path: PathBuf, node: NodeId },
     #[error(
-        "edge: node.cluster is {configured}, but the certificate is for cluster {certified}: correct node.cluster, or use the right certificate"
+        "edge: node.cluster is {configured}, but the certificate is for cluster {certified}: correct \
+         node.cluster, or use the right certificate"
     )]
     OtherCluster { configured: ClusterId, certified: ClusterId },
-    #[error("edge: this node joined as a relay and receives no keys: add a [relay] section with `listen` and `only = true`")]
+    #[error(
+        "edge: this node joined as a relay and receives no keys: add a [relay] section with `listen` and `only = true`"
+    )]
     JoinedAsRelay,
     #[error(
-        "edge: relay.only is true, but this node joined as an edge and receives keys: remove relay.only, or revoke the node, empty its data directory and rejoin with a relay token"
+        "edge: relay.only is true, but this node joined as an edge and receives keys: remove relay.only, or \
+         revoke the node, empty its data directory and rejoin with a relay token"
     )]
     JoinedAsEdge,
     #[error("edge: cannot use this node's keys")]
@@ -41,7 +48,8 @@ pub enum EdgeError {
         source: SealError,
     },
     #[error(
-        "edge: cannot use the initial signer set in {path} (keys.signers): {detail}; restore the file, or export it again on a control node"
+        "edge: cannot use the initial signer set in {path} (keys.signers): {detail}; restore the file, or export \
+         it again on a control node"
     )]
     Signers { path: PathBuf, detail: String },
     #[error("edge: cannot {operation} {path}")]

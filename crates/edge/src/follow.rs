@@ -1,15 +1,15 @@
 //! Keeps a follower running, and opens it again after its disk has failed.
 //!
-//! The follower itself reconnects when a stream ends. But if its log or disk fails, nobody knows what is durable, so the follower ends.
-//! This module opens it again after a pause, which grows with each failure. So an edge with a full disk tries again until there is room.
-//! Readers keep the last published state meanwhile. While the disk fails or hangs, a standby follows in memory, so that revocations still
-//! take effect.
+//! The follower itself reconnects when a stream ends. But if its log or disk fails, nobody knows what is durable, so
+//! the follower ends. This module opens it again after a pause, which grows with each failure. So an edge with a full
+//! disk tries again until there is room. Readers keep the last published state meanwhile. While the disk fails or
+//! hangs, a standby follows in memory, so that revocations still take effect.
 
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use feed::{
-    CoreOptions, CoreParts, FeedError, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, Handoff, KeyReceiver,
-    NoKeys, SyncState,
+    CoreOptions, CoreParts, FeedError, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, Handoff,
+    KeyReceiver, NoKeys, SyncState,
 };
 use seams::{Clock, Dial, Disk, Entropy, sleep_to_beat};
 use tokio::{runtime::Handle, sync::watch};
@@ -83,7 +83,12 @@ impl FollowerTask {
         }
     }
 
-    fn build_follower(&self, core: FollowerCore, keys: Arc<dyn KeyReceiver>, condition: watch::Receiver<NodeCondition>) -> Follower {
+    fn build_follower(
+        &self,
+        core: FollowerCore,
+        keys: Arc<dyn KeyReceiver>,
+        condition: watch::Receiver<NodeCondition>,
+    ) -> Follower {
         let parts = FollowerParts {
             dial: Arc::clone(&self.dial),
             clock: Arc::clone(&self.clock),
@@ -91,13 +96,16 @@ impl FollowerTask {
             offload: Arc::new(Handle::current()),
             keys,
         };
-        Follower::new(core, self.options.clone(), parts).reporting(self.keepers.clone(), condition).signing(Arc::clone(&self.sign))
+        Follower::new(core, self.options.clone(), parts)
+            .reporting(self.keepers.clone(), condition)
+            .signing(Arc::clone(&self.sign))
     }
 
     /// Follows until `stop` is cancelled. If an upstream proves that this node was revoked, the edge stops serving.
     pub(crate) async fn run(self, first: Follower, stop: CancellationToken) {
         let mut follower = first;
-        // Only a durable write resets these pauses. Opening the follower only reads, which does not prove that the disk can be written.
+        // Only a durable write resets these pauses. Opening the follower only reads, which does not prove that the disk
+        // can be written.
         let mut pauses = Backoff::new(REOPEN_MIN, REOPEN_MAX);
         while let Err(error) = Box::pin(self.run_follower(follower, &mut pauses, &stop)).await {
             let reopened = tokio::select! {
@@ -115,7 +123,8 @@ impl FollowerTask {
         loop {
             let chain = types::with_causes(&error);
             let pause = pauses.next_pause();
-            metrics::counter!("cinnabar_edge_follower_failures_total", "node" => self.options.node.to_string()).increment(1);
+            metrics::counter!("cinnabar_edge_follower_failures_total", "node" => self.options.node.to_string())
+                .increment(1);
             tracing::error!(
                 error = chain,
                 retry_in_ms = pause.as_millis() as u64,
@@ -148,7 +157,8 @@ impl FollowerTask {
         }
     }
 
-    /// Follows in memory until this future is dropped. `add_fault` adds the reason to each report of the node's condition.
+    /// Follows in memory until this future is dropped. `add_fault` adds the reason to each report of the node's
+    /// condition.
     async fn run_standby(&self, add_fault: fn(NodeCondition) -> NodeCondition) -> Infallible {
         let read_condition = || add_fault(self.condition.borrow().clone());
         let (reports, condition) = watch::channel(read_condition());
@@ -159,7 +169,11 @@ impl FollowerTask {
             }
         };
 
-        let core = FollowerCore::open_standby(self.core.clone(), self.build_core_parts(Arc::new(NoKeys)), Arc::clone(&self.handoff));
+        let core = FollowerCore::open_standby(
+            self.core.clone(),
+            self.build_core_parts(Arc::new(NoKeys)),
+            Arc::clone(&self.handoff),
+        );
         let Some(standby) = core.map(|core| self.build_follower(core, Arc::new(NoKeys), condition)) else {
             return pending().await;
         };
@@ -170,13 +184,21 @@ impl FollowerTask {
             () = revoked => {}
             () = report_changes => {}
             Err(error) = run_on_own_thread(standby, CancellationToken::new()) => {
-                tracing::error!(error = types::with_causes(&error), "cannot follow in memory; revocations are delayed until the disk works");
+                tracing::error!(
+                    error = types::with_causes(&error),
+                    "cannot follow in memory; revocations are delayed until the disk works"
+                );
             }
         }
         pending().await
     }
 
-    async fn run_follower(&self, follower: Follower, pauses: &mut Backoff, stop: &CancellationToken) -> Result<(), FeedError> {
+    async fn run_follower(
+        &self,
+        follower: Follower,
+        pauses: &mut Backoff,
+        stop: &CancellationToken,
+    ) -> Result<(), FeedError> {
         let status = follower.status();
         let durable = status.borrow().durable;
         let revoked = self.until_revoked(follower.revocation());
@@ -193,13 +215,14 @@ impl FollowerTask {
         ended
     }
 
-    /// Completes when an upstream has proved that this node was revoked, and the edge has recorded that on its disk. The chain says it too,
-    /// but a revoked node is cut off before it can read that (P7).
+    /// Completes when an upstream has proved that this node was revoked, and the edge has recorded that on its disk.
+    /// The chain says it too, but a revoked node is cut off before it can read that (P7).
     async fn until_revoked(&self, proved: CancellationToken) {
         proved.cancelled().await;
         loop {
             let publisher = Arc::clone(&self.publisher);
-            let recorded = tokio::task::spawn_blocking(move || publisher.revoke_node("a control node sent the signed revocation"));
+            let recorded =
+                tokio::task::spawn_blocking(move || publisher.revoke_node("a control node sent the signed revocation"));
             if recorded.await.is_ok_and(|is_recorded| is_recorded) {
                 return;
             }
@@ -208,14 +231,16 @@ impl FollowerTask {
     }
 }
 
-/// Gives the follower a thread with an event loop of its own, which also watches its sockets. So a change wakes one thread, once, and no
-/// lookup or stream of a relay waits for its sync. Dropping this future drops the follower, as it would drop a task.
+/// Gives the follower a thread with an event loop of its own, which also watches its sockets. So a change wakes one
+/// thread, once, and no lookup or stream of a relay waits for its sync. Dropping this future drops the follower, as it
+/// would drop a task.
 async fn run_on_own_thread(follower: Follower, stop: CancellationToken) -> Result<(), FeedError> {
     let dropped = CancellationToken::new();
     let _guard = dropped.clone().drop_guard();
     let thread = tokio::task::spawn_blocking(move || {
         let events = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let events = events.map_err(|source| FeedError::Disk { operation: "opening the follower's event loop", source })?;
+        let events =
+            events.map_err(|source| FeedError::Disk { operation: "opening the follower's event loop", source })?;
         let ended = events.block_on(dropped.run_until_cancelled(Box::pin(follower.run(stop))));
         // A lookup of a host's name may still hang.
         events.shutdown_background();

@@ -1,9 +1,10 @@
-//! The key encryption keys (KEKs) of an edge, one for each epoch. They come in envelopes that only this node's key can open.
+//! The key encryption keys (KEKs) of an edge, one for each epoch. They come in envelopes that only this node's key can
+//! open.
 //!
-//! The published state has a commitment for each epoch. The edge uses a key only if it matches that commitment. An envelope may come before
-//! the state does, and then waits in memory. After a match, the envelope is written to a file unchanged. So the edge can open values after
-//! a restart without the control plane. When the chain says that an epoch is destroyed, the edge drops its key and deletes its file, even
-//! if that file could never be read.
+//! The published state has a commitment for each epoch. The edge uses a key only if it matches that commitment. An
+//! envelope may come before the state does, and then waits in memory. After a match, the envelope is written to a file
+//! unchanged. So the edge can open values after a restart without the control plane. When the chain says that an epoch
+//! is destroyed, the edge drops its key and deletes its file, even if that file could never be read.
 //!
 //! ```text
 //! keks/DOMAIN-EPOCH.envelope   the HPKE envelope as it came; its first bytes name its format
@@ -13,8 +14,8 @@
 //! 1. No file has a key in the clear, because only the node's key opens an envelope.
 //! 2. A key that does not match the chain is dropped and logged. The key that matched stays.
 //!
-//! **Concurrency**: one short mutex, which the publisher and the stream's task share. Opening an envelope takes about 0.1 ms and happens
-//! once per epoch.
+//! **Concurrency**: one short mutex, which the publisher and the stream's task share. Opening an envelope takes about
+//! 0.1 ms and happens once per epoch.
 //!
 //! **Failure**: if a file cannot be written, that is logged and tried again at the next state. The key works meanwhile.
 
@@ -83,7 +84,8 @@ impl EdgeKeys {
     /// Reads the envelopes from disk. They are opened when the first state says which keys they must contain.
     ///
     /// # Errors
-    /// [`EdgeError::Disk`] if the directory cannot be made or listed. An envelope that cannot be read is logged and left out.
+    /// [`EdgeError::Disk`] if the directory cannot be made or listed. An envelope that cannot be read is logged and
+    /// left out.
     pub(crate) fn open(
         node: NodeId,
         pair: NodeKeyPair,
@@ -97,7 +99,11 @@ impl EdgeKeys {
             if name.ends_with(".new") {
                 // A crash came before the file got its name. The control plane sends the envelope again.
                 if let Err(error) = remove(&*disk, &dir.join(&name)) {
-                    tracing::warn!(file = name, %error, "cannot remove a partially written wrapped KEK left by a crash");
+                    tracing::warn!(
+                        file = name,
+                        %error,
+                        "cannot remove a partially written wrapped KEK left by a crash"
+                    );
                 }
                 continue;
             }
@@ -108,11 +114,23 @@ impl EdgeKeys {
                     inner.filed.insert(epoch);
                 }
                 Err(error) => {
-                    tracing::warn!(file = name, %error, "cannot read a wrapped KEK from disk; the control plane will resend it")
+                    tracing::warn!(
+                        file = name,
+                        %error,
+                        "cannot read a wrapped KEK from disk; the control plane will resend it"
+                    )
                 }
             }
         }
-        Ok(Self { node, pair: Mutex::new(pair), ring, disk, dir, inner: Mutex::new(inner), last_missing: Mutex::default() })
+        Ok(Self {
+            node,
+            pair: Mutex::new(pair),
+            ring,
+            disk,
+            dir,
+            inner: Mutex::new(inner),
+            last_missing: Mutex::default(),
+        })
     }
 
     /// Takes the epochs of a new state, and opens the envelopes that match them. Keys of destroyed epochs stay until
@@ -148,7 +166,8 @@ impl EdgeKeys {
         if std::mem::take(&mut inner.has_destroyed) {
             self.drop_destroyed(&mut inner);
         }
-        // If new envelopes could not be written, keep the old files too. Otherwise the edge might have neither after a restart.
+        // If new envelopes could not be written, keep the old files too. Otherwise the edge might have neither after a
+        // restart.
         if inner.unfiled.is_empty() {
             self.remove_destroyed(&mut inner);
         }
@@ -195,14 +214,17 @@ impl EdgeKeys {
     }
 
     fn list_missing(&self, inner: &Inner) -> Vec<EpochName> {
-        let usable = inner.announced.iter().filter(|record| matches!(record.state, KekState::Active | KekState::Retired));
-        let missing = usable.filter(|record| !inner.foreign.contains(&record.domain) && !self.ring.has_epoch(&record.domain, record.n));
+        let usable =
+            inner.announced.iter().filter(|record| matches!(record.state, KekState::Active | KekState::Retired));
+        let missing = usable
+            .filter(|record| !inner.foreign.contains(&record.domain) && !self.ring.has_epoch(&record.domain, record.n));
         missing.map(|record| (record.domain.clone(), record.n)).collect()
     }
 
     fn drop_destroyed(&self, inner: &mut Inner) {
         // The state has no records of epochs that were destroyed long ago, so look at what this edge holds, too.
-        let mut destroyed: BTreeSet<_> = inner.announced.iter().map(|record| (record.domain.clone(), record.n)).collect();
+        let mut destroyed: BTreeSet<_> =
+            inner.announced.iter().map(|record| (record.domain.clone(), record.n)).collect();
         destroyed.extend(self.ring.epochs().into_iter().chain(inner.waiting.keys().cloned()));
         destroyed.retain(|(domain, epoch)| KekEpochRecord::is_destroyed_among(&inner.announced, domain, *epoch));
         for epoch in destroyed {
@@ -224,14 +246,24 @@ impl EdgeKeys {
         }
         for epoch in std::mem::take(&mut inner.unremoved) {
             let path = self.path(&epoch);
-            let removed = remove(&*self.disk, &path).and_then(|()| remove(&*self.disk, &path.with_extension("envelope.new")));
+            let removed =
+                remove(&*self.disk, &path).and_then(|()| remove(&*self.disk, &path.with_extension("envelope.new")));
             if let Err(error) = removed {
-                tracing::warn!(domain = %epoch.0, epoch = %epoch.1, %error, "cannot remove the wrapped KEK of a destroyed epoch; retrying");
+                tracing::warn!(
+                    domain = %epoch.0,
+                    epoch = %epoch.1,
+                    %error,
+                    "cannot remove the wrapped KEK of a destroyed epoch; retrying"
+                );
                 inner.unremoved.insert(epoch);
             }
         }
         if let Err(error) = self.disk.sync_dir(&self.dir) {
-            tracing::warn!(%error, "removed the files of destroyed KEK epochs, but they may reappear after a power failure; the next start removes them again");
+            tracing::warn!(
+                %error,
+                "removed the files of destroyed KEK epochs, but they may reappear after a power failure; the next \
+                 start removes them again"
+            );
         }
     }
 
@@ -243,8 +275,9 @@ impl EdgeKeys {
             }
             let Some(envelope) = inner.waiting.remove(&epoch) else { continue };
             let name = KekName { cluster: self.ring.cluster(), domain: &record.domain, epoch: record.n };
-            let opened = open_envelope(&name, self.node, &self.pair.lock(), &envelope)
-                .and_then(|kek| self.ring.install_kek(&record.domain, record.n, &Hash::from_bytes(record.commitment), kek));
+            let opened = open_envelope(&name, self.node, &self.pair.lock(), &envelope).and_then(|kek| {
+                self.ring.install_kek(&record.domain, record.n, &Hash::from_bytes(record.commitment), kek)
+            });
             match opened {
                 Ok(()) => {
                     tracing::info!(domain = %record.domain, epoch = %record.n, "KEK epoch unlocked");
@@ -254,7 +287,8 @@ impl EdgeKeys {
                 }
                 Err(error) => {
                     inner.filed.remove(&epoch);
-                    metrics::counter!("cinnabar_edge_envelopes_refused_total", "node" => self.node.to_string()).increment(1);
+                    metrics::counter!("cinnabar_edge_envelopes_refused_total", "node" => self.node.to_string())
+                        .increment(1);
                     tracing::error!(domain = %record.domain, epoch = %record.n, %error, "rejected a wrapped KEK");
                 }
             }
@@ -265,7 +299,13 @@ impl EdgeKeys {
     fn write_envelopes(&self, inner: &mut Inner) {
         while let Some((epoch, envelope)) = inner.unfiled.pop_first() {
             if let Err(error) = self.disk.replace(&self.path(&epoch), &envelope) {
-                tracing::warn!(domain = %epoch.0, epoch = %epoch.1, %error, "cannot write a wrapped KEK to disk; until this is fixed, the edge needs the control plane to decrypt secrets after a restart");
+                tracing::warn!(
+                    domain = %epoch.0,
+                    epoch = %epoch.1,
+                    %error,
+                    "cannot write a wrapped KEK to disk; until this is fixed, the edge needs the control plane to \
+                     decrypt secrets after a restart"
+                );
                 inner.unfiled.insert(epoch, envelope);
                 return;
             }
@@ -299,9 +339,15 @@ impl KeyReceiver for EdgeKeys {
             }
             if inner.waiting.len() >= WAITING_MAX && !inner.waiting.contains_key(&epoch) {
                 // A relay may have sent envelopes for epochs that will never exist. They must not keep real ones out.
-                let is_announced = |name: &EpochName| inner.announced.iter().any(|record| record.domain == name.0 && record.n == name.1);
+                let is_announced = |name: &EpochName| {
+                    inner.announced.iter().any(|record| record.domain == name.0 && record.n == name.1)
+                };
                 let Some(unknown) = inner.waiting.keys().rfind(|name| !is_announced(name)).cloned() else { break };
-                tracing::debug!(domain = %unknown.0, epoch = %unknown.1, "dropped a wrapped KEK: too many are waiting for their epoch");
+                tracing::debug!(
+                    domain = %unknown.0,
+                    epoch = %unknown.1,
+                    "dropped a wrapped KEK: too many are waiting for their epoch"
+                );
                 inner.waiting.remove(&unknown);
             }
             // This envelope may replace one that did not open, so its file must be written again.
@@ -347,7 +393,9 @@ fn read_envelope(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {
     let file = disk.open(path, OpenMode::Read)?;
     let len = file.len()?;
     if len > ENVELOPE_BYTES_MAX {
-        return Err(io::Error::other(format!("it has {len} bytes; the limit for a wrapped KEK is {ENVELOPE_BYTES_MAX}")));
+        return Err(io::Error::other(format!(
+            "it has {len} bytes; the limit for a wrapped KEK is {ENVELOPE_BYTES_MAX}"
+        )));
     }
     let mut bytes = vec![0; len as usize];
     file.read_exact_at(&mut bytes, 0)?;

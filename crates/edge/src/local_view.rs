@@ -13,7 +13,12 @@ use crate::status::StatusSource;
 
 pub(crate) fn router(source: Arc<StatusSource>, authenticator: Authenticator) -> Router {
     let respond = move |request: Request| {
-        request.extensions().get().and_then(Peer::uid).filter(|uid| [0, source.owner].contains(uid)).ok_or(StatusCode::FORBIDDEN)?;
+        request
+            .extensions()
+            .get()
+            .and_then(Peer::uid)
+            .filter(|uid| [0, source.owner].contains(uid))
+            .ok_or(StatusCode::FORBIDDEN)?;
         let consumer = request.uri().query().and_then(|query| query.parse().ok()).ok_or(StatusCode::BAD_REQUEST)?;
         let view = source
             .lookup
@@ -27,12 +32,18 @@ pub(crate) fn router(source: Arc<StatusSource>, authenticator: Authenticator) ->
     Router::new().route(LocalView::PATH, get(move |request| std::future::ready(respond(request))))
 }
 
-fn read_view(source: &StatusSource, state: &Propagated, consumer: &ConsumerPattern, rules_edition: u64) -> Result<LocalView, RecordError> {
+fn read_view(
+    source: &StatusSource,
+    state: &Propagated,
+    consumer: &ConsumerPattern,
+    rules_edition: u64,
+) -> Result<LocalView, RecordError> {
     let mut accounts = Vec::new();
     let mut obstacles = Vec::new();
     for row in state::read_all_pages(|after| state.accounts(after, PAGE_MAX, |_| true)) {
         let (account, record) = row?;
-        obstacles.extend(source.lookup.serving().is_revoked().then(|| (account, "it was removed or revoked".to_owned())));
+        obstacles
+            .extend(source.lookup.serving().is_revoked().then(|| (account, "it was removed or revoked".to_owned())));
         if let ConsumerPattern::One(kind, name) = consumer {
             let consumer = ConsumerRef { account, kind: *kind, name: name.clone() };
             if state.consumer(&consumer)?.is_none() {
@@ -46,13 +57,21 @@ fn read_view(source: &StatusSource, state: &Propagated, consumer: &ConsumerPatte
 }
 
 /// An edge learns a store's key domain only from its values, so this looks at one value of each bound store.
-fn explain_missing_domain(state: &Propagated, node: NodeId, consumer: &ConsumerRef) -> Result<Option<String>, RecordError> {
+fn explain_missing_domain(
+    state: &Propagated,
+    node: NodeId,
+    consumer: &ConsumerRef,
+) -> Result<Option<String>, RecordError> {
     let foreign = state.foreign_domains(node)?;
     for (_, binding) in state.bindings(consumer, None, PAGE_MAX, |_| true)?.items {
         let Some((id, secret)) = state.secrets(binding.target.store(), None, 1)?.items.pop() else { continue };
-        let value = secret.version(secret.current).map(|entry| state.value_inline(id, entry.value_id)).transpose()?.flatten();
+        let value =
+            secret.version(secret.current).map(|entry| state.value_inline(id, entry.value_id)).transpose()?.flatten();
         if let Some(value) = value.filter(|value| foreign.contains(&value.domain)) {
-            return Ok(Some(format!("it does not hold the key domain {}; see `cinnabar key domain --help`", value.domain)));
+            return Ok(Some(format!(
+                "it does not hold the key domain {}; see `cinnabar key domain --help`",
+                value.domain
+            )));
         }
     }
     Ok(None)

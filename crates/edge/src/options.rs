@@ -7,8 +7,8 @@ use runtime::{config::EdgeConfig, listen::PassedSockets, telemetry::Metrics};
 use seams::{Clock, Disk, Entropy};
 use types::{FeatureLevel, Position};
 
-/// Is told about positions as they pass through the edge, to measure propagation. The calls come from the threads that do the work, so they
-/// must return at once.
+/// Is told about positions as they pass through the edge, to measure propagation. The calls come from the threads that
+/// do the work, so they must return at once.
 pub trait EdgeObserver: Send + Sync + 'static {
     /// Everything up to `position` is verified in memory. It is not durable yet, and lookups do not see it.
     fn verified(&self, position: Position);
@@ -17,10 +17,11 @@ pub trait EdgeObserver: Send + Sync + 'static {
     fn readable(&self, position: Position);
 }
 
-/// The configuration of an edge, and its connections to the machine. Logging, the recorder of metrics and signals belong to the process, so
-/// `main` sets them up.
+/// The configuration of an edge, and its connections to the machine. Logging, the recorder of metrics and signals
+/// belong to the process, so `main` sets them up.
 pub struct EdgeOptions {
-    /// The configuration, already checked. If it says port 0, the system chooses a port, and [`crate::Edge::addresses`] returns it.
+    /// The configuration, already checked. If it says port 0, the system chooses a port, and [`crate::Edge::addresses`]
+    /// returns it.
     pub config: EdgeConfig,
     /// The node's private keys. Without them, the start makes one attempt to open them.
     pub keys: Option<NodeKeys>,
@@ -32,8 +33,8 @@ pub struct EdgeOptions {
     pub metrics: Metrics,
     /// An observer for measurements. There is none in production.
     pub observer: Option<Arc<dyn EdgeObserver>>,
-    /// The highest feature level that this node accepts, at most that of the build. If there is none, the environment decides
-    /// ([`runtime::feature_level_max`]).
+    /// The highest feature level that this node accepts, at most that of the build. If there is none, the environment
+    /// decides ([`runtime::feature_level_max`]).
     pub level_max: Option<FeatureLevel>,
     /// The sockets that systemd holds for this edge. The edge binds the other addresses itself.
     pub passed: PassedSockets,

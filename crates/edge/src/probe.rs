@@ -1,5 +1,5 @@
-//! Tests that calls get through the relays to a control node. A working feed does not prove that, and real calls are rare: a closed tunnel
-//! would first show as a stalled rollout or an expired certificate.
+//! Tests that calls get through the relays to a control node. A working feed does not prove that, and real calls are
+//! rare: a closed tunnel would first show as a stalled rollout or an expired certificate.
 
 use std::{
     sync::{Arc, atomic::Ordering},

@@ -22,11 +22,16 @@ pub(crate) struct StatePublisher {
 }
 
 impl StatePublisher {
-    /// Stops serving for ever: drops the keys, removes their envelopes, and marks the data directory, so that a restart changes nothing.
-    /// Returns false if the disk has not recorded all of that; the caller should then try again.
+    /// Stops serving for ever: drops the keys, removes their envelopes, and marks the data directory, so that a restart
+    /// changes nothing. Returns false if the disk has not recorded all of that; the caller should then try again.
     pub(crate) fn revoke_node(&self, by: &'static str) -> bool {
         if !self.serving.is_revoked() {
-            tracing::error!(node = %self.node, by, remedy = self.revocation_flag.remedy(), "this node has been revoked: stopping lookups and dropping its keys");
+            tracing::error!(
+                node = %self.node,
+                by,
+                remedy = self.revocation_flag.remedy(),
+                "this node has been revoked: stopping lookups and dropping its keys"
+            );
         }
         // These two come first, because all that follows may wait for the disk.
         self.serving.keys().lock();
@@ -35,7 +40,10 @@ impl StatePublisher {
         let erased = self.keys.erase();
         let flagged = self.revocation_flag.set();
         if let Err(error) = &flagged {
-            tracing::error!(%error, "cannot write the revocation marker, which prevents serving after a restart; retrying");
+            tracing::error!(
+                %error,
+                "cannot write the revocation marker, which prevents serving after a restart; retrying"
+            );
         }
         self.shut_out.cancel();
         erased && flagged.is_ok()

@@ -1,7 +1,8 @@
 //! The relay's port: it passes the feed on to other nodes, and their calls on to the control plane.
 //!
-//! `runtime` sorts the connections and runs the tunnels. This file checks the certificate of each subscriber, and gives its stream to
-//! [`feed::Relay`], which asks the registry. A stream ends with its certificate, as it does at a control node.
+//! `runtime` sorts the connections and runs the tunnels. This file checks the certificate of each subscriber, and gives
+//! its stream to [`feed::Relay`], which asks the registry. A stream ends with its certificate, as it does at a control
+//! node.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -39,7 +40,10 @@ pub(crate) fn open(
     let mut options = RelayOptions::new(cluster, node, dir);
     options.stream.subscribers_max = config.subscribers_max;
     options.stream.window.bytes_max = usize::try_from(config.window_bytes.bytes()).unwrap_or(usize::MAX);
-    let relay = Relay::open(options, RelayParts { clock: Arc::clone(clock), offload: Arc::new(Handle::current()), disk: Arc::clone(disk) });
+    let relay = Relay::open(
+        options,
+        RelayParts { clock: Arc::clone(clock), offload: Arc::new(Handle::current()), disk: Arc::clone(disk) },
+    );
     relay.acks().pass_reports(runtime::tls::is_signed_by_node);
     relay
 }
@@ -61,13 +65,17 @@ impl RelayPort {
         let tasks = TokioSpawn::new(Handle::current(), stop);
         let Self { listener, tls, limits, tunnels_max, nodes_only, relay, serving, upstreams } = self;
         tls.set_registry(Arc::new(Registry(Arc::clone(&serving))));
-        let tunnels = Tunnels { max: tunnels_max, nodes_only, list_upstreams: Box::new(move || upstreams.list_for_calls()) };
+        let tunnels =
+            Tunnels { max: tunnels_max, nodes_only, list_upstreams: Box::new(move || upstreams.list_for_calls()) };
         let mut subscribers = accept_at_relay(listener, tls, limits, tunnels, &tasks);
         let accepting = async {
             while let Some(connection) = subscribers.next().await {
                 let stop = tasks.token().child_token();
                 let stream = serve_connection(connection, Arc::clone(&relay), Arc::clone(&serving));
-                tasks.spawn("feed subscriber", Box::pin(async move { stop.run_until_cancelled(stream).await.unwrap_or_default() }));
+                tasks.spawn(
+                    "feed subscriber",
+                    Box::pin(async move { stop.run_until_cancelled(stream).await.unwrap_or_default() }),
+                );
             }
         };
         tokio::select! {
@@ -93,19 +101,29 @@ async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving:
     let peer = connection.peer().clone();
     let clock = serving.clock();
     let server = FrameServer::new(connection, Arc::new(RealClock::new()));
-    let Some((node, certificate)) = peer.certificate().and_then(|certificate| Some((certificate.identity.node()?, certificate))) else {
+    let Some((node, certificate)) =
+        peer.certificate().and_then(|certificate| Some((certificate.identity.node()?, certificate)))
+    else {
         return server.reject(RefusedKind::NotRegistered, "replication requires a node certificate".to_owned()).await;
     };
-    // Nobody can renew during a control plane outage, so certificates age only with this relay's copy, for as long as that may be served.
-    let now = || serving.checkpoint_time().filter(|_| serving.fresh_enough()).map_or(clock.wall(), |signed| signed.min(clock.wall()));
+    // Nobody can renew during a control plane outage, so certificates age only with this relay's copy, for as long as
+    // that may be served.
+    let now = || {
+        serving
+            .checkpoint_time()
+            .filter(|_| serving.fresh_enough())
+            .map_or(clock.wall(), |signed| signed.min(clock.wall()))
+    };
     if certificate.is_expired(now()) {
-        let message = "this node's certificate has expired: check its log for why automatic renewal failed, and check the clocks";
+        let message =
+            "this node's certificate has expired: check its log for why automatic renewal failed, and check the clocks";
         return server.reject(RefusedKind::Expired, message.to_owned()).await;
     }
     peer.keep_slot();
     // The registry has a previous key of the node during its key replacement, and after a restore of an older backup.
     let registered = serving.served_state().and_then(|served| Some(served.state.node(node).ok()??.public_key));
-    let public_key = registered.filter(|key| certificate.continues(key)).unwrap_or_else(|| certificate.public_key.clone());
+    let public_key =
+        registered.filter(|key| certificate.continues(key)).unwrap_or_else(|| certificate.public_key.clone());
     let session = Session { public_key: Some(public_key), ..Session::new(node) };
     tokio::select! {
         biased;
@@ -118,7 +136,8 @@ async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving:
     server.close().await;
 }
 
-/// Lets a registered node through the handshake after its CA was dropped, so that it learns that it must renew its certificate.
+/// Lets a registered node through the handshake after its CA was dropped, so that it learns that it must renew its
+/// certificate.
 struct Registry(Arc<Serving>);
 
 impl Registered for Registry {

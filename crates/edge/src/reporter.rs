@@ -23,7 +23,8 @@ use crate::Upstreams;
 const DEADLINE: Duration = Duration::from_secs(5);
 const SLOW_LINK_BYTES_PER_SECOND: u64 = 4096;
 
-/// The connection that took a job's last report. Only frequent reports keep it, because it occupies a tunnel at each relay.
+/// The connection that took a job's last report. Only frequent reports keep it, because it occupies a tunnel at each
+/// relay.
 pub(crate) type Connection = Option<(HostPort, Channel)>;
 
 #[derive(Clone)]
@@ -40,7 +41,12 @@ impl Reporter {
     }
 
     /// Tries `connection`, and then each upstream, until one accepts the report. It may arrive more than once.
-    pub(crate) async fn send<M, R, F>(&self, connection: &mut Connection, report: M, call: fn(Channel, M) -> F) -> Result<(), String>
+    pub(crate) async fn send<M, R, F>(
+        &self,
+        connection: &mut Connection,
+        report: M,
+        call: fn(Channel, M) -> F,
+    ) -> Result<(), String>
     where
         M: prost::Message + Clone,
         F: Future<Output = Result<R, Status>>,
@@ -51,7 +57,9 @@ impl Reporter {
         endpoints.sort_by_key(|endpoint| connection.as_ref().is_some_and(|(kept, _)| kept == endpoint));
         let mut endpoints = endpoints.into_iter();
         let mut error = "no control node is configured".to_owned();
-        while let Some((to, channel)) = connection.take().or_else(|| endpoints.next().map(|to| (to.clone(), self.tls.channel(&to)))) {
+        while let Some((to, channel)) =
+            connection.take().or_else(|| endpoints.next().map(|to| (to.clone(), self.tls.channel(&to))))
+        {
             error = match timeout(&*self.clock, deadline, call(channel.clone(), report.clone())).await {
                 Some(Ok(_)) => {
                     *connection = Some((to, channel));

@@ -1,5 +1,5 @@
-//! The flag that a revoked edge leaves on its own disk. Because of it, the edge does not serve again after a restart, even if it cannot
-//! reach the control plane.
+//! The flag that a revoked edge leaves on its own disk. Because of it, the edge does not serve again after a restart,
+//! even if it cannot reach the control plane.
 //!
 //! ```text
 //! revoked   in the data directory; only its existence matters, and its text is for people
@@ -19,8 +19,8 @@ const FILE: &str = "revoked";
 const TEXT: &[u8] =
     b"The control plane has revoked this edge, with a signature that this edge verified. It serves nothing while this file is here.\n";
 
-/// Tells if an entry of the data directory belongs to the edge's copy of the state, its envelopes or its flag. An edge that joins again begins
-/// without these.
+/// Tells if an entry of the data directory belongs to the edge's copy of the state, its envelopes or its flag. An edge
+/// that joins again begins without these.
 pub fn is_part_of_copy(name: &str) -> bool {
     // A table that was found corrupt is set aside under a longer name.
     matches!(name, "feed" | "keks" | "scripts" | "table" | "values" | FILE) || name.starts_with("table.")
@@ -43,12 +43,15 @@ impl RevocationFlag {
     pub(crate) fn is_set(&self) -> Result<bool, EdgeError> {
         match self.disk.open(&self.path(), OpenMode::Read) {
             Ok(_) => {
-                // The process that set the flag may have died before the flag was durable. It counts even if this sync fails.
+                // The process that set the flag may have died before the flag was durable. It counts even if this sync
+                // fails.
                 let _ = self.disk.sync_dir(&self.dir);
                 Ok(true)
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(source) => Err(EdgeError::Disk { operation: "check for the revocation marker", path: self.path(), source }),
+            Err(source) => {
+                Err(EdgeError::Disk { operation: "check for the revocation marker", path: self.path(), source })
+            }
         }
     }
 
@@ -68,7 +71,9 @@ impl RevocationFlag {
     /// Tells an operator how to get a working node again.
     pub(crate) fn remedy(&self) -> String {
         format!(
-            "an edge that joined with a pod token tries to rejoin automatically. Otherwise, run `cinnabar node token create` and rejoin with an empty data directory. If `cinnabar node list` does not show this node as revoked, even with --former, remove {} and restart the edge",
+            "an edge that joined with a pod token tries to rejoin automatically. Otherwise, run `cinnabar node \
+             token create` and rejoin with an empty data directory. If `cinnabar node list` does not show this \
+             node as revoked, even with --former, remove {} and restart the edge",
             self.path().display()
         )
     }

@@ -30,7 +30,8 @@ use crate::{
 /// Readiness and gauges are updated this often, which is as often as checkpoints come.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A starting edge that lacks a good copy lets callers wait this long for one. After that they get errors that say what is missing.
+/// A starting edge that lacks a good copy lets callers wait this long for one. After that they get errors that say what
+/// is missing.
 const RESPONSIVE_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSIVE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -40,7 +41,8 @@ const CLOCK_BEHIND_MAX: Duration = Duration::from_secs(2);
 /// Checkpoints come every second, and a failover takes less than this.
 const RECENT_MS: u64 = 10_000;
 
-const DISK_STALLED: &str = "this edge's disk hangs or takes seconds to write, so new values are delayed: check `journalctl -k`";
+const DISK_STALLED: &str =
+    "this edge's disk hangs or takes seconds to write, so new values are delayed: check `journalctl -k`";
 
 /// The state of an edge at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,12 +51,13 @@ pub struct EdgeStatus {
     pub position: Option<Position>,
     /// The age of the copy in milliseconds, or none if it is not known.
     pub age_ms: Option<u64>,
-    /// This is true if lookups are answered, unless they demand a younger copy. The edge must have a state no older than
-    /// `edge_offline_max`, and must not be revoked.
+    /// This is true if lookups are answered, unless they demand a younger copy. The edge must have a state no older
+    /// than `edge_offline_max`, and must not be revoked.
     pub serving: bool,
     /// This is true if a stream to the control plane is open.
     pub connected: bool,
-    /// This is true if new changes can be stored. It is false from a failure of the disk until the follower was opened again.
+    /// This is true if new changes can be stored. It is false from a failure of the disk until the follower was opened
+    /// again.
     pub keeping: bool,
     /// True if a write to the disk takes seconds, or has not returned.
     pub disk_stalled: bool,
@@ -115,12 +118,19 @@ impl StatusSource {
             problems.push("this node's clock is behind: set the clock with `chronyc makestep`".to_owned());
         }
         if synced && !serving.fresh_enough() {
-            problems.push("the replica is too stale to serve: the control plane has been unreachable for too long".to_owned());
+            problems.push(
+                "the replica is too stale to serve: the control plane has been unreachable for too long".to_owned(),
+            );
         }
         let crowded = self.entrance.describe_recent_rejections();
         problems.extend(crowded.map(str::to_owned));
         // A revoked edge has dropped its keys on purpose.
-        problems.extend(missing.iter().filter(|_| !serving.is_revoked()).map(|(domain, epoch)| format!("this edge lacks KEK epoch {epoch} of key domain {domain} and cannot decrypt that epoch's secrets: connect it to an unlocked control node")));
+        problems.extend(missing.iter().filter(|_| !serving.is_revoked()).map(|(domain, epoch)| {
+            format!(
+                "this edge lacks KEK epoch {epoch} of key domain {domain} and cannot decrypt that epoch's secrets: \
+             connect it to an unlocked control node"
+            )
+        }));
         EdgeStatus {
             position: serving.position(),
             age_ms: serving.age().millis(),
@@ -177,27 +187,36 @@ impl Checks {
         if status.serving && status.clock_behind > CLOCK_BEHIND_MAX {
             let behind = roughly(status.clock_behind);
             self.fresh.ready_with_limits(format!(
-                "this node's clock is at least {behind} behind, so the replica's age is unknown: set the clock with `chronyc makestep`"
+                "this node's clock is at least {behind} behind, so the replica's age is unknown: set the clock \
+                 with `chronyc makestep`"
             ));
         } else if let Some(age) = status.age_ms.filter(|age| *age > RECENT_MS)
             && status.serving
         {
-            self.fresh.ready_with_limits(format!("the replica is {} old: run `cinnabar doctor`", roughly(Duration::from_millis(age))));
+            self.fresh.ready_with_limits(format!(
+                "the replica is {} old: run `cinnabar doctor`",
+                roughly(Duration::from_millis(age))
+            ));
         } else {
             set(&self.fresh, status.serving, "the replica is stale, or this node is revoked");
         }
         match status.crowded {
             _ if self.draining.load(Ordering::Relaxed) => {}
-            _ if status.lost => self.accepting.not_ready("a UNIX socket file is missing and cannot be recreated: see the log"),
+            _ if status.lost => {
+                self.accepting.not_ready("a UNIX socket file is missing and cannot be recreated: see the log")
+            }
             Some(why) => self.accepting.ready_with_limits(why),
             None => self.accepting.ready(),
         }
         if let Some(unlocked) = &self.unlocked {
             set(unlocked, status.unlocked, "a required key epoch is missing");
         }
-        // An edge that cannot follow, or cannot store anything, still serves its copy. So it stays ready while the copy is young enough.
+        // An edge that cannot follow, or cannot store anything, still serves its copy. So it stays ready while the copy
+        // is young enough.
         match (status.keeping, status.connected) {
-            (false, _) => self.following.ready_with_limits("new changes cannot be stored on this edge's disk: see the log"),
+            (false, _) => {
+                self.following.ready_with_limits("new changes cannot be stored on this edge's disk: see the log")
+            }
             (true, _) if status.disk_stalled => self.following.ready_with_limits(DISK_STALLED),
             (true, false) => self.following.ready_with_limits("not connected to the control plane: see the log"),
             (true, true) => self.following.ready(),
@@ -205,8 +224,8 @@ impl Checks {
     }
 }
 
-/// Updates readiness and gauges until `cancel` is cancelled. It logs each problem that lasts for two looks, and logs when all are over. So
-/// a healthy start logs none.
+/// Updates readiness and gauges until `cancel` is cancelled. It logs each problem that lasts for two looks, and logs
+/// when all are over. So a healthy start logs none.
 pub(crate) async fn watch(source: Arc<StatusSource>, checks: Arc<Checks>, cancel: CancellationToken) {
     let clock = Arc::clone(source.lookup.serving().clock());
     let mut positions = source.lookup.serving().watch_position();
@@ -217,9 +236,11 @@ pub(crate) async fn watch(source: Arc<StatusSource>, checks: Arc<Checks>, cancel
         checks.update(&status);
         set_gauges(&source.name, &status);
         if let Some(relay) = &source.relay {
-            metrics::gauge!("cinnabar_relay_subscribers", "node" => source.name.to_string()).set(relay.subscribers() as f64);
+            metrics::gauge!("cinnabar_relay_subscribers", "node" => source.name.to_string())
+                .set(relay.subscribers() as f64);
         }
-        let lasting: Vec<String> = status.problems.iter().filter(|problem| before.contains(*problem)).cloned().collect();
+        let lasting: Vec<String> =
+            status.problems.iter().filter(|problem| before.contains(*problem)).cloned().collect();
         for problem in lasting.iter().filter(|problem| !logged.contains(*problem)) {
             tracing::warn!(node = %source.name, problem, "problem");
         }
@@ -231,13 +252,15 @@ pub(crate) async fn watch(source: Arc<StatusSource>, checks: Arc<Checks>, cancel
             biased;
             () = cancel.cancelled() => return,
             () = sleep_to_beat(&*clock, WATCH_INTERVAL) => {}
-            // The first state makes the edge ready at once, without waiting for the interval. That is too soon for a second look.
+            // The first state makes the edge ready at once, without waiting for the interval. That is too soon for a
+            // second look.
             Ok(()) = positions.changed(), if status.position.is_none() => before.retain(|problem| logged.contains(problem)),
         }
     }
 }
 
-/// Waits until the edge has a copy that it may serve, and its keys. It waits for at most [`RESPONSIVE_TIMEOUT`], and not if it is revoked.
+/// Waits until the edge has a copy that it may serve, and its keys. It waits for at most [`RESPONSIVE_TIMEOUT`], and
+/// not if it is revoked.
 pub(crate) async fn wait_until_answering(source: &StatusSource) {
     let serving = source.lookup.serving();
     let clock = source.lookup.serving().clock();

@@ -1,5 +1,5 @@
-//! The place of the follower's table on disk: a directory for sled, and a directory with one file per large value. It is never the only copy of
-//! the data.
+//! The place of the follower's table on disk: a directory for sled, and a directory with one file per large value. It
+//! is never the only copy of the data.
 
 use std::{
     path::{Path, PathBuf},
@@ -10,8 +10,8 @@ use feed::OpenTable;
 use seams::{Disk, Table, TableError};
 use storage::{SledOptions, SplitTable, ValueFiles, open_anew, open_or_set_aside, table::Visit};
 
-/// Opens the table in `data/table` and `data/values`. If the table is corrupt, or the process died twice while opening it, the files move
-/// to `data/table.damaged-N` for a person to look at. An empty table takes their place.
+/// Opens the table in `data/table` and `data/values`. If the table is corrupt, or the process died twice while opening
+/// it, the files move to `data/table.damaged-N` for a person to look at. An empty table takes their place.
 pub(crate) struct SledTables {
     dir: PathBuf,
     options: SledOptions,
@@ -30,7 +30,8 @@ impl SledTables {
 
 impl feed::Tables for SledTables {
     fn open(&mut self, visit: &mut Visit<'_>) -> Result<OpenTable, TableError> {
-        // This reads the whole table. It finds damage, and it counts the live bytes, which decide if the directory is copied to save space.
+        // This reads the whole table. It finds damage, and it counts the live bytes, which decide if the directory is
+        // copied to save space.
         let opened = open_or_set_aside(&self.dir, self.options.clone(), Some(&self.values), visit)?;
         let table = Box::new(SplitTable::new(Box::new(opened.table), self.values.clone()));
         Ok(OpenTable { table, corruption: opened.set_aside.map(|aside| aside.cause) })
@@ -79,7 +80,8 @@ mod tests {
         sled.write(&batch).unwrap();
         sled.flush().unwrap();
         drop(sled);
-        let opened = SledTables::new(Arc::new(runtime::RealDisk), dir.path(), 1 << 20).open(&mut |_, _| Ok(())).unwrap();
+        let opened =
+            SledTables::new(Arc::new(runtime::RealDisk), dir.path(), 1 << 20).open(&mut |_, _| Ok(())).unwrap();
         assert!(opened.corruption.is_some_and(|corruption| corruption.to_string().contains("open")));
     }
 

@@ -1,12 +1,14 @@
-//! Decides which servers this edge believes, by its own copy of the node registry. Any node may relay the feed, because the feed is signed.
-//! All other calls go only to control nodes.
+//! Decides which servers this edge believes, by its own copy of the node registry. Any node may relay the feed, because
+//! the feed is signed. All other calls go only to control nodes.
 //!
-//! Before the first sync, the edge has no copy. It then accepts the control nodes that it was told about when it joined. Later it ignores
-//! that list, because a single malicious control node could have put servers on it that no registry knows.
+//! Before the first sync, the edge has no copy. It then accepts the control nodes that it was told about when it
+//! joined. Later it ignores that list, because a single malicious control node could have put servers on it that no
+//! registry knows.
 //!
-//! If the registry does not have a server, the server may be newer than the edge's copy. The edge accepts it if the CA has certified it as
-//! a control node, or for a relay as any node. Otherwise an edge that was off while all control nodes were replaced could never follow again. The risk is small,
-//! because the edge believes only data that the signer set has signed.
+//! If the registry does not have a server, the server may be newer than the edge's copy. The edge accepts it if the CA
+//! has certified it as a control node, or for a relay as any node. Otherwise an edge that was off while all control
+//! nodes were replaced could never follow again. The risk is small, because the edge believes only data that the signer
+//! set has signed.
 
 use std::sync::Arc;
 
@@ -26,8 +28,8 @@ pub(crate) struct Upstream {
     cluster: ClusterId,
     serving: Arc<Serving>,
     peers: Peers,
-    /// If this is true, a known control node may have an expired certificate. The edge needs that to renew its own certificate after the
-    /// whole cluster was off for long.
+    /// If this is true, a known control node may have an expired certificate. The edge needs that to renew its own
+    /// certificate after the whole cluster was off for long.
     expired: bool,
     /// If this is true, the server may have any role.
     relaying: bool,
@@ -70,15 +72,17 @@ impl ServerCheck for Upstream {
     }
 }
 
-/// The registry drops a revoked relay after a day, and its certificate may last longer. But the node with the highest id always stays, so a
-/// lower id without a record is not that of a new node.
+/// The registry drops a revoked relay after a day, and its certificate may last longer. But the node with the highest
+/// id always stays, so a lower id without a record is not that of a new node.
 fn is_former(state: &Propagated, node: NodeId) -> bool {
-    let has_later = || state.nodes(Some(&TypedKey::Node { node }.encode()), 1).is_ok_and(|later| !later.items.is_empty());
+    let has_later =
+        || state.nodes(Some(&TypedKey::Node { node }.encode()), 1).is_ok_and(|later| !later.items.is_empty());
     matches!(state.node(node), Ok(None)) && has_later()
 }
 
 impl Upstream {
-    /// Judges a certificate by the node's record in the registry, or by what the edge was told about the node when it joined.
+    /// Judges a certificate by the node's record in the registry, or by what the edge was told about the node when it
+    /// joined.
     fn check_certificate(
         &self,
         node: NodeId,
@@ -91,23 +95,31 @@ impl Upstream {
             (Some(record), _) if record.role != NodeRole::Control && !self.relaying => {
                 return Err(format!("the server is node {node}, which is not a control node. {RELAY_ADVICE}"));
             }
-            (Some(record), _) if record.revoked.is_some() => return Err(format!("the server is node {node}, which was revoked")),
+            (Some(record), _) if record.revoked.is_some() => {
+                return Err(format!("the server is node {node}, which was revoked"));
+            }
             (Some(record), _) => Some(&record.public_key),
             (None, Some(peer)) => Some(&peer.public_key),
             (None, None) => None,
         };
         if !server.may_control() && !self.relaying {
-            return Err(format!("the server is node {node}, but its certificate is not for a control node. {RELAY_ADVICE}"));
+            return Err(format!(
+                "the server is node {node}, but its certificate is not for a control node. {RELAY_ADVICE}"
+            ));
         }
         match known_key {
             Some(key) if !server.continues(key) => Err(format!(
-                "the server's key is not the one registered for node {node}. If the control plane was restored twice, restore it again with --supersede. If it is a new cluster, empty this edge's data directory and rejoin"
+                "the server's key is not the one registered for node {node}. If the control plane was restored \
+                 twice, restore it again with --supersede. If it is a new cluster, empty this edge's data \
+                 directory and rejoin"
             )),
             Some(_) if expired && !self.expired => Err(format!(
-                "the certificate of node {node} has expired, or its CA is not trusted. If this lasts more than a few minutes, compare both nodes' clocks with `chronyc tracking`"
+                "the certificate of node {node} has expired, or its CA is not trusted. If this lasts more than a \
+                 few minutes, compare both nodes' clocks with `chronyc tracking`"
             )),
             None if expired => Err(format!(
-                "the server is node {node}, which is not in this edge's registry yet, and its certificate has expired or its CA is not trusted"
+                "the server is node {node}, which is not in this edge's registry yet, and its certificate has \
+                 expired or its CA is not trusted"
             )),
             Some(_) | None => Ok(()),
         }
@@ -129,8 +141,13 @@ mod tests {
     const KEY: &[u8] = b"the registered key";
 
     fn upstream(told: &[(u64, &[u8])], expired: bool) -> Upstream {
-        let serving = Arc::new(Serving::new(Arc::new(ManualClock::default()), Arc::new(KeyRing::with_cache(CLUSTER, 1))));
-        let peer = |(node, key): &(u64, &[u8])| Peer { node: NodeId::new(*node), address: "c:1".into(), public_key: key.to_vec() };
+        let serving =
+            Arc::new(Serving::new(Arc::new(ManualClock::default()), Arc::new(KeyRing::with_cache(CLUSTER, 1))));
+        let peer = |(node, key): &(u64, &[u8])| Peer {
+            node: NodeId::new(*node),
+            address: "c:1".into(),
+            public_key: key.to_vec(),
+        };
         let peers = Peers(told.iter().map(peer).collect());
         if expired { Upstream::renewal(CLUSTER, serving, peers) } else { Upstream::control(CLUSTER, serving, peers) }
     }
@@ -171,7 +188,13 @@ mod tests {
         let judged = |record: Option<NodeRecord>, told: &[(u64, &[u8])], expired, renewing| {
             let upstream = upstream(told, renewing);
             let server = node(CLUSTER, 7);
-            upstream.check_certificate(NodeId::new(7), &server, record.as_ref(), upstream.peers.find(NodeId::new(7)), expired)
+            upstream.check_certificate(
+                NodeId::new(7),
+                &server,
+                record.as_ref(),
+                upstream.peers.find(NodeId::new(7)),
+                expired,
+            )
         };
         let relayed = |record: Option<NodeRecord>| {
             Upstream { relaying: true, ..upstream(&[], false) }.check_certificate(
@@ -192,12 +215,20 @@ mod tests {
                 "not a control node",
             ),
             ("a revoked one", judged(Some(record(NodeRole::Control, KEY, true)), &[(7, KEY)], false, true), "revoked"),
-            ("another key", judged(Some(record(NodeRole::Control, b"other", false)), &[(7, KEY)], false, false), "not the one registered"),
+            (
+                "another key",
+                judged(Some(record(NodeRole::Control, b"other", false)), &[(7, KEY)], false, false),
+                "not the one registered",
+            ),
             ("expired, for the feed", judged(control(), &[], true, false), "has expired"),
             ("expired, for renewing", judged(control(), &[], true, true), ""),
             ("an edge that relays", relayed(Some(record(NodeRole::Edge, KEY, false))), ""),
             ("a revoked relay", relayed(Some(record(NodeRole::Relay, KEY, true))), "revoked"),
-            ("a relay with another key", relayed(Some(record(NodeRole::Relay, b"other", false))), "not the one registered"),
+            (
+                "a relay with another key",
+                relayed(Some(record(NodeRole::Relay, b"other", false))),
+                "not the one registered",
+            ),
             ("told of", judged(None, &[(7, KEY)], false, false), ""),
             ("told of, expired, for renewing", judged(None, &[(7, KEY)], true, true), ""),
             ("told of with another key", judged(None, &[(7, b"other")], false, true), "not the one registered"),
@@ -225,7 +256,8 @@ mod tests {
         let other = judge.check_server(&node(ClusterId::from_bytes([2; 16]), 7), false).unwrap_err();
         assert!(other.contains("belongs to cluster 0202"), "{other}");
         let consumer = types::ConsumerRef::parse(types::AccountId::from_bytes([9; 16]), "worker/web").unwrap();
-        let consumer = judge.check_server(&certificate(PeerIdentity::Consumer { cluster: CLUSTER, consumer }), false).unwrap_err();
+        let consumer =
+            judge.check_server(&certificate(PeerIdentity::Consumer { cluster: CLUSTER, consumer }), false).unwrap_err();
         assert!(consumer.contains("a consumer certificate"), "{consumer}");
     }
 }

@@ -6,8 +6,8 @@
 //! | `/v1/workers/modules/HASH` | the bytes of a module that this plan names |
 //! | `/v1/workers/report` (POST) | none: the [`Report`] goes on to the control plane |
 //!
-//! The plan follows from the signed state alone, so it is there after a restart without the control plane. So are the modules that were
-//! fetched before: this edge keeps them on its disk, and checks each against the hash in the state.
+//! The plan follows from the signed state alone, so it is there after a restart without the control plane. So are the
+//! modules that were fetched before: this edge keeps them on its disk, and checks each against the hash in the state.
 
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
@@ -68,12 +68,15 @@ impl Workers {
     /// The accounts whose workers the caller may run: those for which a `[[peer]]` lets it read as every worker.
     fn allowed_accounts(&self, peer: Option<&Peer>) -> Result<BTreeSet<AccountId>, PublicError> {
         let uid = peer.and_then(Peer::uid);
-        let uid =
-            uid.ok_or_else(|| PublicError::new(ErrorKind::Unauthenticated, "Workers must run on the edge's machine: use its UNIX socket"))?;
+        let uid = uid.ok_or_else(|| {
+            PublicError::new(ErrorKind::Unauthenticated, "Workers must run on the edge's machine: use its UNIX socket")
+        })?;
         let accounts = self.authenticator.accounts_of_workers(uid);
         if accounts.is_empty() {
-            let message =
-                format!("uid {uid} may not run Workers: add a [[peer]] rule with consumers = [\"worker/*\"] to the edge's configuration");
+            let message = format!(
+                "uid {uid} may not run Workers: add a [[peer]] rule with consumers = [\"worker/*\"] to the edge's \
+                 configuration"
+            );
             return Err(PublicError::new(ErrorKind::Denied, message));
         }
         Ok(accounts)
@@ -83,7 +86,9 @@ impl Workers {
         if self.serving.is_revoked() {
             return Err(PublicError::new(ErrorKind::Revoked, "this edge has been revoked"));
         }
-        self.serving.served_state().ok_or_else(|| PublicError::new(ErrorKind::NotSynced, "this edge has not finished its initial sync"))
+        self.serving
+            .served_state()
+            .ok_or_else(|| PublicError::new(ErrorKind::NotSynced, "this edge has not finished its initial sync"))
     }
 
     fn current_plan(&self, accounts: &BTreeSet<AccountId>) -> Result<Plan, PublicError> {
@@ -97,8 +102,11 @@ impl Workers {
         }
         let unstored = self.serving.unstored_state();
         let newest = unstored.as_ref().unwrap_or(&served.state);
-        let accounts =
-            accounts.iter().map(|account| account_plan(&served.state, newest, *account)).collect::<Result<_, _>>().map_err(corrupt)?;
+        let accounts = accounts
+            .iter()
+            .map(|account| account_plan(&served.state, newest, *account))
+            .collect::<Result<_, _>>()
+            .map_err(corrupt)?;
         Ok(Plan { accounts })
     }
 
@@ -115,13 +123,19 @@ impl Workers {
                     let kept = content.clone();
                     let mut named = self.served()?.state.worker_scripts().map_err(corrupt)?;
                     named.insert(hash);
-                    self.files.run(move |files| files.put(&kept).and_then(|_| files.keep_only(&named))).await.map_err(unusable)?;
+                    self.files
+                        .run(move |files| files.put(&kept).and_then(|_| files.keep_only(&named)))
+                        .await
+                        .map_err(unusable)?;
                     return Ok(content);
                 }
                 Err(error) => reason = error.message,
             }
         }
-        Err(PublicError::new(ErrorKind::Unavailable, format!("cannot fetch this module from any control node: {reason}")))
+        Err(PublicError::new(
+            ErrorKind::Unavailable,
+            format!("cannot fetch this module from any control node: {reason}"),
+        ))
     }
 
     async fn fetch(&self, endpoint: &HostPort, hash: Hash) -> Result<Bytes, PublicError> {
@@ -161,7 +175,8 @@ impl IntoResponse for JsonError {
     }
 }
 
-/// Answers with the plan. A caller who has it already, and says how long to wait, gets the next one as soon as there is one.
+/// Answers with the plan. A caller who has it already, and says how long to wait, gets the next one as soon as there is
+/// one.
 async fn plan(State(workers): State<Arc<Workers>>, request: Request) -> Result<Response, JsonError> {
     let peer = request.extensions().get::<Peer>().cloned();
     let mut rules = workers.authenticator.watch_rules();
@@ -204,17 +219,27 @@ fn parse_wait(query: &str) -> Result<Duration, PublicError> {
 }
 
 fn reply_with_etag(tag: &str, status: StatusCode, body: Vec<u8>) -> Response {
-    let headers = [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store"), (header::ETAG, tag)];
+    let headers =
+        [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store"), (header::ETAG, tag)];
     (status, headers, Body::from(body)).into_response()
 }
 
 /// Answers with the bytes of a module.
-async fn module(State(workers): State<Arc<Workers>>, Path(hash): Path<String>, request: Request) -> Result<Response, JsonError> {
+async fn module(
+    State(workers): State<Arc<Workers>>,
+    Path(hash): Path<String>,
+    request: Request,
+) -> Result<Response, JsonError> {
     let accounts = workers.allowed_accounts(request.extensions().get())?;
     let plan = workers.current_plan(&accounts)?;
-    let unknown = || PublicError::new(ErrorKind::NotFound, "this module does not belong to any Worker that you may run");
-    let mut modules =
-        plan.accounts.iter().flat_map(|account| &account.workers).flat_map(|worker| &worker.versions).flat_map(|version| &version.modules);
+    let unknown =
+        || PublicError::new(ErrorKind::NotFound, "this module does not belong to any Worker that you may run");
+    let mut modules = plan
+        .accounts
+        .iter()
+        .flat_map(|account| &account.workers)
+        .flat_map(|worker| &worker.versions)
+        .flat_map(|version| &version.modules);
     if !modules.any(|module| module.hash == hash) {
         return Err(unknown().into());
     }
@@ -224,12 +249,14 @@ async fn module(State(workers): State<Arc<Workers>>, Path(hash): Path<String>, r
 
 /// Takes a runner's report. It counts only for the accounts whose workers the caller may run.
 async fn report(State(workers): State<Arc<Workers>>, request: Request) -> Result<StatusCode, JsonError> {
-    let accounts: Vec<String> = workers.allowed_accounts(request.extensions().get())?.iter().map(AccountId::to_string).collect();
+    let accounts: Vec<String> =
+        workers.allowed_accounts(request.extensions().get())?.iter().map(AccountId::to_string).collect();
     let user = request.extensions().get::<Peer>().and_then(Peer::uid).unwrap_or_default();
     let body = axum::body::to_bytes(request.into_body(), REPORT_BYTES_MAX).await.ok();
     let report = body.and_then(|body| serde_json::from_slice::<Report>(&body).ok());
-    let report = report
-        .ok_or_else(|| PublicError::new(ErrorKind::InvalidArgument, "the request body is too large or is not a valid runner report"))?;
+    let report = report.ok_or_else(|| {
+        PublicError::new(ErrorKind::InvalidArgument, "the request body is too large or is not a valid runner report")
+    })?;
     let rows = report.versions.into_iter().filter(|row| accounts.contains(&row.account)).map(|row| {
         let (state, reason) = match row.state {
             VersionState::Starting => (WorkerRunState::Starting, String::new()),
@@ -267,10 +294,20 @@ fn worker_plan(
     let serving = state.worker_serving(account, name, record)?;
     for version in record.deployed().chain(serving.replaced.iter().map(|replaced| replaced.version)) {
         if let Some(record) = state.worker_version(account, name, version)? {
-            versions.push(version_plan(state, newest, &ConsumerRef::worker_version(account, name, version), version, &record, &bound)?);
+            versions.push(version_plan(
+                state,
+                newest,
+                &ConsumerRef::worker_version(account, name, version),
+                version,
+                &record,
+                &bound,
+            )?);
         }
     }
-    let shares = deployment.shares.iter().map(|share| SharePlan { version: share.version.to_string(), basis_points: share.basis_points });
+    let shares = deployment
+        .shares
+        .iter()
+        .map(|share| SharePlan { version: share.version.to_string(), basis_points: share.basis_points });
     Ok(Some(WorkerPlan {
         name: name.to_string(),
         routes: record.routes.clone(),
@@ -280,7 +317,8 @@ fn worker_plan(
     }))
 }
 
-/// Lists what `cinnabar bind worker/NAME` has bound. Every version finds it in `env`, unless it has something else of that name.
+/// Lists what `cinnabar bind worker/NAME` has bound. Every version finds it in `env`, unless it has something else of
+/// that name.
 fn bound_by_hand(state: &Propagated, account: AccountId, name: &WorkerName) -> Result<Vec<BindingPlan>, RecordError> {
     let consumer = ConsumerRef::worker(account, name);
     let mut bound = Vec::new();
@@ -335,7 +373,8 @@ fn version_plan(
             }
             WorkerTarget::OwnSecret { store, secret, version } => {
                 let target = (*store, *secret, *version);
-                let withdrawn = !can_read(state, consumer, &name, target)? || !can_read(newest, consumer, &name, target)?;
+                let withdrawn =
+                    !can_read(state, consumer, &name, target)? || !can_read(newest, consumer, &name, target)?;
                 BindingPlan::OwnSecret { name, path: format!("{path}?version={version}"), withdrawn }
             }
             WorkerTarget::HiddenSecret { .. } => continue,
@@ -344,18 +383,24 @@ fn version_plan(
             WorkerTarget::Worker { name: worker, entrypoint } => {
                 BindingPlan::Worker { name, worker: worker.to_string(), entrypoint: entrypoint.clone(), props: None }
             }
-            WorkerTarget::WorkerWithProps { name: worker, entrypoint, props } => {
-                BindingPlan::Worker { name, worker: worker.to_string(), entrypoint: entrypoint.clone(), props: Some(props.clone()) }
-            }
+            WorkerTarget::WorkerWithProps { name: worker, entrypoint, props } => BindingPlan::Worker {
+                name,
+                worker: worker.to_string(),
+                entrypoint: entrypoint.clone(),
+                props: Some(props.clone()),
+            },
             WorkerTarget::VersionMetadata => {
                 let tag = content.annotations.get("workers/tag").cloned().unwrap_or_default();
                 let created = runtime::date_in_millis(record.created.get());
-                let json = serde_json::json!({ "id": uuid_of(&id.to_string()), "tag": tag, "timestamp": created }).to_string();
+                let json =
+                    serde_json::json!({ "id": uuid_of(&id.to_string()), "tag": tag, "timestamp": created }).to_string();
                 BindingPlan::Json { name, json }
             }
         });
     }
-    bindings.extend(bound.iter().filter(|bound| content.bindings.iter().all(|binding| binding.name != bound.name())).cloned());
+    bindings.extend(
+        bound.iter().filter(|bound| content.bindings.iter().all(|binding| binding.name != bound.name())).cloned(),
+    );
     let module = |module: &state::record::WorkerModule| ModulePlan {
         name: module.name.clone(),
         kind: module.kind.name().to_owned(),

@@ -30,7 +30,10 @@ impl AttemptError {
 }
 
 /// Waits for an endpoint's answer, and sorts its failure.
-pub(crate) async fn await_response<T>(clock: &dyn Clock, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, AttemptError> {
+pub(crate) async fn await_response<T>(
+    clock: &dyn Clock,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, AttemptError> {
     let late = || AttemptError::Later(format!("no response within {ATTEMPT_TIMEOUT:?}"));
     let response = timeout(clock, ATTEMPT_TIMEOUT, call).await.ok_or_else(late)?;
     response.map(Response::into_inner).map_err(|status| classify_failure(&status))
@@ -53,14 +56,17 @@ fn classify_failure(status: &Status) -> AttemptError {
                 let advice = if error.is_about_time() { "; compare the clocks of both machines" } else { "" };
                 AttemptError::NotBelieved(format!("the TLS handshake failed{source}{advice}"))
             }
-            ConnectError::Tcp { .. } | ConnectError::Timeout { .. } => AttemptError::Later(format!("unreachable{source}")),
+            ConnectError::Tcp { .. } | ConnectError::Timeout { .. } => {
+                AttemptError::Later(format!("unreachable{source}"))
+            }
         };
     }
     if public.kind.retryable() {
         return AttemptError::Later(types::and_causes(public.message, status));
     }
     // The message of a rejection says what to do next.
-    let request = if public.request_id.is_empty() { String::new() } else { format!(" (request {})", public.request_id) };
+    let request =
+        if public.request_id.is_empty() { String::new() } else { format!(" (request {})", public.request_id) };
     AttemptError::Rejected(public.kind, format!("{}{request}", public.message))
 }
 

@@ -21,8 +21,8 @@ use crate::EnrolError;
 const MAGIC: &[u8; 8] = b"CBN-FND\0";
 const FORMAT: u8 = 1;
 
-/// Everything on which a cluster is bootstrapped, except the root key and the node's own identity. The CA's key is wiped when this is dropped.
-/// There is no `Debug`, so it cannot get into a log.
+/// Everything on which a cluster is bootstrapped, except the root key and the node's own identity. The CA's key is
+/// wiped when this is dropped. There is no `Debug`, so it cannot get into a log.
 #[derive(Serialize, Deserialize)]
 pub struct BootstrapData {
     pub cluster: ClusterId,
@@ -42,8 +42,8 @@ pub struct RecoveryKeys {
     pub signing: [u8; 32],
     /// Key epochs are sealed for this key. The crate `seal` defines its encoding.
     pub envelope: Vec<u8>,
-    /// The recovery key's signature over the first signer set, whose only member is the founding node. It is empty if the key has signed
-    /// none.
+    /// The recovery key's signature over the first signer set, whose only member is the founding node. It is empty if
+    /// the key has signed none.
     pub first_set: Vec<u8>,
 }
 
@@ -59,7 +59,9 @@ impl BootstrapData {
         let corrupt = |detail: String| EnrolError::Corrupt { path: path.to_owned(), detail };
         match bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first) {
             Some((&FORMAT, body)) => postcard::from_bytes(body).map_err(|error| corrupt(error.to_string())),
-            Some((&got, _)) if got > FORMAT => Err(corrupt(format!("its format is {got}; this version supports {FORMAT}"))),
+            Some((&got, _)) if got > FORMAT => {
+                Err(corrupt(format!("its format is {got}; this version supports {FORMAT}")))
+            }
             _ => Err(corrupt("it is not a bootstrap (`founding`) file".to_owned())),
         }
     }
@@ -85,8 +87,14 @@ mod tests {
             recovery: RecoveryKeys { signing: [5; 32], envelope: vec![6; 1218], first_set: vec![7; 64] },
         };
         let read = BootstrapData::decode(Path::new("founding"), &bootstrap.encode().unwrap()).unwrap();
-        assert_eq!((read.cluster, read.operator_token, &read.recovery), (bootstrap.cluster, [2; 32], &bootstrap.recovery));
-        assert_eq!((&read.authority_certificate, &read.authority_key), (&bootstrap.authority_certificate, &bootstrap.authority_key));
+        assert_eq!(
+            (read.cluster, read.operator_token, &read.recovery),
+            (bootstrap.cluster, [2; 32], &bootstrap.recovery)
+        );
+        assert_eq!(
+            (&read.authority_certificate, &read.authority_key),
+            (&bootstrap.authority_certificate, &bootstrap.authority_key)
+        );
     }
 
     #[test]

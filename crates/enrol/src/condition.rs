@@ -9,7 +9,13 @@ use wire::internal::NodeCondition;
 pub const OPERATOR_TOKEN_FILE: &str = "operator.token";
 
 /// Measures the condition now. The sender sets `wall_ms`.
-pub fn measure_condition(data_dir: &Path, join: &Join, tls: &ServerTls, entrance: &Entrance, has_write_failed: bool) -> NodeCondition {
+pub fn measure_condition(
+    data_dir: &Path,
+    join: &Join,
+    tls: &ServerTls,
+    entrance: &Entrance,
+    has_write_failed: bool,
+) -> NodeCondition {
     // Zeros say that the size is not known.
     let room = runtime::measure_room(data_dir).unwrap_or_default();
     NodeCondition {
@@ -30,5 +36,9 @@ pub fn measure_condition(data_dir: &Path, join: &Join, tls: &ServerTls, entrance
 
 /// `cinnabar init` writes the key next to the configuration.
 fn locate_recovery_key(data_dir: &Path) -> std::path::PathBuf {
-    if data_dir.starts_with("/var/lib/cinnabar") { "/etc/cinnabar/recovery.key".into() } else { data_dir.with_file_name("recovery.key") }
+    if data_dir.starts_with("/var/lib/cinnabar") {
+        "/etc/cinnabar/recovery.key".into()
+    } else {
+        data_dir.with_file_name("recovery.key")
+    }
 }

@@ -1,8 +1,8 @@
 //! Joining: a node trades a token for a place in the registry and its first certificate.
 //!
-//! The caller has made the keys and stored them. The control plane remembers which key used which token. So if a response is lost, the node asks again
-//! with the same key and gets the same number. The response is checked against the token and the key before anything is written. The
-//! certificate is written last.
+//! The caller has made the keys and stored them. The control plane remembers which key used which token. So if a
+//! response is lost, the node asks again with the same key and gets the same number. The response is checked against
+//! the token and the key before anything is written. The certificate is written last.
 
 use std::{io, time::Duration};
 
@@ -10,7 +10,9 @@ use runtime::{
     SecretFileError,
     config::HostPort,
     read_secret_file,
-    tls::{ClientTls, PeerCertificate, PeerIdentity, authority_fingerprint, certificates_pem, serving_certificate_path},
+    tls::{
+        ClientTls, PeerCertificate, PeerIdentity, authority_fingerprint, certificates_pem, serving_certificate_path,
+    },
     write_checked_file, write_secret_file,
 };
 use seal::{JoinToken, NodeKeyPair, NodePublicKey};
@@ -18,7 +20,8 @@ use seams::{Clock, Disk, Entropy};
 use state::record::{NodeRole, SignerSetRecord};
 use types::{Backoff, ClusterId, NodeId, NodeName, UnixMillis};
 use wire::internal::{
-    ControlNode, DescribeJoinReply, DescribeJoinRequest, EnrolledRole, JoinReply, JoinRequest, enrol_client::EnrolClient,
+    ControlNode, DescribeJoinReply, DescribeJoinRequest, EnrolledRole, JoinReply, JoinRequest,
+    enrol_client::EnrolClient,
 };
 use zeroize::Zeroizing;
 
@@ -90,11 +93,13 @@ pub fn envelope_key(path: &std::path::Path, entropy: &dyn Entropy) -> Result<Nod
     }
 }
 
-/// Joins the cluster that the proof pins. While no endpoint can be reached, this keeps trying. If it is cancelled, it leaves no file.
+/// Joins the cluster that the proof pins. While no endpoint can be reached, this keeps trying. If it is cancelled, it
+/// leaves no file.
 ///
 /// # Errors
-/// [`EnrolError::Rejected`] if the control plane rejects the node, [`EnrolError::Nowhere`] if every endpoint shows another CA or cluster
-/// than the token, and [`EnrolError::Reply`] if a response does not fit. Reading or writing files can fail, too.
+/// [`EnrolError::Rejected`] if the control plane rejects the node, [`EnrolError::Nowhere`] if every endpoint shows
+/// another CA or cluster than the token, and [`EnrolError::Reply`] if a response does not fit. Reading or writing files
+/// can fail, too.
 pub async fn join(options: &JoinOptions<'_>) -> Result<Joined, EnrolError> {
     let layout = options.layout;
     layout.make_dirs(options.disk)?;
@@ -115,11 +120,18 @@ pub async fn join(options: &JoinOptions<'_>) -> Result<Joined, EnrolError> {
     let (endpoint, reply) = ask_until_admitted(options, &tls, &request).await?;
     let came = CheckedReply::check(options, endpoint, &reply)?;
     came.write_files(layout)?;
-    tracing::info!(cluster = %came.joined.cluster, node = %came.joined.node, name = reply.name, at = %endpoint, "joined the cluster");
+    tracing::info!(
+        cluster = %came.joined.cluster,
+        node = %came.joined.node,
+        name = reply.name,
+        at = %endpoint,
+        "joined the cluster"
+    );
     Ok(came.joined)
 }
 
-/// Checks a token without consuming it, and returns the first response with its endpoint. Retries until `within` is over.
+/// Checks a token without consuming it, and returns the first response with its endpoint. Retries until `within` is
+/// over.
 pub async fn describe_token(
     token: &JoinToken,
     endpoints: &[HostPort],
@@ -135,7 +147,9 @@ pub async fn describe_token(
             let request = DescribeJoinRequest { token: token.expose_secret().to_vec() };
             match await_response(clock, EnrolClient::new(tls.channel(endpoint)).describe(request)).await {
                 Ok(reply) => return Ok((endpoint.clone(), reply)),
-                Err(AttemptError::Rejected(_, message)) => return Err(EnrolError::Rejected { endpoint: endpoint.to_string(), message }),
+                Err(AttemptError::Rejected(_, message)) => {
+                    return Err(EnrolError::Rejected { endpoint: endpoint.to_string(), message });
+                }
                 Err(failed) => {
                     may_pass |= matches!(failed, AttemptError::Later(_));
                     attempts.push(failed.describe(endpoint));
@@ -164,7 +178,9 @@ async fn ask_until_admitted<'a>(
             let mut client = EnrolClient::new(tls.channel(endpoint));
             match await_response(options.clock, client.join(request.clone())).await {
                 Ok(reply) => return Ok((endpoint, reply)),
-                Err(AttemptError::Rejected(_, message)) => return Err(EnrolError::Rejected { endpoint: endpoint.to_string(), message }),
+                Err(AttemptError::Rejected(_, message)) => {
+                    return Err(EnrolError::Rejected { endpoint: endpoint.to_string(), message });
+                }
                 Err(failed) => {
                     believed |= !matches!(failed, AttemptError::NotBelieved(_));
                     attempts.push(failed.describe(endpoint));
@@ -175,7 +191,9 @@ async fn ask_until_admitted<'a>(
         if !believed || options.endpoints.is_empty() {
             let what = match options.proof {
                 Proof::JoinToken(_) => "joining (is the token for this cluster, and are these its control nodes?)",
-                Proof::Pod { .. } => "joining (is join.pin_file from this cluster's current CA, and are these its control nodes?)",
+                Proof::Pod { .. } => {
+                    "joining (is join.pin_file from this cluster's current CA, and are these its control nodes?)"
+                }
             };
             return Err(EnrolError::Nowhere { what, attempts });
         }
@@ -217,20 +235,29 @@ impl CheckedReply {
         check_clock(options.clock.wall(), &leaf, endpoint)?;
         // Take the last one with this fingerprint. Those before it lead to it from former CAs, and have the same key.
         let authority = certificates.iter().rfind(|der| authority_fingerprint(der) == Some(pin.ca));
-        let authority = authority.ok_or_else(|| wrong("it does not contain the CA pinned by the token or join.pin_file"))?.clone();
+        let authority =
+            authority.ok_or_else(|| wrong("it does not contain the CA pinned by the token or join.pin_file"))?.clone();
         let signers = SignerSetRecord::decode(&reply.signer_set_encoded).map_err(|error| wrong(&error.to_string()))?;
         if signers.hash(cluster) != pin.signers {
             return Err(wrong("its signer set does not match the one pinned by the token"));
         }
-        // A control node that knows this server's role has already rejected a token for another role. An older build does not check that.
+        // A control node that knows this server's role has already rejected a token for another role. An older build
+        // does not check that.
         if reply.role() != encode_role(options.role) {
             return Err(wrong(&format!(
-                "the token registers node {node} as {}, but this server has a different role: create a token for its role",
+                "the token registers node {node} as {}, but this server has a different role: create a token for \
+                 its role",
                 describe_role(reply.role())
             )));
         }
         let peers = Peers(reply.control_nodes.iter().map(to_peer).collect());
-        Ok(Self { joined: Joined { cluster, node, peers }, authority, certificates, signers, serving: reply.serving_certificate.to_vec() })
+        Ok(Self {
+            joined: Joined { cluster, node, peers },
+            authority,
+            certificates,
+            signers,
+            serving: reply.serving_certificate.to_vec(),
+        })
     }
 
     /// Writes all files, the certificate last.
@@ -266,13 +293,17 @@ pub(crate) fn write_certificates(layout: &Layout, certificates: &[Vec<u8>], serv
 }
 
 /// Checks that a new certificate is valid now. If it is not, a clock is wrong.
-pub(crate) fn check_clock(now: UnixMillis, leaf: &PeerCertificate, endpoint: &impl std::fmt::Display) -> Result<(), EnrolError> {
+pub(crate) fn check_clock(
+    now: UnixMillis,
+    leaf: &PeerCertificate,
+    endpoint: &impl std::fmt::Display,
+) -> Result<(), EnrolError> {
     if leaf.not_before <= now && !leaf.is_expired(now) {
         return Ok(());
     }
     let detail = format!(
-        "the new certificate is valid from {} to {} (ms since 1970), but this machine's clock is at {}: correct the clocks \
-         of both machines",
+        "the new certificate is valid from {} to {} (ms since 1970), but this machine's clock is at {}: correct \
+         the clocks of both machines",
         leaf.not_before.get(),
         leaf.not_after.get(),
         now.get()
@@ -300,13 +331,24 @@ mod tests {
     /// Makes the response of a control plane that has this CA.
     fn reply(issuer: &Issuer, key: &NodeKey, cluster: ClusterId, certified: u64, at: UnixMillis) -> JoinReply {
         let identity = PeerIdentity::Node { cluster, node: NodeId::new(certified) };
-        let leaf = Leaf { identity: &identity, role: None, public_key: &key.public_key(), names: &[], validity: Validity::lease(at, DAY) };
+        let leaf = Leaf {
+            identity: &identity,
+            role: None,
+            public_key: &key.public_key(),
+            names: &[],
+            validity: Validity::lease(at, DAY),
+        };
         JoinReply {
             node: 7,
             cluster: cluster.as_bytes().to_vec().into(),
             certificates: vec![issuer.issue(&leaf).unwrap().into(), issuer.certificate().to_vec().into()],
             signer_set_encoded: signers(1).encode(),
-            control_nodes: vec![ControlNode { node: 1, name: "control-1".into(), public_key: b"k".to_vec().into(), address: "c:1".into() }],
+            control_nodes: vec![ControlNode {
+                node: 1,
+                name: "control-1".into(),
+                public_key: b"k".to_vec().into(),
+                address: "c:1".into(),
+            }],
             name: "edge-1".into(),
             role: EnrolledRole::Edge.into(),
             ..Default::default()
@@ -314,7 +356,12 @@ mod tests {
     }
 
     fn signers(key: u8) -> SignerSetRecord {
-        SignerSetRecord { version: 1, threshold: 1, keys: vec![MemberKey { node: NodeId::new(1), key: [key; 32] }], signatures: Vec::new() }
+        SignerSetRecord {
+            version: 1,
+            threshold: 1,
+            keys: vec![MemberKey { node: NodeId::new(1), key: [key; 32] }],
+            signatures: Vec::new(),
+        }
     }
 
     #[test]
@@ -362,14 +409,23 @@ mod tests {
             ("another node", reply(&issuer, &key, CLUSTER, 8, NOW), "another node or key"),
             ("another cluster", reply(&issuer, &key, elsewhere, 7, NOW), "another node or key"),
             ("another CA", reply(&stranger, &key, CLUSTER, 7, NOW), "does not contain the CA"),
-            ("other signers", JoinReply { signer_set_encoded: signers(2).encode(), ..good.clone() }, "does not match the one pinned"),
+            (
+                "other signers",
+                JoinReply { signer_set_encoded: signers(2).encode(), ..good.clone() },
+                "does not match the one pinned",
+            ),
             ("no signers", JoinReply { signer_set_encoded: Vec::new().into(), ..good.clone() }, "invalid response"),
-            ("another role", JoinReply { role: EnrolledRole::Control.into(), ..good.clone() }, "registers node 7 as a control node"),
+            (
+                "another role",
+                JoinReply { role: EnrolledRole::Control.into(), ..good.clone() },
+                "registers node 7 as a control node",
+            ),
             ("a clock that is behind", reply(&issuer, &key, CLUSTER, 7, NOW.plus(DAY)), "clocks"),
             ("a clock that is ahead", reply(&issuer, &key, CLUSTER, 7, UnixMillis::new(0)), "clocks"),
         ];
         for (what, reply, expected) in wrong {
-            let error = CheckedReply::check(&options, &endpoint, &reply).err().unwrap_or_else(|| panic!("{what} was believed"));
+            let error =
+                CheckedReply::check(&options, &endpoint, &reply).err().unwrap_or_else(|| panic!("{what} was believed"));
             assert!(error.to_string().contains(expected), "{what}: {error}");
         }
         let came = CheckedReply::check(&options, &endpoint, &good).unwrap();
@@ -377,7 +433,10 @@ mod tests {
         assert!(!layout.is_enrolled());
         came.write_files(&layout).unwrap();
         assert!(layout.is_enrolled());
-        assert_eq!(layout.certificate().unwrap().identity, PeerIdentity::Node { cluster: CLUSTER, node: NodeId::new(7) });
+        assert_eq!(
+            layout.certificate().unwrap().identity,
+            PeerIdentity::Node { cluster: CLUSTER, node: NodeId::new(7) }
+        );
         assert_eq!(Peers::read(&layout.peers).unwrap().find(NodeId::new(1)).unwrap().address, "c:1");
     }
 }

@@ -8,8 +8,8 @@ use zeroize::Zeroizing;
 
 use crate::EnrolError;
 
-/// The key by which a node is registered: ECDSA on P-256, stored as PKCS#8 in PEM with mode 0600. It has no `Debug`, so it cannot get into
-/// a log.
+/// The key by which a node is registered: ECDSA on P-256, stored as PKCS#8 in PEM with mode 0600. It has no `Debug`, so
+/// it cannot get into a log.
 pub struct NodeKey(KeyPair);
 
 impl NodeKey {
@@ -18,8 +18,8 @@ impl NodeKey {
         KeyPair::generate().map(Self).map_err(EnrolError::Key)
     }
 
-    /// Reads the key from the file, or makes one if there is no file. A corrupt or unreadable file is not replaced, because the registry
-    /// may know its key.
+    /// Reads the key from the file, or makes one if there is no file. A corrupt or unreadable file is not replaced,
+    /// because the registry may know its key.
     pub fn read_or_create(path: &Path) -> Result<Self, EnrolError> {
         match read_secret_file(path) {
             Ok(bytes) => Self::parse(path, &Zeroizing::new(bytes)),
@@ -109,7 +109,10 @@ mod tests {
         let key = NodeKey::generate().unwrap();
         let names = ["edge-1.example".to_owned(), "10.0.0.7".to_owned(), "fd00::7".to_owned()];
         let request = key.request(&names).unwrap();
-        assert_eq!(CertificateRequest::read(&request).unwrap(), CertificateRequest { public_key: key.public_key(), names: names.into() });
+        assert_eq!(
+            CertificateRequest::read(&request).unwrap(),
+            CertificateRequest { public_key: key.public_key(), names: names.into() }
+        );
         for at in 0..request.len() {
             let mut changed = request.clone();
             changed[at] ^= 1;

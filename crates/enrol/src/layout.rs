@@ -71,13 +71,18 @@ impl Layout {
     /// Reads the node's certificate.
     pub fn certificate(&self) -> Result<PeerCertificate, EnrolError> {
         let path = &self.tls.cert;
-        PeerCertificate::read_pem(path).map_err(|source| EnrolError::Io { operation: "read the certificate", path: path.clone(), source })
+        PeerCertificate::read_pem(path).map_err(|source| EnrolError::Io {
+            operation: "read the certificate",
+            path: path.clone(),
+            source,
+        })
     }
 
     /// Lists the directories that hold these files, each once.
     pub fn dirs(&self) -> Vec<&Path> {
         let files = [&self.tls.cert, &self.tls.key, &self.tls.ca, &self.envelope_key, &self.signers, &self.peers];
-        let mut dirs: Vec<&Path> = files.into_iter().chain(&self.signing_key).filter_map(|file| file.parent()).collect();
+        let mut dirs: Vec<&Path> =
+            files.into_iter().chain(&self.signing_key).filter_map(|file| file.parent()).collect();
         dirs.sort_unstable();
         dirs.dedup();
         dirs
@@ -86,7 +91,11 @@ impl Layout {
     /// Makes the missing directories. Only the owner may open them.
     pub fn make_dirs(&self, disk: &dyn seams::Disk) -> Result<(), EnrolError> {
         for dir in self.dirs() {
-            disk.create_dir_all(dir).map_err(|source| EnrolError::Io { operation: "create", path: dir.to_owned(), source })?;
+            disk.create_dir_all(dir).map_err(|source| EnrolError::Io {
+                operation: "create",
+                path: dir.to_owned(),
+                source,
+            })?;
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! Leaving: an edge or relay asks the control plane to remove it, with its own identity. The call has end-to-end TLS, so a relay can pass it
-//! on, but can neither make it up nor confirm it.
+//! Leaving: an edge or relay asks the control plane to remove it, with its own identity. The call has end-to-end TLS,
+//! so a relay can pass it on, but can neither make it up nor confirm it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,10 +22,12 @@ const RETRY_MAX: Duration = Duration::from_secs(2);
 /// A machine that shuts down has little time, so one silent endpoint may not take all of it.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Asks the endpoints in turn until one has removed this node, or until `within` is over. Returns the name that the node had.
+/// Asks the endpoints in turn until one has removed this node, or until `within` is over. Returns the name that the
+/// node had.
 ///
 /// # Errors
-/// [`EnrolError::Rejected`] if the control plane rejects, and [`EnrolError::Nowhere`] if it was not reached. Reading files can fail, too.
+/// [`EnrolError::Rejected`] if the control plane rejects, and [`EnrolError::Nowhere`] if it was not reached. Reading
+/// files can fail, too.
 pub async fn leave(
     layout: &Layout,
     identity: &TlsIdentity,
@@ -33,7 +35,8 @@ pub async fn leave(
     clock: &dyn Clock,
     within: Duration,
 ) -> Result<String, EnrolError> {
-    let judge = AnyControlNode { cluster: layout.certificate()?.identity.cluster(), peers: Peers::read(&layout.peers)? };
+    let judge =
+        AnyControlNode { cluster: layout.certificate()?.identity.cluster(), peers: Peers::read(&layout.peers)? };
     let tls = ClientTls::load(identity, Expect::AcceptedBy(Arc::new(judge)))?.for_node_calls();
     let end = clock.monotonic().saturating_add(within);
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
@@ -41,7 +44,9 @@ pub async fn leave(
         let mut attempts = Vec::new();
         for endpoint in endpoints {
             let mut client = EnrolClient::new(tls.channel(endpoint));
-            match timeout(clock, ATTEMPT_TIMEOUT.min(within), await_response(clock, client.leave(LeaveRequest {}))).await {
+            match timeout(clock, ATTEMPT_TIMEOUT.min(within), await_response(clock, client.leave(LeaveRequest {})))
+                .await
+            {
                 Some(Ok(reply)) => return Ok(reply.name),
                 Some(Err(AttemptError::Rejected(_, message))) => {
                     return Err(EnrolError::Rejected { endpoint: endpoint.to_string(), message });
@@ -58,7 +63,8 @@ pub async fn leave(
     }
 }
 
-/// Accepts the control nodes of a cluster. The edge may be running and hold its copy of the registry, so this goes by certificates.
+/// Accepts the control nodes of a cluster. The edge may be running and hold its copy of the registry, so this goes by
+/// certificates.
 struct AnyControlNode {
     cluster: ClusterId,
     peers: Peers,

@@ -1,23 +1,27 @@
 //! The node side of enrolment: joining a cluster and renewing the node's mTLS certificate.
 //!
-//! The replicated registry identifies a node by its public key. Its certificate is a short lease on that identity, one day by default.
-//! [`Layout`] holds the node's file paths. [`join()`] exchanges a [`Proof`] for a registry entry and the first certificate. [`Renewal`]
-//! replaces each certificate at two thirds of its lifetime and triggers a reload. [`Issuer`] signs certificates with the CA key. It is used
-//! by control nodes and by `cluster init`, which writes a [`BootstrapData`] file to bootstrap the first node. [`KeyUpkeep`] tests a running
-//! node's keepers and applies root rotations. [`KeyReplacement`] rotates the node's keys. [`leave()`] removes the node from the cluster.
+//! The replicated registry identifies a node by its public key. Its certificate is a short lease on that identity, one
+//! day by default. [`Layout`] holds the node's file paths. [`join()`] exchanges a [`Proof`] for a registry entry and
+//! the first certificate. [`Renewal`] replaces each certificate at two thirds of its lifetime and triggers a reload.
+//! [`Issuer`] signs certificates with the CA key. It is used by control nodes and by `cluster init`, which writes a
+//! [`BootstrapData`] file to bootstrap the first node. [`KeyUpkeep`] tests a running node's keepers and applies root
+//! rotations. [`KeyReplacement`] rotates the node's keys. [`leave()`] removes the node from the cluster.
 //!
 //! **Invariants**
-//! 1. Private keys are generated locally and never leave the machine. The caller stores them with the `keeper` crate before joining, so an
-//!    interrupted attempt is retried with the same keys.
-//! 2. The certificate file is written last and atomically, so a node that has a certificate also has all its other files.
-//! 3. A joining node trusts only a server that presents the CA pinned in its [`JoinPin`], and accepts only the pinned first signer set.
+//! 1. Private keys are generated locally and never leave the machine. The caller stores them with the `keeper` crate
+//!    before joining, so an interrupted attempt is retried with the same keys.
+//! 2. The certificate file is written last and atomically, so a node that has a certificate also has all its other
+//!    files.
+//! 3. A joining node trusts only a server that presents the CA pinned in its [`JoinPin`], and accepts only the pinned
+//!    first signer set.
 //!
-//! **Out of scope**: `apply` decides which nodes may join and what is registered, and the `control` crate serves the requests.
+//! **Out of scope**: `apply` decides which nodes may join and what is registered, and the `control` crate serves the
+//! requests.
 
 mod attempt;
+mod bootstrap;
 mod condition;
 mod error;
-mod bootstrap;
 mod join;
 mod keys;
 mod layout;
@@ -29,9 +33,9 @@ mod replacement;
 mod trust;
 mod upkeep;
 
+pub use bootstrap::{BootstrapData, RecoveryKeys};
 pub use condition::{OPERATOR_TOKEN_FILE, measure_condition};
 pub use error::EnrolError;
-pub use bootstrap::{BootstrapData, RecoveryKeys};
 pub use join::{JoinOptions, Joined, describe_token, envelope_key, join, read_token};
 pub use keys::{CertificateRequest, NodeKey};
 pub use layout::Layout;
@@ -40,12 +44,14 @@ pub use peers::{Peer, Peers};
 pub use proof::{JoinPin, Proof};
 pub use renewal::{Believed, Reload, Remote, Renewal, Renewed, Source};
 pub use replacement::{KeyHolder, KeyReplacement};
-pub use runtime::tls::{AUTHORITY_LIFETIME, CertifiedRole, IssueError, Issuer, Leaf, Validity, authority_fingerprint, certificates_pem};
+pub use runtime::tls::{
+    AUTHORITY_LIFETIME, CertifiedRole, IssueError, Issuer, Leaf, Validity, authority_fingerprint, certificates_pem,
+};
 pub use trust::Trust;
 pub use upkeep::{KeyUpkeep, UpkeepParts};
 
-/// Returns the highest feature level that this process supports. If the environment names an invalid level, the server reports that when it
-/// starts.
+/// Returns the highest feature level that this process supports. If the environment names an invalid level, the server
+/// reports that when it starts.
 fn feature_level() -> types::FeatureLevel {
     runtime::feature_level_max(state::FEATURE_LEVEL_MAX).unwrap_or(state::FEATURE_LEVEL_MAX)
 }

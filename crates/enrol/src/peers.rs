@@ -8,8 +8,8 @@
 //! 1              postcard of a list: node, address, public key
 //! ```
 //!
-//! The node believes them until its own copy of the registry says more. For an edge, that is its first sync. For a control node, it is when
-//! it was added to the cluster.
+//! The node believes them until its own copy of the registry says more. For an edge, that is its first sync. For a
+//! control node, it is when it was added to the cluster.
 
 use std::{io, path::Path};
 
@@ -61,7 +61,10 @@ impl Peers {
     /// Reads a list that the node rebuilds from its state, so that a corrupt file is no reason to fail.
     pub fn read_discovered(path: &Path) -> Self {
         Self::read(path).unwrap_or_else(|error| {
-            tracing::warn!(error = types::with_causes(&error), "cannot read the discovered control nodes; rebuilding the list");
+            tracing::warn!(
+                error = types::with_causes(&error),
+                "cannot read the discovered control nodes; rebuilding the list"
+            );
             Self::default()
         })
     }
@@ -88,7 +91,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("peers");
         assert_eq!(Peers::read(&path).unwrap(), Peers::default());
-        let peers = Peers(vec![Peer { node: NodeId::new(2), address: "control-2.example:7400".into(), public_key: vec![1, 2, 3] }]);
+        let peers = Peers(vec![Peer {
+            node: NodeId::new(2),
+            address: "control-2.example:7400".into(),
+            public_key: vec![1, 2, 3],
+        }]);
         peers.write(&path).unwrap();
         assert_eq!(Peers::read(&path).unwrap(), peers);
         assert!(peers.find(NodeId::new(2)).is_some() && peers.find(NodeId::new(1)).is_none());

@@ -1,5 +1,5 @@
-//! A new node and its cluster must recognise each other. A join token serves both directions. A pod's token only proves the node, so it
-//! comes with a pin.
+//! A new node and its cluster must recognise each other. A join token serves both directions. A pod's token only proves
+//! the node, so it comes with a pin.
 
 use std::{fs, path::Path};
 
@@ -24,7 +24,11 @@ pub struct JoinPin {
 impl JoinPin {
     /// Reads a file with `CLUSTER.CA.SIGNERS` in hex digits.
     pub fn read(path: &Path) -> Result<Self, EnrolError> {
-        let text = fs::read_to_string(path).map_err(|source| EnrolError::Io { operation: "read", path: path.to_owned(), source })?;
+        let text = fs::read_to_string(path).map_err(|source| EnrolError::Io {
+            operation: "read",
+            path: path.to_owned(),
+            source,
+        })?;
         Self::from_text(text.trim()).ok_or_else(|| EnrolError::Pin { path: path.to_owned() })
     }
 
@@ -54,13 +58,15 @@ impl Proof<'_> {
         }
     }
 
-    /// Returns the request with the proof in it. A pod's token is read each time, because it may expire while the node waits.
+    /// Returns the request with the proof in it. A pod's token is read each time, because it may expire while the node
+    /// waits.
     pub(crate) fn add_to(self, request: JoinRequest) -> Result<JoinRequest, EnrolError> {
         match self {
             Self::JoinToken(token) => Ok(JoinRequest { token: token.expose_secret().to_vec(), ..request }),
             Self::Pod { token_file, .. } => {
                 let bytes = Zeroizing::new(read_secret_file(token_file)?);
-                let text = str::from_utf8(&bytes).map(str::trim).ok().filter(|text| text.starts_with(prefixes::SIGNED_TOKEN));
+                let text =
+                    str::from_utf8(&bytes).map(str::trim).ok().filter(|text| text.starts_with(prefixes::SIGNED_TOKEN));
                 let pod_token = text.ok_or_else(|| EnrolError::PodToken { path: token_file.to_owned() })?.to_owned();
                 Ok(JoinRequest { pod_token, ..request })
             }

@@ -1,11 +1,13 @@
 //! Renewal: a node replaces each certificate at two thirds of its life, and at once if it is dated in the future.
 //!
-//! Each node runs one loop, which reads the certificate file at least twice a minute. When the certificate is due, the loop asks its
-//! [`Source`] for a new one. The first certificate is also due if it lacks a name that the configuration asks for now. When the file has
-//! changed, whoever changed it, everyone who uses the certificate loads the new one. After a failure, the loop tries again, with growing
-//! pauses. Once less than a sixth of the life is left, each failure is an error in the log.
+//! Each node runs one loop, which reads the certificate file at least twice a minute. When the certificate is due, the
+//! loop asks its [`Source`] for a new one. The first certificate is also due if it lacks a name that the configuration
+//! asks for now. When the file has changed, whoever changed it, everyone who uses the certificate loads the new one.
+//! After a failure, the loop tries again, with growing pauses. Once less than a sixth of the life is left, each failure
+//! is an error in the log.
 //!
-//! **Concurrency**: the loop can be cancelled at any point. The file then holds the old certificate or the new one, but never a part.
+//! **Concurrency**: the loop can be cancelled at any point. The file then holds the old certificate or the new one, but
+//! never a part.
 
 use std::{
     net::IpAddr,
@@ -39,9 +41,10 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// Ask this often which certificate authorities (CAs) the state names.
 const TRUST_INTERVAL: Duration = Duration::from_secs(1);
-/// A control node may send a list of CAs that the replicated state does not name yet. Such a list is believed for this long. With it, a
-/// node that was off can reach the others, and learns the newer state from them. It must not count for longer: an attacker with a control
-/// node could name a CA of their own, and would be believed even after that node's revocation.
+/// A control node may send a list of CAs that the replicated state does not name yet. Such a list is believed for this
+/// long. With it, a node that was off can reach the others, and learns the newer state from them. It must not count for
+/// longer: an attacker with a control node could name a CA of their own, and would be believed even after that node's
+/// revocation.
 const TOLD_FOR: Duration = Duration::from_secs(600);
 /// When the CA was replaced, the nodes spread their renewals over this time.
 const REPLACED_SPREAD: Duration = Duration::from_secs(3);
@@ -79,7 +82,8 @@ pub trait Source: Send + Sync {
     }
 }
 
-/// Asks control nodes for certificates. The node identifies itself with its current certificate, even if that has expired.
+/// Asks control nodes for certificates. The node identifies itself with its current certificate, even if that has
+/// expired.
 pub struct Remote {
     channels: Box<dyn Fn() -> Vec<(String, Channel)> + Send + Sync>,
     clock: Arc<dyn Clock>,
@@ -88,8 +92,13 @@ pub struct Remote {
 
 impl Remote {
     /// Asks these endpoints in turn. `tls` shows the node's own certificate, and decides which servers are believed.
-    pub fn new(endpoints: impl Fn() -> Vec<HostPort> + Send + Sync + 'static, tls: ClientTls, clock: Arc<dyn Clock>) -> Self {
-        let dial = move || endpoints().into_iter().map(|endpoint| (endpoint.to_string(), tls.channel(&endpoint))).collect();
+    pub fn new(
+        endpoints: impl Fn() -> Vec<HostPort> + Send + Sync + 'static,
+        tls: ClientTls,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        let dial =
+            move || endpoints().into_iter().map(|endpoint| (endpoint.to_string(), tls.channel(&endpoint))).collect();
         Self::over(dial, clock)
     }
 
@@ -104,7 +113,11 @@ impl Remote {
         Self { on_revoked: Box::new(on_revoked), ..self }
     }
 
-    async fn ask_each_endpoint<T, F>(&self, what: &'static str, call: impl Fn(EnrolClient<Channel>) -> F) -> Result<T, EnrolError>
+    async fn ask_each_endpoint<T, F>(
+        &self,
+        what: &'static str,
+        call: impl Fn(EnrolClient<Channel>) -> F,
+    ) -> Result<T, EnrolError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -134,12 +147,16 @@ impl Source for Remote {
                 software: env!("CARGO_PKG_VERSION").to_owned(),
                 endorsements: endorsements.signatures().iter().map(|signature| signature.clone().into()).collect(),
             };
-            let reply =
-                self.ask_each_endpoint("renewing the certificate", |mut client| async move { client.renew(request.clone()).await }).await?;
+            let reply = self
+                .ask_each_endpoint("renewing the certificate", |mut client| async move {
+                    client.renew(request.clone()).await
+                })
+                .await?;
             Ok(Renewed {
                 certificates: reply.certificates.iter().map(|der| der.to_vec()).collect(),
                 serving: reply.serving_certificate.to_vec(),
-                peers: (!reply.control_nodes.is_empty()).then(|| Peers(reply.control_nodes.iter().map(to_peer).collect())),
+                peers: (!reply.control_nodes.is_empty())
+                    .then(|| Peers(reply.control_nodes.iter().map(to_peer).collect())),
                 trust: Trust::from_reply(reply.trust_version, reply.authorities.iter().map(|der| der.to_vec())),
             })
         })
@@ -179,8 +196,9 @@ pub struct Renewal {
     pub users: Vec<Reload>,
     /// Returns the CAs that the node's state names. This is none if nothing ever replaces the CA.
     pub trust: Option<Believed>,
-    /// Set this if a control node says that this node's certificate no longer counts, although its own clock and state say otherwise. That
-    /// happens if the node was off while its CA was replaced and dropped. The certificate is then renewed, at most once in half a minute.
+    /// Set this if a control node says that this node's certificate no longer counts, although its own clock and state
+    /// say otherwise. That happens if the node was off while its CA was replaced and dropped. The certificate is then
+    /// renewed, at most once in half a minute.
     pub doubted: Arc<AtomicBool>,
     pub replacement: Option<KeyReplacement>,
 }
@@ -200,13 +218,15 @@ struct Memory {
     retry_at: Duration,
     /// The text of the CA file when its users last loaded it.
     trusted: Option<String>,
-    /// The version of the CA list that made the certificate due early. A flag would miss a rotation that directly follows a renewal.
+    /// The version of the CA list that made the certificate due early. A flag would miss a rotation that directly
+    /// follows a renewal.
     hurried_for: Option<u32>,
     /// Since this time on the monotonic clock, the file has named other CAs than the state, and claims to be newer.
     stray_since: Option<Duration>,
     /// The time on the monotonic clock when the node last acted on [`Renewal::doubted`].
     doubted_at: Option<Duration>,
-    /// Set once a certificate lacked a name. The node asks for the names only once by itself, because the control plane may reject them.
+    /// Set once a certificate lacked a name. The node asks for the names only once by itself, because the control plane
+    /// may reject them.
     lacking: Option<Check>,
     /// Set once a certificate was expired or not yet valid.
     validity: Option<Check>,
@@ -227,7 +247,8 @@ impl Renewal {
             loop {
                 let wait = self.renew_when_due(&mut memory).await;
                 let looks_earlier = self.trust.is_some() && wait >= 2 * TRUST_INTERVAL;
-                let pause = if looks_earlier { sleep_to_beat(&*self.clock, TRUST_INTERVAL) } else { self.clock.sleep(wait) };
+                let pause =
+                    if looks_earlier { sleep_to_beat(&*self.clock, TRUST_INTERVAL) } else { self.clock.sleep(wait) };
                 pause.await;
             }
         };
@@ -278,7 +299,8 @@ impl Renewal {
             Err(error) => {
                 memory.failures = memory.failures.saturating_add(1);
                 let most = (life / 20).clamp(RETRY_MIN, if is_early { EARLY_RETRY_MAX } else { RETRY_MAX });
-                let wait = jittered(&*self.entropy, Backoff::new(RETRY_MIN, most).pause_after(memory.failures.min(12) - 1));
+                let wait =
+                    jittered(&*self.entropy, Backoff::new(RETRY_MIN, most).pause_after(memory.failures.min(12) - 1));
                 memory.retry_at = self.clock.monotonic() + wait;
                 self.log_failure(&held, &error, wait);
                 wait.min(POLL_INTERVAL)
@@ -299,7 +321,10 @@ impl Renewal {
     }
 
     async fn replace_keys_when_due(&self, memory: &mut Memory) {
-        let Some(replacement) = self.replacement.as_ref().filter(|_| self.clock.monotonic() >= memory.replace_at) else { return };
+        let Some(replacement) = self.replacement.as_ref().filter(|_| self.clock.monotonic() >= memory.replace_at)
+        else {
+            return;
+        };
         for step in [ReplacementStep::MakeKeys, ReplacementStep::Certify, ReplacementStep::Register] {
             let Some(held) = memory.held.clone() else { return };
             if replacement.find_step(&held) != Some(step) {
@@ -312,7 +337,12 @@ impl Renewal {
             if let Err(error) = result {
                 memory.replacement_failures = memory.replacement_failures.saturating_add(1);
                 if memory.replacement_failures.is_power_of_two() {
-                    tracing::warn!(node = %self.name, ?step, error = types::with_causes(&error), "key replacement failed; retrying");
+                    tracing::warn!(
+                        node = %self.name,
+                        ?step,
+                        error = types::with_causes(&error),
+                        "key replacement failed; retrying"
+                    );
                 }
                 return;
             }
@@ -322,7 +352,12 @@ impl Renewal {
         }
     }
 
-    async fn take_step(&self, replacement: &KeyReplacement, step: ReplacementStep, held: &PeerCertificate) -> Result<(), EnrolError> {
+    async fn take_step(
+        &self,
+        replacement: &KeyReplacement,
+        step: ReplacementStep,
+        held: &PeerCertificate,
+    ) -> Result<(), EnrolError> {
         match step {
             ReplacementStep::MakeKeys => Box::pin(replacement.make_keys(&self.identity, &*self.entropy)).await,
             ReplacementStep::Certify => self.renew(held).await.map(drop),
@@ -341,14 +376,18 @@ impl Renewal {
                 runtime::date(held.not_before.get())
             )
         } else if held.is_expired(now) {
-            format!("expired at {}; it will be renewed when the control plane is reachable", runtime::date(held.not_after.get()))
+            format!(
+                "expired at {}; it will be renewed when the control plane is reachable",
+                runtime::date(held.not_after.get())
+            )
         } else {
             return memory.validity.iter().for_each(Check::ready);
         };
         memory.validity.get_or_insert_with(|| self.readiness.check("node certificate")).ready_with_limits(problem);
     }
 
-    /// Reads the certificate file. If it has another certificate, its users load that one. The metric shows how long it lasts.
+    /// Reads the certificate file. If it has another certificate, its users load that one. The metric shows how long it
+    /// lasts.
     fn read_certificate(&self, memory: &mut Memory) {
         memory.looked_at = Some(self.clock.monotonic());
         match self.layout.certificate() {
@@ -361,7 +400,11 @@ impl Renewal {
                         memory.held = Some(found);
                     }
                     Err(error) => {
-                        tracing::error!(node = %self.name, error = types::with_causes(&error), "the renewed certificate cannot be used; the old one stays in use")
+                        tracing::error!(
+                            node = %self.name,
+                            error = types::with_causes(&error),
+                            "the renewed certificate cannot be used; the old one stays in use"
+                        )
                     }
                 }
             }
@@ -371,33 +414,42 @@ impl Renewal {
         if let Some(held) = &memory.held {
             let end = held.not_after.get() as f64;
             let now = self.now().get() as f64;
-            metrics::gauge!("cinnabar_certificate_expiry_seconds", "node" => self.name.to_string()).set((end - now) / 1e3);
+            metrics::gauge!("cinnabar_certificate_expiry_seconds", "node" => self.name.to_string())
+                .set((end - now) / 1e3);
         }
     }
 
-    /// Looks for names that the node should have, but that its certificate lacks. Clients that use such a name reject the certificate.
+    /// Looks for names that the node should have, but that its certificate lacks. Clients that use such a name reject
+    /// the certificate.
     fn compare_names(&self, memory: &mut Memory, found: &PeerCertificate) {
         let lacking: Vec<&str> = self.names.iter().map(String::as_str).filter(|name| !has_name(found, name)).collect();
         match &memory.lacking {
             None if lacking.is_empty() => {}
             Some(check) if lacking.is_empty() => check.ready(),
             None => {
-                tracing::info!(node = %self.name, ?lacking, "the certificate lacks some configured names; requesting a new one");
+                tracing::info!(
+                    node = %self.name,
+                    ?lacking,
+                    "the certificate lacks some configured names; requesting a new one"
+                );
                 let check = self.readiness.check("names in the certificate");
                 check.ready_with_limits(format!("the certificate lacks {}; requesting a new one", lacking.join(", ")));
                 memory.lacking = Some(check);
                 memory.due = memory.due.min(self.now());
             }
             Some(check) => {
-                tracing::warn!(node = %self.name, ?lacking, "the new certificate also lacks these names: edge certificates cannot include \
-                    control node names or wildcards");
-                check.ready_with_limits(format!("the control plane rejected {}: they may be control node names", lacking.join(", ")));
+                tracing::warn!(node = %self.name, ?lacking, "the new certificate also lacks these names: edge certificates cannot include control node \
+                     names or wildcards");
+                check.ready_with_limits(format!(
+                    "the control plane rejected {}: they may be control node names",
+                    lacking.join(", ")
+                ));
             }
         }
     }
 
-    /// Writes the CAs that the state names into the file, if the state is newer. If this node's certificate comes from a former CA, it is
-    /// renewed soon, because former CAs are believed only for a while.
+    /// Writes the CAs that the state names into the file, if the state is newer. If this node's certificate comes from
+    /// a former CA, it is renewed soon, because former CAs are believed only for a while.
     fn update_authorities(&self, memory: &mut Memory) {
         let Some(trust) = self.trust.as_ref().and_then(|trust| trust()) else { return };
         let path = &self.layout.tls.ca;
@@ -406,8 +458,12 @@ impl Renewal {
             let kept = trust.write_if_newer(path).map_err(|error| error.to_string());
             match kept.and_then(|_| self.reload_users().map_err(|error| error.to_string())) {
                 Ok(()) => {
-                    tracing::info!(node = %self.name, version = trust.version, authorities = trust.certificates.len(), "updated the \
-                        trusted CA certificates");
+                    tracing::info!(
+                        node = %self.name,
+                        version = trust.version,
+                        authorities = trust.certificates.len(),
+                        "updated the trusted CA certificates"
+                    );
                     memory.trusted = Some(trust.pem());
                 }
                 Err(error) => {
@@ -417,7 +473,8 @@ impl Renewal {
             }
         }
         self.end_stray(memory, &trust);
-        let by_another = self.trust_version_is_ours(&trust) && trust.has_issued(&self.layout.tls.cert).is_ok_and(|issued| !issued);
+        let by_another =
+            self.trust_version_is_ours(&trust) && trust.has_issued(&self.layout.tls.cert).is_ok_and(|issued| !issued);
         if by_another && memory.hurried_for.replace(trust.version) != Some(trust.version) {
             memory.due = memory.due.min(self.now().plus(jittered(&*self.entropy, REPLACED_SPREAD)));
             tracing::info!(node = %self.name, "the CA was rotated; requesting a new certificate");
@@ -426,8 +483,8 @@ impl Renewal {
         }
     }
 
-    /// Replaces a list of CAs in the file that the state has not confirmed in time. If the list has the state's version but other content,
-    /// it never came from the cluster, and is replaced at once.
+    /// Replaces a list of CAs in the file that the state has not confirmed in time. If the list has the state's version
+    /// but other content, it never came from the cluster, and is replaced at once.
     fn end_stray(&self, memory: &mut Memory, trust: &Trust) {
         let path = &self.layout.tls.ca;
         let Ok(text) = std::fs::read_to_string(path) else { return };
@@ -445,8 +502,8 @@ impl Renewal {
         let written = runtime::write_checked_file(path, trust.pem().as_bytes()).map_err(|error| error.to_string());
         match written.and_then(|()| self.reload_users().map_err(|error| error.to_string())) {
             Ok(()) => {
-                tracing::error!(node = %self.name, told, version = trust.version, "a control node sent CA certificates that are not \
-                    registered in the cluster. They are no longer trusted. Check whether a control node is compromised");
+                tracing::error!(node = %self.name, told, version = trust.version, "a control node sent CA certificates that are not registered in the cluster. They are no \
+                     longer trusted. Check whether a control node is compromised");
                 memory.trusted = Some(trust.pem());
                 memory.stray_since = None;
             }
@@ -458,17 +515,22 @@ impl Renewal {
 
     fn heed_doubt(&self, memory: &mut Memory) {
         let now = self.clock.monotonic();
-        if memory.doubted_at.is_some_and(|at| now < at + POLL_INTERVAL) || !self.doubted.swap(false, Ordering::Relaxed) {
+        if memory.doubted_at.is_some_and(|at| now < at + POLL_INTERVAL) || !self.doubted.swap(false, Ordering::Relaxed)
+        {
             return;
         }
         memory.doubted_at = Some(now);
         // The rejection shows that an outage is over, so its backoff no longer applies.
         (memory.failures, memory.retry_at) = (0, Duration::ZERO);
         memory.due = memory.due.min(self.now());
-        tracing::info!(node = %self.name, "a control node no longer accepts this node's certificate; requesting a new one");
+        tracing::info!(
+            node = %self.name,
+            "a control node no longer accepts this node's certificate; requesting a new one"
+        );
     }
 
-    /// Returns true if the state's list of CAs is at least as new as the file. An older list says nothing about the certificate.
+    /// Returns true if the state's list of CAs is at least as new as the file. An older list says nothing about the
+    /// certificate.
     fn trust_version_is_ours(&self, trust: &Trust) -> bool {
         trust.version >= Trust::version_in(&self.layout.tls.ca)
     }
@@ -476,9 +538,14 @@ impl Renewal {
     /// Makes one attempt. It checks the new certificate before it replaces the old one.
     async fn renew(&self, held: &PeerCertificate) -> Result<UnixMillis, EnrolError> {
         let key = NodeKey::parse(&self.identity.files.key, &self.identity.expose_key()?)?;
-        let renewed = self.source.renew(key.request(&self.names)?, Endorsements::sign(&self.identity, &key.public_key())?).await?;
-        let wrong = |detail: &str| EnrolError::Reply { endpoint: "the control plane".to_owned(), detail: detail.to_owned() };
-        let leaf = PeerCertificate::read(renewed.certificates.first().ok_or_else(|| wrong("it contains no certificate"))?)?;
+        let renewed = self
+            .source
+            .renew(key.request(&self.names)?, Endorsements::sign(&self.identity, &key.public_key())?)
+            .await?;
+        let wrong =
+            |detail: &str| EnrolError::Reply { endpoint: "the control plane".to_owned(), detail: detail.to_owned() };
+        let leaf =
+            PeerCertificate::read(renewed.certificates.first().ok_or_else(|| wrong("it contains no certificate"))?)?;
         if leaf.identity != held.identity || leaf.public_key != key.public_key() {
             return Err(wrong("the certificate is for another node or key"));
         }
@@ -500,12 +567,24 @@ impl Renewal {
         let left = held.not_after.since(now);
         let error = types::with_causes(error);
         if held.is_expired(now) {
-            tracing::error!(node = %self.name, error, ?again_in, "this node's certificate has EXPIRED and cannot be renewed: other nodes \
-                reject it until it is renewed");
+            tracing::error!(node = %self.name, error, ?again_in, "this node's certificate has EXPIRED and cannot be renewed: other nodes reject it until it is \
+                 renewed");
         } else if left < life / 6 {
-            tracing::error!(node = %self.name, error, ?again_in, ?left, "this node's certificate expires soon and cannot be renewed");
+            tracing::error!(
+                node = %self.name,
+                error,
+                ?again_in,
+                ?left,
+                "this node's certificate expires soon and cannot be renewed"
+            );
         } else {
-            tracing::warn!(node = %self.name, error, ?again_in, ?left, "cannot renew this node's certificate; retrying");
+            tracing::warn!(
+                node = %self.name,
+                error,
+                ?again_in,
+                ?left,
+                "cannot renew this node's certificate; retrying"
+            );
         }
     }
 }
@@ -518,8 +597,8 @@ fn has_name(certificate: &PeerCertificate, name: &str) -> bool {
     }
 }
 
-/// Returns the time of the next renewal: two thirds of the certificate's life, plus or minus a twentieth. So nodes that joined together do
-/// not renew together.
+/// Returns the time of the next renewal: two thirds of the certificate's life, plus or minus a twentieth. So nodes that
+/// joined together do not renew together.
 fn draw_renewal_time(certificate: &PeerCertificate, entropy: &dyn Entropy) -> UnixMillis {
     let life = certificate.not_after.since(certificate.not_before);
     let twentieth = life / 20;

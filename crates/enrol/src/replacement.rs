@@ -1,4 +1,5 @@
-//! Replaces the private keys of a running node: when they may have been stored unencrypted before it got its keeper, or on request.
+//! Replaces the private keys of a running node: when they may have been stored unencrypted before it got its keeper, or
+//! on request.
 //!
 //! | step | done when |
 //! |---|---|
@@ -6,8 +7,9 @@
 //! | get a certificate for the new identity key, which the previous ones endorse | the certificate file has it |
 //! | connect with that certificate, and register the new keys | the node's state has them |
 //!
-//! The next step follows from those three places alone, and peers accept the node before and after each step. So a crash needs no recovery,
-//! and after a restore of an older backup the node just repeats the last step. [`Renewal`](crate::Renewal) takes the steps.
+//! The next step follows from those three places alone, and peers accept the node before and after each step. So a
+//! crash needs no recovery, and after a restore of an older backup the node just repeats the last step.
+//! [`Renewal`](crate::Renewal) takes the steps.
 
 use keeper::{KeyName, NodeKeys, PrivateKeys};
 use runtime::tls::{PeerCertificate, TlsIdentity};
@@ -57,7 +59,8 @@ impl KeyReplacement {
         if registered != held.public_key {
             return held.continues(&registered).then_some(ReplacementStep::Register);
         }
-        (report.locked.is_some() && !report.is_protected || state.key_request(node).ok()?.is_some()).then_some(ReplacementStep::MakeKeys)
+        (report.locked.is_some() && !report.is_protected || state.key_request(node).ok()?.is_some())
+            .then_some(ReplacementStep::MakeKeys)
     }
 
     pub(crate) async fn make_keys(&self, identity: &TlsIdentity, entropy: &dyn Entropy) -> Result<(), EnrolError> {

@@ -1,4 +1,5 @@
-//! The certificate authorities (CAs) that a node believes. They are in a file of certificates, which follows the replicated state.
+//! The certificate authorities (CAs) that a node believes. They are in a file of certificates, which follows the
+//! replicated state.
 //!
 //! ```text
 //! cinnabar-check: 64 hex digits    SHA-256 of what follows (`runtime::write_checked_file`)
@@ -8,8 +9,8 @@
 //! ```
 //!
 //! **Invariants**
-//! 1. [`Trust::write_if_newer`] never replaces a newer version by an older one. A control node may have sent a list that is ahead of this node's own
-//!    state.
+//! 1. [`Trust::write_if_newer`] never replaces a newer version by an older one. A control node may have sent a list
+//!    that is ahead of this node's own state.
 //! 2. The file is written as a whole, beside the old one, and then renamed. It is never empty.
 
 use std::{fs, path::Path};
@@ -32,8 +33,8 @@ pub struct Trust {
 }
 
 impl Trust {
-    /// Returns the CAs from the state that are still believed at `now`, by this node's own clock. So even a node without any contact stops
-    /// believing a former CA in time.
+    /// Returns the CAs from the state that are still believed at `now`, by this node's own clock. So even a node
+    /// without any contact stops believing a former CA in time.
     pub fn from_record(record: &TrustRecord, now: UnixMillis) -> Self {
         let former = record.former.iter().rev().filter(|former| former.drop_by.is_none_or(|by| now < by));
         let certificates = std::iter::once(&record.certificate).chain(former.map(|former| &former.certificate));
@@ -42,7 +43,8 @@ impl Trust {
 
     /// Accepts a list from a control node. Returns none if no CA was replaced yet, or if the list holds no CA.
     pub fn from_reply(version: u32, certificates: impl IntoIterator<Item = Vec<u8>>) -> Option<Self> {
-        let certificates: Vec<_> = certificates.into_iter().filter(|der| authority_fingerprint(der).is_some()).collect();
+        let certificates: Vec<_> =
+            certificates.into_iter().filter(|der| authority_fingerprint(der).is_some()).collect();
         (version > 0 && !certificates.is_empty()).then_some(Self { version, certificates })
     }
 
@@ -56,11 +58,13 @@ impl Trust {
         fs::read_to_string(path).map_or(0, |pem| trust_version(&pem))
     }
 
-    /// Returns true if this list should replace a file's content. It must have a later version, or the same version with fewer CAs left.
+    /// Returns true if this list should replace a file's content. It must have a later version, or the same version
+    /// with fewer CAs left.
     pub fn supersedes(&self, pem: &str) -> bool {
         let version = trust_version(pem);
         let count = pem.matches("-----BEGIN CERTIFICATE-----").count();
-        !self.certificates.is_empty() && (self.version > version || self.version == version && self.certificates.len() < count)
+        !self.certificates.is_empty()
+            && (self.version > version || self.version == version && self.certificates.len() < count)
     }
 
     /// Writes the file, unless its content is just as new. Returns true if it was written. It is on the disk then.
@@ -74,7 +78,8 @@ impl Trust {
 
     /// Returns true if the first certificate in a file comes from the CA that issues now.
     pub fn has_issued(&self, certificate: &Path) -> Result<bool, EnrolError> {
-        let failed = |source| EnrolError::Io { operation: "read the certificate", path: certificate.to_owned(), source };
+        let failed =
+            |source| EnrolError::Io { operation: "read the certificate", path: certificate.to_owned(), source };
         let der = first_certificate(certificate).map_err(failed)?;
         Ok(self.certificates.first().is_some_and(|authority| issued_by(&der, authority)))
     }
@@ -125,12 +130,20 @@ mod tests {
         };
         let left = |now: u64| Trust::from_record(&record, UnixMillis::new(now));
         assert_eq!([left(99), left(100)].map(|trust| trust.certificates.len()), [3, 2]);
-        assert!(left(99).write_if_newer(&path).unwrap() && left(100).write_if_newer(&path).unwrap(), "one ends by the clock alone");
+        assert!(
+            left(99).write_if_newer(&path).unwrap() && left(100).write_if_newer(&path).unwrap(),
+            "one ends by the clock alone"
+        );
         assert!(!left(99).write_if_newer(&path).unwrap() && !left(100).write_if_newer(&path).unwrap());
         write_secret_file(&path, second.pem().as_bytes()).unwrap();
         assert!(
-            Trust::from_reply(3, Vec::new()).is_none() && !Trust { version: 3, certificates: Vec::new() }.write_if_newer(&path).unwrap()
+            Trust::from_reply(3, Vec::new()).is_none()
+                && !Trust { version: 3, certificates: Vec::new() }.write_if_newer(&path).unwrap()
         );
-        assert_eq!(first_certificate(&path).unwrap(), second.certificates[0], "the line before it is no part of a certificate");
+        assert_eq!(
+            first_certificate(&path).unwrap(),
+            second.certificates[0],
+            "the line before it is no part of a certificate"
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Looks after the keepers of a running node. The node needs them only at its next start, so without this, a dead keeper would be noticed
-//! at the worst moment.
+//! Looks after the keepers of a running node. The node needs them only at its next start, so without this, a dead
+//! keeper would be noticed at the worst moment.
 //!
 //! | when | what |
 //! |---|---|
@@ -7,8 +7,9 @@
 //! | the state has a newer rotation of the root | the node reads its keepers again, and locks its keys anew |
 //! | the lock is 30 days old | the same, which picks up new versions of a key in a KMS |
 //!
-//! **Failure** stops nothing. It shows in `/readyz`, in the metrics and in the node's report, and the work is tried again soon.
-//! [`NodeKeys`] never sends a rejected PIN again. The locked file says which rotation it has followed, so a restart loses no work.
+//! **Failure** stops nothing. It shows in `/readyz`, in the metrics and in the node's report, and the work is tried
+//! again soon. [`NodeKeys`] never sends a rejected PIN again. The locked file says which rotation it has followed, so a
+//! restart loses no work.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -51,7 +52,8 @@ pub struct KeyUpkeep {
     relock: Timer,
     /// The newest rotation that this process knows.
     rotation: u64,
-    /// The newest rotation for which the keepers were read again. For keys in the clear, only this process remembers it.
+    /// The newest rotation for which the keepers were read again. For keys in the clear, only this process remembers
+    /// it.
     followed: u64,
     relock_problem: Option<String>,
 }
@@ -137,7 +139,10 @@ impl KeyUpkeep {
             Err(error) => {
                 let problem = types::with_causes(&error);
                 if self.relock_problem.as_ref() != Some(&problem) {
-                    tracing::error!(problem, "cannot re-encrypt this node's key file; keeping the previous keepers and retrying");
+                    tracing::error!(
+                        problem,
+                        "cannot re-encrypt this node's key file; keeping the previous keepers and retrying"
+                    );
                 }
                 self.relock_problem = Some(problem);
                 self.relock.retry(&self.parts);
@@ -157,7 +162,8 @@ impl KeyUpkeep {
     /// Updates the metrics, `/readyz` and the report for the control nodes.
     fn publish(&mut self) {
         let keeper::Report { keepers, locked, is_protected, .. } = self.parts.keys.report();
-        let failing = keepers.iter().filter_map(|keeper| Some(format!("keeper {}: {}", keeper.name, keeper.problem.as_ref()?)));
+        let failing =
+            keepers.iter().filter_map(|keeper| Some(format!("keeper {}: {}", keeper.name, keeper.problem.as_ref()?)));
         let mut problems: Vec<_> = self.relock_problem.iter().cloned().chain(failing).collect();
         let mut names: Vec<_> = keepers.iter().map(name_keeper).collect();
         if locked.is_some() && names.is_empty() {

@@ -1,5 +1,10 @@
 //! Tests the renewal of certificates on a clock that the test moves by hand.
-#![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "this is a test: it fails where it stands, and says so")]
+#![allow(
+    clippy::expect_used,
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "this is a test: it fails where it stands, and says so"
+)]
 
 use std::{
     path::Path,
@@ -10,7 +15,10 @@ use std::{
     time::Duration,
 };
 
-use enrol::{CertificateRequest, EnrolError, Issuer, Layout, Leaf, NodeKey, Renewal, Renewed, Source, Trust, Validity, certificates_pem};
+use enrol::{
+    CertificateRequest, EnrolError, Issuer, Layout, Leaf, NodeKey, Renewal, Renewed, Source, Trust, Validity,
+    certificates_pem,
+};
 use futures::future::BoxFuture;
 use runtime::{
     config::TlsFiles,
@@ -48,7 +56,10 @@ impl Source for Authority {
         self.asked.fetch_add(1, Ordering::SeqCst);
         Box::pin(async move {
             if self.away.load(Ordering::SeqCst) {
-                return Err(EnrolError::Nowhere { what: "renewing the certificate", attempts: "x:1: nobody answers there".into() });
+                return Err(EnrolError::Nowhere {
+                    what: "renewing the certificate",
+                    attempts: "x:1: nobody answers there".into(),
+                });
             }
             let request = CertificateRequest::read(&request).unwrap();
             let names: Vec<String> = request.names.into_iter().filter(|name| name != REJECTED_NAME).collect();
@@ -63,7 +74,13 @@ impl Authority {
     }
 
     fn issue_with(&self, public_key: &[u8], names: &[String]) -> Vec<Vec<u8>> {
-        let leaf = Leaf { identity: &IDENTITY, role: None, public_key, names, validity: Validity::lease(self.clock.wall(), LIFETIME) };
+        let leaf = Leaf {
+            identity: &IDENTITY,
+            role: None,
+            public_key,
+            names,
+            validity: Validity::lease(self.clock.wall(), LIFETIME),
+        };
         vec![self.issuer.issue(&leaf).unwrap(), self.issuer.certificate().to_vec()]
     }
 }
@@ -92,10 +109,23 @@ impl Fixture {
         };
         let clock = Arc::new(ManualClock::at(START));
         let (issuer, _) = Issuer::create("CA", Validity::lease(START, LIFETIME)).unwrap();
-        let authority = Arc::new(Authority { issuer, clock: clock.clone(), away: AtomicBool::new(false), asked: AtomicUsize::new(0) });
+        let authority = Arc::new(Authority {
+            issuer,
+            clock: clock.clone(),
+            away: AtomicBool::new(false),
+            asked: AtomicUsize::new(0),
+        });
         let key = NodeKey::read_or_create(&layout.tls.key).unwrap();
         keep(&layout.tls.cert, &authority.issue(&key.public_key()));
-        Self { _dir: dir, clock, layout, authority, taken: Arc::default(), names: Vec::new(), readiness: Readiness::new() }
+        Self {
+            _dir: dir,
+            clock,
+            layout,
+            authority,
+            taken: Arc::default(),
+            names: Vec::new(),
+            readiness: Readiness::new(),
+        }
     }
 
     fn end(&self) -> UnixMillis {
@@ -130,7 +160,8 @@ impl Fixture {
         }
     }
 
-    /// Moves the clock in steps of a quarter of a second until `done`. Fails after `most`, and returns the time it took.
+    /// Moves the clock in steps of a quarter of a second until `done`. Fails after `most`, and returns the time it
+    /// took.
     async fn until(&self, most: Duration, done: impl Fn() -> bool) -> Duration {
         let begun = self.clock.wall();
         while !done() {
@@ -157,10 +188,15 @@ async fn certificate_is_renewed_at_two_thirds_of_its_life_again_and_again() {
     let key = PeerCertificate::read_pem(&fixture.layout.tls.cert).unwrap().public_key;
     for round in 1..=5 {
         let before = fixture.end();
-        let took = fixture.until(LIFETIME, || fixture.end() != before && fixture.taken.lock().unwrap().len() == round).await;
+        let took =
+            fixture.until(LIFETIME, || fixture.end() != before && fixture.taken.lock().unwrap().len() == round).await;
         assert!(took >= LIFETIME / 2 && took <= LIFETIME * 3 / 4, "round {round}: {took:?}");
     }
-    assert_eq!(PeerCertificate::read_pem(&fixture.layout.tls.cert).unwrap().public_key, key, "the registry holds a node to its key");
+    assert_eq!(
+        PeerCertificate::read_pem(&fixture.layout.tls.cert).unwrap().public_key,
+        key,
+        "the registry holds a node to its key"
+    );
     assert_eq!(fixture.authority.asked.load(Ordering::SeqCst), 5);
     assert_eq!(fixture.taken.lock().unwrap().last(), Some(&fixture.end()));
 }
@@ -185,7 +221,11 @@ async fn certificate_of_a_node_that_slept_is_renewed_at_its_start() {
     let first = fixture.end();
     fixture.clock.advance(Duration::from_secs(7 * 86_400));
     fixture.start();
-    fixture.until(Duration::from_secs(2), || fixture.end() > fixture.clock.wall() && !fixture.taken.lock().unwrap().is_empty()).await;
+    fixture
+        .until(Duration::from_secs(2), || {
+            fixture.end() > fixture.clock.wall() && !fixture.taken.lock().unwrap().is_empty()
+        })
+        .await;
     assert_ne!(fixture.end(), first);
 }
 
@@ -241,8 +281,12 @@ async fn certificate_of_another_key_never_replaces_the_own_one() {
     }
     let fixture = Fixture::new();
     let (issuer, _) = Issuer::create("CA", Validity::lease(START, LIFETIME)).unwrap();
-    let confused =
-        Arc::new(Confused(Authority { issuer, clock: fixture.clock.clone(), away: AtomicBool::new(false), asked: AtomicUsize::new(0) }));
+    let confused = Arc::new(Confused(Authority {
+        issuer,
+        clock: fixture.clock.clone(),
+        away: AtomicBool::new(false),
+        asked: AtomicUsize::new(0),
+    }));
     let renewal = Renewal {
         layout: fixture.layout.clone(),
         identity: (&fixture.layout.tls).into(),
@@ -341,7 +385,10 @@ async fn ca_rotation_right_after_a_renewal_causes_another_renewal() {
 
         fn trust(&self) -> Trust {
             let index = self.current_index();
-            Trust { version: u32::try_from(index).unwrap() + 1, certificates: vec![self.0[index].certificate().to_vec()] }
+            Trust {
+                version: u32::try_from(index).unwrap() + 1,
+                certificates: vec![self.0[index].certificate().to_vec()],
+            }
         }
     }
     impl Source for RotatingCa {
@@ -363,7 +410,8 @@ async fn ca_rotation_right_after_a_renewal_causes_another_renewal() {
     let issuers = ["second", "third"].map(|name| Issuer::create(name, Validity::lease(START, LIFETIME)).unwrap().0);
     let ca = Arc::new(RotatingCa(issuers.into(), AtomicUsize::new(0)));
     let state = ca.clone();
-    let renewal = Renewal { source: ca.clone(), trust: Some(Box::new(move || Some(state.trust()))), ..fixture.renewal() };
+    let renewal =
+        Renewal { source: ca.clone(), trust: Some(Box::new(move || Some(state.trust()))), ..fixture.renewal() };
     tokio::spawn(renewal.run(CancellationToken::new()));
     fixture.until(LIFETIME, || ca.trust().has_issued(&fixture.layout.tls.cert).unwrap()).await;
     assert_eq!(ca.1.load(Ordering::SeqCst), 2);

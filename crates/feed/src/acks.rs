@@ -1,20 +1,22 @@
 //! The positions that edges have reported as durable. Receipts are answered from this table.
 //!
-//! There is one row per node. It tells which position the node has on its disk, when the node was last seen, and which of its streams
-//! counts. A receipt such as "version 7 is live on 2 of 2 edges" is a count over the rows. A caller that waits for a receipt is woken by
-//! each acknowledgement. Control nodes tell each other about their own subscribers ([`Acks::own_reports`], [`Acks::merge`]), so each of
-//! them comes to the same count. A node behind a relay fills its row by signed reports (`relayed.rs`). Nodes report each change only
-//! while they are asked to (`demand.rs`).
+//! There is one row per node. It tells which position the node has on its disk, when the node was last seen, and which
+//! of its streams counts. A receipt such as "version 7 is live on 2 of 2 edges" is a count over the rows. A caller that
+//! waits for a receipt is woken by each acknowledgement. Control nodes tell each other about their own subscribers
+//! ([`Acks::own_reports`], [`Acks::merge`]), so each of them comes to the same count. A node behind a relay fills its
+//! row by signed reports (`relayed.rs`). Nodes report each change only while they are asked to (`demand.rs`).
 //!
 //! **Invariants**
-//! 1. A row has the position that the node's newest stream reported, at whichever control node that stream is. So an edge that lost its
-//!    disk counts as behind as soon as it says so, and an edge that changes to another control node is counted once.
-//! 2. The table has at most `nodes_max` rows, unless more nodes than that have an open stream. If it is full, a new node replaces the one
-//!    that was not seen for the longest time and has no stream. A row has at most one report from each control node.
+//! 1. A row has the position that the node's newest stream reported, at whichever control node that stream is. So an
+//!    edge that lost its disk counts as behind as soon as it says so, and an edge that changes to another control node
+//!    is counted once.
+//! 2. The table has at most `nodes_max` rows, unless more nodes than that have an open stream. If it is full, a new
+//!    node replaces the one that was not seen for the longest time and has no stream. A row has at most one report from
+//!    each control node.
 //! 3. A report from another control node stays valid when that node is lost, and ages from then on.
-//! 4. A process that has just started counts every node as just seen ([`Acks::expect_nodes`]). That ends when the node connects, when an
-//!    older process tells when the node was last seen ([`Acks::record_last_seen`]), or when the node has stayed away for `active_for`. So
-//!    no receipt leaves out an edge only because this process has no memory of it.
+//! 4. A process that has just started counts every node as just seen ([`Acks::expect_nodes`]). That ends when the node
+//!    connects, when an older process tells when the node was last seen ([`Acks::record_last_seen`]), or when the node
+//!    has stayed away for `active_for`. So no receipt leaves out an edge only because this process has no memory of it.
 //!
 //! **Concurrency**: one short lock, never held across an await.
 
@@ -101,7 +103,8 @@ pub struct AckRow {
     /// True if several machines use this identity. `durable` is then `None`.
     pub is_cloned: bool,
     pub via: Via,
-    /// The relay that the node follows, or followed when it was last heard. Its position is then as old as its last report.
+    /// The relay that the node follows, or followed when it was last heard. Its position is then as old as its last
+    /// report.
     pub relay: Option<NodeId>,
     /// This is true if the node has an open stream anywhere.
     pub connected: bool,
@@ -232,15 +235,15 @@ impl Acks {
         })
     }
 
-    /// Makes this the table of a control node: it asks the nodes behind its relays for signed reports, and records them. Call it once,
-    /// before the first stream.
+    /// Makes this the table of a control node: it asks the nodes behind its relays for signed reports, and records
+    /// them. Call it once, before the first stream.
     pub fn accept_reports(&self, entropy: Arc<dyn Entropy>, verify: VerifyReport) {
         metrics::counter!("cinnabar_feed_reports_refused_total").increment(0);
         self.report_role.get_or_init(|| ReportRole::Control { entropy, verify });
     }
 
-    /// Makes this the table of a relay: it gathers the signed reports of its subscribers for [`Reporter::passing`](crate::Reporter::passing).
-    /// Call it once, before the first stream.
+    /// Makes this the table of a relay: it gathers the signed reports of its subscribers for
+    /// [`Reporter::passing`](crate::Reporter::passing). Call it once, before the first stream.
     pub fn pass_reports(&self, verify: VerifyReport) {
         metrics::counter!("cinnabar_feed_reports_refused_total").increment(0);
         self.report_role.get_or_init(|| ReportRole::Relay(Collector::new(verify)));
@@ -254,7 +257,8 @@ impl Acks {
         &*self.clock
     }
 
-    /// Counts the nodes that have `position` on their disk. `counts` picks the nodes that matter, such as edges that are not revoked.
+    /// Counts the nodes that have `position` on their disk. `counts` picks the nodes that matter, such as edges that
+    /// are not revoked.
     pub fn count_live(&self, position: Position, counts: impl Fn(NodeId) -> bool) -> Liveness {
         let now = self.now();
         let inner = self.lock();
@@ -265,8 +269,8 @@ impl Acks {
         })
     }
 
-    /// Counts nodes as just seen if they have not connected since this process started. Nobody knows yet what they hold. So no change is
-    /// live everywhere until they have connected or have stayed away for `active_for`.
+    /// Counts nodes as just seen if they have not connected since this process started. Nobody knows yet what they
+    /// hold. So no change is live everywhere until they have connected or have stayed away for `active_for`.
     pub fn expect_nodes(&self, nodes: impl IntoIterator<Item = NodeId>) {
         let now = self.now();
         let mut inner = self.lock();
@@ -298,8 +302,8 @@ impl Acks {
         nodes.into_iter().map(last_seen).collect()
     }
 
-    /// Records when a node was last seen, as a process knows it that has run for longer; none means never. From now on the node counts only
-    /// by that time.
+    /// Records when a node was last seen, as a process knows it that has run for longer; none means never. From now on
+    /// the node counts only by that time.
     pub fn record_last_seen(&self, node: NodeId, unseen_for: Option<Duration>) {
         let now = self.now();
         if let Some(row) = self.lock().rows.get_mut(&node) {
@@ -309,8 +313,8 @@ impl Acks {
         self.wake_waiters();
     }
 
-    /// Waits until at least one node counts and all that count have `position`. It asks the nodes for that. The caller sets
-    /// the deadline. Safe to cancel.
+    /// Waits until at least one node counts and all that count have `position`. It asks the nodes for that. The caller
+    /// sets the deadline. Safe to cancel.
     pub async fn wait_live(&self, position: Position, counts: impl Fn(NodeId) -> bool) -> Liveness {
         let mut changed = self.changed.changes();
         loop {
@@ -327,8 +331,8 @@ impl Acks {
         }
     }
 
-    /// Goes through the table once, and waits at each row for as long as it is `awaited`. So a thousand acknowledgements cost a thousand
-    /// steps, in whatever order they come.
+    /// Goes through the table once, and waits at each row for as long as it is `awaited`. So a thousand
+    /// acknowledgements cost a thousand steps, in whatever order they come.
     async fn wait_for_rows(&self, awaited: impl Fn(NodeId, &NodeReports, Moment) -> bool) {
         let find_from = |first: NodeId| {
             let now = self.now();
@@ -342,13 +346,14 @@ impl Acks {
         }
     }
 
-    /// Returns a node that counts and does not have `position` on its disk. It begins at the node that it found last, so right after a
-    /// change it looks at a single row.
+    /// Returns a node that counts and does not have `position` on its disk. It begins at the node that it found last,
+    /// so right after a change it looks at a single row.
     pub fn find_behind(&self, position: Position, counts: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let now = self.now();
         let mut inner = self.lock();
         let mut rows = inner.rows.range(inner.last_behind..).chain(inner.rows.range(..inner.last_behind));
-        let node = rows.find(|(node, row)| self.is_behind(row, position, now) && counts(**node)).map(|(node, _)| *node)?;
+        let node =
+            rows.find(|(node, row)| self.is_behind(row, position, now) && counts(**node)).map(|(node, _)| *node)?;
         inner.last_behind = node;
         Some(node)
     }
@@ -404,8 +409,8 @@ impl Acks {
         self.wake_waiters();
     }
 
-    /// Returns what this process's own subscribers have reported since version `after`, with the oldest change first. 0 asks for
-    /// everything. The result has at most `most` reports, and the version to pass in the next call.
+    /// Returns what this process's own subscribers have reported since version `after`, with the oldest change first. 0
+    /// asks for everything. The result has at most `most` reports, and the version to pass in the next call.
     pub fn own_reports(&self, after: u64, most: usize) -> (Vec<Report>, u64) {
         let now = self.now();
         let inner = self.lock();
@@ -424,8 +429,8 @@ impl Acks {
         self.own_changed.changes()
     }
 
-    /// Takes the reports of another control node about its subscribers. If a node has one live stream here and another there, two machines
-    /// use the same identity, and this raises an alarm.
+    /// Takes the reports of another control node about its subscribers. If a node has one live stream here and another
+    /// there, two machines use the same identity, and this raises an alarm.
     pub fn merge(&self, reporter: NodeId, reports: &[Report]) {
         let now = self.now();
         let mut inner = self.lock();
@@ -450,21 +455,32 @@ impl Acks {
     /// Marks another control node as lost. Its reports stay, but its subscribers no longer count as connected.
     pub fn disconnect_reporter(&self, reporter: NodeId) {
         let now = self.now();
-        let changed = self.lock().rows.values_mut().filter_map(|row| row.disconnect_reporter(reporter, now).then_some(())).count();
+        let changed = self
+            .lock()
+            .rows
+            .values_mut()
+            .filter_map(|row| row.disconnect_reporter(reporter, now).then_some(()))
+            .count();
         if changed > 0 {
             self.wake_waiters();
         }
     }
 
-    /// Registers a new stream of a node. Its position counts only after `StreamClaim::present`, once the node's history was compared with
-    /// ours. Returns true if the node had another stream here. That one is cut, and the caller raises an alarm.
+    /// Registers a new stream of a node. Its position counts only after `StreamClaim::present`, once the node's history
+    /// was compared with ours. Returns true if the node had another stream here. That one is cut, and the caller raises
+    /// an alarm.
     pub fn claim(self: &Arc<Self>, node: NodeId, level: FeatureLevel) -> (StreamClaim, bool) {
         self.claim_with_ids(node, level, None)
     }
 
-    /// Does the same as [`Acks::claim`], but a stream that the node names as one of its earlier ones is no reason for an alarm. The node
-    /// has left it, and this process has not noticed that yet.
-    pub(crate) fn claim_with_ids(self: &Arc<Self>, node: NodeId, level: FeatureLevel, ids: Option<&StreamIds>) -> (StreamClaim, bool) {
+    /// Does the same as [`Acks::claim`], but a stream that the node names as one of its earlier ones is no reason for
+    /// an alarm. The node has left it, and this process has not noticed that yet.
+    pub(crate) fn claim_with_ids(
+        self: &Arc<Self>,
+        node: NodeId,
+        level: FeatureLevel,
+        ids: Option<&StreamIds>,
+    ) -> (StreamClaim, bool) {
         let now = self.now();
         let mut inner = self.lock();
         inner.streams += 1;
@@ -473,12 +489,16 @@ impl Acks {
         let last = StreamReport { connected: true, heard: now, claimed: now, level, ..StreamReport::default() };
         let row = inner.row(node, self.options.nodes_max);
         row.supersede();
-        let was_left = |own: &LocalStream| own.ids.as_ref().zip(ids).is_some_and(|(own, ids)| ids.earlier.contains(&own.id));
+        let was_left =
+            |own: &LocalStream| own.ids.as_ref().zip(ids).is_some_and(|(own, ids)| ids.earlier.contains(&own.id));
         let duplicate = row.own.as_ref().is_some_and(|own| own.last.connected && !was_left(own));
         if duplicate {
             row.clones.record_eviction(now);
         }
-        let ids = ids.map(|ids| StreamIds { id: ids.id, earlier: ids.earlier.iter().copied().take(EARLIER_STREAMS_MAX).collect() });
+        let ids = ids.map(|ids| StreamIds {
+            id: ids.id,
+            earlier: ids.earlier.iter().copied().take(EARLIER_STREAMS_MAX).collect(),
+        });
         row.own = Some(LocalStream { last, number: stream, ids, superseded: superseded.clone() });
         inner.touch(node);
         drop(inner);
@@ -486,7 +506,8 @@ impl Acks {
         (StreamClaim { acks: self.clone(), node, stream, superseded }, duplicate)
     }
 
-    /// Tells whether the node has already replaced this stream. Its hello was delayed then, and must not evict the newer one.
+    /// Tells whether the node has already replaced this stream. Its hello was delayed then, and must not evict the
+    /// newer one.
     pub(crate) fn is_abandoned(&self, node: NodeId, stream: &StreamIds) -> bool {
         let inner = self.lock();
         let current = inner.rows.get(&node).and_then(|row| row.own.as_ref()).filter(|own| own.last.connected);
@@ -521,12 +542,14 @@ impl Acks {
 }
 
 impl StreamClaim {
-    /// Records the position that the node holds. It counts as durable only if readers see it (`shown`). If the node has acknowledged a
-    /// higher position before, that position is returned: the node's disk was lost or restored from a copy, or the node lied. The caller
-    /// raises an alarm, but the node may go on and catch up.
+    /// Records the position that the node holds. It counts as durable only if readers see it (`shown`). If the node has
+    /// acknowledged a higher position before, that position is returned: the node's disk was lost or restored from a
+    /// copy, or the node lied. The caller raises an alarm, but the node may go on and catch up.
     pub(crate) fn present(&self, held: Option<Position>, shown: bool) -> Option<Position> {
         let mut inner = self.acks.lock();
-        let Some(NodeReports { own: Some(own), highest, is_diverged, .. }) = inner.claimed_row(self) else { return None };
+        let Some(NodeReports { own: Some(own), highest, is_diverged, .. }) = inner.claimed_row(self) else {
+            return None;
+        };
         let went_back_from = highest.filter(|highest| held < Some(*highest));
         if shown {
             *is_diverged = false;
@@ -543,7 +566,9 @@ impl StreamClaim {
     pub fn acknowledge(&self, durable: Position, level: FeatureLevel) -> bool {
         let now = self.acks.now();
         let mut inner = self.acks.lock();
-        let Some(NodeReports { own: Some(own), highest, is_diverged, .. }) = inner.claimed_row(self) else { return false };
+        let Some(NodeReports { own: Some(own), highest, is_diverged, .. }) = inner.claimed_row(self) else {
+            return false;
+        };
         own.last.durable = own.last.durable.max(Some(durable));
         (own.last.heard, own.last.level) = (now, level);
         *is_diverged = false;
@@ -554,7 +579,8 @@ impl StreamClaim {
         true
     }
 
-    /// Records the node's report about its keepers. It is cut short, because other control nodes get it with each acknowledgement.
+    /// Records the node's report about its keepers. It is cut short, because other control nodes get it with each
+    /// acknowledgement.
     pub fn report_keepers(&self, report: KeeperReport) {
         self.change_report(|last| last.keepers = Some(Arc::new(shorten_keepers(report))));
     }
@@ -602,7 +628,11 @@ impl Drop for StreamClaim {
 
 fn raise_duplicate_alarm(node: NodeId) {
     metrics::counter!("cinnabar_feed_duplicate_streams_total").increment(1);
-    tracing::error!(%node, "one node id is connected twice: two machines share an identity. Revoke it with `cinnabar node revoke`, then rejoin both machines under new names");
+    tracing::error!(
+        %node,
+        "one node id is connected twice: two machines share an identity. Revoke it with `cinnabar node revoke`, \
+         then rejoin both machines under new names"
+    );
 }
 
 pub(crate) fn raise_went_back_alarm(node: NodeId, acknowledged: Position, held: Option<Position>) {

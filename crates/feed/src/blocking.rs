@@ -1,5 +1,5 @@
-//! Crosses between async and blocking code. Streams are async and hand disk work to [`Offload`]. That work waits for the store's async
-//! writers with [`block_on`].
+//! Crosses between async and blocking code. Streams are async and hand disk work to [`Offload`]. That work waits for
+//! the store's async writers with [`block_on`].
 
 use std::{
     pin::pin,
@@ -33,7 +33,10 @@ impl Offload for Handle {
 }
 
 /// Starts `work` on a thread that may block. The receiver fails if the work panicked or was dropped.
-pub(crate) fn run_blocking<T: Send + 'static>(offload: &dyn Offload, work: impl FnOnce() -> T + Send + 'static) -> oneshot::Receiver<T> {
+pub(crate) fn run_blocking<T: Send + 'static>(
+    offload: &dyn Offload,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> oneshot::Receiver<T> {
     let (sender, result) = oneshot::channel();
     offload.run(Box::new(move || {
         // If the caller was dropped, nobody needs the result.
@@ -54,7 +57,8 @@ impl Wake for Unpark {
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut context = Context::from_waker(&waker);
-    // Once a task of tokio has used up its budget, tokio's channels refuse to work until the task yields. This thread would never yield.
+    // Once a task of tokio has used up its budget, tokio's channels refuse to work until the task yields. This thread
+    // would never yield.
     let mut future = pin!(unconstrained(future));
     loop {
         if let Poll::Ready(value) = future.as_mut().poll(&mut context) {

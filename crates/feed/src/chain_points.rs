@@ -1,5 +1,5 @@
-//! The file in which a control node keeps its chain points, so that it still notices old forks after a restart. A chain point is a position
-//! and the chain hash there.
+//! The file in which a control node keeps its chain points, so that it still notices old forks after a restart. A chain
+//! point is a position and the chain hash there.
 //!
 //! [`Publisher::chain_points`](crate::Publisher::chain_points) returns them, and
 //! [`Publisher::restore_chain_points`](crate::Publisher::restore_chain_points) takes them back.
@@ -12,7 +12,8 @@
 //! 12+44n    4      CRC-32C of all before
 //! ```
 //!
-//! Chain points prove nothing; they only help to notice a fork earlier. If a file does not decode, log that and go on without it.
+//! Chain points prove nothing; they only help to notice a fork earlier. If a file does not decode, log that and go on
+//! without it.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::{Hash, Position};
@@ -58,18 +59,24 @@ pub fn encode_chain_points(chain_points: &[(Position, Hash)]) -> Bytes {
 pub fn decode_chain_points(bytes: &[u8]) -> Result<Vec<(Position, Hash)>, ChainPointsError> {
     let rest = bytes.strip_prefix(MAGIC).ok_or(ChainPointsError::Format)?;
     let got = bytes.len();
-    let (count, rest) = rest.split_first_chunk::<4>().ok_or(ChainPointsError::Length { got, want: HEAD_BYTES + CRC_BYTES })?;
+    let (count, rest) =
+        rest.split_first_chunk::<4>().ok_or(ChainPointsError::Length { got, want: HEAD_BYTES + CRC_BYTES })?;
     let count = u32::from_le_bytes(*count) as usize;
     if count > CHAIN_POINTS_MAX {
         return Err(ChainPointsError::Corrupt);
     }
     let want = HEAD_BYTES + CHAIN_POINT_BYTES * count + CRC_BYTES;
-    let (chain_points, crc) = rest.split_last_chunk::<CRC_BYTES>().filter(|_| got == want).ok_or(ChainPointsError::Length { got, want })?;
+    let (chain_points, crc) =
+        rest.split_last_chunk::<CRC_BYTES>().filter(|_| got == want).ok_or(ChainPointsError::Length { got, want })?;
     if u32::from_le_bytes(*crc) != crc32c::crc32c(&bytes[..want - CRC_BYTES]) {
         return Err(ChainPointsError::Corrupt);
     }
     let chain_points = read_chain_points(chain_points);
-    if chain_points.is_sorted_by(|(one, _), (next, _)| one < next) { Ok(chain_points) } else { Err(ChainPointsError::Corrupt) }
+    if chain_points.is_sorted_by(|(one, _), (next, _)| one < next) {
+        Ok(chain_points)
+    } else {
+        Err(ChainPointsError::Corrupt)
+    }
 }
 
 pub(crate) fn put_chain_points(bytes: &mut impl BufMut, chain_points: &[(Position, Hash)]) {
@@ -91,7 +98,8 @@ mod tests {
     use super::*;
 
     fn chain_points() -> Vec<(Position, Hash)> {
-        let point = |n: u8| (Position::new(Generation::new(3), Revision::new(u64::from(n) * 1024)), Hash::from_bytes([n; 32]));
+        let point =
+            |n: u8| (Position::new(Generation::new(3), Revision::new(u64::from(n) * 1024)), Hash::from_bytes([n; 32]));
         (1..4).map(point).collect()
     }
 

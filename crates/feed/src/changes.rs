@@ -1,7 +1,7 @@
 //! A shared value whose changes can be awaited. Waiters wake in the order in which they began to wait.
 //!
-//! Tokio's `watch` spreads its waiters over slots that it picks at random, so they wake in a different order in each run. A simulation must
-//! repeat exactly under the same seed, so it needs this fixed order.
+//! Tokio's `watch` spreads its waiters over slots that it picks at random, so they wake in a different order in each
+//! run. A simulation must repeat exactly under the same seed, so it needs this fixed order.
 
 use std::sync::Arc;
 
@@ -57,7 +57,8 @@ impl<T: Copy> Changes<T> {
         current.1
     }
 
-    /// Completes when the value has changed since the last call of this function or of [`Changes::read_latest`]. Safe to cancel.
+    /// Completes when the value has changed since the last call of this function or of [`Changes::read_latest`]. Safe
+    /// to cancel.
     pub async fn changed(&mut self) {
         loop {
             // Create this before reading the version, so that a change in between is not missed.

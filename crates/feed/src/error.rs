@@ -1,15 +1,17 @@
-//! The errors of this crate: [`Fault`] for input that a follower rejects, [`FeedError`] for all that stops an operation.
+//! The errors of this crate: [`Fault`] for input that a follower rejects, [`FeedError`] for all that stops an
+//! operation.
 
 use std::{error::Error, fmt::Display, io};
 
 use seams::TableError;
 use types::{ChainId, ClusterId, Generation, NodeId, Position, UnixMillis};
 
-/// A reason to reject input from a stream or a disk. The follower always reacts in the same way: it keeps the last good state, drops the
-/// stream or sets the file aside, and syncs again. Each fault has its own name, so that an alarm tells what happened.
+/// A reason to reject input from a stream or a disk. The follower always reacts in the same way: it keeps the last good
+/// state, drops the stream or sets the file aside, and syncs again. Each fault has its own name, so that an alarm tells
+/// what happened.
 ///
-/// In the fields, `got` and `at` describe the rejected input, and `have` and `want` describe this edge. `what` is the kind of data, such as
-/// "batch". The follower does not call the peer again for `retry_after_ms`.
+/// In the fields, `got` and `at` describe the rejected input, and `have` and `want` describe this edge. `what` is the
+/// kind of data, such as "batch". The follower does not call the peer again for `retry_after_ms`.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Fault {
@@ -22,21 +24,30 @@ pub enum Fault {
     #[error("{what}: got {got} bytes, but at most {max} are allowed")]
     TooLarge { what: &'static str, got: u64, max: u64 },
     /// The next state does not fit into the memory that this edge may use. The last state that fitted stays in service.
-    #[error("the state at {at} needs {got} bytes of memory, but the limit is {max}: raise limits.index_bytes_max, or use a larger machine")]
+    #[error(
+        "the state at {at} needs {got} bytes of memory, but the limit is {max}: raise limits.index_bytes_max, or \
+         use a larger machine"
+    )]
     IndexFull { at: Position, got: u64, max: u64 },
     #[error("the data is signed for cluster {got}, but this node is in cluster {want}")]
     WrongCluster { got: ClusterId, want: ClusterId },
     #[error("it belongs to chain {got}, but this node follows {want}")]
     WrongChain { got: ChainId, want: ChainId },
-    /// The position has another generation than ours. Only a recovery that the offline key signed may change the generation.
-    #[error("{got} belongs to a different generation than {have}; only a signed recovery of the control plane may change it")]
+    /// The position has another generation than ours. Only a recovery that the offline key signed may change the
+    /// generation.
+    #[error(
+        "{got} belongs to a different generation than {have}; only a signed recovery of the control plane may change it"
+    )]
     WrongGeneration { got: Position, have: Position },
     /// The recovery key has not signed the beginning of this generation, or the statement does not fit.
     #[error("generation {generation} is not trusted: {detail}")]
     UntrustedGeneration { generation: Generation, detail: String },
-    /// The other side follows another generation. Either a newer generation has replaced it, or it is newer itself and has no signed
-    /// statement to prove that. `at` is the position held here.
-    #[error("the control node is in a different generation than this edge, which is at {at} ({detail}). The edge keeps its state")]
+    /// The other side follows another generation. Either a newer generation has replaced it, or it is newer itself and
+    /// has no signed statement to prove that. `at` is the position held here.
+    #[error(
+        "the control node is in a different generation than this edge, which is at {at} ({detail}). The edge \
+         keeps its state"
+    )]
     OtherGeneration { at: Position, detail: String, retry_after_ms: u64 },
     /// At least one change set is missing between the last one here and the one that came.
     #[error("gap: expected revision after {have}, got {got}")]
@@ -77,7 +88,8 @@ pub enum Fault {
     SignedChainHash { at: Position },
     #[error("the state root at {at} does not match the signed root")]
     SignedStateRoot { at: Position },
-    /// The checkpoint is not newer than the last one. This happens when the follower changes to a control node that is a tick behind.
+    /// The checkpoint is not newer than the last one. This happens when the follower changes to a control node that is
+    /// a tick behind.
     #[error("the checkpoint at {} ms is not newer than the previous one at {} ms", got.get(), have.get())]
     OldCheckpoint { got: UnixMillis, have: UnixMillis },
     /// The checkpoint covers a position that this follower has not received.
@@ -86,7 +98,8 @@ pub enum Fault {
     /// The checkpoint names the position held here with another chain hash or state root, so two histories exist.
     #[error("checkpoint at {at} does not match this edge's state: a fork")]
     CheckpointFork { at: Position },
-    /// A chunk of a snapshot does not match the signed state root: a record is missing, changed or added. Chunks count from 0.
+    /// A chunk of a snapshot does not match the signed state root: a record is missing, changed or added. Chunks count
+    /// from 0.
     #[error("chunk {chunk} of the snapshot at {at} does not match what the control plane signed: {detail}")]
     SnapshotChunk { at: Position, chunk: u32, detail: String },
     /// The snapshot as a whole does not match its signed statement, or a part of it is missing.
@@ -94,9 +107,11 @@ pub enum Fault {
     SnapshotWhole { at: Position, detail: String },
     #[error("the snapshot at {got} is not newer than this edge's state at {have}")]
     SnapshotBack { got: Position, have: Position },
-    /// The other side has another chain hash at a position that both know, so two histories exist. `at` is the position held here.
+    /// The other side has another chain hash at a position that both know, so two histories exist. `at` is the position
+    /// held here.
     #[error(
-        "fork: the control node and this edge have different histories at {at} ({detail}). The edge rejects changes from this control node. Check if one of them was restored from an old backup"
+        "fork: the control node and this edge have different histories at {at} ({detail}). The edge rejects \
+         changes from this control node. Check if one of them was restored from an old backup"
     )]
     Fork { at: Position, detail: String, retry_after_ms: u64 },
 }
@@ -146,12 +161,16 @@ impl Fault {
         }
     }
 
-    /// Tells if a person should look into this fault, even if the next stream works. The other faults concern only the order of messages,
-    /// and a new stream puts that right.
+    /// Tells if a person should look into this fault, even if the next stream works. The other faults concern only the
+    /// order of messages, and a new stream puts that right.
     pub const fn alarms(&self) -> bool {
         !matches!(
             self,
-            Self::Gap { .. } | Self::Repeat { .. } | Self::Protocol(_) | Self::OldCheckpoint { .. } | Self::CheckpointAhead { .. }
+            Self::Gap { .. }
+                | Self::Repeat { .. }
+                | Self::Protocol(_)
+                | Self::OldCheckpoint { .. }
+                | Self::CheckpointAhead { .. }
         )
     }
 }
@@ -191,15 +210,16 @@ pub enum FeedError {
         #[source]
         source: Box<dyn Error + Send + Sync>,
     },
-    /// The table failed, and large values were lost with it or cannot be read. The core must be opened again: that finds the values.
+    /// The table failed, and large values were lost with it or cannot be read. The core must be opened again: that
+    /// finds the values.
     #[error("the table failed while it {operation}")]
     Table {
         operation: &'static str,
         #[source]
         source: TableError,
     },
-    /// A snapshot file could not be written or read. If it was being received, all of it must be sent again. So this core ends, and its
-    /// owner opens another one after a pause.
+    /// A snapshot file could not be written or read. If it was being received, all of it must be sent again. So this
+    /// core ends, and its owner opens another one after a pause.
     #[error("snapshot file: {operation} failed")]
     Snapshot {
         operation: &'static str,
@@ -245,7 +265,9 @@ impl FeedError {
         match self {
             Self::Rejected { retry_after_ms, .. }
             | Self::Revoked { retry_after_ms, .. }
-            | Self::Fault(Fault::Fork { retry_after_ms, .. } | Fault::OtherGeneration { retry_after_ms, .. }) => *retry_after_ms,
+            | Self::Fault(Fault::Fork { retry_after_ms, .. } | Fault::OtherGeneration { retry_after_ms, .. }) => {
+                *retry_after_ms
+            }
             _ => 0,
         }
     }

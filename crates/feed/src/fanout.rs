@@ -1,8 +1,9 @@
 //! The part that a control node and a relay have in common: the chain as they offer it to all their streams.
 //!
-//! A fanout has the newest state, a window of recent change sets, the last checkpoints, and some snapshots. At a control node it has a key
-//! too. The first stream that needs a signature makes it, and the others reuse it. So a node without edges signs nothing, and a node with a
-//! thousand edges signs once. At a relay, the signatures come with the data. Encoded messages are shared in both cases.
+//! A fanout has the newest state, a window of recent change sets, the last checkpoints, and some snapshots. At a
+//! control node it has a key too. The first stream that needs a signature makes it, and the others reuse it. So a node
+//! without edges signs nothing, and a node with a thousand edges signs once. At a relay, the signatures come with the
+//! data. Encoded messages are shared in both cases.
 //!
 //! **Invariants**
 //! 1. The tip of the window is the position of the state.
@@ -41,11 +42,12 @@ use crate::{
     window::{After, SigningPoint, Tail, Window},
 };
 
-/// The fanout keeps this many signatures and messages of each kind. Streams that are up to date need the newest ones, and those that catch
-/// up need older ones.
+/// The fanout keeps this many signatures and messages of each kind. Streams that are up to date need the newest ones,
+/// and those that catch up need older ones.
 const KEPT: usize = 32;
 
-/// A snapshot begins with 128 KiB of hashes. From this size of the window on, it is cheaper for an empty edge than all change sets.
+/// A snapshot begins with 128 KiB of hashes. From this size of the window on, it is cheaper for an empty edge than all
+/// change sets.
 const REPLAYED_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) struct Fanout {
@@ -65,7 +67,8 @@ pub(crate) struct Fanout {
     catching_up: AtomicUsize,
     /// Wakes the streams when they have something to do.
     pub(crate) wake: Changing<()>,
-    /// Changes with the node registry and the settings. Every stream then checks if its node is revoked, even while it waits for a send.
+    /// Changes with the node registry and the settings. Every stream then checks if its node is revoked, even while it
+    /// waits for a send.
     pub(crate) registry: Changing<()>,
 }
 
@@ -76,8 +79,8 @@ struct Inner {
     seal: Option<Bytes>,
     /// This is true if subscribers would accept the signatures that this node can send.
     may_serve: bool,
-    /// The last ticks, newest at the end. A subscriber that is always a little behind gets the checkpoint of an older one.
-    /// Each has a rising number, because times start over after a reset.
+    /// The last ticks, newest at the end. A subscriber that is always a little behind gets the checkpoint of an older
+    /// one. Each has a rising number, because times start over after a reset.
     ticks: VecDeque<(u64, Arc<Tick>)>,
     news: News,
     /// The key epochs have not changed after this position.
@@ -160,7 +163,8 @@ impl Fanout {
     /// Starts anew at `state`, to which no change sets lead.
     pub(crate) fn replace(&self, state: &Propagated, sealing: Sealing) {
         self.lock().ticks.clear();
-        // The window keeps its chain points. A subscriber with another history must still be noticed after a replacement.
+        // The window keeps its chain points. A subscriber with another history must still be noticed after a
+        // replacement.
         self.advance(&[], state, sealing, &Touched::everything());
         self.restore_chain_points(generation_chain_point(state));
     }
@@ -201,7 +205,12 @@ impl Fanout {
 
     /// Takes a tick that this control node has applied at `state`.
     pub(crate) fn add_own_tick(&self, state: &Propagated, time: UnixMillis) {
-        self.add_tick(Tick { point: signing_point(state, &Sealing::Own), time, signer: self.options.node, checkpoint: OnceLock::new() });
+        self.add_tick(Tick {
+            point: signing_point(state, &Sealing::Own),
+            time,
+            signer: self.options.node,
+            checkpoint: OnceLock::new(),
+        });
     }
 
     /// Takes a checkpoint that this relay has verified.
@@ -216,7 +225,9 @@ impl Fanout {
     fn add_tick(&self, tick: Tick) {
         let mut inner = self.lock();
         inner.news.round.ticks += 1;
-        if tick.point.position >= inner.state.time_base() && inner.ticks.back().is_none_or(|(_, before)| before.time < tick.time) {
+        if tick.point.position >= inner.state.time_base()
+            && inner.ticks.back().is_none_or(|(_, before)| before.time < tick.time)
+        {
             let number = inner.news.round.ticks;
             push_bounded(&mut inner.ticks, (number, Arc::new(tick)));
         }
@@ -302,7 +313,8 @@ impl Fanout {
         Some(StreamPermit(self))
     }
 
-    /// Keeps old change sets in the window until the result is dropped. Otherwise a slow subscriber would get one snapshot after another.
+    /// Keeps old change sets in the window until the result is dropped. Otherwise a slow subscriber would get one
+    /// snapshot after another.
     pub(crate) fn hold_window(&self) -> WindowHold<'_> {
         self.catching_up.fetch_add(1, Ordering::Relaxed);
         WindowHold(self)
@@ -334,8 +346,8 @@ impl Fanout {
         if self.key.is_some() { CannotServe::NoSigner } else { CannotServe::NoCopy }
     }
 
-    /// Tells if this is a control node that has applied a current tick since it started or since its state was replaced. Only then does it
-    /// surely know the generation that its cluster is in.
+    /// Tells if this is a control node that has applied a current tick since it started or since its state was
+    /// replaced. Only then does it surely know the generation that its cluster is in.
     pub(crate) fn knows_generation(&self) -> bool {
         self.key.is_some() && !self.lock().ticks.is_empty()
     }
@@ -346,7 +358,8 @@ impl Fanout {
         // After a change of the signer set, wait for the next tick: edges reject a signature under the old set.
         let in_force = inner.window.tip().signer_set;
         let mut newer = inner.ticks.iter().rev().take_while(|(number, _)| inner.may_serve && *number > after);
-        let (number, tick) = newer.find(|(_, tick)| tick.point.position <= position && tick.point.signer_set == in_force)?.clone();
+        let (number, tick) =
+            newer.find(|(_, tick)| tick.point.position <= position && tick.point.signer_set == in_force)?.clone();
         drop(inner);
         let checkpoint = tick.checkpoint.get_or_init(|| {
             let BatchStatement { cluster, chain, position, chain_hash, state_root } = self.statement(tick.point);
@@ -357,8 +370,8 @@ impl Fanout {
         Some((number, checkpoint.clone()))
     }
 
-    /// Returns the messages for a run of change sets, each with about [`PublisherOptions::batch_bytes_max`] bytes. The last one has the
-    /// signed statement. All streams share them.
+    /// Returns the messages for a run of change sets, each with about [`PublisherOptions::batch_bytes_max`] bytes. The
+    /// last one has the signed statement. All streams share them.
     pub(crate) fn batch_frames(&self, from: Position, tail: Tail) -> Arc<[Frame]> {
         let signed = &mut *self.signed.lock();
         get_or_make(&mut signed.batches, (from, tail.end.position), || {
@@ -386,7 +399,8 @@ impl Fanout {
         })
     }
 
-    /// Signs as this control node. A relay never gets here, because it has received a signature for each point that it offers.
+    /// Signs as this control node. A relay never gets here, because it has received a signature for each point that it
+    /// offers.
     fn sign<T: state::Statement>(&self, statement: T, point: SigningPoint) -> Bytes {
         self.key
             .as_ref()
@@ -424,11 +438,16 @@ impl Drop for WindowHold<'_> {
 
 fn signing_point(state: &Propagated, sealing: &Sealing) -> SigningPoint {
     let state_root = if matches!(sealing, Sealing::Skipped) { Hash::ZERO } else { state.state_root() };
-    SigningPoint { position: state.position(), chain_hash: state.chain_hash(), state_root, signer_set: set_in_force(state) }
+    SigningPoint {
+        position: state.position(),
+        chain_hash: state.chain_hash(),
+        state_root,
+        signer_set: set_in_force(state),
+    }
 }
 
-/// Returns the beginning of the state's generation as a chain point. Two control planes that were recovered from the same backup differ in
-/// this chain point.
+/// Returns the beginning of the state's generation as a chain point. Two control planes that were recovered from the
+/// same backup differ in this chain point.
 fn generation_chain_point(state: &Propagated) -> Option<ChainPoint> {
     let signed = read_generation_start(state, state.generation()).ok().flatten()?;
     Some((signed.statement.begins, signed.statement.chain_hash))

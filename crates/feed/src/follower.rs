@@ -1,8 +1,8 @@
 //! The edge half: follow the chain, verify everything, and publish only what is durable.
 //!
-//! A change passes through `stream.rs` (the async loop of a [`Follower`]), `core.rs` (the synchronous [`FollowerCore`]) and `verify.rs`.
-//! `run.rs` chooses the upstream, and `failover.rs` decides when to leave it.
-//! `recovery.rs` has the steps at start, and `snapshots.rs` handles whole copies of the state. This file defines what they need from the
+//! A change passes through `stream.rs` (the async loop of a [`Follower`]), `core.rs` (the synchronous [`FollowerCore`])
+//! and `verify.rs`. `run.rs` chooses the upstream, and `failover.rs` decides when to leave it. `recovery.rs` has the
+//! steps at start, and `snapshots.rs` handles whole copies of the state. This file defines what they need from the
 //! edge.
 
 mod core;
@@ -66,9 +66,11 @@ pub struct CoreOptions {
     pub snapshot_every_bytes: u64,
     /// The most bytes of change sets that wait for their signature.
     pub unsigned_bytes_max: usize,
-    /// The most bytes of records in memory ([`state::Propagated::bytes`]). A batch or snapshot that needs more is rejected.
+    /// The most bytes of records in memory ([`state::Propagated::bytes`]). A batch or snapshot that needs more is
+    /// rejected.
     pub index_bytes_max: u64,
-    /// The highest feature level that this node accepts, at most that of the build. A batch or snapshot with a higher one is rejected.
+    /// The highest feature level that this node accepts, at most that of the build. A batch or snapshot with a higher
+    /// one is rejected.
     pub level_max: FeatureLevel,
     /// Sealed values above this size are in the table and not in memory.
     pub inline_bytes_max: usize,
@@ -127,8 +129,8 @@ pub struct VerifiedCheckpoint {
     pub position: Position,
     /// The time on the control plane's clock.
     pub time: UnixMillis,
-    /// None for a checkpoint that has just come. After a restart, this is the latest wall time that the mark had recorded. If the wall
-    /// clock is behind it, the clock was set back, and the age of the copy is unknown.
+    /// None for a checkpoint that has just come. After a restart, this is the latest wall time that the mark had
+    /// recorded. If the wall clock is behind it, the clock was set back, and the age of the copy is unknown.
     pub restored_wall: Option<UnixMillis>,
     /// This time has surely passed, even if the wall clock was ahead before the restart.
     pub passed: UnixMillis,
@@ -142,7 +144,8 @@ pub trait KeyReceiver: Send + Sync + 'static {
     /// Returns the epochs whose keys the node already has.
     fn held_epochs(&self) -> Vec<proto::KeyEpoch>;
 
-    /// Returns true if the node cannot open some values that it should serve from the published state. It acknowledges nothing then.
+    /// Returns true if the node cannot open some values that it should serve from the published state. It acknowledges
+    /// nothing then.
     fn lacks_epochs(&self) -> bool {
         false
     }
@@ -163,18 +166,19 @@ impl KeyReceiver for NoKeys {
 /// The table, and the damage that was found when it was opened.
 pub struct OpenTable {
     pub table: Box<dyn Table>,
-    /// The reason why the old table was set aside and this one is empty. The caller must then drop all that `visit` has seen. None if the
-    /// table is intact.
+    /// The reason why the old table was set aside and this one is empty. The caller must then drop all that `visit` has
+    /// seen. None if the table is intact.
     pub corruption: Option<TableError>,
 }
 
 /// Opens the table on disk.
 pub trait Tables: Send + Sync + 'static {
-    /// Opens the table, or makes an empty one, and shows every entry to `visit` in the order of keys. If the table is corrupt or `visit`
-    /// rejects an entry, it is moved aside, and an empty one takes its place.
+    /// Opens the table, or makes an empty one, and shows every entry to `visit` in the order of keys. If the table is
+    /// corrupt or `visit` rejects an entry, it is moved aside, and an empty one takes its place.
     ///
     /// # Errors
-    /// [`TableError`] if not even an empty table can be opened. The follower then works with its log and snapshot files alone.
+    /// [`TableError`] if not even an empty table can be opened. The follower then works with its log and snapshot files
+    /// alone.
     fn open(&mut self, visit: &mut Visit<'_>) -> Result<OpenTable, TableError>;
 
     /// Moves the table aside and opens an empty one. The caller must have dropped the old one.

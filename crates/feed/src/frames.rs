@@ -5,15 +5,17 @@
 //! | 4 | the length of the body, big-endian |
 //! | that many | one encoded `SubscribeUp` or `SubscribeDown` |
 //!
-//! A frame without a body is a heartbeat. A subscriber sends one every few seconds, so that the server notices when it is frozen or cut off.
-//! In the other direction, checkpoints show that.
+//! A frame without a body is a heartbeat. A subscriber sends one every few seconds, so that the server notices when it
+//! is frozen or cut off. In the other direction, checkpoints show that.
 //!
 //! **Invariants**
 //! 1. A send writes straight to the stream, and does not copy the body. So all streams share the bytes of a batch.
-//! 2. No buffer stays between two messages. A received message has an allocation of its own size, so keeping its bytes pins nothing else.
+//! 2. No buffer stays between two messages. A received message has an allocation of its own size, so keeping its bytes
+//!    pins nothing else.
 //! 3. Cancelling a send or a receive never tears a frame. The next call finishes it.
 //!
-//! **Concurrency**: no task is spawned. One task must drive both halves of a link, because heartbeats are sent and awaited while it receives.
+//! **Concurrency**: no task is spawned. One task must drive both halves of a link, because heartbeats are sent and
+//! awaited while it receives.
 
 use std::{
     future::poll_fn,
@@ -51,7 +53,11 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for S {}
 
 /// Returns the subscriber's end of a connection. `peer` names the server.
-pub fn subscribe_in_frames(stream: impl ByteStream, peer: String, clock: Arc<dyn Clock>) -> Link<SubscribeUp, SubscribeDown> {
+pub fn subscribe_in_frames(
+    stream: impl ByteStream,
+    peer: String,
+    clock: Arc<dyn Clock>,
+) -> Link<SubscribeUp, SubscribeDown> {
     let socket = Socket::share(stream);
     let receiver = FrameReader::new(socket.clone(), FEED_MESSAGE_BYTES_MAX, Heartbeats::Send { is_due: false }, clock);
     Link { sender: Box::new(FrameWriter(socket)), receiver: Box::new(receiver), peer }
@@ -68,9 +74,11 @@ impl<S: ByteStream> FrameServer<S> {
         Self { socket: Socket::share(stream), clock }
     }
 
-    /// Returns the link to the subscriber, whom `peer` names. Call this only once, and [close](Self::close) the connection afterwards.
+    /// Returns the link to the subscriber, whom `peer` names. Call this only once, and [close](Self::close) the
+    /// connection afterwards.
     pub fn link(&self, peer: String) -> Link<Frame, SubscribeUp> {
-        let receiver = FrameReader::new(self.socket.clone(), UP_BYTES_MAX, Heartbeats::Expect { silent: 0 }, self.clock.clone());
+        let receiver =
+            FrameReader::new(self.socket.clone(), UP_BYTES_MAX, Heartbeats::Expect { silent: 0 }, self.clock.clone());
         Link { sender: Box::new(FrameWriter(self.socket.clone())), receiver: Box::new(receiver), peer }
     }
 
@@ -82,8 +90,8 @@ impl<S: ByteStream> FrameServer<S> {
         self.close().await;
     }
 
-    /// Waits a moment for the subscriber to hang up. Closing a socket with unread bytes resets the connection, and the subscriber could then
-    /// lose the last message, which says why the stream has ended.
+    /// Waits a moment for the subscriber to hang up. Closing a socket with unread bytes resets the connection, and the
+    /// subscriber could then lose the last message, which says why the stream has ended.
     pub async fn close(self) {
         let closing = async {
             poll_fn(|cx| self.socket.lock().poll_close(cx)).await?;
@@ -110,7 +118,12 @@ struct Socket<S> {
 
 impl<S: ByteStream> Socket<S> {
     fn share(stream: S) -> Shared<S> {
-        Arc::new(Mutex::new(Self { stream, length: [0; LENGTH_BYTES], length_written: LENGTH_BYTES, body: Bytes::new() }))
+        Arc::new(Mutex::new(Self {
+            stream,
+            length: [0; LENGTH_BYTES],
+            length_written: LENGTH_BYTES,
+            body: Bytes::new(),
+        }))
     }
 
     fn is_writing(&self) -> bool {
@@ -128,7 +141,9 @@ impl<S: ByteStream> Socket<S> {
     fn poll_finish_frame(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.is_writing() {
             let length = &self.length[self.length_written..];
-            let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, &[IoSlice::new(length), IoSlice::new(&self.body)]))?;
+            let written = ready!(
+                Pin::new(&mut self.stream).poll_write_vectored(cx, &[IoSlice::new(length), IoSlice::new(&self.body)])
+            )?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
@@ -152,7 +167,11 @@ impl<S: ByteStream> Socket<S> {
     fn poll_read(&mut self, cx: &mut Context<'_>, into: &mut [u8]) -> Poll<io::Result<usize>> {
         let mut buffer = ReadBuf::new(into);
         ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer))?;
-        Poll::Ready(if buffer.filled().is_empty() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(buffer.filled().len()) })
+        Poll::Ready(if buffer.filled().is_empty() {
+            Err(io::ErrorKind::UnexpectedEof.into())
+        } else {
+            Ok(buffer.filled().len())
+        })
     }
 }
 
@@ -189,7 +208,8 @@ impl<S: ByteStream> SendHalf<Frame> for FrameWriter<S> {
 
 impl<S: ByteStream> Drop for FrameWriter<S> {
     fn drop(&mut self) {
-        // This works at once, unless the other side has stopped reading. It then learns of the end when the socket is closed.
+        // This works at once, unless the other side has stopped reading. It then learns of the end when the socket is
+        // closed.
         let _ = self.0.lock().poll_close(&mut Context::from_waker(Waker::noop()));
     }
 }
@@ -222,7 +242,17 @@ struct FrameReader<S> {
 impl<S: ByteStream> FrameReader<S> {
     fn new(socket: Shared<S>, bytes_max: usize, heartbeats: Heartbeats, clock: Arc<dyn Clock>) -> Self {
         let period = clock.sleep(HEARTBEAT_INTERVAL);
-        Self { socket, bytes_max, length: [0; LENGTH_BYTES], body: Vec::new(), read: 0, received: 0, heartbeats, period, clock }
+        Self {
+            socket,
+            bytes_max,
+            length: [0; LENGTH_BYTES],
+            body: Vec::new(),
+            read: 0,
+            received: 0,
+            heartbeats,
+            period,
+            clock,
+        }
     }
 
     /// Returns the next body that is not empty.

@@ -1,4 +1,5 @@
-//! The head of the chain as bytes. A snapshot on the wire begins with it, and so do a snapshot file's meta and the table's head record.
+//! The head of the chain as bytes. A snapshot on the wire begins with it, and so do a snapshot file's meta and the
+//! table's head record.
 //!
 //! ```text
 //! 0       1      format: 1

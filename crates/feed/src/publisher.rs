@@ -1,12 +1,14 @@
 //! The source of the feed at a control node. It takes what consensus has applied, and releases it to the streams.
 //!
-//! After a pause, a change is released at once. Under load, changes wait for a few milliseconds and leave together, because each batch
-//! costs a signature here, and a message, a verification and a sync for every edge. A node without streams releases changes without a state
-//! root, which is costly to compute for a large state.
+//! After a pause, a change is released at once. Under load, changes wait for a few milliseconds and leave together,
+//! because each batch costs a signature here, and a message, a verification and a sync for every edge. A node without
+//! streams releases changes without a state root, which is costly to compute for a large state.
 //!
 //! **Invariants**
-//! 1. This node has applied everything that it signs, and the chain hash and state root of a signed statement belong to one state.
-//! 2. This node signs a checkpoint only for a tick that it has applied, and only if its own clock agrees with the tick to a second.
+//! 1. This node has applied everything that it signs, and the chain hash and state root of a signed statement belong to
+//!    one state.
+//! 2. This node signs a checkpoint only for a tick that it has applied, and only if its own clock agrees with the tick
+//!    to a second.
 //! 3. `applied` and `ticked` never wait for an edge.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
@@ -43,7 +45,8 @@ pub struct PublisherOptions {
     pub turns_max: usize,
     /// The most streams at once.
     pub subscribers_max: usize,
-    /// Without streams, even a small state gets its root only at ticks. An edge that comes later then catches up in fewer, longer batches.
+    /// Without streams, even a small state gets its root only at ticks. An edge that comes later then catches up in
+    /// fewer, longer batches.
     pub is_sealed_at_ticks_only: bool,
 }
 
@@ -99,7 +102,8 @@ pub struct Publisher {
     key: Arc<Signers>,
     /// Take this lock before those of the fanout.
     applied: Mutex<Applied>,
-    /// Calls one stream to release the waiting changes after the pause. So there is one timer, however many streams there are.
+    /// Calls one stream to release the waiting changes after the pause. So there is one timer, however many streams
+    /// there are.
     pacer: Notify,
 }
 
@@ -113,11 +117,13 @@ struct Applied {
     is_unsealed: bool,
     /// The last tick, if the fanout has not got it yet.
     tick: Option<(Propagated, UnixMillis)>,
-    /// Since this time on the monotonic clock, ticks have been too far from this node's clock. Each warning moves it ahead.
+    /// Since this time on the monotonic clock, ticks have been too far from this node's clock. Each warning moves it
+    /// ahead.
     unsigned_since: Option<Duration>,
 }
 
-/// The pause between two batches grows by this much with each stream. With few streams, a batch is too cheap to be worth a long wait.
+/// The pause between two batches grows by this much with each stream. With few streams, a batch is too cheap to be
+/// worth a long wait.
 const PAUSE_PER_STREAM: Duration = Duration::from_micros(500);
 
 /// The state root of a state with fewer records is cheap enough to compute even without streams.
@@ -130,7 +136,8 @@ const SKEW_MAX: Duration = Duration::from_secs(1);
 const REPLAY_MAX: Duration = Duration::from_secs(10);
 const WARN_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Shows counters that alarms watch before their first event. Prometheus sees an increase only if it knows the number from before.
+/// Shows counters that alarms watch before their first event. Prometheus sees an increase only if it knows the number
+/// from before.
 fn register_counters() {
     metrics::counter!("cinnabar_feed_checkpoints_unsigned_total").increment(0);
     metrics::counter!("cinnabar_feed_duplicate_streams_total").increment(0);
@@ -145,8 +152,14 @@ impl Publisher {
         let PublisherParts { clock, offload, handover, acks } = parts;
         let key = Arc::new(Signers::new(key));
         let fanout = Fanout::new(options, Some(key.clone()), clock, offload, acks);
-        let applied =
-            Applied { state: state.clone(), waiting: Vec::new(), released: None, is_unsealed: false, tick: None, unsigned_since: None };
+        let applied = Applied {
+            state: state.clone(),
+            waiting: Vec::new(),
+            released: None,
+            is_unsealed: false,
+            tick: None,
+            unsigned_since: None,
+        };
         let publisher = Arc::new(Self { fanout, handover, key, applied: Mutex::new(applied), pacer: Notify::new() });
         publisher.replaced(state);
         publisher
@@ -179,8 +192,9 @@ impl Publisher {
         }
     }
 
-    /// Takes a tick that was applied. `state` is the state after it. If this node's clock differs from `time` by more than a second, no
-    /// checkpoint is signed for the tick. Then this node is replaying an old log, or one of the clocks is wrong.
+    /// Takes a tick that was applied. `state` is the state after it. If this node's clock differs from `time` by more
+    /// than a second, no checkpoint is signed for the tick. Then this node is replaying an old log, or one of the
+    /// clocks is wrong.
     pub fn ticked(&self, state: &State, time: UnixMillis) {
         let wall = self.fanout.clock.wall();
         let skew = wall.since(time).max(time.since(wall));
@@ -192,12 +206,14 @@ impl Publisher {
                 applied.unsigned_since = Some(now + WARN_INTERVAL);
                 tracing::warn!(
                     skew_ms = skew.as_millis() as u64,
-                    "skipped a checkpoint because its timestamp is too far from this node's clock: run `cinnabar doctor`"
+                    "skipped a checkpoint because its timestamp is too far from this node's clock: run `cinnabar \
+                     doctor`"
                 );
             }
             return;
         }
-        (applied.state, applied.tick, applied.unsigned_since) = (state.clone(), Some((state.propagated().clone(), time)), None);
+        (applied.state, applied.tick, applied.unsigned_since) =
+            (state.clone(), Some((state.propagated().clone(), time)), None);
         self.release(&mut applied);
         self.fanout.drop_old(time);
     }
@@ -225,7 +241,9 @@ impl Publisher {
     fn rest_of_pause(&self, applied: &Applied) -> Duration {
         let streams = u32::try_from(self.subscribers()).unwrap_or(u32::MAX);
         let pause = PAUSE_PER_STREAM.saturating_mul(streams).min(self.fanout.options.pause_max);
-        applied.released.map_or(Duration::ZERO, |released| (released + pause).saturating_sub(self.fanout.clock.monotonic()))
+        applied
+            .released
+            .map_or(Duration::ZERO, |released| (released + pause).saturating_sub(self.fanout.clock.monotonic()))
     }
 
     /// Releases waiting changes when their pause is over. Every stream runs this, and one of them is called each time.
@@ -257,15 +275,16 @@ impl Publisher {
         self.key.select(state.propagated(), node).map(|key| key.sign(statement, node, set))
     }
 
-    /// Returns a rejection that proves to `node` that it was revoked. It contains the signed revocation, and the signer sets by which the
-    /// node can check the signature. If this node may not sign, the rejection proves nothing.
+    /// Returns a rejection that proves to `node` that it was revoked. It contains the signed revocation, and the signer
+    /// sets by which the node can check the signature. If this node may not sign, the rejection proves nothing.
     pub(crate) fn prove_revocation(&self, node: NodeId) -> proto::Refused {
         let state = self.state();
         let Some(signed) = self.sign(RevocationStatement { cluster: self.fanout.options.cluster, node }, &state) else {
             return proto::Refused::default();
         };
         let first = state.first_signer_set().ok().flatten().map_or(signed.signer_set, |set| set.version);
-        let sets = (first..=signed.signer_set).filter_map(|version| state.signer_set_by_version(version).ok().flatten());
+        let sets =
+            (first..=signed.signer_set).filter_map(|version| state.signer_set_by_version(version).ok().flatten());
         proto::Refused {
             revocation_encoded: signed.encode(),
             signer_sets_encoded: sets.map(|set| set.encode()).collect(),
@@ -273,8 +292,13 @@ impl Publisher {
         }
     }
 
-    /// Signs the signer set that will follow the one in force at `state`. Returns none if that one does not list this node.
-    pub fn sign_signer_set(&self, state: &State, next: &state::record::SignerSetRecord) -> Option<state::record::SetSignature> {
+    /// Signs the signer set that will follow the one in force at `state`. Returns none if that one does not list this
+    /// node.
+    pub fn sign_signer_set(
+        &self,
+        state: &State,
+        next: &state::record::SignerSetRecord,
+    ) -> Option<state::record::SetSignature> {
         let PublisherOptions { node, cluster, .. } = self.fanout.options;
         Some(crate::sign_signer_set(&*self.key.select(state.propagated(), node)?, node, cluster, next))
     }
@@ -288,13 +312,24 @@ impl Publisher {
         self.handover.envelopes(&self.state(), node)
     }
 
-    /// Returns what a relay must hand to a node below it. A relay gets nothing about control nodes, which never subscribe.
+    /// Returns what a relay must hand to a node below it. A relay gets nothing about control nodes, which never
+    /// subscribe.
     pub(crate) fn find_keys(&self, node: NodeId) -> Result<Option<proto::NodeKeys>, state::RecordError> {
         let state = self.state();
-        let Some(record) = state.node_even_former(node)?.filter(|record| record.role != NodeRole::Control) else { return Ok(None) };
+        let Some(record) = state.node_even_former(node)?.filter(|record| record.role != NodeRole::Control) else {
+            return Ok(None);
+        };
         Ok(Some(match record.revoked {
-            Some(_) => proto::NodeKeys { node: node.get(), envelopes: Vec::new(), revocation: Some(self.prove_revocation(node)) },
-            None => proto::NodeKeys { node: node.get(), envelopes: self.handover.envelopes(&state, node)?, revocation: None },
+            Some(_) => proto::NodeKeys {
+                node: node.get(),
+                envelopes: Vec::new(),
+                revocation: Some(self.prove_revocation(node)),
+            },
+            None => proto::NodeKeys {
+                node: node.get(),
+                envelopes: self.handover.envelopes(&state, node)?,
+                revocation: None,
+            },
         }))
     }
 

@@ -1,8 +1,9 @@
 //! A relay: a follower that feeds others.
 //!
-//! The follower's core hands each batch and checkpoint to the [`Relay`] as soon as it has verified them, before its own sync. The signed
-//! bytes go on unchanged, and every node below checks them again. So a relay needs no trust: it can only withhold. A node below may be
-//! ahead of the relay's disk. That is safe, because a signed batch is committed. If the relay then restarts, it catches up first.
+//! The follower's core hands each batch and checkpoint to the [`Relay`] as soon as it has verified them, before its own
+//! sync. The signed bytes go on unchanged, and every node below checks them again. So a relay needs no trust: it can
+//! only withhold. A node below may be ahead of the relay's disk. That is safe, because a signed batch is committed. If
+//! the relay then restarts, it catches up first.
 //!
 //! Each relay knows its *path*, the nodes from the control plane down to itself:
 //!
@@ -12,12 +13,12 @@
 //!
 //! **Invariants**
 //! 1. A relay offers only states that it has verified.
-//! 2. No node is both in a relay's path and one of its subscribers. One lock decides both, so of two relays that call each other at the
-//!    same moment, at most one gets a stream.
-//! 3. Three or more relays can close a ring at the same moment, because each knows an old path. No subscriber is ahead of its upstream, so
-//!    all of them then hold the same position, and the ring carries neither changes nor snapshots.
-//! 4. A change of the path goes down to all relays below, and in a ring it waits behind nothing. So within one round of messages,
-//!    a relay finds its own subscriber in one, and ends its stream.
+//! 2. No node is both in a relay's path and one of its subscribers. One lock decides both, so of two relays that call
+//!    each other at the same moment, at most one gets a stream.
+//! 3. Three or more relays can close a ring at the same moment, because each knows an old path. No subscriber is ahead
+//!    of its upstream, so all of them then hold the same position, and the ring carries neither changes nor snapshots.
+//! 4. A change of the path goes down to all relays below, and in a ring it waits behind nothing. So within one round of
+//!    messages, a relay finds its own subscriber in one, and ends its stream.
 
 mod below;
 mod stream_hook;
@@ -89,7 +90,8 @@ struct Neighbours {
 }
 
 impl Relay {
-    /// Reads the envelopes from before a restart. The relay serves nothing before [`feed_relay`](crate::FollowerCore::feed_relay).
+    /// Reads the envelopes from before a restart. The relay serves nothing before
+    /// [`feed_relay`](crate::FollowerCore::feed_relay).
     pub fn open(options: RelayOptions, parts: RelayParts) -> Arc<Self> {
         let RelayParts { clock, offload, disk } = parts;
         let below = KeysBelow::open(disk, &options.dir, clock.monotonic());
@@ -161,10 +163,12 @@ impl Relay {
     /// Tells if this relay may follow an upstream with this path.
     fn may_follow(&self, neighbours: &Neighbours, path: &[u64]) -> bool {
         let is_below = |node: NodeId| node == self.fanout.options.node || neighbours.children.contains_key(&node);
-        path.len() < PATH_NODES_MAX && !path.iter().copied().map(NodeId::new).any(is_below) || mutation::is_on(Mutation::LoopUnnoticed)
+        path.len() < PATH_NODES_MAX && !path.iter().copied().map(NodeId::new).any(is_below)
+            || mutation::is_on(Mutation::LoopUnnoticed)
     }
 
-    /// Takes the path of the upstream, or an empty one when its stream has ended. Returns false if that would close a loop.
+    /// Takes the path of the upstream, or an empty one when its stream has ended. Returns false if that would close a
+    /// loop.
     fn follow_path(&self, path: &[u64]) -> bool {
         let mut neighbours = self.neighbours.lock();
         if !self.may_follow(&neighbours, path) {

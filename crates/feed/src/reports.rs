@@ -1,7 +1,8 @@
 //! Signed reports: how a control node learns what the nodes behind relays hold, without trusting the relays.
 //!
-//! A node that follows a control node acknowledges over its own TLS connection: at each checkpoint, and when it is asked. A node behind a
-//! relay acknowledges nothing. It answers questions instead, and signs each answer with its registered key:
+//! A node that follows a control node acknowledges over its own TLS connection: at each checkpoint, and when it is
+//! asked. A node behind a relay acknowledges nothing. It answers questions instead, and signs each answer with its
+//! registered key:
 //!
 //! ```text
 //! control node                      relay                             edge
@@ -9,18 +10,19 @@
 //!   verifies, updates the row  <-     verifies, joins a batch  <-       signs (1.42, hash, upstream, level, keepers, challenge ...)
 //! ```
 //!
-//! A control node asks when a receipt is needed ([`Acks::want`](crate::Acks::want)), and calls the roll twice a minute. A node also reports
-//! when it connects, and when its keepers or its condition change. So a change without a receipt costs the control plane nothing for nodes
-//! behind relays. [`Reporter`] is the node's side, `collector.rs` the relay's, and `intake.rs` the control node's.
+//! A control node asks when a receipt is needed ([`Acks::want`](crate::Acks::want)), and calls the roll twice a minute.
+//! A node also reports when it connects, and when its keepers or its condition change. So a change without a receipt
+//! costs the control plane nothing for nodes behind relays. [`Reporter`] is the node's side, `collector.rs` the
+//! relay's, and `intake.rs` the control node's.
 //!
 //! **Invariants**
 //! 1. A relay cannot alter a report, because the signature covers all of it.
-//! 2. A relay cannot repeat a report. The challenge is random, and counts on one stream of one control node for [`CHALLENGE_VALID`]. Within
-//!    that time, the node's sequence number must rise.
-//! 3. A relay can withhold reports, or say that a stream has ended. The node then counts as cut off from that moment, and receipts wait
-//!    for it as long as after a network fault.
-//! 4. Relays verify what they pass on, and a report that does not verify ends the stream that brought it. So a bad node cannot get an
-//!    honest relay cut off, and a connection costs at most one failed verification.
+//! 2. A relay cannot repeat a report. The challenge is random, and counts on one stream of one control node for
+//!    [`CHALLENGE_VALID`]. Within that time, the node's sequence number must rise.
+//! 3. A relay can withhold reports, or say that a stream has ended. The node then counts as cut off from that moment,
+//!    and receipts wait for it as long as after a network fault.
+//! 4. Relays verify what they pass on, and a report that does not verify ends the stream that brought it. So a bad node
+//!    cannot get an honest relay cut off, and a connection costs at most one failed verification.
 //!
 //! **Left out**: a control node does not know of a node that a relay has hidden from its first connection on.
 
@@ -77,7 +79,8 @@ pub type SignReport = Arc<dyn Fn(&[u8]) -> Option<(u64, Vec<u8>)> + Send + Sync>
 /// Takes a public key as the registry has it, the signed bytes and a signature, and tells if they belong together.
 pub type VerifyReport = fn(&[u8], &[u8], &[u8]) -> bool;
 
-/// Verifies reports where the registry holds bare Ed25519 keys. Their signatures need no randomness, so a simulation can repeat.
+/// Verifies reports where the registry holds bare Ed25519 keys. Their signatures need no randomness, so a simulation
+/// can repeat.
 pub fn is_signed_by_ed25519(public_key: &[u8], bytes: &[u8], signature: &[u8]) -> bool {
     public_key.try_into().is_ok_and(|key| is_valid_signature(key, bytes, signature))
 }
@@ -111,11 +114,15 @@ fn read_report(signed: &proto::SignedReport) -> Result<proto::NodeReport, BadRep
     }
     let report = proto::NodeReport::decode(signed.report_encoded.clone()).map_err(|_| BadReports::Malformed)?;
     let lacks_hash = report.position.is_some() && hash_from_bytes(&report.chain_hash).is_err();
-    if lacks_hash || report.upstream == 0 || report.upstream == report.node { Err(BadReports::Malformed) } else { Ok(report) }
+    if lacks_hash || report.upstream == 0 || report.upstream == report.node {
+        Err(BadReports::Malformed)
+    } else {
+        Ok(report)
+    }
 }
 
-/// Verifies the signature of a report. Returns false if the registry does not list its node as an edge or relay in good standing. That
-/// is no fault of the relay, which may not have heard of a revocation yet.
+/// Verifies the signature of a report. Returns false if the registry does not list its node as an edge or relay in good
+/// standing. That is no fault of the relay, which may not have heard of a revocation yet.
 fn verify_report(
     signed: &proto::SignedReport,
     report: &proto::NodeReport,
@@ -124,7 +131,9 @@ fn verify_report(
 ) -> Result<bool, BadReports> {
     let node = NodeId::new(report.node);
     let record = known.state.node(node).ok().flatten();
-    let Some(record) = record.filter(|record| record.revoked.is_none() && record.role != NodeRole::Control) else { return Ok(false) };
+    let Some(record) = record.filter(|record| record.revoked.is_none() && record.role != NodeRole::Control) else {
+        return Ok(false);
+    };
     // Around a key replacement, honest nodes disagree about the current key.
     if ![0, types::abbreviate_key(&record.public_key)].contains(&signed.key_id) {
         return Ok(false);

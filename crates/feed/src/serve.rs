@@ -1,8 +1,9 @@
 //! The stream to one subscriber, seen from a control node or a relay.
 //!
-//! After the handshake (`admit.rs`), two loops share the stream and end together. *Down* sends what follows the subscriber's position, and
-//! sleeps until there is more. *Up* receives its acknowledgements. The transport's back-pressure limits the flow: while a send waits, the
-//! subscriber's position stays and the window moves on. Once the window has moved past that position, the subscriber gets a snapshot.
+//! After the handshake (`admit.rs`), two loops share the stream and end together. *Down* sends what follows the
+//! subscriber's position, and sleeps until there is more. *Up* receives its acknowledgements. The transport's
+//! back-pressure limits the flow: while a send waits, the subscriber's position stays and the window moves on. Once the
+//! window has moved past that position, the subscriber gets a snapshot.
 //!
 //! **Concurrency**: each stream is one task and spawns no others. Dropping the future closes the stream.
 
@@ -37,8 +38,8 @@ use crate::{Frame, messages::LAST_POSITION};
 /// A rejection may wait this long for a subscriber that does not read.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Serves one subscriber until it leaves, is rejected or is cut. To stop earlier, drop the future: the subscriber sees that the stream has
-/// ended, and dials again. A link that takes [`Frame`]s can send the bytes that all streams share.
+/// Serves one subscriber until it leaves, is rejected or is cut. To stop earlier, drop the future: the subscriber sees
+/// that the stream has ended, and dials again. A link that takes [`Frame`]s can send the bytes that all streams share.
 pub async fn serve_subscriber<M: From<Frame> + 'static>(
     link: Link<M, SubscribeUp>,
     source: impl Into<Source>,
@@ -69,9 +70,14 @@ async fn serve_link(link: Link<Frame, SubscribeUp>, source: Source, session: Ses
             RefusedKind::Duplicate if !source.fanout().acks.row(session.node).is_some_and(|row| row.is_cloned) => 0,
             _ => retry_after(*kind),
         };
-        let rejected = proto::Refused { kind: (*kind).into(), message: message.clone(), retry_after_ms, ..proof.unwrap_or_default() };
-        // The stream's place is free already, so do not wait long. If the subscriber is gone or does not read, only this node's log shows
-        // the rejection.
+        let rejected = proto::Refused {
+            kind: (*kind).into(),
+            message: message.clone(),
+            retry_after_ms,
+            ..proof.unwrap_or_default()
+        };
+        // The stream's place is free already, so do not wait long. If the subscriber is gone or does not read, only
+        // this node's log shows the rejection.
         sender.send_last(Message::Refused(rejected), REJECTION_TIMEOUT).await;
         metrics::counter!("cinnabar_feed_subscribers_refused_total", "kind" => kind.as_str_name()).increment(1);
     }

@@ -1,11 +1,13 @@
 //! Signatures of control nodes over the chain, and the rules that tell which signers an edge believes.
 //!
-//! Each control node has its own Ed25519 key. The key does not depend on the encryption keys, so a locked node can sign too.
+//! Each control node has its own Ed25519 key. The key does not depend on the encryption keys, so a locked node can sign
+//! too.
 //!
-//! The *signer set* lists the nodes whose signatures count. It is a record of the chain with a version, a threshold and the public keys. An
-//! edge gets the hash of the first set with its join token and pins it. A threshold of each set signs the next one. So an edge trusts a set
-//! because it descends from the pinned one, no matter where it read the set ([`Trust`]). The first set of a new generation descends from no
-//! other set. Instead, the offline recovery key has signed a statement that names it.
+//! The *signer set* lists the nodes whose signatures count. It is a record of the chain with a version, a threshold and
+//! the public keys. An edge gets the hash of the first set with its join token and pins it. A threshold of each set
+//! signs the next one. So an edge trusts a set because it descends from the pinned one, no matter where it read the set
+//! ([`Trust`]). The first set of a new generation descends from no other set. Instead, the offline recovery key has
+//! signed a statement that names it.
 //!
 //! **Not built**: threshold signatures over batches and checkpoints. One signer of the set is enough for them.
 
@@ -26,8 +28,8 @@ use zeroize::Zeroizing;
 
 use crate::{Fault, messages::CHAIN};
 
-/// A control node's key for batches and checkpoints. It is wiped when dropped, has no `Debug`, and can be exported only as the bytes of its
-/// file.
+/// A control node's key for batches and checkpoints. It is wiped when dropped, has no `Debug`, and can be exported only
+/// as the bytes of its file.
 ///
 /// ```text
 /// offset  bytes  content of the file
@@ -96,7 +98,8 @@ impl SigningKey {
         self.0.verifying_key().to_bytes()
     }
 
-    /// Signs bytes that already say what they are for, such as those that [`state::begin_generation`] returns for the recovery key.
+    /// Signs bytes that already say what they are for, such as those that [`state::begin_generation`] returns for the
+    /// recovery key.
     pub fn sign_bytes(&self, bytes: &[u8]) -> [u8; 64] {
         self.0.sign(bytes).to_bytes()
     }
@@ -113,8 +116,8 @@ pub fn sign_signer_set(key: &SigningKey, node: NodeId, cluster: ClusterId, next:
     SetSignature { signer: node, signature: key.sign_bytes(&next.signing_bytes(cluster)).to_vec() }
 }
 
-/// Checks that `next` may follow `set`: its version is one higher, its threshold can be reached, and enough members of `set` have signed
-/// it.
+/// Checks that `next` may follow `set`: its version is one higher, its threshold can be reached, and enough members of
+/// `set` have signed it.
 pub fn verify_successor(cluster: ClusterId, set: &SignerSetRecord, next: &SignerSetRecord) -> Result<(), Fault> {
     let reject = |detail: String| Fault::UntrustedSignerSet { version: next.version, detail };
     if Some(next.version) != set.version.checked_add(1) {
@@ -124,10 +127,17 @@ pub fn verify_successor(cluster: ClusterId, set: &SignerSetRecord, next: &Signer
         return Err(reject(format!("a threshold of {} with {} members", next.threshold, next.keys.len())));
     }
     let bytes = next.signing_bytes(cluster);
-    let is_valid = |signed: &&SetSignature| set.key_of(signed.signer).is_some_and(|key| is_valid_signature(key, &bytes, &signed.signature));
+    let is_valid = |signed: &&SetSignature| {
+        set.key_of(signed.signer).is_some_and(|key| is_valid_signature(key, &bytes, &signed.signature))
+    };
     let signers: BTreeSet<NodeId> = next.signatures.iter().filter(is_valid).map(|signed| signed.signer).collect();
     if signers.len() < set.threshold.max(1) as usize {
-        return Err(reject(format!("{} of the {} signatures that set {} requires", signers.len(), set.threshold, set.version)));
+        return Err(reject(format!(
+            "{} of the {} signatures that set {} requires",
+            signers.len(),
+            set.threshold,
+            set.version
+        )));
     }
     Ok(())
 }
@@ -144,11 +154,12 @@ fn is_signed_by(key: &VerifyingKey, bytes: &[u8], signature: &[u8]) -> bool {
 /// The facts that an edge believes from the start: the hash of a signer set, and the recovery key if the edge knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Anchor {
-    /// The SHA-256 of [`SignerSetRecord::signing_bytes`], which include the cluster's id. It is the first signer set of the cluster, or a
-    /// later one that was in force when the edge was enrolled. The edge follows the sets from this one on.
+    /// The SHA-256 of [`SignerSetRecord::signing_bytes`], which include the cluster's id. It is the first signer set of
+    /// the cluster, or a later one that was in force when the edge was enrolled. The edge follows the sets from this
+    /// one on.
     pub first_signer_set: Hash,
-    /// The Ed25519 public key that signs the beginning of a new generation. If there is none, the edge pins the key that its first verified
-    /// state names.
+    /// The Ed25519 public key that signs the beginning of a new generation. If there is none, the edge pins the key
+    /// that its first verified state names.
     pub recovery: Option<[u8; 32]>,
 }
 
@@ -181,9 +192,14 @@ pub(crate) fn level_in_force(state: &Propagated) -> FeatureLevel {
 }
 
 /// Returns the signed statement that began `generation`, as the state keeps it. The first generation has none.
-pub(crate) fn read_generation_start(state: &Propagated, generation: Generation) -> Result<Option<SignedGeneration>, Fault> {
+pub(crate) fn read_generation_start(
+    state: &Propagated,
+    generation: Generation,
+) -> Result<Option<SignedGeneration>, Fault> {
     let malformed = |detail: String| Fault::UntrustedGeneration { generation, detail };
-    let Some(record) = state.generation_record(generation).map_err(|error| malformed(error.to_string()))? else { return Ok(None) };
+    let Some(record) = state.generation_record(generation).map_err(|error| malformed(error.to_string()))? else {
+        return Ok(None);
+    };
     let signed = SignedGeneration::decode(&record.signed).map_err(|error| malformed(error.to_string()))?;
     if signed.statement.generation() != generation {
         return Err(malformed("its stored statement is for another generation".into()));
@@ -196,15 +212,16 @@ pub(crate) fn read_generation_start(state: &Propagated, generation: Generation) 
 pub(crate) struct Trust {
     pub(crate) cluster: ClusterId,
     anchor: Anchor,
-    /// The newest set that descends from the anchor, or none before the first state was verified. Revoked members stay in it: they may have
-    /// signed the next set while they were trusted, and an edge that joins later must be able to check that.
+    /// The newest set that descends from the anchor, or none before the first state was verified. Revoked members stay
+    /// in it: they may have signed the next set while they were trusted, and an edge that joins later must be able to
+    /// check that.
     set: Option<Arc<SignerSetRecord>>,
     /// The keys of `set`, ready for use. Parsing one costs a tenth of a verification.
     keys: Arc<[VerifyingKey]>,
     /// The generation of `set`.
     generation: Generation,
-    /// The verified statement of a newer generation, if the current stream brought one. It allows the follower to take a snapshot of that
-    /// generation.
+    /// The verified statement of a newer generation, if the current stream brought one. It allows the follower to take
+    /// a snapshot of that generation.
     announced: Option<SignedGeneration>,
     /// The newest generation that this edge ever followed. It rejects older ones.
     floor: Generation,
@@ -215,7 +232,16 @@ pub(crate) struct Trust {
 impl Trust {
     pub(crate) fn new(cluster: ClusterId, anchor: Anchor) -> Self {
         let none = Generation::default();
-        Self { cluster, anchor, set: None, keys: Arc::default(), generation: none, announced: None, floor: none, revoked: Arc::default() }
+        Self {
+            cluster,
+            anchor,
+            set: None,
+            keys: Arc::default(),
+            generation: none,
+            announced: None,
+            floor: none,
+            revoked: Arc::default(),
+        }
     }
 
     /// Pins the recovery key if none is pinned yet, and rejects generations older than `followed` from now on.
@@ -224,8 +250,9 @@ impl Trust {
         self.floor = self.floor.max(followed);
     }
 
-    /// Verifies the statement that begins a new generation, for a follower that stands at `have`. The statement only allows a snapshot of
-    /// that generation, and the snapshot must contain the same statement. Statements of the current or an older generation are ignored.
+    /// Verifies the statement that begins a new generation, for a follower that stands at `have`. The statement only
+    /// allows a snapshot of that generation, and the snapshot must contain the same statement. Statements of the
+    /// current or an older generation are ignored.
     pub(crate) fn announce(&mut self, have: Position, signed: SignedGeneration) -> Result<(), Fault> {
         let statement = &signed.statement;
         let generation = statement.generation();
@@ -234,11 +261,16 @@ impl Trust {
             return reject("this node has no recovery key to verify it with; enrol this node again".into());
         };
         verify_generation(self.cluster, recovery, &signed)?;
-        if generation <= have.generation || self.announced.as_ref().is_some_and(|other| other.statement.generation() >= generation) {
+        if generation <= have.generation
+            || self.announced.as_ref().is_some_and(|other| other.statement.generation() >= generation)
+        {
             return Ok(());
         }
         if statement.begins.revision <= have.revision {
-            return reject(format!("it begins at {}, which is not after this node's position {have}", statement.begins));
+            return reject(format!(
+                "it begins at {}, which is not after this node's position {have}",
+                statement.begins
+            ));
         }
         self.announced = Some(signed);
         Ok(())
@@ -249,8 +281,8 @@ impl Trust {
         self.announced = None;
     }
 
-    /// Tells if a snapshot at `at` may replace the state held at `have`. It must have the same generation, or one whose statement was
-    /// announced and verified.
+    /// Tells if a snapshot at `at` may replace the state held at `have`. It must have the same generation, or one whose
+    /// statement was announced and verified.
     pub(crate) fn may_move(&self, have: Position, at: Position) -> bool {
         let announced = self.announced.as_ref().map(|signed| signed.statement);
         have == Position::default()
@@ -258,16 +290,21 @@ impl Trust {
             || announced.is_some_and(|next| next.generation() == at.generation && at >= next.begins)
     }
 
-    /// Returns the trust that applies at `state`. It starts at the newest trusted set and checks each following set up to the one in force
-    /// in `state`. It also notes which members the registry of `state` has revoked. If `state` has a newer generation, the check starts at
-    /// that generation's first set, which the recovery key must have signed for.
+    /// Returns the trust that applies at `state`. It starts at the newest trusted set and checks each following set up
+    /// to the one in force in `state`. It also notes which members the registry of `state` has revoked. If `state` has
+    /// a newer generation, the check starts at that generation's first set, which the recovery key must have signed
+    /// for.
     pub(crate) fn follow(&self, state: &Propagated) -> Result<Self, Fault> {
         let version = set_in_force(state);
         let generation = state.generation();
         let known = self.set.as_ref().filter(|_| generation == self.generation);
         let trusted = known.map_or(0, |set| set.version);
         if version == 0 || version < trusted {
-            let detail = if version == 0 { "there is no settings record".into() } else { format!("set {trusted} was already active") };
+            let detail = if version == 0 {
+                "there is no settings record".into()
+            } else {
+                format!("set {trusted} was already active")
+            };
             return Err(Fault::UntrustedSignerSet { version, detail });
         }
         let mut set = match known {
@@ -275,11 +312,16 @@ impl Trust {
             None => Arc::new(self.find_starting_set(state)?),
         };
         if set.version > version {
-            return Err(Fault::UntrustedSignerSet { version, detail: format!("set {} was already active", set.version) });
+            return Err(Fault::UntrustedSignerSet {
+                version,
+                detail: format!("set {} was already active", set.version),
+            });
         }
         for next in set.version + 1..=version {
-            let record = signer_set_at(state, next)
-                .ok_or_else(|| Fault::UntrustedSignerSet { version: next, detail: "its record is missing or corrupt".into() })?;
+            let record = signer_set_at(state, next).ok_or_else(|| Fault::UntrustedSignerSet {
+                version: next,
+                detail: "its record is missing or corrupt".into(),
+            })?;
             verify_successor(self.cluster, &set, &record)?;
             set = Arc::new(record);
         }
@@ -289,10 +331,20 @@ impl Trust {
             Some(known) if known.version == version => self.keys.clone(),
             _ => set.keys.iter().filter_map(|member| VerifyingKey::from_bytes(&member.key).ok()).collect(),
         };
-        Ok(Self { cluster: self.cluster, anchor: self.anchor, set: Some(set), keys, generation, announced: None, floor, revoked })
+        Ok(Self {
+            cluster: self.cluster,
+            anchor: self.anchor,
+            set: Some(set),
+            keys,
+            generation,
+            announced: None,
+            floor,
+            revoked,
+        })
     }
 
-    /// Returns the set at which the generation of `state` starts for this edge: the one that the signed statement names, or the pinned one.
+    /// Returns the set at which the generation of `state` starts for this edge: the one that the signed statement
+    /// names, or the pinned one.
     fn find_starting_set(&self, state: &Propagated) -> Result<SignerSetRecord, Fault> {
         let generation = state.generation();
         let untrusted = |detail: &str| Fault::UntrustedGeneration { generation, detail: detail.into() };
@@ -326,7 +378,11 @@ impl Trust {
         }
         let pinned = sets.find(|set| set.hash(self.cluster) == self.anchor.first_signer_set);
         pinned.ok_or_else(|| {
-            reject(if first == 1 { "it is not the pinned initial set" } else { "neither it nor a later set is the pinned one" })
+            reject(if first == 1 {
+                "it is not the pinned initial set"
+            } else {
+                "neither it nor a later set is the pinned one"
+            })
         })
     }
 
@@ -336,7 +392,12 @@ impl Trust {
     }
 
     /// Checks that a member of the current set made this signature, and that its node is not revoked.
-    pub(crate) fn verify<T: Statement>(&self, what: &'static str, at: Position, signed: &Signed<T>) -> Result<(), Fault> {
+    pub(crate) fn verify<T: Statement>(
+        &self,
+        what: &'static str,
+        at: Position,
+        signed: &Signed<T>,
+    ) -> Result<(), Fault> {
         let signer = signed.signer;
         let got = signed.signer_set;
         let want = self.set.as_ref().map_or(0, |set| set.version);
@@ -355,11 +416,16 @@ impl Trust {
         }
     }
 
-    /// Returns the node whose revocation a rejection proves, or none if it proves nothing. A member of a trusted signer set must have signed
-    /// the revocation. The set must descend from the one believed here, or from the first set of an announced generation.
+    /// Returns the node whose revocation a rejection proves, or none if it proves nothing. A member of a trusted signer
+    /// set must have signed the revocation. The set must descend from the one believed here, or from the first set of
+    /// an announced generation.
     pub(crate) fn verify_revocation(&self, rejected: &proto::Refused) -> Option<NodeId> {
         let signed = Signed::<RevocationStatement>::decode(&rejected.revocation_encoded).ok()?;
-        let sets = rejected.signer_sets_encoded.iter().map(|set| SignerSetRecord::decode(set).ok()).collect::<Option<Vec<_>>>()?;
+        let sets = rejected
+            .signer_sets_encoded
+            .iter()
+            .map(|set| SignerSetRecord::decode(set).ok())
+            .collect::<Option<Vec<_>>>()?;
         let mut set = match &self.announced {
             Some(begun) => sets.iter().find(|set| set.hash(self.cluster) == begun.statement.signer_set_hash)?,
             None => self.set.as_deref()?,
@@ -378,11 +444,13 @@ impl Trust {
     }
 }
 
-/// Returns the anchor for somebody who has only the recovery key. The key must have signed the beginning of the state's generation. In the
-/// first generation it must have signed the first signer set, which happens when a cluster is bootstrapped.
+/// Returns the anchor for somebody who has only the recovery key. The key must have signed the beginning of the state's
+/// generation. In the first generation it must have signed the first signer set, which happens when a cluster is
+/// bootstrapped.
 ///
 /// # Errors
-/// [`Fault::UntrustedGeneration`] or [`Fault::UntrustedSignerSet`] if the key has signed neither. Anybody could have made up such a state.
+/// [`Fault::UntrustedGeneration`] or [`Fault::UntrustedSignerSet`] if the key has signed neither. Anybody could have
+/// made up such a state.
 pub fn anchor_by_recovery_key(state: &Propagated, cluster: ClusterId, recovery: [u8; 32]) -> Result<Anchor, Fault> {
     let reject = |detail: &str| Fault::UntrustedSignerSet { version: 1, detail: detail.into() };
     let first = first_set(state)?;
@@ -399,9 +467,9 @@ pub fn anchor_by_recovery_key(state: &Propagated, cluster: ClusterId, recovery: 
     }
 }
 
-/// Checks that a control node signed this statement as a member of the signer set in force at `state`. That set must descend from one that
-/// `anchor` pins or that the anchor's recovery key has signed for. Without an `anchor`, the check proves only that `state` agrees with
-/// itself. Returns the anchor that was used.
+/// Checks that a control node signed this statement as a member of the signer set in force at `state`. That set must
+/// descend from one that `anchor` pins or that the anchor's recovery key has signed for. Without an `anchor`, the check
+/// proves only that `state` agrees with itself. Returns the anchor that was used.
 ///
 /// # Errors
 /// [`Fault`] if a signer set does not follow from the one before, or if no valid member made the signature.
@@ -464,7 +532,8 @@ mod tests {
     }
 
     fn signed_by(mut next: SignerSetRecord, seeds: &[u64]) -> SignerSetRecord {
-        next.signatures = seeds.iter().map(|seed| sign_signer_set(&key(*seed), NodeId::new(*seed), CLUSTER, &next)).collect();
+        next.signatures =
+            seeds.iter().map(|seed| sign_signer_set(&key(*seed), NodeId::new(*seed), CLUSTER, &next)).collect();
         next
     }
 
@@ -533,6 +602,9 @@ mod tests {
         changed.keys = set(2, 1, &[5]).keys;
         assert!(verify_successor(CLUSTER, &first, &changed).is_err(), "keys put in after signing");
         let elsewhere = signed_by(set(2, 1, &[4]), &[1, 2]);
-        assert!(verify_successor(ClusterId::from_bytes([8; 16]), &first, &elsewhere).is_err(), "signed for another cluster");
+        assert!(
+            verify_successor(ClusterId::from_bytes([8; 16]), &first, &elsewhere).is_err(),
+            "signed for another cluster"
+        );
     }
 }

@@ -30,7 +30,8 @@ impl Signers {
 
     /// Returns the key with which `node` may sign at `state`.
     pub(crate) fn select(&self, state: &Propagated, node: NodeId) -> Option<Arc<SigningKey>> {
-        let key = self.added.lock().iter().chain([&self.first]).find(|key| may_sign(state, node, &key.public()))?.clone();
+        let key =
+            self.added.lock().iter().chain([&self.first]).find(|key| may_sign(state, node, &key.public()))?.clone();
         self.by_set.lock().insert(set_in_force(state), key.clone());
         Some(key)
     }

@@ -1,12 +1,13 @@
 //! A full copy of the state for an edge that is too far behind, sent in chunks that the edge can check one by one.
 //!
-//! The records of a state are divided into 4,096 buckets by their keys, and the state root covers the hashes of all buckets. A [`Cut`] on
-//! the control node is one immutable state at a signed position. The first message has the head of the chain and all bucket hashes, and
-//! each chunk has some whole buckets.
+//! The records of a state are divided into 4,096 buckets by their keys, and the state root covers the hashes of all
+//! buckets. A [`Cut`] on the control node is one immutable state at a signed position. The first message has the head
+//! of the chain and all bucket hashes, and each chunk has some whole buckets.
 //!
-//! A [`SnapshotBuilder`] on the edge first compares the bucket hashes with the signed state root. After that it can check each chunk as
-//! soon as it comes: if a record is missing, changed or added, the hash of its bucket is wrong. The control node leaves out buckets that
-//! the edge already has. So a second snapshot is only as large as what changed since the first.
+//! A [`SnapshotBuilder`] on the edge first compares the bucket hashes with the signed state root. After that it can
+//! check each chunk as soon as it comes: if a record is missing, changed or added, the hash of its bucket is wrong. The
+//! control node leaves out buckets that the edge already has. So a second snapshot is only as large as what changed
+//! since the first.
 //!
 //! ```text
 //! meta of the beginning: the head of the chain (57 bytes, see `head.rs`), then 4096 hashes of 32 bytes, the buckets' in order
@@ -25,8 +26,8 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use seams::mutation::{self, Mutation};
 use state::{
-    BUCKETS, BatchStatement, ChainHead, Content, Key, LARGE_VALUE_BYTES, Propagated, Signed, bucket_hash, record_weight,
-    state_root_of_buckets,
+    BUCKETS, BatchStatement, ChainHead, Content, Key, LARGE_VALUE_BYTES, Propagated, Signed, bucket_hash,
+    record_weight, state_root_of_buckets,
 };
 use types::{ClusterId, Hash, Position, UnixMillis};
 use wire::internal as proto;
@@ -49,8 +50,8 @@ pub struct Cut {
 }
 
 impl Cut {
-    /// Plans a snapshot of `state`, which `signed` covers. With a `base`, it has only the buckets that differ from `base`, and only
-    /// subscribers that hold `base` can use it. This reads all records.
+    /// Plans a snapshot of `state`, which `signed` covers. With a `base`, it has only the buckets that differ from
+    /// `base`, and only subscribers that hold `base` can use it. This reads all records.
     pub fn new(state: Propagated, signed: Bytes, base: Option<(Position, &Propagated)>, chunk_bytes: usize) -> Self {
         let hashes = state.bucket_hashes();
         let held = base.map_or_else(|| Propagated::empty().bucket_hashes(), |(_, base)| base.bucket_hashes());
@@ -107,7 +108,8 @@ impl Cut {
 
     /// Tells if this is the snapshot that a subscriber has received in part.
     pub(crate) fn continues(&self, begun: &PartialSnapshot) -> bool {
-        (self.position(), self.state_root()) == (begun.position, begun.state_root) && [0, self.chunks()].contains(&begun.chunks)
+        (self.position(), self.state_root()) == (begun.position, begun.state_root)
+            && [0, self.chunks()].contains(&begun.chunks)
     }
 
     /// Returns the message that announces the chunks from `first_chunk` on. The caller adds the chain points.
@@ -132,7 +134,12 @@ impl Cut {
         for bucket in buckets {
             proof.put_u16_le(*bucket);
             for (key, content) in self.state.bucket_records(*bucket..bucket + 1) {
-                let unreadable = |error: &state::Unreadable| tracing::error!(%error, "cannot send a snapshot: a large value is unreadable");
+                let unreadable = |error: &state::Unreadable| {
+                    tracing::error!(
+                        %error,
+                        "cannot send a snapshot: a large value is unreadable"
+                    )
+                };
                 let value = content.bytes(key).inspect_err(unreadable).ok()?;
                 let key = key.as_bytes();
                 records.put_u16_le(u16::try_from(key.len()).ok()?);
@@ -159,7 +166,10 @@ pub(crate) struct PartialSnapshot {
 fn decode_meta(meta: &Bytes) -> Result<(ChainHead, Vec<Hash>), Fault> {
     let (head, mut rest) = head::decode("snapshot header", meta.clone())?;
     if rest.len() != 32 * usize::from(BUCKETS) {
-        return Err(Fault::Malformed { what: "snapshot header", detail: format!("{} bytes of bucket hashes", rest.len()) });
+        return Err(Fault::Malformed {
+            what: "snapshot header",
+            detail: format!("{} bytes of bucket hashes", rest.len()),
+        });
     }
     Ok((head, (0..BUCKETS).map(|_| head::next_hash(&mut rest)).collect()))
 }
@@ -184,9 +194,10 @@ pub struct SnapshotBuilder {
 }
 
 impl SnapshotBuilder {
-    /// Begins a snapshot, or continues `before` if it is the same one. This compares the signed statement with the bucket hashes. It checks
-    /// the signature only if the signer set is known already. The caller always checks the signature at the end, when the signer set inside
-    /// the snapshot is proven too. Records may take at most `bytes_max` of memory.
+    /// Begins a snapshot, or continues `before` if it is the same one. This compares the signed statement with the
+    /// bucket hashes. It checks the signature only if the signer set is known already. The caller always checks the
+    /// signature at the end, when the signer set inside the snapshot is proven too. Records may take at most
+    /// `bytes_max` of memory.
     pub(crate) fn begin(
         begin: &proto::SnapshotBegin,
         held: &Propagated,
@@ -194,7 +205,8 @@ impl SnapshotBuilder {
         bytes_max: u64,
         before: Option<Self>,
     ) -> Result<Self, Fault> {
-        let signed = Signed::<BatchStatement>::decode(&begin.seal_encoded).map_err(|error| Fault::malformed("batch", error))?;
+        let signed =
+            Signed::<BatchStatement>::decode(&begin.seal_encoded).map_err(|error| Fault::malformed("batch", error))?;
         let statement = signed.statement;
         let (head, hashes) = decode_meta(&begin.meta)?;
         let at = statement.position;
@@ -218,7 +230,10 @@ impl SnapshotBuilder {
             return Err(Fault::IndexFull { at, got: begin.memory_bytes, max: bytes_max });
         }
         if state_root_of_buckets(&hashes) != Some(statement.state_root) {
-            return Err(Fault::SnapshotWhole { at, detail: "its bucket hashes do not match the signed state root".into() });
+            return Err(Fault::SnapshotWhole {
+                at,
+                detail: "its bucket hashes do not match the signed state root".into(),
+            });
         }
         match before {
             Some(before)
@@ -244,8 +259,8 @@ impl SnapshotBuilder {
         }
     }
 
-    /// Begins as an edge that holds nothing and trusts no signer yet. Callers can then check chunks without a stream, but nothing proves
-    /// who made them.
+    /// Begins as an edge that holds nothing and trusts no signer yet. Callers can then check chunks without a stream,
+    /// but nothing proves who made them.
     ///
     /// # Errors
     /// [`Fault`] if the first message contradicts itself or belongs to another cluster.
@@ -276,7 +291,8 @@ impl SnapshotBuilder {
     /// Checks one chunk and keeps its records, or rejects it as a whole.
     ///
     /// # Errors
-    /// [`Fault::SnapshotChunk`] if it is not the next chunk, is cut off, or has a bucket with a wrong hash. [`Fault::IndexFull`].
+    /// [`Fault::SnapshotChunk`] if it is not the next chunk, is cut off, or has a bucket with a wrong hash.
+    /// [`Fault::IndexFull`].
     pub fn add_chunk(&mut self, chunk: &proto::SnapshotChunk) -> Result<(), Fault> {
         let reject = |detail: String| Fault::SnapshotChunk { at: self.head.position, chunk: chunk.index, detail };
         if chunk.index != self.next || chunk.index >= self.chunks {
@@ -301,7 +317,9 @@ impl SnapshotBuilder {
             }
             let content = Content::copied(key, value);
             let bucket = content.bucket();
-            let records = buckets.get_mut(&bucket).ok_or_else(|| reject(format!("a record of bucket {bucket}, which is not listed")))?;
+            let records = buckets
+                .get_mut(&bucket)
+                .ok_or_else(|| reject(format!("a record of bucket {bucket}, which is not listed")))?;
             records.push(content);
         }
         for (bucket, records) in &mut buckets {
@@ -319,9 +337,10 @@ impl SnapshotBuilder {
         Ok(())
     }
 
-    /// Returns the whole state and its signed statement, once every bucket was received or taken from the old state. The caller must still
-    /// check the signature. Nobody signs the time in a snapshot's head, so the result has no later time than `proven`. With a time far in
-    /// the future, the edge would show nothing for that long after the next damage.
+    /// Returns the whole state and its signed statement, once every bucket was received or taken from the old state.
+    /// The caller must still check the signature. Nobody signs the time in a snapshot's head, so the result has no
+    /// later time than `proven`. With a time far in the future, the edge would show nothing for that long after the
+    /// next damage.
     pub(crate) fn finish(mut self, proven: UnixMillis) -> Result<(Propagated, Bytes), Fault> {
         self.head.time = self.head.time.min(proven);
         let at = self.head.position;

@@ -1,16 +1,18 @@
 //! The newest change sets, kept in memory for subscribers that are only a little behind.
 //!
-//! The window holds change sets with consecutive revisions, as encoded bytes that all streams share. It does not keep the decoded records,
-//! because old values would then be in memory twice. Some change sets also have the state root that followed them. A signed statement needs
-//! it, so a batch can end only there. A relay cannot sign, so its window keeps the signed statement that came with those change sets.
+//! The window holds change sets with consecutive revisions, as encoded bytes that all streams share. It does not keep
+//! the decoded records, because old values would then be in memory twice. Some change sets also have the state root
+//! that followed them. A signed statement needs it, so a batch can end only there. A relay cannot sign, so its window
+//! keeps the signed statement that came with those change sets.
 //!
-//! The window also keeps *chain points*, which are pairs of revision and chain hash. They show if an edge has another history, however far
-//! behind it is. There is one chain point for every 1,024th revision, and they are kept for ever. From the point where a window begins up
-//! to the next such chain point, every revision has one. If a control node was restored from a copy of its disk, its history parts from
-//! that of the edges right there.
+//! The window also keeps *chain points*, which are pairs of revision and chain hash. They show if an edge has another
+//! history, however far behind it is. There is one chain point for every 1,024th revision, and they are kept for ever.
+//! From the point where a window begins up to the next such chain point, every revision has one. If a control node was
+//! restored from a copy of its disk, its history parts from that of the edges right there.
 //!
 //! **Invariants**
-//! 1. The change sets form one chain: each names the hash of the one before, and the last one's hash is that of the tip.
+//! 1. The change sets form one chain: each names the hash of the one before, and the last one's hash is that of the
+//!    tip.
 //! 2. The window never exceeds its limits, except that the newest applied run stays until it is old.
 
 use std::{
@@ -28,7 +30,8 @@ pub struct WindowLimits {
     /// The most bytes of encoded change sets.
     pub bytes_max: usize,
     pub sets_max: usize,
-    /// The newest change sets stay up to this many bytes, however old they are. They spare a snapshot to an edge that was away.
+    /// The newest change sets stay up to this many bytes, however old they are. They spare a snapshot to an edge that
+    /// was away.
     pub bytes_kept: usize,
     /// Other change sets are dropped at this age, unless a subscriber is catching up.
     pub age_max: Duration,
@@ -39,11 +42,12 @@ pub struct WindowLimits {
 /// Control nodes and edges keep a chain point for each multiple of this revision: 47 KB per million revisions.
 pub(crate) const CHAIN_POINT_INTERVAL_REVISIONS: u64 = 1024;
 
-/// A new window keeps a chain point for every revision up to the next regular chain point. It keeps this many of these dense runs of chain
-/// points.
+/// A new window keeps a chain point for every revision up to the next regular chain point. It keeps this many of these
+/// dense runs of chain points.
 const DENSE_RUNS_KEPT: usize = 16;
 
-/// An edge can verify nothing of a batch before its end. If the next point for a signature is further away than this, it gets a snapshot.
+/// An edge can verify nothing of a batch before its end. If the next point for a signature is further away than this,
+/// it gets a snapshot.
 const UNSIGNED_BYTES_MAX: usize = 16 << 20;
 
 impl Default for WindowLimits {
@@ -60,7 +64,8 @@ impl Default for WindowLimits {
 
 /// The response to a subscriber that stands at some position.
 pub(crate) enum After {
-    /// The change sets that follow. They end at the newest point where a batch can be signed and that the byte limit allows.
+    /// The change sets that follow. They end at the newest point where a batch can be signed and that the byte limit
+    /// allows.
     Tail(Tail),
     /// The position is the tip, so nothing follows.
     Current,
@@ -100,8 +105,8 @@ struct Entry {
     previous: Hash,
     hash: Hash,
     encoded: Bytes,
-    /// The state root and the signer set version after this change set. Only the last change set of an applied run has them, and only if
-    /// this node may sign.
+    /// The state root and the signer set version after this change set. Only the last change set of an applied run has
+    /// them, and only if this node may sign.
     signable: Option<(Hash, u32)>,
     /// The signed statement that a relay has received for this point.
     seal: Option<Bytes>,
@@ -122,13 +127,14 @@ pub(crate) struct Window {
 impl Window {
     /// An empty window at the tip of a chain.
     pub(crate) fn new(limits: WindowLimits, tip: SigningPoint) -> Self {
-        let mut window = Self { limits, entries: VecDeque::new(), bytes: 0, tip, chain_points: BTreeMap::new(), dense_until: 0 };
+        let mut window =
+            Self { limits, entries: VecDeque::new(), bytes: 0, tip, chain_points: BTreeMap::new(), dense_until: 0 };
         window.begin_at_tip();
         window
     }
 
-    /// Adds applied change sets. `tip` describes the state after the last of them. If they do not continue the window, it starts anew with
-    /// them. That happens after a snapshot was installed, or when consensus replays its log.
+    /// Adds applied change sets. `tip` describes the state after the last of them. If they do not continue the window,
+    /// it starts anew with them. That happens after a snapshot was installed, or when consensus replays its log.
     ///
     /// If this node may not sign, no batch will end at the end of this run.
     pub(crate) fn push(&mut self, sets: &[Arc<ChangeSet>], tip: SigningPoint, may_sign: bool) {
@@ -151,7 +157,15 @@ impl Window {
             self.tip.chain_hash = set.hash;
             let encoded = set.encoded().clone();
             let time = set.header.time;
-            self.entries.push_back(Entry { position, previous, hash: set.hash, encoded, signable: None, seal: None, time });
+            self.entries.push_back(Entry {
+                position,
+                previous,
+                hash: set.hash,
+                encoded,
+                signable: None,
+                seal: None,
+                time,
+            });
         }
         if tip.chain_hash != self.tip.chain_hash {
             // No change set leads to `tip`: the whole state was replaced.
@@ -176,7 +190,9 @@ impl Window {
 
     /// Drops the change sets that are too old at the log time `now`.
     pub(crate) fn drop_old(&mut self, now: UnixMillis) {
-        while self.bytes > self.limits.bytes_kept && self.entries.front().is_some_and(|first| now.since(first.time) > self.limits.age_max) {
+        while self.bytes > self.limits.bytes_kept
+            && self.entries.front().is_some_and(|first| now.since(first.time) > self.limits.age_max)
+        {
             self.drop_first();
         }
         if self.entries.capacity() > 4 * self.entries.len().max(1024) {
@@ -194,7 +210,8 @@ impl Window {
         let until = self.chain_points.range(..=position.revision).rev();
         // All control nodes keep these chain points. The dense ones exist only here.
         let sparse = until.filter(|(revision, _)| revision.get().is_multiple_of(every)).take(2);
-        let mut chain_points: Vec<_> = sparse.map(|(revision, hash)| (Position::new(generation, *revision), *hash)).collect();
+        let mut chain_points: Vec<_> =
+            sparse.map(|(revision, hash)| (Position::new(generation, *revision), *hash)).collect();
         chain_points.reverse();
         chain_points
     }
@@ -218,14 +235,15 @@ impl Window {
     /// Adds chain points from before a restart. It ignores those of another generation or beyond the tip.
     pub(crate) fn restore_chain_points(&mut self, chain_points: impl IntoIterator<Item = (Position, Hash)>) {
         let tip = self.tip.position;
-        let ours = chain_points.into_iter().filter(|(position, _)| position.generation == tip.generation && *position <= tip);
+        let ours =
+            chain_points.into_iter().filter(|(position, _)| position.generation == tip.generation && *position <= tip);
         for (position, hash) in ours {
             self.chain_points.entry(position.revision).or_insert(hash);
         }
     }
 
-    /// Returns what follows `position`, if `hash` is the chain hash there. The change sets have about `bytes_max` bytes at most, but always
-    /// reach at least the first point where a batch can be signed.
+    /// Returns what follows `position`, if `hash` is the chain hash there. The change sets have about `bytes_max` bytes
+    /// at most, but always reach at least the first point where a batch can be signed.
     pub(crate) fn after(&self, position: Position, hash: Hash, bytes_max: usize) -> After {
         // A subscriber that holds nothing may start in any generation.
         let nothing = position.revision == Revision::new(0) && hash == Hash::ZERO;
@@ -242,7 +260,10 @@ impl Window {
         if position == self.tip.position {
             return After::Current;
         }
-        let skip = self.entries.front().and_then(|first| (position.revision.get() + 1).checked_sub(first.position.revision.get()));
+        let skip = self
+            .entries
+            .front()
+            .and_then(|first| (position.revision.get() + 1).checked_sub(first.position.revision.get()));
         skip.and_then(|skip| self.collect_tail(skip as usize, bytes_max)).map_or(After::Behind, After::Tail)
     }
 
@@ -294,13 +315,15 @@ impl Window {
 
     fn add_chain_point_if_due(&mut self, position: Position, hash: Hash) {
         let revision = position.revision.get();
-        if revision > 0 && (revision.is_multiple_of(self.limits.chain_point_every.max(1)) || revision <= self.dense_until) {
+        if revision > 0
+            && (revision.is_multiple_of(self.limits.chain_point_every.max(1)) || revision <= self.dense_until)
+        {
             self.chain_points.insert(position.revision, hash);
         }
     }
 
-    /// Adds a chain point for the tip, and makes [`Window::add_chain_point_if_due`] add one for each revision up to the next regular chain
-    /// point. It drops the oldest dense runs if there are too many.
+    /// Adds a chain point for the tip, and makes [`Window::add_chain_point_if_due`] add one for each revision up to the
+    /// next regular chain point. It drops the oldest dense runs if there are too many.
     fn begin_at_tip(&mut self) {
         let every = self.limits.chain_point_every.max(1);
         let tip = self.tip.position.revision.get();
@@ -316,7 +339,8 @@ impl Window {
             .collect();
         runs.dedup();
         if let Some(oldest) = runs.len().checked_sub(DENSE_RUNS_KEPT).and_then(|gone| runs.get(gone)) {
-            self.chain_points.retain(|revision, _| revision.get().is_multiple_of(every) || revision.get() / every >= *oldest);
+            self.chain_points
+                .retain(|revision, _| revision.get().is_multiple_of(every) || revision.get() / every >= *oldest);
         }
         self.dense_until = (tip / every).saturating_add(1).saturating_mul(every);
         self.add_chain_point_if_due(self.tip.position, self.tip.chain_hash);
@@ -324,7 +348,9 @@ impl Window {
 
     /// Drops the oldest change sets until the window is within its limits, but keeps the newest `kept`.
     fn trim(&mut self, kept: usize) {
-        while (self.bytes > self.limits.bytes_max || self.entries.len() > self.limits.sets_max) && self.entries.len() > kept {
+        while (self.bytes > self.limits.bytes_max || self.entries.len() > self.limits.sets_max)
+            && self.entries.len() > kept
+        {
             self.drop_first();
         }
     }

@@ -1,5 +1,5 @@
-//! Remembers when something last passed on a caller's connection. Idle time has a limit and total time has none, because a stream may
-//! rightly last for hours.
+//! Remembers when something last passed on a caller's connection. Idle time has a limit and total time has none,
+//! because a stream may rightly last for hours.
 
 use std::{
     sync::{

@@ -1,4 +1,5 @@
-//! The configuration of `cinnabar gateway run`. The doc comments of sections and keys are the manual (see [`runtime::config`]).
+//! The configuration of `cinnabar gateway run`. The doc comments of sections and keys are the manual (see
+//! [`runtime::config`]).
 
 use std::{
     collections::BTreeMap,
@@ -8,7 +9,8 @@ use std::{
 };
 
 use runtime::config::{
-    ByteSize, Checks, ConsumerPattern, Fault, LogConfig, check_range, check_range_ms, duration, parse_account, show_account,
+    ByteSize, Checks, ConsumerPattern, Fault, LogConfig, check_range, check_range_ms, duration, parse_account,
+    show_account,
 };
 use serde::{Deserialize, Serialize};
 use types::{AccountId, BindingName, ConsumerName};
@@ -30,16 +32,17 @@ pub struct GatewayConfig {
     pub listen: SocketAddr,
     /// Plain HTTP listener for `/livez`, `/readyz` and `/metrics`.
     pub health: SocketAddr,
-    /// UNIX socket of the local edge. The edge needs a `[[peer]]` rule for the gateway's user, with `consumers = ["gateway/NAME"]`.
-    /// For remote edges, use comma-separated `https://HOST:PORT`, with `edge_ca_file` and `token_file`.
+    /// UNIX socket of the local edge. The edge needs a `[[peer]]` rule for the gateway's user, with
+    /// `consumers = ["gateway/NAME"]`. For remote edges, use comma-separated `https://HOST:PORT`, with `edge_ca_file`
+    /// and `token_file`.
     pub edge: PathBuf,
     /// The cluster's CA certificate, for remote edges. Defaults to `CINNABAR_CA_FILE`.
     ///
     /// Example: `"/etc/cinnabar/ca.pem"`
     #[serde(skip_serializing_if = "Option::is_none")]
     pub edge_ca_file: Option<PathBuf>,
-    /// Authenticate to the edge with the token in this file instead of a `[[peer]]` rule. A renewed token needs no restart. For remote
-    /// edges, it defaults to `CINNABAR_CONSUMER_TOKEN_FILE`.
+    /// Authenticate to the edge with the token in this file instead of a `[[peer]]` rule. A renewed token needs no
+    /// restart. For remote edges, it defaults to `CINNABAR_CONSUMER_TOKEN_FILE`.
     ///
     /// Example: `"/run/cinnabar-identity/token"`
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -59,14 +62,14 @@ pub struct GatewayConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UpstreamConfig {
-    /// Upstream name: lowercase letters, digits and `-`. These names select a preset that supplies `url`, `headers` and `allow`: `openai`,
-    /// `anthropic`, `google-ai-studio`, `mistral`, `groq`, `deepseek`, `openrouter`, and `azure-openai`, which needs a `url` such as
-    /// `https://RESOURCE.openai.azure.com/openai/deployments`.
+    /// Upstream name: lowercase letters, digits and `-`. These names select a preset that supplies `url`, `headers` and
+    /// `allow`: `openai`, `anthropic`, `google-ai-studio`, `mistral`, `groq`, `deepseek`, `openrouter`, and
+    /// `azure-openai`, which needs a `url` such as `https://RESOURCE.openai.azure.com/openai/deployments`.
     ///
     /// Example: `"custom-billing"`
     pub name: String,
-    /// Consumers allowed to call this upstream with their tokens. Each entry is `KIND/NAME`, `KIND/*` for every consumer of a kind, or `*`
-    /// for every consumer in the account.
+    /// Consumers allowed to call this upstream with their tokens. Each entry is `KIND/NAME`, `KIND/*` for every
+    /// consumer of a kind, or `*` for every consumer in the account.
     #[serde(default)]
     pub callers: Vec<ConsumerPattern>,
     /// Base URL, to which the rest of the request path is appended. Plain `http` is allowed only for loopback.
@@ -80,8 +83,8 @@ pub struct UpstreamConfig {
     /// Example: `{ authorization = "Bearer {BILLING_KEY}" }`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub headers: Option<BTreeMap<String, String>>,
-    /// Request allowlist. Each entry is a method or `*`, followed by a path relative to `url`. In a path, `*` matches one segment, and a
-    /// trailing `*` matches one or more.
+    /// Request allowlist. Each entry is a method or `*`, followed by a path relative to `url`. In a path, `*` matches
+    /// one segment, and a trailing `*` matches one or more.
     ///
     /// Example: `["POST /invoices", "GET /invoices/*"]`
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -92,8 +95,9 @@ pub struct UpstreamConfig {
     /// Aliases that the `cf-aig-byok-alias` header can select for `{key}`. Without the header, the alias is `default`.
     #[serde(default)]
     pub aliases: Vec<String>,
-    /// Responses with which the upstream rejects a key, in addition to 401 and those of a preset. One such response fails a rollout. Each
-    /// entry is a status, optionally followed by a text that the body must contain, such as `"400 invalid_key"`.
+    /// Responses with which the upstream rejects a key, in addition to 401 and those of a preset. One such response
+    /// fails a rollout. Each entry is a status, optionally followed by a text that the body must contain, such as
+    /// `"400 invalid_key"`.
     #[serde(default)]
     pub key_errors: Vec<String>,
     /// Also serve this upstream on a UNIX socket, with no token and no `/v1/ACCOUNT/GATEWAY/NAME` path prefix.
@@ -114,15 +118,16 @@ pub struct UpstreamConfig {
 pub struct GatewayLimits {
     /// Maximum number of concurrent requests and streams per caller. Additional requests get 429.
     pub open_requests_max: u32,
-    /// Maximum requests per minute per caller. They may arrive in a single burst. Additional requests get 429. 0 disables the limit.
+    /// Maximum requests per minute per caller. They may arrive in a single burst. Additional requests get 429. 0
+    /// disables the limit.
     pub requests_per_minute: u32,
     /// Maximum request body size. Larger requests get 413.
     pub body_max: ByteSize,
     /// A request is aborted after this long without data in either direction. Its total duration is unlimited.
     #[serde(with = "duration")]
     pub idle_timeout: Duration,
-    /// Maximum number of open connections per listener. At the limit, a new connection evicts the oldest unauthenticated one, or else one
-    /// from a caller that holds more than a quarter of all connections.
+    /// Maximum number of open connections per listener. At the limit, a new connection evicts the oldest
+    /// unauthenticated one, or else one from a caller that holds more than a quarter of all connections.
     pub connections_max: u32,
     /// Grace period for in-flight requests after SIGTERM. Keep it shorter than the systemd unit's `TimeoutStopSec`.
     #[serde(with = "duration")]
@@ -189,16 +194,22 @@ impl Checks for GatewayConfig {
     }
 
     fn doubts(&self) -> Vec<String> {
-        Vec::from_iter(self.upstream.is_empty().then(|| "there is no [[upstream]], so this gateway rejects every request".to_owned()))
+        Vec::from_iter(
+            self.upstream
+                .is_empty()
+                .then(|| "there is no [[upstream]], so this gateway rejects every request".to_owned()),
+        )
     }
 
     fn check(&self) -> Result<(), Fault> {
         ConsumerName::new(self.name.as_str()).map_err(|error| ("name", error.to_string()))?;
-        BindingName::new(self.binding()).map_err(|error| ("store", format!("cannot be used as a store binding: {error}")))?;
+        BindingName::new(self.binding())
+            .map_err(|error| ("store", format!("cannot be used as a store binding: {error}")))?;
         if !self.listen.ip().is_loopback() {
             return Err((
                 "listen",
-                "is not a loopback address, and tokens are sent in plaintext: listen on loopback behind a TLS proxy".into(),
+                "is not a loopback address, and tokens are sent in plaintext: listen on loopback behind a TLS proxy"
+                    .into(),
             ));
         }
         if self.listen == self.health && self.listen.port() != 0 {
@@ -228,7 +239,8 @@ mod tests {
     fn sample_equals_the_defaults_and_its_examples_are_valid() {
         let sample = include_str!("../../../deploy/gateway.toml");
         assert_eq!(parse(sample), Ok(GatewayConfig::default()));
-        let lines = sample.lines().map(|line| line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')).unwrap_or(line));
+        let lines =
+            sample.lines().map(|line| line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')).unwrap_or(line));
         assert_eq!(parse(&lines.collect::<Vec<_>>().join("\n")).unwrap().upstream.len(), 1);
     }
 

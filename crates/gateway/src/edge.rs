@@ -1,5 +1,5 @@
-//! The gateway's two questions to its edge: whose token is this, and what is this key now? Nothing is cached. It also tells the edge
-//! whether an upstream accepts a key that a rollout is trying.
+//! The gateway's two questions to its edge: whose token is this, and what is this key now? Nothing is cached. It also
+//! tells the edge whether an upstream accepts a key that a rollout is trying.
 
 mod link;
 pub(crate) mod remote;
@@ -12,7 +12,7 @@ use wire::{ErrorKind, PublicError, frames::TOKEN_BYTES_MAX, parse, v1};
 use zeroize::Zeroizing;
 
 use self::{link::Link, remote::RemoteLink};
-use crate::{GatewayConfig, response::RequestError, key::Key};
+use crate::{GatewayConfig, key::Key, response::RequestError};
 
 /// The lookups of a request are pipelined, so a change rarely falls between them twice in a row.
 const READ_ATTEMPTS_MAX: usize = 16;
@@ -45,9 +45,15 @@ impl Edge {
         let kind = v1::ConsumerKind::from(ConsumerKind::Gateway).into();
         let own = v1::ConsumerRef { account: config.account.to_string(), kind, name: config.name.clone() };
         let identify = Some(v1::IdentifyRequest { consumer: Some(own.clone()), token: String::new() });
-        let greeting = v1::StreamRequest { identify, reader: wire::ReaderKind::Requests.name().to_owned(), ..Default::default() };
+        let greeting =
+            v1::StreamRequest { identify, reader: wire::ReaderKind::Requests.name().to_owned(), ..Default::default() };
         let connect_locally = || Transport::Socket(Link::start(&config.edge, config.token_file.clone(), greeting));
-        Self { link: remote.map_or_else(connect_locally, Transport::Remote), own, store: config.store.clone(), binding: config.binding() }
+        Self {
+            link: remote.map_or_else(connect_locally, Transport::Remote),
+            own,
+            store: config.store.clone(),
+            binding: config.binding(),
+        }
     }
 
     /// Checks that the edge answers, and that it lets this process be the gateway.
@@ -57,8 +63,8 @@ impl Edge {
 
     /// Returns the owner of a token, who must belong to the gateway's account.
     pub(crate) async fn identify(&self, token: &str) -> Result<ConsumerRef, RequestError> {
-        // The edge would answer an empty token with the gateway's own name. At a frame that is too long, it would end the connection
-        // of all callers.
+        // The edge would answer an empty token with the gateway's own name. At a frame that is too long, it would end
+        // the connection of all callers.
         if !(1..=TOKEN_BYTES_MAX).contains(&token.len()) {
             return Err(RequestError::NoToken);
         }
@@ -90,7 +96,8 @@ impl Edge {
         let secret = || format!("{}/{secret}", self.store);
         match reply.and_then(|reply| reply.outcome.unwrap_or_default().into_result()) {
             Ok(v1::Found { value, version, fallback_version, position, .. }) => {
-                let candidate = (fallback_version != 0).then(|| Box::new(select(Some(v1::wanted::Which::Version(version)))));
+                let candidate =
+                    (fallback_version != 0).then(|| Box::new(select(Some(v1::wanted::Which::Version(version)))));
                 let Some(mut key) = Key::new(&Zeroizing::new(value), version) else {
                     self.report_result(candidate.as_deref(), Err("the value cannot be sent as a key".to_owned())).await;
                     return Err(RequestError::KeyUnusable { secret: secret() });
@@ -107,10 +114,15 @@ impl Edge {
     }
 
     /// Does nothing for an ordinary key. If a report is lost, the next request repeats it.
-    pub(crate) async fn report_result(&self, candidate: Option<&v1::GetRequest>, result: Result<v1::UseResult, String>) {
+    pub(crate) async fn report_result(
+        &self,
+        candidate: Option<&v1::GetRequest>,
+        result: Result<v1::UseResult, String>,
+    ) {
         let Some(get) = candidate else { return };
         let (result, failure) = (result.as_ref().map_or(0, |result| (*result).into()), result.err());
-        let reply = self.link.ask(v1::StreamRequest { get: Some(get.clone()), result, failure, ..Default::default() }).await;
+        let reply =
+            self.link.ask(v1::StreamRequest { get: Some(get.clone()), result, failure, ..Default::default() }).await;
         if let Err(error) = reply.and_then(|reply| reply.outcome.map(v1::Outcome::into_result).transpose())
             && error.kind != ErrorKind::Precondition
         {
@@ -135,5 +147,8 @@ fn read_consumer(consumer: v1::ConsumerRef) -> Option<ConsumerRef> {
 }
 
 fn report_other_version() -> PublicError {
-    PublicError::new(ErrorKind::InvalidArgument, "the edge cannot identify this token: run the same version on the edge and the gateway")
+    PublicError::new(
+        ErrorKind::InvalidArgument,
+        "the edge cannot identify this token: run the same version on the edge and the gateway",
+    )
 }

@@ -1,4 +1,5 @@
-//! The path of a request. [`Gateway::forward`] has its steps: identify the caller, route, admit, add the keys, send, and filter the response.
+//! The path of a request. [`Gateway::forward`] has its steps: identify the caller, route, admit, add the keys, send,
+//! and filter the response.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -17,13 +18,14 @@ use runtime::{http::PooledClient, listen::Peer};
 use crate::{
     GatewayConfig, GatewayLimits,
     activity::Activity,
-    response::{Download, Filtered, PeekedBody, RequestError, filter_response},
     edge::Edge,
     key::Key,
     record::Record,
     request::{
-        ALIAS, Callers, KeyHeaders, SafePath, Upload, clean_headers, find_token, has_override, has_own_key, has_token, split_address,
+        ALIAS, Callers, KeyHeaders, SafePath, Upload, clean_headers, find_token, has_override, has_own_key, has_token,
+        split_address,
     },
+    response::{Download, Filtered, PeekedBody, RequestError, filter_response},
     send::send_once,
     upstream::{HeaderRule, Socket, Upstream, Upstreams},
 };
@@ -63,15 +65,28 @@ impl Gateway {
         callers: Arc<Callers>,
         client: PooledClient<Upload>,
     ) -> Self {
-        Self { prefix: format!("/v1/{}/{}/", config.account, config.name), upstreams, edge, limits: config.limits.clone(), callers, client }
+        Self {
+            prefix: format!("/v1/{}/{}/", config.account, config.name),
+            upstreams,
+            edge,
+            limits: config.limits.clone(),
+            callers,
+            client,
+        }
     }
 
     /// Dropping this future cancels the request at the upstream.
-    pub(crate) async fn answer(&self, origin: &Origin, request: Request<Incoming>) -> Response<Either<Download, Full<Bytes>>> {
+    pub(crate) async fn answer(
+        &self,
+        origin: &Origin,
+        request: Request<Incoming>,
+    ) -> Response<Either<Download, Full<Bytes>>> {
         let mut record = Record::begin();
         origin.activity.note();
         match self.forward(origin, request, &mut record).await {
-            Ok(answer) => Download::begin(answer, record, origin.activity.clone(), self.limits.idle_timeout).map(Either::Left),
+            Ok(answer) => {
+                Download::begin(answer, record, origin.activity.clone(), self.limits.idle_timeout).map(Either::Left)
+            }
             Err(rejection) => {
                 let (status, code) = rejection.classify();
                 (record.status, record.outcome) = (Some(status), code);
@@ -80,7 +95,12 @@ impl Gateway {
         }
     }
 
-    async fn forward(&self, origin: &Origin, request: Request<Incoming>, record: &mut Record) -> Result<Filtered, RequestError> {
+    async fn forward(
+        &self,
+        origin: &Origin,
+        request: Request<Incoming>,
+        record: &mut Record,
+    ) -> Result<Filtered, RequestError> {
         let (mut head, body) = request.into_parts();
         if head.version != Version::HTTP_11 {
             return Err(RequestError::OldProtocol);
@@ -89,7 +109,11 @@ impl Gateway {
             Some(socket) => self.admit_by_socket(socket, &origin.peer, &head, record)?,
             None => self.admit_by_token(&origin.peer, &head, record).await?,
         };
-        if head.headers.get(header::UPGRADE).is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket")) {
+        if head
+            .headers
+            .get(header::UPGRADE)
+            .is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
+        {
             return Err(RequestError::WebSocket);
         }
         let rule = upstream.choose_headers(path);
@@ -97,7 +121,8 @@ impl Gateway {
         let body = self.apply_limits(&caller, body, &origin.activity, record)?;
         let keys = self.replace_credentials(&upstream, rule, origin, &mut head.headers).await?;
         record.key_version = keys.first().map(|key| key.version);
-        let answer = send_once(&self.client, &self.limits, Request::from_parts(head, body), &origin.activity, record).await?;
+        let answer =
+            send_once(&self.client, &self.limits, Request::from_parts(head, body), &origin.activity, record).await?;
         let mut answer = answer.map(PeekedBody::new);
         self.report_to_rollouts(&upstream, &keys, &mut answer).await;
         filter_response(answer, keys, record).await
@@ -118,7 +143,12 @@ impl Gateway {
     }
 
     /// The token comes first, so that a stranger learns nothing about the upstreams.
-    async fn admit_by_token<'a>(&self, peer: &Peer, head: &'a Parts, record: &mut Record) -> Result<Admitted<'a>, RequestError> {
+    async fn admit_by_token<'a>(
+        &self,
+        peer: &Peer,
+        head: &'a Parts,
+        record: &mut Record,
+    ) -> Result<Admitted<'a>, RequestError> {
         let consumer = self.edge.identify(find_token(&head.headers).ok_or(RequestError::NoToken)?).await?;
         let caller = record.caller.insert(consumer.to_string().into()).clone();
         peer.keep_slot_of(Some(caller.as_bytes()));
@@ -133,8 +163,18 @@ impl Gateway {
         }
     }
 
-    fn admit_by_socket<'a>(&self, socket: &Socket, peer: &Peer, head: &'a Parts, record: &mut Record) -> Result<Admitted<'a>, RequestError> {
-        let upstream = self.upstreams.read().find(|upstream| upstream.socket.as_ref() == Some(socket)).ok_or(RequestError::SocketRemoved)?;
+    fn admit_by_socket<'a>(
+        &self,
+        socket: &Socket,
+        peer: &Peer,
+        head: &'a Parts,
+        record: &mut Record,
+    ) -> Result<Admitted<'a>, RequestError> {
+        let upstream = self
+            .upstreams
+            .read()
+            .find(|upstream| upstream.socket.as_ref() == Some(socket))
+            .ok_or(RequestError::SocketRemoved)?;
         let caller = record.caller.insert(format!("socket/{}", upstream.name).into()).clone();
         peer.keep_slot();
         record.upstream = Some(upstream.name.clone());
@@ -142,7 +182,13 @@ impl Gateway {
     }
 
     /// Counts the request against the limits of its caller.
-    fn apply_limits(&self, caller: &Arc<str>, body: Incoming, activity: &Activity, record: &mut Record) -> Result<Upload, RequestError> {
+    fn apply_limits(
+        &self,
+        caller: &Arc<str>,
+        body: Incoming,
+        activity: &Activity,
+        record: &mut Record,
+    ) -> Result<Upload, RequestError> {
         let max = self.limits.body_max;
         if body.size_hint().lower() > max.bytes() {
             return Err(RequestError::TooLarge { max });
@@ -151,7 +197,8 @@ impl Gateway {
         Ok(Upload::new(body, max.bytes(), activity.clone(), place))
     }
 
-    /// Removes what identifies the caller, and adds the stored keys as they are now. It returns them, so that they can be masked.
+    /// Removes what identifies the caller, and adds the stored keys as they are now. It returns them, so that they can
+    /// be masked.
     async fn replace_credentials(
         &self,
         upstream: &Upstream,
@@ -166,7 +213,8 @@ impl Gateway {
         let secrets = rule.list_secrets(headers.get(ALIAS)).ok_or(RequestError::UnknownAlias)?;
         let keys = self.edge.read_keys(secrets).await?;
         clean_headers(headers, if upstream.takes_own_keys { KeyHeaders::Removed } else { KeyHeaders::Kept });
-        rule.set_headers(&keys, headers).map_err(|_| RequestError::KeyUnusable { secret: format!("of {}", upstream.name) })?;
+        rule.set_headers(&keys, headers)
+            .map_err(|_| RequestError::KeyUnusable { secret: format!("of {}", upstream.name) })?;
         Ok(keys)
     }
 }

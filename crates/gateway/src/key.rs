@@ -17,7 +17,8 @@ pub(crate) struct Key {
 impl Key {
     /// Returns none if the value cannot be sent or cannot be masked.
     pub(crate) fn new(value: &[u8], version: u64) -> Option<Self> {
-        // Files end in a line break. An upstream would also drop spaces, and then echo something else than the masked key.
+        // Files end in a line break. An upstream would also drop spaces, and then echo something else than the masked
+        // key.
         let bytes = value.trim_ascii();
         (bytes.len() >= KEY_BYTES_MIN && !bytes.iter().any(u8::is_ascii_control)).then(|| Self {
             bytes: bytes.to_vec().into(),

@@ -1,7 +1,9 @@
-//! The log line and the metrics of one request. They are written when the request is dropped, so every way to end is counted.
+//! The log line and the metrics of one request. They are written when the request is dropped, so every way to end is
+//! counted.
 //!
-//! They hold only names from the edge and from the configuration, and numbers. They hold no query or header, because a caller may put
-//! anything there. A path is logged only if it is denied, and without segments that could be credentials.
+//! They hold only names from the edge and from the configuration, and numbers. They hold no query or header, because a
+//! caller may put anything there. A path is logged only if it is denied, and without segments that could be
+//! credentials.
 
 use std::sync::Arc;
 
@@ -50,14 +52,18 @@ impl Record {
 
     pub(crate) fn note_denied_path(&mut self, method: &str, path: &str) {
         let request = format!("{method} {path}");
-        let segments = request.split('/').take(SEGMENTS_LOGGED_MAX).map(|part| if part.len() > SEGMENT_BYTES_MAX { "*" } else { part });
+        let segments = request
+            .split('/')
+            .take(SEGMENTS_LOGGED_MAX)
+            .map(|part| if part.len() > SEGMENT_BYTES_MAX { "*" } else { part });
         self.cause = Some(segments.collect::<Vec<_>>().join("/"));
     }
 
     /// Notes that the upstream has begun its response.
     pub(crate) fn note_first_byte(&self) {
         let upstream = self.upstream.clone().unwrap_or_default();
-        metrics::histogram!("cinnabar_gateway_first_byte_seconds", "upstream" => upstream).record(self.clock.monotonic());
+        metrics::histogram!("cinnabar_gateway_first_byte_seconds", "upstream" => upstream)
+            .record(self.clock.monotonic());
     }
 }
 
@@ -72,14 +78,30 @@ impl Drop for Record {
             // Strangers must not be able to fill the log.
             tracing::debug!(target: "gateway::request", status, outcome, "rejected an unauthenticated request");
         } else {
-            tracing::info!(target: "gateway::request", %caller, %upstream, status, outcome, ms, key_version, cause, "request");
+            tracing::info!(
+                target: "gateway::request",
+                %caller,
+                %upstream,
+                status,
+                outcome,
+                ms,
+                key_version,
+                cause,
+                "request"
+            );
         }
         if has_masked {
             metrics::counter!("cinnabar_gateway_masked_total", "upstream" => upstream.clone()).increment(1);
         }
         let status = status.map(|status| status.to_string()).unwrap_or_default();
-        metrics::counter!("cinnabar_gateway_requests_total", "caller" => caller, "upstream" => upstream, "status" => status, "outcome" => outcome)
-            .increment(1);
+        metrics::counter!(
+            "cinnabar_gateway_requests_total",
+            "caller" => caller,
+            "upstream" => upstream,
+            "status" => status,
+            "outcome" => outcome
+        )
+        .increment(1);
     }
 }
 

@@ -1,7 +1,8 @@
 //! The way back: decides if an upstream's answer may pass, and takes the keys out of it.
 //!
-//! Upstreams echo keys. An error of authentication often has a part of the key, so it is withheld. That depends on its status alone, because
-//! its text may be the caller's guess. Only its error code passes. In all other answers, the whole key is masked.
+//! Upstreams echo keys. An error of authentication often has a part of the key, so it is withheld. That depends on its
+//! status alone, because its text may be the caller's guess. Only its error code passes. In all other answers, the
+//! whole key is masked.
 
 mod download;
 mod error_code;
@@ -24,12 +25,17 @@ pub(crate) struct Filtered {
     pub(crate) masker: Masker,
 }
 
-pub(crate) async fn filter_response(answer: Response<PeekedBody>, keys: Vec<Key>, record: &mut Record) -> Result<Filtered, RequestError> {
+pub(crate) async fn filter_response(
+    answer: Response<PeekedBody>,
+    keys: Vec<Key>,
+    record: &mut Record,
+) -> Result<Filtered, RequestError> {
     let (head, mut body) = answer.into_parts();
     let status = head.status;
     let mut headers = head.headers;
     if matches!(status.as_u16(), 401 | 403 | 407) && !keys.is_empty() {
-        let code = error_code::read_error_code(&body.peek().await).filter(|code| Masker::new(keys).mask_text(code.as_bytes()).is_none());
+        let code = error_code::read_error_code(&body.peek().await)
+            .filter(|code| Masker::new(keys).mask_text(code.as_bytes()).is_none());
         record.cause.clone_from(&code);
         return Err(RequestError::KeyRejected { status, code });
     }
@@ -48,7 +54,9 @@ pub(crate) async fn filter_response(answer: Response<PeekedBody>, keys: Vec<Key>
 }
 
 fn is_encoded(headers: &HeaderMap) -> bool {
-    let has_other = |name, plain: &str| headers.get_all(name).iter().any(|value| !value.as_bytes().eq_ignore_ascii_case(plain.as_bytes()));
+    let has_other = |name, plain: &str| {
+        headers.get_all(name).iter().any(|value| !value.as_bytes().eq_ignore_ascii_case(plain.as_bytes()))
+    };
     has_other(header::CONTENT_ENCODING, "identity") || has_other(header::TRANSFER_ENCODING, "chunked")
 }
 

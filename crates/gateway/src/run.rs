@@ -13,8 +13,8 @@ use runtime::{
     health::{self, Check, Readiness},
     http::{BUFFER_BYTES_MAX, TrustError, pooled_client},
     listen::{
-        AcceptLimits, BrowserConnection, Connection, UnixConnection, UnixSocket, accept_browsers, accept_unix, bind_tcp,
-        bind_unix_for_group,
+        AcceptLimits, BrowserConnection, Connection, UnixConnection, UnixSocket, accept_browsers, accept_unix,
+        bind_tcp, bind_unix_for_group,
     },
     telemetry::Metrics,
 };
@@ -79,12 +79,30 @@ pub async fn run(config: GatewayConfig, metrics: Metrics) -> Result<Running, Run
     let readiness = Readiness::new();
     let upstreams = Arc::new(RwLock::new(upstreams));
     let callers = Arc::new(Callers::new(&config.limits));
-    let remote = RemoteLink::new(&config, http_address.port()).map_err(|message| RunError::Config { key: "edge", message })?;
+    let remote =
+        RemoteLink::new(&config, http_address.port()).map_err(|message| RunError::Config { key: "edge", message })?;
     let make_edge = || Edge::new(&config, remote.clone());
-    let make = || Ok(Gateway::new(&config, make_edge(), upstreams.clone(), callers.clone(), pooled_client(config.ca_file.as_deref())?));
+    let make = || {
+        Ok(Gateway::new(
+            &config,
+            make_edge(),
+            upstreams.clone(),
+            callers.clone(),
+            pooled_client(config.ca_file.as_deref())?,
+        ))
+    };
     let threads = Arc::new(ServingThreads::start(&tasks, make)?);
-    let limits = AcceptLimits::from(&ConnectionLimits { connections_max: config.limits.connections_max as usize, ..Default::default() });
-    serve_listener(&threads, None, accept_browsers(http, None, limits.clone(), &tasks), BrowserConnection::move_here, &tasks);
+    let limits = AcceptLimits::from(&ConnectionLimits {
+        connections_max: config.limits.connections_max as usize,
+        ..Default::default()
+    });
+    serve_listener(
+        &threads,
+        None,
+        accept_browsers(http, None, limits.clone(), &tasks),
+        BrowserConnection::move_here,
+        &tasks,
+    );
     for (socket, bound) in sockets {
         serve_listener(&threads, Some(socket), accept_unix(bound, &limits, &tasks), UnixConnection::move_here, &tasks);
     }
@@ -97,12 +115,20 @@ impl Running {
     /// Puts the upstreams of a checked configuration in force, from the next request on.
     pub fn replace_upstreams(&self, config: &GatewayConfig) {
         // The other keys need a restart. That includes the gateway's name, with which the names of its secrets begin.
-        let upstreams = match Upstreams::new(&GatewayConfig { upstream: config.upstream.clone(), ..self.started.clone() }) {
+        let upstreams = match Upstreams::new(&GatewayConfig {
+            upstream: config.upstream.clone(),
+            ..self.started.clone()
+        }) {
             Ok(upstreams) => upstreams,
-            Err((key, message)) => return tracing::error!(key, message, "the new upstreams need a restart; the old ones remain in effect"),
+            Err((key, message)) => {
+                return tracing::error!(key, message, "the new upstreams need a restart; the old ones remain in effect");
+            }
         };
         let is_bound = |socket: &&Socket| {
-            self.started.upstream.iter().any(|old| old.socket.as_ref() == Some(&socket.path) && old.group.as_ref() == Some(&socket.group))
+            self.started
+                .upstream
+                .iter()
+                .any(|old| old.socket.as_ref() == Some(&socket.path) && old.group.as_ref() == Some(&socket.group))
         };
         for socket in upstreams.sockets().filter(|socket| !is_bound(socket)) {
             tracing::warn!(socket = %socket.path.display(), "adding a socket or changing its group requires a restart");
@@ -120,7 +146,8 @@ impl Running {
 
 fn bind_socket(socket: &Socket) -> Result<UnixSocket, RunError> {
     let by_name = || nix::unistd::Group::from_name(&socket.group).ok().flatten().map(|group| group.gid.as_raw());
-    let group = socket.group.parse().ok().or_else(by_name).ok_or_else(|| RunError::NoGroup { group: socket.group.clone() })?;
+    let group =
+        socket.group.parse().ok().or_else(by_name).ok_or_else(|| RunError::NoGroup { group: socket.group.clone() })?;
     bind_unix_for_group(&socket.listen(), Some(group)).map_err(RunError::Socket)
 }
 
@@ -151,7 +178,12 @@ fn serve_listener<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     tasks.spawn("listener", Box::pin(serving));
 }
 
-async fn serve_connection(gateway: Arc<Gateway>, origin: Origin, mut stream: impl AsyncRead + AsyncWrite + Unpin, stop: CancellationToken) {
+async fn serve_connection(
+    gateway: Arc<Gateway>,
+    origin: Origin,
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    stop: CancellationToken,
+) {
     let has_ended_well = tokio::select! {
         biased;
         // An error is the caller's own, or is in the record of its request.
@@ -160,7 +192,8 @@ async fn serve_connection(gateway: Arc<Gateway>, origin: Origin, mut stream: imp
         () = origin.activity.wait_until_idle(gateway.limits.idle_timeout + CUT_LATER) => false,
     };
     if has_ended_well {
-        // The caller may still be sending a body that was rejected. Closing now would reset the connection, and hide the rejection.
+        // The caller may still be sending a body that was rejected. Closing now would reset the connection, and hide
+        // the rejection.
         let _ = tokio::time::timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
     }
 }
@@ -172,7 +205,8 @@ async fn serve_requests(
     stop: &CancellationToken,
 ) -> hyper::Result<()> {
     let service = service_fn(move |request| async move { Ok::<_, Infallible>(gateway.answer(origin, request).await) });
-    let mut connection = pin!(http1::Builder::new().max_buf_size(BUFFER_BYTES_MAX).serve_connection(TokioIo::new(stream), service));
+    let mut connection =
+        pin!(http1::Builder::new().max_buf_size(BUFFER_BYTES_MAX).serve_connection(TokioIo::new(stream), service));
     tokio::select! {
         biased;
         served = &mut connection => return served,
@@ -194,7 +228,10 @@ async fn probe_edge(edge: Edge, check: Check) {
     let mut follower = Follower::new(Arc::new(RealClock::new()), PROBE_INTERVAL);
     let tell = |notice: Notice<'_, EdgeError>| match notice {
         Notice::Lost(EdgeError(error)) => {
-            tracing::warn!(error = error.message, "requests are failing because the gateway cannot read from the edge; retrying");
+            tracing::warn!(
+                error = error.message,
+                "requests are failing because the gateway cannot read from the edge; retrying"
+            );
             check.not_ready(&error.message);
         }
         Notice::Regained => tracing::info!("reads from the edge resumed"),

@@ -14,9 +14,9 @@ use seams::Clock;
 use crate::{
     GatewayLimits,
     activity::Activity,
-    response::RequestError,
     record::Record,
     request::{Upload, UploadError},
+    response::RequestError,
 };
 
 /// The pool itself closes a connection that has been unused for this many seconds.
@@ -68,12 +68,19 @@ fn find_cause<'a, E: Error + 'static>(error: &'a (dyn Error + 'static)) -> Optio
     }
 }
 
-/// Returns the seconds for which the upstream says that it keeps an unused connection, as in `keep-alive: timeout=5, max=100`.
+/// Returns the seconds for which the upstream says that it keeps an unused connection, as in
+/// `keep-alive: timeout=5, max=100`.
 fn read_keep_alive(headers: &HeaderMap) -> Option<u64> {
-    headers.get("keep-alive")?.to_str().ok()?.split(',').find_map(|part| part.trim().strip_prefix("timeout=")?.parse().ok())
+    headers
+        .get("keep-alive")?
+        .to_str()
+        .ok()?
+        .split(',')
+        .find_map(|part| part.trim().strip_prefix("timeout=")?.parse().ok())
 }
 
-/// The pool has one idle time for all connections. So this one takes no new request after `wait`, even if it was used in between.
+/// The pool has one idle time for all connections. So this one takes no new request after `wait`, even if it was used
+/// in between.
 fn retire_connection(connection: CaptureConnection, wait: Duration) {
     let retire = move || {
         if let Some(connected) = &*connection.connection_metadata() {

@@ -1,6 +1,8 @@
-//! The threads that serve callers. Each has its own connections to the edge and to the upstreams, so a request never leaves its thread.
+//! The threads that serve callers. Each has its own connections to the edge and to the upstreams, so a request never
+//! leaves its thread.
 //!
-//! A request passes three tasks, and each of them does little. On threads that share their tasks, waking one another costs more than that.
+//! A request passes three tasks, and each of them does little. On threads that share their tasks, waking one another
+//! costs more than that.
 
 use std::{io, num::NonZero, sync::Arc, thread, time::Duration};
 
@@ -29,7 +31,8 @@ pub(crate) struct ServingThread {
 }
 
 impl ServingThreads {
-    /// Starts a thread for each core, and calls `make` within the runtime of each. The threads end when the result is dropped.
+    /// Starts a thread for each core, and calls `make` within the runtime of each. The threads end when the result is
+    /// dropped.
     pub(crate) fn start(tasks: &TokioSpawn, make: impl Fn() -> Result<Gateway, RunError>) -> Result<Self, RunError> {
         let end = CancellationToken::new();
         let end_threads = end.clone().drop_guard();
@@ -44,7 +47,8 @@ impl ServingThreads {
         Ok(Self { first, others, _end_threads: end_threads })
     }
 
-    /// Returns the first of the threads with the fewest connections. So callers that come one after the other find warm connections.
+    /// Returns the first of the threads with the fewest connections. So callers that come one after the other find warm
+    /// connections.
     pub(crate) fn choose(&self) -> &ServingThread {
         let count = |thread: &ServingThread| Arc::strong_count(&thread.gateway);
         self.others.iter().fold(&self.first, |best, thread| if count(thread) < count(best) { thread } else { best })
@@ -53,17 +57,20 @@ impl ServingThreads {
 
 fn start_thread(end: CancellationToken) -> io::Result<Handle> {
     let (sender, started) = std::sync::mpsc::sync_channel(1);
-    thread::Builder::new().name("gateway".to_owned()).spawn(move || match Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => {
-            let _ = sender.send(Ok(runtime.handle().clone()));
-            runtime.block_on(end.run_until_cancelled(keep_timer_near()));
+    thread::Builder::new().name("gateway".to_owned()).spawn(move || {
+        match Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => {
+                let _ = sender.send(Ok(runtime.handle().clone()));
+                runtime.block_on(end.run_until_cancelled(keep_timer_near()));
+            }
+            Err(error) => drop(sender.send(Err(error))),
         }
-        Err(error) => drop(sender.send(Err(error))),
     })?;
     started.recv().map_err(io::Error::other)?
 }
 
-/// tokio makes a system call for each timer that is earlier than all others. With this one, the time limits of a request never are.
+/// tokio makes a system call for each timer that is earlier than all others. With this one, the time limits of a
+/// request never are.
 async fn keep_timer_near() {
     loop {
         RealClock::new().sleep(NEAR).await;

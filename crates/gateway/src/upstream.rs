@@ -1,4 +1,5 @@
-//! The checked table of upstreams. A preset and a header rule are the same thing here: a fixed URL, header templates, and allowed requests.
+//! The checked table of upstreams. A preset and a header rule are the same thing here: a fixed URL, header templates,
+//! and allowed requests.
 
 mod allow;
 mod key_health;
@@ -29,7 +30,8 @@ pub(crate) struct Upstream {
     headers: HeaderRule,
     /// Replaces `headers` below [`GOOGLE_OPENAI`].
     bearer_headers: Option<HeaderRule>,
-    /// The headers are those of a preset. So they carry only the provider's key, and a caller's own key can take their place.
+    /// The headers are those of a preset. So they carry only the provider's key, and a caller's own key can take their
+    /// place.
     pub(crate) takes_own_keys: bool,
     pub(crate) socket: Option<Socket>,
     callers: Vec<ConsumerPattern>,
@@ -66,9 +68,16 @@ impl Upstreams {
             let named = |(key, message): Fault| (key, format!("in {}, {message}", table.name));
             let upstream = Upstream::new(&config.name, table).map_err(named)?;
             if all.iter().any(|other| other.name == upstream.name) {
-                return Err(("upstream.name", format!("{} appears twice; give each upstream its own name", table.name)));
+                return Err((
+                    "upstream.name",
+                    format!("{} appears twice; give each upstream its own name", table.name),
+                ));
             }
-            if all.iter().filter_map(|other| other.socket.as_ref()).any(|other| Some(&other.path) == table.socket.as_ref()) {
+            if all
+                .iter()
+                .filter_map(|other| other.socket.as_ref())
+                .any(|other| Some(&other.path) == table.socket.as_ref())
+            {
                 return Err(named(("upstream.socket", "this socket is already used by another upstream".into())));
             }
             all.push(Arc::new(upstream));
@@ -88,8 +97,11 @@ impl Upstreams {
 impl Upstream {
     fn new(gateway: &str, table: &UpstreamConfig) -> Result<Self, Fault> {
         let preset = Preset::find(&table.name);
-        let missing = |key| (key, format!("this is missing, and no preset supplies it. The presets are {}", Preset::list_names()));
-        let url = table.url.as_deref().or(preset.and_then(|preset| preset.url)).ok_or_else(|| missing("upstream.url"))?;
+        let missing = |key| {
+            (key, format!("this is missing, and no preset supplies it. The presets are {}", Preset::list_names()))
+        };
+        let url =
+            table.url.as_deref().or(preset.and_then(|preset| preset.url)).ok_or_else(|| missing("upstream.url"))?;
         let (scheme, authority, base) = parse_url(url).map_err(|message| ("upstream.url", message.to_owned()))?;
         let to_map = |(name, template): (&str, &str)| BTreeMap::from([(name.to_owned(), template.to_owned())]);
         let make_rule = |headers| HeaderRule::new(&headers, &format!("{gateway}_{}", table.name), &table.aliases);
@@ -99,9 +111,16 @@ impl Upstream {
         let of_preset = preset.map(Preset::list_rules);
         let allow: Vec<String> = table.allow.clone().or(of_preset).ok_or_else(|| missing("upstream.allow"))?;
         let allow = allow.iter().map(|rule| AllowRule::parse(rule).map_err(|message| ("upstream.allow", message)));
-        let extra = table.allow_extra.iter().map(|rule| AllowRule::parse(rule).map_err(|message| ("upstream.allow_extra", message)));
-        let malformed =
-            || ("upstream.key_errors", r#"each entry must be a status, optionally with a text, such as "400 invalid_key""#.into());
+        let extra = table
+            .allow_extra
+            .iter()
+            .map(|rule| AllowRule::parse(rule).map_err(|message| ("upstream.allow_extra", message)));
+        let malformed = || {
+            (
+                "upstream.key_errors",
+                r#"each entry must be a status, optionally with a text, such as "400 invalid_key""#.into(),
+            )
+        };
         Ok(Self {
             name: table.name.as_str().into(),
             key_health: key_health::KeyHealth::new(&table.name, &table.key_errors).ok_or_else(malformed)?,
@@ -137,16 +156,25 @@ impl Upstream {
         self.bearer_headers.as_ref().filter(|_| path.starts_with(GOOGLE_OPENAI)).unwrap_or(&self.headers)
     }
 
-    /// Azure's newer APIs are beside the deployments that `url` names. Only a rule that spells such an API out leads there.
+    /// Azure's newer APIs are beside the deployments that `url` names. Only a rule that spells such an API out leads
+    /// there.
     fn choose_base(&self, method: &Method, path: &SafePath<'_>) -> &str {
-        let leads_there = |rule: &AllowRule| rule.is_for_azure_resource() && path.readings().iter().all(|path| rule.matches(method, path));
+        let leads_there = |rule: &AllowRule| {
+            rule.is_for_azure_resource() && path.readings().iter().all(|path| rule.matches(method, path))
+        };
         let resource = self.base.strip_suffix(AZURE_DEPLOYMENTS);
         resource.filter(|_| &*self.name == "azure-openai" && self.allow.iter().any(leads_there)).unwrap_or(&self.base)
     }
 
     /// Builds the URI from its parts, so that no text of a request can become part of the host.
-    pub(crate) fn locate(&self, method: &Method, path: &SafePath<'_>, query: Option<&str>) -> Result<Uri, hyper::http::Error> {
-        let target = [self.choose_base(method, path), path.raw(), query.map_or("", |_| "?"), query.unwrap_or_default()].concat();
+    pub(crate) fn locate(
+        &self,
+        method: &Method,
+        path: &SafePath<'_>,
+        query: Option<&str>,
+    ) -> Result<Uri, hyper::http::Error> {
+        let target =
+            [self.choose_base(method, path), path.raw(), query.map_or("", |_| "?"), query.unwrap_or_default()].concat();
         Uri::builder().scheme(self.scheme.clone()).authority(self.authority.clone()).path_and_query(target).build()
     }
 }
@@ -155,7 +183,8 @@ impl Upstream {
 fn parse_url(url: &str) -> Result<(Scheme, Authority, String), &'static str> {
     let wrong = "use https://HOST[:PORT][/PATH], without user, password, query or {secret}";
     let uri: Uri = url.parse().ok().filter(|_| !url.contains(['@', '?', '#', '{'])).ok_or(wrong)?;
-    let (scheme, authority) = uri.scheme().zip(uri.authority()).filter(|(_, authority)| !authority.host().is_empty()).ok_or(wrong)?;
+    let (scheme, authority) =
+        uri.scheme().zip(uri.authority()).filter(|(_, authority)| !authority.host().is_empty()).ok_or(wrong)?;
     let host = authority.host().trim_matches(['[', ']']);
     // `Uri` takes any text after the colon, and the client would use the default port for it.
     if authority.port().is_none() && authority.as_str() != authority.host() {
@@ -177,9 +206,14 @@ fn check_entrances(table: &UpstreamConfig) -> Result<Option<Socket>, Fault> {
             let socket = Socket { path, group };
             socket.listen().check("upstream.socket").map(|()| Some(socket))
         }
-        (Some(_), None) => Err(("upstream.group", "this is missing: a socket needs no token, so specify which group may use it".into())),
+        (Some(_), None) => Err((
+            "upstream.group",
+            "this is missing: a socket needs no token, so specify which group may use it".into(),
+        )),
         (None, Some(_)) => Err(("upstream.group", "this has no effect without socket".into())),
-        (None, None) if table.callers.is_empty() => Err(("upstream.callers", r#"no callers are allowed: set it to ["KIND/NAME"]"#.into())),
+        (None, None) if table.callers.is_empty() => {
+            Err(("upstream.callers", r#"no callers are allowed: set it to ["KIND/NAME"]"#.into()))
+        }
         (None, None) => Ok(None),
     }
 }
@@ -201,11 +235,19 @@ mod tests {
                 "https://generativelanguage.googleapis.com/v1beta/models/m:generateContent",
             ),
             ("azure-openai", "/res/d/embeddings", "https://res.openai.azure.com/openai/deployments/d/embeddings"),
-            ("azure-openai", "/res/openai/embeddings", "https://res.openai.azure.com/openai/deployments/openai/embeddings"),
+            (
+                "azure-openai",
+                "/res/openai/embeddings",
+                "https://res.openai.azure.com/openai/deployments/openai/embeddings",
+            ),
             ("azure-openai", "/openai/responses", "https://res.openai.azure.com/openai/responses"),
             ("azure-openai", "/openai/v1/chat/completions", "https://res.openai.azure.com/openai/v1/chat/completions"),
             ("openai", "/responses/r/cancel", "https://api.openai.com/v1/responses/r/cancel"),
-            ("google-ai-studio", "/v1beta/interactions", "https://generativelanguage.googleapis.com/v1beta/interactions"),
+            (
+                "google-ai-studio",
+                "/v1beta/interactions",
+                "https://generativelanguage.googleapis.com/v1beta/interactions",
+            ),
             ("mistral", "/v1/agents/completions", "https://api.mistral.ai/v1/agents/completions"),
             ("mistral", "/v1/chat/moderations", "https://api.mistral.ai/v1/chat/moderations"),
             ("mistral", "/v1/chat/completions", "https://api.mistral.ai/v1/chat/completions"),
@@ -213,7 +255,8 @@ mod tests {
             ("deepseek", "/chat/completions", "https://api.deepseek.com/v1/chat/completions"),
             ("openrouter", "/v1/chat/completions", "https://openrouter.ai/api/v1/chat/completions"),
         ] {
-            let own = if name == "azure-openai" { "url = 'https://res.openai.azure.com/openai/deployments'" } else { "" };
+            let own =
+                if name == "azure-openai" { "url = 'https://res.openai.azure.com/openai/deployments'" } else { "" };
             let text = format!("[[upstream]]\nname = '{name}'\ncallers = ['*']\n{own}");
             let config: GatewayConfig = runtime::config::parse("gateway.toml".as_ref(), &text).unwrap();
             let upstream = Upstream::new("main", &config.upstream[0]).unwrap();
@@ -228,7 +271,10 @@ mod tests {
                 "/v1/organization/admin_api_keys",
                 "/v1/organizations/api_keys/1",
             ] {
-                assert!(![Method::GET, Method::POST].iter().any(|method| upstream.allows(method, &check(path))), "{name} {path}");
+                assert!(
+                    ![Method::GET, Method::POST].iter().any(|method| upstream.allows(method, &check(path))),
+                    "{name} {path}"
+                );
             }
         }
     }

@@ -1,13 +1,16 @@
 //! Parses files with lines NAME=VALUE, in one of three forms.
 //!
-//! **`.env` and `.dev.vars`.** A value is bare, or stands in single quotes, double quotes or backticks. A value in quotes may have several
-//! lines. In double quotes, `\n` and `\r` are line breaks. A comment begins with `#`. Programs that read such files disagree about the
-//! following cases. Such a line is rejected, and the error says how to write it so that all programs agree:
-//! - `#` in a bare value without a blank before it, or within a quote or bracket. Some programs read a comment, others a part of the value.
+//! **`.env` and `.dev.vars`.** A value is bare, or stands in single quotes, double quotes or backticks. A value in
+//! quotes may have several lines. In double quotes, `\n` and `\r` are line breaks. A comment begins with `#`. Programs
+//! that read such files disagree about the following cases. Such a line is rejected, and the error says how to write it
+//! so that all programs agree:
+//! - `#` in a bare value without a blank before it, or within a quote or bracket. Some programs read a comment, others
+//!   a part of the value.
 //! - `$NAME` and `${NAME}` outside single quotes and backticks. Some programs replace them, others keep them.
 //! - `\` in double quotes before anything but `n` and `r`, and `\` before the closing quote in the other quotes.
 //!
-//! **Exported files.** Shells and secret managers write each value as a word that a shell reads back, such as `A='it'\''s'` or `A="va\"l"`.
+//! **Exported files.** Shells and secret managers write each value as a word that a shell reads back, such as
+//! `A='it'\''s'` or `A="va\"l"`.
 //!
 //! **Files for `docker run --env-file`.** The value is the rest of the line as it stands, quotes included.
 
@@ -29,7 +32,9 @@ pub(super) fn parse(text: &str, form: FileForm) -> ParsedFile {
             Some('\n') => rest.advance(1),
             Some('#') => rest.skip_line(),
             // A shell exports such a name without setting it.
-            Some(_) if form == FileForm::Export && without_export(rest.line_text()).is_some_and(is_name) => rest.skip_line(),
+            Some(_) if form == FileForm::Export && without_export(rest.line_text()).is_some_and(is_name) => {
+                rest.skip_line()
+            }
             Some(_) => match take_name(&mut rest, !strays.is_empty()) {
                 None => {
                     strays.add(&rest, form);
@@ -124,16 +129,23 @@ impl StrayLines {
 
 /// Says what a line that is no NAME=VALUE may be, and what to do with it.
 fn explain_stray_line(line: &str, form: FileForm) -> String {
-    let is_too_long = |(name, _): (&str, &str)| name.len() > types::SecretName::BYTES_MAX && name.get(..1).is_some_and(is_name);
+    let is_too_long =
+        |(name, _): (&str, &str)| name.len() > types::SecretName::BYTES_MAX && name.get(..1).is_some_and(is_name);
     let hint = match line {
         _ if line.starts_with("```") => "This is a Markdown fence: delete it",
         _ if line.starts_with('{') => "This looks like JSON: delete the lines before it",
         _ if form == FileForm::Docker && is_name(line.trim_end()) => {
             "Docker reads this value from its environment: add the value to the file"
         }
-        _ if line.starts_with('[') => "This is a section of an INI or TOML file: delete it, or store the whole file as one secret",
-        _ if line.starts_with("-----BEGIN") => "Store a key or certificate separately: `cinnabar secret create STORE/NAME --file FILE`",
-        _ if line.split_once(':').is_some_and(|(name, _)| types::SecretName::new(name).is_ok()) => "Write `=` instead of `:`",
+        _ if line.starts_with('[') => {
+            "This is a section of an INI or TOML file: delete it, or store the whole file as one secret"
+        }
+        _ if line.starts_with("-----BEGIN") => {
+            "Store a key or certificate separately: `cinnabar secret create STORE/NAME --file FILE`"
+        }
+        _ if line.split_once(':').is_some_and(|(name, _)| types::SecretName::new(name).is_ok()) => {
+            "Write `=` instead of `:`"
+        }
         _ if line.split_once('=').is_some_and(is_too_long) => {
             return format!("A name has at most {} characters", types::SecretName::BYTES_MAX);
         }
@@ -142,18 +154,22 @@ fn explain_stray_line(line: &str, form: FileForm) -> String {
     hint.to_owned()
 }
 
-/// Takes the name and the `=` of a line. Returns none if the line is something else, which may be a part of a value. So a text that can
-/// hardly be a name is never shown as one. `after_stray` says that the line before was no NAME=VALUE.
+/// Takes the name and the `=` of a line. Returns none if the line is something else, which may be a part of a value. So
+/// a text that can hardly be a name is never shown as one. `after_stray` says that the line before was no NAME=VALUE.
 fn take_name(rest: &mut Cursor<'_>, after_stray: bool) -> Option<String> {
     let line = rest.line_text();
     let (name, value) = line.split_once('=')?;
     let bytes = name.len() + 1;
     let name = name.trim_end();
     let name = without_export(name).unwrap_or(name);
-    let is_namelike = name.len() <= 64 && name.chars().all(|c| c.is_alphanumeric() || "_-.:/".contains(c)) && !name.contains("//");
+    let is_namelike =
+        name.len() <= 64 && name.chars().all(|c| c.is_alphanumeric() || "_-.:/".contains(c)) && !name.contains("//");
     // Base64 has `/` and `+`, and ends with one or two `=`.
     let is_base64 = name.contains(['/', '+']) && matches!(value.trim_end(), "" | "=");
-    if name.is_empty() || !is_name(name) && (!is_namelike || is_base64) || after_stray && ends_like_base64(line.trim_end()) {
+    if name.is_empty()
+        || !is_name(name) && (!is_namelike || is_base64)
+        || after_stray && ends_like_base64(line.trim_end())
+    {
         return None;
     }
     let name = name.to_owned();
@@ -229,7 +245,10 @@ fn read_bare(rest: &mut Cursor<'_>, name: &str, after_blank: bool) -> Result<Str
         let is_apart = if value.is_empty() { after_blank } else { value.ends_with([' ', '\t']) };
         let is_within = value.starts_with(['{', '[']) || value.matches('"').count() % 2 == 1;
         if !is_apart || is_within {
-            return Err(format!("some parsers treat this `#` as a comment and others do not: {}", advise_quoting(name, text)));
+            return Err(format!(
+                "some parsers treat this `#` as a comment and others do not: {}",
+                advise_quoting(name, text)
+            ));
         }
     }
     let value = value.trim_end_matches([' ', '\t']);
@@ -237,10 +256,15 @@ fn read_bare(rest: &mut Cursor<'_>, name: &str, after_blank: bool) -> Result<Str
         return Err(advise_on_variable(&advise_quoting(name, value)));
     }
     if value.starts_with(CURLY_QUOTES) || value.ends_with(CURLY_QUOTES) {
-        return Err(format!("typographic quotes would become part of the value: {}, with straight quotes", advise_quoting(name, value)));
+        return Err(format!(
+            "typographic quotes would become part of the value: {}, with straight quotes",
+            advise_quoting(name, value)
+        ));
     }
     match find_invisible(value) {
-        Some(character) => Err(format!("{character}: delete it. If it belongs to the value, {}", advise_quoting(name, value))),
+        Some(character) => {
+            Err(format!("{character}: delete it. If it belongs to the value, {}", advise_quoting(name, value)))
+        }
         None => Ok(value.to_owned()),
     }
 }
@@ -250,7 +274,9 @@ fn read_quoted(rest: &mut Cursor<'_>, name: &str, quote: char) -> Result<String,
     rest.advance(1);
     let Some(end) = rest.text.find(quote) else {
         rest.advance(rest.text.len());
-        return Err(format!("the quote {quote} that opens here is never closed, so the lines after it were not checked"));
+        return Err(format!(
+            "the quote {quote} that opens here is never closed, so the lines after it were not checked"
+        ));
     };
     let inner = &rest.text[..end];
     if inner.ends_with('\\') {
@@ -276,17 +302,25 @@ fn read_quoted(rest: &mut Cursor<'_>, name: &str, quote: char) -> Result<String,
             ));
         }
         return Err(format!(
-            "unexpected text after the closing quote {quote}. If a shell or another program exported this file, add --as export"
+            "unexpected text after the closing quote {quote}. If a shell or another program exported this file, \
+             add --as export"
         ));
     }
     if let Some(character) = inner.chars().find(|c| is_control(*c)) {
-        return Err(format!("the value contains the invisible control character {}: delete it", character.escape_unicode()));
+        return Err(format!(
+            "the value contains the invisible control character {}: delete it",
+            character.escape_unicode()
+        ));
     }
     if quote != '"' {
         return Ok(inner.to_owned());
     }
     if has_variable(inner) {
-        return Err(if inner.contains('\\') { advise_on_escapes(name, inner) } else { advise_on_variable(&advise_quoting(name, inner)) });
+        return Err(if inner.contains('\\') {
+            advise_on_escapes(name, inner)
+        } else {
+            advise_on_variable(&advise_quoting(name, inner))
+        });
     }
     unescape_line_breaks(inner).ok_or_else(|| advise_on_escapes(name, inner))
 }
@@ -301,14 +335,24 @@ fn advise_quoting(name: &str, value: &str) -> String {
 
 /// Says what to do about `$`. `quoting` says how to keep it.
 fn advise_on_variable(quoting: &str) -> String {
-    format!("some parsers expand `$` as a variable. For a literal `$`, {quoting}. Otherwise replace the variable with its value")
+    format!(
+        "some parsers expand `$` as a variable. For a literal `$`, {quoting}. Otherwise replace the variable with \
+         its value"
+    )
 }
 
 /// Says what to do about `\` in double quotes. `inner` is the text between them.
 fn advise_on_escapes(name: &str, inner: &str) -> String {
     let quoting = advise_quoting(name, &inner.replace('\\', ""));
-    let quoting = if quoting.contains('…') { format!("{quoting}, with each character written literally, without `\\`") } else { quoting };
-    format!("parsers disagree about `\\` in double quotes. If another program exported this file, add --as export. Otherwise {quoting}")
+    let quoting = if quoting.contains('…') {
+        format!("{quoting}, with each character written literally, without `\\`")
+    } else {
+        quoting
+    };
+    format!(
+        "parsers disagree about `\\` in double quotes. If another program exported this file, add --as export. \
+         Otherwise {quoting}"
+    )
 }
 
 /// Returns whether some programs would replace a `$` by a variable's value.
@@ -349,13 +393,15 @@ fn read_to_line_end(rest: &mut Cursor<'_>) -> Result<String, String> {
     let text = rest.line_text();
     rest.advance(text.len());
     match find_invisible(text) {
-        Some(character) => Err(format!("{character}: delete it. If it belongs to the value, put this value into a JSON file")),
+        Some(character) => {
+            Err(format!("{character}: delete it. If it belongs to the value, put this value into a JSON file"))
+        }
         None => Ok(text.to_owned()),
     }
 }
 
-/// Reads a word as a shell does. It may consist of several parts in different quotes. In double quotes, secret managers write line breaks as
-/// `\n`, which shells never write there.
+/// Reads a word as a shell does. It may consist of several parts in different quotes. In double quotes, secret managers
+/// write line breaks as `\n`, which shells never write there.
 fn read_shell_word(rest: &mut Cursor<'_>) -> Result<String, String> {
     let mut value = Zeroizing::new(Vec::new());
     let mut quote = None;
@@ -388,7 +434,9 @@ fn read_shell_word(rest: &mut Cursor<'_>) -> Result<String, String> {
                 return Err("a shell would expand `$` as a variable: write `\\$` if it belongs to the value".to_owned());
             }
             (_, '`') | (None, ';' | '&' | '|' | '<' | '>' | '(' | ')') => {
-                return Err(format!("a shell would not read `{character}` as a part of the value: put the value into single quotes"));
+                return Err(format!(
+                    "a shell would not read `{character}` as a part of the value: put the value into single quotes"
+                ));
             }
             // No program exports a value like this. A shell would drop the quotes within it.
             (None, _) if was_quoted => {
@@ -404,10 +452,12 @@ fn read_shell_word(rest: &mut Cursor<'_>) -> Result<String, String> {
     if !matches!(rest.peek(), None | Some('\n' | '#')) {
         return Err("unexpected text after the value: use single quotes if the value contains spaces".to_owned());
     }
-    let value =
-        std::str::from_utf8(&value).map_err(|_| "the value is not text: store it separately with `cinnabar secret create --file`")?;
+    let value = std::str::from_utf8(&value)
+        .map_err(|_| "the value is not text: store it separately with `cinnabar secret create --file`")?;
     match value.chars().find(|c| is_control(*c) && *c != '\r') {
-        Some(character) => Err(format!("the value contains the invisible control character {}", character.escape_unicode())),
+        Some(character) => {
+            Err(format!("the value contains the invisible control character {}", character.escape_unicode()))
+        }
         None => Ok(value.to_owned()),
     }
 }
@@ -418,7 +468,8 @@ fn push(value: &mut Vec<u8>, character: char) {
     value.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
 }
 
-/// Reads the rest of a part that began with `$'`. Without a UTF-8 locale, bash writes each byte of a letter as `\` with three octal digits.
+/// Reads the rest of a part that began with `$'`. Without a UTF-8 locale, bash writes each byte of a letter as `\` with
+/// three octal digits.
 fn read_dollar_quoted(rest: &mut Cursor<'_>, value: &mut Vec<u8>) -> Result<(), String> {
     loop {
         let character = match rest.take() {
@@ -466,9 +517,15 @@ mod tests {
             ("# c\n\nA='with # and $HOME and \\n and \"'\n", &[("A", "with # and $HOME and \\n and \"")]),
             ("A=\"a\\nb\" # c", &[("A", "a\nb")]),
             ("A=`it's \"so\"`", &[("A", "it's \"so\"")]),
-            ("PEM=\"-----BEGIN-----\nabc=\n-----END-----\"\nB=2", &[("PEM", "-----BEGIN-----\nabc=\n-----END-----"), ("B", "2")]),
+            (
+                "PEM=\"-----BEGIN-----\nabc=\n-----END-----\"\nB=2",
+                &[("PEM", "-----BEGIN-----\nabc=\n-----END-----"), ("B", "2")],
+            ),
             ("A='x\ny'\nB=2", &[("A", "x\ny"), ("B", "2")]),
-            ("PEM=\"-----BEGIN-----\r\nabc=\r\n-----END-----\"\r\nB=2\r\n", &[("PEM", "-----BEGIN-----\nabc=\n-----END-----"), ("B", "2")]),
+            (
+                "PEM=\"-----BEGIN-----\r\nabc=\r\n-----END-----\"\r\nB=2\r\n",
+                &[("PEM", "-----BEGIN-----\nabc=\n-----END-----"), ("B", "2")],
+            ),
             ("A='x\r\ny'\r\nB=`x\r\ny`\r\nC=\"x\\r\\ny\"", &[("A", "x\ny"), ("B", "x\ny"), ("C", "x\r\ny")]),
             ("A=1\rB='x\ry'\r", &[("A", "1"), ("B", "x\ny")]),
             ("URL=postgres://u:p@h/db?a=b&c=d", &[("URL", "postgres://u:p@h/db?a=b&c=d")]),
@@ -550,7 +607,11 @@ mod tests {
             ("E=5$", "5$"),
             ("E=", ""),
         ] {
-            assert_eq!(read(&format!("{text}\nNEXT=2"), FileForm::Export), pairs(&[("E", value), ("NEXT", "2")]), "{text}");
+            assert_eq!(
+                read(&format!("{text}\nNEXT=2"), FileForm::Export),
+                pairs(&[("E", value), ("NEXT", "2")]),
+                "{text}"
+            );
         }
         for text in [
             "E=\"a\\db\"",
@@ -571,7 +632,10 @@ mod tests {
     #[test]
     fn lines_for_docker_are_taken_as_they_stand() {
         let text = "# c\nA=\"12345\"\nB=pa#ss # $HOME '\nC=$2b$12$abc\n";
-        assert_eq!(read(text, FileForm::Docker), pairs(&[("A", "\"12345\""), ("B", "pa#ss # $HOME '"), ("C", "$2b$12$abc")]));
+        assert_eq!(
+            read(text, FileForm::Docker),
+            pairs(&[("A", "\"12345\""), ("B", "pa#ss # $HOME '"), ("C", "$2b$12$abc")])
+        );
         assert!(parse("FROM_OUTSIDE", FileForm::Docker).faults[0].what.contains("from its environment"));
     }
 }

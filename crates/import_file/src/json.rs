@@ -1,8 +1,8 @@
-//! Parses secrets from JSON. The file is an object of names and values, an object of names and objects, or an array of objects as the REST
-//! API takes it to create secrets.
+//! Parses secrets from JSON. The file is an object of names and values, an object of names and objects, or an array of
+//! objects as the REST API takes it to create secrets.
 //!
-//! The text is first read into a tree that knows the line of each part and keeps names that stand there twice. So all faults are found in
-//! one run, and each has its line.
+//! The text is first read into a tree that knows the line of each part and keeps names that stand there twice. So all
+//! faults are found in one run, and each has its line.
 
 use std::{cell::Cell, fmt, io};
 
@@ -12,7 +12,8 @@ use zeroize::Zeroizing;
 
 use crate::{Entry, Fault, ParsedFile, check_name};
 
-const SHAPE: &str = "expected {\"NAME\": \"VALUE\", …}, {\"NAME\": {\"value\": …}, …} or [{\"name\": …, \"value\": …}, …]";
+const SHAPE: &str =
+    "expected {\"NAME\": \"VALUE\", …}, {\"NAME\": {\"value\": …}, …} or [{\"name\": …, \"value\": …}, …]";
 /// These keys may describe a secret.
 const KNOWN: [&str; 4] = ["name", "value", "scopes", "comment"];
 /// An error names at most this many of a secret's other keys.
@@ -41,11 +42,15 @@ pub(super) fn parse(text: &str) -> ParsedFile {
             for part in parts {
                 match part.node {
                     Node::Object(members) => read_secret(part.line, None, members, &mut parsed),
-                    other => parsed.faults.push(Fault::new(part.line, format!("{SHAPE}, but this is {}", other.kind()))),
+                    other => {
+                        parsed.faults.push(Fault::new(part.line, format!("{SHAPE}, but this is {}", other.kind())))
+                    }
                 }
             }
         }
-        Ok(Part { line, node }) => parsed.faults.push(Fault::new(line, format!("{SHAPE}, but this is {}", node.kind()))),
+        Ok(Part { line, node }) => {
+            parsed.faults.push(Fault::new(line, format!("{SHAPE}, but this is {}", node.kind())))
+        }
         Err(error) => parsed.faults.push(explain_syntax_error(text, &error)),
     }
     parsed
@@ -54,14 +59,22 @@ pub(super) fn parse(text: &str) -> ParsedFile {
 /// Recognises files of other programs, which are no lists of secrets, and says what to do with them.
 fn recognise_other_file(members: &[(String, Part)]) -> Option<&'static str> {
     let has = |name: &str| members.iter().any(|(member, _)| member == name);
-    let holds = |(_, part): &(String, Part), name: &str| matches!(&part.node, Node::Object(inner) if inner.iter().any(|(member, _)| member == name));
+    let holds = |(_, part): &(String, Part), name: &str| {
+        matches!(
+            &part.node,
+            Node::Object(inner) if inner.iter().any(|(member, _)| member == name)
+        )
+    };
     if has("lease_id") && has("data") {
         return Some(
-            "this is a full response from another secret manager: pass only the part with the secrets, for example with `jq .data.data`",
+            "this is a full response from another secret manager: pass only the part with the secrets, for \
+             example with `jq .data.data`",
         );
     }
     let is_login = has("auths") || members.len() == 1 && members.iter().any(|member| holds(member, "client_id"));
-    is_login.then_some("this file is one credential, so store it as a single secret: `cinnabar secret create STORE/NAME --file FILE`")
+    is_login.then_some(
+        "this file is one credential, so store it as a single secret: `cinnabar secret create STORE/NAME --file FILE`",
+    )
 }
 
 /// Reads one secret from the members of its object. In an array the name is one of them.
@@ -74,7 +87,9 @@ fn read_secret(line: usize, key: Option<String>, members: Vec<(String, Part)>, p
     let mut unknown = Vec::new();
     for (member, part) in members {
         match (member.as_str(), part.node) {
-            ("name", _) if key.is_some() => faults.push("the key is already the secret's name, so delete `name`".to_owned()),
+            ("name", _) if key.is_some() => {
+                faults.push("the key is already the secret's name, so delete `name`".to_owned())
+            }
             ("name", Node::Text(text)) => name = Some(text.to_string()),
             ("value", Node::Text(text)) => value = Some(text),
             ("comment", Node::Text(text)) => comment = Some(text.to_string()),
@@ -83,9 +98,15 @@ fn read_secret(line: usize, key: Option<String>, members: Vec<(String, Part)>, p
                 Some(texts) => scopes = Some(texts),
                 None => faults.push("`scopes` must be a list of strings".to_owned()),
             },
-            ("scopes", other) => faults.push(format!("`scopes` is {}, but must be a list such as [\"workers\"]", other.kind())),
-            ("value", other @ (Node::Number | Node::Bool)) => faults.push(format!("the value is {}: put it in quotes", other.kind())),
-            (known, other) if KNOWN.contains(&known) => faults.push(format!("its {known} is {}, but must be a string", other.kind())),
+            ("scopes", other) => {
+                faults.push(format!("`scopes` is {}, but must be a list such as [\"workers\"]", other.kind()))
+            }
+            ("value", other @ (Node::Number | Node::Bool)) => {
+                faults.push(format!("the value is {}: put it in quotes", other.kind()))
+            }
+            (known, other) if KNOWN.contains(&known) => {
+                faults.push(format!("its {known} is {}, but must be a string", other.kind()))
+            }
             _ => unknown.push(format!("`{}`", escape_invisible(&member))),
         }
     }
@@ -129,8 +150,11 @@ fn explain_syntax_error(text: &str, error: &serde_json::Error) -> Fault {
         Some(b'"') => "a comma may be missing before it",
         _ => "unexpected character",
     };
-    let (line, column) =
-        if error.column() == 0 { (error.line() - 1, "the end".to_owned()) } else { (error.line(), format!("column {}", error.column())) };
+    let (line, column) = if error.column() == 0 {
+        (error.line() - 1, "the end".to_owned())
+    } else {
+        (error.line(), format!("column {}", error.column()))
+    };
     Fault::new(line, format!("invalid JSON at {column}: {why}"))
 }
 
@@ -148,7 +172,8 @@ impl io::Read for LineCounter<'_> {
     }
 }
 
-/// A part of the file, and the line where it begins. A text ends in that line too, because JSON has no line breaks in texts.
+/// A part of the file, and the line where it begins. A text ends in that line too, because JSON has no line breaks in
+/// texts.
 struct Part {
     line: usize,
     node: Node,
@@ -274,7 +299,12 @@ mod tests {
             let shown: Vec<_> = entries
                 .iter()
                 .map(|entry| {
-                    (entry.name.as_str(), std::str::from_utf8(&entry.value).unwrap(), entry.scopes.as_ref(), entry.comment.as_deref())
+                    (
+                        entry.name.as_str(),
+                        std::str::from_utf8(&entry.value).unwrap(),
+                        entry.scopes.as_ref(),
+                        entry.comment.as_deref(),
+                    )
                 })
                 .collect();
             assert_eq!(shown, wanted, "{text}");
@@ -290,7 +320,11 @@ mod tests {
             (r#"{"A": {"value": "s3cret", "valeu": "s3cret"}}"#, 1, "A: unknown fields: `valeu`"),
             (r#"{"A": {"name": "B", "value": "s3cret"}}"#, 1, "delete `name`"),
             (r#"[{"value": "s3cret"}]"#, 1, "`name` is missing"),
-            (r#"[{"name": "A", "id": "s3cret", "version": 1}]"#, 1, "A: `value` is missing; unknown fields: `id`, `version`"),
+            (
+                r#"[{"name": "A", "id": "s3cret", "version": 1}]"#,
+                1,
+                "A: `value` is missing; unknown fields: `id`, `version`",
+            ),
             (r#"[{"name": "A", "value": "s3cret", "scopes": "workers"}]"#, 1, "A: `scopes` is a string"),
             (r#"["s3cret"]"#, 1, "but this is a string"),
             (r#""s3cret""#, 1, "but this is a string"),
@@ -309,14 +343,19 @@ mod tests {
             let ParsedFile { faults, .. } = parse(text);
             assert_eq!(faults.len(), 1, "{text}: {faults:?}");
             let Fault { line: at, what } = &faults[0];
-            assert!(*at == line && what.contains(words) && !what.contains("s3") && !what.contains("5273"), "{text}: {faults:?}");
+            assert!(
+                *at == line && what.contains(words) && !what.contains("s3") && !what.contains("5273"),
+                "{text}: {faults:?}"
+            );
         }
     }
 
     #[test]
     fn json_with_several_faults_names_each() {
-        let ParsedFile { entries, faults } =
-            parse("[{\"name\": \"A\", \"value\": 1},\n{\"name\": \"B\", \"value\": \"b\"},\n\n{\"name\": \"c.d\", \"value\": \"e\"}]");
+        let ParsedFile { entries, faults } = parse(
+            "[{\"name\": \"A\", \"value\": 1},\n{\"name\": \"B\", \"value\": \"b\"},\n\n{\"name\": \"c.d\", \
+             \"value\": \"e\"}]",
+        );
         assert_eq!(faults.iter().map(|fault| fault.line).collect::<Vec<_>>(), [1, 4]);
         assert_eq!(entries.len(), 1);
     }

@@ -1,7 +1,7 @@
 //! Parses secrets from `.env`, `.dev.vars` and JSON files. This crate does no I/O, so every front end can use it.
 //!
-//! Parsing is all-or-nothing, and reports every error with its line number. Lines that `.env` parsers interpret differently (see `env.rs`)
-//! are rejected, because a wrong guess could silently truncate a value.
+//! Parsing is all-or-nothing, and reports every error with its line number. Lines that `.env` parsers interpret
+//! differently (see `env.rs`) are rejected, because a wrong guess could silently truncate a value.
 //!
 //! **Invariants**
 //! 1. Messages never contain any part of a value, only the line number and, if known, the secret's name.
@@ -74,7 +74,10 @@ pub struct ReadOptions {
 /// Returns the secrets of a file, or all its faults in the order of their lines.
 pub fn parse(bytes: &[u8], reading: ReadOptions) -> Result<Vec<Entry>, Vec<Fault>> {
     let text = types::decode_text(bytes).map(Zeroizing::new).map_err(|error| {
-        vec![Fault::new(error.line, format!("{error}. Store a binary value separately with `cinnabar secret create --file`"))]
+        vec![Fault::new(
+            error.line,
+            format!("{error}. Store a binary value separately with `cinnabar secret create --file`"),
+        )]
     })?;
     let ParsedFile { mut entries, mut faults } = match reading.form {
         None if begins_like_json(&text) => json::parse(&text),
@@ -93,12 +96,14 @@ pub fn parse(bytes: &[u8], reading: ReadOptions) -> Result<Vec<Entry>, Vec<Fault
     if faults.is_empty() { Ok(entries) } else { Err(faults) }
 }
 
-/// Tells JSON from lines. A file with comments before its first brace is still meant as JSON. `[default]` alone in the first line is not:
-/// INI and TOML files have such sections.
+/// Tells JSON from lines. A file with comments before its first brace is still meant as JSON. `[default]` alone in the
+/// first line is not: INI and TOML files have such sections.
 fn begins_like_json(text: &str) -> bool {
     let text = text.trim_start();
     let line = text.lines().next().unwrap_or_default().trim_end();
-    let is_section = |inner: &str| !inner.is_empty() && inner.chars().all(|c| c.is_alphanumeric() || matches!(c, ' ' | '_' | '-' | '.'));
+    let is_section = |inner: &str| {
+        !inner.is_empty() && inner.chars().all(|c| c.is_alphanumeric() || matches!(c, ' ' | '_' | '-' | '.'))
+    };
     match line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
         Some(inner) if is_section(inner) => false,
         _ => text.starts_with(['{', '[']) || text.starts_with("//") || text.starts_with("/*"),
@@ -145,7 +150,8 @@ fn is_surely_name(text: &str) -> bool {
     is_word && !(text.contains(char::is_lowercase) && text.contains(char::is_uppercase))
 }
 
-/// Returns what is wrong with a name, and a name that would do. If it may be a part of a value (`is_sure` is false), it is not shown.
+/// Returns what is wrong with a name, and a name that would do. If it may be a part of a value (`is_sure` is false), it
+/// is not shown.
 fn check_name(line: usize, name: &str, is_sure: bool) -> Option<Fault> {
     let error = types::SecretName::new(name).err()?;
     if let Some(odd) = name.chars().find(|c| !c.is_ascii_alphanumeric() && !"_-".contains(*c))
@@ -157,14 +163,18 @@ fn check_name(line: usize, name: &str, is_sure: bool) -> Option<Fault> {
     let what = match types::SecretName::new(close.as_str()) {
         // A name of another script leaves nothing to suggest.
         Ok(close) if close.as_str().matches('_').count() * 2 <= name.chars().count() => {
-            format!("{}: names may contain only letters, digits, `-` and `_`. {close} would work", escape_invisible(name))
+            format!(
+                "{}: names may contain only letters, digits, `-` and `_`. {close} would work",
+                escape_invisible(name)
+            )
         }
         _ => error.to_string(),
     };
     Some(Fault::new(line, what))
 }
 
-/// Returns whether the secrets look like the parts of one file, which a service reads as a whole. Such are the keys of a service account.
+/// Returns whether the secrets look like the parts of one file, which a service reads as a whole. Such are the keys of
+/// a service account.
 pub fn is_one_credential(entries: &[Entry]) -> bool {
     let has = |name: &str| entries.iter().any(|entry| entry.name == name);
     // `kty` stands in each JSON Web Key.
@@ -214,14 +224,26 @@ mod tests {
             ("", &[(0, "no secret")]),
             ("# nothing\n", &[(0, "no secret")]),
             ("{\"A\": \"s3cret\",\n \"A\": \"s3cret\"}", &[(2, "already defined in line 1")]),
-            ("[{\"name\":\"A\",\"value\":\"s3cret\"},\n{\"name\":\"A\",\"value\":\"x\"}]", &[(2, "already defined in line 1")]),
-            ("{\"A\": {\"value\": \"s3cret\", \"scopes\": [\"Workers\"]}}", &[(1, "A: unknown scope: use one of workers")]),
+            (
+                "[{\"name\":\"A\",\"value\":\"s3cret\"},\n{\"name\":\"A\",\"value\":\"x\"}]",
+                &[(2, "already defined in line 1")],
+            ),
+            (
+                "{\"A\": {\"value\": \"s3cret\", \"scopes\": [\"Workers\"]}}",
+                &[(1, "A: unknown scope: use one of workers")],
+            ),
             ("{\"A\": {\"value\": \"s3cret\", \"comment\": \"\\u0000\"}}", &[(1, "A: a comment")]),
         ] {
             let faults = parse_as(text.as_bytes(), None).err().unwrap_or_else(|| panic!("{text} is accepted"));
-            assert_eq!(faults.iter().map(|fault| fault.line).collect::<Vec<_>>(), wanted.iter().map(|(line, _)| *line).collect::<Vec<_>>());
+            assert_eq!(
+                faults.iter().map(|fault| fault.line).collect::<Vec<_>>(),
+                wanted.iter().map(|(line, _)| *line).collect::<Vec<_>>()
+            );
             for (fault, (_, words)) in faults.iter().zip(wanted) {
-                assert!(fault.what.contains(words) && !fault.what.contains("s3") && !fault.what.contains("#cret"), "{text}: {fault:?}");
+                assert!(
+                    fault.what.contains(words) && !fault.what.contains("s3") && !fault.what.contains("#cret"),
+                    "{text}: {fault:?}"
+                );
             }
         }
         assert_eq!(parse_as(b"A=1\nB=\xff", None).err().unwrap()[0].line, 2);
@@ -233,7 +255,9 @@ mod tests {
     fn names_without_a_value_are_left_out_on_request() {
         let text = b"API_KEY=abc\nSENTRY_DSN=\nDEBUG_TOKEN= # only on staging\nPROXY=\"\"\n";
         assert_eq!(shown(&parse(text, ReadOptions { form: None, skip_empty: true }).unwrap()), ["API_KEY=abc"]);
-        assert!(parse(b"A=", ReadOptions { form: None, skip_empty: true }).err().unwrap()[0].what.contains("no secret"));
+        assert!(
+            parse(b"A=", ReadOptions { form: None, skip_empty: true }).err().unwrap()[0].what.contains("no secret")
+        );
     }
 
     #[test]

@@ -1,7 +1,9 @@
-//! Recognises texts that another tool still has to decrypt or look up, such as `ENC[AES256_GCM,…]` and `op://prod/db/password`.
+//! Recognises texts that another tool still has to decrypt or look up, such as `ENC[AES256_GCM,…]` and
+//! `op://prod/db/password`.
 //!
-//! Such a file looks like any other. If it were imported, every service would get the ciphertext or the reference as its password. Only
-//! marks that a tool writes at the start of a value or file count, so a real password is hardly ever taken for one.
+//! Such a file looks like any other. If it were imported, every service would get the ciphertext or the reference as
+//! its password. Only marks that a tool writes at the start of a value or file count, so a real password is hardly ever
+//! taken for one.
 
 use types::join_first;
 
@@ -28,14 +30,22 @@ const TOOLS: &[Tool] = &[
     tool(&["EJ[1:"], "encrypted by ejson", Some("ejson decrypt FILE")),
     tool(&["ENC[PKCS7,", "ENC[GPG,"], "encrypted by eyaml", Some("eyaml decrypt --file FILE")),
     tool(&["$ANSIBLE_VAULT;"], "encrypted by Ansible Vault", Some("ansible-vault view FILE")),
-    tool(&["age-encryption.org/v1", "-----BEGIN AGE ENCRYPTED FILE-----"], "encrypted by age", Some("age --decrypt -i KEY FILE")),
+    tool(
+        &["age-encryption.org/v1", "-----BEGIN AGE ENCRYPTED FILE-----"],
+        "encrypted by age",
+        Some("age --decrypt -i KEY FILE"),
+    ),
     tool(&["-----BEGIN PGP MESSAGE-----"], "encrypted by GnuPG", Some("gpg --decrypt FILE")),
     tool(&["\0GITCRYPT\0"], "encrypted by git-crypt", None),
     tool(&["Salted__", "U2FsdGVkX1"], "encrypted by `openssl enc`", None),
     tool(&["ENC(", "{cipher}"], "encrypted for Spring", None),
     tool(&["op://", "{{ op://", "{{op://"], "a reference to 1Password", Some("op inject --in-file FILE")),
     tool(&["vault:v1:", "vault:v2:", "vault:secret/", "vault:kv/"], "encrypted by Vault, or a reference to it", None),
-    tool(&["ref+vault://", "ref+aws", "ref+gcp", "ref+azure", "ref+sops://", "ref+op://"], "a reference for vals", None),
+    tool(
+        &["ref+vault://", "ref+aws", "ref+gcp", "ref+azure", "ref+sops://", "ref+op://"],
+        "a reference for vals",
+        None,
+    ),
     tool(&["{{resolve:"], "a reference to an AWS secret", None),
     tool(&["@Microsoft.KeyVault("], "a reference to Azure Key Vault", None),
     tool(&["sm://", "berglas://"], "a reference to a Google Cloud secret", None),
@@ -52,7 +62,8 @@ fn find_tool(text: &[u8]) -> Option<&'static Tool> {
     TOOLS.iter().find(|tool| tool.marks.iter().any(|mark| text[start..].starts_with(mark.as_bytes())))
 }
 
-/// Warns of a value that was copied from a masked field, as a whole or in part: `postgres://app:••••@db`, `sk-****abcd`.
+/// Warns of a value that was copied from a masked field, as a whole or in part: `postgres://app:••••@db`,
+/// `sk-****abcd`.
 pub fn describe_mask(value: &[u8]) -> Option<String> {
     const BULLETS: [char; 6] = ['•', '●', '∙', '·', '▪', '∗'];
     let text = std::str::from_utf8(value).ok()?.trim();
@@ -61,7 +72,9 @@ pub fn describe_mask(value: &[u8]) -> Option<String> {
     };
     // Multi-line files often have rows of asterisks in their comments.
     let is_masked = has_run(&BULLETS, 3) || !text.contains('\n') && text.len() > 2 && has_run(&['*'], 4);
-    is_masked.then(|| "the value has a run of mask characters (bullets or asterisks), as if copied from a masked field".to_owned())
+    is_masked.then(|| {
+        "the value has a run of mask characters (bullets or asterisks), as if copied from a masked field".to_owned()
+    })
 }
 
 /// Warns of a value that is a ciphertext or a reference.
@@ -73,7 +86,9 @@ impl Tool {
     fn describe_way_out(&self) -> String {
         match self.unlock {
             Some(command) => format!("Import the real values: `{command} | cinnabar secret import STORE -`"),
-            None => "Export the real values with that tool and pipe them to `cinnabar secret import STORE -`".to_owned(),
+            None => {
+                "Export the real values with that tool and pipe them to `cinnabar secret import STORE -`".to_owned()
+            }
         }
     }
 }
@@ -83,10 +98,16 @@ pub fn explain_locked_values(entries: &[Entry]) -> Option<String> {
     let tool = entries.iter().find_map(|entry| find_tool(&entry.value))?;
     let is_of_tool = |entry: &&Entry| find_tool(&entry.value).is_some_and(|found| found.state == tool.state);
     let names: Vec<_> = entries.iter().filter(is_of_tool).map(|entry| entry.name.clone()).collect();
-    Some(format!("the value of {} is still {}. {}", join_first(&names, NAMES_SHOWN), tool.state, tool.describe_way_out()))
+    Some(format!(
+        "the value of {} is still {}. {}",
+        join_first(&names, NAMES_SHOWN),
+        tool.state,
+        tool.describe_way_out()
+    ))
 }
 
-/// Explains a file that cannot be parsed because it is encrypted as a whole, or has a tool's marks where they are not valid.
+/// Explains a file that cannot be parsed because it is encrypted as a whole, or has a tool's marks where they are not
+/// valid.
 pub fn explain_locked_file(bytes: &[u8]) -> Option<String> {
     let values = bytes.split(|byte| *byte == b'\n').flat_map(|line| {
         let separators = line.iter().enumerate().filter(|(_, byte)| b"=:".contains(byte));
@@ -140,6 +161,9 @@ mod tests {
 
     #[test]
     fn values_that_only_contain_a_mark_are_imported() {
-        assert_eq!(find_rejection("# was op://prod/db\nURL=https://shop://x\nNOTE='see op://prod/db'\nMODE=encrypted:yes\n"), None);
+        assert_eq!(
+            find_rejection("# was op://prod/db\nURL=https://shop://x\nNOTE='see op://prod/db'\nMODE=encrypted:yes\n"),
+            None
+        );
     }
 }

@@ -12,8 +12,10 @@ pub struct Mount {
 pub fn read_mount(response: &str) -> Option<Mount> {
     let path: String = read_field(response, &["data", "path"])?;
     let engine: String = read_field(response, &["data", "type"])?;
-    let is_versioned = read_field::<String>(response, &["data", "options", "version"]).is_some_and(|version| version == "2");
-    matches!(engine.as_str(), "kv" | "generic").then(|| Mount { path: path.trim_end_matches('/').to_owned(), is_versioned })
+    let is_versioned =
+        read_field::<String>(response, &["data", "options", "version"]).is_some_and(|version| version == "2");
+    matches!(engine.as_str(), "kv" | "generic")
+        .then(|| Mount { path: path.trim_end_matches('/').to_owned(), is_versioned })
 }
 
 pub fn read_keys(response: &str) -> Option<Vec<String>> {
@@ -24,12 +26,15 @@ pub fn read_errors(response: &str) -> Option<Vec<String>> {
     read_field(response, &["errors"])
 }
 
-/// Returns the secret's JSON object as Vault wrote it, and its version. Parsing it would round large numbers. Vault sorts the fields, so
-/// equal secrets have equal text.
+/// Returns the secret's JSON object as Vault wrote it, and its version. Parsing it would round large numbers. Vault
+/// sorts the fields, so equal secrets have equal text.
 pub fn read_secret(response: &str, is_versioned: bool) -> Option<(&str, Option<u64>)> {
     let data = find_field(response, "data")?;
-    let (fields, version) =
-        if is_versioned { (find_field(data, "data")?, read_field(data, &["metadata", "version"])) } else { (data, None) };
+    let (fields, version) = if is_versioned {
+        (find_field(data, "data")?, read_field(data, &["metadata", "version"]))
+    } else {
+        (data, None)
+    };
     fields.starts_with('{').then_some((fields, version))
 }
 

@@ -5,8 +5,9 @@
 //! PROGRAM ARGUMENTS... unwrap CONTEXT    stdin: the output of `wrap`       stdout: the 32 bytes of the key
 //! ```
 //!
-//! Exit code 0 is success, and [`EXIT_REJECTED`] says that the credentials were rejected. The last line on stderr explains a failure. The
-//! program runs in a process group of its own, which is killed when the program ends or the call is dropped.
+//! Exit code 0 is success, and [`EXIT_REJECTED`] says that the credentials were rejected. The last line on stderr
+//! explains a failure. The program runs in a process group of its own, which is killed when the program ends or the
+//! call is dropped.
 
 use std::{collections::BTreeMap, ffi::OsString, path::PathBuf};
 
@@ -47,7 +48,12 @@ struct Login {
 impl CommandKeeper {
     pub(crate) fn program(config: &KeeperConfig) -> Self {
         let mut words = config.command.iter().map(OsString::from);
-        Self { program: words.next().unwrap_or_default().into(), arguments: words.collect(), env: config.env.clone(), login: None }
+        Self {
+            program: words.next().unwrap_or_default().into(),
+            arguments: words.collect(),
+            env: config.env.clone(),
+            login: None,
+        }
     }
 
     /// A library that crashes or hangs takes only the child with it, and every call has a fresh login.
@@ -65,16 +71,22 @@ impl CommandKeeper {
             format!("--pin-file={}", pin_file.display()),
         ];
         let login = Some(Login { token: format!("{}\0{token}\0", module.display()), pin_file });
-        Self { program: OWN_BINARY.into(), arguments: arguments.map(OsString::from).into(), env: config.env.clone(), login }
+        Self {
+            program: OWN_BINARY.into(),
+            arguments: arguments.map(OsString::from).into(),
+            env: config.env.clone(),
+            login,
+        }
     }
 
     async fn run(&self, verb: &str, context: Context, input: &[u8]) -> Result<Zeroizing<Vec<u8>>, CallError> {
         let mut command = Command::new(&self.program);
         command.args(&self.arguments).arg(verb).arg(context.to_string());
-        let child =
-            spawn(command.envs(&self.env)).map_err(|error| CallError::Failed(format!("cannot run {}: {error}", self.program.display())))?;
-        let (status, output, stderr) =
-            exchange(child, input, WRAPPED_BYTES_MAX).await.map_err(|error| CallError::Failed(format!("{verb} failed: {error}")))?;
+        let child = spawn(command.envs(&self.env))
+            .map_err(|error| CallError::Failed(format!("cannot run {}: {error}", self.program.display())))?;
+        let (status, output, stderr) = exchange(child, input, WRAPPED_BYTES_MAX)
+            .await
+            .map_err(|error| CallError::Failed(format!("{verb} failed: {error}")))?;
         if status.success() {
             return Ok(output);
         }
@@ -84,7 +96,10 @@ impl CommandKeeper {
         Err(match status.code() {
             Some(code) if code == i32::from(EXIT_REJECTED) => {
                 let until = if self.login.is_some() { "the PIN file changes" } else { "the node restarts" };
-                CallError::Rejected(format!("its credentials were rejected; not retrying until {until}: {}", own.unwrap_or(&said)))
+                CallError::Rejected(format!(
+                    "its credentials were rejected; not retrying until {until}: {}",
+                    own.unwrap_or(&said)
+                ))
             }
             _ => CallError::Failed(own.map_or_else(|| format!("{verb} failed ({status}): {said}"), str::to_owned)),
         })
@@ -95,7 +110,11 @@ impl Keeper for CommandKeeper {
     fn wrap<'a>(&'a self, context: Context, key: &'a LockKey) -> BoxFuture<'a, Result<Vec<u8>, CallError>> {
         Box::pin(async move {
             let wrapped = self.run("wrap", context, key.expose()).await?;
-            if wrapped.is_empty() { Err(CallError::Failed("wrap printed nothing".into())) } else { Ok(wrapped.to_vec()) }
+            if wrapped.is_empty() {
+                Err(CallError::Failed("wrap printed nothing".into()))
+            } else {
+                Ok(wrapped.to_vec())
+            }
         })
     }
 
@@ -104,17 +123,18 @@ impl Keeper for CommandKeeper {
             let mut output = self.run("unwrap", context, wrapped).await?;
             let got = output.len();
             let key = <&mut [u8; KEY_BYTES]>::try_from(output.as_mut_slice());
-            key.map(LockKey::take)
-                .map_err(|_| CallError::Failed(format!("unwrap printed {got} bytes, but a key must be {KEY_BYTES} raw bytes")))
+            key.map(LockKey::take).map_err(|_| {
+                CallError::Failed(format!("unwrap printed {got} bytes, but a key must be {KEY_BYTES} raw bytes"))
+            })
         })
     }
 
     fn credentials(&self) -> BoxFuture<'_, Result<Option<Credentials>, CallError>> {
         Box::pin(async move {
             let hash = match &self.login {
-                Some(Login { token, pin_file }) => {
-                    Sha256::new().chain_update(token).chain_update(crate::pkcs11::trim_pin(&read_secret(pin_file).await?))
-                }
+                Some(Login { token, pin_file }) => Sha256::new()
+                    .chain_update(token)
+                    .chain_update(crate::pkcs11::trim_pin(&read_secret(pin_file).await?)),
                 None => Sha256::new().chain_update(format!("{:?}", (&self.program, &self.arguments, &self.env))),
             };
             Ok(Some(hash.finalize().into()))

@@ -28,7 +28,8 @@ pub enum KeeperError {
     #[error("keeper {keeper} cannot encrypt this node's keys: {problem}")]
     CannotLock { keeper: String, problem: CallError },
     #[error(
-        "this node's keys are encrypted in {}, but the configuration has no [[keeper]]: restore that section. To stop using a keeper, run `cinnabar keeper unlock` before you remove it",
+        "this node's keys are encrypted in {}, but the configuration has no [[keeper]]: restore that section. To \
+         stop using a keeper, run `cinnabar keeper unlock` before you remove it",
         path.display()
     )]
     NoKeeper { path: PathBuf },
@@ -43,7 +44,8 @@ pub enum KeeperError {
     #[error("{} has format {got}, which this version cannot read. Run the newer Cinnabar version that wrote it", path.display())]
     NewerFormat { path: PathBuf, got: u8 },
     #[error(
-        "{} has no slot for the recovery key; only control nodes that have served with a keeper have one. Fix the keeper, or revoke the node and rejoin",
+        "{} has no slot for the recovery key; only control nodes that have served with a keeper have one. Fix the \
+         keeper, or revoke the node and rejoin",
         path.display()
     )]
     NoRecoverySlot { path: PathBuf },

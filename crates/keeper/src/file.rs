@@ -1,4 +1,5 @@
-//! The keeper of the kind `file`: a key that systemd or Kubernetes brings from outside the disk. Each call reads it again.
+//! The keeper of the kind `file`: a key that systemd or Kubernetes brings from outside the disk. Each call reads it
+//! again.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -22,7 +23,8 @@ pub(crate) struct FileKeeper {
 
 impl FileKeeper {
     async fn read_key(&self) -> Result<Zeroizing<Vec<u8>>, CallError> {
-        let is_outside_unit = self.path.starts_with("/run/credentials") && self.path.ends_with("keeper") && !self.path.exists();
+        let is_outside_unit =
+            self.path.starts_with("/run/credentials") && self.path.ends_with("keeper") && !self.path.exists();
         let bytes = if is_outside_unit && std::fs::File::open(ENCRYPTED_CREDENTIAL).is_ok() {
             decrypt_credential().await?
         } else {
@@ -33,7 +35,9 @@ impl FileKeeper {
         if key.len() < KEY_BYTES {
             let path = self.path.display();
             let got = key.len();
-            return Err(CallError::Failed(format!("{path} has {got} bytes, but a key needs at least {KEY_BYTES} random bytes")));
+            return Err(CallError::Failed(format!(
+                "{path} has {got} bytes, but a key needs at least {KEY_BYTES} random bytes"
+            )));
         }
         Ok(Zeroizing::new(key.to_vec()))
     }
@@ -42,10 +46,17 @@ impl FileKeeper {
 /// systemd provides the credential only while the unit runs, but root also needs it to set up or restore the node.
 async fn decrypt_credential() -> Result<Zeroizing<Vec<u8>>, CallError> {
     let mut command = tokio::process::Command::new("systemd-creds");
-    let output = command.args(["decrypt", "--name=keeper", ENCRYPTED_CREDENTIAL, "-"]).kill_on_drop(true).output().await;
-    let failed = |cause: &str| CallError::Failed(format!("systemd-creds cannot decrypt {ENCRYPTED_CREDENTIAL}: {}", cause.trim()));
+    let output =
+        command.args(["decrypt", "--name=keeper", ENCRYPTED_CREDENTIAL, "-"]).kill_on_drop(true).output().await;
+    let failed = |cause: &str| {
+        CallError::Failed(format!("systemd-creds cannot decrypt {ENCRYPTED_CREDENTIAL}: {}", cause.trim()))
+    };
     let output = output.map_err(|error| failed(&error.to_string()))?;
-    if output.status.success() { Ok(Zeroizing::new(output.stdout)) } else { Err(failed(&String::from_utf8_lossy(&output.stderr))) }
+    if output.status.success() {
+        Ok(Zeroizing::new(output.stdout))
+    } else {
+        Err(failed(&String::from_utf8_lossy(&output.stderr)))
+    }
 }
 
 impl Keeper for FileKeeper {
@@ -54,7 +65,10 @@ impl Keeper for FileKeeper {
             let secret = self.read_key().await?;
             // Only wrapping is rejected, so that a file that it has locked still opens.
             if secret.iter().all(|byte| *byte == 0) {
-                return Err(CallError::Failed(format!("{} has only zeros, but a key needs random bytes", self.path.display())));
+                return Err(CallError::Failed(format!(
+                    "{} has only zeros, but a key needs random bytes",
+                    self.path.display()
+                )));
             }
             key.wrap(&*self.entropy, context.0, &secret).map_err(CallError::failed)
         })
@@ -62,7 +76,9 @@ impl Keeper for FileKeeper {
 
     fn unwrap<'a>(&'a self, context: Context, wrapped: &'a [u8]) -> BoxFuture<'a, Result<LockKey, CallError>> {
         Box::pin(async move {
-            let other = |_| CallError::Failed(format!("{} does not contain the key that encrypted the file", self.path.display()));
+            let other = |_| {
+                CallError::Failed(format!("{} does not contain the key that encrypted the file", self.path.display()))
+            };
             LockKey::unwrap(context.0, &self.read_key().await?, wrapped).map_err(other)
         })
     }

@@ -69,7 +69,8 @@ impl KeyFiles {
 
     pub(crate) fn read_locked(&self) -> Result<Option<LockedFile>, KeeperError> {
         // The mode does not matter, because nothing in the file is secret.
-        let file = absent_as_none(self.disk.open(&self.locked, OpenMode::Read)).map_err(failed("open", &self.locked))?;
+        let file =
+            absent_as_none(self.disk.open(&self.locked, OpenMode::Read)).map_err(failed("open", &self.locked))?;
         let bytes = file.map(|file| read_all(&*file)).transpose().map_err(failed("read", &self.locked))?;
         bytes.map(|bytes| LockedFile::decode(&self.locked, &bytes)).transpose()
     }
@@ -78,12 +79,16 @@ impl KeyFiles {
     pub(crate) fn write_locked(&self, file: &LockedFile) -> Result<(), KeeperError> {
         self.replace(&self.locked, &file.encode()?)?;
         if self.read_locked()?.as_ref() != Some(file) {
-            return Err(KeeperError::Corrupt { path: self.locked.clone(), detail: "it differs from what was just written" });
+            return Err(KeeperError::Corrupt {
+                path: self.locked.clone(),
+                detail: "it differs from what was just written",
+            });
         }
         Ok(())
     }
 
-    /// Makes the name of the locked file durable. A process that was killed may have renamed the file without doing that.
+    /// Makes the name of the locked file durable. A process that was killed may have renamed the file without doing
+    /// that.
     pub(crate) fn sync_locked(&self) -> Result<(), KeeperError> {
         self.sync_dir_of(&self.locked)
     }
@@ -97,7 +102,9 @@ impl KeyFiles {
         let mut keys = PrivateKeys::default();
         for (name, path) in &self.clear {
             // Only this error proves that there is no key. After any other, a new key must not take its place.
-            let Some(file) = absent_as_none(self.disk.open(path, OpenMode::Read)).map_err(failed("open", path))? else { continue };
+            let Some(file) = absent_as_none(self.disk.open(path, OpenMode::Read)).map_err(failed("open", path))? else {
+                continue;
+            };
             let bytes = match file.is_private() {
                 Ok(true) => read_all(&*file).map_err(failed("read", path))?,
                 // This accepts a mounted file that a group can read, and explains what is wrong with any other.
@@ -108,21 +115,27 @@ impl KeyFiles {
         Ok(keys)
     }
 
-    /// Writes each key into its own file, the founding last. A file that already has its key stays, because it may be mounted.
+    /// Writes each key into its own file, the founding last. A file that already has its key stays, because it may be
+    /// mounted.
     pub fn write_clear(&self, keys: &PrivateKeys) -> Result<(), KeeperError> {
         let there = self.read_clear()?;
         for (name, bytes) in &keys.0 {
-            let path =
-                self.clear.get(name).ok_or(KeeperError::Corrupt { path: self.locked.clone(), detail: "it belongs to a control node" })?;
+            let path = self
+                .clear
+                .get(name)
+                .ok_or(KeeperError::Corrupt { path: self.locked.clone(), detail: "it belongs to a control node" })?;
             if there.get(*name) == Some(bytes) { self.sync_dir_of(path)? } else { self.replace(path, bytes.expose())? }
         }
         Ok(())
     }
 
-    /// Fails if a file in the clear has a key that is not among the locked ones. Removing or replacing it would lose that key.
+    /// Fails if a file in the clear has a key that is not among the locked ones. Removing or replacing it would lose
+    /// that key.
     pub(crate) fn check_clear_are_copies(&self, locked: &PrivateKeys) -> Result<(), KeeperError> {
         match self.read_clear()?.0.iter().find(|(name, bytes)| locked.get(**name) != Some(bytes)) {
-            Some((name, _)) => Err(KeeperError::Conflict { clear: self.clear(*name).to_owned(), locked: self.locked.clone() }),
+            Some((name, _)) => {
+                Err(KeeperError::Conflict { clear: self.clear(*name).to_owned(), locked: self.locked.clone() })
+            }
             None => Ok(()),
         }
     }
@@ -130,7 +143,11 @@ impl KeyFiles {
     pub(crate) fn remove_all_clear(&self) -> Result<(), KeeperError> {
         for path in self.clear.values() {
             if let Ok(target) = std::fs::read_link(path) {
-                tracing::warn!(link = %path.display(), target = %target.display(), "removing only a link to a key: delete its target, which is still unencrypted");
+                tracing::warn!(
+                    link = %path.display(),
+                    target = %target.display(),
+                    "removing only a link to a key: delete its target, which is still unencrypted"
+                );
             }
             self.remove(path)?;
         }
@@ -159,7 +176,8 @@ impl KeyFiles {
         Ok(())
     }
 
-    /// SSDs and copy-on-write file systems keep the old blocks anyway, so this does not make a key replacement unnecessary.
+    /// SSDs and copy-on-write file systems keep the old blocks anyway, so this does not make a key replacement
+    /// unnecessary.
     fn overwrite(&self, path: &Path) -> io::Result<()> {
         if path.symlink_metadata().is_ok_and(|found| found.is_symlink() || found.nlink() > 1) {
             return Err(io::Error::other("it is a symlink or has other hard links"));
@@ -178,7 +196,9 @@ impl KeyFiles {
     fn sync_dir_of(&self, path: &Path) -> Result<(), KeeperError> {
         match self.disk.sync_dir(dir_of(path)) {
             // A read-only file system has nothing to sync, and some say so in this way.
-            Err(error) if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::ReadOnlyFilesystem) => Ok(()),
+            Err(error) if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::ReadOnlyFilesystem) => {
+                Ok(())
+            }
             synced => synced.map_err(failed("sync the directory of", path)),
         }
     }

@@ -10,8 +10,8 @@
 //!                then one byte, which older releases neither write nor read: 1 if the newest keys were never stored unencrypted
 //! ```
 //!
-//! The checksum is the SHA-256 of id and sealed content. It tells a corrupt file from a keeper that returns a wrong key. Neither it nor the
-//! seal covers the slots, so that one corrupt slot does not spoil the others.
+//! The checksum is the SHA-256 of id and sealed content. It tells a corrupt file from a keeper that returns a wrong
+//! key. Neither it nor the seal covers the slots, so that one corrupt slot does not spoil the others.
 
 use std::{fmt, path::Path, str::FromStr};
 
@@ -93,13 +93,21 @@ struct Stored<'a> {
 
 impl LockedFile {
     /// Seals the content. The slots must have `key`, wrapped under `id`.
-    pub(crate) fn seal(entropy: &dyn Entropy, id: Context, key: &LockKey, slots: Vec<Slot>, content: &Content) -> Result<Self, SealError> {
+    pub(crate) fn seal(
+        entropy: &dyn Entropy,
+        id: Context,
+        key: &LockKey,
+        slots: Vec<Slot>,
+        content: &Content,
+    ) -> Result<Self, SealError> {
         let recovery = content.recovery.as_ref().map(NodePublicKey::encode);
         let keys: Vec<_> = content.keys.0.iter().map(|(name, bytes)| (*name, bytes.expose())).collect();
         // Allocate enough at once, because a buffer that grows leaves copies behind.
-        let room = 64 + recovery.as_ref().map_or(0, Vec::len) + keys.iter().map(|(_, bytes)| 16 + bytes.len()).sum::<usize>();
+        let room =
+            64 + recovery.as_ref().map_or(0, Vec::len) + keys.iter().map(|(_, bytes)| 16 + bytes.len()).sum::<usize>();
         let mut buffer = Zeroizing::new(vec![0; room]);
-        let stored = Stored { round: content.locked.round, at_ms: content.locked.at.get(), recovery: recovery.as_deref(), keys };
+        let stored =
+            Stored { round: content.locked.round, at_ms: content.locked.at.get(), recovery: recovery.as_deref(), keys };
         let plain = postcard::to_slice(&(stored, content.is_protected), &mut buffer)
             .map_err(|_| SealError::Defect { operation: "encode a node's keys" })?;
         let sealed = key.seal_content(entropy, id.0, plain)?;

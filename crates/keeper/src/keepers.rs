@@ -1,4 +1,5 @@
-//! The keepers of one node, and the rules for every call to one: it has a deadline, and rejected credentials are not tried again.
+//! The keepers of one node, and the rules for every call to one: it has a deadline, and rejected credentials are not
+//! tried again.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -23,7 +24,8 @@ pub(crate) struct Keepers {
     pub(crate) configs: Vec<KeeperConfig>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
-    /// The response to each set of credentials that was rejected. Clones share it, so that it outlasts a change of the configuration.
+    /// The response to each set of credentials that was rejected. Clones share it, so that it outlasts a change of the
+    /// configuration.
     rejected: Arc<Mutex<HashMap<Credentials, CallError>>>,
 }
 
@@ -36,7 +38,12 @@ pub(crate) struct OpenFile {
 
 impl Keepers {
     pub(crate) fn new(configs: Vec<KeeperConfig>) -> Self {
-        Self { configs, clock: Arc::new(runtime::RealClock::new()), entropy: Arc::new(runtime::OsEntropy), rejected: Arc::default() }
+        Self {
+            configs,
+            clock: Arc::new(runtime::RealClock::new()),
+            entropy: Arc::new(runtime::OsEntropy),
+            rejected: Arc::default(),
+        }
     }
 
     /// Makes a file with a new id and a new lock key, and a proven slot for every keeper. It writes nothing.
@@ -64,7 +71,8 @@ impl Keepers {
         Ok(Slot { keeper: config.name.clone(), wrapped })
     }
 
-    /// Opens the file with the keeper's own slot. A keeper without one may have been renamed, so it tries the slots that nobody claims.
+    /// Opens the file with the keeper's own slot. A keeper without one may have been renamed, so it tries the slots
+    /// that nobody claims.
     pub(crate) async fn open(&self, config: &KeeperConfig, file: &LockedFile) -> Result<OpenFile, CallError> {
         if let Some(slot) = file.slot(&config.name) {
             return self.open_slot(config, file, slot).await;
@@ -73,16 +81,24 @@ impl Keepers {
         for slot in file.slots.iter().filter(|slot| self.configs.iter().all(|config| config.name != slot.keeper)) {
             match self.open_slot(config, file, slot).await {
                 Ok(open) => return Ok(open),
-                Err(problem) => problems.push(format!("it cannot decrypt the slot of keeper {} ({problem})", slot.keeper)),
+                Err(problem) => {
+                    problems.push(format!("it cannot decrypt the slot of keeper {} ({problem})", slot.keeper))
+                }
             }
         }
         Err(CallError::Failed(problems.join(", and ")))
     }
 
-    pub(crate) async fn open_slot(&self, config: &KeeperConfig, file: &LockedFile, slot: &Slot) -> Result<OpenFile, CallError> {
+    pub(crate) async fn open_slot(
+        &self,
+        config: &KeeperConfig,
+        file: &LockedFile,
+        slot: &Slot,
+    ) -> Result<OpenFile, CallError> {
         let keeper = self.build(config);
         let key = self.call(config, &*keeper, keeper.unwrap(file.id, &slot.wrapped)).await?;
-        let content = file.open(&key).ok_or_else(|| CallError::Failed("the unwrapped key does not decrypt the file".into()))?;
+        let content =
+            file.open(&key).ok_or_else(|| CallError::Failed("the unwrapped key does not decrypt the file".into()))?;
         Ok(OpenFile { file: file.clone(), key, content })
     }
 
@@ -93,7 +109,9 @@ impl Keepers {
 
     fn build(&self, config: &KeeperConfig) -> Box<dyn Keeper> {
         match config.kind {
-            KeeperKind::File => Box::new(FileKeeper { path: config.path.clone().unwrap_or_default(), entropy: self.entropy.clone() }),
+            KeeperKind::File => {
+                Box::new(FileKeeper { path: config.path.clone().unwrap_or_default(), entropy: self.entropy.clone() })
+            }
             KeeperKind::Command => Box::new(CommandKeeper::program(config)),
             KeeperKind::Pkcs11 => Box::new(CommandKeeper::pkcs11(config)),
         }

@@ -1,4 +1,5 @@
-//! The keys of a running node. They are in memory, so the node goes on while its keepers are dead, and can lock them with new ones.
+//! The keys of a running node. They are in memory, so the node goes on while its keepers are dead, and can lock them
+//! with new ones.
 
 use std::{
     path::{Path, PathBuf},
@@ -29,7 +30,8 @@ pub struct Report {
     /// True if this process opened the file with the recovery key.
     pub opened_by_recovery_key: bool,
     pub has_recovery_slot: bool,
-    /// True if the newest keys were never stored unencrypted. That is unknown for keys that an older release has locked.
+    /// True if the newest keys were never stored unencrypted. That is unknown for keys that an older release has
+    /// locked.
     pub is_protected: bool,
 }
 
@@ -93,12 +95,29 @@ struct Current {
 }
 
 impl NodeKeys {
-    pub(crate) fn new(files: KeyFiles, keepers: Keepers, config_file: Option<ConfigFile>, held: Held, by_recovery_key: bool) -> Self {
-        let mut report = Report { keepers: list_keepers(&keepers, None), opened_by_recovery_key: by_recovery_key, ..Report::default() };
+    pub(crate) fn new(
+        files: KeyFiles,
+        keepers: Keepers,
+        config_file: Option<ConfigFile>,
+        held: Held,
+        by_recovery_key: bool,
+    ) -> Self {
+        let mut report = Report {
+            keepers: list_keepers(&keepers, None),
+            opened_by_recovery_key: by_recovery_key,
+            ..Report::default()
+        };
         describe_file(&mut report, &held);
         let keys = Mutex::new(held.keys().clone());
         let report = Mutex::new(report);
-        Self(Arc::new(Shared { files, clock: keepers.clock.clone(), config_file, turn: Current { keepers, held }.into(), keys, report }))
+        Self(Arc::new(Shared {
+            files,
+            clock: keepers.clock.clone(),
+            config_file,
+            turn: Current { keepers, held }.into(),
+            keys,
+            report,
+        }))
     }
 
     /// Returns a key as its own file would have it. Only the founding can be absent from keys that were opened.
@@ -122,8 +141,9 @@ impl NodeKeys {
         self.0.report.lock().clone()
     }
 
-    /// Reads the keepers from the configuration again, and replaces the file by one with a new lock key. The former keepers are not asked,
-    /// so they may be dead. Keys in the clear are locked if there is a keeper now, and otherwise stay as they are.
+    /// Reads the keepers from the configuration again, and replaces the file by one with a new lock key. The former
+    /// keepers are not asked, so they may be dead. Keys in the clear are locked if there is a keeper now, and otherwise
+    /// stay as they are.
     ///
     /// # Errors
     /// [`KeeperError::CannotLock`] if any keeper fails. The former file and the former keepers then stay in use.
@@ -140,8 +160,9 @@ impl NodeKeys {
         }
     }
 
-    /// Finds out whether the node could start again: each keeper opens its slot. The results are in the [report](NodeKeys::report), and
-    /// changes are logged. This also mends a file that was deleted or corrupt, or that lacks the slot of a keeper.
+    /// Finds out whether the node could start again: each keeper opens its slot. The results are in the
+    /// [report](NodeKeys::report), and changes are logged. This also mends a file that was deleted or corrupt, or that
+    /// lacks the slot of a keeper.
     pub async fn test_slots(&self) {
         let mut current = self.0.turn.lock().await;
         if matches!(&current.held, Held::Locked(open) if !current.keepers.match_slots(&open.file)) {
@@ -151,14 +172,17 @@ impl NodeKeys {
         let unwritten = self.mend_file(&open.file).err().map(|error| types::with_causes(&error));
         for config in &keepers.configs {
             let problem = match open.file.slot(&config.name) {
-                Some(slot) => keepers.open_slot(config, &open.file, slot).await.err().map(|problem| problem.to_string()),
+                Some(slot) => {
+                    keepers.open_slot(config, &open.file, slot).await.err().map(|problem| problem.to_string())
+                }
                 None => Some(self.last_problem(&config.name).unwrap_or_else(|| NO_SLOT.to_owned())),
             };
             self.note_test(&config.name, problem.or_else(|| unwritten.clone()));
         }
     }
 
-    /// Gives the file a slot for the recovery key, unless it has one. Nobody can prove that slot here, because the key is offline.
+    /// Gives the file a slot for the recovery key, unless it has one. Nobody can prove that slot here, because the key
+    /// is offline.
     pub async fn add_recovery_slot(&self, public: NodePublicKey) -> Result<(), KeeperError> {
         let mut current = self.0.turn.lock().await;
         match &mut current.held {
@@ -174,7 +198,8 @@ impl NodeKeys {
         Ok(())
     }
 
-    /// Puts each new key in front of the previous ones, durably. No key is ever dropped: older envelopes and backups still need them.
+    /// Puts each new key in front of the previous ones, durably. No key is ever dropped: older envelopes and backups
+    /// still need them.
     pub async fn add_keys(&self, new: &PrivateKeys) -> Result<(), KeeperError> {
         let (current, files) = (&mut *self.0.turn.lock().await, &self.0.files);
         let mut all = current.held.keys().clone();
@@ -191,7 +216,13 @@ impl NodeKeys {
             }
             Held::Locked(open) => {
                 let content = Content { keys: all, is_protected: true, ..open.content.clone() };
-                let file = LockedFile::seal(&*current.keepers.entropy, open.file.id, &open.key, open.file.slots.clone(), &content)?;
+                let file = LockedFile::seal(
+                    &*current.keepers.entropy,
+                    open.file.id,
+                    &open.key,
+                    open.file.slots.clone(),
+                    &content,
+                )?;
                 files.write_locked(&file)?;
                 (open.file, open.content) = (file, content);
             }
@@ -228,7 +259,10 @@ impl NodeKeys {
         let keepers = current.keepers.clone();
         let round = open.content.locked.round;
         if let Err(error) = self.lock_with(current, keepers, round).await {
-            tracing::error!(error = types::with_causes(&error), "cannot update the slots in the encrypted key file; retrying");
+            tracing::error!(
+                error = types::with_causes(&error),
+                "cannot update the slots in the encrypted key file; retrying"
+            );
             if let KeeperError::CannotLock { keeper, problem } = error {
                 self.note_test(&keeper, Some(problem.to_string()));
             }
@@ -239,7 +273,12 @@ impl NodeKeys {
         let files = &self.0.files;
         let locked = Locked { round, at: keepers.clock.wall() };
         let is_protected = matches!(&current.held, Held::Locked(open) if open.content.is_protected);
-        let content = Content { locked, is_protected, recovery: current.held.recovery().cloned(), keys: current.held.keys().clone() };
+        let content = Content {
+            locked,
+            is_protected,
+            recovery: current.held.recovery().cloned(),
+            keys: current.held.keys().clone(),
+        };
         let open = keepers.lock(content).await?;
         files.check_clear_are_copies(&open.content.keys)?;
         files.write_locked(&open.file)?;
@@ -256,7 +295,13 @@ impl NodeKeys {
     fn rewrite(&self, current: &mut Current) -> Result<(), KeeperError> {
         let Held::Locked(open) = &mut current.held else { return Ok(()) };
         // If the write fails, the next test finds another file on the disk, and writes this one.
-        open.file = LockedFile::seal(&*current.keepers.entropy, open.file.id, &open.key, open.file.slots.clone(), &open.content)?;
+        open.file = LockedFile::seal(
+            &*current.keepers.entropy,
+            open.file.id,
+            &open.key,
+            open.file.slots.clone(),
+            &open.content,
+        )?;
         self.0.files.write_locked(&open.file)?;
         self.publish(&current.held);
         Ok(())
@@ -267,7 +312,10 @@ impl NodeKeys {
         if !files.read_locked().is_ok_and(|found| found.as_ref() == Some(file)) {
             files.write_locked(file)?;
             self.0.report.lock().has_recovery_slot = file.recovery_slot.is_some();
-            tracing::warn!(file = %files.locked.display(), "rewrote the encrypted key file, which was missing or modified");
+            tracing::warn!(
+                file = %files.locked.display(),
+                "rewrote the encrypted key file, which was missing or modified"
+            );
         }
         Ok(())
     }
@@ -287,7 +335,11 @@ impl NodeKeys {
         match &problem {
             _ if problem == known.problem => {}
             Some(problem) => {
-                tracing::error!(keeper, problem, "keeper check failed: this node keeps running, but cannot restart with this keeper")
+                tracing::error!(
+                    keeper,
+                    problem,
+                    "keeper check failed: this node keeps running, but cannot restart with this keeper"
+                )
             }
             None => tracing::info!(keeper, "keeper recovered"),
         }
@@ -299,7 +351,13 @@ fn list_keepers(keepers: &Keepers, tested: Option<UnixMillis>) -> Vec<KeeperRepo
     keepers
         .configs
         .iter()
-        .map(|config| KeeperReport { name: config.name.clone(), kind: config.kind, key: config.key.clone(), tested, problem: None })
+        .map(|config| KeeperReport {
+            name: config.name.clone(),
+            kind: config.kind,
+            key: config.key.clone(),
+            tested,
+            problem: None,
+        })
         .collect()
 }
 

@@ -1,4 +1,5 @@
-//! The child process of a `pkcs11` keeper. It loads the library of an HSM, logs in, encrypts or decrypts one key, and ends.
+//! The child process of a `pkcs11` keeper. It loads the library of an HSM, logs in, encrypts or decrypts one key, and
+//! ends.
 //!
 //! ```text
 //! offset  bytes  content of a wrapped key
@@ -52,7 +53,9 @@ impl HsmKey<'_> {
             self.reject_extractable(session, key)?;
             let mut nonce = [0; NONCE_BYTES];
             runtime::OsEntropy.fill(&mut nonce);
-            let sealed = session.encrypt(&gcm(&mut nonce, &context)?, key, &plain).map_err(failed("cannot encrypt with AES-GCM"))?;
+            let sealed = session
+                .encrypt(&gcm(&mut nonce, &context)?, key, &plain)
+                .map_err(failed("cannot encrypt with AES-GCM"))?;
             // Some HSMs choose the nonce themselves, and write it over ours. So it is read only now.
             Ok([&[FORMAT][..], &nonce, &sealed].concat())
         })
@@ -62,14 +65,20 @@ impl HsmKey<'_> {
     pub fn unwrap(&self, context: Context, input: impl Read) -> Result<Zeroizing<Vec<u8>>, CallError> {
         let wrapped = read_input(input)?;
         let parts = wrapped.strip_prefix(&[FORMAT]).and_then(<[u8]>::split_first_chunk::<NONCE_BYTES>);
-        let (&(mut nonce), sealed) = parts.ok_or_else(|| CallError::Failed("the slot was not created by a pkcs11 keeper".into()))?;
+        let (&(mut nonce), sealed) =
+            parts.ok_or_else(|| CallError::Failed("the slot was not created by a pkcs11 keeper".into()))?;
         let what = format!("the key {:?} does not decrypt the slot (was it replaced?)", self.key);
         self.with_key(|session, key| session.decrypt(&gcm(&mut nonce, &context)?, key, sealed).map_err(failed(&what)))
     }
 
-    fn with_key(&self, work: impl FnOnce(&Session, ObjectHandle) -> Result<Vec<u8>, CallError>) -> Result<Zeroizing<Vec<u8>>, CallError> {
+    fn with_key(
+        &self,
+        work: impl FnOnce(&Session, ObjectHandle) -> Result<Vec<u8>, CallError>,
+    ) -> Result<Zeroizing<Vec<u8>>, CallError> {
         let library = Pkcs11::new(self.module).map_err(failed(&format!("cannot load {}", self.module.display())))?;
-        library.initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)).map_err(failed("cannot initialise the module"))?;
+        library
+            .initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK))
+            .map_err(failed("cannot initialise the module"))?;
         let result = self.log_in(&library).and_then(|session| work(&session, self.find_key(&session)?));
         // This frees the session at a networked HSM. The result is good even if it fails.
         let _ = library.finalize();
@@ -86,11 +95,17 @@ impl HsmKey<'_> {
         match session.login_with_raw(UserType::User, &RawAuthPin::new(Box::new(pin.to_vec()))) {
             Ok(()) | Err(Error::Pkcs11(RvError::UserAlreadyLoggedIn, _)) => Ok(session),
             Err(Error::Pkcs11(
-                reason @ (RvError::PinIncorrect | RvError::PinInvalid | RvError::PinLenRange | RvError::PinExpired | RvError::PinLocked),
+                reason @ (RvError::PinIncorrect
+                | RvError::PinInvalid
+                | RvError::PinLenRange
+                | RvError::PinExpired
+                | RvError::PinLocked),
                 _,
-            )) => {
-                Err(CallError::Rejected(format!("the token {:?} rejected the PIN in {} ({reason:?})", self.token, self.pin_file.display())))
-            }
+            )) => Err(CallError::Rejected(format!(
+                "the token {:?} rejected the PIN in {} ({reason:?})",
+                self.token,
+                self.pin_file.display()
+            ))),
             Err(error) => Err(failed("cannot log in")(error)),
         }
     }
@@ -99,7 +114,8 @@ impl HsmKey<'_> {
         let slots = library.get_slots_with_token().map_err(failed("cannot list the tokens"))?;
         // A broken token in another slot must not matter.
         let tokens = slots.into_iter().filter_map(|slot| Some((slot, library.get_token_info(slot).ok()?)));
-        let (slot, token) = exactly_one("token", self.token, tokens.filter(|(_, token)| token.label() == self.token).collect())?;
+        let (slot, token) =
+            exactly_one("token", self.token, tokens.filter(|(_, token)| token.label() == self.token).collect())?;
         // Each restart of the node tries the PIN once. Leave the last attempt to a person.
         if token.user_pin_final_try() {
             return Err(CallError::Failed(format!(
@@ -111,12 +127,18 @@ impl HsmKey<'_> {
     }
 
     fn find_key(&self, session: &Session) -> Result<ObjectHandle, CallError> {
-        let wanted = [Attribute::Class(ObjectClass::SECRET_KEY), Attribute::KeyType(KeyType::AES), Attribute::Label(self.key.into())];
+        let wanted = [
+            Attribute::Class(ObjectClass::SECRET_KEY),
+            Attribute::KeyType(KeyType::AES),
+            Attribute::Label(self.key.into()),
+        ];
         exactly_one("AES key", self.key, session.find_objects(&wanted).map_err(failed("cannot search the token"))?)
     }
 
     fn reject_extractable(&self, session: &Session, key: ObjectHandle) -> Result<(), CallError> {
-        let found = session.get_attributes(key, &[AttributeType::Extractable]).map_err(failed("cannot read the key's attributes"))?;
+        let found = session
+            .get_attributes(key, &[AttributeType::Extractable])
+            .map_err(failed("cannot read the key's attributes"))?;
         if found.iter().any(|attribute| matches!(attribute, Attribute::Extractable(true))) {
             return Err(CallError::Failed(format!(
                 "the key {:?} is extractable from the HSM: create one that is sensitive and not extractable",
@@ -148,7 +170,9 @@ fn exactly_one<T>(what: &str, label: &str, mut found: Vec<T>) -> Result<T, CallE
     match (found.pop(), found.len()) {
         (Some(one), 0) => Ok(one),
         (None, _) => Err(CallError::Failed(format!("no {what} has the label {label:?}"))),
-        (Some(_), more) => Err(CallError::Failed(format!("{} {what}s have the label {label:?}: labels must be unique", more + 1))),
+        (Some(_), more) => {
+            Err(CallError::Failed(format!("{} {what}s have the label {label:?}: labels must be unique", more + 1)))
+        }
     }
 }
 

@@ -54,21 +54,26 @@ impl KeyStore {
         Self::new(KeyFiles::edge(config), &config.keeper, |path| Ok(config::load::<EdgeConfig>(path)?.keeper))
     }
 
-    fn new(files: KeyFiles, keepers: &[KeeperConfig], load_keepers: fn(&Path) -> Result<Vec<KeeperConfig>, ConfigError>) -> Self {
+    fn new(
+        files: KeyFiles,
+        keepers: &[KeeperConfig],
+        load_keepers: fn(&Path) -> Result<Vec<KeeperConfig>, ConfigError>,
+    ) -> Self {
         let keepers = Keepers::new(keepers.to_vec());
         let new_keys = PrivateKeys::default();
         Self { files, keepers, load_keepers, config_file: None, new_keys, recovery_slot: None, recovery_key: None }
     }
 
-    /// Names the file from which [`NodeKeys::relock`] reads the keepers again. Stdin and pipes can be read only once, so they are ignored.
+    /// Names the file from which [`NodeKeys::relock`] reads the keepers again. Stdin and pipes can be read only once,
+    /// so they are ignored.
     #[must_use]
     pub fn with_config_file(mut self, path: &Path) -> Self {
         self.config_file = Some(path.to_owned()).filter(|path| path != Path::new("-") && path.is_file());
         self
     }
 
-    /// Brings keys for a node that has no certificate yet. Keys on the disk come first, because the registry may know them from an
-    /// interrupted join.
+    /// Brings keys for a node that has no certificate yet. Keys on the disk come first, because the registry may know
+    /// them from an interrupted join.
     #[must_use]
     pub fn with_new_keys(mut self, keys: PrivateKeys) -> Self {
         self.new_keys = keys;
@@ -131,7 +136,8 @@ impl KeyStore {
         Ok(true)
     }
 
-    /// Has each keeper open the locked file, if there is one, and wrap and unwrap a key that is then thrown away. It writes nothing.
+    /// Has each keeper open the locked file, if there is one, and wrap and unwrap a key that is then thrown away. It
+    /// writes nothing.
     pub async fn try_keepers(&self) -> Result<Vec<KeeperTestResult>, KeeperError> {
         let file = self.files.read_locked()?;
         let entropy = &*self.keepers.entropy;
@@ -143,8 +149,10 @@ impl KeyStore {
             };
             // A keeper that was just added has no slot yet, which is no fault.
             let has_slot = file.as_ref().is_some_and(|file| file.slot(&config.name).is_some());
-            let old_slot = opened.as_ref().and_then(|opened| opened.as_ref().err()).filter(|_| has_slot).map(ToString::to_string);
-            let new_slot = self.keepers.make_slot(config, Context(entropy.id()), &LockKey::generate(entropy)).await.err();
+            let old_slot =
+                opened.as_ref().and_then(|opened| opened.as_ref().err()).filter(|_| has_slot).map(ToString::to_string);
+            let new_slot =
+                self.keepers.make_slot(config, Context(entropy.id()), &LockKey::generate(entropy)).await.err();
             let works = new_slot.is_none();
             let opens_file = opened.map(|opened| opened.is_ok());
             let problem = new_slot.map(|problem| problem.to_string()).or(old_slot);
@@ -164,8 +172,10 @@ impl KeyStore {
     async fn lock_clear(&self) -> Result<NodeKeys, KeeperError> {
         let locked = Locked { round: 0, at: self.keepers.clock.wall() };
         let is_protected = self.files.read_clear()?.0.is_empty();
-        let open =
-            self.keepers.lock(Content { locked, is_protected, recovery: self.recovery_slot.clone(), keys: self.gather_keys()? }).await?;
+        let open = self
+            .keepers
+            .lock(Content { locked, is_protected, recovery: self.recovery_slot.clone(), keys: self.gather_keys()? })
+            .await?;
         self.files.write_locked(&open.file)?;
         self.files.remove_all_clear()?;
         tracing::info!(file = %self.files.locked.display(), "encrypted this node's keys");
@@ -206,14 +216,19 @@ impl KeyStore {
         }
         let mut tests = Vec::new();
         for config in &self.keepers.configs {
-            tracing::info!(keeper = config.name, timeout = ?config.timeout, "decrypting this node's keys with a keeper");
+            tracing::info!(
+                keeper = config.name,
+                timeout = ?config.timeout,
+                "decrypting this node's keys with a keeper"
+            );
             let opened = self.keepers.open(config, file).await;
             tests.push((config.name.as_str(), opened.as_ref().err().map(ToString::to_string)));
             if let Ok(open) = opened {
                 return Ok((open, tests));
             }
         }
-        let problems = tests.into_iter().filter_map(|(keeper, problem)| Some(format!("keeper {keeper}: {}", problem?))).collect();
+        let problems =
+            tests.into_iter().filter_map(|(keeper, problem)| Some(format!("keeper {keeper}: {}", problem?))).collect();
         Err(KeeperError::NoSlotOpens { path, problems })
     }
 
@@ -223,7 +238,9 @@ impl KeyStore {
         keys.0.extend(self.files.read_clear()?.0);
         match self.files.find_missing(&keys) {
             None => Ok(keys),
-            Some(_) if keys.0.is_empty() && self.has_keepers() => Err(KeeperError::Missing { path: self.files.locked.clone() }),
+            Some(_) if keys.0.is_empty() && self.has_keepers() => {
+                Err(KeeperError::Missing { path: self.files.locked.clone() })
+            }
             Some(name) => Err(KeeperError::Missing { path: self.files.clear(name).to_owned() }),
         }
     }

@@ -1,7 +1,7 @@
 //! Tracks who reads which secrets and who is denied. The access log, `secret usage` and rollouts all draw on this.
 //!
-//! A lookup only increments the counter of its row in the [`table`]. About once a second, [`Serving::collect_accesses`] drains the
-//! counters, adds the times, and updates the [`holders`].
+//! A lookup only increments the counter of its row in the [`table`]. About once a second, [`Serving::collect_accesses`]
+//! drains the counters, adds the times, and updates the [`holders`].
 //!
 //! **Invariants**
 //! 1. Each lookup in `cinnabar_lookups_total` ends up in exactly one [`AccessEvent`], or in the count of lost ones.
@@ -97,7 +97,15 @@ impl Serving {
         let mut names = NameFinder::default();
         for row in new_rows {
             let name = state.and_then(|state| names.find(state, &row.access).ok()).unwrap_or_default();
-            accesses.rows.push(TrackedRow { row, name, unlogged: None, last: now, logged: None, refresh: None, is_reported: false });
+            accesses.rows.push(TrackedRow {
+                row,
+                name,
+                unlogged: None,
+                last: now,
+                logged: None,
+                refresh: None,
+                is_reported: false,
+            });
         }
         accesses.holders.retire_exited();
         accesses.drain_counters(now);
@@ -112,17 +120,28 @@ impl Serving {
         accesses
     }
 
-    /// Returns the events that are due, and the number of lookups that found no room. A new row is due at once, and repeats `every` so often.
+    /// Returns the events that are due, and the number of lookups that found no room. A new row is due at once, and
+    /// repeats `every` so often.
     pub fn take_access_events(&self, every: Duration) -> (Vec<AccessEvent>, u64) {
         let mut accesses = self.collect_accesses();
         let now = self.clock().monotonic();
         let mut events = Vec::new();
         accesses.rows.retain_mut(|tracked| {
             let is_closed = now >= tracked.last.monotonic + ROW_IDLE_MAX && self.table.close(&tracked.row);
-            if let Some((count, first)) = tracked.unlogged.take_if(|_| is_closed || tracked.logged.is_none_or(|at| now >= at + every)) {
+            if let Some((count, first)) =
+                tracked.unlogged.take_if(|_| is_closed || tracked.logged.is_none_or(|at| now >= at + every))
+            {
                 let KnownName { account_name, secret, binding, .. } = tracked.name.clone();
                 let access = tracked.row.access.clone();
-                events.push(AccessEvent { access, account_name, secret, binding, count, first, last: tracked.last.wall });
+                events.push(AccessEvent {
+                    access,
+                    account_name,
+                    secret,
+                    binding,
+                    count,
+                    first,
+                    last: tracked.last.wall,
+                });
                 tracked.logged = Some(now);
             }
             !is_closed
@@ -147,10 +166,16 @@ impl Accesses {
                 tracked.unlogged.get_or_insert((0, now.wall)).0 += count;
                 tracked.last = now;
             }
-            if let (AccessOutcome::Read(value), Some(consumer), false) = (outcome, &reader.consumer, tracked.is_reported) {
+            if let (AccessOutcome::Read(value), Some(consumer), false) =
+                (outcome, &reader.consumer, tracked.is_reported)
+            {
                 tracked.is_reported = true;
                 if self.unreported.len() < READERS_MAX {
-                    self.unreported.insert(SecretReader { store: value.store, secret: value.secret, reader: consumer.clone() });
+                    self.unreported.insert(SecretReader {
+                        store: value.store,
+                        secret: value.secret,
+                        reader: consumer.clone(),
+                    });
                 } else {
                     self.readers_left_out += 1;
                 }
@@ -159,12 +184,15 @@ impl Accesses {
                 continue;
             }
             // The second sighting shows that the reader rereads, so it is not delayed.
-            tracked.refresh = Some((sequence, now.monotonic + tracked.refresh.map_or(Duration::ZERO, |_| REFRESH_INTERVAL)));
+            tracked.refresh =
+                Some((sequence, now.monotonic + tracked.refresh.map_or(Duration::ZERO, |_| REFRESH_INTERVAL)));
             match (outcome, tracked.name.id) {
                 (AccessOutcome::Read(value), _) => self.holders.apply_read(reader, value, sequence, now),
                 (AccessOutcome::Denied { kind, .. }, Some(secret)) => {
                     let denial = v1::SecretHolder { error: kind.name().to_owned(), ..reader.describe(now.wall) };
-                    self.denials.retain(|(id, it)| (id, &it.consumer, &it.instance) != (&secret, &denial.consumer, &denial.instance));
+                    self.denials.retain(|(id, it)| {
+                        (id, &it.consumer, &it.instance) != (&secret, &denial.consumer, &denial.instance)
+                    });
                     self.denials.push((secret, denial));
                     self.denials.drain(..self.denials.len().saturating_sub(DENIALS_KEPT));
                     self.holders.changes += 1;
@@ -175,7 +203,11 @@ impl Accesses {
     }
 
     fn build_report(&self, state: &Propagated, now: Duration) -> internal::HoldersReport {
-        let entries = self.holders.list(state, now, false).chain(self.denials.iter().cloned()).chain(self.holders.list(state, now, true));
+        let entries = self
+            .holders
+            .list(state, now, false)
+            .chain(self.denials.iter().cloned())
+            .chain(self.holders.list(state, now, true));
         let mut entries = entries.map(|(secret, holder)| internal::ReportedHolder {
             secret_id: Bytes::copy_from_slice(secret.as_bytes()),
             holder: Some(holder),
@@ -193,6 +225,7 @@ impl Accesses {
         self.rows.iter_mut().for_each(|tracked| tracked.is_reported = false);
         waiting.retain(|row| !self.unreported.contains(row));
         waiting.extend(std::mem::take(&mut self.unreported));
-        waiting.drain(..waiting.len().saturating_sub(READERS_MAX)).count() as u64 + std::mem::take(&mut self.readers_left_out)
+        waiting.drain(..waiting.len().saturating_sub(READERS_MAX)).count() as u64
+            + std::mem::take(&mut self.readers_left_out)
     }
 }

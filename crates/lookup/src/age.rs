@@ -1,30 +1,33 @@
 //! The age of a state is the time since the control plane last vouched for it. Only a verified checkpoint proves that.
 //!
-//! When a checkpoint arrives, its age is the difference between the wall clock and the time in the checkpoint. From then on the monotonic
-//! clock counts, so a wall clock that is set back later does not make an old state look young. After a restart, nobody knows when the
-//! checkpoint arrived. The age is then computed from the wall clock each time.
+//! When a checkpoint arrives, its age is the difference between the wall clock and the time in the checkpoint. From
+//! then on the monotonic clock counts, so a wall clock that is set back later does not make an old state look young.
+//! After a restart, nobody knows when the checkpoint arrived. The age is then computed from the wall clock each time.
 //!
-//! If the wall clock is behind a time that was signed or seen before, it is wrong now, or was ahead before. Neither makes the copy old. Until
-//! the clock has passed that time, only a lower bound of the age is known. That bound ignores times that only this node's clock has shown.
+//! If the wall clock is behind a time that was signed or seen before, it is wrong now, or was ahead before. Neither
+//! makes the copy old. Until the clock has passed that time, only a lower bound of the age is known. That bound ignores
+//! times that only this node's clock has shown.
 //!
 //! **Invariants**
 //! 1. The age never falls while no checkpoint arrives and nobody sets the wall clock.
-//! 2. While the clock is known to be wrong, no caller's limit on age is met. The cluster's limit for offline edges uses the lower bound
-//!    instead, so a machine that starts with a wrong clock still serves.
+//! 2. While the clock is known to be wrong, no caller's limit on age is met. The cluster's limit for offline edges uses
+//!    the lower bound instead, so a machine that starts with a wrong clock still serves.
 
 use std::{fmt, time::Duration};
 
 use seams::Clock;
 use types::{UnixMillis, roughly, to_millis};
 
-/// A checkpoint that is dated further ahead of this node's clock proves no age. It may have been signed long ago, under wrong clocks.
+/// A checkpoint that is dated further ahead of this node's clock proves no age. It may have been signed long ago, under
+/// wrong clocks.
 const AHEAD_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Age {
     /// The state is not older than this.
     Known(Duration),
-    /// The state is at least this old. The upper bound is unknown, because the wall clock is behind a time that has passed already.
+    /// The state is at least this old. The upper bound is unknown, because the wall clock is behind a time that has
+    /// passed already.
     AtLeast(Duration),
     /// No checkpoint has arrived yet. This counts as older than any limit.
     Unknown,
@@ -65,8 +68,8 @@ impl fmt::Display for Age {
 pub struct Checkpoint {
     /// The time in the checkpoint, which the control plane signed.
     time: UnixMillis,
-    /// This time had passed at `counted_from`. It is the time of the checkpoint, or the highest time that this node's clock had reached
-    /// before a restart.
+    /// This time had passed at `counted_from`. It is the time of the checkpoint, or the highest time that this node's
+    /// clock had reached before a restart.
     over: UnixMillis,
     /// This time had passed at `counted_from`, even if this node's clock was ahead before a restart.
     passed: UnixMillis,
@@ -84,8 +87,8 @@ impl Checkpoint {
         Self { time, over: time, passed: time, received, counted_from: clock.monotonic() }
     }
 
-    /// The last checkpoint before a restart. `wall_mark` is the highest time of the wall clock that was stored since, and `passed` the
-    /// highest time that has surely passed.
+    /// The last checkpoint before a restart. `wall_mark` is the highest time of the wall clock that was stored since,
+    /// and `passed` the highest time that has surely passed.
     pub fn restored(time: UnixMillis, wall_mark: UnixMillis, passed: UnixMillis, clock: &dyn Clock) -> Self {
         let passed = passed.max(time);
         Self { time, over: wall_mark.max(passed), passed, received: None, counted_from: clock.monotonic() }
@@ -119,8 +122,9 @@ impl Checkpoint {
         self.over.plus(self.elapsed(clock)).since(clock.wall())
     }
 
-    /// Returns the time that decides if a credential has expired. It is the wall clock, but never earlier than `over` plus the time that
-    /// the monotonic clock has counted since. So setting the wall clock back revives no expired credential.
+    /// Returns the time that decides if a credential has expired. It is the wall clock, but never earlier than `over`
+    /// plus the time that the monotonic clock has counted since. So setting the wall clock back revives no expired
+    /// credential.
     pub fn now(&self, clock: &dyn Clock) -> UnixMillis {
         clock.wall().max(self.over.plus(self.elapsed(clock)))
     }
@@ -144,7 +148,11 @@ mod tests {
         clock.advance(Duration::from_millis(400));
         assert_eq!(checkpoint.age(&clock), Age::Known(Duration::from_secs(1)));
         clock.set_wall(at(0));
-        assert_eq!(checkpoint.age(&clock), Age::Known(Duration::from_secs(1)), "a wall clock set back makes nothing younger");
+        assert_eq!(
+            checkpoint.age(&clock),
+            Age::Known(Duration::from_secs(1)),
+            "a wall clock set back makes nothing younger"
+        );
         clock.set_wall(at(999_000));
         assert_eq!(checkpoint.age(&clock), Age::Known(Duration::from_secs(1)), "nor older");
     }

@@ -1,14 +1,17 @@
-//! A caller proves who it is with a token, a certificate or its uid. This module finds the consumer that the proof stands for in a given
-//! state.
+//! A caller proves who it is with a token, a certificate or its uid. This module finds the consumer that the proof
+//! stands for in a given state.
 //!
-//! Only [`Authenticator::verify_caller`] creates a [`Caller`]. It holds the proof and not the consumer. Each lookup asks its own state who
-//! the proof stands for. So a token stops working with the next state after it was revoked or its consumer was deleted, and at once when it
-//! expires.
+//! Only [`Authenticator::verify_caller`] creates a [`Caller`]. It holds the proof and not the consumer. Each lookup
+//! asks its own state who the proof stands for. So a token stops working with the next state after it was revoked or
+//! its consumer was deleted, and at once when it expires.
 //!
 //! **Invariants**
-//! 1. The identity in a certificate and the uid come from the transport ([`ProvenPeer`]), and never from the data of the peer.
-//! 2. Only the hash of a consumer's token is kept. A pod's token is kept whole, because it is checked again when a rule changes.
-//! 3. The rules for uids can be replaced. Whoever keeps a [`Caller`] across a wait must call [`Authenticator::confirm_caller`] afterwards.
+//! 1. The identity in a certificate and the uid come from the transport ([`ProvenPeer`]), and never from the data of
+//!    the peer.
+//! 2. Only the hash of a consumer's token is kept. A pod's token is kept whole, because it is checked again when a rule
+//!    changes.
+//! 3. The rules for uids can be replaced. Whoever keeps a [`Caller`] across a wait must call
+//!    [`Authenticator::confirm_caller`] afterwards.
 
 use std::{
     collections::BTreeSet,
@@ -33,8 +36,8 @@ use wire::{
 
 use crate::{LookupError, Origin, Reader, Serving, pods::PodToken, prepared::hash_key};
 
-/// The identity that the transport has proved. The server puts it into the extensions of each request. If it is missing, nothing was
-/// proved.
+/// The identity that the transport has proved. The server puts it into the extensions of each request. If it is
+/// missing, nothing was proved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProvenPeer {
     /// The consumer in the peer's verified certificate (`spiffe://CLUSTER/account/A/KIND/NAME`).
@@ -43,7 +46,8 @@ pub struct ProvenPeer {
     pub not_after: Option<UnixMillis>,
     /// The uid of the process at the other end of a UNIX socket, as the kernel reports it.
     pub uid: Option<u32>,
-    /// A call on this connection has succeeded before. Later calls are checked all the same, but may send larger requests from the start.
+    /// A call on this connection has succeeded before. Later calls are checked all the same, but may send larger
+    /// requests from the start.
     pub has_called: bool,
     pub pid: Option<i32>,
     pub address: Option<IpAddr>,
@@ -73,7 +77,8 @@ impl PeerPattern {
     }
 }
 
-/// A `[[peer]]` rule of the configuration. Processes of `uid` may act as the consumers of `account` that match `pattern`.
+/// A `[[peer]]` rule of the configuration. Processes of `uid` may act as the consumers of `account` that match
+/// `pattern`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalUserRule {
     pub uid: u32,
@@ -87,7 +92,8 @@ pub struct Authenticator(Arc<SharedRules>);
 
 #[derive(Debug, Default)]
 struct SharedRules {
-    /// The rules for callers on the UNIX socket, in the order of the configuration. Without rules, a uid proves nothing.
+    /// The rules for callers on the UNIX socket, in the order of the configuration. Without rules, a uid proves
+    /// nothing.
     peers: ArcSwap<Vec<LocalUserRule>>,
     /// Counts the replacements. A stream reads it at each lookup, which is cheaper than reading the rules.
     edition: AtomicU64,
@@ -139,7 +145,8 @@ impl Authenticator {
         self.0.replaced.send_replace(());
     }
 
-    /// Returns a number that changes with the rules. Read it before verifying a caller, and verify again when it has changed.
+    /// Returns a number that changes with the rules. Read it before verifying a caller, and verify again when it has
+    /// changed.
     pub fn edition(&self) -> u64 {
         self.0.edition.load(Ordering::Acquire)
     }
@@ -160,9 +167,9 @@ impl Authenticator {
         }
     }
 
-    /// Verifies who calls, by the strongest proof that there is: a token, a certificate, or a uid. `bearer` is the text after `Bearer `. If
-    /// there is a token, only the token counts, even if it is invalid. Falling back to another identity would hide a mistake.
-    /// Each lookup checks later if the proof stands for `wanted`.
+    /// Verifies who calls, by the strongest proof that there is: a token, a certificate, or a uid. `bearer` is the text
+    /// after `Bearer `. If there is a token, only the token counts, even if it is invalid. Falling back to another
+    /// identity would hide a mistake. Each lookup checks later if the proof stands for `wanted`.
     pub fn verify_caller(
         &self,
         connection: &ProvenPeer,
@@ -172,10 +179,14 @@ impl Authenticator {
         let proof = match (bearer, &connection.identity, connection.uid) {
             (Some(text), _, _) if text.starts_with(prefixes::SIGNED_TOKEN) => Proof::Pod(PodToken::new(text)),
             (Some(text), _, _) => Proof::Token(hash_token(text)?),
-            (None, Some(identity), _) => Proof::Consumer { consumer: identity.clone(), not_after: connection.not_after, uid: None },
-            (None, None, Some(uid)) => {
-                Proof::Consumer { consumer: self.consumer_for_uid(uid, wanted.as_ref())?, not_after: None, uid: Some(uid) }
+            (None, Some(identity), _) => {
+                Proof::Consumer { consumer: identity.clone(), not_after: connection.not_after, uid: None }
             }
+            (None, None, Some(uid)) => Proof::Consumer {
+                consumer: self.consumer_for_uid(uid, wanted.as_ref())?,
+                not_after: None,
+                uid: Some(uid),
+            },
             (None, None, None) => return Err(LookupError::Unauthenticated),
         };
         let hash = hash_key((&proof, &wanted, connection.pid, connection.address));
@@ -189,7 +200,9 @@ impl Authenticator {
         if let Some(wanted) = wanted {
             // The name of an account is compared later, when there is a state that knows it.
             let account = wanted.account.as_ref().and_then(|account| account.id);
-            let allows = |rule: &&LocalUserRule| account.is_none_or(|account| account == rule.account) && rule.pattern.matches(wanted);
+            let allows = |rule: &&LocalUserRule| {
+                account.is_none_or(|account| account == rule.account) && rule.pattern.matches(wanted)
+            };
             let mut accounts: Vec<_> = rules_for_uid(&peers, uid).filter(allows).map(|rule| rule.account).collect();
             accounts.sort();
             accounts.dedup();
@@ -216,14 +229,16 @@ impl Authenticator {
 
     /// Returns the accounts in which processes of `uid` may act as every worker, and so run all of them.
     pub fn accounts_of_workers(&self, uid: u32) -> BTreeSet<AccountId> {
-        let every = |pattern: &PeerPattern| matches!(pattern, PeerPattern::Any | PeerPattern::Kind(ConsumerKind::Worker));
+        let every =
+            |pattern: &PeerPattern| matches!(pattern, PeerPattern::Any | PeerPattern::Kind(ConsumerKind::Worker));
         rules_for_uid(&self.0.peers.load(), uid).filter(|rule| every(&rule.pattern)).map(|rule| rule.account).collect()
     }
 
     /// Tells if a rule lets processes of `uid` act as `consumer`.
     pub fn may_act_as(&self, uid: u32, consumer: &ConsumerRef) -> bool {
         let wanted = ConsumerTarget { account: None, kind: consumer.kind, name: consumer.name.clone() };
-        rules_for_uid(&self.0.peers.load(), uid).any(|rule| rule.account == consumer.account && rule.pattern.matches(&wanted))
+        rules_for_uid(&self.0.peers.load(), uid)
+            .any(|rule| rule.account == consumer.account && rule.pattern.matches(&wanted))
     }
 }
 
@@ -258,7 +273,10 @@ impl Caller {
             }
             Proof::Pod(token) => serving.pod_tokens.find(token).map_or((None, None), |known| {
                 origin.instance = origin.instance.take().or_else(|| known.pod.clone());
-                (state.and_then(|state| self.choose_consumer(&known.consumers, state).ok()?), Some(known.subject.clone()))
+                (
+                    state.and_then(|state| self.choose_consumer(&known.consumers, state).ok()?),
+                    Some(known.subject.clone()),
+                )
             }),
         };
         origin.instance.take_if(|_| consumer.is_none());
@@ -270,7 +288,8 @@ impl Caller {
         self.hash
     }
 
-    /// Returns an equal caller that is cheap to keep. Otherwise each prepared lookup of a pod would hold its own copy of the token.
+    /// Returns an equal caller that is cheap to keep. Otherwise each prepared lookup of a pod would hold its own copy
+    /// of the token.
     pub(crate) fn copy_to_keep(&self, serving: &Serving) -> Self {
         let Proof::Pod(token) = &self.proof else { return self.clone() };
         Self {
@@ -321,7 +340,9 @@ impl Caller {
 
     /// Returns the consumer that the issuer rule of this name maps the caller's JWT to.
     pub fn find_consumer_of_rule(&self, serving: &Serving, rule: &str) -> Result<ConsumerTarget, LookupError> {
-        let Proof::Pod(token) = &self.proof else { return Err(LookupError::NotAToken { reason: "not a JWT".to_owned() }) };
+        let Proof::Pod(token) = &self.proof else {
+            return Err(LookupError::NotAToken { reason: "not a JWT".to_owned() });
+        };
         let view = serving.view();
         let state = &view.as_deref().ok_or(LookupError::NotSynced)?.state;
         let accepted = serving.pod_tokens.accept(token, state, serving.now())?;
@@ -338,7 +359,11 @@ impl Caller {
     }
 
     /// Chooses the consumer that the request names, or else the first one.
-    fn choose_consumer(&self, consumers: &[ConsumerRef], state: &Propagated) -> Result<Option<ConsumerRef>, LookupError> {
+    fn choose_consumer(
+        &self,
+        consumers: &[ConsumerRef],
+        state: &Propagated,
+    ) -> Result<Option<ConsumerRef>, LookupError> {
         if let Some(wanted) = &self.wanted {
             for consumer in consumers {
                 if is_same_consumer(wanted, consumer, state)? {
@@ -349,7 +374,8 @@ impl Caller {
         Ok(consumers.first().cloned())
     }
 
-    /// Returns the consumer in the proof, or the one that the request names with the id of its account. Only mutations use this.
+    /// Returns the consumer in the proof, or the one that the request names with the id of its account. Only mutations
+    /// use this.
     pub(crate) fn named(&self) -> Option<ConsumerRef> {
         if let Proof::Consumer { consumer, .. } = &self.proof {
             return Some(consumer.clone());
@@ -369,7 +395,11 @@ impl Caller {
 }
 
 /// Tells if the request means this consumer.
-pub fn is_same_consumer(wanted: &ConsumerTarget, consumer: &ConsumerRef, state: &Propagated) -> Result<bool, LookupError> {
+pub fn is_same_consumer(
+    wanted: &ConsumerTarget,
+    consumer: &ConsumerRef,
+    state: &Propagated,
+) -> Result<bool, LookupError> {
     if wanted.kind != consumer.kind || wanted.name != consumer.name {
         return Ok(false);
     }

@@ -1,11 +1,12 @@
-//! These counters count lookups by outcome, and reads that could not be noted. The handles are made once, because asking the recorder for
-//! one costs more than all checks of a lookup.
+//! These counters count lookups by outcome, and reads that could not be noted. The handles are made once, because
+//! asking the recorder for one costs more than all checks of a lookup.
 
 use metrics::{Counter, counter};
 use types::NodeName;
 use wire::ErrorKind;
 
-/// One counter for each outcome: `cinnabar_lookups_total{node, outcome}`. An outcome is `found` or the name of an error kind.
+/// One counter for each outcome: `cinnabar_lookups_total{node, outcome}`. An outcome is `found` or the name of an error
+/// kind.
 pub(crate) struct Counters {
     pub(crate) found: Counter,
     /// Counts the reads that are missing in the report of readers, because the table was full.
@@ -15,9 +16,19 @@ pub(crate) struct Counters {
 
 impl Counters {
     pub(crate) fn new(node: &NodeName) -> Self {
-        let register = |outcome: &'static str| counter!("cinnabar_lookups_total", "node" => node.to_string(), "outcome" => outcome);
+        let register = |outcome: &'static str| {
+            counter!(
+                "cinnabar_lookups_total",
+                "node" => node.to_string(),
+                "outcome" => outcome
+            )
+        };
         let readers_left_out = counter!("cinnabar_lookup_readers_left_out_total", "node" => node.to_string());
-        Self { found: register("found"), readers_left_out, rejected: ErrorKind::all().map(|kind| (kind, register(kind.name()))).collect() }
+        Self {
+            found: register("found"),
+            readers_left_out,
+            rejected: ErrorKind::all().map(|kind| (kind, register(kind.name()))).collect(),
+        }
     }
 
     pub(crate) fn count_rejection(&self, kind: ErrorKind) {

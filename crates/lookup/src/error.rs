@@ -1,14 +1,15 @@
 //! These errors say why a lookup was rejected.
 //!
-//! The message says what is wrong. The advice comes from the table in `wire`, by the kind of the error. A message has advice only if it can
-//! be more precise than the table, and it names no command: the command line adds that by the reason.
+//! The message says what is wrong. The advice comes from the table in `wire`, by the kind of the error. A message has
+//! advice only if it can be more precise than the table, and it names no command: the command line adds that by the
+//! reason.
 //!
 //! Errors must not reveal what a caller may not know:
 //! - A caller without proof learns only that.
-//! - A consumer learns about the names of its own bindings. For a binding to one secret, "scope not allowed" and "deleted" are different
-//!   errors. The operator who made the binding could see that secret.
-//! - For a binding to a store, the caller chooses the name of the secret. A secret that it may not read therefore gives the same answer as
-//!   one that does not exist.
+//! - A consumer learns about the names of its own bindings. For a binding to one secret, "scope not allowed" and
+//!   "deleted" are different errors. The operator who made the binding could see that secret.
+//! - For a binding to a store, the caller chooses the name of the secret. A secret that it may not read therefore gives
+//!   the same answer as one that does not exist.
 //! - No message has the name of a secret or store that the caller did not send.
 
 use std::time::Duration;
@@ -26,13 +27,15 @@ use crate::Age;
 
 /// While an edge is catching up, callers should try again after this time. A few batches take about as long.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-const MAY_BE_NEW: &str = "If it was just created, it may not have replicated to this node yet: retry, or set `min_position` to the position returned when it was created";
+const MAY_BE_NEW: &str = "If it was just created, it may not have replicated to this node yet: retry, or set `min_position` to the \
+     position returned when it was created";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LookupError {
     /// Nothing proves who is calling.
     #[error(
-        "the request has no credentials: send the header `authorization: Bearer cbc_...`, use a client certificate, or connect to the UNIX socket as a user with a [[peer]] rule in this node's configuration"
+        "the request has no credentials: send the header `authorization: Bearer cbc_...`, use a client \
+         certificate, or connect to the UNIX socket as a user with a [[peer]] rule in this node's configuration"
     )]
     Unauthenticated,
     /// The text that was sent as a token is not a token.
@@ -42,14 +45,16 @@ pub enum LookupError {
         reason: String,
     },
     /// The configuration does not let this uid act as the requested consumer.
-    #[error("uid {uid} may not act as {}: add a [[peer]] rule with `cinnabar app allow APP --user USER`, or send the consumer's token", wanted.as_deref().map_or("any consumer".to_owned(), describe_target))]
+    #[error("uid {uid} may not act as {}: add a [[peer]] rule with `cinnabar app allow APP --user USER`, or send the \
+         consumer's token", wanted.as_deref().map_or("any consumer".to_owned(), describe_target))]
     PeerNotMapped { uid: u32, wanted: Option<Box<ConsumerTarget>> },
     /// The uid may act as several consumers, and the request does not name one.
     #[error("uid {uid} may act as more than one consumer: specify the consumer and its account id in the request")]
     PeerAmbiguous { uid: u32 },
     /// The credential belongs to another consumer than the request names.
     #[error(
-        "the credential belongs to {proven}, but the request is for {}: correct or omit the consumer and account in the request, or use that consumer's credential",
+        "the credential belongs to {proven}, but the request is for {}: correct or omit the consumer and account \
+         in the request, or use that consumer's credential",
         describe_target(wanted)
     )]
     OtherConsumer { proven: ConsumerRef, wanted: Box<ConsumerTarget> },
@@ -68,7 +73,10 @@ pub enum LookupError {
     /// The credential names a consumer that this copy does not have.
     #[error("{consumer} does not exist in account {} (at position {position}). {MAY_BE_NEW}", consumer.account)]
     NoConsumer { consumer: ConsumerRef, position: Position },
-    #[error("{consumer} has no binding {binding} (at position {position}); a secret in a bound store is named STORE/{binding}")]
+    #[error(
+        "{consumer} has no binding {binding} (at position {position}); a secret in a bound store is named \
+         STORE/{binding}"
+    )]
     NotBound { consumer: ConsumerRef, binding: BindingName, position: Position },
     #[error("{consumer} has no binding to this path, or to the store that holds it")]
     PathNotBound { consumer: ConsumerRef },
@@ -79,7 +87,8 @@ pub enum LookupError {
     ScopeNotAllowed { consumer: ConsumerRef, binding: BindingName, scope: Scope },
     /// The bound secret or store was deleted. A new one with the same name is not bound.
     #[error(
-        "{consumer} cannot read {binding}: the bound secret or store was deleted. Undelete it, or bind {binding} again; recreating it with the same name does not restore the binding"
+        "{consumer} cannot read {binding}: the bound secret or store was deleted. Undelete it, or bind {binding} \
+         again; recreating it with the same name does not restore the binding"
     )]
     Deleted { consumer: ConsumerRef, binding: BindingName },
     /// The bound store has no secret of this name that the consumer may read.
@@ -99,11 +108,15 @@ pub enum LookupError {
         wanted: VersionChoice,
     },
     /// A failure was reported for a value that the caller has not got here as a candidate.
-    #[error("the failure was not recorded: this node has not served that version to this consumer as a candidate in an active rollout")]
+    #[error(
+        "the failure was not recorded: this node has not served that version to this consumer as a candidate in \
+         an active rollout"
+    )]
     NoCandidateServed,
     /// The consumer may read more secrets than a list can have.
     #[error(
-        "{consumer} may read more than {max} secrets, the most that a list can return: request each secret by name, or bind individual secrets instead of whole stores"
+        "{consumer} may read more than {max} secrets, the most that a list can return: request each secret by \
+         name, or bind individual secrets instead of whole stores"
     )]
     TooManyNames { consumer: ConsumerRef, max: usize },
     /// This node has no state yet.
@@ -123,7 +136,8 @@ pub enum LookupError {
     BehindPosition { position: Position, wanted: Position },
     /// This node does not have the key that opens the value.
     #[error(
-        "this node does not have the key for this value yet (epoch {epoch} of key domain {domain}): retry once it has reached a control node, or use another node"
+        "this node does not have the key for this value yet (epoch {epoch} of key domain {domain}): retry once it \
+         has reached a control node, or use another node"
     )]
     KeyMissing {
         domain: KeyDomain,
@@ -137,14 +151,18 @@ pub enum LookupError {
     #[error("cannot decrypt the value because this node's replica or keys are corrupt: use another node")]
     Corrupt,
     /// The value is on this node's disk and cannot be read now.
-    #[error("this node cannot read the value from disk and is repairing its replica: retry shortly, or use another node")]
+    #[error(
+        "this node cannot read the value from disk and is repairing its replica: retry shortly, or use another node"
+    )]
     Unreadable,
     /// This node was revoked, and must not serve any more.
     #[error("this edge has been revoked; use another edge")]
     NodeRevoked,
     #[error("this control node's disk has stalled; use another node")]
     Suspended,
-    #[error("this value was withdrawn, and this edge cannot store its replacement: fix the edge's disk, or use another edge")]
+    #[error(
+        "this value was withdrawn, and this edge cannot store its replacement: fix the edge's disk, or use another edge"
+    )]
     Unstored,
     #[error("this node is a relay and does not serve lookups; use an edge")]
     OnlyRelay,
@@ -179,8 +197,12 @@ impl LookupError {
             Self::Revoked { .. } | Self::Expired { .. } | Self::NoConsumer { .. } => ErrorKind::Revoked,
             Self::NotBound { .. } | Self::PathNotBound { .. } => ErrorKind::NotBound,
             Self::ScopeNotAllowed { .. } => ErrorKind::ScopeNotAllowed,
-            Self::Deleted { .. } | Self::NoSuchSecret { .. } | Self::NoSuchVersion { .. } | Self::NoSuchPath => ErrorKind::Absent,
-            Self::NotSynced | Self::BehindPosition { .. } | Self::UnknownSigningKey { is_callers: true } => ErrorKind::NotSynced,
+            Self::Deleted { .. } | Self::NoSuchSecret { .. } | Self::NoSuchVersion { .. } | Self::NoSuchPath => {
+                ErrorKind::Absent
+            }
+            Self::NotSynced | Self::BehindPosition { .. } | Self::UnknownSigningKey { is_callers: true } => {
+                ErrorKind::NotSynced
+            }
             Self::UnknownSigningKey { is_callers: false } => ErrorKind::Unavailable,
             Self::NoCandidateServed => ErrorKind::Precondition,
             Self::TooStale { .. } => ErrorKind::TooStale,
@@ -208,18 +230,24 @@ impl LookupError {
                 let error = error.with_reason(reason::CONSUMER_NOT_ALLOWED);
                 wanted.account.iter().fold(error, |error, account| error.with_argument("account", account))
             }
-            Self::NoConsumer { consumer, .. } => error.with_reason(reason::CONSUMER_ABSENT).with_argument("consumer", consumer),
-            Self::Deleted { consumer, binding } => {
-                error.with_reason(reason::BINDING_TARGET_DELETED).with_argument("consumer", consumer).with_argument("binding", binding)
+            Self::NoConsumer { consumer, .. } => {
+                error.with_reason(reason::CONSUMER_ABSENT).with_argument("consumer", consumer)
             }
+            Self::Deleted { consumer, binding } => error
+                .with_reason(reason::BINDING_TARGET_DELETED)
+                .with_argument("consumer", consumer)
+                .with_argument("binding", binding),
             Self::NoSuchSecret { .. } => error.with_reason(reason::NOT_IN_BOUND_STORE),
-            Self::UnknownSigningKey { is_callers: true } => error.with_reason(reason::SIGNING_KEY_UNKNOWN).with_retry_after(RETRY_AFTER),
+            Self::UnknownSigningKey { is_callers: true } => {
+                error.with_reason(reason::SIGNING_KEY_UNKNOWN).with_retry_after(RETRY_AFTER)
+            }
             Self::KeyMissing { .. } => error.with_reason(reason::KEY_MISSING),
             _ => error,
         }
     }
 
-    /// Tells if no later change of the state can help: the caller is not identified, the request is wrong, or this node stops serving.
+    /// Tells if no later change of the state can help: the caller is not identified, the request is wrong, or this node
+    /// stops serving.
     pub const fn is_final(&self) -> bool {
         match self.kind() {
             ErrorKind::Unauthenticated | ErrorKind::Denied | ErrorKind::InvalidArgument | ErrorKind::Revoked => true,
@@ -254,6 +282,8 @@ fn describe_version(which: &VersionChoice) -> String {
     match which {
         VersionChoice::Current => "current value".to_owned(),
         VersionChoice::Previous => "previous value".to_owned(),
-        VersionChoice::Exact(version) => format!("version {version}: it never existed, is no longer retained, or is not live yet"),
+        VersionChoice::Exact(version) => {
+            format!("version {version}: it never existed, is no longer retained, or is not live yet")
+        }
     }
 }

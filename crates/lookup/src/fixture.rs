@@ -1,5 +1,10 @@
 //! A cluster with one account, built from records, for the tests of this crate and of `lookup_server`.
-#![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "this is for tests: it fails where it stands, and says so")]
+#![allow(
+    clippy::expect_used,
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "this is for tests: it fails where it stands, and says so"
+)]
 
 mod disk;
 
@@ -18,19 +23,19 @@ use seams::{
 use state::{
     ChainHead, Change, ChangeSet, Key, LargeValues, Propagated, ServedState, Signed, TypedKey,
     record::{
-        BindingRecord, BindingTarget, ConsumerRecord, ConsumerTokenRecord, DekRecord, DekState, SecretRecord, SettingsRecord, StoreRecord,
-        ValueRecord, VersionEntry, WrappedDek,
+        BindingRecord, BindingTarget, ConsumerRecord, ConsumerTokenRecord, DekRecord, DekState, SecretRecord,
+        SettingsRecord, StoreRecord, ValueRecord, VersionEntry, WrappedDek,
     },
 };
 use types::{
-    AccountId, BindingName, ClusterId, Comment, ConsumerRef, Generation, Hash, KekEpoch, KeyDomain, NodeId, Position, Revision, Scope,
-    SecretId, StoreId, TokenId, UnixMillis, ValueId, Version,
+    AccountId, BindingName, ClusterId, Comment, ConsumerRef, Generation, Hash, KekEpoch, KeyDomain, NodeId, Position,
+    Revision, Scope, SecretId, StoreId, TokenId, UnixMillis, ValueId, Version,
 };
 
 pub use self::disk::{Disk, DiskInner, on_disk};
 use crate::{
-    Authenticator, Caller, Checkpoint, ConsumerTarget, FreshnessTarget, Lookup, LookupError, LookupTarget, OpenedValue, ProvenPeer,
-    Serving, VersionChoice,
+    Authenticator, Caller, Checkpoint, ConsumerTarget, FreshnessTarget, Lookup, LookupError, LookupTarget, OpenedValue,
+    ProvenPeer, Serving, VersionChoice,
 };
 
 pub const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
@@ -111,7 +116,8 @@ impl Default for Fixture {
 }
 
 impl Fixture {
-    /// Creates a world where `worker/web` has bound `API_KEY` to a secret with the scope `workers` and the value "first".
+    /// Creates a world where `worker/web` has bound `API_KEY` to a secret with the scope `workers` and the value
+    /// "first".
     pub fn new() -> Self {
         let entropy = SimEntropy::new(7);
         let keys = Arc::new(KeyRing::new(CLUSTER));
@@ -140,7 +146,8 @@ impl Fixture {
 
     fn found(&mut self) {
         let wraps = vec![WrappedDek { domain: domain(), epoch: epoch(), bytes: self.dek.wrapped.as_bytes().to_vec() }];
-        let dek = DekRecord { account: ACCOUNT, id: self.dek.id, wraps, created: START, state: DekState::Active, era: 0 };
+        let dek =
+            DekRecord { account: ACCOUNT, id: self.dek.id, wraps, created: START, state: DekState::Active, era: 0 };
         self.put(TypedKey::Settings, SettingsRecord::defaults(CLUSTER).encode());
         self.put(TypedKey::Dek { account: ACCOUNT, dek: self.dek.id }, dek.encode());
         self.store(STORE, "default", ACCOUNT);
@@ -168,12 +175,15 @@ impl Fixture {
         loading.finish(ChainHead { position, hash: Hash::from_bytes([9; 32]), time: START, ..ChainHead::default() })
     }
 
-    /// Builds a state out of the one before, as an edge does with each change set. Returns none if no set holds all changes.
+    /// Builds a state out of the one before, as an edge does with each change set. Returns none if no set holds all
+    /// changes.
     fn grown(&self, position: Position) -> Option<Propagated> {
         // Large values have a backend that tests exchange.
         let (state, before) = self.shown.as_ref().filter(|_| self.backend.is_none())?;
-        let keys: BTreeSet<_> = before.keys().chain(self.records.keys()).filter(|key| before.get(*key) != self.records.get(*key)).collect();
-        let changes = keys.into_iter().map(|key| Change { key: key.clone(), value: self.records.get(key).cloned() }).collect();
+        let keys: BTreeSet<_> =
+            before.keys().chain(self.records.keys()).filter(|key| before.get(*key) != self.records.get(*key)).collect();
+        let changes =
+            keys.into_iter().map(|key| Change { key: key.clone(), value: self.records.get(key).cloned() }).collect();
         let mut state = state.clone();
         let set = ChangeSet::new(state.head().chain, position, START, state.chain_hash(), changes);
         state.accept(&set).ok().map(|()| state)
@@ -185,7 +195,12 @@ impl Fixture {
         let position = Position::new(self.generation, Revision::new(self.revision));
         let state = self.grown(position).unwrap_or_else(|| self.loaded(position));
         self.shown = Some((state.clone(), self.records.clone()));
-        let signed = Signed { statement: state.batch_statement(CLUSTER), signer: NodeId::new(1), signer_set: 1, signature: [0; 64] };
+        let signed = Signed {
+            statement: state.batch_statement(CLUSTER),
+            signer: NodeId::new(1),
+            signer_set: 1,
+            signature: [0; 64],
+        };
         Arc::new(ServedState { state, signed })
     }
 
@@ -202,7 +217,10 @@ impl Fixture {
 
     pub fn store(&mut self, store: StoreId, name: &str, account: AccountId) {
         let name: types::StoreName = name.parse().unwrap();
-        self.put(TypedKey::Store { store }, StoreRecord { account, name, created: START, modified: START, deleting: false }.encode());
+        self.put(
+            TypedKey::Store { store },
+            StoreRecord { account, name, created: START, modified: START, deleting: false }.encode(),
+        );
     }
 
     pub fn consumer(&mut self, text: &str) {
@@ -262,7 +280,15 @@ impl Fixture {
         });
         let domain = domain();
         let name = name.unwrap();
-        let context = ValueContext { account: ACCOUNT, store: STORE, secret: id, name: &name, value_id, dek: self.dek.id, domain: &domain };
+        let context = ValueContext {
+            account: ACCOUNT,
+            store: STORE,
+            secret: id,
+            name: &name,
+            value_id,
+            dek: self.dek.id,
+            domain: &domain,
+        };
         let wrap = DekWrap { epoch: epoch(), bytes: self.dek.wrapped.as_bytes() };
         let sealed = self.serving.keys().seal_value(&self.entropy, &context, wrap, value.as_bytes()).unwrap();
         let record = ValueRecord { secret: id, dek: self.dek.id, domain: domain.clone(), sealed };

@@ -21,7 +21,8 @@ pub struct OpenedValue {
     pub(crate) secret: SecretId,
 }
 
-/// Identifies one value of a secret. Unlike a version number, a tag is not used again after the cluster was restored from a backup.
+/// Identifies one value of a secret. Unlike a version number, a tag is not used again after the cluster was restored
+/// from a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tag(pub u64);
 

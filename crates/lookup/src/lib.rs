@@ -1,22 +1,25 @@
-//! The read path for secrets. A consumer queries its local node, which authorises every lookup and serves it from memory.
+//! The read path for secrets. A consumer queries its local node, which authorises every lookup and serves it from
+//! memory.
 //!
-//! [`Serving`] holds the current immutable cluster state and its age. [`Authenticator`] turns a connection's identity or a bearer token
-//! into a [`Caller`]. [`Lookup`] resolves the caller's request against the state. Start reading at `path.rs`.
+//! [`Serving`] holds the current immutable cluster state and its age. [`Authenticator`] turns a connection's identity
+//! or a bearer token into a [`Caller`]. [`Lookup`] resolves the caller's request against the state. Start reading at
+//! `path.rs`.
 //!
 //! **Invariants**
 //! 1. Each lookup, `fetch_many` and watch event reads a single state (P3).
-//! 2. A value is decrypted only after its binding, consumer and scope have been checked in that same state (P6). Earlier checks are reused
-//!    if none of the records that they depend on has changed.
+//! 2. A value is decrypted only after its binding, consumer and scope have been checked in that same state (P6).
+//!    Earlier checks are reused if none of the records that they depend on has changed.
 //! 3. Only a complete replica reports a secret as absent. A node with no state returns "not synced" (P5).
 //! 4. Plaintext is returned as [`seal::Plaintext`] and copied once, into the response. P2 documents this exception.
 //!
-//! **Concurrency**: writers never block readers for long; one atomic store replaces the state. Only watches, disk reads and waiting for a
-//! position are asynchronous.
+//! **Concurrency**: writers never block readers for long; one atomic store replaces the state. Only watches, disk reads
+//! and waiting for a position are asynchronous.
 //!
-//! **Failure**: every error is a [`LookupError`], whose kind determines what the caller should do. No error here stops the node.
+//! **Failure**: every error is a [`LookupError`], whose kind determines what the caller should do. No error here stops
+//! the node.
 //!
-//! The crate `feed` supplies new states, and `lookup_server` implements the protocols and listeners. Deployments and Worker versions are
-//! handled elsewhere.
+//! The crate `feed` supplies new states, and `lookup_server` implements the protocols and listeners. Deployments and
+//! Worker versions are handled elsewhere.
 
 mod access;
 mod age;
@@ -31,13 +34,15 @@ mod prepare;
 mod prepared;
 mod rollout_health;
 
+#[cfg(any(test, feature = "sim"))]
+pub mod fixture;
 mod serving;
 mod tree;
 mod watch;
-#[cfg(any(test, feature = "sim"))]
-pub mod fixture;
 
-pub use access::{Access, AccessEvent, AccessOutcome, Accesses, Origin, Reader, SecretReader, ServedValue, holders::Holders};
+pub use access::{
+    Access, AccessEvent, AccessOutcome, Accesses, Origin, Reader, SecretReader, ServedValue, holders::Holders,
+};
 pub use age::{Age, Checkpoint};
 pub use caller::{Authenticator, Caller, LocalUserRule, PeerPattern, ProvenPeer, is_same_consumer};
 pub use error::LookupError;

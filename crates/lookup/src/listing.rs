@@ -8,7 +8,8 @@ use state::{
     record::{BindingTarget, SecretRecord},
 };
 use types::{
-    AccountId, BindingName, ConsumerKind, ConsumerRef, Position, Scope, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, Version,
+    AccountId, BindingName, ConsumerKind, ConsumerRef, Position, Scope, ScopeSet, SecretId, SecretName, SecretScopes,
+    StoreId, Version,
 };
 use wire::{
     parse::{AccountTarget, ConsumerTarget, FreshnessTarget, LookupTarget, VersionChoice},
@@ -54,7 +55,9 @@ pub struct Listing {
 impl Listing {
     /// Returns about how many bytes the names take in a reply.
     pub fn bytes(&self) -> usize {
-        let name = |bound: &BoundName| bound.binding.as_str().len() + bound.secret.as_ref().map_or(0, |secret| secret.as_str().len());
+        let name = |bound: &BoundName| {
+            bound.binding.as_str().len() + bound.secret.as_ref().map_or(0, |secret| secret.as_str().len())
+        };
         self.bound.iter().map(|bound| name(bound) + size_of::<BoundName>()).sum()
     }
 }
@@ -73,7 +76,11 @@ impl Lookup {
     }
 
     /// Takes a client's report of the values that it has in use.
-    pub fn report_use(&self, caller: &Caller, report: &v1::ReportUseRequest) -> Result<v1::ReportUseReply, LookupError> {
+    pub fn report_use(
+        &self,
+        caller: &Caller,
+        report: &v1::ReportUseRequest,
+    ) -> Result<v1::ReportUseReply, LookupError> {
         let serving = self.serving();
         let view = self.serving().view();
         let view = view.as_deref().ok_or(LookupError::NotSynced)?;
@@ -94,8 +101,8 @@ impl Lookup {
         Ok(v1::ReportUseReply { has_candidate })
     }
 
-    /// Lists the consumers that `may` accepts and that have the given binding, or any binding. This reads all bindings of the accounts,
-    /// which is slow. Only users who may act as several consumers need it.
+    /// Lists the consumers that `may` accepts and that have the given binding, or any binding. This reads all bindings
+    /// of the accounts, which is slow. Only users who may act as several consumers need it.
     pub fn list_readers(
         &self,
         accounts: &BTreeSet<AccountId>,
@@ -113,8 +120,15 @@ impl Lookup {
         for account in accounts {
             for found in state::read_all_pages(|after| state.bindings_of_account(*account, after, PAGE_MAX, |_| true)) {
                 let (consumer, name, _) = found?;
-                let named = || ConsumerTarget { account: only_account.cloned(), kind: consumer.kind, name: consumer.name.clone() };
-                if binding.is_none_or(|binding| name == *binding) && may(&consumer) && is_same_consumer(&named(), &consumer, state)? {
+                let named = || ConsumerTarget {
+                    account: only_account.cloned(),
+                    kind: consumer.kind,
+                    name: consumer.name.clone(),
+                };
+                if binding.is_none_or(|binding| name == *binding)
+                    && may(&consumer)
+                    && is_same_consumer(&named(), &consumer, state)?
+                {
                     readers.insert(consumer);
                 }
             }
@@ -123,24 +137,35 @@ impl Lookup {
     }
 }
 
-/// Lists the secrets that a consumer may read, under the consumer's own names for them. A list that is too long is rejected and not cut,
-/// because a service would start without the other secrets.
-fn list_readable(view: &View, consumer: &ConsumerRef, mut visit: impl FnMut(SecretId, &SecretRecord)) -> Result<Listing, LookupError> {
+/// Lists the secrets that a consumer may read, under the consumer's own names for them. A list that is too long is
+/// rejected and not cut, because a service would start without the other secrets.
+fn list_readable(
+    view: &View,
+    consumer: &ConsumerRef,
+    mut visit: impl FnMut(SecretId, &SecretRecord),
+) -> Result<Listing, LookupError> {
     let mut found = Vec::new();
     let mut unreadable = Vec::new();
     let mut exclusions = Vec::new();
     let state = &view.state;
     let scope = Scope::of_kind(consumer.kind);
-    let mut add = |binding: &BindingName, secret: Option<SecretName>, id: SecretId, record: &SecretRecord| -> Result<bool, LookupError> {
+    let mut add = |binding: &BindingName,
+                   secret: Option<SecretName>,
+                   id: SecretId,
+                   record: &SecretRecord|
+     -> Result<bool, LookupError> {
         let current = find_staged(view, id, record)?.map_or(record.current, |(candidate, _)| candidate);
         let entry = record.version(current).ok_or(LookupError::Corrupt)?;
         if record.account != consumer.account || !state.scopes_of(record)?.admits(consumer.kind) {
             return Ok(false);
         }
         if view.unstored.is_some() {
-            let wanted = LookupTarget { binding: binding.clone(), secret: secret.clone(), which: VersionChoice::Current };
+            let wanted =
+                LookupTarget { binding: binding.clone(), secret: secret.clone(), which: VersionChoice::Current };
             // Other denials stay in the list, so that a service fails to start instead of starting without the secret.
-            if let Err(LookupError::NotBound { .. } | LookupError::NoSuchSecret { .. }) = check_not_revoked(view, consumer, &wanted, id) {
+            if let Err(LookupError::NotBound { .. } | LookupError::NoSuchSecret { .. }) =
+                check_not_revoked(view, consumer, &wanted, id)
+            {
                 return Ok(true);
             }
         }
@@ -180,8 +205,13 @@ fn list_readable(view: &View, consumer: &ConsumerRef, mut visit: impl FnMut(Secr
     Ok(Listing { bound: found, unreadable, exclusions, consumer: consumer.clone(), position: view.position() })
 }
 
-/// Counts the secrets of a store that their scopes keep from this kind of consumer. Returns none if there is nothing to report.
-pub fn count_excluded(state: &Propagated, store: StoreId, kind: ConsumerKind) -> Result<Option<v1::ScopeExclusion>, RecordError> {
+/// Counts the secrets of a store that their scopes keep from this kind of consumer. Returns none if there is nothing to
+/// report.
+pub fn count_excluded(
+    state: &Propagated,
+    store: StoreId,
+    kind: ConsumerKind,
+) -> Result<Option<v1::ScopeExclusion>, RecordError> {
     let Some(record) = state.store(store)? else { return Ok(None) };
     let inherited = state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS);
     let mut total = 0;

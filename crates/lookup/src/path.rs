@@ -1,10 +1,10 @@
-//! This is the lookup path. [`Lookup::decide`] decides a lookup: it repeats what was prepared before (`prepared.rs`), or
-//! [prepares](prepare) it. [`Lookup::open`] opens the value.
+//! This is the lookup path. [`Lookup::decide`] decides a lookup: it repeats what was prepared before (`prepared.rs`),
+//! or [prepares](prepare) it. [`Lookup::open`] opens the value.
 //!
-//! **Concurrency**: everything is in memory except large values, which an edge keeps in its table on disk. Reading one takes microseconds
-//! if the table has the page in memory. Otherwise it takes as long as the disk, or as the table's copying of itself. Async callers use
-//! [`Lookup::fetch`] and [`Lookup::fetch_many`], which read large values on a thread that may block. [`Lookup::get`] reads them on the
-//! calling thread.
+//! **Concurrency**: everything is in memory except large values, which an edge keeps in its table on disk. Reading one
+//! takes microseconds if the table has the page in memory. Otherwise it takes as long as the disk, or as the table's
+//! copying of itself. Async callers use [`Lookup::fetch`] and [`Lookup::fetch_many`], which read large values on a
+//! thread that may block. [`Lookup::get`] reads them on the calling thread.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,15 +22,15 @@ use crate::{
     access::table::Row,
     counters::Counters,
     prepare::{
-        Chosen, Disk, Query, check_domain, check_freshness, check_permission, choose_version, convert_seal_error, identify_caller, prepare,
-        require_view,
+        Chosen, Disk, Query, check_domain, check_freshness, check_permission, choose_version, convert_seal_error,
+        identify_caller, prepare, require_view,
     },
     prepared::{Prepared, RawTarget},
     serving::View,
 };
 
-/// The number of large values that may be read at the same time. Others wait. Each of them is in memory twice, sealed and open. A batch
-/// takes one permit for each of its values, or all permits if it has more values than that.
+/// The number of large values that may be read at the same time. Others wait. Each of them is in memory twice, sealed
+/// and open. A batch takes one permit for each of its values, or all permits if it has more values than that.
 const DISK_READS_MAX: usize = 64;
 
 /// The stages of a lookup, in order.
@@ -76,9 +76,14 @@ impl Lookup {
         *waiting = tokio::task::spawn_blocking(work).await.unwrap_or_default();
     }
 
-    /// Looks up one value in the current state. It never waits for `min_position`, but rejects an older state. It may wait for the disk if
-    /// the value is large.
-    pub fn get(&self, caller: &Caller, wanted: &LookupTarget, freshness: FreshnessTarget) -> Result<OpenedValue, LookupError> {
+    /// Looks up one value in the current state. It never waits for `min_position`, but rejects an older state. It may
+    /// wait for the disk if the value is large.
+    pub fn get(
+        &self,
+        caller: &Caller,
+        wanted: &LookupTarget,
+        freshness: FreshnessTarget,
+    ) -> Result<OpenedValue, LookupError> {
         self.open(&self.allow_blocking(self.serving.view().as_deref(), &Query { caller, wanted, freshness }, |_| ())?)
     }
 
@@ -102,12 +107,17 @@ impl Lookup {
         let wanted = query.wanted.clone();
         let freshness = query.freshness;
         let allow = move |lookup: &Self| {
-            lookup.allow_blocking(lookup.serving.view().as_deref(), &Query { caller: &caller, wanted: &wanted, freshness }, |_| ())
+            lookup.allow_blocking(
+                lookup.serving.view().as_deref(),
+                &Query { caller: &caller, wanted: &wanted, freshness },
+                |_| (),
+            )
         };
         self.run_blocking(1, allow).await?
     }
 
-    /// Decides a lookup that has nothing to wait for. Returns none, and counts nothing, if it needs a later position or the disk.
+    /// Decides a lookup that has nothing to wait for. Returns none, and counts nothing, if it needs a later position or
+    /// the disk.
     #[inline]
     pub fn allow_at_once(&self, query: &Query<'_>) -> Option<Result<Allowed, LookupError>> {
         if query.freshness.min_position.is_some_and(|position| !self.serving.can_answer_at(position)) {
@@ -118,7 +128,9 @@ impl Lookup {
 
     /// Returns none, and counts nothing, if the value is on the disk.
     fn allow_in_memory(&self, view: Option<&View>, query: &Query<'_>) -> Option<Result<Allowed, LookupError>> {
-        self.decide(view, query, Disk::MayNot, |_| ()).map_err(|error| self.deny(query.caller, Some(query.wanted), error)).transpose()
+        self.decide(view, query, Disk::MayNot, |_| ())
+            .map_err(|error| self.deny(query.caller, Some(query.wanted), error))
+            .transpose()
     }
 
     /// Reads a large value on the calling thread.
@@ -135,8 +147,8 @@ impl Lookup {
             .map_err(|error| self.deny(query.caller, Some(query.wanted), error))
     }
 
-    /// Decides one lookup in one state. Returns none if the value is on the disk and `disk` forbids to wait for it. Outside the bench,
-    /// `end_stage` does nothing.
+    /// Decides one lookup in one state. Returns none if the value is on the disk and `disk` forbids to wait for it.
+    /// Outside the bench, `end_stage` does nothing.
     fn decide(
         &self,
         view: Option<&View>,
@@ -161,8 +173,8 @@ impl Lookup {
         Ok(Some(Allowed { prepared, position: view.position(), age }))
     }
 
-    /// Decides a lookup that was prepared before. Returns none for every other one, and for one that must be rejected: [`Lookup::allow`]
-    /// says why.
+    /// Decides a lookup that was prepared before. Returns none for every other one, and for one that must be rejected:
+    /// [`Lookup::allow`] says why.
     pub fn allow_again(&self, caller: &Caller, target: RawTarget<'_>) -> Option<Allowed> {
         let serving = &*self.serving;
         let view = self.serving.view();
@@ -200,9 +212,14 @@ impl Lookup {
         } else {
             let caller = caller.clone();
             let get = move |lookup: &Self, wanted: &LookupTarget| {
-                lookup.open(&lookup.allow_blocking(view.as_deref(), &Query { caller: &caller, wanted, freshness }, |_| ())?)
+                lookup.open(&lookup.allow_blocking(
+                    view.as_deref(),
+                    &Query { caller: &caller, wanted, freshness },
+                    |_| (),
+                )?)
             };
-            self.run_blocking(count, move |lookup| on_disk.iter().map(|wanted| get(lookup, wanted)).collect::<Vec<_>>()).await
+            self.run_blocking(count, move |lookup| on_disk.iter().map(|wanted| get(lookup, wanted)).collect::<Vec<_>>())
+                .await
         };
         let mut read = read.unwrap_or_else(|error| (0..count).map(|_| Err(error.clone())).collect()).into_iter();
         outcomes.into_iter().filter_map(|outcome| outcome.or_else(|| read.next())).collect()
@@ -235,8 +252,9 @@ impl Lookup {
 
     /// Counts a lookup whose value was opened, and notes who reads it.
     fn count_opened<T>(&self, prepared: &Prepared, value: Result<T, SealError>) -> Result<T, LookupError> {
-        let value =
-            value.map_err(|error| self.deny(&prepared.caller, Some(&prepared.wanted), convert_seal_error(prepared.read.secret, error)))?;
+        let value = value.map_err(|error| {
+            self.deny(&prepared.caller, Some(&prepared.wanted), convert_seal_error(prepared.read.secret, error))
+        })?;
         self.counters.found.increment(1);
         self.serving.table.count_read(prepared.read.row.as_deref());
         Ok(value)
@@ -247,7 +265,11 @@ impl Lookup {
         let error = error.into();
         let view = self.serving.view();
         self.counters.count_rejection(error.kind());
-        self.serving.table.count_denial(caller.describe(&self.serving, view.as_ref().map(|view| &view.state)), error.kind(), wanted);
+        self.serving.table.count_denial(
+            caller.describe(&self.serving, view.as_ref().map(|view| &view.state)),
+            error.kind(),
+            wanted,
+        );
         error
     }
 
@@ -267,15 +289,15 @@ impl Lookup {
     /// Returns the consumer that `caller` stands for now.
     ///
     /// # Errors
-    /// Returns [`LookupError`] if the caller stands for nobody. If that may be because this node has not reached the position that
-    /// `freshness` demands, the error is [`LookupError::NotSynced`].
+    /// Returns [`LookupError`] if the caller stands for nobody. If that may be because this node has not reached the
+    /// position that `freshness` demands, the error is [`LookupError::NotSynced`].
     pub fn identify_reader(&self, caller: &Caller, freshness: FreshnessTarget) -> Result<ConsumerRef, LookupError> {
         let view = self.serving.view();
         identify_caller(&self.serving, view.as_deref().ok_or(LookupError::NotSynced)?, caller, freshness)
     }
 
-    /// Like [`Lookup::identify_reader`], for a response that others rely on. So it also fails if this node may not serve lookups now, because
-    /// it was revoked or its copy is too old.
+    /// Like [`Lookup::identify_reader`], for a response that others rely on. So it also fails if this node may not
+    /// serve lookups now, because it was revoked or its copy is too old.
     pub fn vouch_for(&self, caller: &Caller) -> Result<ConsumerRef, LookupError> {
         if self.serving.is_revoked() {
             return Err(LookupError::NodeRevoked);
@@ -289,8 +311,8 @@ impl Lookup {
         view.identify(&self.serving, caller)
     }
 
-    /// Waits until the node can answer a lookup with the `min_position` of `freshness`, for at most `patience`. It returns no result,
-    /// because the lookup that follows finds out.
+    /// Waits until the node can answer a lookup with the `min_position` of `freshness`, for at most `patience`. It
+    /// returns no result, because the lookup that follows finds out.
     pub async fn wait_for_position(&self, freshness: FreshnessTarget, patience: Duration) {
         if let Some(position) = freshness.min_position {
             self.serving.wait_until_answering(position, patience).await;
@@ -306,7 +328,8 @@ impl Lookup {
         end_stage: &mut dyn FnMut(Stage),
     ) -> Result<OpenedValue, LookupError> {
         let view = self.serving.view();
-        let found = self.open(&self.allow_blocking(view.as_deref(), &Query { caller, wanted, freshness }, &mut *end_stage)?);
+        let found =
+            self.open(&self.allow_blocking(view.as_deref(), &Query { caller, wanted, freshness }, &mut *end_stage)?);
         end_stage(Stage::Open);
         found
     }
@@ -314,7 +337,8 @@ impl Lookup {
     /// Says which value [`Lookup::get`] would open now, without opening it.
     ///
     /// # Errors
-    /// Returns the errors of [`Lookup::get`], except those that only opening the value, or reading it from the disk, can show.
+    /// Returns the errors of [`Lookup::get`], except those that only opening the value, or reading it from the disk,
+    /// can show.
     pub fn peek(&self, query: &Query<'_>) -> Result<(SecretId, Version, Generation, Tag), LookupError> {
         let view = self.serving.view();
         let permitted = check_permission(&self.serving, require_view(&self.serving, view.as_deref(), query)?, query)?;
@@ -331,7 +355,12 @@ impl Lookup {
     ///
     /// # Errors
     /// Returns the errors of a lookup, or [`LookupError::NoCandidateServed`].
-    pub fn report_result(&self, caller: &Caller, wanted: &LookupTarget, result: CandidateResult<'_>) -> Result<(), LookupError> {
+    pub fn report_result(
+        &self,
+        caller: &Caller,
+        wanted: &LookupTarget,
+        result: CandidateResult<'_>,
+    ) -> Result<(), LookupError> {
         let view = self.serving.view();
         let query = Query { caller, wanted, freshness: FreshnessTarget::default() };
         let permitted = check_permission(&self.serving, require_view(&self.serving, view.as_deref(), &query)?, &query)?;
@@ -348,17 +377,22 @@ impl Lookup {
             _ => result,
         };
         let now = self.serving.clock().monotonic();
-        self.serving.health.note_result(rollout, permitted.id, &permitted.reader, result, now).ok_or(LookupError::NoCandidateServed)
+        self.serving
+            .health
+            .note_result(rollout, permitted.id, &permitted.reader, result, now)
+            .ok_or(LookupError::NoCandidateServed)
     }
 
-    /// Runs `work` on a thread that may block, with permits for `values` reads. If the caller gives up, the work still runs to its end.
+    /// Runs `work` on a thread that may block, with permits for `values` reads. If the caller gives up, the work still
+    /// runs to its end.
     pub(crate) async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         values: usize,
         work: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, LookupError> {
         let permits = u32::try_from(values.min(DISK_READS_MAX)).unwrap_or(1);
-        let permit = Arc::clone(&self.disk_reads).acquire_many_owned(permits).await.map_err(|_| LookupError::Stopping)?;
+        let permit =
+            Arc::clone(&self.disk_reads).acquire_many_owned(permits).await.map_err(|_| LookupError::Stopping)?;
         let lookup = Arc::clone(self);
         let reading = tokio::task::spawn_blocking(move || {
             let outcome = work(&lookup);

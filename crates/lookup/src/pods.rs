@@ -1,12 +1,13 @@
-//! A pod proves who it is with the token of its service account. The node checks it against its own copy of the issuers' keys and rules, so
-//! this works without the control plane.
+//! A pod proves who it is with the token of its service account. The node checks it against its own copy of the
+//! issuers' keys and rules, so this works without the control plane.
 //!
 //! A signature costs many lookups, so the node remembers each token that it has accepted.
 //!
 //! **Invariants**
-//! 1. A remembered token counts until it expires, and only while the state has the same [`IssuersEdition`]. A prepared lookup has read that
-//!    record too, so it ends with any change of an issuer or a rule.
-//! 2. Only tokens that match a rule are remembered. Strangers cannot push one out, even with valid tokens of a public issuer.
+//! 1. A remembered token counts until it expires, and only while the state has the same [`IssuersEdition`]. A prepared
+//!    lookup has read that record too, so it ends with any change of an issuer or a rule.
+//! 2. Only tokens that match a rule are remembered. Strangers cannot push one out, even with valid tokens of a public
+//!    issuer.
 //!
 //! **Concurrency**: a repeated lookup does not come here. The lock is never held during the check of a signature.
 
@@ -34,8 +35,8 @@ const TAIL_BYTES: usize = 64;
 /// The key is random, so that a caller can learn nothing from the time that a comparison takes.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
-/// The text of a token, which nobody has checked. SHA-256 over its kilobyte would take longer than the lookup, so tokens are found by a hash of
-/// their signature, and then compared in full. The allocator wipes the text.
+/// The text of a token, which nobody has checked. SHA-256 over its kilobyte would take longer than the lookup, so
+/// tokens are found by a hash of their signature, and then compared in full. The allocator wipes the text.
 #[derive(Clone, Eq)]
 pub(crate) struct PodToken {
     hash: u64,
@@ -82,7 +83,12 @@ pub(crate) struct PodTokens {
 }
 
 impl PodTokens {
-    pub(crate) fn accept(&self, token: &PodToken, state: &Propagated, now: UnixMillis) -> Result<Arc<AcceptedToken>, LookupError> {
+    pub(crate) fn accept(
+        &self,
+        token: &PodToken,
+        state: &Propagated,
+        now: UnixMillis,
+    ) -> Result<Arc<AcceptedToken>, LookupError> {
         let edition = state.issuers_edition()?;
         if let Some(known) = self.find(token).filter(|known| known.edition == edition && now < known.expires) {
             return Ok(known);
@@ -90,7 +96,15 @@ impl PodTokens {
         let (valid, rules, consumers) = check_token(token, self, state, now)?;
         let subject = format!("{}:{}", valid.issuer, valid.describe_holder()).into();
         let pod = valid.describe_pod().map(Into::into);
-        let accepted = Arc::new(AcceptedToken { token: token.clone(), edition, expires: valid.expires, consumers, rules, subject, pod });
+        let accepted = Arc::new(AcceptedToken {
+            token: token.clone(),
+            edition,
+            expires: valid.expires,
+            consumers,
+            rules,
+            subject,
+            pod,
+        });
 
         let mut all = self.accepted.write();
         if all.len() >= TOKENS_MAX {
@@ -111,7 +125,8 @@ impl PodTokens {
     }
 
     pub(crate) fn forget_expired(&self, now: UnixMillis) {
-        let expired: Vec<u64> = self.accepted.read().iter().filter(|(_, known)| known.expires <= now).map(|(hash, _)| *hash).collect();
+        let expired: Vec<u64> =
+            self.accepted.read().iter().filter(|(_, known)| known.expires <= now).map(|(hash, _)| *hash).collect();
         for hash in expired {
             self.accepted.write().remove(&hash);
         }
@@ -126,14 +141,19 @@ fn check_token(
 ) -> Result<(ValidToken, Vec<RuleName>, Vec<ConsumerRef>), LookupError> {
     let revoked = |what: String| LookupError::Revoked { what, position: state.position() };
     let reject = |error: TokenError| match error {
-        // If the token has expired, or its key was known before, only a new token helps. `revoked` makes its holder reread the file.
-        TokenError::UnknownKey { issuers, claimed_expiry } if claimed_expiry > Some(now) && seen.find(token).is_none() => {
+        // If the token has expired, or its key was known before, only a new token helps. `revoked` makes its holder
+        // reread the file.
+        TokenError::UnknownKey { issuers, claimed_expiry }
+            if claimed_expiry > Some(now) && seen.find(token).is_none() =>
+        {
             seen.outdated_issuers.lock().extend(issuers);
             LookupError::UnknownSigningKey { is_callers: true }
         }
         TokenError::Expired => LookupError::Expired { what: "this token" },
         // A later state may change these, or the pod's next token.
-        TokenError::UnknownIssuer { .. } | TokenError::UnknownKey { .. } | TokenError::NotYetValid => revoked(error.to_string()),
+        TokenError::UnknownIssuer { .. } | TokenError::UnknownKey { .. } | TokenError::NotYetValid => {
+            revoked(error.to_string())
+        }
         _ => LookupError::NotAToken { reason: format!("invalid: {error}") },
     };
     let signed = SignedToken::verify(&token.text, &state.issuers()?).map_err(reject)?;
@@ -147,9 +167,15 @@ fn check_token(
     let (names, consumers): (Vec<_>, Vec<_>) = consumers.unzip();
     if consumers.is_empty() {
         // A job never sees its own token, so show what a rule must match.
-        let claims: Vec<_> =
-            token.matchable_claims().iter().map(|(name, value)| format!("{}={value}", state::record::name_claim(name))).collect();
-        return Err(revoked(format!("no issuer rule maps this token to a consumer; its claims include {}", claims.join(" "))));
+        let claims: Vec<_> = token
+            .matchable_claims()
+            .iter()
+            .map(|(name, value)| format!("{}={value}", state::record::name_claim(name)))
+            .collect();
+        return Err(revoked(format!(
+            "no issuer rule maps this token to a consumer; its claims include {}",
+            claims.join(" ")
+        )));
     }
     Ok((token, names, consumers))
 }

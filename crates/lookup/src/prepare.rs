@@ -1,5 +1,5 @@
-//! Decides a lookup for the first time. [`prepare`] has the steps: [`check_permission`], [`choose_version`], [`read_sealed`],
-//! [`check_domain`] and [`unlock_key`].
+//! Decides a lookup for the first time. [`prepare`] has the steps: [`check_permission`], [`choose_version`],
+//! [`read_sealed`], [`check_domain`] and [`unlock_key`].
 //!
 //! **Invariants**
 //! 1. All steps read the same immutable state of the cluster.
@@ -37,7 +37,11 @@ pub(crate) enum Disk {
 }
 
 /// Returns the state that this node serves.
-pub(crate) fn require_view<'a>(serving: &Serving, view: Option<&'a View>, query: &Query<'_>) -> Result<&'a View, LookupError> {
+pub(crate) fn require_view<'a>(
+    serving: &Serving,
+    view: Option<&'a View>,
+    query: &Query<'_>,
+) -> Result<&'a View, LookupError> {
     if serving.is_revoked() && !mutation::is_on(Mutation::RevocationIgnored) {
         return Err(LookupError::NodeRevoked);
     }
@@ -49,7 +53,12 @@ pub(crate) fn require_view<'a>(serving: &Serving, view: Option<&'a View>, query:
 
 /// Makes all decisions of a lookup, and gets its value ready to be opened.
 /// Returns none if the value is on the disk and `disk` forbids to wait for it.
-pub(crate) fn prepare(serving: &Serving, view: &View, query: &Query<'_>, disk: Disk) -> Result<Option<Prepared>, LookupError> {
+pub(crate) fn prepare(
+    serving: &Serving,
+    view: &View,
+    query: &Query<'_>,
+    disk: Disk,
+) -> Result<Option<Prepared>, LookupError> {
     let Query { caller, wanted, .. } = *query;
     let removals = serving.keys().removals();
     let (decided, basis) = view.state.with_basis(|| {
@@ -69,7 +78,8 @@ pub(crate) fn prepare(serving: &Serving, view: &View, query: &Query<'_>, disk: D
     if let Some(rollout) = rollout {
         serving.health.note_served(rollout, id, &who, serving.clock().monotonic());
     }
-    let served = ServedValue { store, secret: id, name: secret.name, version, tag: value_id.tag(), which: wanted.which };
+    let served =
+        ServedValue { store, secret: id, name: secret.name, version, tag: value_id.tag(), which: wanted.which };
     let read = ReadBy { secret: id, reader, row: serving.table.open_row(who, served) };
     Ok(Some(Prepared {
         caller: caller.copy_to_keep(serving),
@@ -97,7 +107,11 @@ pub(crate) struct Permitted<'a> {
 }
 
 /// Decides if the caller may read the secret.
-pub(crate) fn check_permission<'a>(serving: &Serving, view: &'a View, query: &Query<'_>) -> Result<Permitted<'a>, LookupError> {
+pub(crate) fn check_permission<'a>(
+    serving: &Serving,
+    view: &'a View,
+    query: &Query<'_>,
+) -> Result<Permitted<'a>, LookupError> {
     let Query { caller, wanted, freshness } = *query;
     let state = &view.state;
     let consumer = identify_caller(serving, view, caller, freshness)?;
@@ -111,7 +125,12 @@ pub(crate) fn check_permission<'a>(serving: &Serving, view: &'a View, query: &Qu
 }
 
 /// Checks that the state which the edge could not store, if there is one, still grants the same secret (P7).
-pub(crate) fn check_not_revoked(view: &View, consumer: &ConsumerRef, wanted: &LookupTarget, id: SecretId) -> Result<(), LookupError> {
+pub(crate) fn check_not_revoked(
+    view: &View,
+    consumer: &ConsumerRef,
+    wanted: &LookupTarget,
+    id: SecretId,
+) -> Result<(), LookupError> {
     let Some(newer) = &view.unstored else { return Ok(()) };
     let target = find_binding(newer, consumer, &wanted.binding)?;
     let (store, granted, secret) = resolve_secret(newer, consumer, wanted, target)?;
@@ -123,7 +142,8 @@ pub(crate) fn check_not_revoked(view: &View, consumer: &ConsumerRef, wanted: &Lo
     }
 
     // Revoking, rotating and granting again must not bring the old value back.
-    let read_created = |state: &Propagated| state.binding(consumer, &wanted.binding).map(|record| record.map(|record| record.created));
+    let read_created =
+        |state: &Propagated| state.binding(consumer, &wanted.binding).map(|record| record.map(|record| record.created));
     let is_rotated = view.state.secret(store, id)?.is_none_or(|served| served.current != secret.current);
     if is_rotated && read_created(newer)? != read_created(&view.state)? {
         return Err(LookupError::Unstored);
@@ -131,7 +151,8 @@ pub(crate) fn check_not_revoked(view: &View, consumer: &ConsumerRef, wanted: &Lo
     Ok(())
 }
 
-/// Checks that the state which the edge could not store has not destroyed this version, or moved it to a foreign key domain.
+/// Checks that the state which the edge could not store has not destroyed this version, or moved it to a foreign key
+/// domain.
 fn check_version_remains(permitted: &Permitted<'_>, version: Version, disk: Disk) -> Result<(), LookupError> {
     let Some(newer) = &permitted.view.unstored else { return Ok(()) };
     let secret = newer.secret(permitted.store, permitted.id)?;
@@ -143,7 +164,9 @@ fn check_version_remains(permitted: &Permitted<'_>, version: Version, disk: Disk
         Disk::MayNot => newer.value_inline(permitted.id, value_id)?,
     };
     match record {
-        Some(ValueRecord { domain, .. }) if newer.foreign_domains(edge)?.contains(&domain) => Err(LookupError::ForeignDomain { domain }),
+        Some(ValueRecord { domain, .. }) if newer.foreign_domains(edge)?.contains(&domain) => {
+            Err(LookupError::ForeignDomain { domain })
+        }
         _ => Ok(()),
     }
 }
@@ -158,8 +181,8 @@ fn not_synced(caller: &Caller, wanted: &LookupTarget) -> LookupError {
     }
 }
 
-/// Finds the consumer that the caller stands for in this state. The caller may be unknown only because the state is older than the
-/// requested position. In that case the error is "not synced" and not "revoked".
+/// Finds the consumer that the caller stands for in this state. The caller may be unknown only because the state is
+/// older than the requested position. In that case the error is "not synced" and not "revoked".
 pub(crate) fn identify_caller(
     serving: &Serving,
     view: &View,
@@ -181,12 +204,15 @@ pub(crate) fn check_freshness(serving: &Serving, view: &View, freshness: Freshne
 
     let age = serving.age();
     let position = view.position();
-    if let Some(wanted) = freshness.min_position.filter(|wanted| *wanted > position && !mutation::is_on(Mutation::MinPositionIgnored)) {
+    if let Some(wanted) =
+        freshness.min_position.filter(|wanted| *wanted > position && !mutation::is_on(Mutation::MinPositionIgnored))
+    {
         return Err(LookupError::BehindPosition { position, wanted });
     }
-    // The cluster's limit rejects a state only if that is certainly too old. A caller's limit accepts a state only if that is certainly new
-    // enough.
-    let too_old = view.edge_offline_max.filter(|bound| !age.may_be_within(*bound)).map(|bound| ("edge_offline_max", bound));
+    // The cluster's limit rejects a state only if that is certainly too old. A caller's limit accepts a state only if
+    // that is certainly new enough.
+    let too_old =
+        view.edge_offline_max.filter(|bound| !age.may_be_within(*bound)).map(|bound| ("edge_offline_max", bound));
     let unproven = freshness.max_age.filter(|bound| !age.within(*bound)).map(|bound| ("max_age", bound));
     for (name, bound) in too_old.into_iter().chain(unproven) {
         if !mutation::is_on(Mutation::AgeUnbounded) {
@@ -197,9 +223,14 @@ pub(crate) fn check_freshness(serving: &Serving, view: &View, freshness: Freshne
 }
 
 /// Finds the target of the consumer's binding.
-fn find_binding(state: &Propagated, consumer: &ConsumerRef, binding: &BindingName) -> Result<BindingTarget, LookupError> {
+fn find_binding(
+    state: &Propagated,
+    consumer: &ConsumerRef,
+    binding: &BindingName,
+) -> Result<BindingTarget, LookupError> {
     let record = state.binding(consumer, binding)?;
-    let not_bound = || LookupError::NotBound { consumer: consumer.clone(), binding: binding.clone(), position: state.position() };
+    let not_bound =
+        || LookupError::NotBound { consumer: consumer.clone(), binding: binding.clone(), position: state.position() };
     Ok(record.ok_or_else(not_bound)?.target)
 }
 
@@ -215,7 +246,8 @@ fn resolve_secret(
     let store = target.store();
     match (target, &wanted.secret) {
         (BindingTarget::Secret { secret: id, .. }, None) => {
-            let secret = state.secret(store, id)?.filter(|secret| secret.account == consumer.account).ok_or_else(deleted)?;
+            let secret =
+                state.secret(store, id)?.filter(|secret| secret.account == consumer.account).ok_or_else(deleted)?;
             Ok((store, id, secret))
         }
         (BindingTarget::Store { .. }, Some(name)) => {
@@ -231,7 +263,8 @@ fn resolve_secret(
             Err(FieldError::new("wanted.secret", reason).into())
         }
         (BindingTarget::Store { .. }, None) => {
-            let reason = format!("is missing: {} is bound to a store, so specify a secret in that store", wanted.binding);
+            let reason =
+                format!("is missing: {} is bound to a store, so specify a secret in that store", wanted.binding);
             Err(FieldError::new("wanted.secret", reason).into())
         }
     }
@@ -239,7 +272,12 @@ fn resolve_secret(
 
 /// Checks that the secret has the scope of the consumer's kind. This is
 /// the second of the two permission checks, on the node's own copy (P6).
-fn check_scope(state: &Propagated, consumer: &ConsumerRef, wanted: &LookupTarget, secret: &SecretRecord) -> Result<(), LookupError> {
+fn check_scope(
+    state: &Propagated,
+    consumer: &ConsumerRef,
+    wanted: &LookupTarget,
+    secret: &SecretRecord,
+) -> Result<(), LookupError> {
     if state.scopes_of(secret)?.admits(consumer.kind) {
         return Ok(());
     }
@@ -252,7 +290,11 @@ fn check_scope(state: &Propagated, consumer: &ConsumerRef, wanted: &LookupTarget
 }
 
 fn no_such_secret(consumer: &ConsumerRef, wanted: &LookupTarget, name: &SecretName) -> LookupError {
-    LookupError::NoSuchSecret { binding: wanted.binding.clone(), secret: name.clone(), scope: Scope::of_kind(consumer.kind) }
+    LookupError::NoSuchSecret {
+        binding: wanted.binding.clone(),
+        secret: name.clone(),
+        scope: Scope::of_kind(consumer.kind),
+    }
 }
 
 /// The version that a lookup gets.
@@ -263,8 +305,13 @@ pub(crate) struct Chosen {
     pub(crate) rollout: Option<Position>,
 }
 
-/// Returns the secret's candidate and the id of its rollout, if that has reached this edge (P9). Without a candidate, nothing is read.
-pub(crate) fn find_staged(view: &View, id: SecretId, secret: &SecretRecord) -> Result<Option<(Version, Position)>, LookupError> {
+/// Returns the secret's candidate and the id of its rollout, if that has reached this edge (P9). Without a candidate,
+/// nothing is read.
+pub(crate) fn find_staged(
+    view: &View,
+    id: SecretId,
+    secret: &SecretRecord,
+) -> Result<Option<(Version, Position)>, LookupError> {
     let (Some(candidate), Some(edge)) = (secret.candidate, view.edge) else { return Ok(None) };
     let Some(staged) = view.state.staged(id)?.filter(|staged| staged.version == candidate) else { return Ok(None) };
     if let Some(newer) = &view.unstored
@@ -273,12 +320,13 @@ pub(crate) fn find_staged(view: &View, id: SecretId, secret: &SecretRecord) -> R
         return Ok(None);
     }
 
-    let is_reached = view.state.is_reached(staged.rollout, &staged.reach, edge)? || mutation::is_on(Mutation::StageIgnored);
+    let is_reached =
+        view.state.is_reached(staged.rollout, &staged.reach, edge)? || mutation::is_on(Mutation::StageIgnored);
     Ok(is_reached.then_some((candidate, staged.rollout)))
 }
 
-/// Finds the requested version and the id of its value. An edge that a rollout has reached answers as if the candidate were promoted.
-/// Everywhere else, lookups do not see the candidate.
+/// Finds the requested version and the id of its value. An edge that a rollout has reached answers as if the candidate
+/// were promoted. Everywhere else, lookups do not see the candidate.
 pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &LookupTarget) -> Result<Chosen, LookupError> {
     let secret = &permitted.secret;
     let staged = find_staged(permitted.view, permitted.id, secret)?;
@@ -304,9 +352,14 @@ pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &LookupTarget) -
     Ok(Chosen { version: entry.version, value_id: entry.value_id, rollout })
 }
 
-/// Reads the encrypted value and the wrapped data key that opens it. Returns none if the value is on the disk and `disk` forbids to wait
-/// for it. Each state holds both records of its values, so a missing one means that the copy is corrupt.
-fn read_sealed(permitted: &Permitted<'_>, value: ValueId, disk: Disk) -> Result<Option<(ValueRecord, DekRecord)>, LookupError> {
+/// Reads the encrypted value and the wrapped data key that opens it. Returns none if the value is on the disk and
+/// `disk` forbids to wait for it. Each state holds both records of its values, so a missing one means that the copy is
+/// corrupt.
+fn read_sealed(
+    permitted: &Permitted<'_>,
+    value: ValueId,
+    disk: Disk,
+) -> Result<Option<(ValueRecord, DekRecord)>, LookupError> {
     let state = &permitted.view.state;
     let record = match disk {
         Disk::May => state.value(permitted.id, value)?,
@@ -321,12 +374,18 @@ fn read_sealed(permitted: &Permitted<'_>, value: ValueId, disk: Disk) -> Result<
     Ok(Some((record, dek)))
 }
 
-/// Checks that this node holds the key domain that the value is sealed in. While a store moves, that is not the same for all its values.
+/// Checks that this node holds the key domain that the value is sealed in. While a store moves, that is not the same
+/// for all its values.
 pub(crate) fn check_domain(view: &View, value: &ValueRecord) -> Result<(), LookupError> {
-    if view.foreign.contains(&value.domain) { Err(LookupError::ForeignDomain { domain: value.domain.clone() }) } else { Ok(()) }
+    if view.foreign.contains(&value.domain) {
+        Err(LookupError::ForeignDomain { domain: value.domain.clone() })
+    } else {
+        Ok(())
+    }
 }
 
-/// Unlocks the value's key. The context says where the record was found, so a record that was moved to another place does not open.
+/// Unlocks the value's key. The context says where the record was found, so a record that was moved to another place
+/// does not open.
 fn unlock_key(
     serving: &Serving,
     permitted: &Permitted<'_>,

@@ -1,16 +1,17 @@
 //! Lookups that were prepared before, and can be repeated.
 //!
-//! To prepare a lookup, a node reads and decodes up to ten records, and derives the key of the value. Most callers ask for the same values
-//! again and again, so the node keeps what it has prepared.
+//! To prepare a lookup, a node reads and decodes up to ten records, and derives the key of the value. Most callers ask
+//! for the same values again and again, so the node keeps what it has prepared.
 //!
 //! **Invariants**
-//! 1. The next lookup by the same caller uses it only if all records behind it are the same in the state that this lookup reads, and if no
-//!    key was taken away since. The checks would then have the same result. So a revoked token, a removed binding or a new value counts at
-//!    once.
+//! 1. The next lookup by the same caller uses it only if all records behind it are the same in the state that this
+//!    lookup reads, and if no key was taken away since. The checks would then have the same result. So a revoked token,
+//!    a removed binding or a new value counts at once.
 //! 2. Values are kept sealed. Each lookup opens the value again.
 //! 3. The keys are wiped when an entry is replaced, and within [`SWEEPS`] sweeps after the entry has become useless.
 //!
-//! **Concurrency**: readers take no lock. Two writers of one slot do not wait for each other either: the last one stays.
+//! **Concurrency**: readers take no lock. Two writers of one slot do not wait for each other either: the last one
+//! stays.
 
 use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash},
@@ -34,7 +35,8 @@ use crate::{Caller, Serving, Tag, access::table::Row, serving::View};
 pub(crate) const SLOTS: usize = 1 << 18;
 /// Longer values are not kept: opening them takes longer than all other steps.
 const VALUE_BYTES_MAX: usize = 1024;
-/// This many sweeps for useless entries cover all slots. Together they must take less than the half minute that P2 promises.
+/// This many sweeps for useless entries cover all slots. Together they must take less than the half minute that P2
+/// promises.
 const SWEEPS: usize = 32;
 /// Entries that were not used for this many rounds of sweeps are dropped. Most belong to processes that have exited.
 const IDLE_ROUNDS: usize = 4;
@@ -113,11 +115,21 @@ pub(crate) struct PreparedLookups {
 
 impl PreparedLookups {
     pub(crate) fn new(slots_min: usize) -> Self {
-        Self { slot_count: slots_min.max(SWEEPS).next_power_of_two(), slots: OnceLock::new(), sweep: AtomicUsize::new(0) }
+        Self {
+            slot_count: slots_min.max(SWEEPS).next_power_of_two(),
+            slots: OnceLock::new(),
+            sweep: AtomicUsize::new(0),
+        }
     }
 
     /// Finds what was prepared for the same lookup.
-    pub(crate) fn find(&self, serving: &Serving, view: &View, caller: &Caller, target: RawTarget<'_>) -> Option<Arc<Prepared>> {
+    pub(crate) fn find(
+        &self,
+        serving: &Serving,
+        view: &View,
+        caller: &Caller,
+        target: RawTarget<'_>,
+    ) -> Option<Arc<Prepared>> {
         for slot in choose_slots(self.slots.get()?, caller, target) {
             let kept = slot.load();
             if let Some(prepared) = kept.as_ref().filter(|kept| kept.is_for(caller, target)) {
@@ -140,7 +152,8 @@ impl PreparedLookups {
         let slots = self.slots.get_or_init(|| (0..self.slot_count).map(|_| Slot::empty()).collect());
         let target = RawTarget::from(&prepared.wanted);
         let is_free = |slot: &&Slot| slot.load().as_ref().is_none_or(|kept| kept.is_for(&prepared.caller, target));
-        // An entry that was used lately gets a second chance. Otherwise lookups that come in turn would push each other out.
+        // An entry that was used lately gets a second chance. Otherwise lookups that come in turn would push each other
+        // out.
         let is_idle = |slot: &&Slot| slot.load().as_ref().is_none_or(|kept| !kept.used.swap(false, Ordering::Relaxed));
         let two = choose_slots(slots, &prepared.caller, target);
         if let Some(slot) = two.into_iter().find(is_free).or_else(|| two.into_iter().find(is_idle)) {
@@ -157,7 +170,8 @@ impl PreparedLookups {
         let begin = sweep % SWEEPS * part;
         let drops_idle = sweep / SWEEPS % IDLE_ROUNDS == IDLE_ROUNDS - 1;
         // An entry without a row gets another chance to find one.
-        let is_idle = |kept: &Prepared| drops_idle && (!kept.used.swap(false, Ordering::Relaxed) || kept.read.row.is_none());
+        let is_idle =
+            |kept: &Prepared| drops_idle && (!kept.used.swap(false, Ordering::Relaxed) || kept.read.row.is_none());
         for slot in &slots[begin..begin + part] {
             if slot.load().as_ref().is_some_and(|kept| !kept.is_still_valid(serving, view) || is_idle(kept)) {
                 slot.store(None);
@@ -177,7 +191,8 @@ impl PreparedLookups {
 }
 
 impl Drop for PreparedLookups {
-    /// Dropping a slot visits the readers of every thread, which takes seconds for all of them. An empty slot owns nothing, so forget it.
+    /// Dropping a slot visits the readers of every thread, which takes seconds for all of them. An empty slot owns
+    /// nothing, so forget it.
     fn drop(&mut self) {
         self.slots.take().into_iter().flatten().filter(|slot| slot.load().is_none()).for_each(std::mem::forget);
     }

@@ -1,14 +1,15 @@
-//! An edge judges the rollouts that it sees. It notes which consumers got a candidate, takes their reports, and says what the control
-//! plane should hear: failures, and the state of each reader ([`evidence`]).
+//! An edge judges the rollouts that it sees. It notes which consumers got a candidate, takes their reports, and says
+//! what the control plane should hear: failures, and the state of each reader ([`evidence`]).
 //!
-//! The edge times the soak itself, and says nothing good before that has passed. So whoever holds its reports back can stall a rollout, but
-//! cannot make a failure look like health.
+//! The edge times the soak itself, and says nothing good before that has passed. So whoever holds its reports back can
+//! stall a rollout, but cannot make a failure look like health.
 //!
 //! **Invariants**
 //! 1. Only a consumer that was served a candidate of a rollout can report its failure.
 //! 2. After a failure, the edge reports no success for that rollout.
 //!
-//! **Concurrency**: only preparing the lookup of a candidate takes the lock. Other lookups, and repeated ones, never come here.
+//! **Concurrency**: only preparing the lookup of a candidate takes the lock. Other lookups, and repeated ones, never
+//! come here.
 //!
 //! **Failure**: the notes are only in memory. After a restart, the soak begins again, and evidence must be given again.
 
@@ -24,7 +25,7 @@ use state::{
 use types::{ConsumerRef, Position, SecretId, escape_invisible};
 use wire::ReaderKind;
 
-use self::evidence::{ERRORS_MIN, CandidateUse};
+use self::evidence::{CandidateUse, ERRORS_MIN};
 use crate::{
     LookupError, Serving,
     access::{Reader, holders::Moment},
@@ -138,7 +139,8 @@ impl Notes {
 
     /// The rule of feature level 8, where any read counts. Returns none while there is nothing to say yet.
     fn judge_by_reads(&self, soak: Duration, now: Duration) -> Option<HealthOutcome> {
-        self.last_new_reader.map_or(Some(HealthOutcome::Unread), |read| (now >= read + soak).then_some(HealthOutcome::Healthy))
+        self.last_new_reader
+            .map_or(Some(HealthOutcome::Unread), |read| (now >= read + soak).then_some(HealthOutcome::Healthy))
     }
 }
 
@@ -147,8 +149,8 @@ impl Serving {
         !self.health.0.lock().is_empty()
     }
 
-    /// Returns what this edge has to report now, and forgets the rollouts that have ended. Call it often: the soak of a stage begins with the
-    /// first call that sees it.
+    /// Returns what this edge has to report now, and forgets the rollouts that have ended. Call it often: the soak of a
+    /// stage begins with the first call that sees it.
     ///
     /// # Errors
     /// Returns [`LookupError`] if the copy is corrupt.
@@ -157,7 +159,9 @@ impl Serving {
         let mut reports = RolloutReports::default();
         let Some((edge, view)) = view.and_then(|view| Some((view.edge?, view))) else { return Ok(reports) };
         let mut running = BTreeMap::<Position, Vec<(SecretId, StagedRecord)>>::new();
-        for (secret, staged) in view.state.all_staged()?.into_iter().filter(|(_, staged)| !view.foreign.contains(&staged.reach.domain)) {
+        for (secret, staged) in
+            view.state.all_staged()?.into_iter().filter(|(_, staged)| !view.foreign.contains(&staged.reach.domain))
+        {
             running.entry(staged.rollout).or_default().push((secret, staged));
         }
         // A lookup may have read a newer state than this one.
@@ -182,7 +186,11 @@ impl Serving {
             }
             notes.check_errors(soak);
             let has_soaked = is_reached && notes.time_stage(stage, soak, now.monotonic) && notes.failure.is_none();
-            let outcome = if has_soaked && !needs_evidence { notes.judge_by_reads(soak, now.monotonic) } else { notes.failure.clone() };
+            let outcome = if has_soaked && !needs_evidence {
+                notes.judge_by_reads(soak, now.monotonic)
+            } else {
+                notes.failure.clone()
+            };
             reports.health.extend(outcome.filter(|_| is_reached).map(|outcome| HealthReport {
                 account: *account,
                 rollout,

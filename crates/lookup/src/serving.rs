@@ -59,9 +59,10 @@ impl View {
     pub(crate) fn identify(&self, serving: &Serving, caller: &Caller) -> Result<ConsumerRef, LookupError> {
         let consumer = caller.consumer(serving, &self.state)?;
         match &self.unstored {
-            Some(newer) if caller.consumer(serving, newer)? != consumer => {
-                Err(LookupError::Revoked { what: "this credential now belongs to another consumer".to_owned(), position: newer.position() })
-            }
+            Some(newer) if caller.consumer(serving, newer)? != consumer => Err(LookupError::Revoked {
+                what: "this credential now belongs to another consumer".to_owned(),
+                position: newer.position(),
+            }),
             _ => Ok(consumer),
         }
     }
@@ -77,7 +78,8 @@ pub struct Serving {
     pub(crate) only_relays: bool,
     view: ArcSwapOption<View>,
     checkpoint: ArcSwapOption<Checkpoint>,
-    /// Set if log time may have moved back since that checkpoint, so that the next one replaces it whatever its time is.
+    /// Set if log time may have moved back since that checkpoint, so that the next one replaces it whatever its time
+    /// is.
     is_checkpoint_void: AtomicBool,
     prepared: PreparedLookups,
     pub(crate) health: RolloutHealth,
@@ -112,7 +114,8 @@ impl Serving {
         }
     }
 
-    /// Rejects lookups in the key domains that this edge does not hold, and serves the candidates of rollouts that have reached it.
+    /// Rejects lookups in the key domains that this edge does not hold, and serves the candidates of rollouts that have
+    /// reached it.
     #[must_use]
     pub fn for_edge(self, edge: NodeId) -> Self {
         Self { edge: Some(edge), ..self }
@@ -124,13 +127,15 @@ impl Serving {
         Self { only_relays, ..self }
     }
 
-    /// Keeps only about `count` prepared lookups. Tests that start many nodes would spend most of their time on the usual table.
+    /// Keeps only about `count` prepared lookups. Tests that start many nodes would spend most of their time on the
+    /// usual table.
     #[must_use]
     pub fn keeping_prepared(self, count: usize) -> Self {
         Self { prepared: PreparedLookups::new(count), ..self }
     }
 
-    /// Shows `served` to readers. If it is older than the current one, it is ignored and logged, because readers must never go back.
+    /// Shows `served` to readers. If it is older than the current one, it is ignored and logged, because readers must
+    /// never go back.
     pub fn publish(&self, served: Arc<ServedState>) {
         self.publish_view(served.state.clone(), Some(served));
     }
@@ -143,7 +148,11 @@ impl Serving {
     fn publish_view(&self, state: Propagated, served: Option<Arc<ServedState>>) {
         let position = state.position();
         if let Some(current) = self.position().filter(|current| *current > position) {
-            tracing::error!(served = %current, offered = %position, "ignored a state that is older than the current one; this is a bug: please report it");
+            tracing::error!(
+                served = %current,
+                offered = %position,
+                "ignored a state that is older than the current one; this is a bug: please report it"
+            );
             return;
         }
         let before = self.position().unwrap_or_default();
@@ -159,13 +168,15 @@ impl Serving {
         let foreign = self.edge.and_then(|edge| state.foreign_domains(edge).ok()).unwrap_or_default();
         let view = View { state, unstored: None, served, edge_offline_max, foreign, edge: self.edge };
         self.view.rcu(|before| {
-            let unstored = before.as_ref().and_then(|before| before.unstored.clone()).filter(|newer| newer.position() > position);
+            let unstored =
+                before.as_ref().and_then(|before| before.unstored.clone()).filter(|newer| newer.position() > position);
             Some(Arc::new(View { unstored, ..view.clone() }))
         });
         self.position.send_replace(Some(position));
     }
 
-    /// Denies what `newer` no longer allows, until its position is published. Values, position and age stay as they are.
+    /// Denies what `newer` no longer allows, until its position is published. Values, position and age stay as they
+    /// are.
     pub fn restrict(&self, newer: &Propagated) {
         self.view.rcu(|view| {
             let view = view.as_ref()?;
@@ -183,8 +194,9 @@ impl Serving {
         self.view.load().as_ref()?.unstored.clone()
     }
 
-    /// Counts the age from this checkpoint. It ignores a checkpoint that is not newer than the last one. Otherwise a repeated one would
-    /// make the state look younger, and one from the disk could replace the same checkpoint as it was received.
+    /// Counts the age from this checkpoint. It ignores a checkpoint that is not newer than the last one. Otherwise a
+    /// repeated one would make the state look younger, and one from the disk could replace the same checkpoint as it
+    /// was received.
     pub fn record_checkpoint(&self, checkpoint: Checkpoint) {
         let is_void = self.is_checkpoint_void.swap(false, Ordering::Relaxed);
         if !is_void && self.checkpoint.load().as_ref().is_some_and(|last| last.time() >= checkpoint.time()) {
@@ -198,8 +210,8 @@ impl Serving {
         }
     }
 
-    /// Wipes the keys of lookups that can no longer be repeated, until `stop` is cancelled. This goes by the clock, because tokens also
-    /// expire while the node is cut off.
+    /// Wipes the keys of lookups that can no longer be repeated, until `stop` is cancelled. This goes by the clock,
+    /// because tokens also expire while the node is cut off.
     pub async fn wipe_useless_keys(self: Arc<Self>, stop: CancellationToken) {
         while stop.run_until_cancelled(sleep_to_beat(&*self.clock, SWEEP_INTERVAL)).await.is_some() {
             if let Some(view) = &*self.view.load() {
@@ -209,7 +221,8 @@ impl Serving {
         }
     }
 
-    /// Rejects all lookups from now on, because this node was revoked. Only a new process with another identity can serve again.
+    /// Rejects all lookups from now on, because this node was revoked. Only a new process with another identity can
+    /// serve again.
     pub fn revoke(&self) {
         self.revoked.store(true, Ordering::Release);
         self.prepared.clear();
@@ -220,7 +233,8 @@ impl Serving {
         std::mem::take(&mut *self.pod_tokens.outdated_issuers.lock()).into_iter().collect()
     }
 
-    /// Rejects all lookups for now, because the cluster is moving on without this control node, which would miss revocations.
+    /// Rejects all lookups for now, because the cluster is moving on without this control node, which would miss
+    /// revocations.
     pub fn set_suspended(&self, is_suspended: bool) {
         if self.suspended.swap(is_suspended, Ordering::Relaxed) != is_suspended {
             self.position.send_modify(|_| {});
@@ -255,7 +269,8 @@ impl Serving {
         self.checkpoint.load().as_ref().map_or(Age::Unknown, |checkpoint| checkpoint.age(&*self.clock))
     }
 
-    /// Tells if a checkpoint has arrived since this process started. Until then, the state lacks what was written while it was down.
+    /// Tells if a checkpoint has arrived since this process started. Until then, the state lacks what was written while
+    /// it was down.
     pub fn has_caught_up(&self) -> bool {
         self.checkpoint.load().as_ref().is_some_and(|checkpoint| checkpoint.was_received())
     }
@@ -295,13 +310,14 @@ impl Serving {
         self.wait_until(patience, |seen| seen.is_some_and(|seen| seen >= wanted)).await
     }
 
-    /// Tells if a lookup that demands `wanted` would be answered: readers see that position, and the state is not too old for the cluster.
+    /// Tells if a lookup that demands `wanted` would be answered: readers see that position, and the state is not too
+    /// old for the cluster.
     pub(crate) fn can_answer_at(&self, wanted: Position) -> bool {
         self.position().is_some_and(|seen| seen >= wanted) && self.fresh_enough()
     }
 
-    /// Waits until a lookup that demands `wanted` would be answered, for at most `patience`. An edge that has just synced does not know its
-    /// age until the next checkpoint arrives, within a second.
+    /// Waits until a lookup that demands `wanted` would be answered, for at most `patience`. An edge that has just
+    /// synced does not know its age until the next checkpoint arrives, within a second.
     pub(crate) async fn wait_until_answering(&self, wanted: Position, patience: Duration) -> bool {
         self.wait_until(patience, |seen| seen.is_some_and(|seen| seen >= wanted) && self.fresh_enough()).await
     }

@@ -1,4 +1,5 @@
-//! These tests run lookups against states that are built by hand. So they can contain records that `apply` would never write.
+//! These tests run lookups against states that are built by hand. So they can contain records that `apply` would never
+//! write.
 
 mod access;
 mod callers;

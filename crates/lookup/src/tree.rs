@@ -1,12 +1,13 @@
-//! Shows a consumer's secrets as a tree of paths, for Vault's clients. A store is a directory: the secret `prod--db` in the store
-//! `secret--shop` has the path `secret/shop/prod/db` ([`vault_path`]).
+//! Shows a consumer's secrets as a tree of paths, for Vault's clients. A store is a directory: the secret `prod--db` in
+//! the store `secret--shop` has the path `secret/shop/prod/db` ([`vault_path`]).
 //!
 //! **Invariants**
 //! 1. All paths outside the caller's bindings get the same denial, whether they exist or not.
-//! 2. A path selects one binding: the one to that very secret, or else the deepest bound store. There is no fallback to another store.
+//! 2. A path selects one binding: the one to that very secret, or else the deepest bound store. There is no fallback to
+//!    another store.
 //! 3. The ordinary lookup decides the read, in the same state in which the binding was selected.
-//! 4. A secret that exists in an unbound store, or lacks the caller's scope, is denied, and not absent: a client would start without it,
-//!    or delete its copy.
+//! 4. A secret that exists in an unbound store, or lacks the caller's scope, is denied, and not absent: a client would
+//!    start without it, or delete its copy.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -58,7 +59,8 @@ pub struct History {
 }
 
 impl Lookup {
-    /// Runs `work` on a thread that may block, because it reads all of the caller's bindings, and perhaps a whole store.
+    /// Runs `work` on a thread that may block, because it reads all of the caller's bindings, and perhaps a whole
+    /// store.
     pub async fn with_tree<T: Send + 'static>(
         self: &Arc<Self>,
         caller: Caller,
@@ -113,11 +115,21 @@ impl Tree<'_> {
         let query = Query { caller: self.caller, wanted: &wanted, freshness: FreshnessTarget::default() };
         let permitted = check_permission(self.lookup.serving(), self.view, &query)
             .map_err(|error| self.lookup.deny(self.caller, Some(&wanted), error))?;
-        let is_served =
-            |version| choose_version(&permitted, &LookupTarget { which: VersionChoice::Exact(version), ..wanted.clone() }).is_ok();
-        let versions =
-            permitted.secret.versions.iter().filter(|entry| is_served(entry.version)).map(|entry| (entry.version, entry.created)).collect();
-        Ok(History { current: choose_version(&permitted, &wanted)?.version, created: permitted.secret.created, versions })
+        let is_served = |version| {
+            choose_version(&permitted, &LookupTarget { which: VersionChoice::Exact(version), ..wanted.clone() }).is_ok()
+        };
+        let versions = permitted
+            .secret
+            .versions
+            .iter()
+            .filter(|entry| is_served(entry.version))
+            .map(|entry| (entry.version, entry.created))
+            .collect();
+        Ok(History {
+            current: choose_version(&permitted, &wanted)?.version,
+            created: permitted.secret.created,
+            versions,
+        })
     }
 
     /// Lists the readable entries of a directory. Those of subdirectories end with `/`.
@@ -138,8 +150,12 @@ impl Tree<'_> {
                     continue;
                 }
                 let path = format!("{}/{}", branch.directory, vault_path::from_name(secret.name.as_str()));
-                let Some(key) = strip_directory(&path, directory).and_then(|rest| rest.split_inclusive('/').next()) else { continue };
-                let is_selected = || self.select_branch(&path).is_some_and(|(selected, _)| selected.store == branch.store);
+                let Some(key) = strip_directory(&path, directory).and_then(|rest| rest.split_inclusive('/').next())
+                else {
+                    continue;
+                };
+                let is_selected =
+                    || self.select_branch(&path).is_some_and(|(selected, _)| selected.store == branch.store);
                 if !keys.contains(key) && is_selected() {
                     if state.scopes_of(&secret)?.admits(self.consumer.kind) {
                         keys.insert(key.to_owned());
@@ -181,7 +197,8 @@ impl Tree<'_> {
         if branch.secret.is_some() {
             return if branch.exists { Ok(wanted) } else { Err(self.deny_path(path)) };
         }
-        let names = [vault_path::to_name(rest), rest.to_owned()].into_iter().filter_map(|name| SecretName::new(name).ok());
+        let names =
+            [vault_path::to_name(rest), rest.to_owned()].into_iter().filter_map(|name| SecretName::new(name).ok());
         for name in names.filter(|name| vault_path::from_name(name.as_str()) == rest) {
             if let Some((_, secret)) = self.view.state.secret_by_name(branch.store, wanted.secret.insert(name))? {
                 let is_admitted = self.view.state.scopes_of(&secret)?.admits(self.consumer.kind);
@@ -191,21 +208,25 @@ impl Tree<'_> {
         if wanted.secret.is_some() && !self.exists_unbound(path)? { Ok(wanted) } else { Err(self.deny_path(path)) }
     }
 
-    /// Tells if the path names a secret or a store that the caller would have to bind, or lies in an unbound or deleted store below a
-    /// bound one.
+    /// Tells if the path names a secret or a store that the caller would have to bind, or lies in an unbound or deleted
+    /// store below a bound one.
     fn exists_unbound(&self, path: &str) -> Result<bool, LookupError> {
         let state = &self.view.state;
         let whole = (path, "");
         let splits = path.match_indices('/').map(|(index, _)| (&path[..index], &path[index + 1..])).chain([whole]);
         let mut is_below_bound = false;
         let mut is_in_unbound = false;
-        for (name, rest) in splits.map_while(|(directory, rest)| Some((StoreName::new(vault_path::to_name(directory)).ok()?, rest))) {
+        for (name, rest) in
+            splits.map_while(|(directory, rest)| Some((StoreName::new(vault_path::to_name(directory)).ok()?, rest)))
+        {
             let Some((store, _)) = state.store_by_name(self.consumer.account, &name)? else {
-                is_in_unbound |= self.dangling.iter().any(|binding| binding.as_str() == name_store_binding(name.as_str()));
+                is_in_unbound |=
+                    self.dangling.iter().any(|binding| binding.as_str() == name_store_binding(name.as_str()));
                 continue;
             };
             let is_bound = self.branches.iter().any(|branch| branch.store == store && branch.secret.is_none());
-            let secret = SecretName::new(vault_path::to_name(rest)).map_or(Ok(None), |name| state.secret_by_name(store, &name))?;
+            let secret = SecretName::new(vault_path::to_name(rest))
+                .map_or(Ok(None), |name| state.secret_by_name(store, &name))?;
             if !is_bound && (rest.is_empty() || secret.is_some()) {
                 return Ok(true);
             }
@@ -225,13 +246,18 @@ impl Tree<'_> {
     /// A bound store's own path counts as absent: Spring tries it, and does not start if that is denied.
     fn deny_path(&self, path: &str) -> LookupError {
         let covers = |branch: &Branch| {
-            strip_directory(path, &branch.directory).is_some_and(|rest| branch.secret.as_ref().is_none_or(|(_, own)| own == rest))
+            strip_directory(path, &branch.directory)
+                .is_some_and(|rest| branch.secret.as_ref().is_none_or(|(_, own)| own == rest))
         };
         let is_bound = self.branches.iter().any(covers) && self.exists_unbound(path) == Ok(false);
         self.lookup.deny(
             self.caller,
             None,
-            if is_bound { LookupError::NoSuchPath } else { LookupError::PathNotBound { consumer: self.consumer.clone() } },
+            if is_bound {
+                LookupError::NoSuchPath
+            } else {
+                LookupError::PathNotBound { consumer: self.consumer.clone() }
+            },
         )
     }
 }

@@ -6,7 +6,8 @@
 //!
 //! **Invariants**
 //! 1. Only the writer thread touches the log, so a full disk or a blocked pipe delays nothing else.
-//! 2. Every loss shows: as a `lost` line, as a gap in `seq`, or as a `start` without a `stop`. The job fails meanwhile, which `doctor` reports.
+//! 2. Every loss shows: as a `lost` line, as a gap in `seq`, or as a `start` without a `stop`. The job fails meanwhile,
+//!    which `doctor` reports.
 
 mod files;
 mod holders;
@@ -49,8 +50,8 @@ pub struct AccessLog {
 }
 
 impl AccessLog {
-    /// Call this before the first lookup. `role` goes into the file names. An earlier run may have served the values created up to
-    /// `served_until`. Nothing here can keep the node from starting.
+    /// Call this before the first lookup. `role` goes into the file names. An earlier run may have served the values
+    /// created up to `served_until`. Nothing here can keep the node from starting.
     pub fn start(
         config: &AccessLogConfig,
         (node, role): (&Node, &str),
@@ -69,7 +70,11 @@ impl AccessLog {
         let holders = HolderFile::restore(&node.data_dir, &serving, served_until);
         let log = Arc::new(Self { serving, queue: config.enabled.then_some(queue), losses, holders });
         let every = config.every;
-        let job = Job { backoff: Backoff::new(COLLECT_INTERVAL, COLLECT_INTERVAL), writes_files: true, ..Job::new("access_log", COLLECT_INTERVAL) };
+        let job = Job {
+            backoff: Backoff::new(COLLECT_INTERVAL, COLLECT_INTERVAL),
+            writes_files: true,
+            ..Job::new("access_log", COLLECT_INTERVAL)
+        };
         jobs.start(job, log.clone(), move |log| step(log.run_blocking(move |log| log.queue_events(every, None))));
         let job = Job { writes_files: true, ..Job::new("save_holders", COLLECT_INTERVAL) };
         jobs.start(job, log.clone(), |log| step(log.run_blocking(|log| log.holders.save(&log.serving, false))));
@@ -98,7 +103,9 @@ impl AccessLog {
         let (events, without_room) = self.serving.take_access_events(every);
         let Some(queue) = &self.queue else { return Ok(Outcome::Done) };
         self.losses.add("table_full", without_room);
-        if let Err(TrySendError::Full(batch) | TrySendError::Disconnected(batch)) = queue.try_send(Batch { events, last }) {
+        if let Err(TrySendError::Full(batch) | TrySendError::Disconnected(batch)) =
+            queue.try_send(Batch { events, last })
+        {
             self.losses.add("blocked", batch.events.iter().map(|event| event.count).sum());
             return Err("writes to the access log are blocked".into());
         }

@@ -1,5 +1,5 @@
-//! The listeners reserve their addresses first and serve them later. So a node fails early if an address is taken. If systemd has passed a
-//! socket for an address, the listener serves that one.
+//! The listeners reserve their addresses first and serve them later. So a node fails early if an address is taken. If
+//! systemd has passed a socket for an address, the listener serves that one.
 
 use std::{io, net::SocketAddr, sync::Arc};
 
@@ -7,7 +7,10 @@ use futures::FutureExt;
 use runtime::{
     TokioSpawn,
     config::{ConnectionLimits, UnixListen, VaultMounts},
-    listen::{AcceptLimits, BindError, Entrance, PassedSockets, UnixSocket, accept_tls, accept_unix, adopt_unix, bind_tcp, bind_unix},
+    listen::{
+        AcceptLimits, BindError, Entrance, PassedSockets, UnixSocket, accept_tls, accept_unix, adopt_unix, bind_tcp,
+        bind_unix,
+    },
     tls::ServerTls,
 };
 use seams::{Clock, Spawn};
@@ -45,8 +48,13 @@ enum CredentialSocket {
 
 impl Listeners {
     /// Binds the addresses for which no socket was passed.
-    pub async fn bind(addresses: ListenAddresses<'_>, mut passed: PassedSockets, rules: Rules) -> Result<Self, BindError> {
-        let mut adopt = |listener: Option<_>| listener.map_or(Ok(None), |(key, listen)| take_unix(&mut passed, key, listen));
+    pub async fn bind(
+        addresses: ListenAddresses<'_>,
+        mut passed: PassedSockets,
+        rules: Rules,
+    ) -> Result<Self, BindError> {
+        let mut adopt =
+            |listener: Option<_>| listener.map_or(Ok(None), |(key, listen)| take_unix(&mut passed, key, listen));
         let unix = adopt(addresses.unix)?;
         let credentials = adopt(addresses.credentials)?;
         let tls = addresses.tls.map_or(Ok(None), |(key, address)| take_tcp(&mut passed, key, address))?;
@@ -55,7 +63,8 @@ impl Listeners {
         for address in passed.list_addresses() {
             tracing::warn!(
                 address,
-                "systemd passed a socket that is not in the configuration; rejecting its connections. Use the same address in the socket unit and under [listen]"
+                "systemd passed a socket that is not in the configuration; rejecting its connections. Use the \
+                 same address in the socket unit and under [listen]"
             );
         }
         let unix = match (unix, addresses.unix) {
@@ -63,8 +72,12 @@ impl Listeners {
             (adopted, _) => adopted,
         };
         let credentials = match (credentials, addresses.credentials) {
-            (None, Some((_, listen))) if rules.watch_units().borrow().is_empty() => Some(CredentialSocket::Unneeded(listen.clone())),
-            (None, Some((key, listen))) => Some(CredentialSocket::Bound(bind_unix(listen).map_err(fail_at_path(key, listen))?)),
+            (None, Some((_, listen))) if rules.watch_units().borrow().is_empty() => {
+                Some(CredentialSocket::Unneeded(listen.clone()))
+            }
+            (None, Some((key, listen))) => {
+                Some(CredentialSocket::Bound(bind_unix(listen).map_err(fail_at_path(key, listen))?))
+            }
             (adopted, _) => adopted.map(CredentialSocket::Bound),
         };
         let tls = match (tls, addresses.tls) {
@@ -94,7 +107,14 @@ impl Listeners {
     }
 
     /// Serves until the token of `tasks` is cancelled.
-    pub fn open(self, offer: Offer, limits: &ConnectionLimits, tls: ServerTls, tasks: &TokioSpawn, clock: &Arc<dyn Clock>) {
+    pub fn open(
+        self,
+        offer: Offer,
+        limits: &ConnectionLimits,
+        tls: ServerTls,
+        tasks: &TokioSpawn,
+        clock: &Arc<dyn Clock>,
+    ) {
         let accept = AcceptLimits { entrance: self.entrance, ..AcceptLimits::from(limits) };
         let service = offer.service;
         let routes = offer.routes.prepare();
@@ -106,7 +126,8 @@ impl Listeners {
             let rules = self.rules;
             let spawn = tasks.clone();
             let opening = async move {
-                if let Some(socket) = spawn.token().run_until_cancelled(socket.bind_when_needed(&rules)).await.flatten() {
+                if let Some(socket) = spawn.token().run_until_cancelled(socket.bind_when_needed(&rules)).await.flatten()
+                {
                     credentials::serve(accept_unix(socket, &accept, &spawn), service, rules, &spawn);
                 }
             };
@@ -116,7 +137,8 @@ impl Listeners {
             let strays = self.strays;
             let clock = Arc::clone(clock);
             let turning = async move { turn_away(&strays, &*clock).await };
-            tasks.spawn("turn away", Box::pin(tasks.token().child_token().run_until_cancelled_owned(turning).map(drop)));
+            tasks
+                .spawn("turn away", Box::pin(tasks.token().child_token().run_until_cancelled_owned(turning).map(drop)));
         }
         if let Some((listener, mounts)) = self.vault {
             let connections = accept_tls(listener, tls.clone().with_http1(), accept.clone(), tasks);
@@ -129,7 +151,11 @@ impl Listeners {
             grpc::serve("lookups_unix", routes.clone(), limits, connections, tasks, Arc::clone(clock));
         }
         if let Some((listener, _)) = self.tls {
-            let connections = dispatcher.dispatch(accept_tls(listener, tls.with_http1(), accept, tasks), Dispatcher::route_tls, tasks);
+            let connections = dispatcher.dispatch(
+                accept_tls(listener, tls.with_http1(), accept, tasks),
+                Dispatcher::route_tls,
+                tasks,
+            );
             grpc::serve("lookups_tls", routes, limits, connections, tasks, Arc::clone(clock));
         }
     }
@@ -158,12 +184,23 @@ fn fail_at_path(key: &'static str, listen: &UnixListen) -> impl FnOnce(io::Error
     move |source| BindError { key, address: listen.path.display().to_string(), source }
 }
 
-fn take_unix(passed: &mut PassedSockets, key: &'static str, listen: &UnixListen) -> Result<Option<UnixSocket>, BindError> {
-    let adopted = passed.take_unix(&listen.path).and_then(|taken| taken.map(|listener| adopt_unix(listener, listen)).transpose());
+fn take_unix(
+    passed: &mut PassedSockets,
+    key: &'static str,
+    listen: &UnixListen,
+) -> Result<Option<UnixSocket>, BindError> {
+    let adopted =
+        passed.take_unix(&listen.path).and_then(|taken| taken.map(|listener| adopt_unix(listener, listen)).transpose());
     adopted.map_err(fail_at_path(key, listen))
 }
 
-fn take_tcp(passed: &mut PassedSockets, key: &'static str, address: SocketAddr) -> Result<Option<(TcpListener, SocketAddr)>, BindError> {
+fn take_tcp(
+    passed: &mut PassedSockets,
+    key: &'static str,
+    address: SocketAddr,
+) -> Result<Option<(TcpListener, SocketAddr)>, BindError> {
     let adopted = passed.take_tcp(address).and_then(|taken| taken.map(TcpListener::from_std).transpose());
-    Ok(adopted.map_err(|source| BindError { key, address: address.to_string(), source })?.map(|listener| (listener, address)))
+    Ok(adopted
+        .map_err(|source| BindError { key, address: address.to_string(), source })?
+        .map(|listener| (listener, address)))
 }

@@ -1,12 +1,13 @@
 //! systemd loads the credentials of a unit from this socket: `LoadCredential=DB:/run/cinnabar-credentials/socket`.
 //!
-//! systemd sends no request. It connects from an address that names the unit and the credential, and reads until the connection ends. The
-//! protocol has no way to report an error.
+//! systemd sends no request. It connects from an address that names the unit and the credential, and reads until the
+//! connection ends. The protocol has no way to report an error.
 //!
 //! **Invariants**
 //! 1. Only root is answered, because any process can use such an address.
-//! 2. Every connection gets a value or a rejection before it ends, unless this process dies. With an empty answer, systemd would start the
-//!    unit with an empty credential. A rejection is longer than a credential may be, so systemd does not start the unit.
+//! 2. Every connection gets a value or a rejection before it ends, unless this process dies. With an empty answer,
+//!    systemd would start the unit with an empty credential. A rejection is longer than a credential may be, so systemd
+//!    does not start the unit.
 //! 3. No connection keeps its slot, because a listener whose slots are all kept closes new connections without a word.
 
 use std::{io, time::Duration};
@@ -26,7 +27,8 @@ use crate::{Rules, service::Service};
 
 /// systemd accepts credentials of up to 1 MiB. A rejection is one byte longer.
 const REJECTION_BYTES: usize = (1 << 20) + 1;
-/// A unit waits this long for an edge that has no copy yet. Normally the unit's own `TimeoutStartSec` ends the wait earlier.
+/// A unit waits this long for an edge that has no copy yet. Normally the unit's own `TimeoutStartSec` ends the wait
+/// earlier.
 const TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The unit and the credential in the address of systemd.
@@ -59,13 +61,21 @@ pub(crate) fn serve(
 async fn answer_connection(mut connection: UnixConnection, service: &Service, rules: &Rules) {
     let address = connection.abstract_name().unwrap_or_default();
     let request = parse_address(&address).filter(|_| connection.peer().uid() == Some(0));
-    let origin =
-        Origin { instance: request.as_ref().map(|request| request.unit.into()), ..crate::grpc::convert_peer(connection.peer()).origin() };
+    let origin = Origin {
+        instance: request.as_ref().map(|request| request.unit.into()),
+        ..crate::grpc::convert_peer(connection.peer()).origin()
+    };
     let sent = match fetch_credential(request.as_ref(), origin, service, rules).await {
         Ok(found) => connection.write_all(found.value.expose()).await,
         Err(reason) => {
             let (unit, credential) = request.map_or(("", ""), |request| (request.unit, request.credential));
-            tracing::warn!(peer = %connection.peer(), unit, credential, reason, "denied a credential request; systemd will not start the unit");
+            tracing::warn!(
+                peer = %connection.peer(),
+                unit,
+                credential,
+                reason,
+                "denied a credential request; systemd will not start the unit"
+            );
             connection.write_all(&vec![0; REJECTION_BYTES]).await
         }
     };
@@ -93,7 +103,8 @@ async fn fetch_credential(
     };
     let consumer = ConsumerRef { account: rule.account, kind: *kind, name: name.clone() };
     let wanted = parse_credential(request.credential).map_err(|error| deny(&error.to_string()))?;
-    let found = service.fetch_patiently(consumer, request.unit, &wanted, TIMEOUT).await.map_err(|error| error.to_string())?;
+    let found =
+        service.fetch_patiently(consumer, request.unit, &wanted, TIMEOUT).await.map_err(|error| error.to_string())?;
     if rules.find_unit(request.unit).as_ref() != Some(&rule) {
         return Err("the [[unit]] rule changed while the unit waited".to_owned());
     }
@@ -117,8 +128,8 @@ fn parse_address(address: &[u8]) -> Option<CredentialRequest<'_>> {
     Some(CredentialRequest { unit, credential })
 }
 
-/// Parses the name of a credential. `DB` is a binding, and `STORE.NAME` is a secret of a bound store. Names of credentials cannot have a
-/// `/`.
+/// Parses the name of a credential. `DB` is a binding, and `STORE.NAME` is a secret of a bound store. Names of
+/// credentials cannot have a `/`.
 fn parse_credential(credential: &str) -> Result<LookupTarget, parse::FieldError> {
     let (binding, secret) = match credential.split_once('.') {
         Some((store, secret)) => (types::name_store_binding(store), Some(parse::name("secret", secret.to_owned())?)),

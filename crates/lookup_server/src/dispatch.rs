@@ -1,5 +1,6 @@
-//! Routes each connection to the code for its protocol. The UNIX socket serves HTTP with gRPC, and lookups in frames ([`wire::frames`]).
-//! The first four bytes tell which one it is. On the socket and over TLS, plain reads of values bypass the HTTP server.
+//! Routes each connection to the code for its protocol. The UNIX socket serves HTTP with gRPC, and lookups in frames
+//! ([`wire::frames`]). The first four bytes tell which one it is. On the socket and over TLS, plain reads of values
+//! bypass the HTTP server.
 
 use std::{io, sync::Arc};
 
@@ -50,8 +51,8 @@ impl Dispatcher {
         Self { service, limits, clock: Arc::clone(clock), stop: tasks.token().child_token() }
     }
 
-    /// Runs `route` for each connection, and returns a stream of those that need the HTTP server. It ends with `incoming`. The number of
-    /// connections is limited where they are accepted.
+    /// Runs `route` for each connection, and returns a stream of those that need the HTTP server. It ends with
+    /// `incoming`. The number of connections is limited where they are accepted.
     pub(crate) fn dispatch<C: Send + 'static, F: Future<Output = ()> + Send + 'static>(
         &self,
         incoming: impl Stream<Item = io::Result<C>> + Send + 'static,
@@ -92,7 +93,11 @@ impl Dispatcher {
             return;
         }
         // The HTTP server also handles invalid data, and reports what is wrong.
-        let unanswered = if preface == GET { self.serve_plain_gets(&preface, &mut accepted).await } else { Some(preface[..].into()) };
+        let unanswered = if preface == GET {
+            self.serve_plain_gets(&preface, &mut accepted).await
+        } else {
+            Some(preface[..].into())
+        };
         if let Some(unanswered) = unanswered {
             let _ = server.send(Ok(AnyAuthority::new(&unanswered, accepted))).await;
         }
@@ -104,7 +109,9 @@ impl Dispatcher {
         if !accepted.is_http2() {
             match self.serve_plain_gets(&[], &mut accepted).await {
                 // The node is stopping, and a request may be on its way.
-                Some(rest) if rest.is_empty() => drop(timeout(&*self.clock, LINGER, accepted.read_buf(&mut unanswered)).await),
+                Some(rest) if rest.is_empty() => {
+                    drop(timeout(&*self.clock, LINGER, accepted.read_buf(&mut unanswered)).await)
+                }
                 rest => unanswered = rest.unwrap_or_default(),
             }
             if unanswered.is_empty() {
@@ -117,7 +124,11 @@ impl Dispatcher {
     }
 
     /// Returns the bytes that the HTTP server must go on with, or none if the connection has ended.
-    async fn serve_plain_gets<S: AsyncRead + AsyncWrite + Unpin>(&self, first: &[u8], accepted: &mut Connection<S>) -> Option<BytesMut> {
+    async fn serve_plain_gets<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        first: &[u8],
+        accepted: &mut Connection<S>,
+    ) -> Option<BytesMut> {
         let peer = accepted.peer().clone();
         let proved = convert_peer(&peer);
         tokio::select! {

@@ -23,16 +23,18 @@ use tonic::{
 };
 use tower::util::{MapRequestLayer, MapResponseLayer};
 
-/// The flow-control windows: 1 MiB for a stream and 4 MiB for a connection. With smaller ones, a pipelined stream would wait for round
-/// trips.
+/// The flow-control windows: 1 MiB for a stream and 4 MiB for a connection. With smaller ones, a pipelined stream would
+/// wait for round trips.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// When the node stops, open connections have this long to end. After that they are cut.
 const CONNECTIONS_END_TIMEOUT: Duration = Duration::from_secs(3);
-/// A node that stops serves its open connections as usual for this long. So it reads the requests that are on their way, and its answers
-/// tell busy clients of HTTP/1 to connect again. New callers wait meanwhile, so this must be short.
+/// A node that stops serves its open connections as usual for this long. So it reads the requests that are on their
+/// way, and its answers tell busy clients of HTTP/1 to connect again. New callers wait meanwhile, so this must be
+/// short.
 pub(crate) const LINGER: Duration = Duration::from_millis(250);
-/// A silent connection is probed after this time. Otherwise the watches of clients that are gone would keep their permits.
+/// A silent connection is probed after this time. Otherwise the watches of clients that are gone would keep their
+/// permits.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// The connection is closed if a probe has no response after this time.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,7 +51,8 @@ impl<S> Cut for Connection<S> {
     }
 }
 
-/// Serves every connection of `incoming`, which must end after the token of `tasks` is cancelled. Then it lets open calls end.
+/// Serves every connection of `incoming`, which must end after the token of `tasks` is cancelled. Then it lets open
+/// calls end.
 pub(crate) fn serve<S>(
     name: &'static str,
     routes: Routes,
@@ -63,8 +66,9 @@ pub(crate) fn serve<S>(
     let cancel: CancellationToken = tasks.token().child_token();
     let cut = CancellationToken::new();
     let cutting = cut.clone();
-    // The client learns of the end when the connection has reached its maximum age, and calls under way finish. tonic's own grace would
-    // cut the connection without a word. A watch can last for ever, so it is cut after the time that a call may take.
+    // The client learns of the end when the connection has reached its maximum age, and calls under way finish. tonic's
+    // own grace would cut the connection without a word. A watch can last for ever, so it is cut after the time that a
+    // call may take.
     let age_max = limits.connection_age_max + limits.request_timeout;
     let timer = clock.clone();
     let open = TaskTracker::new();
@@ -74,7 +78,9 @@ pub(crate) fn serve<S>(
         let age = connection.as_ref().map_or(Duration::ZERO, |connection| connection.connect_info().age());
         let old = timer.sleep(age_max.saturating_sub(age));
         let stopped = cutting.clone().cancelled_owned();
-        connection.map(|connection| connection.cut_after(Box::pin(open.track_future(select(old, Box::pin(stopped)).map(drop)))))
+        connection.map(|connection| {
+            connection.cut_after(Box::pin(open.track_future(select(old, Box::pin(stopped)).map(drop))))
+        })
     });
     let server = Server::builder()
         .accept_http1(true)
@@ -89,7 +95,8 @@ pub(crate) fn serve<S>(
         .layer(MapRequestLayer::new(with_connection))
         .layer(MapResponseLayer::new(wire::add_error_details))
         .add_routes(routes)
-        // The end of the stream begins the shutdown. A signal would drop connections that were accepted, but not served yet.
+        // The end of the stream begins the shutdown. A signal would drop connections that were accepted, but not served
+        // yet.
         .serve_with_incoming_shutdown(incoming.chain(lingering), pending());
     let serving = async move {
         let mut server = std::pin::pin!(server);
@@ -127,7 +134,8 @@ fn with_connection(mut request: http::Request<Body>) -> http::Request<Body> {
     request
 }
 
-/// Converts the identity of a peer for lookups. The certificate of a node does not count, because nodes are not consumers.
+/// Converts the identity of a peer for lookups. The certificate of a node does not count, because nodes are not
+/// consumers.
 pub(crate) fn convert_peer(peer: &Peer) -> lookup::ProvenPeer {
     let identity = match peer.identity() {
         Some(PeerIdentity::Consumer { consumer, .. }) => Some(consumer.clone()),

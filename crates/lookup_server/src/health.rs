@@ -26,9 +26,11 @@ pub struct HealthService {
 }
 
 impl HealthService {
-    /// Reports the node's status under the empty name and under each of `services`. It is `NOT_SERVING` once `stop` is cancelled.
+    /// Reports the node's status under the empty name and under each of `services`. It is `NOT_SERVING` once `stop` is
+    /// cancelled.
     pub fn build_server(services: Vec<String>, readiness: Readiness, stop: CancellationToken) -> HealthServer<Self> {
-        HealthServer::new(Self { services: services.into(), readiness, stop }).max_decoding_message_size(REQUEST_BYTES_MAX)
+        HealthServer::new(Self { services: services.into(), readiness, stop })
+            .max_decoding_message_size(REQUEST_BYTES_MAX)
     }
 
     fn is_serving(&self) -> bool {

@@ -15,10 +15,13 @@ pub(crate) fn router(service: Service) -> Router {
         let service = service.clone();
         async move {
             let kind = request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
-            // A gRPC client only understands a gRPC status. Any other would take its HTTP status, which is 200, for a value.
+            // A gRPC client only understands a gRPC status. Any other would take its HTTP status, which is 200, for a
+            // value.
             if request.method() == Method::POST && kind.starts_with(b"application/grpc") {
-                return tonic::Status::unimplemented("this listener does not implement this gRPC method; send writes to a control node")
-                    .into_http::<Body>();
+                return tonic::Status::unimplemented(
+                    "this listener does not implement this gRPC method; send writes to a control node",
+                )
+                .into_http::<Body>();
             }
             let request = request.map(drop);
             let keep_slot = || {

@@ -1,9 +1,10 @@
-//! Some HTTP/2 clients send the path of the UNIX socket as the authority: `:authority: run%2Fcinnabar%2Fedge.sock`. gRPC for Python, C++,
-//! Java and Swift does so. Our HTTP library rejects such a request, because a path is not a valid host. Nothing here needs the authority.
-//! So this module replaces each authority by letters before the library reads it.
+//! Some HTTP/2 clients send the path of the UNIX socket as the authority: `:authority: run%2Fcinnabar%2Fedge.sock`.
+//! gRPC for Python, C++, Java and Swift does so. Our HTTP library rejects such a request, because a path is not a valid
+//! host. Nothing here needs the authority. So this module replaces each authority by letters before the library reads
+//! it.
 //!
-//! Both ends of a connection keep a table of recent headers, which is limited by their length (HPACK, RFC 7541). The tables must stay
-//! equal. So the letters are as many as the original characters, and take as many bytes.
+//! Both ends of a connection keep a table of recent headers, which is limited by their length (HPACK, RFC 7541). The
+//! tables must stay equal. So the letters are as many as the original characters, and take as many bytes.
 
 use std::{
     io,
@@ -67,7 +68,9 @@ impl<S> AnyAuthority<S> {
             let passed = self.passing.min(self.read.len() - self.checked);
             self.checked += passed;
             self.passing -= passed;
-            let Some((header, rest)) = self.read[self.checked..].split_first_chunk_mut::<FRAME_HEADER_BYTES>() else { return };
+            let Some((header, rest)) = self.read[self.checked..].split_first_chunk_mut::<FRAME_HEADER_BYTES>() else {
+                return;
+            };
             let length = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
             let [kind, flags] = [header[3], header[4]];
             if kind == HEADERS && length <= FRAME_BYTES_MAX {
@@ -79,7 +82,8 @@ impl<S> AnyAuthority<S> {
     }
 }
 
-/// Replaces the authority in a HEADERS frame. It leaves a malformed frame as it is, because the library reports what is wrong with it.
+/// Replaces the authority in a HEADERS frame. It leaves a malformed frame as it is, because the library reports what is
+/// wrong with it.
 fn replace_authority(frame: &mut [u8], flags: u8) {
     let before = usize::from(flags & PADDED != 0) + if flags & PRIORITY == 0 { 0 } else { 5 };
     let Some(mut fields) = frame.get_mut(before..) else { return };
@@ -109,7 +113,8 @@ impl Text<'_> {
 /// Skips fields until one has an authority with its value. Returns that value.
 fn next_authority<'a>(fields: &mut &'a mut [u8]) -> Option<Text<'a>> {
     loop {
-        // The number in the other bits is the index of a table entry, or a new size of the table. Entry 1 has the name `:authority`.
+        // The number in the other bits is the index of a table entry, or a new size of the table. Entry 1 has the name
+        // `:authority`.
         let (has_value, prefix) = match *fields.first()? {
             0x80.. => (false, 7),
             0x40.. => (true, 6),
@@ -157,9 +162,10 @@ fn take_bytes<'a>(from: &mut &'a mut [u8], length: usize) -> Option<&'a mut [u8]
     Some(taken)
 }
 
-/// The number of characters whose Huffman code has 1, 2, 3, … bits (RFC 7541, appendix B). The codes are in numeric order, the short ones
-/// first.
-const CODES: [u32; 30] = [0, 0, 0, 0, 10, 26, 32, 6, 0, 5, 3, 2, 6, 2, 3, 0, 0, 0, 3, 8, 13, 26, 29, 12, 4, 15, 19, 29, 0, 4];
+/// The number of characters whose Huffman code has 1, 2, 3, … bits (RFC 7541, appendix B). The codes are in numeric
+/// order, the short ones first.
+const CODES: [u32; 30] =
+    [0, 0, 0, 0, 10, 26, 32, 6, 0, 5, 3, 2, 6, 2, 3, 0, 0, 0, 3, 8, 13, 26, 29, 12, 4, 15, 19, 29, 0, 4];
 
 /// Counts the characters of a Huffman-coded string.
 fn count_characters(coded: &[u8]) -> usize {
@@ -181,8 +187,8 @@ fn count_characters(coded: &[u8]) -> usize {
     count
 }
 
-/// Overwrites a string with the same number of letters. Their codes have 5 to 8 bits, and are chosen to fill the same bytes. If a string
-/// has too many rare characters with longer codes, it stays as it is.
+/// Overwrites a string with the same number of letters. Their codes have 5 to 8 bits, and are chosen to fill the same
+/// bytes. If a string has too many rare characters with longer codes, it stays as it is.
 fn write_letters(coded: &mut [u8]) {
     const LETTERS: [(u32, u8); 4] = [(5, 0b00011), (6, 0b10_0011), (7, 0b111_0100), (8, 0b1111_1100)];
     let letters = count_characters(coded);
@@ -256,7 +262,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for AnyAuthority<S> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 
-    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
     }
 
@@ -314,7 +324,13 @@ mod tests {
                 [b"\x40", &coded_name[..], CODED].concat(),
             ] {
                 // The second request refers to the table entry that the first one has added.
-                let sent = [&begin[..], &request(1, &[&fields]), &request(3, &[b"\xbe"]), &request(5, &[b"\x01\x09localhost"])].concat();
+                let sent = [
+                    &begin[..],
+                    &request(1, &[&fields]),
+                    &request(3, &[b"\xbe"]),
+                    &request(5, &[b"\x01\x09localhost"]),
+                ]
+                .concat();
                 let seen = seen(&sent, piece).await;
                 assert_eq!(seen.iter().map(String::len).collect::<Vec<_>>(), [26, 26, 9], "{seen:?}");
             }
@@ -330,7 +346,11 @@ mod tests {
         assert_ne!(path, CODED[1..]);
         let mut rare = *b"\xff\xef\xff\x7f\xfb";
         write_letters(&mut rare);
-        assert_eq!((count_characters(&rare), &rare), (3, b"\xff\xef\xff\x7f\xfb"), "three tildes take more than letters can");
+        assert_eq!(
+            (count_characters(&rare), &rare),
+            (3, b"\xff\xef\xff\x7f\xfb"),
+            "three tildes take more than letters can"
+        );
     }
 
     #[test]

@@ -35,7 +35,8 @@ pub struct Offer {
 }
 
 impl Offer {
-    /// Offers lookups in `lookup` by the node `name`, and health. Watches and lookup streams end when `stop` is cancelled.
+    /// Offers lookups in `lookup` by the node `name`, and health. Watches and lookup streams end when `stop` is
+    /// cancelled.
     pub fn lookups(
         lookup: Arc<Lookup>,
         authenticator: Authenticator,
@@ -53,7 +54,8 @@ impl Offer {
         };
         let health = HealthService::build_server(vec![SERVICE_NAME.to_owned()], readiness.clone(), stop.clone());
         let service = Service::new(lookup, authenticator, name, options, stop);
-        let routes = Routes::from(http::router(service.clone())).add_service(health).add_service(service.clone().into_server());
+        let routes =
+            Routes::from(http::router(service.clone())).add_service(health).add_service(service.clone().into_server());
         Self { routes, service, readiness }
     }
 

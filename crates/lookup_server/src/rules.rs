@@ -46,7 +46,10 @@ impl Rules {
                 continue;
             }
             clock.sleep(Duration::from_secs(2)).await;
-            let Ok((after, before)) = tokio::task::spawn_blocking(move || (resolve_users(&before), before)).await else { return };
+            let Ok((after, before)) = tokio::task::spawn_blocking(move || (resolve_users(&before), before)).await
+            else {
+                return;
+            };
             let mut peers = self.peers.lock();
             if *peers == before && after != before {
                 tracing::info!("found a user that a [[peer]] rule names");

@@ -1,16 +1,17 @@
-//! This service offers lookups over gRPC: `Get`, `GetMany`, `List`, `Watch` and the pipelined `Stream`. It also answers lookups in frames
-//! (`frames.rs`) and over plain HTTP (`http.rs`, `plain_get.rs`).
+//! This service offers lookups over gRPC: `Get`, `GetMany`, `List`, `Watch` and the pipelined `Stream`. It also answers
+//! lookups in frames (`frames.rs`) and over plain HTTP (`http.rs`, `plain_get.rs`).
 //!
-//! The server that mounts [`Service`] puts a [`ProvenPeer`](lookup::ProvenPeer) into the extensions of each request. The other part of a
-//! credential is the `authorization` metadata. `Stream` has no task and no channel of its own. Its reply stream pulls the request stream,
-//! so the flow control of HTTP/2 limits the work in progress, and replies that are ready together leave in one frame. A unary reply has no
-//! such limit: it is in memory until its reader has taken it. So the bytes of replies with values are counted (`bounds.rs`).
+//! The server that mounts [`Service`] puts a [`ProvenPeer`](lookup::ProvenPeer) into the extensions of each request.
+//! The other part of a credential is the `authorization` metadata. `Stream` has no task and no channel of its own. Its
+//! reply stream pulls the request stream, so the flow control of HTTP/2 limits the work in progress, and replies that
+//! are ready together leave in one frame. A unary reply has no such limit: it is in memory until its reader has taken
+//! it. So the bytes of replies with values are counted (`bounds.rs`).
 //!
-//! Watches, streams and reply bytes are limited. Only callers that the current state knows get a part of them, and one caller gets at most
-//! a quarter (`permits.rs`).
+//! Watches, streams and reply bytes are limited. Only callers that the current state knows get a part of them, and one
+//! caller gets at most a quarter (`permits.rs`).
 //!
-//! **Failure**: a rejected lookup fails a unary call. In the other calls, the error is one of the outcomes. When the node stops, streams end
-//! with "unavailable".
+//! **Failure**: a rejected lookup fails a unary call. In the other calls, the error is one of the outcomes. When the
+//! node stops, streams end with "unavailable".
 
 mod bounds;
 mod credential;
@@ -69,7 +70,8 @@ pub(crate) struct ServiceOptions {
     pub(crate) stream_waiting_max: usize,
     /// The time that a lookup waits for its `min_position` if the call has no deadline.
     pub(crate) patience: Duration,
-    /// The longest time that a lookup waits, even if the deadline of the call is later. A request over plain HTTP ends after this time.
+    /// The longest time that a lookup waits, even if the deadline of the call is later. A request over plain HTTP ends
+    /// after this time.
     pub(crate) timeout_max: Duration,
 }
 
@@ -150,7 +152,12 @@ impl Service {
     }
 
     /// Waits for the position that `freshness` demands, if any. The rules may change meanwhile.
-    async fn wait_for_position(&self, caller: &Caller, freshness: FreshnessTarget, patience: Duration) -> Result<(), LookupError> {
+    async fn wait_for_position(
+        &self,
+        caller: &Caller,
+        freshness: FreshnessTarget,
+        patience: Duration,
+    ) -> Result<(), LookupError> {
         if freshness.min_position.is_none() {
             return Ok(());
         }
@@ -160,7 +167,8 @@ impl Service {
 
     /// Creates the error of a call. It has the id that the caller sent, or a new one, which finds the call in the log.
     fn report_error(&self, call: &'static str, call_id: Option<String>, error: &LookupError) -> Status {
-        let request = call_id.unwrap_or_else(|| format!("{}-{}", self.node, self.next_call_id.fetch_add(1, Ordering::Relaxed)));
+        let request =
+            call_id.unwrap_or_else(|| format!("{}-{}", self.node, self.next_call_id.fetch_add(1, Ordering::Relaxed)));
         let public = error.public();
         // Mistakes of callers could fill the log, so they are only counted. The callers see their errors.
         if public.kind == ErrorKind::Internal {
@@ -179,7 +187,8 @@ impl Service {
 
     fn encode_found(&self, found: &OpenedValue) -> v1::Found {
         v1::Found {
-            // This is the only copy of the plaintext. The message owns it until prost has encoded it. P2 names this exception.
+            // This is the only copy of the plaintext. The message owns it until prost has encoded it. P2 names this
+            // exception.
             value: found.value.expose().to_vec(),
             version: found.version.get(),
             position: Some(found.position.into()),
@@ -195,12 +204,19 @@ impl Service {
         outcome.map(|found| self.encode_found(&found)).map_err(|error| error.public()).into()
     }
 
-    async fn answer_get(&self, credential: Credential, request: v1::GetRequest) -> Result<Response<v1::Found>, LookupError> {
+    async fn answer_get(
+        &self,
+        credential: Credential,
+        request: v1::GetRequest,
+    ) -> Result<Response<v1::Found>, LookupError> {
         let get = GetTarget::try_from(request).map_err(|error| self.reject(&credential, error))?;
         let caller = self.verify_caller(&credential, get.consumer)?;
         self.wait_for_position(&caller, get.freshness, credential.patience(&self.options)).await?;
-        let allowed = self.lookup.allow(&Query { caller: &caller, wanted: &get.wanted, freshness: get.freshness }).await?;
-        let permit = self.reply_bytes.take(|| Holder::Consumer(allowed.reader().clone()), REPLY_WEIGHT + allowed.value_bytes())?;
+        let allowed =
+            self.lookup.allow(&Query { caller: &caller, wanted: &get.wanted, freshness: get.freshness }).await?;
+        let permit = self
+            .reply_bytes
+            .take(|| Holder::Consumer(allowed.reader().clone()), REPLY_WEIGHT + allowed.value_bytes())?;
         Ok(reply_with_permit(permit, self.encode_found(&self.lookup.open(&allowed)?)))
     }
 
@@ -215,9 +231,11 @@ impl Service {
         let good: Vec<_> = many.wanted.iter().filter_map(|wanted| wanted.as_ref().ok().cloned()).collect();
         let found = self.lookup.fetch_many(&caller, &good, many.freshness).await;
         if found.iter().all(Result::is_err) {
-            // There are no values to count. A caller that the state does not know must still get an error, because a connection keeps its
-            // permit after a good answer.
-            self.lookup.identify_reader(&caller, many.freshness).map_err(|error| self.lookup.deny(&caller, None, error))?;
+            // There are no values to count. A caller that the state does not know must still get an error, because a
+            // connection keeps its permit after a good answer.
+            self.lookup
+                .identify_reader(&caller, many.freshness)
+                .map_err(|error| self.lookup.deny(&caller, None, error))?;
             return Ok(Response::new(self.order_outcomes(&caller, many.wanted, found)));
         }
         let values = found.iter().flatten().map(|found| found.value.expose().len()).sum();
@@ -240,8 +258,16 @@ impl Service {
         v1::GetManyReply { outcomes: outcomes.collect() }
     }
 
-    async fn list_bound(&self, credential: Credential, request: v1::ListBoundRequest) -> Result<Response<v1::ListBoundReply>, LookupError> {
-        let consumer = request.consumer.map(ConsumerTarget::try_from).transpose().map_err(|error| self.reject(&credential, error))?;
+    async fn list_bound(
+        &self,
+        credential: Credential,
+        request: v1::ListBoundRequest,
+    ) -> Result<Response<v1::ListBoundReply>, LookupError> {
+        let consumer = request
+            .consumer
+            .map(ConsumerTarget::try_from)
+            .transpose()
+            .map_err(|error| self.reject(&credential, error))?;
         let freshness = FreshnessTarget::from(request.freshness);
         let caller = self.verify_caller(&credential, consumer)?;
         self.wait_for_position(&caller, freshness, credential.patience(&self.options)).await?;
@@ -254,26 +280,38 @@ impl Service {
             tag: bound.tag.0,
         });
         let ConsumerRef { account, kind, name } = listed.consumer;
-        let consumer = v1::ConsumerRef { account: account.to_string(), kind: v1::ConsumerKind::from(kind).into(), name: name.to_string() };
+        let consumer = v1::ConsumerRef {
+            account: account.to_string(),
+            kind: v1::ConsumerKind::from(kind).into(),
+            name: name.to_string(),
+        };
         let position = Some(listed.position.into());
         let unreadable = listed.unreadable.into_iter().map(|(name, reason)| {
             // The other reasons say themselves what to do.
             let advice = if reason.kind() == ErrorKind::ScopeNotAllowed { reason.kind().advice() } else { "" };
-            v1::Unreadable { binding: name.to_string(), reason: format!("{reason}. {advice}").trim_end_matches([' ', '.']).to_owned() }
+            v1::Unreadable {
+                binding: name.to_string(),
+                reason: format!("{reason}. {advice}").trim_end_matches([' ', '.']).to_owned(),
+            }
         });
         let unreadable = unreadable.collect();
         let permit = self.take_reply_permit(&caller, bytes)?;
         let bound = bound.collect();
         let exclusions = listed.exclusions;
-        Ok(reply_with_permit(permit, v1::ListBoundReply { consumer: Some(consumer), bound, position, unreadable, exclusions }))
+        Ok(reply_with_permit(
+            permit,
+            v1::ListBoundReply { consumer: Some(consumer), bound, position, unreadable, exclusions },
+        ))
     }
 
     async fn begin_watch(&self, credential: Credential, request: v1::GetRequest) -> Result<Watching, LookupError> {
         let get = GetTarget::try_from(request).map_err(|error| self.reject(&credential, error))?;
         let caller = self.verify_caller(&credential, get.consumer)?;
         self.wait_for_position(&caller, get.freshness, credential.patience(&self.options)).await?;
-        let known =
-            self.lookup.identify_reader(&caller, get.freshness).map_err(|error| self.lookup.deny(&caller, Some(&get.wanted), error))?;
+        let known = self
+            .lookup
+            .identify_reader(&caller, get.freshness)
+            .map_err(|error| self.lookup.deny(&caller, Some(&get.wanted), error))?;
         let permit = self.watches.take(|| Holder::Consumer(known), 1)?;
         let watch = Watch::new(Arc::clone(&self.lookup), caller, get.wanted, get.freshness);
         Ok(Watching { service: self.clone(), watch, ended: false, _permit: permit })
@@ -309,7 +347,8 @@ struct Watching {
 }
 
 impl Watching {
-    /// Returns the next reply, and the watch for the one after it. The stream ends after an error that no later change can resolve.
+    /// Returns the next reply, and the watch for the one after it. The stream ends after an error that no later change
+    /// can resolve.
     async fn step(mut self) -> Option<(Result<v1::WatchReply, Status>, Self)> {
         if self.ended {
             return None;
@@ -339,13 +378,17 @@ impl v1::lookup_server::Lookup for Service {
     async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::Found>, Status> {
         let credential = Credential::from_request(&request);
         let call_id = CallId::from_headers(request.metadata().as_ref());
-        self.answer_get(credential, request.into_inner()).await.map_err(|error| self.report_error("get", call_id.text(), &error))
+        self.answer_get(credential, request.into_inner())
+            .await
+            .map_err(|error| self.report_error("get", call_id.text(), &error))
     }
 
     async fn get_many(&self, request: Request<v1::GetManyRequest>) -> Result<Response<v1::GetManyReply>, Status> {
         let credential = Credential::from_request(&request);
         let call_id = CallId::from_headers(request.metadata().as_ref());
-        self.answer_get_many(credential, request.into_inner()).await.map_err(|error| self.report_error("get_many", call_id.text(), &error))
+        self.answer_get_many(credential, request.into_inner())
+            .await
+            .map_err(|error| self.report_error("get_many", call_id.text(), &error))
     }
 
     async fn list(&self, request: Request<v1::ListBoundRequest>) -> Result<Response<v1::ListBoundReply>, Status> {
@@ -358,9 +401,11 @@ impl v1::lookup_server::Lookup for Service {
     async fn report_use(&self, request: Request<v1::ReportUseRequest>) -> Result<Response<v1::ReportUseReply>, Status> {
         let credential = Credential::from_request(&request);
         let call_id = CallId::from_headers(request.metadata().as_ref());
-        let consumer = request.get_ref().consumer.clone().map(ConsumerTarget::try_from).transpose().map_err(LookupError::from);
-        let taken =
-            consumer.and_then(|named| self.lookup.report_use(&credential.verify_caller(&self.authenticator, named)?, request.get_ref()));
+        let consumer =
+            request.get_ref().consumer.clone().map(ConsumerTarget::try_from).transpose().map_err(LookupError::from);
+        let taken = consumer.and_then(|named| {
+            self.lookup.report_use(&credential.verify_caller(&self.authenticator, named)?, request.get_ref())
+        });
         taken.map(Response::new).map_err(|error| self.report_error("report_use", call_id.text(), &error))
     }
 
@@ -376,10 +421,15 @@ impl v1::lookup_server::Lookup for Service {
 
     type StreamStream = Pin<Box<dyn Stream<Item = Result<v1::StreamReply, Status>> + Send>>;
 
-    async fn stream(&self, request: Request<Streaming<v1::StreamRequest>>) -> Result<Response<Self::StreamStream>, Status> {
+    async fn stream(
+        &self,
+        request: Request<Streaming<v1::StreamRequest>>,
+    ) -> Result<Response<Self::StreamStream>, Status> {
         let credential = Credential::from_request(&request);
         let call_id = CallId::from_headers(request.metadata().as_ref());
-        let permit = self.take_stream_permit(&credential).map_err(|error| self.report_error("stream", call_id.text(), &error))?;
+        let permit = self
+            .take_stream_permit(&credential)
+            .map_err(|error| self.report_error("stream", call_id.text(), &error))?;
         let lookups = StreamLookups::new(self.clone(), credential);
         let pipeline = Pipeline { lookups, requests: request.into_inner(), ended: false, _permit: permit };
         Ok(Response::new(Box::pin(stream::unfold(pipeline, Pipeline::step))))

@@ -1,10 +1,11 @@
 //! Runs `audit verify`, which checks without a cluster that an exported audit log is the one that was written.
 //!
-//! Each entry holds the hash of the stored bytes of the entry before it. The check also makes the readable part of each line again from the
-//! stored bytes, and compares the two. So it finds and names each entry that was removed, changed, moved or doubled.
+//! Each entry holds the hash of the stored bytes of the entry before it. The check also makes the readable part of each
+//! line again from the stored bytes, and compares the two. So it finds and names each entry that was removed, changed,
+//! moved or doubled.
 //!
-//! The chain alone cannot show that the log was cut short, or replaced as a whole. That takes the head that the operator has noted
-//! elsewhere, or the signature of the node that exported the log.
+//! The chain alone cannot show that the log was cut short, or replaced as a whole. That takes the head that the
+//! operator has noted elsewhere, or the signature of the node that exported the log.
 
 mod check;
 mod from_data;
@@ -61,11 +62,14 @@ struct Report {
 /// Parses SEQUENCE:HASH, which says that the entry with this number has this hash.
 fn parse_head(text: &str) -> Result<(u64, Hash), Failure> {
     let parsed = text.split_once(':').and_then(|(sequence, hash)| Some((sequence.parse().ok()?, hash.parse().ok()?)));
-    parsed.ok_or_else(|| Failure::usage(format!("--head {text:?}: expected SEQUENCE:HASH, such as 40:9f86…, with 64 hex digits")))
+    parsed.ok_or_else(|| {
+        Failure::usage(format!("--head {text:?}: expected SEQUENCE:HASH, such as 40:9f86…, with 64 hex digits"))
+    })
 }
 
 pub(crate) fn parse_signer(option: &str, text: &str) -> Result<(NodeId, [u8; 32]), Failure> {
-    let parsed = text.split_once(':').and_then(|(node, key)| Some((NodeId::new(node.parse().ok()?), types::from_hex(key)?)));
+    let parsed =
+        text.split_once(':').and_then(|(node, key)| Some((NodeId::new(node.parse().ok()?), types::from_hex(key)?)));
     parsed.ok_or_else(|| Failure::usage(format!("{option} {text:?}: expected NODE:KEY, with 64 hex digits")))
 }
 
@@ -91,7 +95,12 @@ pub(crate) fn check_file(path: &Path, checker: Checker, take: impl FnMut(AuditEn
     check_lines(reader, checker, &shown, take)
 }
 
-fn check_lines(mut reader: impl BufRead, mut checker: Checker, shown: &str, mut take: impl FnMut(AuditEntry)) -> Result<Checked, Failure> {
+fn check_lines(
+    mut reader: impl BufRead,
+    mut checker: Checker,
+    shown: &str,
+    mut take: impl FnMut(AuditEntry),
+) -> Result<Checked, Failure> {
     let mut line = Vec::new();
     loop {
         line.clear();

@@ -2,8 +2,12 @@
 
 use cli::Failure;
 
-pub(crate) async fn off_the_async_threads(work: impl FnOnce() -> Result<(), Failure> + Send + 'static) -> Result<(), Failure> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|_| Err(Failure::failed("the background thread stopped unexpectedly")))
+pub(crate) async fn off_the_async_threads(
+    work: impl FnOnce() -> Result<(), Failure> + Send + 'static,
+) -> Result<(), Failure> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .unwrap_or_else(|_| Err(Failure::failed("the background thread stopped unexpectedly")))
 }
 
 /// Waits for a keeper, on such a thread.

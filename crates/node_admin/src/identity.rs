@@ -1,10 +1,13 @@
-//! Makes the keys and certificates that are needed before any control node runs. `cluster init` and `dev` found their clusters with
-//! [`bootstrap_cluster`], and `snapshot restore` uses the same parts.
+//! Makes the keys and certificates that are needed before any control node runs. `cluster init` and `dev` found their
+//! clusters with [`bootstrap_cluster`], and `snapshot restore` uses the same parts.
 
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use enrol::{AUTHORITY_LIFETIME, CertifiedRole, BootstrapData, Issuer, Layout, Leaf, NodeKey, RecoveryKeys, Validity, certificates_pem};
+use enrol::{
+    AUTHORITY_LIFETIME, BootstrapData, CertifiedRole, Issuer, Layout, Leaf, NodeKey, RecoveryKeys, Validity,
+    certificates_pem,
+};
 use feed::SigningKey;
 use keeper::{KeyName, KeyStore, PrivateKeys};
 use runtime::{OsEntropy, RealClock, RealDisk, config::ControlConfig, tls::PeerIdentity};
@@ -28,7 +31,8 @@ pub struct NewCluster {
     pub operator: OperatorToken,
 }
 
-/// Makes a new cluster's CA and the keys of its first control node, and writes those files of the node that are not secret.
+/// Makes a new cluster's CA and the keys of its first control node, and writes those files of the node that are not
+/// secret.
 pub fn bootstrap_cluster(config: &ControlConfig) -> Result<NewCluster> {
     let cluster = config.node.cluster.unwrap_or_else(|| ClusterId::from_bytes(OsEntropy.id()));
     let node = config.node.id.unwrap_or(FIRST_NODE);
@@ -45,7 +49,10 @@ pub fn bootstrap_cluster(config: &ControlConfig) -> Result<NewCluster> {
 
     let authority = Authority::create(cluster)?;
     runtime::write_checked_file(&layout.tls.ca, authority.certificate_pem().as_bytes())?;
-    runtime::write_checked_file(&layout.tls.cert, authority.certify_control(config, cluster, node, &own.identity)?.as_bytes())?;
+    runtime::write_checked_file(
+        &layout.tls.cert,
+        authority.certify_control(config, cluster, node, &own.identity)?.as_bytes(),
+    )?;
 
     let recovery = RecoveryKey::generate(&OsEntropy)?;
     let operator = OperatorToken::generate(&OsEntropy);
@@ -75,7 +82,11 @@ pub struct OwnKeys {
 
 impl OwnKeys {
     pub fn generate() -> Result<Self> {
-        Ok(Self { identity: NodeKey::generate()?, envelope: NodeKeyPair::generate(&OsEntropy)?, signing: SigningKey::generate(&OsEntropy) })
+        Ok(Self {
+            identity: NodeKey::generate()?,
+            envelope: NodeKeyPair::generate(&OsEntropy)?,
+            signing: SigningKey::generate(&OsEntropy),
+        })
     }
 
     pub fn encode_for_edge(&self) -> PrivateKeys {
@@ -98,12 +109,14 @@ pub async fn require_working_keepers(store: &KeyStore) -> Result<()> {
     }
 }
 
-/// Opens the root key that the operator has brought, or creates one. With a keeper it creates none, because that file would open every
-/// value for the thief of the disk.
+/// Opens the root key that the operator has brought, or creates one. With a keeper it creates none, because that file
+/// would open every value for the thief of the disk.
 pub(crate) fn open_or_create_root_key(config: &ControlConfig) -> Result<Option<FileRoot>> {
     let path: &Path = &config.keys.root;
     if path.exists() {
-        return FileRoot::open(&RealDisk, path).map(Some).with_context(|| format!("{} exists, but cannot be used", path.display()));
+        return FileRoot::open(&RealDisk, path)
+            .map(Some)
+            .with_context(|| format!("{} exists, but cannot be used", path.display()));
     }
     if !config.keeper.is_empty() {
         return Ok(None);
@@ -117,7 +130,8 @@ pub(crate) fn open_or_create_root_key(config: &ControlConfig) -> Result<Option<F
 /// Names the node's keepers and its locked file, for a summary. Returns none if it has no keeper.
 pub(crate) fn describe_keepers(config: &ControlConfig) -> Option<String> {
     let names: Vec<_> = config.keeper.iter().map(|keeper| format!("{} ({})", keeper.name, keeper.kind)).collect();
-    (!names.is_empty()).then(|| format!("{}, for {}", names.join(", "), KeyStore::control(config).files().locked().display()))
+    (!names.is_empty())
+        .then(|| format!("{}, for {}", names.join(", "), KeyStore::control(config).files().locked().display()))
 }
 
 /// A certificate authority (CA) with its private key.
@@ -138,7 +152,13 @@ impl Authority {
     }
 
     /// Returns the text of a control node's certificate file: its own certificate, then the CA's.
-    pub(crate) fn certify_control(&self, config: &ControlConfig, cluster: ClusterId, node: NodeId, key: &NodeKey) -> Result<String> {
+    pub(crate) fn certify_control(
+        &self,
+        config: &ControlConfig,
+        cluster: ClusterId,
+        node: NodeId,
+        key: &NodeKey,
+    ) -> Result<String> {
         let leaf = self.issuer.issue(&Leaf {
             identity: &PeerIdentity::Node { cluster, node },
             role: Some(CertifiedRole::Control),

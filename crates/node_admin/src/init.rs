@@ -1,7 +1,9 @@
-//! Runs `cluster init`, which makes the keys and the identity of a new cluster's first control node before anything runs.
+//! Runs `cluster init`, which makes the keys and the identity of a new cluster's first control node before anything
+//! runs.
 //!
-//! The node's keys and the founding ([`enrol::BootstrapData`]) are written last, when the operator has the recovery key and the context. So
-//! no cluster can begin whose keys nobody has. After an interruption, empty the data directory and start over.
+//! The node's keys and the founding ([`enrol::BootstrapData`]) are written last, when the operator has the recovery key
+//! and the context. So no cluster can begin whose keys nobody has. After an interruption, empty the data directory and
+//! start over.
 
 use std::io::{self, IsTerminal};
 
@@ -12,7 +14,7 @@ use keeper::KeyStore;
 use runtime::config::{self, ControlConfig};
 use seal::{OperatorToken, RecoveryKey};
 
-use crate::identity::{NewCluster, describe_keepers, bootstrap_cluster, require_working_keepers};
+use crate::identity::{NewCluster, bootstrap_cluster, describe_keepers, require_working_keepers};
 
 /// The name of the context if the operator gives none.
 const CONTEXT: &str = "default";
@@ -20,14 +22,19 @@ const CONTEXT: &str = "default";
 pub async fn run(global: &Global, arguments: &ClusterInit) -> Result<(), Failure> {
     let config: ControlConfig = config::load(&arguments.config).map_err(misused)?;
     let name = global.context.clone().unwrap_or_else(|| CONTEXT.to_owned());
-    let mut plan = Plan { config: &config, arguments, recovery_file: None, name: &name, account: global.account.clone() };
+    let mut plan =
+        Plan { config: &config, arguments, recovery_file: None, name: &name, account: global.account.clone() };
     plan.check().map_err(misused)?;
     let store = KeyStore::control(&config);
     require_working_keepers(&store).await.map_err(failed)?;
-    plan.recovery_file = arguments.recovery_key_file.as_deref().map(|path| Destination::choose(path, None)).transpose()?;
+    plan.recovery_file =
+        arguments.recovery_key_file.as_deref().map(|path| Destination::choose(path, None)).transpose()?;
     let out = plan.recovery_file.as_ref().map_or(Output::new(global), |file| file.choose_output(Output::new(global)));
     Box::pin(plan.carry_out(store, out)).await.map_err(|error| {
-        Failure::failed(format!("{error:#}; the cluster was not created: empty {} and try again", config.node.data_dir.display()))
+        Failure::failed(format!(
+            "{error:#}; the cluster was not created: empty {} and try again",
+            config.node.data_dir.display()
+        ))
     })
 }
 
@@ -58,7 +65,8 @@ impl Plan<'_> {
         }
         if self.arguments.recovery_key_file.is_none() && !io::stdout().is_terminal() {
             bail!(
-                "the recovery key is shown only once: run this command in a terminal, or save the key to a file with --recovery-key-file"
+                "the recovery key is shown only once: run this command in a terminal, or save the key to a file \
+                 with --recovery-key-file"
             );
         }
         if self.config.listen.grpc.port() == 0 && self.config.listen.advertise.is_none() {
@@ -66,7 +74,8 @@ impl Plan<'_> {
         }
         if Contexts::load(&Contexts::path()?)?.contexts.contains_key(self.name) {
             bail!(
-                "context {:?} already exists: choose another name with --context, or remove it with `cinnabar context remove`",
+                "context {:?} already exists: choose another name with --context, or remove it with `cinnabar \
+                 context remove`",
                 self.name
             );
         }
@@ -77,7 +86,8 @@ impl Plan<'_> {
         let had_root = self.config.keys.root.exists();
         let new = bootstrap_cluster(self.config)?;
         self.hand_out_recovery_key(&new.recovery, out)?;
-        let in_force = self.save_context(&new.operator, certificates_pem([new.bootstrap.authority_certificate.as_slice()]))?;
+        let in_force =
+            self.save_context(&new.operator, certificates_pem([new.bootstrap.authority_certificate.as_slice()]))?;
         let store = store.with_new_keys(new.keys.clone()).with_recovery_slot(new.recovery.public().opening);
         if let Err(error) = store.open().await {
             // Remove the context again. It belongs to no cluster, and would block the next attempt.
@@ -97,12 +107,16 @@ impl Plan<'_> {
             file.write(format!("{}\n", text.expose()).as_bytes())?;
             return Ok(file.finish()?);
         }
-        out.line("Recovery key, shown only once. Write it down and keep it offline: only this key can restore a lost cluster.\n")?;
+        out.line(
+            "Recovery key, shown only once. Write it down and keep it offline: only this key can restore a lost \
+             cluster.\n",
+        )?;
         out.line(&format!("    {}\n", text.expose()))?;
         Ok(())
     }
 
-    /// Saves a context with the operator's token in a file that only the operator can read. Returns true if it is now the current context.
+    /// Saves a context with the operator's token in a file that only the operator can read. Returns true if it is now
+    /// the current context.
     fn save_context(&self, token: &OperatorToken, ca: String) -> Result<bool> {
         let context = Context {
             control: self.config.advertise().to_string(),
@@ -133,13 +147,16 @@ impl Plan<'_> {
         out.line(&format!("cluster    {cluster}"))?;
         out.line(&format!("node       {node} ({}), reachable at {}", config.node.name, config.advertise()))?;
         match (describe_keepers(config), had_root) {
-            (None, false) => out.line(&format!("root key   {root}: keep a copy offline, separate from your backups"))?,
+            (None, false) => {
+                out.line(&format!("root key   {root}: keep a copy offline, separate from your backups"))?
+            }
             (None, true) => out.line(&format!("root key   {root} (already existed)"))?,
             (Some(keepers), false) => out.line(&format!("keeper     {keepers}"))?,
             (Some(keepers), true) => {
                 out.line(&format!("keeper     {keepers}"))?;
                 out.line(&format!(
-                    "root key   {root} (already existed): it can decrypt every value without the keeper, so move it off this machine"
+                    "root key   {root} (already existed): it can decrypt every value without the keeper, so move \
+                     it off this machine"
                 ))?;
             }
         }
@@ -147,13 +164,15 @@ impl Plan<'_> {
             out.line(&format!("recovery   {file}: move it offline. Only this key can restore a lost cluster"))?;
         }
         out.line(&format!(
-            "signers    {}: store it with your backups. `snapshot verify --signers` uses it to prove that a backup is from this cluster",
+            "signers    {}: store it with your backups. `snapshot verify --signers` uses it to prove that a \
+             backup is from this cluster",
             new.signers
         ))?;
         out.line(&format!("operator   context {:?}{}", self.name, if in_force { ", now current" } else { "" }))?;
         let context = if in_force { String::new() } else { format!("-c {} ", self.name) };
         out.line(&format!(
-            "\nNext:\n  cinnabar control --config {}\n  cinnabar {context}status\n  cinnabar {context}node token create edge --out edge-1.token   # then start the edge with [join]",
+            "\nNext:\n  cinnabar control --config {}\n  cinnabar {context}status\n  cinnabar {context}node token \
+             create edge --out edge-1.token   # then start the edge with [join]",
             self.arguments.config.display()
         ))?;
         Ok(())

@@ -7,7 +7,7 @@ use std::{
 };
 
 use cli::{Failure, Global, KeeperCommand, KeeperPkcs11, Output, failed, misused};
-use keeper::{CallError, EXIT_REJECTED, KeeperError, KeyStore, KeeperTestResult, pkcs11::HsmKey};
+use keeper::{CallError, EXIT_REJECTED, KeeperError, KeeperTestResult, KeyStore, pkcs11::HsmKey};
 use runtime::{
     DataLock,
     config::{self, ConfigError, ControlConfig, EdgeConfig},
@@ -20,7 +20,9 @@ use crate::snapshot::read_recovery_key;
 pub async fn run(global: &Global, command: KeeperCommand) -> Result<(), Failure> {
     match command {
         KeeperCommand::Test { config } => test(global, &config).await,
-        KeeperCommand::Unlock { config, recovery_key_file } => unlock(global, &config, recovery_key_file.as_deref()).await,
+        KeeperCommand::Unlock { config, recovery_key_file } => {
+            unlock(global, &config, recovery_key_file.as_deref()).await
+        }
         KeeperCommand::Pkcs11(arguments) => call_hsm(global, &arguments),
     }
 }
@@ -43,7 +45,13 @@ async fn test(global: &Global, config: &Path) -> Result<(), Failure> {
     }
     let trials = unless_interrupted(store.try_keepers()).await?.into_iter();
     let rows: Vec<_> = trials
-        .map(|KeeperTestResult { name, kind, works, opens_file, problem }| Tested { name, kind: kind.to_string(), works, opens_file, problem })
+        .map(|KeeperTestResult { name, kind, works, opens_file, problem }| Tested {
+            name,
+            kind: kind.to_string(),
+            works,
+            opens_file,
+            problem,
+        })
         .collect();
     let out = Output::new(global);
     let file = store.files().locked().display();
@@ -51,14 +59,15 @@ async fn test(global: &Global, config: &Path) -> Result<(), Failure> {
         let word = |yes: bool| if yes { "yes" } else { "no" };
         [row.name.as_str(), &row.kind, word(row.works), row.opens_file.map_or("-", word)].map(str::to_owned).into()
     })?;
-    let mut problems: Vec<_> = rows.iter().filter_map(|row| Some(format!("keeper {}: {}", row.name, row.problem.as_ref()?))).collect();
+    let mut problems: Vec<_> =
+        rows.iter().filter_map(|row| Some(format!("keeper {}: {}", row.name, row.problem.as_ref()?))).collect();
     if rows.iter().all(|row| row.opens_file == Some(false)) {
         problems.push(format!("no keeper can decrypt {file}, so the node's next startup would block"));
     }
     if rows.iter().any(|row| row.works && row.problem.is_some()) {
         problems.push(
-            "if a working keeper cannot decrypt its slot, its key has changed. Create a new slot with `cinnabar key rotate root` while \
-             the node is running, or start a control node with --recovery-key-file"
+            "if a working keeper cannot decrypt its slot, its key has changed. Create a new slot with `cinnabar \
+             key rotate root` while the node is running, or start a control node with --recovery-key-file"
                 .to_owned(),
         );
     }
@@ -81,7 +90,8 @@ struct Unlocked {
 
 async fn unlock(global: &Global, config: &Path, recovery_key_file: Option<&Path>) -> Result<(), Failure> {
     let (store, data) = load_store(config)?;
-    let store = store.with_recovery_key(recovery_key_file.map(|file| read_recovery_key(Some(file), global)).transpose()?);
+    let store =
+        store.with_recovery_key(recovery_key_file.map(|file| read_recovery_key(Some(file), global)).transpose()?);
     let file = store.files().locked();
     if file.metadata().is_ok_and(|found| found.uid() != rustix::process::geteuid().as_raw()) {
         let file = file.display();
@@ -97,24 +107,33 @@ async fn unlock(global: &Global, config: &Path, recovery_key_file: Option<&Path>
     }
     out.line(&match unlocked {
         true => format!(
-            "the keys are now stored unencrypted. Remove [[keeper]] from {}, or they will be encrypted again at the next startup",
+            "the keys are now stored unencrypted. Remove [[keeper]] from {}, or they will be encrypted again at \
+             the next startup",
             config.display()
         ),
         false => format!("{} does not exist, so the keys are not encrypted", file.display()),
     })
 }
 
-/// Ends the work at Ctrl-C. A keeper's program has a process group of its own, so the terminal's signal does not reach it.
+/// Ends the work at Ctrl-C. A keeper's program has a process group of its own, so the terminal's signal does not reach
+/// it.
 pub(crate) async fn unless_interrupted<T>(work: impl Future<Output = Result<T, KeeperError>>) -> Result<T, Failure> {
     let signals = process::cancelled_by_signals(Hangup::Ends).map_err(failed)?;
-    signals.run_until_cancelled(Box::pin(work)).await.ok_or_else(|| Failure::failed("stopped by a signal"))?.map_err(failed)
+    signals
+        .run_until_cancelled(Box::pin(work))
+        .await
+        .ok_or_else(|| Failure::failed("stopped by a signal"))?
+        .map_err(failed)
 }
 
-/// Returns the keys of a control node or an edge, and its data directory. A short file is valid for both roles. An edge's keys are then a part
-/// of a control node's, in the same places.
+/// Returns the keys of a control node or an edge, and its data directory. A short file is valid for both roles. An
+/// edge's keys are then a part of a control node's, in the same places.
 fn load_store(path: &Path) -> Result<(KeyStore, PathBuf), Failure> {
     if !path.is_file() {
-        return Err(Failure::usage(format!("{} is not a file: specify the node's configuration with --config", path.display())));
+        return Err(Failure::usage(format!(
+            "{} is not a file: specify the node's configuration with --config",
+            path.display()
+        )));
     }
     let as_control = match config::load::<ControlConfig>(path) {
         Ok(config) => return Ok((KeyStore::control(&config), config.node.data_dir)),

@@ -19,14 +19,19 @@ pub async fn run(global: &Global, config: &Path) -> Result<(), Failure> {
     let out = Output::new(global);
     let certificate = layout.tls.cert.display();
     let has_joined = layout.tls.cert.try_exists();
-    if !has_joined.map_err(|error| Failure::failed(format!("cannot access {certificate}: {error}. Run this as the node's user")))? {
+    if !has_joined.map_err(|error| {
+        Failure::failed(format!("cannot access {certificate}: {error}. Run this as the node's user"))
+    })? {
         // A machine can be shut down before it has joined, and its hook should not fail then.
         out.say(&format!("{certificate} does not exist, so this node has not joined a cluster"));
         return Ok(());
     }
     let keys = unless_interrupted(KeyStore::edge(&config).read()).await?;
     let key = keys.get(KeyName::Identity).ok_or_else(|| {
-        Failure::failed(format!("this node's identity key is missing. An operator can run `cinnabar node remove {}`", config.node.name))
+        Failure::failed(format!(
+            "this node's identity key is missing. An operator can run `cinnabar node remove {}`",
+            config.node.name
+        ))
     })?;
     let identity = TlsIdentity::with_key(config.tls.clone(), key.expose());
     let mut endpoints = config.control.upstreams();
@@ -36,6 +41,8 @@ pub async fn run(global: &Global, config: &Path) -> Result<(), Failure> {
     }
     let name = enrol::leave(&layout, &identity, &endpoints, &RealClock::new(), global.timeout).await.map_err(failed)?;
     let data = config.node.data_dir.display();
-    out.say(&format!("{name} has left the cluster. Stop it and delete {data}, which still holds a copy of the secrets"));
+    out.say(&format!(
+        "{name} has left the cluster. Stop it and delete {data}, which still holds a copy of the secrets"
+    ));
     Ok(())
 }

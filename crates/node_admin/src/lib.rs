@@ -1,5 +1,5 @@
-//! Administrative commands that work directly on keys and files, for when the cluster is not running or you cannot log in. They need key
-//! material and the state formats, so they are separate from `cli`, which is only an API client.
+//! Administrative commands that work directly on keys and files, for when the cluster is not running or you cannot log
+//! in. They need key material and the state formats, so they are separate from `cli`, which is only an API client.
 //!
 //! | command | module |
 //! |---|---|

@@ -1,5 +1,5 @@
-//! Runs `token recover`, which makes an operator's token on this machine and signs for it with the offline recovery key. That key never
-//! leaves this machine.
+//! Runs `token recover`, which makes an operator's token on this machine and signs for it with the offline recovery
+//! key. That key never leaves this machine.
 
 use std::{
     path::{Path, PathBuf},
@@ -35,6 +35,7 @@ pub async fn run(global: &Global, key: Option<&Path>, at: Option<(String, PathBu
         signed_ms: now.get(),
         signature: key.sign(&statement.signing_bytes()).to_vec().into(),
     };
-    let shown = v1::TokenReply { token_id: id.to_string(), token: token.text().expose().to_owned(), expires_ms: expires.get() };
+    let shown =
+        v1::TokenReply { token_id: id.to_string(), token: token.text().expose().to_owned(), expires_ms: expires.get() };
     cli::recover_access(global, at, request, shown).await
 }

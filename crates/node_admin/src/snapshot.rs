@@ -1,4 +1,5 @@
-//! Runs `snapshot verify`, `snapshot restore` and `snapshot save --from-data`, which work on a backup without a cluster.
+//! Runs `snapshot verify`, `snapshot restore` and `snapshot save --from-data`, which work on a backup without a
+//! cluster.
 
 mod from_data;
 mod later;
@@ -79,14 +80,20 @@ struct ContentsReport {
 fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
     let path = &arguments.file;
     check_stdin_is_used_once(
-        [Some(path), arguments.recovery_key_file.as_ref(), arguments.key_file.as_ref(), arguments.config.as_ref()].into_iter().flatten(),
+        [Some(path), arguments.recovery_key_file.as_ref(), arguments.key_file.as_ref(), arguments.config.as_ref()]
+            .into_iter()
+            .flatten(),
     )?;
     let key = match (&arguments.recovery_key_file, &arguments.key_file) {
         (Some(file), _) => Some(OpeningKey::Recovery(read_recovery_key(Some(file), global)?.into())),
         (None, Some(file)) => Some(OpeningKey::Node(node_key(file, global)?.into())),
-        (None, None) if let Some(config) = &arguments.config => Some(OpeningKey::Node(configured_node_key(config)?.into())),
+        (None, None) if let Some(config) = &arguments.config => {
+            Some(OpeningKey::Node(configured_node_key(config)?.into()))
+        }
         (None, None) if arguments.signers.is_some() => {
-            return Err(Failure::usage("--signers needs a key to decrypt the backup: add --recovery-key-file, --key-file or --config"));
+            return Err(Failure::usage(
+                "--signers needs a key to decrypt the backup: add --recovery-key-file, --key-file or --config",
+            ));
         }
         (None, None) => None,
     };
@@ -96,7 +103,8 @@ fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
         return print(out, &report(path, checked, None, Origin::Unproven));
     };
     let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, key.recovery())?;
-    let opened = backup::open(open_backup(path)?, key.pair(), origin).map_err(|error| explain_rejection(path, &error))?;
+    let opened =
+        backup::open(open_backup(path)?, key.pair(), origin).map_err(|error| explain_rejection(path, &error))?;
     let epochs = backup::key_epochs(&opened, key.pair()).map_err(|error| explain_rejection(path, &error))?;
     let OpenedBackup { checked, contents, opened_as, anchor, .. } = opened;
     let contents = ContentsReport {
@@ -115,7 +123,8 @@ fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
     print(out, &report(path, checked, Some(contents), origin))?;
     if epochs.opened < epochs.there {
         return Err(Failure::failed(format!(
-            "the backup is complete, but this key cannot decrypt {} of its {} key epochs, so it cannot restore their secrets",
+            "the backup is complete, but this key cannot decrypt {} of its {} key epochs, so it cannot restore \
+             their secrets",
             epochs.there - epochs.opened,
             epochs.there
         )));
@@ -146,7 +155,9 @@ fn report(path: &Path, checked: CheckedBackup, contents: Option<ContentsReport>,
     let origin = match origin {
         Origin::RecoveryKey(_) => "proven by the recovery key",
         Origin::Signers(_) => "proven by --signers",
-        Origin::Unproven if contents.is_some() => "NOT proven: consistent, but it may be forged; pass --signers HASH or the recovery key",
+        Origin::Unproven if contents.is_some() => {
+            "NOT proven: consistent, but it may be forged; pass --signers HASH or the recovery key"
+        }
         Origin::Unproven => "NOT proven: the contents were not decrypted",
     };
     Report {
@@ -184,7 +195,10 @@ fn print(out: Output, report: &Report) -> Result<(), Failure> {
         fields.push(("bindings", contents.bindings.to_string()));
         fields.push(("nodes", contents.nodes.to_string()));
         fields.push(("tokens", format!("{} for operators", contents.operator_tokens)));
-        fields.push(("key epochs", format!("{} of {} decrypted with this key", contents.key_epochs_opened, contents.key_epochs)));
+        fields.push((
+            "key epochs",
+            format!("{} of {} decrypted with this key", contents.key_epochs_opened, contents.key_epochs),
+        ));
         fields.push(("signers", contents.signers.clone()));
     }
     fields.push(("origin", report.origin.to_owned()));
@@ -200,7 +214,8 @@ enum OpeningKey {
 }
 
 impl OpeningKey {
-    /// Returns the public half of the recovery key's signing key, if this is the recovery key. It can prove whose backup this is.
+    /// Returns the public half of the recovery key's signing key, if this is the recovery key. It can prove whose
+    /// backup this is.
     fn recovery(&self) -> Option<[u8; 32]> {
         match self {
             Self::Recovery(key) => Some(key.public().signing),
@@ -218,7 +233,9 @@ impl OpeningKey {
 
 fn check_stdin_is_used_once(files: impl IntoIterator<Item = impl AsRef<Path>>) -> Result<(), Failure> {
     if files.into_iter().filter(|file| is_stdin(file.as_ref())).count() > 1 {
-        return Err(Failure::usage("only one file can come from stdin: pass the others by path, for example --recovery-key-file FILE"));
+        return Err(Failure::usage(
+            "only one file can come from stdin: pass the others by path, for example --recovery-key-file FILE",
+        ));
     }
     Ok(())
 }
@@ -226,9 +243,13 @@ fn check_stdin_is_used_once(files: impl IntoIterator<Item = impl AsRef<Path>>) -
 /// Opens the backup for reading. It is read once from start to end, so it may come from a pipe.
 fn open_backup(path: &Path) -> Result<impl Read, Failure> {
     let source: Box<dyn Read> = match is_stdin(path) {
-        true if io::stdin().is_terminal() => return Err(Failure::usage("stdin is a terminal: pipe the backup in, or specify its path")),
+        true if io::stdin().is_terminal() => {
+            return Err(Failure::usage("stdin is a terminal: pipe the backup in, or specify its path"));
+        }
         true => Box::new(io::stdin()),
-        false => Box::new(File::open(path).map_err(|error| Failure::usage(format!("cannot open {}: {error}", path.display())))?),
+        false => Box::new(
+            File::open(path).map_err(|error| Failure::usage(format!("cannot open {}: {error}", path.display())))?,
+        ),
     };
     Ok(io::BufReader::with_capacity(1 << 20, source))
 }
@@ -236,8 +257,8 @@ fn open_backup(path: &Path) -> Result<impl Read, Failure> {
 fn explain_rejection(path: &Path, error: &BackupError) -> Failure {
     let hint = match error {
         BackupError::Origin(_) => {
-            ". Add --signers with the hash printed by `cluster init` or `snapshot save`. If you do not have the hash but trust the file, \
-             add --trust-archive"
+            ". Add --signers with the hash printed by `cluster init` or `snapshot save`. If you do not have the \
+             hash but trust the file, add --trust-archive"
         }
         _ => "",
     };
@@ -247,10 +268,16 @@ fn explain_rejection(path: &Path, error: &BackupError) -> Failure {
 
 fn node_key(file: &Path, global: &Global) -> Result<NodeKeyPair, Failure> {
     if !file.exists() && file.with_file_name("keys.locked").exists() {
-        return Err(Failure::usage(format!("{} is now encrypted by a keeper: use --config with the node's configuration", file.display())));
+        return Err(Failure::usage(format!(
+            "{} is now encrypted by a keeper: use --config with the node's configuration",
+            file.display()
+        )));
     }
-    let bytes =
-        if is_stdin(file) { cli::value::read(Some(file), "node's key", global.timeout)? } else { key_file("the node's key", file)? };
+    let bytes = if is_stdin(file) {
+        cli::value::read(Some(file), "node's key", global.timeout)?
+    } else {
+        key_file("the node's key", file)?
+    };
     NodeKeyPair::from_file_bytes(&bytes).map_err(|error| Failure::usage(format!("{}: {error}", file.display())))
 }
 
@@ -258,17 +285,26 @@ fn node_key(file: &Path, global: &Global) -> Result<NodeKeyPair, Failure> {
 fn configured_node_key(path: &Path) -> Result<NodeKeyPair, Failure> {
     let config: config::ControlConfig = config::load(path).map_err(misused)?;
     let keys = wait_for(KeyStore::control(&config).read()).map_err(failed)?;
-    let missing = || Failure::failed(format!("{} does not exist, and the node has no encrypted key file", config.keys.node.display()));
+    let missing = || {
+        Failure::failed(format!(
+            "{} does not exist, and the node has no encrypted key file",
+            config.keys.node.display()
+        ))
+    };
     NodeKeyPair::from_file_bytes(keys.get(KeyName::Envelope).ok_or_else(missing)?.expose()).map_err(failed)
 }
 
-/// Chooses what must prove whose backup this is. It is the hash of the first signer set if that was given, or else the recovery key. No
-/// proof is needed if the caller trusts the file, or if there is nothing to prove it with.
+/// Chooses what must prove whose backup this is. It is the hash of the first signer set if that was given, or else the
+/// recovery key. No proof is needed if the caller trusts the file, or if there is nothing to prove it with.
 fn choose_origin(signers: Option<&str>, trusted: bool, recovery: Option<[u8; 32]>) -> Result<Origin, Failure> {
-    let bad = |_| Failure::usage("--signers: expected a hash of 64 hex digits, as printed by `cluster init` and `snapshot save`");
+    let bad = |_| {
+        Failure::usage("--signers: expected a hash of 64 hex digits, as printed by `cluster init` and `snapshot save`")
+    };
     match (signers, recovery) {
         // Trust nothing else in this case, and above all no recovery key that the file itself names.
-        (Some(text), _) => Ok(Origin::Signers(feed::Anchor { first_signer_set: text.parse::<Hash>().map_err(bad)?, recovery: None })),
+        (Some(text), _) => {
+            Ok(Origin::Signers(feed::Anchor { first_signer_set: text.parse::<Hash>().map_err(bad)?, recovery: None }))
+        }
         (None, Some(recovery)) if !trusted => Ok(Origin::RecoveryKey(recovery)),
         (None, _) => Ok(Origin::Unproven),
     }

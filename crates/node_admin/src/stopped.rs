@@ -1,5 +1,5 @@
-//! Reads the data directory of a control node that does not run. When the quorum is lost for good, that directory may be the last copy of the
-//! cluster, and is newer than any backup.
+//! Reads the data directory of a control node that does not run. When the quorum is lost for good, that directory may
+//! be the last copy of the cluster, and is newer than any backup.
 //!
 //! **Invariants**
 //! 1. Nothing in the directory is written, created or removed.
@@ -57,21 +57,23 @@ impl StoppedNode {
         let (newest, previous) = open_signing_keys(global, dir, arguments)?;
         let salvaged = consensus::salvage(Arc::new(ShadowDisk::default()), &raft).map_err(|error| {
             Failure::failed(format!(
-                "cannot read the state in {shown}: {}. Use another surviving node, or restore the latest backup with --audit and your \
-                 latest audit export",
+                "cannot read the state in {shown}: {}. Use another surviving node, or restore the latest backup \
+                 with --audit and your latest audit export",
                 types::with_causes(&error)
             ))
         })?;
         let state = &salvaged.state;
-        let Some((settings, signers)) = state.settings().map_err(failed)?.zip(state.signer_set().map_err(failed)?) else {
+        let Some((settings, signers)) = state.settings().map_err(failed)?.zip(state.signer_set().map_err(failed)?)
+        else {
             return Err(Failure::failed(format!("{shown} has no state: the node was never added to its cluster")));
         };
         let previous_keys = previous.iter().map(SigningKey::public).collect();
-        let find_node = |key: SigningKey| Some((signers.keys.iter().find(|member| member.key == key.public())?.node, key));
+        let find_node =
+            |key: SigningKey| Some((signers.keys.iter().find(|member| member.key == key.public())?.node, key));
         let Some((node, key)) = previous.into_iter().chain([newest]).find_map(find_node) else {
             return Err(Failure::failed(format!(
-                "the node in {shown} is not in its cluster's signer set: it was removed, or its log ends before it joined. Use another \
-                 node's data directory"
+                "the node in {shown} is not in its cluster's signer set: it was removed, or its log ends before \
+                 it joined. Use another node's data directory"
             )));
         };
         let record = state
@@ -101,8 +103,9 @@ impl StoppedNode {
         let name = &self.name;
         let time = runtime::date(state.last_time().get());
         out.warn(&format!(
-            "the log of {name} ends at term {term}, index {index}, {time}. Writes that never reached this node are missing. If other \
-             control nodes survive, use the one with the highest term, then the highest index"
+            "the log of {name} ends at term {term}, index {index}, {time}. Writes that never reached this node \
+             are missing. If other control nodes survive, use the one with the highest term, then the highest \
+             index"
         ));
         if let Some(corruption) = &self.salvaged.corruption {
             out.warn(&format!("{corruption}. A snapshot covers that part, so nothing is lost"));
@@ -123,15 +126,21 @@ fn share_lock(dir: &Path) -> Result<Option<File>, Failure> {
     match file.try_lock_shared() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Err(Failure::usage(format!(
-            "{} is in use by a running node: stop it first. If the cluster still has a quorum, omit --from-data instead",
+            "{} is in use by a running node: stop it first. If the cluster still has a quorum, omit --from-data \
+             instead",
             dir.display()
         ))),
         Err(TryLockError::Error(error)) => Err(cannot(error)),
     }
 }
 
-fn open_signing_keys(global: &Global, dir: &Path, arguments: &FromData) -> Result<(SigningKey, Vec<SigningKey>), Failure> {
-    let mut config: ControlConfig = arguments.config.as_deref().map(config::load).transpose().map_err(misused)?.unwrap_or_default();
+fn open_signing_keys(
+    global: &Global,
+    dir: &Path,
+    arguments: &FromData,
+) -> Result<(SigningKey, Vec<SigningKey>), Failure> {
+    let mut config: ControlConfig =
+        arguments.config.as_deref().map(config::load).transpose().map_err(misused)?.unwrap_or_default();
     // The directory may be a copy, or the disk of another machine.
     let configured = std::mem::replace(&mut config.node.data_dir, dir.to_owned());
     for path in [&mut config.tls.key, &mut config.keys.node, &mut config.keys.signing] {
@@ -139,18 +148,26 @@ fn open_signing_keys(global: &Global, dir: &Path, arguments: &FromData) -> Resul
             *path = dir.join(within);
         }
     }
-    let recovery = arguments.recovery_key_file.as_deref().map(|file| read_recovery_key(Some(file), global)).transpose()?;
-    let keys = wait_for(KeyStore::control(&config).with_recovery_key(recovery).read()).map_err(|error| match error {
-        KeeperError::NoKeeper { path } => Failure::usage(format!(
-            "the node's keys are encrypted in {}: add --config with the file that configures its keeper, or --recovery-key-file",
-            path.display()
-        )),
-        KeeperError::NoSlotOpens { .. } => {
-            Failure::failed(format!("{}. If the keepers are lost, add --recovery-key-file", types::with_causes(&error)))
-        }
-        error => failed(error),
-    })?;
-    let missing =
-        || Failure::usage(format!("{} does not exist: if the key is stored elsewhere, add --config", config.keys.signing.display()));
+    let recovery =
+        arguments.recovery_key_file.as_deref().map(|file| read_recovery_key(Some(file), global)).transpose()?;
+    let keys =
+        wait_for(KeyStore::control(&config).with_recovery_key(recovery).read()).map_err(|error| match error {
+            KeeperError::NoKeeper { path } => Failure::usage(format!(
+                "the node's keys are encrypted in {}: add --config with the file that configures its keeper, or \
+             --recovery-key-file",
+                path.display()
+            )),
+            KeeperError::NoSlotOpens { .. } => Failure::failed(format!(
+                "{}. If the keepers are lost, add --recovery-key-file",
+                types::with_causes(&error)
+            )),
+            error => failed(error),
+        })?;
+    let missing = || {
+        Failure::usage(format!(
+            "{} does not exist: if the key is stored elsewhere, add --config",
+            config.keys.signing.display()
+        ))
+    };
     SigningKey::read_with_previous(keys.get(KeyName::Signing).ok_or_else(missing)?.expose()).map_err(failed)
 }

@@ -1,4 +1,5 @@
-//! Reads the documents that an issuer's server sends: its description, its keys, and its response to the code of a sign-in.
+//! Reads the documents that an issuer's server sends: its description, its keys, and its response to the code of a
+//! sign-in.
 
 use std::net::IpAddr;
 
@@ -25,7 +26,10 @@ pub enum DocumentError {
     PrivateKey,
     #[error("it identifies the issuer as {issuer}; the issuer URL must match exactly")]
     OtherIssuer { issuer: String },
-    #[error("{name} must begin with https://, or with http:// for a loopback address, and have at most {URL_BYTES_MAX} plain characters")]
+    #[error(
+        "{name} must begin with https://, or with http:// for a loopback address, and have at most \
+         {URL_BYTES_MAX} plain characters"
+    )]
     Url { name: &'static str },
     #[error("the provider rejected the authorization code: {reason}")]
     Rejected { reason: String },
@@ -53,7 +57,8 @@ impl Discovery {
     }
 
     pub fn read(issuer_url: &str, document: &[u8]) -> Result<Self, DocumentError> {
-        let read: Self = serde_json::from_slice(document).map_err(|_| DocumentError::Malformed { what: "an OpenID configuration" })?;
+        let read: Self = serde_json::from_slice(document)
+            .map_err(|_| DocumentError::Malformed { what: "an OpenID configuration" })?;
         if read.issuer != issuer_url {
             return Err(DocumentError::OtherIssuer { issuer: show(&read.issuer) });
         }
@@ -68,11 +73,16 @@ impl Discovery {
     }
 
     pub fn userinfo_endpoint(&self) -> Result<Option<&str>, DocumentError> {
-        self.userinfo_endpoint.as_deref().map(|url| self.check_address("userinfo_endpoint", url).map(|()| url)).transpose()
+        self.userinfo_endpoint
+            .as_deref()
+            .map(|url| self.check_address("userinfo_endpoint", url).map(|()| url))
+            .transpose()
     }
 
     pub fn supports_basic_auth(&self) -> bool {
-        self.token_endpoint_auth_methods_supported.as_ref().is_none_or(|all| all.iter().any(|method| method == "client_secret_basic"))
+        self.token_endpoint_auth_methods_supported
+            .as_ref()
+            .is_none_or(|all| all.iter().any(|method| method == "client_secret_basic"))
     }
 
     /// An issuer elsewhere must not send a node to plain HTTP on its own machine.
@@ -88,9 +98,12 @@ impl Discovery {
 pub fn check_url(name: &'static str, url: &str) -> Result<(), DocumentError> {
     // The HTTP client uses the same parser, so it cannot find another host in the text.
     let uri: Uri = url.parse().unwrap_or_default();
-    let host = uri.authority().filter(|authority| !authority.as_str().contains('@')).map_or("", |authority| authority.host());
-    let is_local = host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
-    let is_plain = url.len() <= URL_BYTES_MAX && url.bytes().all(|byte| byte.is_ascii_graphic() && !b"#\\\"<>".contains(&byte));
+    let host =
+        uri.authority().filter(|authority| !authority.as_str().contains('@')).map_or("", |authority| authority.host());
+    let is_local = host == "localhost"
+        || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
+    let is_plain =
+        url.len() <= URL_BYTES_MAX && url.bytes().all(|byte| byte.is_ascii_graphic() && !b"#\\\"<>".contains(&byte));
     let is_safe = url.starts_with("https://") || url.starts_with("http://") && is_local;
     if is_safe && is_plain && !host.is_empty() { Ok(()) } else { Err(DocumentError::Url { name }) }
 }
@@ -128,7 +141,10 @@ fn read_key(key: &Value) -> Option<IssuerKey> {
     };
     let allows = |name: &str, value: &str| key.get(name).is_none_or(|stated| stated.as_str() == Some(value));
     let id = key["kid"].as_str().unwrap_or_default();
-    let is_usable = allows("alg", algorithm) && allows("use", "sig") && id.len() <= KEY_ID_BYTES_MAX && id.chars().all(types::is_visible);
+    let is_usable = allows("alg", algorithm)
+        && allows("use", "sig")
+        && id.len() <= KEY_ID_BYTES_MAX
+        && id.chars().all(types::is_visible);
     is_usable.then(|| IssuerKey { id: id.to_owned(), public })
 }
 

@@ -1,5 +1,5 @@
-//! Validates JWTs from OIDC issuers, for SSO and workload identity. Control nodes use it for logins and node joins, and edges for lookups
-//! from pods.
+//! Validates JWTs from OIDC issuers, for SSO and workload identity. Control nodes use it for logins and node joins, and
+//! edges for lookups from pods.
 //!
 //! Validation has three steps:
 //!
@@ -9,8 +9,8 @@
 //!
 //! **Invariants**
 //! 1. The stored key determines the algorithm, RS256 or ES256. Only the key id is taken from the token's header.
-//! 2. A token has exactly one audience, which identifies the cluster and one [`Purpose`]. A token sent to an edge therefore cannot be
-//!    replayed to log in.
+//! 2. A token has exactly one audience, which identifies the cluster and one [`Purpose`]. A token sent to an edge
+//!    therefore cannot be replayed to log in.
 //! 3. A claim that is missing or has the wrong type fails its check; the check is never skipped.
 //! 4. The crate has no I/O and no clock. Errors never contain a token.
 

@@ -3,7 +3,9 @@
 use aws_lc_rs::{
     rand::SystemRandom,
     rsa::KeySize,
-    signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair, RSA_PKCS1_SHA256, RsaKeyPair, RsaPublicKeyComponents},
+    signature::{
+        ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair, RSA_PKCS1_SHA256, RsaKeyPair, RsaPublicKeyComponents,
+    },
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde_json::{Value, json};
@@ -44,7 +46,13 @@ impl LocalIssuer {
             Pair::Es256(pair) => {
                 // The point has one byte for its form, and then the two coordinates.
                 let point: &[u8] = pair.public_key().as_ref();
-                json!({"kty": "EC", "crv": "P-256", "kid": self.key_id, "x": encode(&point[1..33]), "y": encode(&point[33..])})
+                json!({
+                    "kty": "EC",
+                    "crv": "P-256",
+                    "kid": self.key_id,
+                    "x": encode(&point[1..33]),
+                    "y": encode(&point[33..])
+                })
             }
         };
         json!({"keys": [key]}).to_string()

@@ -42,18 +42,23 @@ impl SignedToken {
                 None => return Some(Mismatch::Missing { name: name() }),
                 Some(Value::Array(all)) if all.iter().any(|one| is_equal(one, wanted)) => {}
                 Some(got) if is_equal(got, wanted) => {}
-                Some(got) => return Some(Mismatch::Differs { name: name(), got: show(&got.to_string()), wanted: show(wanted) }),
+                Some(got) => {
+                    return Some(Mismatch::Differs { name: name(), got: show(&got.to_string()), wanted: show(wanted) });
+                }
             }
         }
         let is_strangers = self.claims.pointer(EVENT).is_some_and(|event| is_equal(event, STRANGERS_EVENT));
-        (is_strangers && rule.claims.get(EVENT).is_none_or(|event| event != STRANGERS_EVENT)).then_some(Mismatch::StrangersEvent)
+        (is_strangers && rule.claims.get(EVENT).is_none_or(|event| event != STRANGERS_EVENT))
+            .then_some(Mismatch::StrangersEvent)
     }
 }
 
 impl ValidToken {
     /// Keeps the rules that the token matches.
     pub fn select_rules(&self, mut rules: Vec<(RuleRef, RuleRecord)>) -> Vec<(RuleRef, RuleRecord)> {
-        rules.retain(|(rule, record)| rule.issuer == self.issuer && self.find_mismatch(Some(self.purpose), record).is_none());
+        rules.retain(|(rule, record)| {
+            rule.issuer == self.issuer && self.find_mismatch(Some(self.purpose), record).is_none()
+        });
         rules
     }
 }

@@ -9,7 +9,9 @@ use state::{
 };
 use types::{ClusterId, IssuerName, LogIndex, UnixMillis};
 
-use crate::{Discovery, DocumentError, LocalIssuer, Mismatch, Purpose, SignedToken, TokenError, ValidToken, check_url, read_keys};
+use crate::{
+    Discovery, DocumentError, LocalIssuer, Mismatch, Purpose, SignedToken, TokenError, ValidToken, check_url, read_keys,
+};
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
 const URL: &str = "https://issuer.example";
@@ -18,15 +20,27 @@ const NOW: UnixMillis = UnixMillis::new(SECONDS * 1000);
 
 fn register(name: &str, signer: &LocalIssuer, client_id: Option<&str>) -> (IssuerName, IssuerRecord) {
     let client_id = client_id.map(str::to_owned);
-    let settings =
-        IssuerSettings { url: URL.into(), preset: Preset::Generic, fetches_keys: false, ca_pem: None, client_id, scopes: vec![] };
+    let settings = IssuerSettings {
+        url: URL.into(),
+        preset: Preset::Generic,
+        fetches_keys: false,
+        ca_pem: None,
+        client_id,
+        scopes: vec![],
+    };
     let published = IssuerKeys { keys: read_keys(signer.keys_json().as_bytes()).unwrap(), endpoints: None };
     (name.parse().unwrap(), IssuerRecord { settings, published, modified: NOW })
 }
 
 /// Makes the claims of a valid token for a login, with some changes. `null` removes a claim.
 fn claims_with(changes: &Value) -> Value {
-    let mut claims = json!({"iss": URL, "sub": "job", "aud": Purpose::Login.audience(CLUSTER), "iat": SECONDS, "exp": SECONDS + 300});
+    let mut claims = json!({
+        "iss": URL,
+        "sub": "job",
+        "aud": Purpose::Login.audience(CLUSTER),
+        "iat": SECONDS,
+        "exp": SECONDS + 300
+    });
     let all = claims.as_object_mut().unwrap();
     all.extend(changes.as_object().unwrap().clone());
     all.retain(|_, value| !value.is_null());
@@ -35,7 +49,8 @@ fn claims_with(changes: &Value) -> Value {
 
 fn accept(purpose: Purpose, changes: &Value) -> Result<ValidToken, TokenError> {
     let signer = LocalIssuer::es256("one").unwrap();
-    SignedToken::verify(&signer.sign(&claims_with(changes)).unwrap(), &[register("ci", &signer, None)])?.accept_for(purpose, CLUSTER, NOW)
+    SignedToken::verify(&signer.sign(&claims_with(changes)).unwrap(), &[register("ci", &signer, None)])?
+        .accept_for(purpose, CLUSTER, NOW)
 }
 
 fn compare(token: &Value, rule: &[(&str, &str)]) -> Option<Mismatch> {
@@ -52,7 +67,10 @@ fn audience_of_another_cluster_or_purpose_or_beside_another_is_rejected() {
     assert!(accept(Purpose::Login, &json!({"aud": [login]})).is_ok());
     let elsewhere = Purpose::Login.audience(ClusterId::from_bytes([2; 16]));
     for audience in [json!(lookup), json!(elsewhere), json!(URL), json!([login, lookup]), json!([]), json!(7)] {
-        assert!(matches!(accept(Purpose::Login, &json!({"aud": audience})), Err(TokenError::Audience { .. })), "{audience}");
+        assert!(
+            matches!(accept(Purpose::Login, &json!({"aud": audience})), Err(TokenError::Audience { .. })),
+            "{audience}"
+        );
     }
 }
 
@@ -61,9 +79,13 @@ fn claim_that_is_missing_or_mistyped_skips_no_check() {
     for name in ["iss", "sub", "aud", "exp"] {
         assert_eq!(accept(Purpose::Login, &json!({name: null})).err(), Some(TokenError::Claim { name }));
     }
-    for (name, value) in
-        [("iss", json!([URL])), ("sub", json!(7)), ("exp", json!("never")), ("nbf", json!("99999999999")), ("iat", json!([]))]
-    {
+    for (name, value) in [
+        ("iss", json!([URL])),
+        ("sub", json!(7)),
+        ("exp", json!("never")),
+        ("nbf", json!("99999999999")),
+        ("iat", json!([])),
+    ] {
         assert_eq!(accept(Purpose::Login, &json!({name: value})).err(), Some(TokenError::Claim { name }));
     }
 }
@@ -92,12 +114,16 @@ fn token_chooses_neither_its_algorithm_nor_its_key() {
     assert_eq!(rejection(&good), None);
 
     let encode = |part: &Value| URL_SAFE_NO_PAD.encode(part.to_string());
-    assert_eq!(rejection(&format!("{}.{}.", encode(&json!({"alg": "none"})), encode(&claims))), Some(TokenError::Malformed));
+    assert_eq!(
+        rejection(&format!("{}.{}.", encode(&json!({"alg": "none"})), encode(&claims))),
+        Some(TokenError::Malformed)
+    );
     let public_as_secret = EncodingKey::from_secret(signer.keys_json().as_bytes()).unwrap();
     let with_hmac = jsonwebtoken::encode(&Header::new(Algorithm::HS256), &claims, &public_as_secret).unwrap();
     assert_eq!(rejection(&with_hmac), Some(TokenError::Malformed));
     let own_key = serde_json::from_str::<Value>(&stranger.keys_json()).unwrap()["keys"][0].clone();
-    let with_own_key = stranger.sign_with_header(&json!({"alg": "ES256", "kid": "one", "jwk": own_key}), &claims).unwrap();
+    let with_own_key =
+        stranger.sign_with_header(&json!({"alg": "ES256", "kid": "one", "jwk": own_key}), &claims).unwrap();
     assert_eq!(rejection(&with_own_key), Some(TokenError::Signature));
     let altered = good.replace(&encode(&claims), &encode(&claims_with(&json!({"sub": "other"}))));
     assert_eq!(rejection(&altered), Some(TokenError::Signature));
@@ -107,7 +133,8 @@ fn token_chooses_neither_its_algorithm_nor_its_key() {
 fn issuers_with_one_url_are_told_apart_by_key_and_client() {
     let east = LocalIssuer::es256("east").unwrap();
     let west = LocalIssuer::es256("west").unwrap();
-    let issuers = [register("east", &east, None), register("people", &west, Some("app")), register("west", &west, None)];
+    let issuers =
+        [register("east", &east, None), register("people", &west, Some("app")), register("west", &west, None)];
     let verify = |changes: Value| SignedToken::verify(&west.sign(&claims_with(&changes)).unwrap(), &issuers).unwrap();
     assert_eq!(verify(json!({})).issuer.as_str(), "west");
     let of_person = || verify(json!({"aud": "app", "nonce": "mine"}));
@@ -121,7 +148,10 @@ fn token_of_a_person_may_have_further_audiences_unless_another_client_has_asked(
     let signer = LocalIssuer::es256("one").unwrap();
     let sign_in = |audiences: &[&str], party: Option<&str>| {
         let text = signer.sign(&claims_with(&json!({"aud": audiences, "azp": party, "nonce": "mine"}))).unwrap();
-        SignedToken::verify(&text, &[register("people", &signer, Some("app"))]).unwrap().accept_sign_in("mine", CLUSTER, NOW).is_ok()
+        SignedToken::verify(&text, &[register("people", &signer, Some("app"))])
+            .unwrap()
+            .accept_sign_in("mine", CLUSTER, NOW)
+            .is_ok()
     };
     assert!(sign_in(&["project", "app"], Some("app")) && sign_in(&["project", "app"], None));
     assert!(!sign_in(&["project", "app"], Some("other")) && !sign_in(&["project", "other"], Some("app")));
@@ -133,7 +163,10 @@ fn repository_that_took_a_freed_name_has_another_id() {
     assert_eq!(compare(&json!({"repository": "acme/shop", "repository_id": 42}), &rule), None);
     let mismatch = compare(&json!({"repository": "acme/shop", "repository_id": "421"}), &rule).unwrap();
     assert_eq!(mismatch.to_string(), r#"repository_id is "421", but the rule requires "42""#);
-    assert_eq!(compare(&json!({"repository": "acme/shop"}), &rule), Some(Mismatch::Missing { name: "repository_id".into() }));
+    assert_eq!(
+        compare(&json!({"repository": "acme/shop"}), &rule),
+        Some(Mismatch::Missing { name: "repository_id".into() })
+    );
 }
 
 #[test]
@@ -156,11 +189,19 @@ fn documents_lead_to_no_plain_http_elsewhere_and_no_weak_key() {
     for url in [URL, "http://127.0.0.1:9000/a", "http://[::1]:9000", "http://localhost:9000"] {
         assert_eq!(check_url("url", url), Ok(()), "{url}");
     }
-    for url in ["", "https://", "http://issuer.example", "http://127.0.0.1.example", "http://localhost:1@issuer.example", "javascript://a"]
-    {
+    for url in [
+        "",
+        "https://",
+        "http://issuer.example",
+        "http://127.0.0.1.example",
+        "http://localhost:1@issuer.example",
+        "javascript://a",
+    ] {
         assert!(check_url("url", url).is_err(), "{url}");
     }
-    let read = |issuer: &str, keys: &str| Discovery::read(URL, json!({"issuer": issuer, "jwks_uri": keys}).to_string().as_bytes()).err();
+    let read = |issuer: &str, keys: &str| {
+        Discovery::read(URL, json!({"issuer": issuer, "jwks_uri": keys}).to_string().as_bytes()).err()
+    };
     assert_eq!(read(URL, "http://127.0.0.1/keys"), Some(DocumentError::Url { name: "jwks_uri" }));
     assert!(matches!(read("https://other.example", URL), Some(DocumentError::OtherIssuer { .. })));
     let short = URL_SAFE_NO_PAD.encode([0xff; 128]);

@@ -35,7 +35,8 @@ const AUDITED: [&str; 16] = [
     NODE_NAME,
     NODE_UID,
 ];
-const MATCHED: [&str; 6] = ["/repository_id", "/repository_owner_id", "/project_id", "/namespace_id", "/ref_path", "/ref_protected"];
+const MATCHED: [&str; 6] =
+    ["/repository_id", "/repository_owner_id", "/project_id", "/namespace_id", "/ref_path", "/ref_protected"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
@@ -83,7 +84,8 @@ pub enum TokenError {
     Expired,
     #[error("the token is not valid yet: check the clocks")]
     NotYetValid,
-    #[error("the token's lifetime is {} s, but the maximum is one hour. Lower the job's `timeout` in GitLab, or `expirationSeconds` in Kubernetes", lifetime.as_secs())]
+    #[error("the token's lifetime is {} s, but the maximum is one hour. Lower the job's `timeout` in GitLab, or \
+         `expirationSeconds` in Kubernetes", lifetime.as_secs())]
     LastsTooLong { lifetime: Duration },
 }
 
@@ -113,7 +115,8 @@ pub struct Machine<'a> {
 impl SignedToken {
     pub fn verify(text: &str, issuers: &[(IssuerName, IssuerRecord)]) -> Result<Self, TokenError> {
         // Nothing in here is believed yet. It only chooses the keys to try.
-        let TokenData { header, claims } = dangerous::insecure_decode::<Value>(text).map_err(|_| TokenError::Malformed)?;
+        let TokenData { header, claims } =
+            dangerous::insecure_decode::<Value>(text).map_err(|_| TokenError::Malformed)?;
         if !matches!(header.alg, Algorithm::RS256 | Algorithm::ES256) || header.crit.is_some() {
             return Err(TokenError::Malformed);
         }
@@ -131,7 +134,10 @@ impl SignedToken {
             Some(_) => 2,
         });
         let claimed_expiry = read_time(&claims, "exp").unwrap_or_default();
-        let mut error = TokenError::UnknownKey { issuers: candidates.iter().map(|(name, _)| name.clone()).collect(), claimed_expiry };
+        let mut error = TokenError::UnknownKey {
+            issuers: candidates.iter().map(|(name, _)| name.clone()).collect(),
+            claimed_expiry,
+        };
         for (issuer, record) in candidates {
             let keys = &record.published.keys;
             for key in keys.iter().filter(|key| header.kid.as_ref().map_or(keys.len() == 1, |id| *id == key.id)) {
@@ -218,12 +224,17 @@ impl SignedToken {
     }
 
     fn select_claims(&self, pointers: &[&'static str]) -> Claims {
-        pointers.iter().filter_map(|&pointer| Some((pointer.to_owned(), show(read_text(&self.claims, pointer).ok()?)))).collect()
+        pointers
+            .iter()
+            .filter_map(|&pointer| Some((pointer.to_owned(), show(read_text(&self.claims, pointer).ok()?))))
+            .collect()
     }
 
-    /// Names the holder: `acme/shop@refs/heads/main#4711` for a pipeline, and otherwise the subject. An e-mail address identifies nobody.
+    /// Names the holder: `acme/shop@refs/heads/main#4711` for a pipeline, and otherwise the subject. An e-mail address
+    /// identifies nobody.
     pub fn describe_holder(&self) -> String {
-        let read = |pointers: &[&'static str]| pointers.iter().find_map(|pointer| read_text(&self.claims, pointer).ok());
+        let read =
+            |pointers: &[&'static str]| pointers.iter().find_map(|pointer| read_text(&self.claims, pointer).ok());
         match (read(&["/repository", "/project_path"]), read(&["/ref"]), read(&["/run_id", "/job_id"])) {
             (Some(repository), Some(reference), Some(run)) => show(&format!("{repository}@{reference}#{run}")),
             _ => show(read(&["/sub"]).unwrap_or_default()),
@@ -234,27 +245,37 @@ impl SignedToken {
     pub fn find_label(&self) -> Option<String> {
         self.client_id.as_ref()?;
         // Entra ID has its own claim for this.
-        let is_unverified = ["email_verified", "xms_edov"].iter().any(|name| self.claims[name] == false || self.claims[name] == "false");
+        let is_unverified = ["email_verified", "xms_edov"]
+            .iter()
+            .any(|name| self.claims[name] == false || self.claims[name] == "false");
         let read = |pointer| read_text(&self.claims, pointer).ok();
         let mark = if is_unverified && read("/email").is_some() { PrincipalName::UNVERIFIED } else { "" };
         let label = ["/email", "/preferred_username", "/name"].into_iter().find_map(read)?;
         Some(format!("{mark}{}", shorten(label, 100).replace(['(', ')', '/'], "_")))
     }
 
-    /// Shows the groups of a person, and returns none for other holders. Only a control node sees a person's token, so nobody can test it.
+    /// Shows the groups of a person, and returns none for other holders. Only a control node sees a person's token, so
+    /// nobody can test it.
     pub fn describe_groups(&self, bytes: usize) -> Option<String> {
         self.client_id.as_ref()?;
         let is_shown = |name: &str| {
             ["group", "role", "memberof", "realm_access"].iter().any(|word| name.to_lowercase().contains(word))
                 || ["hd", "email_verified", "oid", "tid"].contains(&name)
         };
-        let shown: Vec<_> =
-            self.claims.as_object()?.iter().filter(|(name, _)| is_shown(name)).map(|(name, value)| format!("{name}={value}")).collect();
+        let shown: Vec<_> = self
+            .claims
+            .as_object()?
+            .iter()
+            .filter(|(name, _)| is_shown(name))
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect();
         // Long claims share about this many `bytes`, so that a list of groups does not hide the roles.
         let shown: Vec<_> = shown
             .iter()
             .take(16)
-            .map(|claim| shorten(claim, (bytes / shown.iter().filter(|claim| claim.len() > 100).count().max(1)).max(100)))
+            .map(|claim| {
+                shorten(claim, (bytes / shown.iter().filter(|claim| claim.len() > 100).count().max(1)).max(100))
+            })
             .collect();
         Some(if shown.is_empty() { "no groups or roles".to_owned() } else { shown.join(" ") })
     }
@@ -266,9 +287,12 @@ impl SignedToken {
 }
 
 impl ValidToken {
-    /// Adds the claims that the token lacks. Returns false, and adds none, unless `userinfo` describes the same subject.
+    /// Adds the claims that the token lacks. Returns false, and adds none, unless `userinfo` describes the same
+    /// subject.
     pub fn add_userinfo(&mut self, userinfo: &[u8]) -> bool {
-        let (Ok(Value::Object(mut more)), Value::Object(claims)) = (serde_json::from_slice(userinfo), &mut self.token.claims) else {
+        let (Ok(Value::Object(mut more)), Value::Object(claims)) =
+            (serde_json::from_slice(userinfo), &mut self.token.claims)
+        else {
             return false;
         };
         if more.get("sub") != claims.get("sub") {
@@ -323,7 +347,8 @@ fn read_audience(claims: &Value) -> Option<&str> {
     }
 }
 
-/// Tells if a person's token was made for this client. Some providers list further audiences, and then say in `azp` who has asked.
+/// Tells if a person's token was made for this client. Some providers list further audiences, and then say in `azp` who
+/// has asked.
 fn is_for_client(claims: &Value, client: &str) -> bool {
     let is_client = |value: &Value| value.as_str() == Some(client);
     let is_listed = claims["aud"].as_array().is_some_and(|all| all.iter().any(is_client));

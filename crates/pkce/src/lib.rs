@@ -4,8 +4,8 @@
 //! make_url ──▶ provider's page ──▶ redirect with `code` and `state` ──▶ read_answer ──▶ Logins.Create
 //! ```
 //!
-//! The state, nonce and verifier are all derived from one secret, which is required to complete the sign-in. The CLI keeps it in memory,
-//! and the dashboard keeps it in a cookie that any control node can read.
+//! The state, nonce and verifier are all derived from one secret, which is required to complete the sign-in. The CLI
+//! keeps it in memory, and the dashboard keeps it in a cookie that any control node can read.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use runtime::OsEntropy;
@@ -68,8 +68,15 @@ impl SignIn {
     }
 
     /// Turns the query with which the browser has come back into the request for a login.
-    pub fn read_response(&self, provider: &v1::LoginProvider, redirect_uri: &str, query: &str) -> Result<v1::LoginRequest, SignInError> {
-        let find = |name: &str| form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value.into_owned());
+    pub fn read_response(
+        &self,
+        provider: &v1::LoginProvider,
+        redirect_uri: &str,
+        query: &str,
+    ) -> Result<v1::LoginRequest, SignInError> {
+        let find = |name: &str| {
+            form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
+        };
         if find("state") != Some(self.derive("state")) {
             return Err(SignInError::NotOurs);
         }
@@ -77,8 +84,9 @@ impl SignIn {
             return Err(SignInError::OtherProvider);
         }
         let Some(code) = find("code") else {
-            let said =
-                find("error_description").or_else(|| find("error")).unwrap_or_else(|| "no authorization code was returned".to_owned());
+            let said = find("error_description")
+                .or_else(|| find("error"))
+                .unwrap_or_else(|| "no authorization code was returned".to_owned());
             return Err(SignInError::Rejected(types::escape_invisible(&said).chars().take(ERROR_CHARS_MAX).collect()));
         };
         Ok(v1::LoginRequest {
@@ -119,7 +127,9 @@ mod tests {
         assert_eq!(read(&theirs, "code=c"), Err(SignInError::NotOurs));
         assert_eq!(read(&theirs, "error=call+this+number"), Err(SignInError::NotOurs));
         assert_eq!(read(&ours, "code=c&iss=https%3A%2F%2Fother.example"), Err(SignInError::OtherProvider));
-        assert!(matches!(read(&ours, "error=no%1B%5B2J"), Err(SignInError::Rejected(said)) if !said.contains('\u{1b}')));
+        assert!(
+            matches!(read(&ours, "error=no%1B%5B2J"), Err(SignInError::Rejected(said)) if !said.contains('\u{1b}'))
+        );
         assert!(SignIn::resume("").is_none());
     }
 }

@@ -6,8 +6,8 @@ use types::{UnixMillis, to_millis};
 
 /// The wall clock of the machine, a monotonic clock that starts when this value is created, and tokio's timer.
 ///
-/// The monotonic clock continues while the machine is suspended or its VM is paused, so that an edge that slept for a day knows that its
-/// data is a day older. The timer stops meanwhile, so a sleep may end later by that time.
+/// The monotonic clock continues while the machine is suspended or its VM is paused, so that an edge that slept for a
+/// day knows that its data is a day older. The timer stops meanwhile, so a sleep may end later by that time.
 #[derive(Clone, Copy, Debug)]
 pub struct RealClock {
     start: Duration,
@@ -39,7 +39,8 @@ impl Default for RealClock {
 impl Clock for RealClock {
     #[expect(clippy::disallowed_methods, reason = "this is the one place where real time enters")]
     fn wall(&self) -> UnixMillis {
-        // A clock before 1970 was never set. Zero is earlier than every stored time, so after a restart no age is computed from it.
+        // A clock before 1970 was never set. Zero is earlier than every stored time, so after a restart no age is
+        // computed from it.
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         UnixMillis::new(to_millis(since))
     }

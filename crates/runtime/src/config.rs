@@ -1,16 +1,18 @@
 //! Configuration: each server reads one TOML file, and turns it into checked values.
 //!
-//! Each section is a struct. Its fields have types that refuse impossible values ([`types::NodeName`], [`ByteSize`], [`HostPort`] and
-//! others), so that a mistake is reported with its line and column. Then [`Checks::check`] compares fields with each other. Missing keys
-//! take defaults, and each default has its reason beside it. Unknown keys are errors.
+//! Each section is a struct. Its fields have types that refuse impossible values ([`types::NodeName`], [`ByteSize`],
+//! [`HostPort`] and others), so that a mistake is reported with its line and column. Then [`Checks::check`] compares
+//! fields with each other. Missing keys take defaults, and each default has its reason beside it. Unknown keys are
+//! errors.
 //!
 //! **Invariants**
 //! 1. [`load`] returns only checked configurations. No other code checks them again.
 //! 2. A configuration contains no secret, only the paths of files with secrets. So it may be printed ([`render`]).
 //! 3. Loading reads one file and does nothing else. It opens no port and no key.
 //!
-//! **The doc comments of sections and keys are the manual.** `docs/reference/configuration.md` and the samples in `deploy` are generated from them:
-//! run the test `docs` with `CINNABAR_REGENERATE=1`. A key without a default ends its comment with a paragraph such as "Example: `1000`".
+//! **The doc comments of sections and keys are the manual.** `docs/reference/configuration.md` and the samples in
+//! `deploy` are generated from them: run the test `docs` with `CINNABAR_REGENERATE=1`. A key without a default ends its
+//! comment with a paragraph such as "Example: `1000`".
 
 mod access_log;
 mod audit;
@@ -37,8 +39,8 @@ use serde::{Serialize, de::DeserializeOwned};
 pub use access_log::AccessLogConfig;
 pub use audit::AuditConfig;
 pub use control::{
-    ControlCertificates, ControlConfig, ControlKeys, ControlLimits, ControlListen, KeySource, NewCluster, Registered, RegisteredRole,
-    Voters,
+    ControlCertificates, ControlConfig, ControlKeys, ControlLimits, ControlListen, KeySource, NewCluster, Registered,
+    RegisteredRole, Voters,
 };
 pub use dashboard::DashboardConfig;
 pub use edge::{ControlPlane, EdgeCertificates, EdgeConfig, EdgeKeys, EdgeLimits, EdgeListen, VaultMounts};
@@ -48,7 +50,8 @@ pub use rates::Rates;
 pub use relay::RelayConfig;
 pub use reload::{has_reload_failed, reload};
 pub use sections::{
-    CERTIFICATE_NAMES_MAX, ConnectionLimits, IDENTITY_DIR, Join, LogConfig, LogFormat, Node, Shutdown, TlsFiles, UnixListen,
+    CERTIFICATE_NAMES_MAX, ConnectionLimits, IDENTITY_DIR, Join, LogConfig, LogFormat, Node, Shutdown, TlsFiles,
+    UnixListen,
 };
 pub use snapshots::SnapshotsConfig;
 pub use units::{ByteSize, DurationOrNever, FileMode, HostPort, UnitError, duration};
@@ -75,7 +78,8 @@ pub enum ConfigError {
     #[error("{path}{}: {key}: {message}", line.map(|line| format!(":{line}")).unwrap_or_default())]
     Check {
         path: PathBuf,
-        /// The line of the key, counted from 1, or the line where its section begins. It is unknown if there are several, or none.
+        /// The line of the key, counted from 1, or the line where its section begins. It is unknown if there are
+        /// several, or none.
         line: Option<usize>,
         /// The key, with the names of its tables, such as `log.filter`.
         key: &'static str,
@@ -114,7 +118,11 @@ pub trait Checks: Serialize + DeserializeOwned + Default {
 /// Reads and checks a file, or stdin for `-`.
 pub fn load<C: Checks>(path: &Path) -> Result<C, ConfigError> {
     let mut piped = Vec::new();
-    let read = if path == Path::new("-") { io::Read::read_to_end(&mut io::stdin(), &mut piped).map(|_| piped) } else { fs::read(path) };
+    let read = if path == Path::new("-") {
+        io::Read::read_to_end(&mut io::stdin(), &mut piped).map(|_| piped)
+    } else {
+        fs::read(path)
+    };
     let bytes = read.map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
     let text = types::decode_text(&bytes).map_err(|error| ConfigError::Parse {
         path: path.to_owned(),
@@ -154,7 +162,8 @@ pub fn parse<C: Checks>(path: &Path, text: &str) -> Result<C, ConfigError> {
                     wrong_keys.iter().any(|wrong| wrong.ends_with(&end))
                 });
                 if !is_blanked {
-                    wrong_keys.extend(error.span().and_then(|_| read_key_in_line(&rest, locate_offset(&rest, start).0)));
+                    wrong_keys
+                        .extend(error.span().and_then(|_| read_key_in_line(&rest, locate_offset(&rest, start).0)));
                     mistakes.push((locate_offset(&rest, start), describe_mistake(path, &rest, &error)));
                 }
                 // Behind an error in the grammar of TOML, nothing is certain.
@@ -171,7 +180,9 @@ pub fn parse<C: Checks>(path: &Path, text: &str) -> Result<C, ConfigError> {
     match (config, mistakes.len()) {
         (Some(config), 0) => match config.check() {
             Ok(()) => Ok(config.resolved()),
-            Err((key, message)) => Err(ConfigError::Check { path: path.to_owned(), line: find_line(text, key), key, message }),
+            Err((key, message)) => {
+                Err(ConfigError::Check { path: path.to_owned(), line: find_line(text, key), key, message })
+            }
         },
         (_, 1) => Err(mistakes.remove(0)),
         _ => Err(ConfigError::Several { path: path.to_owned(), mistakes }),
@@ -180,7 +191,8 @@ pub fn parse<C: Checks>(path: &Path, text: &str) -> Result<C, ConfigError> {
 
 fn describe_mistake(path: &Path, text: &str, error: &toml::de::Error) -> ConfigError {
     let (line, column) = error.span().map_or((0, 0), |span| locate_offset(text, span.start));
-    let header = text.lines().nth(line.saturating_sub(1)).and_then(|line| line.trim().strip_prefix('[')?.strip_suffix(']'));
+    let header =
+        text.lines().nth(line.saturating_sub(1)).and_then(|line| line.trim().strip_prefix('[')?.strip_suffix(']'));
     let message = match header {
         Some(header) if error.message() == "duplicate key" => {
             format!("there is already a section [{header}] above: put all its keys there")
@@ -191,9 +203,14 @@ fn describe_mistake(path: &Path, text: &str, error: &toml::de::Error) -> ConfigE
         Some(key) => format!("{key}: {message}"),
         None => message,
     };
-    let hidden = text.lines().nth(line.saturating_sub(1)).and_then(|line| line.chars().find(|c| !types::is_visible(*c) && *c != '\t'));
+    let hidden = text
+        .lines()
+        .nth(line.saturating_sub(1))
+        .and_then(|line| line.chars().find(|c| !types::is_visible(*c) && *c != '\t'));
     let message = match hidden {
-        Some(hidden) => format!("{message}. This line contains the invisible character {}: delete it", hidden.escape_unicode()),
+        Some(hidden) => {
+            format!("{message}. This line contains the invisible character {}: delete it", hidden.escape_unicode())
+        }
         None => message,
     };
     ConfigError::Parse { path: path.to_owned(), line, column, message }
@@ -207,11 +224,13 @@ fn is_toml(text: &str) -> bool {
 /// A value with a mistake is looked for in at most this many lines.
 const VALUE_LINES_MAX: usize = 50;
 
-/// Replaces the lines of a mistake by empty ones. If the mistake is in the header of a section, the whole section goes. Returns none if the
-/// rest would not be TOML.
+/// Replaces the lines of a mistake by empty ones. If the mistake is in the header of a section, the whole section goes.
+/// Returns none if the rest would not be TOML.
 fn blank_out(text: &str, span: std::ops::Range<usize>) -> Option<String> {
     let begin = text[..span.start].rfind('\n').map_or(0, |at| at + 1);
-    let without = |end: usize| format!("{}{}{}", &text[..begin], "\n".repeat(text[begin..end].matches('\n').count()), &text[end..]);
+    let without = |end: usize| {
+        format!("{}{}{}", &text[..begin], "\n".repeat(text[begin..end].matches('\n').count()), &text[end..])
+    };
     if text[begin..].starts_with('[') {
         let end = text[begin..].find("\n[").map_or(text.len(), |length| begin + length);
         return Some(without(end)).filter(|rest| rest != text && is_toml(rest));
@@ -224,13 +243,15 @@ fn blank_out(text: &str, span: std::ops::Range<usize>) -> Option<String> {
 /// Replaces the parser's words, which are those of Rust, by those of the sample files. A value is not repeated.
 fn reword_message(message: &str) -> String {
     if message == "invalid socket address syntax" {
-        return "is not an address: use IP:PORT, such as \"127.0.0.1:7500\". Host names such as localhost are not supported here"
+        return "is not an address: use IP:PORT, such as \"127.0.0.1:7500\". Host names such as localhost are not \
+             supported here"
             .to_owned();
     }
     if let Some(field) = message.strip_prefix("missing field ") {
         return format!("{field} is missing in this section");
     }
-    if let Some(known) = message.strip_prefix("unknown variant ").and_then(|message| message.split_once(", expected ")) {
+    if let Some(known) = message.strip_prefix("unknown variant ").and_then(|message| message.split_once(", expected "))
+    {
         return format!("{} is not a valid value, expected {}", known.0, known.1);
     }
     let types = message.strip_prefix("invalid type: ").or_else(|| message.strip_prefix("invalid value: "));
@@ -263,7 +284,8 @@ fn reword_message(message: &str) -> String {
     format!("is {got}, but must be {wanted}")
 }
 
-/// The effective configuration as TOML, including defaults. It contains no secret, because secrets are in separate files.
+/// The effective configuration as TOML, including defaults. It contains no secret, because secrets are in separate
+/// files.
 pub fn render<C: Checks>(config: &C) -> Result<String, toml::ser::Error> {
     toml::to_string_pretty(config)
 }
@@ -292,8 +314,10 @@ fn find_line(text: &str, key: &str) -> Option<usize> {
     let section = key.rsplit_once('.').map_or(key, |(section, _)| section);
     let begins = |line: &str| line.starts_with('[') && line.trim_matches(['[', ']']) == section;
     let lines = || text.lines().map(str::trim).zip(1..);
-    exactly_one(lines().map(|(_, number)| number).filter(|number| read_key_in_line(text, *number).as_deref() == Some(key)))
-        .or_else(|| exactly_one(lines().filter(|(line, _)| begins(line)).map(|(_, number)| number)))
+    exactly_one(
+        lines().map(|(_, number)| number).filter(|number| read_key_in_line(text, *number).as_deref() == Some(key)),
+    )
+    .or_else(|| exactly_one(lines().filter(|(line, _)| begins(line)).map(|(_, number)| number)))
 }
 
 /// The item, if there is exactly one.

@@ -1,5 +1,5 @@
-//! Reads times as people and their tools write them, and shows them as RFC 3339 in UTC. Every option and field that takes a time uses
-//! [`parse_time`].
+//! Reads times as people and their tools write them, and shows them as RFC 3339 in UTC. Every option and field that
+//! takes a time uses [`parse_time`].
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,7 +10,8 @@ use jiff::{
 };
 use types::UnixMillis;
 
-/// A text is not a time. The message follows the name of the option or field, and leaves out the text, which may be a secret value.
+/// A text is not a time. The message follows the name of the option or field, and leaves out the text, which may be a
+/// secret value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimeError {
     #[error("is not a time: use a format such as 2035-11-22, 2035-11-22T09:30:00Z or 2035-11-22 09:30+02:00")]
@@ -25,8 +26,8 @@ impl From<jiff::Error> for TimeError {
     }
 }
 
-/// Reads a date, or a date and a time as in ISO 8601, RFC 3339 or RFC 2822. A time without an offset is in UTC, so it means the same on
-/// every machine. A time before 1970 counts as the beginning of 1970, because nothing here is older.
+/// Reads a date, or a date and a time as in ISO 8601, RFC 3339 or RFC 2822. A time without an offset is in UTC, so it
+/// means the same on every machine. A time before 1970 counts as the beginning of 1970, because nothing here is older.
 pub fn parse_time(text: &str) -> Result<UnixMillis, TimeError> {
     let text = text.trim().to_ascii_uppercase();
     // Only RFC 2822 names the month, and its date and time take at least five words.
@@ -147,7 +148,13 @@ mod tests {
 
     #[test]
     fn moment_behind_the_year_9999_is_shown_as_the_last_one() {
-        assert_eq!((date(0), date_in_millis(1_005)), ("1970-01-01T00:00:00Z".to_owned(), "1970-01-01T00:00:01.005Z".to_owned()));
-        assert_eq!((date(u64::MAX), date_in_millis(u64::MAX)), ("9999-12-31T23:59:59Z".to_owned(), "9999-12-31T23:59:59.999Z".to_owned()));
+        assert_eq!(
+            (date(0), date_in_millis(1_005)),
+            ("1970-01-01T00:00:00Z".to_owned(), "1970-01-01T00:00:01.005Z".to_owned())
+        );
+        assert_eq!(
+            (date(u64::MAX), date_in_millis(u64::MAX)),
+            ("9999-12-31T23:59:59Z".to_owned(), "9999-12-31T23:59:59.999Z".to_owned())
+        );
     }
 }

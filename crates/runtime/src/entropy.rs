@@ -2,8 +2,8 @@ use seams::Entropy;
 
 /// Random bytes from `getrandom(2)`.
 ///
-/// **Failure**: the call fails only on a kernel that does not have it, or in a broken sandbox before the pool is initialised. Keys and
-/// nonces would then be guessable, so the process stops.
+/// **Failure**: the call fails only on a kernel that does not have it, or in a broken sandbox before the pool is
+/// initialised. Keys and nonces would then be guessable, so the process stops.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OsEntropy;
 
@@ -20,7 +20,10 @@ impl Entropy for OsEntropy {
     #[expect(clippy::disallowed_methods, reason = "this is the one place where real randomness enters")]
     fn fill(&self, bytes: &mut [u8]) {
         if let Err(error) = getrandom::fill(bytes) {
-            tracing::error!(%error, "cannot get random bytes from the operating system; stopping, since keys and nonces would be guessable");
+            tracing::error!(
+                %error,
+                "cannot get random bytes from the operating system; stopping, since keys and nonces would be guessable"
+            );
             std::process::abort();
         }
     }

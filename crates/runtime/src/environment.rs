@@ -1,5 +1,5 @@
-//! Reads environment variables. CI systems, Compose files and templates often pass a variable that nobody has set, with an empty value. An
-//! empty one therefore counts as not set, for every variable that the product reads.
+//! Reads environment variables. CI systems, Compose files and templates often pass a variable that nobody has set, with
+//! an empty value. An empty one therefore counts as not set, for every variable that the product reads.
 
 use std::ffi::OsString;
 

@@ -5,9 +5,10 @@
 //! ...                               certificates in PEM, or bytes of another format
 //! ```
 //!
-//! The checksum detects damage to a certificate. A certificate with a flipped bit can still be valid in form, but its issuer is unknown.
-//! Without the checksum, an operator would look for the fault everywhere except in this file. PEM readers skip the line (RFC 7468, section
-//! 2). A file without it was written by another program, and is accepted as it is.
+//! The checksum detects damage to a certificate. A certificate with a flipped bit can still be valid in form, but its
+//! issuer is unknown. Without the checksum, an operator would look for the fault everywhere except in this file. PEM
+//! readers skip the line (RFC 7468, section 2). A file without it was written by another program, and is accepted as it
+//! is.
 
 use std::{
     collections::BTreeSet,
@@ -56,7 +57,8 @@ pub fn check_writable(directory: &Path) -> io::Result<()> {
 pub fn is_stored_on_disk(path: &Path) -> bool {
     const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
     let is_in_memory = || rustix::fs::statfs(path).is_ok_and(|found| found.f_type == TMPFS_MAGIC);
-    path.metadata().is_ok_and(|found| found.len() > 0) && !(is_in_memory() && crate::measure_room(path).unwrap_or_default().is_read_only)
+    path.metadata().is_ok_and(|found| found.len() > 0)
+        && !(is_in_memory() && crate::measure_room(path).unwrap_or_default().is_read_only)
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -71,14 +73,16 @@ pub enum SecretFileError {
     Modes { paths: Vec<PathBuf> },
     /// The same as [`Self::Mode`], but this user cannot change the mode. Another program has put the file there.
     #[error(
-        "{path} has mode {mode:04o} and is world-readable. This user cannot change that, so mount or install it with mode 0440 or 0400"
+        "{path} has mode {mode:04o} and is world-readable. This user cannot change that, so mount or install it \
+         with mode 0440 or 0400"
     )]
     Mounted { path: PathBuf, mode: u32 },
     #[error("{path} has {got} bytes; a key file has at most {SECRET_FILE_BYTES_MAX}")]
     TooLong { path: PathBuf, got: u64 },
 }
 
-/// Reads a file or a pipe that only its owner may read. The mode is checked on the open file, so that it cannot change in between.
+/// Reads a file or a pipe that only its owner may read. The mode is checked on the open file, so that it cannot change
+/// in between.
 ///
 /// systemd and Kubernetes put files where this user cannot change them, and often
 /// let a group read them. Such a file is accepted, with a warning unless the group is this process's own.
@@ -109,7 +113,11 @@ fn check_mode(path: &Path, mode: u32, group: u32, can_change: impl FnOnce() -> b
     }
     if can_change() {
         let paths = list_open_keys(path);
-        return Err(if paths.len() > 1 { SecretFileError::Modes { paths } } else { SecretFileError::Mode { path: path.to_owned(), mode } });
+        return Err(if paths.len() > 1 {
+            SecretFileError::Modes { paths }
+        } else {
+            SecretFileError::Mode { path: path.to_owned(), mode }
+        });
     }
     if mode & 0o037 != 0 {
         return Err(SecretFileError::Mounted { path: path.to_owned(), mode });
@@ -121,32 +129,44 @@ fn check_mode(path: &Path, mode: u32, group: u32, can_change: impl FnOnce() -> b
     // Some files are checked every few seconds.
     static WARNED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
     if WARNED.lock().insert(path.to_owned()) {
-        tracing::warn!(path = %path.display(), "a secret file is group-readable, and this user cannot change its mode: check the group's members");
+        tracing::warn!(
+            path = %path.display(),
+            "a secret file is group-readable, and this user cannot change its mode: check the group's members"
+        );
     }
     Ok(())
 }
 
-/// Lists `path`, and the other keys in a node's directory that others can read. One `chmod -R` opens them all, so one command should mend all.
+/// Lists `path`, and the other keys in a node's directory that others can read. One `chmod -R` opens them all, so one
+/// command should mend all.
 fn list_open_keys(path: &Path) -> Vec<PathBuf> {
     let dir = path.parent().filter(|dir| dir.ends_with(crate::config::IDENTITY_DIR));
     let files = dir.and_then(|dir| fs::read_dir(dir).ok()).into_iter().flatten().flatten().map(|entry| entry.path());
     let is_key = |file: &Path| file.extension().is_some_and(|extension| extension == "key" || extension == "locked");
-    let mut open: Vec<_> =
-        files.filter(|file| file == path || is_key(file) && file.metadata().is_ok_and(|found| found.mode() & 0o077 != 0)).collect();
+    let mut open: Vec<_> = files
+        .filter(|file| file == path || is_key(file) && file.metadata().is_ok_and(|found| found.mode() & 0o077 != 0))
+        .collect();
     open.sort();
     open
 }
 
-/// Returns true if this user could run `chmod` on the file: it is root or the owner, and the file system can be written.
+/// Returns true if this user could run `chmod` on the file: it is root or the owner, and the file system can be
+/// written.
 fn can_change_mode(file: &fs::File, metadata: &fs::Metadata) -> bool {
     let user = rustix::process::geteuid();
-    let read_only = rustix::fs::fstatvfs(file).is_ok_and(|found| found.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY));
+    let read_only =
+        rustix::fs::fstatvfs(file).is_ok_and(|found| found.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY));
     (user.is_root() || user.as_raw() == metadata.uid()) && !read_only
 }
 
-/// Writes a file that only its owner may read. It replaces an older one: the new file is written beside it, synced, and then renamed.
+/// Writes a file that only its owner may read. It replaces an older one: the new file is written beside it, synced, and
+/// then renamed.
 pub fn write_secret_file(path: &Path, bytes: &[u8]) -> Result<(), SecretFileError> {
-    RealDisk.replace(path, bytes).map_err(|source| SecretFileError::Io { operation: "write", path: path.to_owned(), source })
+    RealDisk.replace(path, bytes).map_err(|source| SecretFileError::Io {
+        operation: "write",
+        path: path.to_owned(),
+        source,
+    })
 }
 
 /// The prefix of the first line of a checked file.
@@ -178,7 +198,8 @@ pub fn read_checked_file(path: &Path) -> io::Result<Vec<u8>> {
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "it is corrupt: its content does not match the checksum in its first line; restore the file, or revoke the node and rejoin. If you edited the file yourself, delete its first line"
+    "it is corrupt: its content does not match the checksum in its first line; restore the file, or revoke the \
+     node and rejoin. If you edited the file yourself, delete its first line"
 )]
 struct Corrupt;
 
@@ -202,7 +223,10 @@ mod tests {
             fs::set_permissions(at(name), fs::Permissions::from_mode(mode)).unwrap();
         }
         let error = read_secret_file(&at("node.key")).unwrap_err().to_string();
-        assert!(error.ends_with(&format!("chmod 600 {} {}", at("envelope.key").display(), at("node.key").display())), "{error}");
+        assert!(
+            error.ends_with(&format!("chmod 600 {} {}", at("envelope.key").display(), at("node.key").display())),
+            "{error}"
+        );
     }
 
     #[test]
@@ -252,8 +276,8 @@ mod tests {
         write_checked_file(&path, b"what it holds\nand more").unwrap();
         assert_eq!(read_checked_file(&path).unwrap(), b"what it holds\nand more");
         let right = fs::read(&path).unwrap();
-        // A flipped bit in the prefix makes the line part of the content. The content after it is complete, and PEM readers skip the line.
-        // So these bits are left out.
+        // A flipped bit in the prefix makes the line part of the content. The content after it is complete, and PEM
+        // readers skip the line. So these bits are left out.
         for bit in CHECK.len() * 8..right.len() * 8 {
             let mut bytes = right.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);

@@ -1,7 +1,7 @@
 //! The loop with which every long-running command follows its edge.
 //!
-//! Such a command keeps working with what it has while the edge is away or rejects it. That must not happen in silence, and must not
-//! fill the log either. So a [`Follower`] reads until it succeeds, and reports only the changes:
+//! Such a command keeps working with what it has while the edge is away or rejects it. That must not happen in silence,
+//! and must not fill the log either. So a [`Follower`] reads until it succeeds, and reports only the changes:
 //!
 //! ```text
 //! reads:    ok  down  down  rejected  rejected  ok        ok
@@ -13,12 +13,14 @@ use std::{sync::Arc, time::Duration};
 use seams::Clock;
 use types::Backoff;
 
-/// The pauses after failed reads grow from the first to the second. The edge is on this machine, so asking often costs little.
+/// The pauses after failed reads grow from the first to the second. The edge is on this machine, so asking often costs
+/// little.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 
 /// The error of a read.
 pub trait Cause {
-    /// Tells if this error needs no report after `earlier`. Details that change by themselves, such as an age, must not count.
+    /// Tells if this error needs no report after `earlier`. Details that change by themselves, such as an age, must not
+    /// count.
     fn is_same_cause(&self, earlier: &Self) -> bool;
 }
 
@@ -40,15 +42,21 @@ pub struct Follower<E> {
 }
 
 impl<E: Cause> Follower<E> {
-    /// The first read starts at once, and each later one `every` after a success. Use zero if a read itself waits for a change.
+    /// The first read starts at once, and each later one `every` after a success. Use zero if a read itself waits for a
+    /// change.
     pub fn new(clock: Arc<dyn Clock>, every: Duration) -> Self {
         Self { clock, every, pause: Duration::ZERO, backoff: RETRY, reported: None }
     }
 
     /// Calls `read` until it succeeds, and returns what it has read. This is safe to cancel if `read` is.
     ///
-    /// The compiler cannot prove that a future with an async closure is `Send`. So a spawned task calls [`Follower::try_next`] in its own loop.
-    pub async fn next<T>(&mut self, mut read: impl AsyncFnMut() -> Result<T, E>, mut report: impl FnMut(Notice<'_, E>)) -> T {
+    /// The compiler cannot prove that a future with an async closure is `Send`. So a spawned task calls
+    /// [`Follower::try_next`] in its own loop.
+    pub async fn next<T>(
+        &mut self,
+        mut read: impl AsyncFnMut() -> Result<T, E>,
+        mut report: impl FnMut(Notice<'_, E>),
+    ) -> T {
         loop {
             if let Some(state) = self.try_next(read(), &mut report).await {
                 return state;
@@ -57,7 +65,11 @@ impl<E: Cause> Follower<E> {
     }
 
     /// Pauses, and then awaits `read`. Returns none if that fails.
-    pub async fn try_next<T>(&mut self, read: impl Future<Output = Result<T, E>>, report: impl FnOnce(Notice<'_, E>)) -> Option<T> {
+    pub async fn try_next<T>(
+        &mut self,
+        read: impl Future<Output = Result<T, E>>,
+        report: impl FnOnce(Notice<'_, E>),
+    ) -> Option<T> {
         if !self.pause.is_zero() {
             self.clock.sleep(self.pause).await;
         }

@@ -1,12 +1,14 @@
 //! Serves `/livez`, `/readyz` and `/metrics` over plain HTTP/1, on loopback unless configured otherwise.
 //!
-//! `/livez` succeeds unless a [`Check`] asks for a restart. `/readyz` succeeds when every check is ready, so that a load balancer sends work
-//! here only then. No other part of a server answers without credentials. So these pages reveal only the names of checks, their state, and
-//! numbers.
+//! `/livez` succeeds unless a [`Check`] asks for a restart. `/readyz` succeeds when every check is ready, so that a
+//! load balancer sends work here only then. No other part of a server answers without credentials. So these pages
+//! reveal only the names of checks, their state, and numbers.
 //!
 //! **Invariants**
-//! 1. A new check is not ready, and a server without checks is not ready either. So a server that forgets to set a check never looks ready.
-//! 2. The number of connections is limited. A newcomer takes the slot of the oldest, because a probe needs only a moment.
+//! 1. A new check is not ready, and a server without checks is not ready either. So a server that forgets to set a
+//!    check never looks ready.
+//! 2. The number of connections is limited. A newcomer takes the slot of the oldest, because a probe needs only a
+//!    moment.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -73,7 +75,8 @@ impl Readiness {
     /// True if there is at least one check, and every check is ready.
     pub fn is_ready(&self) -> bool {
         let checks = self.0.borrow();
-        !checks.is_empty() && !checks.values().any(|state| matches!(state, CheckState::NotReady(_) | CheckState::NotAlive(_)))
+        !checks.is_empty()
+            && !checks.values().any(|state| matches!(state, CheckState::NotReady(_) | CheckState::NotAlive(_)))
     }
 
     pub fn is_alive(&self) -> bool {
@@ -94,7 +97,8 @@ impl Readiness {
         while self.is_ready() != is_ready && changes.changed().await.is_ok() {}
     }
 
-    /// Returns one line for each check, ordered by name: `[+] disk ready`, `[!] feed ready, but reason`, or `[-] feed not ready: reason`.
+    /// Returns one line for each check, ordered by name: `[+] disk ready`, `[!] feed ready, but reason`, or
+    /// `[-] feed not ready: reason`.
     pub fn report(&self) -> String {
         let checks = self.0.borrow();
         let lines = checks.iter().map(|(name, state)| match state {
@@ -142,7 +146,12 @@ const CONNECTION_TIMEOUT: Duration = if cfg!(test) { Duration::from_millis(200) 
 const FOLD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Serves until `cancel` is cancelled, and then closes open connections.
-pub async fn serve(listener: TcpListener, readiness: Readiness, metrics: Metrics, cancel: CancellationToken) -> io::Result<()> {
+pub async fn serve(
+    listener: TcpListener,
+    readiness: Readiness,
+    metrics: Metrics,
+    cancel: CancellationToken,
+) -> io::Result<()> {
     let listener = BoundedListener { listener, open: VecDeque::new() };
     let router = Router::new()
         .route("/livez", get(livez))
@@ -158,7 +167,11 @@ pub async fn serve(listener: TcpListener, readiness: Readiness, metrics: Metrics
 }
 
 async fn livez(State((readiness, _)): State<(Readiness, Metrics)>) -> impl IntoResponse {
-    if readiness.is_alive() { (StatusCode::OK, "alive\n".to_owned()) } else { (StatusCode::SERVICE_UNAVAILABLE, readiness.report()) }
+    if readiness.is_alive() {
+        (StatusCode::OK, "alive\n".to_owned())
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, readiness.report())
+    }
 }
 
 async fn readyz(State((readiness, _)): State<(Readiness, Metrics)>) -> impl IntoResponse {
@@ -258,7 +271,10 @@ mod tests {
 
     async fn request(address: SocketAddr, path: &str) -> String {
         let mut stream = TcpStream::connect(address).await.unwrap();
-        stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").as_bytes()).await.unwrap();
+        stream
+            .write_all(format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").as_bytes())
+            .await
+            .unwrap();
         let mut text = String::new();
         stream.read_to_string(&mut text).await.unwrap();
         text
@@ -292,7 +308,11 @@ mod tests {
         assert!(request(address, "/livez").await.starts_with("HTTP/1.1 200"));
         disk.ready();
         let response = request(address, "/readyz").await;
-        assert!(response.starts_with("HTTP/1.1 503") && response.ends_with("[+] disk ready\n[-] feed not ready: starting\n"), "{response}");
+        assert!(
+            response.starts_with("HTTP/1.1 503")
+                && response.ends_with("[+] disk ready\n[-] feed not ready: starting\n"),
+            "{response}"
+        );
         feed.ready();
         assert!(request(address, "/readyz").await.starts_with("HTTP/1.1 200"));
         feed.not_ready("not synced yet");

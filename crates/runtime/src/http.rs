@@ -1,9 +1,12 @@
-//! The HTTP/1.1 clients of the product. Both are hyper's pooled client: one calls the servers of others, and one calls a UNIX socket.
+//! The HTTP/1.1 clients of the product. Both are hyper's pooled client: one calls the servers of others, and one calls
+//! a UNIX socket.
 //!
 //! **Invariants**
-//! 1. A client follows no redirect, and uses a proxy only to tunnel TLS. So a credential goes only to the host in the request's URI.
+//! 1. A client follows no redirect, and uses a proxy only to tunnel TLS. So a credential goes only to the host in the
+//!    request's URI.
 //! 2. A request that may have reached the server is never sent again.
-//! 3. Only a [`PooledClient`] speaks TLS 1.2, because servers of others may need it. Our own programs meet through [`crate::tls`].
+//! 3. Only a [`PooledClient`] speaks TLS 1.2, because servers of others may need it. Our own programs meet through
+//!    [`crate::tls`].
 
 use std::{
     io,
@@ -43,7 +46,8 @@ pub type PooledClient<B> = Client<HttpsConnector<TcpConnector>, B>;
 pub type SocketClient<B> = Client<SocketConnector, B>;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Load balancers usually close an idle connection after a minute. One that is closed just as it is used would fail its request.
+/// Load balancers usually close an idle connection after a minute. One that is closed just as it is used would fail its
+/// request.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 /// Without probes, a NAT forgets a connection on which a slow answer is awaited.
 const PROBE_AFTER: Duration = Duration::from_secs(30);
@@ -69,18 +73,22 @@ pub fn pooled_client<B: Body<Data: Send> + Send>(ca_file: Option<&Path>) -> Resu
     build_pooled_client(ca_file.map_or_else(|| Ok(read_system_roots()), read_roots)?.into())
 }
 
-/// Does the same for certificate authorities in memory. This is cheap enough for a single request, because those of the system are read once.
+/// Does the same for certificate authorities in memory. This is cheap enough for a single request, because those of the
+/// system are read once.
 pub fn pooled_client_from_pem<B: Body<Data: Send> + Send>(ca_pem: Option<&str>) -> Result<PooledClient<B>, TrustError> {
     static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| read_system_roots().into());
     build_pooled_client(match ca_pem {
-        Some(text) => collect_roots(CertificateDer::pem_slice_iter(text.as_bytes())).map_err(|reason| TrustError::Pem { reason })?.into(),
+        Some(text) => collect_roots(CertificateDer::pem_slice_iter(text.as_bytes()))
+            .map_err(|reason| TrustError::Pem { reason })?
+            .into(),
         None => Arc::clone(&SYSTEM_ROOTS),
     })
 }
 
 fn build_pooled_client<B: Body<Data: Send> + Send>(roots: Arc<RootCertStore>) -> Result<PooledClient<B>, TrustError> {
     // Our own provider lacks the key exchanges that older servers need.
-    let tls = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider())).with_safe_default_protocol_versions()?;
+    let tls = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()?;
     let tls = tls.with_root_certificates(roots).with_no_client_auth();
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
@@ -95,7 +103,8 @@ fn build_pooled_client<B: Body<Data: Send> + Send>(roots: Arc<RootCertStore>) ->
     Ok(configure_pool(Some(IDLE_MAX)).http1_max_buf_size(BUFFER_BYTES_MAX).build(connector))
 }
 
-/// Creates a client that keeps an unused connection for `idle_max`. Without that, each request has a connection of its own.
+/// Creates a client that keeps an unused connection for `idle_max`. Without that, each request has a connection of its
+/// own.
 pub fn socket_client<B: Body<Data: Send> + Send>(path: &Path, idle_max: Option<Duration>) -> SocketClient<B> {
     configure_pool(idle_max).build(SocketConnector(path.into()))
 }
@@ -106,9 +115,11 @@ pub fn describe_error(error: &hyper_util::client::legacy::Error) -> String {
     let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |&error| {
         error.downcast_ref::<io::Error>().and_then(|error| Some(error.get_ref()? as _)).or_else(|| error.source())
     });
-    let is_unusable =
-        causes.any(|cause| matches!(cause.downcast_ref(), Some(rustls::Error::InvalidCertificate(rustls::CertificateError::Other(_)))));
-    let advice = ". A self-signed certificate must not be a CA: create it with `openssl req -x509 -addext basicConstraints=CA:FALSE`";
+    let is_unusable = causes.any(|cause| {
+        matches!(cause.downcast_ref(), Some(rustls::Error::InvalidCertificate(rustls::CertificateError::Other(_))))
+    });
+    let advice = ". A self-signed certificate must not be a CA: create it with `openssl req -x509 -addext \
+         basicConstraints=CA:FALSE`";
     types::with_causes(error) + if is_unusable { advice } else { "" }
 }
 
@@ -125,12 +136,16 @@ fn read_system_roots() -> RootCertStore {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if roots.is_empty() {
-        tracing::warn!("no system CA certificates found, so no https server is trusted: install the package ca-certificates");
+        tracing::warn!(
+            "no system CA certificates found, so no https server is trusted: install the package ca-certificates"
+        );
     }
     roots
 }
 
-fn collect_roots(certificates: impl Iterator<Item = Result<CertificateDer<'static>, pem::Error>>) -> Result<RootCertStore, String> {
+fn collect_roots(
+    certificates: impl Iterator<Item = Result<CertificateDer<'static>, pem::Error>>,
+) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates {
         roots.add(certificate.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
@@ -185,7 +200,8 @@ impl tower::Service<Uri> for SocketConnector {
 
 /// A connection that drops what is written after the server has closed it.
 ///
-/// The response may be waiting to be read, and hyper would give up on it at the failed write. If there is none, the read fails instead.
+/// The response may be waiting to be read, and hyper would give up on it at the failed write. If there is none, the
+/// read fails instead.
 pub struct AnswerFirst<S>(S);
 
 impl<S> Connection for AnswerFirst<S> {
@@ -205,7 +221,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for AnswerFirst<S> {
         self.poll_write_vectored(cx, &[io::IoSlice::new(bytes)])
     }
 
-    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write_vectored(cx, slices).map(|written| match written {
             Err(error) if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) => {
                 Ok(slices.iter().map(|slice| slice.len()).sum())
@@ -241,10 +261,9 @@ impl Proxy {
         let server = Matcher::builder().all(read("HTTPS_PROXY")?).build().intercept(&Uri::from_static(any));
         let exceptions = read("NO_PROXY").unwrap_or_default().replace("*.", ".");
         let targets = Matcher::builder().https(any).no(&exceptions).build();
-        exceptions
-            .split(',')
-            .all(|host| host.trim() != "*")
-            .then(|| Arc::new(Self { server: server.filter(|server| server.uri().scheme_str() == Some("http")), targets }))
+        exceptions.split(',').all(|host| host.trim() != "*").then(|| {
+            Arc::new(Self { server: server.filter(|server| server.uri().scheme_str() == Some("http")), targets })
+        })
     }
 
     fn applies_to(&self, uri: &Uri) -> bool {
@@ -253,9 +272,13 @@ impl Proxy {
 
     async fn open_tunnel(&self, tcp: HttpConnector, uri: Uri) -> Result<TokioIo<TcpStream>, String> {
         let server = self.server.as_ref().ok_or("HTTPS_PROXY must have the form http://[USER:PASSWORD@]HOST:PORT")?;
-        let mut tunnel = server.basic_auth().cloned().into_iter().fold(Tunnel::new(server.uri().clone(), tcp), Tunnel::with_auth);
+        let mut tunnel =
+            server.basic_auth().cloned().into_iter().fold(Tunnel::new(server.uri().clone(), tcp), Tunnel::with_auth);
         let opened = tokio::time::timeout(CONNECT_TIMEOUT, tower::Service::call(&mut tunnel, uri)).await;
-        let opened = opened.map_or_else(|_| Err("timed out".to_owned()), |opened| opened.map_err(|error| types::with_causes(&error)));
-        opened.map_err(|cause| format!("through the proxy {} (HTTPS_PROXY; list exceptions in NO_PROXY): {cause}", server.uri()))
+        let opened = opened
+            .map_or_else(|_| Err("timed out".to_owned()), |opened| opened.map_err(|error| types::with_causes(&error)));
+        opened.map_err(|cause| {
+            format!("through the proxy {} (HTTPS_PROXY; list exceptions in NO_PROXY): {cause}", server.uri())
+        })
     }
 }

@@ -1,7 +1,7 @@
 //! Runs the periodic background jobs of a node. Each job has its own task, so a slow one delays no other.
 //!
-//! A job that fails is retried with backoff, and is logged when it begins to fail, when its error changes and when it recovers. If it
-//! keeps failing, or a run does not end, the node's reports name it, and so does `cinnabar doctor`.
+//! A job that fails is retried with backoff, and is logged when it begins to fail, when its error changes and when it
+//! recovers. If it keeps failing, or a run does not end, the node's reports name it, and so does `cinnabar doctor`.
 
 use std::{collections::BTreeMap, error::Error, sync::Arc, time::Duration};
 
@@ -36,7 +36,14 @@ pub struct Job {
 impl Job {
     pub const fn new(name: &'static str, interval: Duration) -> Self {
         let backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
-        Self { name, interval, delay: Duration::ZERO, backoff, writes_files: false, hung_after: Duration::from_secs(60) }
+        Self {
+            name,
+            interval,
+            delay: Duration::ZERO,
+            backoff,
+            writes_files: false,
+            hung_after: Duration::from_secs(60),
+        }
     }
 }
 
@@ -58,7 +65,9 @@ impl From<()> for Outcome {
 pub type JobResult = Result<Outcome, Box<dyn Error + Send + Sync>>;
 
 /// Boxes one run of a job.
-pub fn step<'a>(run: impl Future<Output = Result<impl Into<Outcome>, impl Into<Box<dyn Error + Send + Sync>>>> + Send + 'a) -> Step<'a> {
+pub fn step<'a>(
+    run: impl Future<Output = Result<impl Into<Outcome>, impl Into<Box<dyn Error + Send + Sync>>>> + Send + 'a,
+) -> Step<'a> {
     Box::pin(async { run.await.map(Into::into).map_err(Into::into) })
 }
 
@@ -91,10 +100,19 @@ pub struct Jobs {
 
 impl Jobs {
     pub fn new(node: String, tasks: TokioSpawn, clock: Arc<dyn Clock>, entropy: Arc<dyn Entropy>) -> Self {
-        Self { node, tasks, clock, entropy, may_run: Arc::new(|| true), failing: Arc::default(), running: Arc::default() }
+        Self {
+            node,
+            tasks,
+            clock,
+            entropy,
+            may_run: Arc::new(|| true),
+            failing: Arc::default(),
+            running: Arc::default(),
+        }
     }
 
-    /// Returns a runner whose jobs run only while `condition` holds. After their delay, they are due whenever it begins to hold.
+    /// Returns a runner whose jobs run only while `condition` holds. After their delay, they are due whenever it begins
+    /// to hold.
     #[must_use]
     pub fn only_while(&self, condition: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         Self { may_run: Arc::new(condition), ..self.clone() }
@@ -105,7 +123,8 @@ impl Jobs {
         self.tasks.spawn(job.name, Box::pin(self.clone().repeat(job, state, run)));
     }
 
-    /// Starts a job that neither waits nor fails. Without a delay, it has run once when this returns, so its readiness checks are set.
+    /// Starts a job that neither waits nor fails. Without a delay, it has run once when this returns, so its readiness
+    /// checks are set.
     pub fn watch(&self, job: Job, mut look: impl FnMut() + Send + 'static) {
         if job.delay.is_zero() && (self.may_run)() {
             look();
@@ -173,8 +192,14 @@ impl Jobs {
                 continue;
             }
 
-            self.running.lock().insert(job.name, Run { started_at: self.clock.monotonic(), hung_after: job.hung_after });
-            let result = if job.writes_files { Some(run(&mut state).await) } else { stop.run_until_cancelled(run(&mut state)).await };
+            self.running
+                .lock()
+                .insert(job.name, Run { started_at: self.clock.monotonic(), hung_after: job.hung_after });
+            let result = if job.writes_files {
+                Some(run(&mut state).await)
+            } else {
+                stop.run_until_cancelled(run(&mut state)).await
+            };
             self.running.lock().remove(job.name);
 
             due = match result {
@@ -186,7 +211,11 @@ impl Jobs {
                         self.failing.lock().remove(job.name);
                         tracing::info!(job = job.name, "background job recovered");
                     }
-                    if let Outcome::RunAgainIn(pause) = outcome { self.clock.monotonic() + pause } else { self.schedule(job.interval) }
+                    if let Outcome::RunAgainIn(pause) = outcome {
+                        self.clock.monotonic() + pause
+                    } else {
+                        self.schedule(job.interval)
+                    }
                 }
                 Some(Err(error)) => {
                     failures.increment(1);
@@ -199,7 +228,8 @@ impl Jobs {
     /// Returns the time of the retry.
     fn record_failure(&self, job: &Job, streak: &mut Option<Streak>, error: String) -> Duration {
         let now = self.clock.monotonic();
-        let Streak { since, backoff, logged } = streak.get_or_insert(Streak { since: now, backoff: job.backoff, logged: None });
+        let Streak { since, backoff, logged } =
+            streak.get_or_insert(Streak { since: now, backoff: job.backoff, logged: None });
         if logged.as_ref().is_none_or(|(at, text)| *text != error && now >= *at + LOG_INTERVAL) {
             tracing::warn!(job = job.name, error, "background job failed; retrying");
             *logged = Some((now, error.clone()));
@@ -211,7 +241,8 @@ impl Jobs {
         now + jitter_between(pause / 2, pause, self.entropy.number())
     }
 
-    /// Short intervals end at a multiple of their length, so that jobs wake their thread together. That costs more than most of them do.
+    /// Short intervals end at a multiple of their length, so that jobs wake their thread together. That costs more than
+    /// most of them do.
     fn schedule(&self, interval: Duration) -> Duration {
         let now = self.clock.monotonic();
         if interval > TICK {

@@ -1,5 +1,5 @@
-//! Keeps a process below the feature level of its build. Tests use this for clusters of mixed versions. An operator can use it to install a
-//! new build that behaves like the old one until all nodes have it.
+//! Keeps a process below the feature level of its build. Tests use this for clusters of mixed versions. An operator can
+//! use it to install a new build that behaves like the old one until all nodes have it.
 
 use types::FeatureLevel;
 
@@ -8,13 +8,15 @@ pub const LEVEL_MAX_VARIABLE: &str = "CINNABAR_LEVEL_MAX";
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the environment variable {LEVEL_MAX_VARIABLE} must be a number from 1 to {build}, which is the feature level of this version. Correct it or unset it"
+    "the environment variable {LEVEL_MAX_VARIABLE} must be a number from 1 to {build}, which is the feature level \
+     of this version. Correct it or unset it"
 )]
 pub struct LevelMaxError {
     build: FeatureLevel,
 }
 
-/// The highest feature level that this process may use: the level of the build, or a lower one from [`LEVEL_MAX_VARIABLE`].
+/// The highest feature level that this process may use: the level of the build, or a lower one from
+/// [`LEVEL_MAX_VARIABLE`].
 pub fn feature_level_max(build: FeatureLevel) -> Result<FeatureLevel, LevelMaxError> {
     let Some(text) = crate::variable(LEVEL_MAX_VARIABLE) else { return Ok(build) };
     parse_level(build, text.to_str())

@@ -1,15 +1,16 @@
-//! Operating system integration for Cinnabar processes: configuration, telemetry, signals, the system clock, sockets and TLS. File system
-//! access is in the crate `disk`.
+//! Operating system integration for Cinnabar processes: configuration, telemetry, signals, the system clock, sockets
+//! and TLS. File system access is in the crate `disk`.
 //!
-//! Other crates are written against the traits in `seams` and receive these implementations as arguments. A server's `main` loads its
-//! configuration ([`config`]), sets up TLS and listeners ([`tls`], [`listen`]), runs ([`process`], [`health`]), and drains its tasks on
-//! shutdown ([`TokioSpawn::drain`]).
+//! Other crates are written against the traits in `seams` and receive these implementations as arguments. A server's
+//! `main` loads its configuration ([`config`]), sets up TLS and listeners ([`tls`], [`listen`]), runs ([`process`],
+//! [`health`]), and drains its tasks on shutdown ([`TokioSpawn::drain`]).
 //!
 //! **Invariants**
 //! 1. Loading a configuration validates it, without opening sockets or starting tasks.
-//! 2. A private key or root key file is loaded only if it is readable by its owner alone (`files` has an exception for mounted files).
-//! 3. Connections between Cinnabar processes use TLS 1.3 without session resumption, so every connection is authenticated in full. Only
-//!    [`http`], the client for external servers, also supports TLS 1.2.
+//! 2. A private key or root key file is loaded only if it is readable by its owner alone (`files` has an exception for
+//!    mounted files).
+//! 3. Connections between Cinnabar processes use TLS 1.3 without session resumption, so every connection is
+//!    authenticated in full. Only [`http`], the client for external servers, also supports TLS 1.2.
 //! 4. Messages never contain a value, key or token. Formatted panic messages are withheld ([`process`]).
 //!
 //! The crate `enrol` obtains certificates. [`tls::ServerTls::reload`] installs them without restarting listeners.
@@ -43,8 +44,8 @@ pub use disk::RealDisk;
 pub use entropy::OsEntropy;
 pub use environment::{text_variable, variable};
 pub use files::{
-    SecretFileError, check_writable, first_entry, is_stored_on_disk, read_checked_file, read_secret_file, sha256, write_checked_file,
-    write_secret_file,
+    SecretFileError, check_writable, first_entry, is_stored_on_disk, read_checked_file, read_secret_file, sha256,
+    write_checked_file, write_secret_file,
 };
 pub use level::{LEVEL_MAX_VARIABLE, LevelMaxError, feature_level_max};
 pub use lock::{DataLock, DataLockError};

@@ -1,23 +1,25 @@
 //! Accepts connections, over TLS and on UNIX sockets, as streams that tonic serves.
 //!
-//! An accept loop takes each connection. For TLS, a separate task does the handshake, so that a slow client delays nobody. The result is a
-//! [`Connection`] that knows its [`Peer`]. tonic adds the peer to the extensions of each request on the connection, so identity is
-//! established once per connection.
+//! An accept loop takes each connection. For TLS, a separate task does the handshake, so that a slow client delays
+//! nobody. The result is a [`Connection`] that knows its [`Peer`]. tonic adds the peer to the extensions of each
+//! request on the connection, so identity is established once per connection.
 //!
-//! A client that has not made a successful call yet is a stranger. When all slots are taken, a stranger loses its slot to a newcomer.
-//! [`KeepCallers`] notices successful calls. If there are no strangers left, a client that holds far more slots than others loses one.
+//! A client that has not made a successful call yet is a stranger. When all slots are taken, a stranger loses its slot
+//! to a newcomer. [`KeepCallers`] notices successful calls. If there are no strangers left, a client that holds far
+//! more slots than others loses one.
 //!
 //! **Invariants**
-//! 1. [`AcceptLimits`] and the number of available file descriptors limit the open connections, the handshakes in progress, and the
-//!    finished connections that nobody has taken yet.
-//! 2. A TLS connection is handed out only after its handshake. Its certificate, if it has one, names exactly one identity.
+//! 1. [`AcceptLimits`] and the number of available file descriptors limit the open connections, the handshakes in
+//!    progress, and the finished connections that nobody has taken yet.
+//! 2. A TLS connection is handed out only after its handshake. Its certificate, if it has one, names exactly one
+//!    identity.
 //!
-//! **Concurrency**: the loop ends when the token is cancelled or the stream is dropped. Open connections continue, and a handshake that has
-//! begun gets [`STOP_GRACE`].
+//! **Concurrency**: the loop ends when the token is cancelled or the stream is dropped. Open connections continue, and
+//! a handshake that has begun gets [`STOP_GRACE`].
 //!
-//! **Failure**: if callers hold all slots, a new connection is closed at once, so that its client tries another node. If `accept` fails,
-//! for example because too many files are open, the oldest stranger loses its slot, and the loop retries after 100 ms. An overload must
-//! not stop a server.
+//! **Failure**: if callers hold all slots, a new connection is closed at once, so that its client tries another node.
+//! If `accept` fails, for example because too many files are open, the oldest stranger loses its slot, and the loop
+//! retries after 100 ms. An overload must not stop a server.
 
 mod bind;
 mod callers;
@@ -59,10 +61,11 @@ use crate::{
 
 #[derive(Clone, Debug)]
 pub struct AcceptLimits {
-    /// The most open connections. When all slots are taken, a new one replaces the oldest that has made no successful call. If there is
-    /// none, the new one is closed at once.
+    /// The most open connections. When all slots are taken, a new one replaces the oldest that has made no successful
+    /// call. If there is none, the new one is closed at once.
     pub connections_max: usize,
-    /// The most TLS handshakes in progress. When all are taken, a new one replaces the oldest, once that has lasted a second.
+    /// The most TLS handshakes in progress. When all are taken, a new one replaces the oldest, once that has lasted a
+    /// second.
     pub handshakes_max: usize,
     /// The longest time for a handshake. After that, the connection is dropped.
     pub handshake_timeout: Duration,
@@ -81,7 +84,8 @@ impl From<&ConnectionLimits> for AcceptLimits {
     }
 }
 
-/// The most finished connections that tonic has not taken yet. tonic takes them at once, so the exact limit does not matter.
+/// The most finished connections that tonic has not taken yet. tonic takes them at once, so the exact limit does not
+/// matter.
 const READY_MAX: usize = 64;
 
 /// The wait after `accept` failed. Meanwhile, a connection may end and free its file descriptor.
@@ -107,8 +111,8 @@ pub fn accept_tls(
     accept_tcp(listener, limits, tasks, move |stream, address, slot| handshake(stream, tls.clone(), address, slot))
 }
 
-/// Accepts browsers and other HTTP clients that prove no identity, with the same limits. Without `tls` their connections are plain, which is
-/// only for loopback.
+/// Accepts browsers and other HTTP clients that prove no identity, with the same limits. Without `tls` their
+/// connections are plain, which is only for loopback.
 pub fn accept_browsers(
     listener: TcpListener,
     tls: Option<BrowserTls>,
@@ -170,7 +174,12 @@ async fn handshake(stream: TcpStream, tls: ServerTls, address: SocketAddr, slot:
 }
 
 /// Finds out who the client of a finished handshake is.
-fn identify_connection(stream: TlsStream<TcpStream>, tls: &ServerTls, address: SocketAddr, slot: Slot) -> io::Result<TlsConnection> {
+fn identify_connection(
+    stream: TlsStream<TcpStream>,
+    tls: &ServerTls,
+    address: SocketAddr,
+    slot: Slot,
+) -> io::Result<TlsConnection> {
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let client = tls.identify_client(certificates).map_err(io::Error::other)?;
     let (certificate, dropped) = client.map_or((None, None), |client| (Some(client.certificate), client.dropped));
@@ -179,7 +188,12 @@ fn identify_connection(stream: TlsStream<TcpStream>, tls: &ServerTls, address: S
     Ok(Connection::new(stream, Transport::Tcp { address, certificate, is_nodes_only }, slot, dropped))
 }
 
-async fn greet_browser(stream: TcpStream, tls: Option<BrowserTls>, address: SocketAddr, slot: Slot) -> io::Result<BrowserConnection> {
+async fn greet_browser(
+    stream: TcpStream,
+    tls: Option<BrowserTls>,
+    address: SocketAddr,
+    slot: Slot,
+) -> io::Result<BrowserConnection> {
     stream.set_nodelay(true)?;
     stream.readable().await?;
     slot.begin_handshake().await;
@@ -198,7 +212,11 @@ fn count_rejection(at: &'static str, address: &dyn std::fmt::Display, error: &io
 }
 
 /// Returns the next TCP connection for which there is a slot, or `None` when the loop is cancelled.
-async fn next_tcp(listener: &TcpListener, slots: &Slots, cancel: &CancellationToken) -> Option<(TcpStream, SocketAddr, Slot)> {
+async fn next_tcp(
+    listener: &TcpListener,
+    slots: &Slots,
+    cancel: &CancellationToken,
+) -> Option<(TcpStream, SocketAddr, Slot)> {
     loop {
         let (stream, address) = accept_with_retries(cancel, slots, || listener.accept()).await?;
         // This waits only for the grace of one stranger, so it does not hold up a stop.

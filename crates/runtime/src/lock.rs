@@ -7,7 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A node holds this lock while it uses its data directory. The kernel releases it when the process ends for any reason.
+/// A node holds this lock while it uses its data directory. The kernel releases it when the process ends for any
+/// reason.
 #[derive(Debug)]
 pub struct DataLock {
     _file: File,
@@ -25,7 +26,13 @@ impl DataLock {
     /// Locks `dir` with the file `lock` in it. The directory must exist.
     pub fn acquire(dir: &Path) -> Result<Self, DataLockError> {
         let failed = |source| DataLockError::Io { dir: dir.to_owned(), source };
-        let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(dir.join("lock")).map_err(failed)?;
+        let file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(dir.join("lock"))
+            .map_err(failed)?;
         match file.try_lock() {
             Ok(()) => Ok(Self { _file: file }),
             Err(TryLockError::WouldBlock) => Err(DataLockError::InUse { dir: dir.to_owned() }),

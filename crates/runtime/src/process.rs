@@ -16,9 +16,9 @@ struct Inherited {
 
 static INHERITED: OnceLock<Inherited> = OnceLock::new();
 
-/// Protects the memory and files of the process. It turns off core dumps, keeps out debuggers of the same user, and makes new files
-/// unreadable for others. It also raises the soft limit of open files to the hard limit, because every connection is an open file.
-/// A server must not start if this fails.
+/// Protects the memory and files of the process. It turns off core dumps, keeps out debuggers of the same user, and
+/// makes new files unreadable for others. It also raises the soft limit of open files to the hard limit, because every
+/// connection is an open file. A server must not start if this fails.
 pub fn harden() -> io::Result<()> {
     let core = getrlimit(Resource::Core);
     let files = getrlimit(Resource::Nofile);
@@ -30,7 +30,8 @@ pub fn harden() -> io::Result<()> {
     Ok(())
 }
 
-/// Undoes [`harden`] before the process becomes another program, so that this program starts with the user's own settings.
+/// Undoes [`harden`] before the process becomes another program, so that this program starts with the user's own
+/// settings.
 pub fn restore_inherited() -> io::Result<()> {
     let Some(Inherited { umask, core, files }) = INHERITED.get() else { return Ok(()) };
     rustix::process::umask(*umask);
@@ -48,7 +49,8 @@ pub fn with_inherited_umask<T>(start: impl FnOnce() -> T) -> T {
     started
 }
 
-/// The reaction of a process to SIGHUP. The system sends it when a terminal closes, but people also send it to have logs rotated.
+/// The reaction of a process to SIGHUP. The system sends it when a terminal closes, but people also send it to have
+/// logs rotated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hangup {
     /// The process belongs to its terminal, and ends with it.
@@ -90,9 +92,9 @@ const FOREIGN: [SignalKind; 7] = [
     SignalKind::from_raw(Signal::POWER.as_raw()),
 ];
 
-/// Creates a token that SIGTERM, SIGINT and SIGQUIT cancel. A second such signal ends the process at once, with 128 plus the signal's
-/// number as exit code. Other signals that people send by habit only write a line to the log.
-/// Call this on a tokio runtime.
+/// Creates a token that SIGTERM, SIGINT and SIGQUIT cancel. A second such signal ends the process at once, with 128
+/// plus the signal's number as exit code. Other signals that people send by habit only write a line to the log. Call
+/// this on a tokio runtime.
 pub fn cancelled_by_signals(hangup: Hangup) -> io::Result<CancellationToken> {
     let token = CancellationToken::new();
     let ends = |kind| matches!(hangup, Hangup::Ends) || kind != SignalKind::hangup();
@@ -120,10 +122,14 @@ fn stop_on_signal(kind: SignalKind, cancel: &CancellationToken) {
 }
 
 fn log_ignored_signal(kind: SignalKind) {
-    tracing::warn!(signal = kind.as_raw_value(), "ignored an unsupported signal; to apply a new configuration, restart the server");
+    tracing::warn!(
+        signal = kind.as_raw_value(),
+        "ignored an unsupported signal; to apply a new configuration, restart the server"
+    );
 }
 
-/// Returns true if systemd waits for this process to become ready. Nobody is there to retry, so it must wait for whatever is late at boot.
+/// Returns true if systemd waits for this process to become ready. Nobody is there to retry, so it must wait for
+/// whatever is late at boot.
 pub fn is_systemd_service() -> bool {
     crate::variable("NOTIFY_SOCKET").is_some()
 }
@@ -136,7 +142,10 @@ pub fn notify_ready(status: &str) {
 /// Tells systemd why the server is not ready yet, and not to end it for at least `more`.
 pub fn notify_waiting(status: &str, more: std::time::Duration) {
     let microseconds = more.as_micros().try_into().unwrap_or(u32::MAX);
-    notify(&[NotifyState::Status(status.lines().next().unwrap_or_default()), NotifyState::ExtendTimeoutUsec(microseconds)]);
+    notify(&[
+        NotifyState::Status(status.lines().next().unwrap_or_default()),
+        NotifyState::ExtendTimeoutUsec(microseconds),
+    ]);
 }
 
 /// Sets the line that `systemctl status` shows.
@@ -155,17 +164,20 @@ fn notify(state: &[NotifyState<'_>]) {
     }
 }
 
-/// Prefixes of the names of threads that run sled: the table's own writer, and sled's threads. A corrupt file can make sled panic there.
-/// The owner of the table catches that, moves the directory aside and rebuilds the table. Calls into sled on other threads use
-/// [`seams::contained`].
+/// Prefixes of the names of threads that run sled: the table's own writer, and sled's threads. A corrupt file can make
+/// sled panic there. The owner of the table catches that, moves the directory aside and rebuilds the table. Calls into
+/// sled on other threads use [`seams::contained`].
 pub const TABLE_THREADS: &[&str] = &["table", "sled-"];
 
-/// Makes a panic end the process. A panic shows that an invariant is broken, and a node must not continue to serve after that.
+/// Makes a panic end the process. A panic shows that an invariant is broken, and a node must not continue to serve
+/// after that.
 ///
-/// The log gets the place of the panic. It gets the message only if that is a literal, because a formatted message could contain a value.
+/// The log gets the place of the panic. It gets the message only if that is a literal, because a formatted message
+/// could contain a value.
 ///
-/// Two kinds of panics are only logged, because their callers catch them and rebuild what was touched: those within [`seams::contained`],
-/// and those on threads whose name starts with a prefix in `contained`. Servers pass [`TABLE_THREADS`].
+/// Two kinds of panics are only logged, because their callers catch them and rebuild what was touched: those within
+/// [`seams::contained`], and those on threads whose name starts with a prefix in `contained`. Servers pass
+/// [`TABLE_THREADS`].
 pub fn install_panic_hook(contained: &'static [&'static str]) {
     std::panic::set_hook(Box::new(move |info| {
         let thread = std::thread::current();
@@ -183,7 +195,10 @@ pub fn install_panic_hook(contained: &'static [&'static str]) {
 
 /// A payload of type `&'static str` comes from the source code, so it cannot contain data of the process.
 fn safe_panic_message(info: &PanicHookInfo<'_>) -> &'static str {
-    info.payload().downcast_ref::<&'static str>().copied().unwrap_or("withheld: the formatted message could contain a secret value")
+    info.payload()
+        .downcast_ref::<&'static str>()
+        .copied()
+        .unwrap_or("withheld: the formatted message could contain a secret value")
 }
 
 #[cfg(test)]
@@ -235,6 +250,9 @@ mod tests {
         std::panic::set_hook(before);
         let seen = SEEN.lock().clone();
         assert!(seen.contains(&"a literal"), "{seen:?}");
-        assert!(seen.iter().any(|message| message.starts_with("withheld")) && !seen.iter().any(|message| message.contains("s3cret")));
+        assert!(
+            seen.iter().any(|message| message.starts_with("withheld"))
+                && !seen.iter().any(|message| message.contains("s3cret"))
+        );
     }
 }

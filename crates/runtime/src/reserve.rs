@@ -1,7 +1,7 @@
 //! A node keeps a little room on its disk, so that it can start while the disk is full.
 //!
-//! A start has to write: it marks what it does, and the table on disk writes an index of itself. Without room, a node that could serve its
-//! copy would not come up. So a file holds some room, and a start on a full disk removes it first.
+//! A start has to write: it marks what it does, and the table on disk writes an index of itself. Without room, a node
+//! that could serve its copy would not come up. So a file holds some room, and a start on a full disk removes it first.
 
 use std::{fs, io, path::Path};
 
@@ -31,8 +31,8 @@ pub fn measure_room(dir: &Path) -> io::Result<Room> {
     })
 }
 
-/// Gives up the reserved room if the disk is full, and reserves it again when there is plenty. Failures are only logged, because the node
-/// may be able to start all the same.
+/// Gives up the reserved room if the disk is full, and reserves it again when there is plenty. Failures are only
+/// logged, because the node may be able to start all the same.
 pub fn prepare_room(dir: &Path) {
     let file = dir.join(NAME);
     let free = match measure_room(dir) {
@@ -41,7 +41,11 @@ pub fn prepare_room(dir: &Path) {
     };
     if free < BYTES {
         if fs::remove_file(&file).is_ok() {
-            tracing::error!(folder = %dir.display(), free, "the disk is full: released the reserved space in order to start; free up space before the next restart");
+            tracing::error!(
+                folder = %dir.display(),
+                free,
+                "the disk is full: released the reserved space in order to start; free up space before the next restart"
+            );
         }
     } else if free / 4 > BYTES
         && let Err(error) = reserve(&file)

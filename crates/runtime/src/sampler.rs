@@ -1,4 +1,5 @@
-//! Takes measurements that may hang, such as the free space of an NFS mount, without holding up the task that reports them.
+//! Takes measurements that may hang, such as the free space of an NFS mount, without holding up the task that reports
+//! them.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Runs an operator's program with a secret on stdin. It gets its own process group, which is killed when it exits or the call is dropped.
+//! Runs an operator's program with a secret on stdin. It gets its own process group, which is killed when it exits or
+//! the call is dropped.
 
 use std::{
     io,
@@ -22,7 +23,13 @@ pub fn spawn(command: &mut Command) -> io::Result<Child> {
     for name in NOT_INHERITED {
         command.env_remove(name);
     }
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0).kill_on_drop(true).spawn()
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .process_group(0)
+        .kill_on_drop(true)
+        .spawn()
 }
 
 /// Kills a process group when it is dropped.
@@ -36,9 +43,14 @@ impl Drop for Group {
 }
 
 /// Feeds the program, and returns its status, its stdout of at most `limit` bytes, and the end of its stderr.
-pub async fn exchange(mut child: Child, input: &[u8], limit: usize) -> io::Result<(ExitStatus, Zeroizing<Vec<u8>>, Vec<u8>)> {
+pub async fn exchange(
+    mut child: Child,
+    input: &[u8],
+    limit: usize,
+) -> io::Result<(ExitStatus, Zeroizing<Vec<u8>>, Vec<u8>)> {
     let group = Group(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
-    let (Some(mut stdin), Some(stdout), Some(stderr)) = (child.stdin.take(), child.stdout.take(), child.stderr.take()) else {
+    let (Some(mut stdin), Some(stdout), Some(stderr)) = (child.stdin.take(), child.stdout.take(), child.stderr.take())
+    else {
         return Err(io::ErrorKind::BrokenPipe.into());
     };
     let ended = async move {

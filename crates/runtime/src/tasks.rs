@@ -12,8 +12,8 @@ type Running = Arc<Mutex<BTreeMap<&'static str, usize>>>;
 
 /// Starts tasks on a tokio runtime. Clones share the tracker and the tokens.
 ///
-/// **Concurrency**: any thread may use it, even one that does not belong to tokio. To stop, the owner rejects new work and then calls
-/// [`TokioSpawn::drain`]. Tasks with a loop must watch [`TokioSpawn::token`].
+/// **Concurrency**: any thread may use it, even one that does not belong to tokio. To stop, the owner rejects new work
+/// and then calls [`TokioSpawn::drain`]. Tasks with a loop must watch [`TokioSpawn::token`].
 #[derive(Clone, Debug)]
 pub struct TokioSpawn {
     handle: Handle,
@@ -37,7 +37,13 @@ pub struct Undrained {
 impl TokioSpawn {
     /// Creates a spawner on the runtime of `handle`. Cancelling `cancel` asks all its tasks to end.
     pub fn new(handle: Handle, cancel: CancellationToken) -> Self {
-        Self { handle, tracker: TaskTracker::new(), running: Running::default(), cancel, abandon: CancellationToken::new() }
+        Self {
+            handle,
+            tracker: TaskTracker::new(),
+            running: Running::default(),
+            cancel,
+            abandon: CancellationToken::new(),
+        }
     }
 
     /// Returns a spawner on another runtime. Its tasks end together with those of this one.

@@ -40,8 +40,10 @@ pub fn init_logging(config: &LogConfig) -> Result<(), TelemetryError> {
     use tracing_subscriber::util::SubscriberInitExt;
     let filter = parse_filter(&config.filter)?;
     // When the library cannot write a line, it reports that to standard error by default, and panics if that fails too.
-    let builder =
-        tracing_subscriber::fmt().with_env_filter(filter).log_internal_errors(false).with_writer(|| Lossy(std::io::stderr().lock()));
+    let builder = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .log_internal_errors(false)
+        .with_writer(|| Lossy(std::io::stderr().lock()));
     let throttle = RaftThrottle { clock: Arc::new(crate::RealClock::new()), quiet_until: Mutex::default() };
     match config.format {
         LogFormat::Json => builder.json().flatten_event(true).finish().with(throttle).try_init(),
@@ -53,7 +55,8 @@ pub fn init_logging(config: &LogConfig) -> Result<(), TelemetryError> {
     .map_err(TelemetryError::Twice)
 }
 
-/// Lets each warning or error of openraft through once a minute. It repeats them at every heartbeat while a voter is down.
+/// Lets each warning or error of openraft through once a minute. It repeats them at every heartbeat while a voter is
+/// down.
 struct RaftThrottle {
     clock: Arc<dyn seams::Clock>,
     quiet_until: Mutex<HashMap<tracing::callsite::Identifier, Duration>>,
@@ -75,8 +78,8 @@ impl<S: tracing::Subscriber> Layer<S> for RaftThrottle {
     }
 }
 
-/// Writes log lines. A line that cannot be written is dropped and counted, for example on a full disk, or if the reader of a pipe hangs. The
-/// server must not stop because of its log.
+/// Writes log lines. A line that cannot be written is dropped and counted, for example on a full disk, or if the reader
+/// of a pipe hangs. The server must not stop because of its log.
 struct Lossy<W>(W);
 
 /// A pipe that can be written to takes at least this many bytes without waiting.
@@ -128,15 +131,20 @@ const RENAMED_TARGETS: &[(&str, &str)] = &[
 pub(crate) fn parse_filter(filter: &str) -> Result<EnvFilter, TelemetryError> {
     let mut directives = Vec::new();
     for directive in filter.split(',').map(str::trim) {
-        directives.extend(RENAMED_TARGETS.iter().filter_map(|(old, new)| Some(format!("{new}{}", directive.strip_prefix(old)?))));
+        directives.extend(
+            RENAMED_TARGETS.iter().filter_map(|(old, new)| Some(format!("{new}{}", directive.strip_prefix(old)?))),
+        );
         // Targets match by prefix, and `lookup` must not include `lookup_server`.
         let is_lookup = directive.split(['=', '[']).next() == Some("lookup");
         directives.push(if is_lookup { directive.replacen("lookup", "lookup::", 1) } else { directive.to_owned() });
     }
-    EnvFilter::builder().parse(directives.join(",")).map_err(|source| TelemetryError::Filter { filter: filter.to_owned(), source })
+    EnvFilter::builder()
+        .parse(directives.join(","))
+        .map_err(|source| TelemetryError::Filter { filter: filter.to_owned(), source })
 }
 
-/// Buckets in seconds, from 1 µs to 10 s. A lookup takes a few microseconds, a write milliseconds, and a snapshot seconds.
+/// Buckets in seconds, from 1 µs to 10 s. A lookup takes a few microseconds, a write milliseconds, and a snapshot
+/// seconds.
 const SECONDS_BUCKETS: [f64; 18] =
     [1e-6, 2e-6, 5e-6, 1e-5, 2e-5, 5e-5, 1e-4, 2e-4, 5e-4, 1e-3, 2e-3, 5e-3, 1e-2, 5e-2, 0.1, 0.5, 1.0, 10.0];
 
@@ -144,7 +152,8 @@ const SECONDS_BUCKETS: [f64; 18] =
 const ENTRIES_BUCKETS: [f64; 7] = [1.0, 4.0, 16.0, 64.0, 256.0, 1024.0, 4096.0];
 
 /// Buckets in bytes, from 64 bytes to 16 MiB. They cover single values, batches, and the largest change sets.
-const BYTES_BUCKETS: [f64; 10] = [64.0, 256.0, 1024.0, 4096.0, 16384.0, 65536.0, 262_144.0, 1_048_576.0, 4_194_304.0, 16_777_216.0];
+const BYTES_BUCKETS: [f64; 10] =
+    [64.0, 256.0, 1024.0, 4096.0, 16384.0, 65536.0, 262_144.0, 1_048_576.0, 4_194_304.0, 16_777_216.0];
 
 /// The metrics of this process. All clones show the same ones.
 #[derive(Clone)]
@@ -162,8 +171,8 @@ impl Metrics {
         self.handle.render()
     }
 
-    /// Folds recorded samples into their histograms at each `interval`. Otherwise they would pile up between two scrapes. If another
-    /// server of this process does so already, this waits until that one stops.
+    /// Folds recorded samples into their histograms at each `interval`. Otherwise they would pile up between two
+    /// scrapes. If another server of this process does so already, this waits until that one stops.
     pub(crate) async fn fold_regularly(&self, interval: std::time::Duration) {
         let _turn = self.folding.lock().await;
         let mut interval = tokio::time::interval(interval);
@@ -259,13 +268,16 @@ mod tests {
         let clock = Arc::new(seams::sim::ManualClock::default());
         let log = tempfile::NamedTempFile::new().unwrap();
         let throttle = RaftThrottle { clock: clock.clone(), quiet_until: Mutex::default() };
-        tracing::subscriber::with_default(tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish().with(throttle), || {
-            for _ in 0..90 {
-                tracing::warn!(target: "openraft::replication", "unreachable");
-                tracing::warn!("ours");
-                clock.advance(Duration::from_secs(1));
-            }
-        });
+        tracing::subscriber::with_default(
+            tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish().with(throttle),
+            || {
+                for _ in 0..90 {
+                    tracing::warn!(target: "openraft::replication", "unreachable");
+                    tracing::warn!("ours");
+                    clock.advance(Duration::from_secs(1));
+                }
+            },
+        );
         let text = std::fs::read_to_string(log.path()).unwrap();
         assert_eq!(["unreachable", "ours"].map(|line| text.matches(line).count()), [2, 90]);
     }
@@ -281,7 +293,9 @@ mod tests {
     fn released_filter_selects_the_same_code_under_its_new_name() {
         let logged = |filter| {
             let log = tempfile::NamedTempFile::new().unwrap();
-            let subscriber = tracing_subscriber::fmt().with_env_filter(parse_filter(filter).unwrap()).with_writer(log.reopen().unwrap());
+            let subscriber = tracing_subscriber::fmt()
+                .with_env_filter(parse_filter(filter).unwrap())
+                .with_writer(log.reopen().unwrap());
             tracing::subscriber::with_default(subscriber.finish(), || {
                 tracing::info!(target: "lookup_server::bind", "#1");
                 tracing::info!(target: "lookup::path", "#2");
@@ -289,9 +303,20 @@ mod tests {
                 tracing::info!(target: "feed::fanout::cuts", "#4");
                 tracing::info!(target: "runtime::jobs", "#5");
             });
-            std::fs::read_to_string(log.path()).unwrap().lines().filter_map(|line| line.chars().last()).collect::<String>()
+            std::fs::read_to_string(log.path())
+                .unwrap()
+                .lines()
+                .filter_map(|line| line.chars().last())
+                .collect::<String>()
         };
-        let filters = ["warn,doors=info", "doors::bind", "info,lookup=off", "info,launch=off", "feed::outlet=info", "lookup_server"];
+        let filters = [
+            "warn,doors=info",
+            "doors::bind",
+            "info,lookup=off",
+            "info,launch=off",
+            "feed::outlet=info",
+            "lookup_server",
+        ];
         assert_eq!(filters.map(logged), ["1", "1", "1345", "1245", "4", "1"]);
         assert_eq!(["control=info", "edge", "control::keys"].map(logged), ["5", "5", ""]);
     }

@@ -1,13 +1,13 @@
 //! Certificates for tests: one CA, and a certificate for each node, all in one directory.
 //!
-//! The CA's key is in the same directory. So anyone who can read the directory can act as any node. The product is built without this
-//! module. It also opens the CA of a directory of `cinnabar dev`.
+//! The CA's key is in the same directory. So anyone who can read the directory can act as any node. The product is
+//! built without this module. It also opens the CA of a directory of `cinnabar dev`.
 //!
 //! **Invariants**
 //! 1. Every file has mode 0600, and the directory has mode 0700.
 //! 2. The certificates from [`TestPki::ensure`] are valid for at least another day.
-//! 3. Renewing a certificate keeps its key, for nodes and for the CA, because the node registry accepts a node only with its registered
-//!    key.
+//! 3. Renewing a certificate keeps its key, for nodes and for the CA, because the node registry accepts a node only
+//!    with its registered key.
 
 use std::{
     fs, io,
@@ -64,10 +64,11 @@ pub struct TestPki {
 }
 
 impl TestPki {
-    /// Opens the directory. Creates a CA if there is none, or if the existing one belongs to another cluster, is corrupt or expires soon.
+    /// Opens the directory. Creates a CA if there is none, or if the existing one belongs to another cluster, is
+    /// corrupt or expires soon.
     ///
-    /// A renewed CA keeps its key, so older certificates stay valid. After any other change they are invalid, and [`TestPki::node`] and
-    /// [`TestPki::consumer`] create new ones.
+    /// A renewed CA keeps its key, so older certificates stay valid. After any other change they are invalid, and
+    /// [`TestPki::node`] and [`TestPki::consumer`] create new ones.
     pub fn ensure(dir: &Path, cluster: ClusterId, now: UnixMillis) -> Result<Self, TestPkiError> {
         use std::os::unix::fs::DirBuilderExt;
         let made = fs::DirBuilder::new().recursive(true).mode(disk::DIR_MODE).create(dir);
@@ -87,7 +88,8 @@ impl TestPki {
     /// The CA's certificate (DER) and private key (PKCS#8 DER). The caller must wipe the key.
     pub fn authority(&self) -> Result<(Vec<u8>, Vec<u8>), TestPkiError> {
         let failed = |source| TestPkiError::Make { whom: self.ca_name(), source };
-        let key = KeyPair::from_pem(&String::from_utf8_lossy(&crate::read_secret_file(&self.ca_key())?)).map_err(failed)?;
+        let key =
+            KeyPair::from_pem(&String::from_utf8_lossy(&crate::read_secret_file(&self.ca_key())?)).map_err(failed)?;
         Ok((self.read_ca()?.to_vec(), key.serialize_der()))
     }
 
@@ -96,8 +98,8 @@ impl TestPki {
         CertificateDer::from_pem_file(self.ca()).map_err(unread)
     }
 
-    /// The files of a node. They are created if they are missing or expire soon. The certificate works for servers and clients. It contains
-    /// `localhost`, `127.0.0.1` and `::1` in addition to the node's identity.
+    /// The files of a node. They are created if they are missing or expire soon. The certificate works for servers and
+    /// clients. It contains `localhost`, `127.0.0.1` and `::1` in addition to the node's identity.
     pub fn node(&self, node: NodeId) -> Result<TlsFiles, TestPkiError> {
         self.issue(&format!("node-{node}"), &PeerIdentity::Node { cluster: self.cluster, node })
     }
@@ -154,8 +156,10 @@ impl TestPki {
             let der = CertificateDer::from_pem_file(self.ca()).ok()?;
             let (_, ca) = x509_parser::parse_x509_certificate(&der).ok()?;
             let name = ca.subject().iter_common_name().next()?.as_str().ok()?;
-            let not_after = UnixMillis::new(u64::try_from(ca.validity().not_after.timestamp()).ok()?.checked_mul(1000)?);
-            let key = KeyPair::from_pem(&String::from_utf8_lossy(&crate::read_secret_file(&self.ca_key()).ok()?)).ok()?;
+            let not_after =
+                UnixMillis::new(u64::try_from(ca.validity().not_after.timestamp()).ok()?.checked_mul(1000)?);
+            let key =
+                KeyPair::from_pem(&String::from_utf8_lossy(&crate::read_secret_file(&self.ca_key()).ok()?)).ok()?;
             let same_key = rcgen::PublicKeyData::subject_public_key_info(&key) == ca.public_key().raw;
             Some(name == self.ca_name() && same_key && not_after > self.now.plus(RENEW_BEFORE))
         };
@@ -184,7 +188,8 @@ impl TestPki {
 
 /// Returns the key in the file. Creates a new one if the file is missing, corrupt, or readable for others.
 fn kept_or_new_key(path: &Path) -> Result<KeyPair, rcgen::Error> {
-    let kept = crate::read_secret_file(path).ok().and_then(|bytes| KeyPair::from_pem(&String::from_utf8_lossy(&bytes)).ok());
+    let kept =
+        crate::read_secret_file(path).ok().and_then(|bytes| KeyPair::from_pem(&String::from_utf8_lossy(&bytes)).ok());
     kept.map_or_else(KeyPair::generate, Ok)
 }
 
@@ -213,7 +218,11 @@ mod tests {
         let other = make(ClusterId::from_bytes([2; 16]), NOW.plus(LIFETIME));
         assert!(other.0 != later.0 && other.1 != later.1, "another cluster");
         fs::write(dir.join("node-7.pem"), b"damaged").unwrap();
-        assert_eq!(make(ClusterId::from_bytes([2; 16]), NOW.plus(LIFETIME)).0, other.0, "a damaged certificate leaves the CA alone");
+        assert_eq!(
+            make(ClusterId::from_bytes([2; 16]), NOW.plus(LIFETIME)).0,
+            other.0,
+            "a damaged certificate leaves the CA alone"
+        );
     }
 
     #[test]
@@ -232,7 +241,10 @@ mod tests {
         assert_eq!(key(&first), key(&second), "the registry holds the node to its key");
         let mut roots = rustls::RootCertStore::empty();
         roots.add(ca).unwrap();
-        let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(roots.into(), crate::tls::provider()).build().unwrap();
+        let verifier =
+            rustls::server::WebPkiClientVerifier::builder_with_provider(roots.into(), crate::tls::provider())
+                .build()
+                .unwrap();
         let at = |now: UnixMillis| rustls::pki_types::UnixTime::since_unix_epoch(Duration::from_millis(now.get()));
         verifier.verify_client_cert(&first, &[], at(NOW.plus(LIFETIME / 2))).unwrap();
         verifier.verify_client_cert(&second, &[], at(NOW.plus(LIFETIME))).unwrap();

@@ -1,22 +1,23 @@
 //! TLS 1.3 between nodes, operators and services, and the identity in a certificate.
 //!
-//! Both sides prove their identity with certificates from one CA. The identity is a SPIFFE id, in the only URI name of the certificate
-//! ([`PeerIdentity`]). [`ServerTls`] and [`ClientTls`] keep certificate, key and CA behind an atomic pointer, so that renewed files take
-//! effect at the next handshake. Where tokens are accepted, a client may connect without a certificate ([`ClientCertificates::Optional`]).
-//! It then has no identity, and must send a token with every call.
+//! Both sides prove their identity with certificates from one CA. The identity is a SPIFFE id, in the only URI name of
+//! the certificate ([`PeerIdentity`]). [`ServerTls`] and [`ClientTls`] keep certificate, key and CA behind an atomic
+//! pointer, so that renewed files take effect at the next handshake. Where tokens are accepted, a client may connect
+//! without a certificate ([`ClientCertificates::Optional`]). It then has no identity, and must send a token with every
+//! call.
 //!
 //! **Invariants**
-//! 1. Only TLS 1.3 is used, with one provider (aws-lc-rs, see [`provider`]). No session is ever resumed, so every connection proves its
-//!    key.
-//! 2. Our clients offer only the hybrid key exchange X25519MLKEM768. So a connection that is recorded today stays closed to a future
-//!    quantum computer. Servers also accept X25519, for services that support nothing better.
+//! 1. Only TLS 1.3 is used, with one provider (aws-lc-rs, see [`provider`]). No session is ever resumed, so every
+//!    connection proves its key.
+//! 2. Our clients offer only the hybrid key exchange X25519MLKEM768. So a connection that is recorded today stays
+//!    closed to a future quantum computer. Servers also accept X25519, for services that support nothing better.
 //! 3. A certificate that names no identity, or more than one, ends the handshake.
-//! 4. A client that expects control nodes asks its [`ServerCheck`] about each server, whatever its host name is. A certificate from the right CA
-//!    is not enough.
-//! 5. A node with an expired certificate can still connect. Each call checks [`PeerCertificate::is_expired`]. Only calls that renew a
-//!    certificate or keep the voters running are accepted then.
-//! 6. A node whose key is in the registry can connect with a certificate from any CA. It may make the same calls as with an expired
-//!    certificate. When a CA is no longer trusted, connections for which only that CA vouched are cut.
+//! 4. A client that expects control nodes asks its [`ServerCheck`] about each server, whatever its host name is. A
+//!    certificate from the right CA is not enough.
+//! 5. A node with an expired certificate can still connect. Each call checks [`PeerCertificate::is_expired`]. Only
+//!    calls that renew a certificate or keep the voters running are accepted then.
+//! 6. A node whose key is in the registry can connect with a certificate from any CA. It may make the same calls as
+//!    with an expired certificate. When a CA is no longer trusted, connections for which only that CA vouched are cut.
 //!
 //! There are no revocation lists. The replicated node registry, above this layer, decides which nodes are revoked.
 
@@ -39,8 +40,8 @@ pub use client::{ClientTls, ClientTlsStream, ConnectError, Expect, ServerCheck, 
 pub use endorsement::Endorsements;
 pub use identity::{CertifiedRole, IdentityError, PeerCertificate, PeerIdentity};
 pub use issue::{
-    AUTHORITY_LIFETIME, IssueError, Issuer, Leaf, LeafExtras, Validity, authority_fingerprint, certificates_pem, first_certificate,
-    issued_by, trust_pem, trust_version,
+    AUTHORITY_LIFETIME, IssueError, Issuer, Leaf, LeafExtras, Validity, authority_fingerprint, certificates_pem,
+    first_certificate, issued_by, trust_pem, trust_version,
 };
 pub use material::{TlsError, TlsIdentity, serving_certificate_path};
 pub use server::{ClientCertificates, Registered, ServerTls};
@@ -52,7 +53,8 @@ pub use crate::config::CERTIFICATE_NAMES_MAX;
 pub(crate) const ALPN_H2: &[u8] = b"h2";
 /// The protocol name of the feed in frames.
 pub const ALPN_FEED: &[u8] = b"cinnabar-feed/1";
-/// The protocol name of gRPC that is restricted to the calls of nodes. A relay can see it, and the control node enforces it.
+/// The protocol name of gRPC that is restricted to the calls of nodes. A relay can see it, and the control node
+/// enforces it.
 pub(crate) const ALPN_NODE: &[u8] = b"cinnabar-node/1";
 
 /// The provider for servers. It prefers the hybrid key exchange, and accepts X25519 from clients that lack it.
@@ -68,11 +70,17 @@ pub fn provider() -> Arc<CryptoProvider> {
 /// The provider for our clients. It offers only the hybrid key exchange.
 fn client_provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
-    let make = || Arc::new(CryptoProvider { kx_groups: vec![aws_lc_rs::kx_group::X25519MLKEM768], ..aws_lc_rs::default_provider() });
+    let make = || {
+        Arc::new(CryptoProvider {
+            kx_groups: vec![aws_lc_rs::kx_group::X25519MLKEM768],
+            ..aws_lc_rs::default_provider()
+        })
+    };
     PROVIDER.get_or_init(make).clone()
 }
 
-/// Makes [`provider`] the default of the process, for libraries that ask for a default. Calling it again changes nothing.
+/// Makes [`provider`] the default of the process, for libraries that ask for a default. Calling it again changes
+/// nothing.
 pub fn install_provider() {
     // An error means that a default is installed already. Our own code passes its provider explicitly anyway.
     let _ = CryptoProvider::install_default(CryptoProvider::clone(&provider()));

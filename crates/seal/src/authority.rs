@@ -1,16 +1,21 @@
-//! Envelopes with the private key of the certificate authority: one for each control node, and one for the offline recovery key.
+//! Envelopes with the private key of the certificate authority: one for each control node, and one for the offline
+//! recovery key.
 //!
-//! They have the layout of [`seal_envelope`](crate::seal_envelope), with the private key as PKCS#8 (RFC 5958) in the place of the KEK.
-//! HPKE's info has another label, so neither kind opens as the other. Anyone can make such an envelope. So before a node uses the key, it
-//! must check that the key belongs to the authority's certificate.
+//! They have the layout of [`seal_envelope`](crate::seal_envelope), with the private key as PKCS#8 (RFC 5958) in the
+//! place of the KEK. HPKE's info has another label, so neither kind opens as the other. Anyone can make such an
+//! envelope. So before a node uses the key, it must check that the key belongs to the authority's certificate.
 
 use seams::Entropy;
 use types::ClusterId;
 
-use crate::{ENVELOPE_BYTES, KEY_BYTES, NodeKeyPair, NodePublicKey, Plaintext, Recipient, SealError, Subject, context::Labelled, envelope};
+use crate::{
+    ENVELOPE_BYTES, KEY_BYTES, NodeKeyPair, NodePublicKey, Plaintext, Recipient, SealError, Subject, context::Labelled,
+    envelope,
+};
 
 const FORMAT: u8 = 1;
-/// The longest private key. One for P-256 takes 138 bytes. An envelope of this length still fits into a record of the state.
+/// The longest private key. One for P-256 takes 138 bytes. An envelope of this length still fits into a record of the
+/// state.
 const PKCS8_BYTES_MAX: usize = 1024;
 
 /// HPKE's info: format, cluster, recipient.
@@ -40,8 +45,8 @@ pub fn seal_authority(
 /// Opens an envelope from [`seal_authority`], and returns the private key as PKCS#8.
 ///
 /// # Errors
-/// [`SealError::NotAuthentic`] if it was changed, or is for another cluster, recipient or key pair. Also [`SealError::NewerFormat`],
-/// [`SealError::UnknownAlgorithm`] and [`SealError::Corrupt`].
+/// [`SealError::NotAuthentic`] if it was changed, or is for another cluster, recipient or key pair. Also
+/// [`SealError::NewerFormat`], [`SealError::UnknownAlgorithm`] and [`SealError::Corrupt`].
 pub fn open_authority(
     cluster: ClusterId,
     recipient: impl Into<Recipient>,
@@ -51,6 +56,12 @@ pub fn open_authority(
     // If `sealed` is too short or too long, `open_bytes` returns the error.
     let length = sealed.len().saturating_sub(ENVELOPE_BYTES - KEY_BYTES).min(PKCS8_BYTES_MAX);
     let mut pkcs8 = Plaintext::zeroed(length);
-    envelope::open_bytes(&|| Subject::AuthorityKey, &info(cluster, recipient.into()), with, sealed, pkcs8.expose_mut())?;
+    envelope::open_bytes(
+        &|| Subject::AuthorityKey,
+        &info(cluster, recipient.into()),
+        with,
+        sealed,
+        pkcs8.expose_mut(),
+    )?;
     Ok(pkcs8)
 }

@@ -1,9 +1,10 @@
 //! Backups: a snapshot of the whole state, sealed in chunks for everyone who may restore it.
 //!
-//! Each backup has its own random key. An envelope with that key is made for every recipient: the control nodes, and the offline recovery
-//! key. The chunks follow the STREAM construction (Hoang, Reyhanitabar, Rogaway, Vizár 2015). The nonce contains the chunk's number and
-//! says if it is the last one. So nobody can swap, repeat or leave out chunks, not even at the end. The associated data of every chunk is
-//! the SHA-256 of the backup's header, so a chunk opens only under its own header.
+//! Each backup has its own random key. An envelope with that key is made for every recipient: the control nodes, and
+//! the offline recovery key. The chunks follow the STREAM construction (Hoang, Reyhanitabar, Rogaway, Vizár 2015). The
+//! nonce contains the chunk's number and says if it is the last one. So nobody can swap, repeat or leave out chunks,
+//! not even at the end. The associated data of every chunk is the SHA-256 of the backup's header, so a chunk opens only
+//! under its own header.
 //!
 //! ```text
 //! nonce   bytes 0 to 6: zero; 7 to 10: the chunk's number from 0, big-endian; 11: 1 for the last chunk, else 0
@@ -47,12 +48,12 @@ pub fn seal_backup_key(
     envelope::seal_bytes(entropy, &info(cluster, backup, recipient.into()), to, key.expose())
 }
 
-/// Opens an envelope from [`seal_backup_key`]. Anyone can make such an envelope. Only the backup's signature proves that it comes from
-/// the cluster.
+/// Opens an envelope from [`seal_backup_key`]. Anyone can make such an envelope. Only the backup's signature proves
+/// that it comes from the cluster.
 ///
 /// # Errors
-/// [`SealError::NotAuthentic`] if it was changed, or is for another backup, recipient or key pair. Also [`SealError::NewerFormat`],
-/// [`SealError::UnknownAlgorithm`] and [`SealError::Corrupt`].
+/// [`SealError::NotAuthentic`] if it was changed, or is for another backup, recipient or key pair. Also
+/// [`SealError::NewerFormat`], [`SealError::UnknownAlgorithm`] and [`SealError::Corrupt`].
 pub fn open_backup_key(
     cluster: ClusterId,
     backup: [u8; 16],
@@ -61,11 +62,18 @@ pub fn open_backup_key(
     sealed: &[u8],
 ) -> Result<BackupKey, SealError> {
     let mut key = BackupKey::zeroed();
-    envelope::open_bytes(&|| Subject::BackupKey, &info(cluster, backup, recipient.into()), with, sealed, key.expose_mut())?;
+    envelope::open_bytes(
+        &|| Subject::BackupKey,
+        &info(cluster, backup, recipient.into()),
+        with,
+        sealed,
+        key.expose_mut(),
+    )?;
     Ok(key)
 }
 
-/// The state that sealing and opening share: the cipher, the hash of the backup's header, and the number of the next chunk.
+/// The state that sealing and opening share: the cipher, the hash of the backup's header, and the number of the next
+/// chunk.
 struct Stream {
     cipher: Aes256Gcm,
     header: [u8; 32],
@@ -77,7 +85,8 @@ impl Stream {
         Self { cipher: cipher::cipher(key.expose()), header, next: Some(0) }
     }
 
-    /// Returns the number and the nonce of the next chunk. It fails after the last chunk, and when the numbers have run out.
+    /// Returns the number and the nonce of the next chunk. It fails after the last chunk, and when the numbers have run
+    /// out.
     fn advance(&mut self, last: bool) -> Result<(u32, [u8; NONCE_BYTES]), SealError> {
         let number = self.next.ok_or(SealError::Defect { operation: "continue after a backup's last chunk" })?;
         self.next = if last { None } else { number.checked_add(1) };
@@ -117,7 +126,8 @@ impl BackupOpener {
         Self(Stream::new(key, header))
     }
 
-    /// Opens the next chunk into `out`, and overwrites what `out` held. The backup is complete when a chunk was opened with `last` set.
+    /// Opens the next chunk into `out`, and overwrites what `out` held. The backup is complete when a chunk was opened
+    /// with `last` set.
     ///
     /// # Errors
     /// [`SealError::NotAuthentic`] with the chunk's number, if the chunk was changed or moved, or if `last` is wrong.
@@ -174,7 +184,10 @@ mod tests {
         for place in 0..chunks[0].len() {
             let mut changed = chunks.clone();
             changed[0][place] ^= 1;
-            assert!(matches!(opened(&key, HEADER, &changed), Err(SealError::NotAuthentic { subject: Subject::BackupChunk(0) })));
+            assert!(matches!(
+                opened(&key, HEADER, &changed),
+                Err(SealError::NotAuthentic { subject: Subject::BackupChunk(0) })
+            ));
         }
         assert!(opened(&BackupKey::generate(&SimEntropy::new(2)), HEADER, &chunks).is_err());
     }

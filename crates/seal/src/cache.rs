@@ -1,5 +1,5 @@
-//! A cache for a limited number of unwrapped DEKs. It replaces entries by the clock algorithm (second chance), so that a hit only sets a
-//! flag and needs only a read lock.
+//! A cache for a limited number of unwrapped DEKs. It replaces entries by the clock algorithm (second chance), so that
+//! a hit only sets a flag and needs only a read lock.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,7 +13,8 @@ use types::{AccountId, DekId, KekEpoch, KeyDomain};
 
 use crate::{Dek, DekWrap, ValueContext, WrappedDek, cipher::Prk, value};
 
-/// A DEK that is ready for use, as the extracted HKDF key from which the key of each value is derived. It is wiped on drop.
+/// A DEK that is ready for use, as the extracted HKDF key from which the key of each value is derived. It is wiped on
+/// drop.
 pub(crate) struct CachedDek {
     domain: KeyDomain,
     account: AccountId,
@@ -30,8 +31,8 @@ impl CachedDek {
         Self { domain, account, wrapped, values: value::extract_prk(dek), used: AtomicBool::new(true) }
     }
 
-    /// True if unwrapping the wrap in this call would give the same DEK. On any difference the caller unwraps it, and gets the proper
-    /// error.
+    /// True if unwrapping the wrap in this call would give the same DEK. On any difference the caller unwraps it, and
+    /// gets the proper error.
     fn serves(&self, context: &ValueContext<'_>, wrap: DekWrap<'_>) -> bool {
         self.account == context.account && self.domain == *context.domain && self.wrapped.as_bytes() == wrap.bytes
     }
@@ -61,8 +62,8 @@ impl DekCache {
         Some(cached.clone())
     }
 
-    /// Adds a DEK. It replaces the one with the same id and epoch. If the cache is full, it replaces the first one that was not used since
-    /// the hand last passed it.
+    /// Adds a DEK. It replaces the one with the same id and epoch. If the cache is full, it replaces the first one that
+    /// was not used since the hand last passed it.
     pub(crate) fn insert(&mut self, cache_key: CacheKey, cached: Arc<CachedDek>) {
         if self.deks.insert(cache_key, cached).is_some() {
             return;
@@ -71,7 +72,11 @@ impl DekCache {
         while self.deks.len() > self.max {
             // Each turn removes an entry or clears a flag, so this ends in the second round at the latest.
             let Some(oldest) = self.clock.pop_front() else { return };
-            if self.deks.get(&oldest).is_some_and(|cached| oldest != cache_key && !cached.used.swap(false, Ordering::Relaxed)) {
+            if self
+                .deks
+                .get(&oldest)
+                .is_some_and(|cached| oldest != cache_key && !cached.used.swap(false, Ordering::Relaxed))
+            {
                 self.deks.remove(&oldest);
             } else {
                 self.clock.push_back(oldest);
@@ -134,7 +139,9 @@ mod tests {
         }
 
         fn finds(&self, cache: &DekCache, number: u8, epoch: u32) -> bool {
-            cache.find(&self.context(number), DekWrap { epoch: KekEpoch::new(epoch), bytes: self.wrapped.as_bytes() }).is_some()
+            cache
+                .find(&self.context(number), DekWrap { epoch: KekEpoch::new(epoch), bytes: self.wrapped.as_bytes() })
+                .is_some()
         }
     }
 

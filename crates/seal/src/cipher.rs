@@ -1,7 +1,8 @@
 //! The two primitives behind everything else in this crate: HKDF-SHA256 (RFC 5869) and AES-256-GCM (NIST SP 800-38D).
 //!
-//! Both keep key material in their state and wipe it on drop, which an assertion below checks. But the libraries also work on the stack:
-//! HMAC's padded key and HKDF's output block stay in a dead frame until a later call overwrites them.
+//! Both keep key material in their state and wipe it on drop, which an assertion below checks. But the libraries also
+//! work on the stack: HMAC's padded key and HKDF's output block stay in a dead frame until a later call overwrites
+//! them.
 
 use aes_gcm::{
     Aes256Gcm, KeyInit, Nonce, Tag,
@@ -19,19 +20,21 @@ pub(crate) const NONCE_BYTES: usize = 12;
 /// A tag has its full 128 bits.
 pub(crate) const TAG_BYTES: usize = 16;
 
-// This does not compile if a library loses the feature that wipes its state. HMAC has no such marker. It consists of two SHA-256 states and
-// a block buffer, which wipe themselves by the same feature.
+// This does not compile if a library loses the feature that wipes its state. HMAC has no such marker. It consists of
+// two SHA-256 states and a block buffer, which wipe themselves by the same feature.
 const _: () = {
     const fn wiped<T: ZeroizeOnDrop>() {}
     wiped::<Aes256Gcm>();
     wiped::<Sha256>();
 };
 
-/// A key from which other keys are derived: HKDF's pseudorandom key, extracted once and kept ready. It is wiped on drop.
+/// A key from which other keys are derived: HKDF's pseudorandom key, extracted once and kept ready. It is wiped on
+/// drop.
 pub(crate) struct Prk(Hkdf<Sha256>);
 
 impl Prk {
-    /// HKDF-Extract. `salt` is the label of the purpose, so that keys derived from the same key for different purposes are unrelated.
+    /// HKDF-Extract. `salt` is the label of the purpose, so that keys derived from the same key for different purposes
+    /// are unrelated.
     pub(crate) fn extract(salt: &[u8], key: &[u8]) -> Self {
         let (mut prk, hkdf) = Hkdf::<Sha256>::extract(Some(salt), key);
         prk.zeroize();
@@ -61,7 +64,8 @@ pub(crate) fn nonce(entropy: &dyn Entropy) -> [u8; NONCE_BYTES] {
     nonce
 }
 
-/// Seals `plain` into `out`, which must be longer by the length of the tag. `out` never contains plaintext, not even for a moment.
+/// Seals `plain` into `out`, which must be longer by the length of the tag. `out` never contains plaintext, not even
+/// for a moment.
 pub(crate) fn seal_into(
     cipher: &Aes256Gcm,
     nonce: &[u8; NONCE_BYTES],
@@ -80,9 +84,15 @@ pub(crate) fn seal_into(
     Ok(())
 }
 
-/// Opens `sealed` (ciphertext and tag) into `out`, which must be shorter by the length of the tag. Returns `None` if it does not
-/// authenticate. The tag is checked first, so after a failure `out` contains no plaintext.
-pub(crate) fn open_into(cipher: &Aes256Gcm, nonce: &[u8], associated_data: &[u8], sealed: &[u8], out: &mut [u8]) -> Option<()> {
+/// Opens `sealed` (ciphertext and tag) into `out`, which must be shorter by the length of the tag. Returns `None` if it
+/// does not authenticate. The tag is checked first, so after a failure `out` contains no plaintext.
+pub(crate) fn open_into(
+    cipher: &Aes256Gcm,
+    nonce: &[u8],
+    associated_data: &[u8],
+    sealed: &[u8],
+    out: &mut [u8],
+) -> Option<()> {
     let (text, tag) = sealed.split_at_checked(sealed.len().checked_sub(TAG_BYTES)?)?;
     let buffer = InOutBuf::new(text, out).ok()?;
     let nonce: &Nonce<_> = nonce.try_into().ok()?;
@@ -108,20 +118,32 @@ mod tests {
     fn hkdf_gives_the_answers_of_rfc_5869() {
         let range = |from: u8, to: u8| (from..=to).collect::<Vec<_>>();
         let cases = [
-            // Appendix A.1 and A.2. Only the first 32 bytes of the output are compared, because they do not depend on its length.
-            (vec![0x0b; 22], range(0, 12), range(0xf0, 0xf9), "3cb25f25faacd57a90434f64d0362f2a2d2d0a90cf1a5a4c5db02d56ecc4c5bf"),
-            (range(0, 0x4f), range(0x60, 0xaf), range(0xb0, 0xff), "b11e398dc80327a1c8e7f78c596a49344f012eda2d4efad8a050cc4c19afa97c"),
+            // Appendix A.1 and A.2. Only the first 32 bytes of the output are compared, because they do not depend on
+            // its length.
+            (
+                vec![0x0b; 22],
+                range(0, 12),
+                range(0xf0, 0xf9),
+                "3cb25f25faacd57a90434f64d0362f2a2d2d0a90cf1a5a4c5db02d56ecc4c5bf",
+            ),
+            (
+                range(0, 0x4f),
+                range(0x60, 0xaf),
+                range(0xb0, 0xff),
+                "b11e398dc80327a1c8e7f78c596a49344f012eda2d4efad8a050cc4c19afa97c",
+            ),
         ];
         for (key, salt, info, okm) in cases {
             assert_eq!(Prk::extract(&salt, &key).expand(&info).unwrap().as_slice(), bytes(okm));
         }
     }
 
-    /// Test case 16 of McGrew and Viega, "The Galois/Counter Mode of Operation": a 256-bit key, associated data, and an incomplete last
-    /// block.
+    /// Test case 16 of McGrew and Viega, "The Galois/Counter Mode of Operation": a 256-bit key, associated data, and an
+    /// incomplete last block.
     #[test]
     fn gcm_gives_the_answer_of_its_specification() {
-        let key: [u8; 32] = bytes("feffe9928665731c6d6a8f9467308308feffe9928665731c6d6a8f9467308308").try_into().unwrap();
+        let key: [u8; 32] =
+            bytes("feffe9928665731c6d6a8f9467308308feffe9928665731c6d6a8f9467308308").try_into().unwrap();
         let nonce: [u8; 12] = bytes("cafebabefacedbaddecaf888").try_into().unwrap();
         let associated = bytes("feedfacedeadbeeffeedfacedeadbeefabaddad2");
         let plain = bytes(concat!(

@@ -1,8 +1,9 @@
-//! Builds the associated data that binds sealed and wrapped bytes to their place. The list below has all labels, including those that
-//! `archive`, `authority` and `lock` use.
+//! Builds the associated data that binds sealed and wrapped bytes to their place. The list below has all labels,
+//! including those that `archive`, `authority` and `lock` use.
 //!
-//! All associated data, derivation info and HPKE info consists of a label and fields in a fixed order. Each is preceded by its length as
-//! two bytes, big-endian. So two different lists of fields never give the same bytes. Different purposes have different labels.
+//! All associated data, derivation info and HPKE info consists of a label and fields in a fixed order. Each is preceded
+//! by its length as two bytes, big-endian. So two different lists of fields never give the same bytes. Different
+//! purposes have different labels.
 //!
 //! ```text
 //! label                     fields
@@ -17,12 +18,15 @@
 //! cinnabar fingerprint      cluster, key domain, KEK epoch
 //! ```
 //!
-//! A format is one byte. An epoch is four bytes, big-endian. Ids are 16 raw bytes, and names and domains are their UTF-8 text. A recipient
-//! is one byte (0 for a node, 1 for the recovery key) and eight bytes, big-endian: the node id, or 0.
+//! A format is one byte. An epoch is four bytes, big-endian. Ids are 16 raw bytes, and names and domains are their
+//! UTF-8 text. A recipient is one byte (0 for a node, 1 for the recovery key) and eight bytes, big-endian: the node id,
+//! or 0.
 
 use std::fmt;
 
-use types::{AccountId, ClusterId, DekId, KekEpoch, KeyDomain, NodeId, RootKeyId, SecretId, SecretName, StoreId, ValueId};
+use types::{
+    AccountId, ClusterId, DekId, KekEpoch, KeyDomain, NodeId, RootKeyId, SecretId, SecretName, StoreId, ValueId,
+};
 
 use crate::SealError;
 
@@ -66,7 +70,8 @@ pub enum Recipient {
 }
 
 impl Recipient {
-    /// Encodes the kind (0 for a node, 1 for the recovery key) and the node id, or 0. Headers of backups store these bytes.
+    /// Encodes the kind (0 for a node, 1 for the recovery key) and the node id, or 0. Headers of backups store these
+    /// bytes.
     pub fn bytes(self) -> [u8; 9] {
         let (kind, node) = match self {
             Self::Node(node) => (0, node.get()),
@@ -141,7 +146,10 @@ impl KekName<'_> {
     }
 
     fn fields<'l>(&self, labelled: &'l mut Labelled) -> &'l mut Labelled {
-        labelled.field(self.cluster.as_bytes()).field(self.domain.as_str().as_bytes()).field(&self.epoch.get().to_be_bytes())
+        labelled
+            .field(self.cluster.as_bytes())
+            .field(self.domain.as_str().as_bytes())
+            .field(&self.epoch.get().to_be_bytes())
     }
 }
 
@@ -151,7 +159,8 @@ const LABELLED_BYTES_MAX: usize = 16 + 3 + 2 + KeyDomain::BYTES_MAX + 5 * 18 + 2
 /// A label and its fields. They are on the stack, because every lookup builds such a list for its value.
 pub(crate) struct Labelled {
     bytes: [u8; LABELLED_BYTES_MAX],
-    /// The length of all fields together. Only a defect can make it larger than the buffer, and then [`Labelled::bytes`] reports it.
+    /// The length of all fields together. Only a defect can make it larger than the buffer, and then
+    /// [`Labelled::bytes`] reports it.
     len: usize,
 }
 

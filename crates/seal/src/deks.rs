@@ -27,7 +27,8 @@ const SEALED_AT: usize = 1 + NONCE_BYTES;
 /// 45      16     authentication tag
 /// ```
 ///
-/// The associated data is format, cluster, key domain, KEK epoch, account and DEK id. The record that holds the wrap contains all of them.
+/// The associated data is format, cluster, key domain, KEK epoch, account and DEK id. The record that holds the wrap
+/// contains all of them.
 #[derive(Clone, PartialEq, Eq)]
 pub struct WrappedDek([u8; WRAPPED_DEK_BYTES]);
 
@@ -36,7 +37,10 @@ impl WrappedDek {
     pub fn decode(dek: DekId, bytes: &[u8]) -> Result<Self, SealError> {
         let subject = || Subject::Dek(dek);
         check_format(&subject, bytes, FORMAT)?;
-        bytes.try_into().map(Self).map_err(|_| SealError::Corrupt { subject: subject(), detail: "it has the wrong length" })
+        bytes
+            .try_into()
+            .map(Self)
+            .map_err(|_| SealError::Corrupt { subject: subject(), detail: "it has the wrong length" })
     }
 
     /// The bytes in the layout above.
@@ -60,7 +64,13 @@ pub struct DekWrap<'a> {
     pub bytes: &'a [u8],
 }
 
-pub(crate) fn wrap(entropy: &dyn Entropy, wrapping: &Prk, kek: &KekName<'_>, name: DekName, dek: &Dek) -> Result<WrappedDek, SealError> {
+pub(crate) fn wrap(
+    entropy: &dyn Entropy,
+    wrapping: &Prk,
+    kek: &KekName<'_>,
+    name: DekName,
+    dek: &Dek,
+) -> Result<WrappedDek, SealError> {
     let associated = kek.dek_wrap(FORMAT, name);
     let associated = associated.bytes()?;
     let nonce = cipher::nonce(entropy);

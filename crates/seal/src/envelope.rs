@@ -1,8 +1,9 @@
-//! Envelopes: a KEK epoch, sealed to the public key of a node or to the offline recovery key with HPKE (RFC 9180, base mode).
+//! Envelopes: a KEK epoch, sealed to the public key of a node or to the offline recovery key with HPKE (RFC 9180, base
+//! mode).
 //!
-//! The KEM is X-Wing, which combines ML-KEM-768 with X25519. So an envelope that is recorded today stays closed even if X25519 is broken
-//! one day. Base mode does not authenticate the sender: anyone can make an envelope. So an opened KEK counts only if it matches the
-//! commitment in the signed chain, which [`crate::KeyRing::install_kek`] checks.
+//! The KEM is X-Wing, which combines ML-KEM-768 with X25519. So an envelope that is recorded today stays closed even if
+//! X25519 is broken one day. Base mode does not authenticate the sender: anyone can make an envelope. So an opened KEK
+//! counts only if it matches the commitment in the signed chain, which [`crate::KeyRing::install_kek`] checks.
 
 use hpke::{
     Deserializable, Kem, OpModeR, OpModeS, Serializable,
@@ -15,7 +16,10 @@ use seams::Entropy;
 use subtle::ConstantTimeEq;
 use zeroize::{ZeroizeOnDrop, Zeroizing};
 
-use crate::{KEY_BYTES, Kek, KekName, Recipient, SealError, Subject, cipher, context::Labelled, error::check_format, keys::SecretBytes};
+use crate::{
+    KEY_BYTES, Kek, KekName, Recipient, SealError, Subject, cipher, context::Labelled, error::check_format,
+    keys::SecretBytes,
+};
 
 /// The id of X-Wing in IANA's registry of HPKE KEMs.
 const KEM_ID: u16 = XWing::KEM_ID;
@@ -104,7 +108,8 @@ impl NodeKeyPair {
         bytes
     }
 
-    /// Reads the content of a node's key file. After a key replacement it has several keys, newest first. The caller must wipe `bytes`.
+    /// Reads the content of a node's key file. After a key replacement it has several keys, newest first. The caller
+    /// must wipe `bytes`.
     pub fn from_file_bytes(bytes: &[u8]) -> Result<Self, SealError> {
         let is_list = !bytes.is_empty() && bytes.len().is_multiple_of(NODE_KEY_FILE_BYTES);
         let (newest, older) = bytes.split_at(if is_list { NODE_KEY_FILE_BYTES } else { bytes.len() });
@@ -119,7 +124,9 @@ impl NodeKeyPair {
         }
         match bytes.get(8) {
             Some(&FORMAT) => {}
-            Some(&got) if got > FORMAT => return Err(SealError::NewerFormat { subject: Subject::NodeKeyFile, got, newest: FORMAT }),
+            Some(&got) if got > FORMAT => {
+                return Err(SealError::NewerFormat { subject: Subject::NodeKeyFile, got, newest: FORMAT });
+            }
             _ => return Err(corrupt("its format number is unknown; restore it from a backup")),
         }
         if bytes.len() != NODE_KEY_FILE_BYTES {
@@ -165,8 +172,14 @@ pub fn seal_envelope(
     seal_bytes(entropy, &name.envelope(FORMAT, recipient.into()), to, kek.expose())
 }
 
-/// Seals `plain` to a public key under `info`. The envelope has the layout above, except for the length of its ciphertext.
-pub(crate) fn seal_bytes(entropy: &dyn Entropy, info: &Labelled, to: &NodePublicKey, plain: &[u8]) -> Result<Vec<u8>, SealError> {
+/// Seals `plain` to a public key under `info`. The envelope has the layout above, except for the length of its
+/// ciphertext.
+pub(crate) fn seal_bytes(
+    entropy: &dyn Entropy,
+    info: &Labelled,
+    to: &NodePublicKey,
+    plain: &[u8],
+) -> Result<Vec<u8>, SealError> {
     let mut envelope = vec![0; SEALED_AT + plain.len() + cipher::TAG_BYTES];
     envelope[..HEADER_BYTES].copy_from_slice(&header());
     let (encapsulated_at, sealed) = envelope.split_at_mut(SEALED_AT);
@@ -186,12 +199,18 @@ pub(crate) fn seal_bytes(entropy: &dyn Entropy, info: &Labelled, to: &NodePublic
     Ok(envelope)
 }
 
-/// Opens an envelope. Its maker could put any key into it. So install the result in a ring, which checks it, before using it.
+/// Opens an envelope. Its maker could put any key into it. So install the result in a ring, which checks it, before
+/// using it.
 ///
 /// # Errors
-/// [`SealError::NotAuthentic`] if it was changed, or is for another name, recipient or key pair. Also [`SealError::NewerFormat`],
-/// [`SealError::UnknownAlgorithm`] and [`SealError::Corrupt`].
-pub fn open_envelope(name: &KekName<'_>, recipient: impl Into<Recipient>, key: &NodeKeyPair, envelope: &[u8]) -> Result<Kek, SealError> {
+/// [`SealError::NotAuthentic`] if it was changed, or is for another name, recipient or key pair. Also
+/// [`SealError::NewerFormat`], [`SealError::UnknownAlgorithm`] and [`SealError::Corrupt`].
+pub fn open_envelope(
+    name: &KekName<'_>,
+    recipient: impl Into<Recipient>,
+    key: &NodeKeyPair,
+    envelope: &[u8],
+) -> Result<Kek, SealError> {
     let mut kek = Kek::zeroed();
     let subject = || Subject::Envelope(name.domain.clone(), name.epoch);
     open_bytes(&subject, &name.envelope(FORMAT, recipient.into()), key, envelope, kek.expose_mut())?;
@@ -208,7 +227,8 @@ pub(crate) fn open_bytes(
 ) -> Result<(), SealError> {
     check_header(subject, envelope, SEALED_AT + out.len() + cipher::TAG_BYTES)?;
     let not_authentic = |_| SealError::NotAuthentic { subject: subject() };
-    let encapsulated = <XWing as Kem>::EncappedKey::from_bytes(&envelope[HEADER_BYTES..SEALED_AT]).map_err(not_authentic)?;
+    let encapsulated =
+        <XWing as Kem>::EncappedKey::from_bytes(&envelope[HEADER_BYTES..SEALED_AT]).map_err(not_authentic)?;
     let (sealed, tag) = envelope[SEALED_AT..].split_at(out.len());
     let tag = AeadTag::<AesGcm256>::from_bytes(tag).map_err(not_authentic)?;
     for seed in std::iter::once(&key.seed).chain(&key.previous) {
@@ -294,8 +314,10 @@ mod tests {
     /// The first test vector of draft-connolly-cfrg-xwing-kem: the seed, and both ends of its public key.
     #[test]
     fn node_public_key_follows_from_its_seed_as_the_draft_says() {
-        let pair = NodeKeyPair::from_seed(SecretBytes::copy_of(&bytes("7f9c2ba4e88f827d616045507605853ed73b8093f6efbc88eb1a6eacfa66ef26")))
-            .unwrap();
+        let pair = NodeKeyPair::from_seed(SecretBytes::copy_of(&bytes(
+            "7f9c2ba4e88f827d616045507605853ed73b8093f6efbc88eb1a6eacfa66ef26",
+        )))
+        .unwrap();
         let public = pair.public().encode();
         assert_eq!(public[..34], bytes("647ae2236b35a8c24b39b10aa1323a96a919a2ced88400633a7b07131713fc14b2b5"));
         assert_eq!(public[1211..], bytes("cd049040ef6534"));

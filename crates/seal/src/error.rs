@@ -45,9 +45,11 @@ impl fmt::Display for Subject {
 /// No message contains any byte of a key, a token or a plaintext.
 #[derive(Debug, thiserror::Error)]
 pub enum SealError {
-    /// The ring does not hold the epoch. The process is locked, the envelope has not arrived, or the epoch was destroyed.
+    /// The ring does not hold the epoch. The process is locked, the envelope has not arrived, or the epoch was
+    /// destroyed.
     #[error(
-        "this node lacks key epoch {epoch} of key domain {domain}. Connect it to an unlocked control node to receive the key; `cinnabar status` shows which are unlocked"
+        "this node lacks key epoch {epoch} of key domain {domain}. Connect it to an unlocked control node to \
+         receive the key; `cinnabar status` shows which are unlocked"
     )]
     KeyUnavailable {
         domain: KeyDomain,
@@ -58,7 +60,9 @@ pub enum SealError {
     #[error("{subject} cannot be decrypted: it was modified, moved, or encrypted with another key")]
     NotAuthentic { subject: Subject },
     /// The key does not match the commitment that the chain has for its epoch.
-    #[error("rejected the key for KEK epoch {epoch} of key domain {domain}: it does not match the commitment in the chain")]
+    #[error(
+        "rejected the key for KEK epoch {epoch} of key domain {domain}: it does not match the commitment in the chain"
+    )]
     CommitmentMismatch {
         domain: KeyDomain,
         /// Epochs are counted separately in each key domain.
@@ -73,7 +77,10 @@ pub enum SealError {
         max: usize,
     },
     /// A newer version of Cinnabar wrote the bytes.
-    #[error("{subject} has format {got}, but this version reads only formats up to {newest}. Run the newer Cinnabar version that wrote it")]
+    #[error(
+        "{subject} has format {got}, but this version reads only formats up to {newest}. Run the newer Cinnabar \
+         version that wrote it"
+    )]
     NewerFormat {
         subject: Subject,
         got: u8,
@@ -82,7 +89,8 @@ pub enum SealError {
     },
     /// The bytes use an algorithm that this version does not know.
     #[error(
-        "{subject} uses algorithm {got:#06x}, but this version supports only {known:#06x}. Run the newer Cinnabar version that wrote it"
+        "{subject} uses algorithm {got:#06x}, but this version supports only {known:#06x}. Run the newer Cinnabar \
+         version that wrote it"
     )]
     UnknownAlgorithm {
         subject: Subject,
@@ -99,7 +107,10 @@ pub enum SealError {
         detail: &'static str,
     },
     /// Another root key wrapped this KEK.
-    #[error("{subject} needs root key {wrapped_by}, but the root key file contains {held}. Install the correct root key file and restart")]
+    #[error(
+        "{subject} needs root key {wrapped_by}, but the root key file contains {held}. Install the correct root \
+         key file and restart"
+    )]
     OtherRoot {
         subject: Subject,
         /// The root key that the wrap names.

@@ -9,9 +9,10 @@
 //! 57      8      checksum: the first 8 bytes of SHA-256 over bytes 0 to 56
 //! ```
 //!
-//! **Failure**: [`FileRoot::create`] never overwrites a file, because losing a root key means losing the cluster. If a crash interrupts it,
-//! an incomplete file is left, which is rejected as corrupt. It is safe to remove, because nothing was wrapped with that key yet. The file
-//! gets mode 0600, and is rejected if others may read it, as far as the [`Disk`] can tell.
+//! **Failure**: [`FileRoot::create`] never overwrites a file, because losing a root key means losing the cluster. If a
+//! crash interrupts it, an incomplete file is left, which is rejected as corrupt. It is safe to remove, because nothing
+//! was wrapped with that key yet. The file gets mode 0600, and is rejected if others may read it, as far as the
+//! [`Disk`] can tell.
 
 use std::{
     io,
@@ -43,11 +44,15 @@ impl FileRoot {
     /// Creates a root key and writes it durably to a new file.
     ///
     /// # Errors
-    /// [`SealError::RootFile`] if the file exists or the disk fails. A file that could not be written completely is removed.
+    /// [`SealError::RootFile`] if the file exists or the disk fails. A file that could not be written completely is
+    /// removed.
     pub fn create(disk: &dyn Disk, entropy: &dyn Entropy, path: &Path) -> Result<Self, SealError> {
         let root = Self { id: RootKeyId::from_bytes(entropy.id()), key: RootKey::generate(entropy) };
         let file = disk.open(path, OpenMode::CreateNew).map_err(|source| file_error("create", path, source))?;
-        let written = file.write_all_at(&root.encode()[..], 0).and_then(|()| file.sync_data()).and_then(|()| disk.sync_dir(dir(path)));
+        let written = file
+            .write_all_at(&root.encode()[..], 0)
+            .and_then(|()| file.sync_data())
+            .and_then(|()| disk.sync_dir(dir(path)));
         if let Err(source) = written {
             // If the file cannot be removed either, it is incomplete, and will be rejected.
             let _ = disk.remove_file(path);
@@ -84,7 +89,8 @@ impl FileRoot {
         let corrupt = |detail| SealError::Corrupt { subject: Subject::RootFile, detail };
         if file_len <= ID_AT as u64 {
             return Err(corrupt(
-                "it is incomplete. If creating it was interrupted, no key depends on it yet: delete it and repeat the command. Otherwise restore it from a backup",
+                "it is incomplete. If creating it was interrupted, no key depends on it yet: delete it and repeat \
+                 the command. Otherwise restore it from a backup",
             ));
         }
         if bytes.get(..8) != Some(MAGIC) {
@@ -92,12 +98,15 @@ impl FileRoot {
         }
         match bytes.get(8) {
             Some(&FORMAT) => {}
-            Some(&got) if got > FORMAT => return Err(SealError::NewerFormat { subject: Subject::RootFile, got, newest: FORMAT }),
+            Some(&got) if got > FORMAT => {
+                return Err(SealError::NewerFormat { subject: Subject::RootFile, got, newest: FORMAT });
+            }
             _ => return Err(corrupt("its format number is unknown; restore it from a backup")),
         }
         if file_len != FILE_BYTES as u64 {
             return Err(corrupt(
-                "it has the wrong length. If creating it was interrupted, no key depends on it yet: delete it and repeat the command. Otherwise restore it from a backup",
+                "it has the wrong length. If creating it was interrupted, no key depends on it yet: delete it and \
+                 repeat the command. Otherwise restore it from a backup",
             ));
         }
         let sum: [u8; SUM_BYTES] = cipher::checksum(&bytes[..SUM_AT]);

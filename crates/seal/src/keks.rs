@@ -13,8 +13,8 @@ use types::Hash;
 
 use crate::{Kek, KekName, SealError, cipher::Prk};
 
-/// The commitment to an epoch's KEK, which the signed chain carries: 32 bytes that reveal nothing about the KEK. HMAC-SHA256 is collision
-/// resistant, so no other KEK, cluster, domain or epoch gives the same bytes.
+/// The commitment to an epoch's KEK, which the signed chain carries: 32 bytes that reveal nothing about the KEK.
+/// HMAC-SHA256 is collision resistant, so no other KEK, cluster, domain or epoch gives the same bytes.
 pub fn commitment(name: &KekName<'_>, kek: &Kek) -> Result<Hash, SealError> {
     let bytes = Prk::extract(b"cinnabar kek commitment", kek.expose()).expand(name.commitment_info().bytes()?)?;
     Ok(Hash::from_bytes(*bytes))
@@ -35,7 +35,8 @@ impl Epoch {
         }
         let wrapping = Prk::extract(b"cinnabar dek wrap", kek.expose());
         let key = Prk::extract(b"cinnabar fingerprint", kek.expose()).expand(name.fingerprint_info().bytes()?)?;
-        let fingerprints = Hmac::new_from_slice(&key[..]).map_err(|_| SealError::Defect { operation: "derive a fingerprint key" })?;
+        let fingerprints =
+            Hmac::new_from_slice(&key[..]).map_err(|_| SealError::Defect { operation: "derive a fingerprint key" })?;
         Ok(Self { kek, wrapping, fingerprints })
     }
 }

@@ -1,12 +1,13 @@
 //! The types that own secret bytes.
 //!
-//! Each type keeps its bytes in one heap block of the final size. So moving the value only moves a pointer, and leaves no copy behind. The
-//! block is wiped on drop, and comparisons take constant time. The types do not implement Debug, Display, Clone or Serialize.
+//! Each type keeps its bytes in one heap block of the final size. So moving the value only moves a pointer, and leaves
+//! no copy behind. The block is wiped on drop, and comparisons take constant time. The types do not implement Debug,
+//! Display, Clone or Serialize.
 //!
 //! **Invariant**: the only way to the bytes is a method called `expose`.
 //!
-//! These types do not keep memory out of core dumps and swap. The process turns off core dumps, and its systemd unit turns off swap. The
-//! compiler may leave copies in registers and dead stack frames.
+//! These types do not keep memory out of core dumps and swap. The process turns off core dumps, and its systemd unit
+//! turns off swap. The compiler may leave copies in registers and dead stack frames.
 
 use seams::Entropy;
 use subtle::ConstantTimeEq;
@@ -98,7 +99,8 @@ key!(
     /// A key-encryption key: one epoch of one key domain. It wraps DEKs.
     Kek);
 key!(
-    /// A data-encryption key of one account. It never seals a value itself: each value gets a key that is derived from it.
+    /// A data-encryption key of one account. It never seals a value itself: each value gets a key that is derived from
+    /// it.
     Dek);
 key!(
     /// The key of one snapshot backup. It is used for nothing else.
@@ -110,8 +112,8 @@ key!(
 pub struct Plaintext(Vec<u8>);
 
 impl Plaintext {
-    /// Takes bytes over without copying them. They are wiped on drop, including spare capacity. A vector that grew has left copies behind,
-    /// which this cannot wipe. So the caller must allocate the final size first.
+    /// Takes bytes over without copying them. They are wiped on drop, including spare capacity. A vector that grew has
+    /// left copies behind, which this cannot wipe. So the caller must allocate the final size first.
     pub fn from_vec(bytes: Vec<u8>) -> Self {
         Self(bytes)
     }

@@ -1,7 +1,8 @@
 //! The ciphers of the file in which a node's private keys are locked. The crate `keeper` has the layout of that file.
 //!
-//! A random [`LockKey`] encrypts the content. The lock key itself is wrapped once for each way to open the file. This module has two of
-//! them: a secret from a file, and the recovery key. Everything is bound to the random id of the locked file.
+//! A random [`LockKey`] encrypts the content. The lock key itself is wrapped once for each way to open the file. This
+//! module has two of them: a secret from a file, and the recovery key. Everything is bound to the random id of the
+//! locked file.
 //!
 //! ```text
 //! offset  bytes  content, for the file's content and for a lock key under a secret
@@ -41,7 +42,8 @@ impl LockKey {
         Ok(content)
     }
 
-    /// Wraps this key under a random secret of any length. A password is not good enough, because nothing slows guessing down.
+    /// Wraps this key under a random secret of any length. A password is not good enough, because nothing slows
+    /// guessing down.
     pub fn wrap(&self, entropy: &dyn Entropy, file: [u8; 16], secret: &[u8]) -> Result<Vec<u8>, SealError> {
         seal(entropy, &Prk::extract(UNDER_SECRET, secret), file, self.expose())
     }
@@ -54,7 +56,12 @@ impl LockKey {
     }
 
     /// Seals this key for the recovery key, whose public half is `to`.
-    pub fn seal_for_recovery(&self, entropy: &dyn Entropy, file: [u8; 16], to: &NodePublicKey) -> Result<Vec<u8>, SealError> {
+    pub fn seal_for_recovery(
+        &self,
+        entropy: &dyn Entropy,
+        file: [u8; 16],
+        to: &NodePublicKey,
+    ) -> Result<Vec<u8>, SealError> {
         envelope::seal_bytes(entropy, &recovery_info(file), to, self.expose())
     }
 

@@ -1,7 +1,8 @@
 //! The offline recovery key. With it, operators can restore a cluster that has lost all its control nodes.
 //!
-//! Every KEK epoch is also sealed to this key, and so is the key of the certificate authority. It also signs: an edge accepts the chain of
-//! a new generation only with a statement signed by it. The key is shown once, when the cluster is bootstrapped, and people keep it.
+//! Every KEK epoch is also sealed to this key, and so is the key of the certificate authority. It also signs: an edge
+//! accepts the chain of a new generation only with a statement signed by it. The key is shown once, when the cluster is
+//! bootstrapped, and people keep it.
 //!
 //! ```text
 //! text         "cbr_" and 56 characters, as laid out in `token`: base32 of a 32-byte seed and 3 bytes of checksum

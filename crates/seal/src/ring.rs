@@ -1,18 +1,19 @@
 //! The unlocked keys of a process.
 //!
-//! Epochs are installed by the caller, and dropped when the chain destroys them. A DEK is unwrapped when it is first needed, and kept in a
-//! limited cache, because unwrapping takes too long for a lookup. The cache holds the extracted HKDF key, from which the key of each value
-//! is derived.
+//! Epochs are installed by the caller, and dropped when the chain destroys them. A DEK is unwrapped when it is first
+//! needed, and kept in a limited cache, because unwrapping takes too long for a lookup. The cache holds the extracted
+//! HKDF key, from which the key of each value is derived.
 //!
 //! **Invariants**
 //! 1. The ring contains an epoch only if its KEK matched the commitment.
-//! 2. A cached DEK is used only if domain, epoch, account and wrapped bytes are the same. So the result of a call never depends on the
-//!    cache.
-//! 3. No cached DEK stays after its epoch was removed. Both are removed under one lock, and a DEK is cached only if the epoch that
-//!    unwrapped it is still in the ring.
+//! 2. A cached DEK is used only if domain, epoch, account and wrapped bytes are the same. So the result of a call never
+//!    depends on the cache.
+//! 3. No cached DEK stays after its epoch was removed. Both are removed under one lock, and a DEK is cached only if the
+//!    epoch that unwrapped it is still in the ring.
 //!
-//! **Concurrency**: any number of threads may use the ring. It has one read-write lock, which is held to copy a reference or to change the
-//! maps, but never during encryption. A removed key is wiped when the last operation that uses it has ended.
+//! **Concurrency**: any number of threads may use the ring. It has one read-write lock, which is held to copy a
+//! reference or to change the maps, but never during encryption. A removed key is wiped when the last operation that
+//! uses it has ended.
 
 use std::{
     collections::BTreeMap,
@@ -28,8 +29,8 @@ use sha2::{Sha256, digest::FixedOutput};
 use types::{AccountId, ClusterId, DekId, Hash, KekEpoch, KeyDomain, SealedValue};
 
 use crate::{
-    Dek, DekName, DekWrap, Kek, KekName, NodeKeyPair, NodePublicKey, Plaintext, Recipient, RootProvider, SealError, ValueContext,
-    WrappedDek, WrappedKek,
+    Dek, DekName, DekWrap, Kek, KekName, NodeKeyPair, NodePublicKey, Plaintext, Recipient, RootProvider, SealError,
+    ValueContext, WrappedDek, WrappedKek,
     cache::{CachedDek, DekCache},
     deks, envelope,
     keks::Epoch,
@@ -61,7 +62,8 @@ struct Keys {
 }
 
 impl KeyRing {
-    /// The most epochs in a ring, over all domains. That allows a rotation every day for two months before an epoch must be destroyed.
+    /// The most epochs in a ring, over all domains. That allows a rotation every day for two months before an epoch
+    /// must be destroyed.
     pub const EPOCHS_MAX: usize = 64;
 
     pub fn new(cluster: ClusterId) -> Self {
@@ -82,7 +84,13 @@ impl KeyRing {
     ///
     /// # Errors
     /// [`SealError::CommitmentMismatch`], or [`SealError::TooManyEpochs`] if the ring has 64 epochs already.
-    pub fn install_kek(&self, domain: &KeyDomain, epoch: KekEpoch, commitment: &Hash, kek: Kek) -> Result<(), SealError> {
+    pub fn install_kek(
+        &self,
+        domain: &KeyDomain,
+        epoch: KekEpoch,
+        commitment: &Hash,
+        kek: Kek,
+    ) -> Result<(), SealError> {
         let installed = Arc::new(Epoch::from_committed_kek(&self.name(domain, epoch), commitment, kek)?);
         let mut keys = self.write();
         let place = (domain.clone(), epoch);
@@ -96,8 +104,8 @@ impl KeyRing {
         Ok(())
     }
 
-    /// Unwraps an epoch with the root key, and adds it if it matches the commitment. This is how a control node unlocks. It blocks as long
-    /// as the provider does.
+    /// Unwraps an epoch with the root key, and adds it if it matches the commitment. This is how a control node
+    /// unlocks. It blocks as long as the provider does.
     pub fn unlock_kek(
         &self,
         root: &dyn RootProvider,
@@ -157,11 +165,18 @@ impl KeyRing {
     }
 
     /// Creates a DEK for an account, and wraps it under an epoch.
-    pub fn mint_dek(&self, entropy: &dyn Entropy, domain: &KeyDomain, epoch: KekEpoch, account: AccountId) -> Result<MintedDek, SealError> {
+    pub fn mint_dek(
+        &self,
+        entropy: &dyn Entropy,
+        domain: &KeyDomain,
+        epoch: KekEpoch,
+        account: AccountId,
+    ) -> Result<MintedDek, SealError> {
         let kek = self.epoch(domain, epoch)?;
         let id = DekId::from_bytes(entropy.id());
         let dek = Dek::generate(entropy);
-        let wrapped = deks::wrap(entropy, &kek.wrapping, &self.name(domain, epoch), DekName { account, dek: id }, &dek)?;
+        let wrapped =
+            deks::wrap(entropy, &kek.wrapping, &self.name(domain, epoch), DekName { account, dek: id }, &dek)?;
         Ok(MintedDek { id, epoch, wrapped })
     }
 
@@ -186,8 +201,8 @@ impl KeyRing {
     /// Seals a value. `dek` is the wrapped DEK that `context` names.
     ///
     /// # Errors
-    /// [`SealError::TooLong`] above 65,536 bytes, and [`SealError::KeyUnavailable`] if the epoch is missing. [`SealError::NotAuthentic`],
-    /// [`SealError::NewerFormat`] and [`SealError::Corrupt`] concern the wrapped DEK.
+    /// [`SealError::TooLong`] above 65,536 bytes, and [`SealError::KeyUnavailable`] if the epoch is missing.
+    /// [`SealError::NotAuthentic`], [`SealError::NewerFormat`] and [`SealError::Corrupt`] concern the wrapped DEK.
     pub fn seal_value(
         &self,
         entropy: &dyn Entropy,
@@ -199,9 +214,14 @@ impl KeyRing {
     }
 
     /// # Errors
-    /// [`SealError::KeyUnavailable`] if the epoch is missing, and [`SealError::NotAuthentic`] if the value or the wrapped DEK was changed
-    /// or moved. [`SealError::NewerFormat`] and [`SealError::Corrupt`] concern the wrapped DEK.
-    pub fn open_value(&self, context: &ValueContext<'_>, dek: DekWrap<'_>, sealed: &SealedValue) -> Result<Plaintext, SealError> {
+    /// [`SealError::KeyUnavailable`] if the epoch is missing, and [`SealError::NotAuthentic`] if the value or the
+    /// wrapped DEK was changed or moved. [`SealError::NewerFormat`] and [`SealError::Corrupt`] concern the wrapped DEK.
+    pub fn open_value(
+        &self,
+        context: &ValueContext<'_>,
+        dek: DekWrap<'_>,
+        sealed: &SealedValue,
+    ) -> Result<Plaintext, SealError> {
         value::open_with(&self.dek(context, dek)?.values, context, sealed)
     }
 
@@ -209,7 +229,12 @@ impl KeyRing {
     ///
     /// # Errors
     /// Those of [`KeyRing::open_value`], but for the value itself, which is not opened yet.
-    pub fn ready_value(&self, context: &ValueContext<'_>, dek: DekWrap<'_>, sealed: SealedValue) -> Result<ReadyValue, SealError> {
+    pub fn ready_value(
+        &self,
+        context: &ValueContext<'_>,
+        dek: DekWrap<'_>,
+        sealed: SealedValue,
+    ) -> Result<ReadyValue, SealError> {
         ReadyValue::new(&self.dek(context, dek)?.values, context, sealed)
     }
 
@@ -218,12 +243,12 @@ impl KeyRing {
         self.removals.load(Ordering::Acquire)
     }
 
-    /// A keyed digest of a request's content. With it, `state` can tell a retry from another request with the same id, without learning the
-    /// content. Equal content gives equal bytes, so only control nodes may make it.
+    /// A keyed digest of a request's content. With it, `state` can tell a retry from another request with the same id,
+    /// without learning the content. Equal content gives equal bytes, so only control nodes may make it.
     ///
-    /// Bytes 0 to 3 are the epoch, big-endian. A retry after a rotation is compared under the epoch of the first request, which
-    /// [`fingerprint_epoch`] returns. The rest are the first 28 bytes of HMAC-SHA256 over the parts, each preceded by its length as eight
-    /// bytes, big-endian.
+    /// Bytes 0 to 3 are the epoch, big-endian. A retry after a rotation is compared under the epoch of the first
+    /// request, which [`fingerprint_epoch`] returns. The rest are the first 28 bytes of HMAC-SHA256 over the parts,
+    /// each preceded by its length as eight bytes, big-endian.
     pub fn fingerprint(&self, domain: &KeyDomain, epoch: KekEpoch, content: &[&[u8]]) -> Result<[u8; 32], SealError> {
         Ok(make_fingerprint(self.epoch(domain, epoch)?.fingerprints.clone(), epoch, content))
     }
@@ -290,11 +315,11 @@ impl KeyRing {
 /// The epoch of a fingerprint that was made without a key. Real epochs start at 1.
 pub const UNKEYED: KekEpoch = KekEpoch::new(0);
 
-/// Like [`KeyRing::fingerprint`], but for content without secrets. It needs no key, so a locked node can recognise a retry too. Never use
-/// it for a value: anyone who can read the log could guess short ones.
+/// Like [`KeyRing::fingerprint`], but for content without secrets. It needs no key, so a locked node can recognise a
+/// retry too. Never use it for a value: anyone who can read the log could guess short ones.
 ///
-/// Bytes 0 to 3 are zero, like [`UNKEYED`]. The rest are the first 28 bytes of SHA-256 over a label and the parts, each preceded by its
-/// length as eight bytes, big-endian.
+/// Bytes 0 to 3 are zero, like [`UNKEYED`]. The rest are the first 28 bytes of SHA-256 over a label and the parts, each
+/// preceded by its length as eight bytes, big-endian.
 pub fn unkeyed_fingerprint(content: &[&[u8]]) -> [u8; 32] {
     let label: &[u8] = b"cinnabar request fingerprint v1";
     make_fingerprint(Sha256::default(), UNKEYED, &[&[label], content].concat())

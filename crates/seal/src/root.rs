@@ -11,8 +11,8 @@ use crate::{
     error::check_format,
 };
 
-/// Holds a root key, and wraps KEK epochs with it. A hardware device keeps the key inside. A file brings it into memory while the node
-/// unlocks.
+/// Holds a root key, and wraps KEK epochs with it. A hardware device keeps the key inside. A file brings it into memory
+/// while the node unlocks.
 ///
 /// Calls block, with a device for milliseconds. Keep them off the async threads.
 pub trait RootProvider: Send + Sync {
@@ -25,7 +25,8 @@ pub trait RootProvider: Send + Sync {
     /// Unwraps a KEK epoch. The result is not verified yet: installing it in a ring compares it with the commitment.
     ///
     /// # Errors
-    /// [`SealError::OtherRoot`] if another root key wrapped it, [`SealError::NotAuthentic`] if it was changed or belongs to another name.
+    /// [`SealError::OtherRoot`] if another root key wrapped it, [`SealError::NotAuthentic`] if it was changed or
+    /// belongs to another name.
     fn unwrap_kek(&self, name: &KekName<'_>, wrapped: &WrappedKek) -> Result<Kek, SealError>;
 }
 
@@ -47,8 +48,9 @@ const SEALED_AT: usize = NONCE_AT + NONCE_BYTES;
 /// 61      16     authentication tag
 /// ```
 ///
-/// The associated data is format, cluster, key domain, KEK epoch and root key id. The root key encrypts directly, without a derived key, so
-/// that a device can do the same without revealing it. It wraps few epochs, far fewer than GCM's limit on random nonces.
+/// The associated data is format, cluster, key domain, KEK epoch and root key id. The root key encrypts directly,
+/// without a derived key, so that a device can do the same without revealing it. It wraps few epochs, far fewer than
+/// GCM's limit on random nonces.
 #[derive(Clone, PartialEq, Eq)]
 pub struct WrappedKek([u8; WRAPPED_KEK_BYTES]);
 
@@ -57,7 +59,10 @@ impl WrappedKek {
     pub fn decode(name: &KekName<'_>, bytes: &[u8]) -> Result<Self, SealError> {
         let subject = || Subject::Kek(name.domain.clone(), name.epoch);
         check_format(&subject, bytes, FORMAT)?;
-        bytes.try_into().map(Self).map_err(|_| SealError::Corrupt { subject: subject(), detail: "it has the wrong length" })
+        bytes
+            .try_into()
+            .map(Self)
+            .map_err(|_| SealError::Corrupt { subject: subject(), detail: "it has the wrong length" })
     }
 
     /// The bytes in the layout above.
@@ -81,14 +86,26 @@ impl fmt::Debug for WrappedKek {
 
 impl RootKey {
     /// Wraps a KEK in the format of [`WrappedKek`]. Every provider that has its root key in memory uses this.
-    pub fn wrap_kek(&self, entropy: &dyn Entropy, id: RootKeyId, name: &KekName<'_>, kek: &Kek) -> Result<WrappedKek, SealError> {
+    pub fn wrap_kek(
+        &self,
+        entropy: &dyn Entropy,
+        id: RootKeyId,
+        name: &KekName<'_>,
+        kek: &Kek,
+    ) -> Result<WrappedKek, SealError> {
         let associated = name.root_wrap(FORMAT, id);
         let nonce = cipher::nonce(entropy);
         let mut wrapped = [0; WRAPPED_KEK_BYTES];
         wrapped[0] = FORMAT;
         wrapped[1..NONCE_AT].copy_from_slice(id.as_bytes());
         wrapped[NONCE_AT..SEALED_AT].copy_from_slice(&nonce);
-        cipher::seal_into(&cipher::cipher(self.expose()), &nonce, associated.bytes()?, kek.expose(), &mut wrapped[SEALED_AT..])?;
+        cipher::seal_into(
+            &cipher::cipher(self.expose()),
+            &nonce,
+            associated.bytes()?,
+            kek.expose(),
+            &mut wrapped[SEALED_AT..],
+        )?;
         Ok(WrappedKek(wrapped))
     }
 

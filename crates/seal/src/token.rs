@@ -12,13 +12,13 @@
 //! session   "cbs_" and 56 characters: the same
 //! ```
 //!
-//! Base32 is that of RFC 4648 in lower case (`a` to `z`, `2` to `7`). The lengths leave no spare bits and need no padding, so each token
-//! has exactly one text. The checksum is the first bytes of SHA-256 over the labelled prefix and payload. It detects a mistyped token
-//! without asking a server, and lets secret scanners recognise tokens.
+//! Base32 is that of RFC 4648 in lower case (`a` to `z`, `2` to `7`). The lengths leave no spare bits and need no
+//! padding, so each token has exactly one text. The checksum is the first bytes of SHA-256 over the labelled prefix and
+//! payload. It detects a mistyped token without asking a server, and lets secret scanners recognise tokens.
 //!
 //! **Invariants**
-//! 1. Only [`OperatorToken::hash`] is stored: SHA-256 over the label "cinnabar token hash", the prefix and the 32 random bytes, each
-//!    preceded by its length as two bytes, big-endian. 256 random bits need no slow hash.
+//! 1. Only [`OperatorToken::hash`] is stored: SHA-256 over the label "cinnabar token hash", the prefix and the 32
+//!    random bytes, each preceded by its length as two bytes, big-endian. 256 random bits need no slow hash.
 //! 2. A token and its text are wiped on drop, and cannot be printed. Errors contain positions, but no characters.
 
 use seams::Entropy;
@@ -38,7 +38,8 @@ pub(crate) struct Kind {
     /// The name of the kind in messages, with its article.
     what: &'static str,
     pub(crate) prefix: &'static str,
-    /// The length of the payload. Payload and checksum together are a multiple of five bytes, so that base32 needs no padding.
+    /// The length of the payload. Payload and checksum together are a multiple of five bytes, so that base32 needs no
+    /// padding.
     payload: usize,
 }
 
@@ -47,7 +48,8 @@ const CONSUMER: Kind = Kind { what: "a consumer token", prefix: prefixes::CONSUM
 const SIGN_IN: Kind = Kind { what: "a sign-in code", prefix: prefixes::SIGN_IN_CODE, payload: SECRET_BYTES };
 const SESSION: Kind = Kind { what: "a session", prefix: prefixes::SESSION, payload: SECRET_BYTES };
 const JOIN: Kind = Kind { what: "a join token", prefix: prefixes::JOIN_TOKEN, payload: JOIN_BYTES };
-pub(crate) const RECOVERY: Kind = Kind { what: "a recovery key", prefix: prefixes::RECOVERY_KEY, payload: SECRET_BYTES };
+pub(crate) const RECOVERY: Kind =
+    Kind { what: "a recovery key", prefix: prefixes::RECOVERY_KEY, payload: SECRET_BYTES };
 
 /// Secret, cluster id, fingerprint of the CA, hash of the signer set.
 const JOIN_BYTES: usize = SECRET_BYTES + 16 + 32 + 32;
@@ -130,8 +132,8 @@ impl JoinToken {
     /// The prefix of the text of every such token.
     pub const PREFIX: &str = JOIN.prefix;
 
-    /// Creates a token for a cluster. `ca` is the SHA-256 of the SubjectPublicKeyInfo (DER) in its CA's certificate. `signers` is the hash
-    /// of its first signer set.
+    /// Creates a token for a cluster. `ca` is the SHA-256 of the SubjectPublicKeyInfo (DER) in its CA's certificate.
+    /// `signers` is the hash of its first signer set.
     pub fn generate(entropy: &dyn Entropy, cluster: ClusterId, ca: Hash, signers: Hash) -> Self {
         Self { secret: SecretBytes::generate(entropy), cluster, ca, signers }
     }
@@ -160,12 +162,14 @@ impl JoinToken {
         JOIN.encode(&payload[..])
     }
 
-    /// The hash that is stored and looked up instead of the token. It covers the random bytes only, not the ids and hashes.
+    /// The hash that is stored and looked up instead of the token. It covers the random bytes only, not the ids and
+    /// hashes.
     pub fn hash(&self) -> [u8; 32] {
         JOIN.hash(&self.secret)
     }
 
-    /// The hash of a token when only its secret part is known, which is all that a joining node sends. `None` if the length is wrong.
+    /// The hash of a token when only its secret part is known, which is all that a joining node sends. `None` if the
+    /// length is wrong.
     pub fn hash_of_secret(secret: &[u8]) -> Option<[u8; 32]> {
         (secret.len() == SECRET_BYTES).then(|| JOIN.hash(&SecretBytes::copy_of(secret)))
     }
@@ -179,7 +183,8 @@ impl JoinToken {
         self.cluster
     }
 
-    /// The fingerprint of the CA that the control plane must present: the SHA-256 of its certificate's SubjectPublicKeyInfo.
+    /// The fingerprint of the CA that the control plane must present: the SHA-256 of its certificate's
+    /// SubjectPublicKeyInfo.
     pub fn ca(&self) -> Hash {
         self.ca
     }
@@ -212,7 +217,8 @@ impl Kind {
 
     pub(crate) fn decode(&self, text: &str) -> Result<Zeroizing<Vec<u8>>, SealError> {
         let what = self.what;
-        let digits = text.strip_prefix(self.prefix).ok_or(SealError::TokenPrefix { what, prefix: self.prefix })?.as_bytes();
+        let digits =
+            text.strip_prefix(self.prefix).ok_or(SealError::TokenPrefix { what, prefix: self.prefix })?.as_bytes();
         if text.len() != self.text_bytes() {
             return Err(SealError::TokenLength { what, got: text.len(), wanted: self.text_bytes() });
         }

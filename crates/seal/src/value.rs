@@ -1,15 +1,16 @@
-//! Seals and opens values. Each has its own key, which is derived from the account's DEK. [`SealedValue`] describes the layout.
+//! Seals and opens values. Each has its own key, which is derived from the account's DEK. [`SealedValue`] describes the
+//! layout.
 //!
 //! ```text
 //! key   HKDF-SHA256(salt "cinnabar value", DEK, info = associated data)
 //! text  AES-256-GCM(key, random 96-bit nonce, associated data, plaintext)
 //! ```
 //!
-//! A key serves only one value id. So GCM's limit on random nonces does not limit how many values a DEK may seal. `state` counts them
-//! anyway.
+//! A key serves only one value id. So GCM's limit on random nonces does not limit how many values a DEK may seal.
+//! `state` counts them anyway.
 //!
-//! GCM alone does not commit to its key. Here that does no harm: the key is derived from the DEK and the whole context, and someone who can
-//! write a record still cannot choose a DEK.
+//! GCM alone does not commit to its key. Here that does no harm: the key is derived from the DEK and the whole context,
+//! and someone who can write a record still cannot choose a DEK.
 
 use aes_gcm::Aes256Gcm;
 use seams::Entropy;
@@ -28,7 +29,12 @@ pub(crate) fn extract_prk(dek: &Dek) -> Prk {
 ///
 /// # Errors
 /// [`SealError::TooLong`] above 65,536 bytes.
-pub fn seal_value(entropy: &dyn Entropy, dek: &Dek, context: &ValueContext<'_>, plaintext: &[u8]) -> Result<SealedValue, SealError> {
+pub fn seal_value(
+    entropy: &dyn Entropy,
+    dek: &Dek,
+    context: &ValueContext<'_>,
+    plaintext: &[u8],
+) -> Result<SealedValue, SealError> {
     seal_with(entropy, &extract_prk(dek), context, plaintext)
 }
 
@@ -40,7 +46,12 @@ pub fn open_value(dek: &Dek, context: &ValueContext<'_>, sealed: &SealedValue) -
     open_with(&extract_prk(dek), context, sealed)
 }
 
-pub(crate) fn seal_with(entropy: &dyn Entropy, prk: &Prk, context: &ValueContext<'_>, plaintext: &[u8]) -> Result<SealedValue, SealError> {
+pub(crate) fn seal_with(
+    entropy: &dyn Entropy,
+    prk: &Prk,
+    context: &ValueContext<'_>,
+    plaintext: &[u8],
+) -> Result<SealedValue, SealError> {
     if plaintext.len() > VALUE_BYTES_MAX {
         return Err(SealError::TooLong { got: plaintext.len(), max: VALUE_BYTES_MAX });
     }
@@ -50,7 +61,13 @@ pub(crate) fn seal_with(entropy: &dyn Entropy, prk: &Prk, context: &ValueContext
     let mut bytes = vec![0; SealedValue::HEADER_BYTES + plaintext.len() + TAG_BYTES];
     bytes[0] = SealedValue::FORMAT;
     bytes[1..1 + NONCE_BYTES].copy_from_slice(&nonce);
-    cipher::seal_into(&prk.cipher(associated)?, &nonce, associated, plaintext, &mut bytes[SealedValue::HEADER_BYTES..])?;
+    cipher::seal_into(
+        &prk.cipher(associated)?,
+        &nonce,
+        associated,
+        plaintext,
+        &mut bytes[SealedValue::HEADER_BYTES..],
+    )?;
     SealedValue::from_bytes(bytes).map_err(|_| SealError::Defect { operation: "encode an encrypted value" })
 }
 
@@ -66,7 +83,13 @@ fn open(cipher: &Aes256Gcm, associated: &[u8], id: ValueId, sealed: &SealedValue
     Ok(plaintext)
 }
 
-fn open_into(cipher: &Aes256Gcm, associated: &[u8], id: ValueId, sealed: &SealedValue, out: &mut [u8]) -> Result<(), SealError> {
+fn open_into(
+    cipher: &Aes256Gcm,
+    associated: &[u8],
+    id: ValueId,
+    sealed: &SealedValue,
+    out: &mut [u8],
+) -> Result<(), SealError> {
     cipher::open_into(cipher, sealed.nonce(), associated, sealed.ciphertext_and_tag(), out)
         .ok_or(SealError::NotAuthentic { subject: Subject::Value(id) })
 }

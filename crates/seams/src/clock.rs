@@ -16,7 +16,8 @@ pub trait Clock: Send + Sync + 'static {
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
 }
 
-/// Returns the result of `work`, or `None` if it takes longer than `limit`. Work that is ready wins, even if the time is over.
+/// Returns the result of `work`, or `None` if it takes longer than `limit`. Work that is ready wins, even if the time
+/// is over.
 pub async fn timeout<T>(clock: &dyn Clock, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
     match select(pin!(work), clock.sleep(limit)).await {
         Either::Left((result, _)) => Some(result),
@@ -24,8 +25,8 @@ pub async fn timeout<T>(clock: &dyn Clock, limit: Duration, work: impl Future<Ou
     }
 }
 
-/// Sleeps until the monotonic clock is at a multiple of `period`, which takes 0.8 to 1.8 periods. Loops that sleep like this wake their
-/// thread together. Waking a thread costs far more than most of their work.
+/// Sleeps until the monotonic clock is at a multiple of `period`, which takes 0.8 to 1.8 periods. Loops that sleep like
+/// this wake their thread together. Waking a thread costs far more than most of their work.
 pub fn sleep_to_beat(clock: &dyn Clock, period: Duration) -> BoxFuture<'static, ()> {
     let least = period * 4 / 5;
     let past_beat = (clock.monotonic() + least).as_nanos() % period.as_nanos().max(1);

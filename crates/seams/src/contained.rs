@@ -1,8 +1,8 @@
 //! Catches panics of code that we do not trust, and lets the process's panic hook know about it.
 //!
-//! Normally a panic ends the process, because it shows that an invariant is broken. The one exception is untrusted code whose caller
-//! rebuilds everything that the code touched. A panic hook runs before the panic is caught, on the same thread. So [`contained`] marks the
-//! thread before it makes the call.
+//! Normally a panic ends the process, because it shows that an invariant is broken. The one exception is untrusted code
+//! whose caller rebuilds everything that the code touched. A panic hook runs before the panic is caught, on the same
+//! thread. So [`contained`] marks the thread before it makes the call.
 
 use std::{
     cell::Cell,

@@ -26,8 +26,9 @@ pub enum OpenMode {
 
 /// Directories and files. All calls block, so keep them off the async threads.
 ///
-/// The contract is the weakest that POSIX allows. The bytes of a file survive a crash only after [`DiskFile::sync_data`] has returned. A
-/// change of names (a file created, renamed or removed) survives only after [`Disk::sync_dir`] of its directory has returned.
+/// The contract is the weakest that POSIX allows. The bytes of a file survive a crash only after
+/// [`DiskFile::sync_data`] has returned. A change of names (a file created, renamed or removed) survives only after
+/// [`Disk::sync_dir`] of its directory has returned.
 pub trait Disk: Send + Sync + 'static {
     /// # Errors
     /// Those of the operating system: `NotFound`, `AlreadyExists`, `PermissionDenied`, `StorageFull` and others.
@@ -45,11 +46,12 @@ pub trait Disk: Send + Sync + 'static {
     /// Renames a file or directory. A file that has the new name already is replaced.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Writes a file durably, and replaces an older one. After a crash there is either the complete old file or the complete new one.
+    /// Writes a file durably, and replaces an older one. After a crash there is either the complete old file or the
+    /// complete new one.
     ///
     /// # Errors
-    /// Those of the operating system. The old file is then unchanged. Only if the last sync of the directory failed may either of the two be
-    /// there.
+    /// Those of the operating system. The old file is then unchanged. Only if the last sync of the directory failed may
+    /// either of the two be there.
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let mut beside = path.as_os_str().to_owned();
         beside.push(".new");
@@ -82,8 +84,8 @@ pub trait DiskFile: Send + Sync {
         Ok(self.len()? == 0)
     }
 
-    /// True if only the owner may read or write the file. This checks the open file, not its path, so that the response stays valid for what
-    /// is read. A disk without permissions returns true.
+    /// True if only the owner may read or write the file. This checks the open file, not its path, so that the response
+    /// stays valid for what is read. A disk without permissions returns true.
     fn is_private(&self) -> io::Result<bool> {
         Ok(true)
     }
@@ -93,7 +95,8 @@ pub trait DiskFile: Send + Sync {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Asks the operating system to drop its cached copy of the first `bytes`, so that they are next read from the device.
+    /// Asks the operating system to drop its cached copy of the first `bytes`, so that they are next read from the
+    /// device.
     fn evict_from_cache(&self, _bytes: u64) {}
 
     /// Fills `buffer` with the bytes from `offset` on.
@@ -114,6 +117,7 @@ pub trait DiskFile: Send + Sync {
     /// Makes the bytes and the length durable (fdatasync).
     ///
     /// # Errors
-    /// Those of the operating system. After an error, nobody knows what is durable, so the caller must stop using the file.
+    /// Those of the operating system. After an error, nobody knows what is durable, so the caller must stop using the
+    /// file.
     fn sync_data(&self) -> io::Result<()>;
 }

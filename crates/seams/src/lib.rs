@@ -1,7 +1,8 @@
 //! Traits that separate Cinnabar's logic from its environment: clock, randomness, tasks, disk, table and transport.
 //!
-//! Consensus, log, state and replication are written against these traits. In production they run on tokio, sockets, files and sled. In
-//! tests, the same code runs in a deterministic single-threaded simulation ([`sim`], behind the feature `sim`).
+//! Consensus, log, state and replication are written against these traits. In production they run on tokio, sockets,
+//! files and sled. In tests, the same code runs in a deterministic single-threaded simulation ([`sim`], behind the
+//! feature `sim`).
 //!
 //! **Invariants**
 //! 1. This crate does no real I/O. The production implementations are in `runtime`, `disk` and `storage`.

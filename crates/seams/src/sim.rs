@@ -1,4 +1,5 @@
-//! Simulated implementations: a disk that loses unsynced writes, a clock that is set by hand, and random bytes from a seed.
+//! Simulated implementations: a disk that loses unsynced writes, a clock that is set by hand, and random bytes from a
+//! seed.
 
 mod disk;
 

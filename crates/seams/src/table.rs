@@ -1,4 +1,5 @@
-//! An interface to a table: an ordered local copy of a state, which is rebuilt from its source if there is any doubt about it.
+//! An interface to a table: an ordered local copy of a state, which is rebuilt from its source if there is any doubt
+//! about it.
 
 use std::sync::Arc;
 

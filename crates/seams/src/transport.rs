@@ -32,7 +32,8 @@ pub trait RecvHalf<M>: Send {
     /// Receives the next message. Cancelling this loses no message.
     fn recv(&mut self) -> BoxFuture<'_, Result<M, LinkClosed>>;
 
-    /// Counts all bytes so far, including those of an incomplete message. A transport that sees only whole messages returns 0.
+    /// Counts all bytes so far, including those of an incomplete message. A transport that sees only whole messages
+    /// returns 0.
     fn count_received_bytes(&self) -> u64 {
         0
     }

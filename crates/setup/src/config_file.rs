@@ -1,4 +1,5 @@
-//! Decides whether a node's configuration is written or kept. A generated file begins with a checksum, which shows whether it was edited.
+//! Decides whether a node's configuration is written or kept. A generated file begins with a checksum, which shows
+//! whether it was edited.
 //!
 //! | the file | outcome |
 //! |---|---|
@@ -58,7 +59,9 @@ impl ConfigFile {
         let existing = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(Failure::failed(format!("cannot read {path}: {error}"))),
-            Ok(bytes) if fs::read(format!("{SHARED_DIRECTORY}/{role}.toml")).is_ok_and(|sample| sample == bytes) => None,
+            Ok(bytes) if fs::read(format!("{SHARED_DIRECTORY}/{role}.toml")).is_ok_and(|sample| sample == bytes) => {
+                None
+            }
             Ok(bytes) => Some(types::decode_text(&bytes).map_err(misused)?.to_string()),
         };
         if existing.as_ref().is_some_and(|text| !text.contains(HEADER)) {
@@ -67,7 +70,9 @@ impl ConfigFile {
             )));
         }
         if existing.is_none() && runtime::first_entry(data.as_ref()).map_err(failed)?.is_some() {
-            return Err(Failure::usage(format!("{data} is not empty and may belong to a cluster, so nothing was changed")));
+            return Err(Failure::usage(format!(
+                "{data} is not empty and may belong to a cluster, so nothing was changed"
+            )));
         }
         Ok(Self { path, existing, new: None })
     }
@@ -89,12 +94,17 @@ impl ConfigFile {
         let config = config::parse(path, kept).map_err(misused)?;
         let found = kept.parse::<Table>().map_err(misused)?;
         for (section, key) in draft.chosen {
-            let pick = |file: &Table| file.get(section).and_then(|keys| if key.is_empty() { Some(keys) } else { keys.get(key) }).cloned();
+            let pick = |file: &Table| {
+                file.get(section).and_then(|keys| if key.is_empty() { Some(keys) } else { keys.get(key) }).cloned()
+            };
             if pick(&found) != pick(&draft.settings) {
                 let path = &self.path;
                 let key = format!("{section}.{key}");
                 let advice = "Nothing was changed: use the original options, or edit that file and restart the node";
-                return Err(Failure::usage(format!("`{}` in {path} differs from these options. {advice}", key.trim_end_matches('.'))));
+                return Err(Failure::usage(format!(
+                    "`{}` in {path} differs from these options. {advice}",
+                    key.trim_end_matches('.')
+                )));
             }
         }
         Ok(config)
@@ -105,14 +115,23 @@ impl ConfigFile {
     }
 }
 
-pub(crate) fn print_dry_run(machine: &Machine<'_>, files: &[&ConfigFile], mut steps: Vec<String>) -> Result<(), Failure> {
-    steps.extend(machine.has_systemd().then(|| "enable and start the systemd units, with access to their keepers".to_owned()));
+pub(crate) fn print_dry_run(
+    machine: &Machine<'_>,
+    files: &[&ConfigFile],
+    mut steps: Vec<String>,
+) -> Result<(), Failure> {
+    steps.extend(
+        machine.has_systemd().then(|| "enable and start the systemd units, with access to their keepers".to_owned()),
+    );
     let out = machine.out;
     let new = files.iter().filter_map(|file| Some((&file.path, file.new.as_ref()?)));
     if out.is_json() {
-        return out.json(&serde_json::json!({ "files": new.collect::<std::collections::BTreeMap<_, _>>(), "steps": steps }));
+        return out
+            .json(&serde_json::json!({ "files": new.collect::<std::collections::BTreeMap<_, _>>(), "steps": steps }));
     }
-    new.map(|(path, text)| format!("write {path}:\n\n{text}")).chain(steps).try_for_each(|step| out.line(&format!("would {step}")))?;
+    new.map(|(path, text)| format!("write {path}:\n\n{text}"))
+        .chain(steps)
+        .try_for_each(|step| out.line(&format!("would {step}")))?;
     out.say("nothing was changed: this was a dry run");
     Ok(())
 }

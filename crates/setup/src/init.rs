@@ -56,8 +56,12 @@ pub(crate) async fn run(global: &Global, arguments: &InitArgs) -> Result<(), Fai
     let init = Init::plan(machine, (global, arguments), &mut files, is_new)?;
     if is_new { init.check_new(bootstrap.exists()) } else { init.check_existing(provision.exists()) }?;
     if machine.arguments.dry_run {
-        let step =
-            format!("create a cluster, the account {}, the context {} and {}", init.account, init.context, init.recovery_file.display());
+        let step = format!(
+            "create a cluster, the account {}, the context {} and {}",
+            init.account,
+            init.context,
+            init.recovery_file.display()
+        );
         return print_dry_run(machine, &[&files.0, &files.1], Vec::from_iter(is_new.then_some(step)));
     }
 
@@ -76,12 +80,17 @@ pub(crate) async fn run(global: &Global, arguments: &InitArgs) -> Result<(), Fai
             runtime::write_secret_file(&bootstrap, &[]).map_err(failed)?;
             files.0.write().and_then(|()| files.1.write())?;
             init.bootstrap(&recovery).await?;
-            RealDisk.rename(&bootstrap, &provision).and_then(|()| RealDisk.sync_dir(&machine.directory)).map_err(failed)?;
+            RealDisk
+                .rename(&bootstrap, &provision)
+                .and_then(|()| RealDisk.sync_dir(&machine.directory))
+                .map_err(failed)?;
         }
         Box::pin(init.provision(&provision)).await?;
         RealDisk.remove_file(&provision).map_err(failed)?;
     } else {
-        out.warn("this machine's cluster already exists. If it was restored elsewhere since, do not start this control node");
+        out.warn(
+            "this machine's cluster already exists. If it was restored elsewhere since, do not start this control node",
+        );
     }
     let Init { control, edge, .. } = &init;
     keepers::grant_access(machine, "control", &control.keeper)?;
@@ -101,7 +110,8 @@ impl<'a> Init<'a> {
         let name = machine.arguments.name.as_deref();
         let advertise = machine.arguments.advertise.as_deref().unwrap_or_default();
         let shared = "snapshots = { every = '1h', keep = 168 }\ndashboard = {}".parse().map_err(failed)?;
-        let control: ControlConfig = files.0.decide(settings::draft_control(machine, name, advertise, shared)?, !is_new)?;
+        let control: ControlConfig =
+            files.0.decide(settings::draft_control(machine, name, advertise, shared)?, !is_new)?;
         let mut draft = settings::draft_edge(machine, "edge", name.map(|name| format!("{name}-edge")).as_deref())?;
         draft.set("control", "endpoints", vec![find_local_address(&control)]);
         Ok(Self {
@@ -110,7 +120,10 @@ impl<'a> Init<'a> {
             edge: files.1.decide(draft, !is_new)?,
             context: global.context.as_deref().unwrap_or("default"),
             account: global.account.as_deref().unwrap_or("default").parse().map_err(misused)?,
-            recovery_file: arguments.recovery_key_file.clone().unwrap_or_else(|| machine.directory.join("recovery.key")),
+            recovery_file: arguments
+                .recovery_key_file
+                .clone()
+                .unwrap_or_else(|| machine.directory.join("recovery.key")),
         })
     }
 
@@ -140,8 +153,8 @@ impl<'a> Init<'a> {
             return Ok(());
         }
         Err(Failure::usage(format!(
-            "this machine is configured for an existing cluster: add or replace its nodes with `cinnabar join`. To create a new cluster \
-             instead, remove control.toml and edge.toml from {}",
+            "this machine is configured for an existing cluster: add or replace its nodes with `cinnabar join`. \
+             To create a new cluster instead, remove control.toml and edge.toml from {}",
             self.machine.directory.display()
         )))
     }
@@ -164,7 +177,9 @@ impl<'a> Init<'a> {
             .transpose()
             .map_err(failed)?
             .map(|key| runtime::sha256(&key));
-        if hash.is_some_and(|hash| fs::read(self.machine.locate("init.bootstrap")).is_ok_and(|noted| noted == hash.as_bytes())) {
+        if hash.is_some_and(|hash| {
+            fs::read(self.machine.locate("init.bootstrap")).is_ok_and(|noted| noted == hash.as_bytes())
+        }) {
             RealDisk.remove_file(&self.recovery_file).map_err(failed)?;
         }
         if identity.exists() { fs::remove_dir_all(identity).map_err(failed) } else { Ok(()) }
@@ -174,8 +189,11 @@ impl<'a> Init<'a> {
         let new = bootstrap_cluster(&self.control).map_err(failed)?;
         let key = format!("{}\n", new.recovery.text().expose());
         let mut file = recovery.open()?;
-        runtime::write_secret_file(self.machine.locate("init.bootstrap").as_ref(), runtime::sha256(key.as_bytes()).as_bytes())
-            .map_err(failed)?;
+        runtime::write_secret_file(
+            self.machine.locate("init.bootstrap").as_ref(),
+            runtime::sha256(key.as_bytes()).as_bytes(),
+        )
+        .map_err(failed)?;
         file.write(key.as_bytes())?;
         file.finish()?;
         let edge = EdgeContext { name: self.edge.node.name.to_string(), socket: self.edge.listen.unix.path.clone() };
@@ -194,18 +212,23 @@ impl<'a> Init<'a> {
             contexts.current = Some(self.context.to_owned());
             Ok::<_, Failure>(())
         })?;
-        let store = KeyStore::control(&self.control).with_new_keys(new.keys).with_recovery_slot(new.recovery.public().opening);
+        let store =
+            KeyStore::control(&self.control).with_new_keys(new.keys).with_recovery_slot(new.recovery.public().opening);
         store.open().await.map(drop).map_err(failed)
     }
 
-    /// Creates the account and joins the edge. Unless the control node is running, it runs in this process for that long.
+    /// Creates the account and joins the edge. Unless the control node is running, it runs in this process for that
+    /// long.
     async fn provision(&self, token_file: &Path) -> Result<(), Failure> {
         let metrics = telemetry::init_metrics().map_err(failed)?;
         let mut config = self.control.clone();
         config.snapshots.every = DurationOrNever::NEVER;
         let is_stopped = DataLock::acquire(&config.node.data_dir).is_ok();
-        let control =
-            if is_stopped { Some(Control::start(ControlOptions::new(config, metrics.clone())).await.map_err(failed)?) } else { None };
+        let control = if is_stopped {
+            Some(Control::start(ControlOptions::new(config, metrics.clone())).await.map_err(failed)?)
+        } else {
+            None
+        };
         let result = async {
             let client = self.connect()?;
             self.create_account(&client).await?;
@@ -221,7 +244,8 @@ impl<'a> Init<'a> {
     fn connect(&self) -> Result<Client, Failure> {
         let Context { ca, token, .. } = Contexts::load(&Contexts::path()?)?.choose(Some(self.context))?.1.clone();
         let config = Config::tls([find_local_address(&self.control)], Tls { ca_pem: ca, ..Tls::default() });
-        Client::new(config.token(Token::new(token).map_err(failed)?).timeout(self.machine.timeout).patience(|_| true)).map_err(failed)
+        Client::new(config.token(Token::new(token).map_err(failed)?).timeout(self.machine.timeout).patience(|_| true))
+            .map_err(failed)
     }
 
     async fn create_account(&self, client: &Client) -> Result<(), Failure> {
@@ -233,7 +257,12 @@ impl<'a> Init<'a> {
             shown => drop(shown?),
         }
         client
-            .set_quota(v1::SetQuotaRequest { account, secrets_max: Some(SECRETS_MAX), stores_max: Some(STORES_MAX), ..Default::default() })
+            .set_quota(v1::SetQuotaRequest {
+                account,
+                secrets_max: Some(SECRETS_MAX),
+                stores_max: Some(STORES_MAX),
+                ..Default::default()
+            })
             .await?;
         Ok(())
     }
@@ -242,15 +271,21 @@ impl<'a> Init<'a> {
     async fn join_edge(&self, client: &Client, token_file: &Path, metrics: &Metrics) -> Result<(), Failure> {
         let join = async || {
             let token = enrol::read_token(token_file).map_err(failed)?;
-            Box::pin(startup::joining::edge_with_proof(&self.edge, KeyStore::edge(&self.edge), metrics, Proof::JoinToken(&token)))
-                .await
-                .map(drop)
+            Box::pin(startup::joining::edge_with_proof(
+                &self.edge,
+                KeyStore::edge(&self.edge),
+                metrics,
+                Proof::JoinToken(&token),
+            ))
+            .await
+            .map(drop)
         };
         if Layout::edge(&self.edge).is_enrolled() || join().await.is_ok() {
             return Ok(());
         }
         let request = v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), ..Default::default() };
-        runtime::write_secret_file(token_file, client.create_join_token(request).await?.token.as_bytes()).map_err(failed)?;
+        runtime::write_secret_file(token_file, client.create_join_token(request).await?.token.as_bytes())
+            .map_err(failed)?;
         join().await
     }
 
@@ -263,12 +298,18 @@ impl<'a> Init<'a> {
     }
 
     fn list_advice(&self) -> Result<Vec<String>, Failure> {
-        let mut save = "Copy these to a safe place. When the setup is complete, delete them from this machine:".to_owned();
+        let mut save =
+            "Copy these to a safe place. When the setup is complete, delete them from this machine:".to_owned();
         let files = [
             (self.recovery_file.clone(), "the recovery key; no backup can be restored without it"),
             (Contexts::path()?, "the context, with an administrator's token"),
         ];
-        save.extend(files.iter().filter(|(file, _)| file.is_file()).map(|(file, what)| format!("\n  {}: {what}", file.display())));
+        save.extend(
+            files
+                .iter()
+                .filter(|(file, _)| file.is_file())
+                .map(|(file, what)| format!("\n  {}: {what}", file.display())),
+        );
         let tunnel = self.control.dashboard.as_ref().filter(|dashboard| dashboard.url.is_none()).map(|dashboard| {
             format!(
                 "\n  from elsewhere, first run   ssh -L {}:{} {}",
@@ -292,8 +333,12 @@ impl<'a> Init<'a> {
 /// Returns an address of the control node that works without DNS or NAT. Its certificate covers loopback.
 fn find_local_address(control: &ControlConfig) -> String {
     match control.listen.grpc {
-        SocketAddr::V4(any) if any.ip().is_unspecified() => SocketAddr::from((Ipv4Addr::LOCALHOST, any.port())).to_string(),
-        SocketAddr::V6(any) if any.ip().is_unspecified() => SocketAddr::from((Ipv6Addr::LOCALHOST, any.port())).to_string(),
+        SocketAddr::V4(any) if any.ip().is_unspecified() => {
+            SocketAddr::from((Ipv4Addr::LOCALHOST, any.port())).to_string()
+        }
+        SocketAddr::V6(any) if any.ip().is_unspecified() => {
+            SocketAddr::from((Ipv6Addr::LOCALHOST, any.port())).to_string()
+        }
         one => one.to_string(),
     }
 }

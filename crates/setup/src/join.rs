@@ -39,7 +39,11 @@ pub(crate) async fn run(global: &Global, arguments: &JoinArgs) -> Result<(), Fai
     let join = Join::read(global, arguments)?;
     let _lock = (!arguments.machine.dry_run).then(|| join.machine.lock()).transpose()?;
     let file = ConfigFile::read(&join.machine, join.role)?;
-    if join.role == "control" { Box::pin(join.set_up_control(file)).await } else { Box::pin(join.set_up_edge(file)).await }
+    if join.role == "control" {
+        Box::pin(join.set_up_control(file)).await
+    } else {
+        Box::pin(join.set_up_edge(file)).await
+    }
 }
 
 impl<'a> Join<'a> {
@@ -49,17 +53,29 @@ impl<'a> Join<'a> {
         }
         let machine = Machine::inspect(global, &arguments.machine)?;
         let options = &arguments.machine;
-        let bytes = cli::value::read(Some(&*arguments.token_file).filter(|file| *file != Path::new("-")), "join token", global.timeout)?;
+        let bytes = cli::value::read(
+            Some(&*arguments.token_file).filter(|file| *file != Path::new("-")),
+            "join token",
+            global.timeout,
+        )?;
         let text = types::decode_text(&bytes).map_err(misused)?;
         // The file may hold the whole output of `node token create`.
-        let text = text.split(|c: char| c.is_whitespace() || c == '"').find(|word| word.starts_with(JoinToken::PREFIX)).unwrap_or(&text);
+        let text = text
+            .split(|c: char| c.is_whitespace() || c == '"')
+            .find(|word| word.starts_with(JoinToken::PREFIX))
+            .unwrap_or(&text);
         let token = JoinToken::parse(text).map_err(misused)?;
         let mut hints = text.split('@').skip(1);
         let role = hints.next().and_then(|hint| ["control", "edge", "relay"].into_iter().find(|role| *role == hint));
-        let addresses: Vec<_> =
-            if arguments.relay.is_empty() { hints.collect() } else { arguments.relay.iter().map(String::as_str).collect() };
+        let addresses: Vec<_> = if arguments.relay.is_empty() {
+            hints.collect()
+        } else {
+            arguments.relay.iter().map(String::as_str).collect()
+        };
         let Some(role) = role.filter(|_| !addresses.is_empty()) else {
-            return Err(Failure::usage("this token lacks its role or addresses: it is truncated, or `cinnabar cluster level` is below 9"));
+            return Err(Failure::usage(
+                "this token lacks its role or addresses: it is truncated, or `cinnabar cluster level` is below 9",
+            ));
         };
         let is_for_control = options.dashboard_cert.is_some() || options.dashboard_url.is_some();
         let misplaced = match role {
@@ -79,8 +95,13 @@ impl<'a> Join<'a> {
         let existing = file.parse_existing::<ControlConfig>()?;
         let terms = self.fetch_terms(existing.as_ref().map(Layout::control)).await?;
         let machine = &self.machine;
-        let advertise = machine.arguments.advertise.clone().or_else(|| Some(settings::find_own_address(&self.upstreams[0])?.to_string()));
-        let advertise = advertise.ok_or_else(|| Failure::usage("cannot find this machine's address: pass it with --advertise"))?;
+        let advertise = machine
+            .arguments
+            .advertise
+            .clone()
+            .or_else(|| Some(settings::find_own_address(&self.upstreams[0])?.to_string()));
+        let advertise =
+            advertise.ok_or_else(|| Failure::usage("cannot find this machine's address: pass it with --advertise"))?;
         let shared = terms.as_ref().map_or("", |terms| &terms.settings).parse().map_err(failed)?;
         let mut draft = settings::draft_control(machine, self.choose_name(terms.as_ref())?, &advertise, shared)?;
         draft.set("join", "voter", true);
@@ -104,11 +125,18 @@ impl<'a> Join<'a> {
             settings::install_certificate(machine)?;
             file.write()?;
             config.join.endpoints.clone_from(&self.upstreams);
-            self.enrol(Box::pin(joining::control_with_token(&config, KeyStore::control(&config), &metrics, &self.token))).await?;
+            self.enrol(Box::pin(joining::control_with_token(
+                &config,
+                KeyStore::control(&config),
+                &metrics,
+                &self.token,
+            )))
+            .await?;
         }
         keepers::grant_access(machine, self.role, &config.keeper)?;
         machine.start_node(self.role, &config.node.data_dir, config.listen.health, is_new).await?;
-        let next = "Check the voters with `cinnabar cluster status`. Run three or five: with two, losing either stops all writes.";
+        let next = "Check the voters with `cinnabar cluster status`. Run three or five: with two, losing either stops \
+             all writes.";
         self.report(&settings::describe_control(&config), config.keeper.is_empty(), next.to_owned())
     }
 
@@ -120,7 +148,12 @@ impl<'a> Join<'a> {
         let mut draft = settings::draft_edge(machine, self.role, self.choose_name(terms.as_ref())?)?;
         draft.set("control", if has_relays { "relays" } else { "endpoints" }, configured);
         draft.chosen.extend(has_relays.then_some(("control", "relays")));
-        let exposed = machine.arguments.advertise.as_ref().map(|text| settings::expose_edge(machine, &mut draft, text)).transpose()?;
+        let exposed = machine
+            .arguments
+            .advertise
+            .as_ref()
+            .map(|text| settings::expose_edge(machine, &mut draft, text))
+            .transpose()?;
         let mut config: EdgeConfig = file.decide(draft, terms.is_none())?;
         let is_new = !Layout::edge(&config).is_enrolled();
         if is_new {
@@ -141,31 +174,44 @@ impl<'a> Join<'a> {
             require_working_keepers(&KeyStore::edge(&config)).await.map_err(failed)?;
             file.write()?;
             config.join.endpoints.clone_from(&self.upstreams);
-            self.enrol(Box::pin(joining::edge_with_proof(&config, KeyStore::edge(&config), &metrics, Proof::JoinToken(&self.token))))
-                .await?;
+            self.enrol(Box::pin(joining::edge_with_proof(
+                &config,
+                KeyStore::edge(&config),
+                &metrics,
+                Proof::JoinToken(&self.token),
+            )))
+            .await?;
         }
         keepers::grant_access(machine, self.role, &config.keeper)?;
         machine.start_node(self.role, &config.node.data_dir, config.listen.health, is_new).await?;
         let [dir, socket] = ["", "edge.sock"].map(|name| quote_for_shell(&machine.locate(name)));
         let next = match &config.relay {
-            Some(relay) => format!("Add edges behind it with `cinnabar join TOKEN_FILE --relay HOST:{}`.", relay.listen.port()),
-            None if machine.has_systemd() => "Let an application read here: cinnabar app allow NAME --user USER".to_owned(),
-            None => format!("Then:\n  cinnabar app allow NAME --user USER --dir {dir}\n  cinnabar exec NAME --edge {socket} -- COMMAND"),
+            Some(relay) => {
+                format!("Add edges behind it with `cinnabar join TOKEN_FILE --relay HOST:{}`.", relay.listen.port())
+            }
+            None if machine.has_systemd() => {
+                "Let an application read here: cinnabar app allow NAME --user USER".to_owned()
+            }
+            None => format!(
+                "Then:\n  cinnabar app allow NAME --user USER --dir {dir}\n  cinnabar exec NAME --edge {socket} \
+                 -- COMMAND"
+            ),
         };
         let mut facts = vec![(self.role, config.node.name.to_string()), ("keeper", keepers::describe(&config.keeper))];
         facts.extend(exposed.map(|address| ("lookups", format!("https://{address}"))));
         self.report(&facts, config.keeper.is_empty() && !config.only_relays(), next)
     }
 
-    /// Checks the token with the cluster, and moves the upstream that responded to the front. Returns none if an earlier run has used
-    /// the token, or may have.
+    /// Checks the token with the cluster, and moves the upstream that responded to the front. Returns none if an
+    /// earlier run has used the token, or may have.
     async fn fetch_terms(&mut self, earlier: Option<Layout>) -> Result<Option<DescribeJoinReply>, Failure> {
         if let Some(layout) = earlier.as_ref().filter(|layout| layout.is_enrolled()) {
             if layout.certificate().map_err(failed)?.identity.cluster() != self.token.cluster() {
                 return Err(Failure::usage("this machine's node belongs to another cluster, so nothing was changed"));
             }
             let data = self.machine.locate_data(self.role);
-            // A restore keeps the cluster's id, but not its first signers. The old control nodes would form a second cluster.
+            // A restore keeps the cluster's id, but not its first signers. The old control nodes would form a second
+            // cluster.
             let pinned = runtime::read_checked_file(&layout.signers).map_err(failed)?;
             let signers = self.token.signers();
             let is_same = pinned.trim_ascii() == signers.to_string().as_bytes()
@@ -175,36 +221,49 @@ impl<'a> Join<'a> {
                     "this node is from before a restore, and must not start: move {data} aside, then join again"
                 )));
             }
-            self.machine.out.warn(&format!("this node has already joined. If it was removed since, stop it and delete {data} first"));
+            self.machine.out.warn(&format!(
+                "this node has already joined. If it was removed since, stop it and delete {data} first"
+            ));
             return Ok(None);
         }
         self.machine.out.say(&format!("contacting {}", self.upstreams[0]));
         let asked_ms = RealClock::wall_millis();
-        let (upstream, terms) = match enrol::describe_token(&self.token, &self.upstreams, &RealClock::new(), self.machine.timeout).await {
-            Err(EnrolError::Rejected { .. }) if earlier.is_some() && !self.machine.arguments.dry_run => return Ok(None),
-            described => described.map_err(failed)?,
-        };
+        let (upstream, terms) =
+            match enrol::describe_token(&self.token, &self.upstreams, &RealClock::new(), self.machine.timeout).await {
+                Err(EnrolError::Rejected { .. }) if earlier.is_some() && !self.machine.arguments.dry_run => {
+                    return Ok(None);
+                }
+                described => described.map_err(failed)?,
+            };
         let skew_ms = asked_ms.saturating_sub(terms.now_ms).max(terms.now_ms.saturating_sub(RealClock::wall_millis()));
         if self.role == "control" && skew_ms > CLOCK_SKEW_MAX_MS {
             let skew = types::roughly(Duration::from_millis(skew_ms));
-            return Err(Failure::failed(format!("this machine's clock differs from the cluster's by {skew}: synchronise them with NTP")));
+            return Err(Failure::failed(format!(
+                "this machine's clock differs from the cluster's by {skew}: synchronise them with NTP"
+            )));
         }
         self.upstreams.sort_by_key(|other| *other != upstream);
         Ok(Some(terms))
     }
 
-    /// An edge that was offline while the cluster grew cannot discover the new control nodes once the old ones are down.
+    /// An edge that was offline while the cluster grew cannot discover the new control nodes once the old ones are
+    /// down.
     fn warn_of_unknown_addresses(&self, config: &EdgeConfig, file: &str) -> Result<(), Failure> {
         let discovered = enrol::Peers::read(&Layout::edge(config).discovered_peers()).map_err(failed)?;
         let known: Vec<_> = discovered.addresses().chain(config.control.upstreams()).collect();
         for address in self.upstreams.iter().filter(|address| !known.contains(address)) {
-            self.machine.out.warn(&format!("if this node cannot connect, add {address} to `control.endpoints` in {file}, and restart it"));
+            self.machine.out.warn(&format!(
+                "if this node cannot connect, add {address} to `control.endpoints` in {file}, and restart it"
+            ));
         }
         Ok(())
     }
 
     fn choose_name<'b>(&'b self, terms: Option<&'b DescribeJoinReply>) -> Result<Option<&'b str>, Failure> {
-        match (terms.map(|terms| terms.name.as_str()).filter(|name| !name.is_empty()), self.machine.arguments.name.as_deref()) {
+        match (
+            terms.map(|terms| terms.name.as_str()).filter(|name| !name.is_empty()),
+            self.machine.arguments.name.as_deref(),
+        ) {
             (Some(assigned), Some(chosen)) if assigned != chosen => {
                 Err(Failure::usage(format!("the token names this node {assigned}: omit --name")))
             }
@@ -214,15 +273,20 @@ impl<'a> Join<'a> {
 
     /// A server retries indefinitely, but a command must return.
     async fn enrol<T>(&self, joining: impl Future<Output = Result<T, Failure>>) -> Result<(), Failure> {
-        let late =
-            |_| Failure::deadline("no control node admitted this node in time: check `cinnabar doctor`, then run this command again");
+        let late = |_| {
+            Failure::deadline(
+                "no control node admitted this node in time: check `cinnabar doctor`, then run this command again",
+            )
+        };
         tokio::time::timeout(self.machine.timeout.saturating_mul(3), joining).await.map_err(late)?.map(drop)
     }
 
     fn report(&self, facts: &[(&str, String)], lacks_keeper: bool, next: String) -> Result<(), Failure> {
         let file = &self.arguments.token_file;
-        let delete = file.is_file().then(|| format!("Delete {}: a token with uses left lets anyone join.", file.display()));
-        let advice: Vec<_> = [next].into_iter().chain(lacks_keeper.then(|| keepers::WITHOUT_KEEPER.to_owned())).chain(delete).collect();
+        let delete =
+            file.is_file().then(|| format!("Delete {}: a token with uses left lets anyone join.", file.display()));
+        let advice: Vec<_> =
+            [next].into_iter().chain(lacks_keeper.then(|| keepers::WITHOUT_KEEPER.to_owned())).chain(delete).collect();
         self.machine.report(self.machine.out, &[self.role], facts, &advice)
     }
 }

@@ -41,11 +41,19 @@ pub(crate) fn parse_option(machine: &Machine<'_>, role: &str, text: &str) -> Res
     let mut parts = text.split(',');
     let kind = parts.next();
     let names = KINDS.map(|(name, _)| name).join(", ");
-    let (name, required) =
-        KINDS.into_iter().find(|(name, _)| Some(*name) == kind).ok_or_else(|| Failure::usage(format!("--keeper takes one of {names}")))?;
-    let usage = || Failure::usage(format!("write `--keeper {name}{}`", required.iter().map(|key| format!(",{key}=…")).collect::<String>()));
+    let (name, required) = KINDS
+        .into_iter()
+        .find(|(name, _)| Some(*name) == kind)
+        .ok_or_else(|| Failure::usage(format!("--keeper takes one of {names}")))?;
+    let usage = || {
+        Failure::usage(format!(
+            "write `--keeper {name}{}`",
+            required.iter().map(|key| format!(",{key}=…")).collect::<String>()
+        ))
+    };
     let pairs = parts.map(|part| part.split_once('=').ok_or_else(usage)).collect::<Result<Vec<_>, _>>()?;
-    let (env, keys): (BTreeMap<_, _>, BTreeMap<_, _>) = pairs.into_iter().partition(|(key, _)| key.starts_with(char::is_uppercase));
+    let (env, keys): (BTreeMap<_, _>, BTreeMap<_, _>) =
+        pairs.into_iter().partition(|(key, _)| key.starts_with(char::is_uppercase));
     if keys.len() != required.len() || required.iter().any(|key| !keys.contains_key(key)) {
         return Err(usage());
     }
@@ -57,7 +65,9 @@ pub(crate) fn parse_option(machine: &Machine<'_>, role: &str, text: &str) -> Res
         "vault" => command(&[&locate_script(machine, "transit"), keys["url"], keys["key"], &path("token-file")?]),
         "command" => command(&[&path("path")?]),
         "file" => ("file", vec![("path", path("path")?.into())]),
-        "systemd" if machine.has_systemd() => ("file", vec![("path", format!("/run/credentials/cinnabar-{role}.service/keeper").into())]),
+        "systemd" if machine.has_systemd() => {
+            ("file", vec![("path", format!("/run/credentials/cinnabar-{role}.service/keeper").into())])
+        }
         "systemd" => return Err(Failure::usage("`--keeper systemd` cannot be used with --dir")),
         _ => (
             "pkcs11",
@@ -76,18 +86,29 @@ pub(crate) fn parse_option(machine: &Machine<'_>, role: &str, text: &str) -> Res
 
 fn resolve_path(machine: &Machine<'_>, text: &str) -> Result<String, Failure> {
     let path = std::path::absolute(text).map_err(misused)?;
-    if let Some(parent) = path.ancestors().skip(1).find(|parent| machine.has_systemd() && parent.exists()).map(Path::to_string_lossy) {
+    if let Some(parent) =
+        path.ancestors().skip(1).find(|parent| machine.has_systemd() && parent.exists()).map(Path::to_string_lossy)
+    {
         let closed = |_| Failure::usage(format!("--keeper: the user {SERVICE_USER} cannot enter {parent}"));
         run_tool("runuser", &["--user", SERVICE_USER, "--", "test", "-x", &parent]).map_err(closed)?;
     }
-    match ["/home", "/root", "/tmp", "/var/tmp", "/run/user"].into_iter().find(|hidden| machine.has_systemd() && path.starts_with(hidden)) {
-        Some(hidden) => Err(Failure::usage(format!("--keeper: the node's sandbox hides {hidden}, so move the file elsewhere"))),
+    match ["/home", "/root", "/tmp", "/var/tmp", "/run/user"]
+        .into_iter()
+        .find(|hidden| machine.has_systemd() && path.starts_with(hidden))
+    {
+        Some(hidden) => {
+            Err(Failure::usage(format!("--keeper: the node's sandbox hides {hidden}, so move the file elsewhere")))
+        }
         None => Ok(path.display().to_string()),
     }
 }
 
 fn locate_script(machine: &Machine<'_>, name: &str) -> String {
-    if machine.has_systemd() { format!("{SHARED_DIRECTORY}/keepers/{name}") } else { machine.locate(&format!("keepers/{name}")) }
+    if machine.has_systemd() {
+        format!("{SHARED_DIRECTORY}/keepers/{name}")
+    } else {
+        machine.locate(&format!("keepers/{name}"))
+    }
 }
 
 fn runs_script(machine: &Machine<'_>, keeper: &KeeperConfig, name: &str) -> bool {
@@ -107,8 +128,14 @@ pub(crate) fn prepare(machine: &Machine<'_>, keepers: &[KeeperConfig]) -> Result
                 run_tool("sh", &["-c", GENERATE_CREDENTIAL, ENCRYPTED_CREDENTIAL])?;
             }
         } else if let Some(path) = keeper.path.as_ref().filter(|path| !path.exists()) {
-            machine.install_private(&path.to_string_lossy(), types::to_hex(&[OsEntropy.id(), OsEntropy.id()].concat()).as_bytes())?;
-            machine.out.warn(&format!("generated {}: it must survive a reboot, and must not be on the data disk", path.display()));
+            machine.install_private(
+                &path.to_string_lossy(),
+                types::to_hex(&[OsEntropy.id(), OsEntropy.id()].concat()).as_bytes(),
+            )?;
+            machine.out.warn(&format!(
+                "generated {}: it must survive a reboot, and must not be on the data disk",
+                path.display()
+            ));
         }
     }
     Ok(())
@@ -141,8 +168,12 @@ pub(crate) fn grant_access(machine: &Machine<'_>, role: &str, keepers: &[KeeperC
 }
 
 pub(crate) fn describe(keepers: &[KeeperConfig]) -> String {
-    if keepers.is_empty() { "none".to_owned() } else { keepers.iter().map(|keeper| keeper.name.as_str()).collect::<Vec<_>>().join(", ") }
+    if keepers.is_empty() {
+        "none".to_owned()
+    } else {
+        keepers.iter().map(|keeper| keeper.name.as_str()).collect::<Vec<_>>().join(", ")
+    }
 }
 
-pub(crate) const WITHOUT_KEEPER: &str = "Without a keeper (auto-unseal), anyone who gets this machine's disk or an image of it can decrypt \
-    the secrets.\nTo add one, see docs/operations/auto-unseal.md.";
+pub(crate) const WITHOUT_KEEPER: &str = "Without a keeper (auto-unseal), anyone who gets this machine's disk or an image of it can decrypt the \
+     secrets.\nTo add one, see docs/operations/auto-unseal.md.";

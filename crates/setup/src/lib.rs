@@ -1,7 +1,7 @@
 //! `cinnabar init` and `cinnabar join`, which take a machine from an installed package to running nodes.
 //!
-//! Both check their input, write short configurations, create the nodes' identities in this process, and then hand the data to systemd.
-//! With `--dir`, they print the start commands instead.
+//! Both check their input, write short configurations, create the nodes' identities in this process, and then hand the
+//! data to systemd. With `--dir`, they print the start commands instead.
 //!
 //! **Invariants**
 //! 1. A run that fails or is killed can be repeated, and a finished one changes no configuration when repeated.

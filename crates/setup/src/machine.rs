@@ -1,4 +1,5 @@
-//! Where a machine keeps its files and how it starts its nodes: under systemd as the package expects, or in one directory.
+//! Where a machine keeps its files and how it starts its nodes: under systemd as the package expects, or in one
+//! directory.
 
 use std::{
     fs,
@@ -31,16 +32,24 @@ pub(crate) struct Machine<'a> {
 
 impl<'a> Machine<'a> {
     pub(crate) fn inspect(global: &Global, arguments: &'a MachineArgs) -> Result<Self, Failure> {
-        let lacks = |what: &str| Failure::usage(format!("this command needs {what}. To set up a node without that, pass --dir DIR"));
+        let lacks = |what: &str| {
+            Failure::usage(format!("this command needs {what}. To set up a node without that, pass --dir DIR"))
+        };
         let service_user = match arguments.dir {
             Some(_) => None,
             None if !Path::new("/run/systemd/system").exists() => return Err(lacks("systemd")),
             None if !geteuid().is_root() => return Err(lacks("root")),
-            None => Some(User::from_name(SERVICE_USER).map_err(failed)?.ok_or_else(|| lacks("the installed Cinnabar package"))?),
+            None => Some(
+                User::from_name(SERVICE_USER)
+                    .map_err(failed)?
+                    .ok_or_else(|| lacks("the installed Cinnabar package"))?,
+            ),
         };
-        let directory = std::path::absolute(arguments.dir.as_deref().unwrap_or(CONFIG_DIRECTORY.as_ref())).map_err(misused)?;
+        let directory =
+            std::path::absolute(arguments.dir.as_deref().unwrap_or(CONFIG_DIRECTORY.as_ref())).map_err(misused)?;
         directory.to_str().ok_or_else(|| Failure::usage("--dir must be valid UTF-8"))?;
-        runtime::check_writable(&directory).map_err(|error| Failure::usage(format!("cannot write to {}: {error}", directory.display())))?;
+        runtime::check_writable(&directory)
+            .map_err(|error| Failure::usage(format!("cannot write to {}: {error}", directory.display())))?;
         Ok(Self { arguments, directory, service_user, out: Output::new(global), timeout: global.timeout })
     }
 
@@ -60,7 +69,9 @@ impl<'a> Machine<'a> {
     pub(crate) fn lock(&self) -> Result<fs::File, Failure> {
         create_public_directory(&self.directory)?;
         let lock = fs::File::open(&self.directory).map_err(failed)?;
-        lock.try_lock().map_err(|error| Failure::failed(format!("another command is using {}: {error}", self.directory.display())))?;
+        lock.try_lock().map_err(|error| {
+            Failure::failed(format!("another command is using {}: {error}", self.directory.display()))
+        })?;
         Ok(lock)
     }
 
@@ -71,7 +82,13 @@ impl<'a> Machine<'a> {
     }
 
     /// Starts a node under systemd, and waits until it is ready.
-    pub(crate) async fn start_node(&self, role: &str, data: &Path, health: SocketAddr, is_new: bool) -> Result<(), Failure> {
+    pub(crate) async fn start_node(
+        &self,
+        role: &str,
+        data: &Path,
+        health: SocketAddr,
+        is_new: bool,
+    ) -> Result<(), Failure> {
         let Some(User { uid, gid, .. }) = &self.service_user else { return Ok(()) };
         let unit = format!("cinnabar-{role}");
         let clock = RealClock::new();
@@ -84,8 +101,11 @@ impl<'a> Machine<'a> {
             run_tool("chown", &["-R", &format!("{uid}:{gid}"), &data.join(".").to_string_lossy()])?;
         }
         // An operator disables a node that must not return, such as one from before a restore.
-        let disabled =
-            |_| Failure::failed(format!("{unit} is disabled, so it was not started. If it should run: `systemctl enable {unit}`"));
+        let disabled = |_| {
+            Failure::failed(format!(
+                "{unit} is disabled, so it was not started. If it should run: `systemctl enable {unit}`"
+            ))
+        };
         run_tool("systemctl", &["is-enabled", &unit]).map_err(disabled)?;
         run_tool("systemctl", &["start", "--no-block", &unit])?;
         // The keeper and the first sync can each take a whole timeout.
@@ -95,7 +115,9 @@ impl<'a> Machine<'a> {
         loop {
             let reason = match seams::timeout(&clock, self.timeout, query_node(client.clone(), &url)).await {
                 Some(Ok((true, _))) => return Ok(()),
-                Some(Ok((false, report))) => report.lines().filter_map(|line| line.strip_prefix("[-] ")).collect::<Vec<_>>().join("\n  "),
+                Some(Ok((false, report))) => {
+                    report.lines().filter_map(|line| line.strip_prefix("[-] ")).collect::<Vec<_>>().join("\n  ")
+                }
                 _ => format!("no response at {health}"),
             };
             if clock.monotonic() >= deadline {
@@ -107,13 +129,26 @@ impl<'a> Machine<'a> {
     }
 
     /// Prints the result, the commands that start the nodes if systemd does not, and what to do next.
-    pub(crate) fn report(&self, out: Output, roles: &[&str], fields: &[(&str, String)], advice: &[String]) -> Result<(), Failure> {
+    pub(crate) fn report(
+        &self,
+        out: Output,
+        roles: &[&str],
+        fields: &[(&str, String)],
+        advice: &[String],
+    ) -> Result<(), Failure> {
         let format_start = |role: &&str| {
-            format!("cinnabar {} --config {}", role.replace("relay", "edge"), quote_for_shell(&self.locate(&format!("{role}.toml"))))
+            format!(
+                "cinnabar {} --config {}",
+                role.replace("relay", "edge"),
+                quote_for_shell(&self.locate(&format!("{role}.toml")))
+            )
         };
         let start: Vec<_> = roles.iter().filter(|_| !self.has_systemd()).map(format_start).collect();
         let json = fields.iter().map(|(name, text)| (name.replace(' ', "_"), text.as_str().into()));
-        out.record(&json.chain([("start".to_owned(), start.clone().into())]).collect::<serde_json::Map<_, _>>(), fields)?;
+        out.record(
+            &json.chain([("start".to_owned(), start.clone().into())]).collect::<serde_json::Map<_, _>>(),
+            fields,
+        )?;
         if !start.is_empty() && !out.is_json() {
             out.line(&format!("\nStart and keep running:\n  {}", start.join("\n  ")))?;
         }

@@ -22,8 +22,18 @@ const CONTROL_PORT: u16 = 7400;
 
 /// Returns the port at `offset` from the one in `--port` or `--advertise`, or else `default`.
 fn choose_port(machine: &Machine<'_>, offset: u16, default: u16) -> u16 {
-    let advertised = machine.arguments.advertise.as_ref().and_then(|text| text.parse::<HostPort>().ok()).map(|address| address.port());
-    machine.arguments.port.or(advertised).filter(|port| *port != CONTROL_PORT).map_or(default, |port| port.saturating_add(offset))
+    let advertised = machine
+        .arguments
+        .advertise
+        .as_ref()
+        .and_then(|text| text.parse::<HostPort>().ok())
+        .map(|address| address.port());
+    machine
+        .arguments
+        .port
+        .or(advertised)
+        .filter(|port| *port != CONTROL_PORT)
+        .map_or(default, |port| port.saturating_add(offset))
 }
 
 fn format_loopback(machine: &Machine<'_>, offset: u16, default: u16) -> String {
@@ -33,16 +43,25 @@ fn format_loopback(machine: &Machine<'_>, offset: u16, default: u16) -> String {
 fn draft_node(machine: &Machine<'_>, role: &str, name: Option<&str>) -> Result<Draft, Failure> {
     let arguments = machine.arguments;
     let mut draft = Draft::default();
-    let host = rustix::system::uname().nodename().to_string_lossy().to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    let host = rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .to_ascii_lowercase()
+        .replace(|c: char| !c.is_ascii_alphanumeric(), "-");
     let host = host[..host.len().min(55)].trim_matches('-');
     let default = if role == "edge" { host.to_owned() } else { format!("{host}-{role}") };
-    let name = name.unwrap_or(&default).parse::<NodeName>().map_err(|error| Failure::usage(format!("--name: {error}")))?;
+    let name =
+        name.unwrap_or(&default).parse::<NodeName>().map_err(|error| Failure::usage(format!("--name: {error}")))?;
     draft.set("node", "name", name.as_str());
     draft.set("node", "data_dir", machine.locate_data(role));
     draft.chosen.extend(arguments.name.as_ref().map(|_| ("node", "name")));
     draft.chosen.extend(arguments.port.map(|_| ("listen", "health")));
     if !arguments.keeper.is_empty() {
-        let keepers = arguments.keeper.iter().map(|text| keepers::parse_option(machine, role, text)).collect::<Result<Vec<_>, _>>()?;
+        let keepers = arguments
+            .keeper
+            .iter()
+            .map(|text| keepers::parse_option(machine, role, text))
+            .collect::<Result<Vec<_>, _>>()?;
         draft.settings.insert("keeper".to_owned(), keepers.into());
         draft.chosen.push(("keeper", ""));
     }
@@ -50,13 +69,20 @@ fn draft_node(machine: &Machine<'_>, role: &str, name: Option<&str>) -> Result<D
 }
 
 /// `shared` holds the settings that all control nodes have in common.
-pub(crate) fn draft_control(machine: &Machine<'_>, name: Option<&str>, advertise: &str, shared: Table) -> Result<Draft, Failure> {
+pub(crate) fn draft_control(
+    machine: &Machine<'_>,
+    name: Option<&str>,
+    advertise: &str,
+    shared: Table,
+) -> Result<Draft, Failure> {
     let arguments = machine.arguments;
     let port = choose_port(machine, 0, CONTROL_PORT);
     let (advertise, listen) = parse_advertise(machine, advertise, port)?;
 
     let mut draft = draft_node(machine, "control", name)?;
-    draft.settings.extend(shared.into_iter().filter(|(section, _)| ControlConfig::SHARED_SECTIONS.contains(&section.as_str())));
+    draft
+        .settings
+        .extend(shared.into_iter().filter(|(section, _)| ControlConfig::SHARED_SECTIONS.contains(&section.as_str())));
     draft.set("listen", "advertise", advertise.to_string());
     draft.set("listen", "grpc", SocketAddr::new(listen, port).to_string());
     draft.set("listen", "health", format_loopback(machine, 1, 7401));
@@ -76,11 +102,14 @@ pub(crate) fn draft_control(machine: &Machine<'_>, name: Option<&str>, advertise
 
 /// Returns the advertised address, and the IP address to listen on.
 fn parse_advertise(machine: &Machine<'_>, text: &str, port: u16) -> Result<(HostPort, IpAddr), Failure> {
-    let with_port = text.parse::<IpAddr>().map_or_else(|_| format!("{text}:{port}"), |ip| SocketAddr::new(ip, port).to_string());
+    let with_port =
+        text.parse::<IpAddr>().map_or_else(|_| format!("{text}:{port}"), |ip| SocketAddr::new(ip, port).to_string());
     let advertise: Option<HostPort> = text.parse().or_else(|_| with_port.parse()).ok();
-    let advertise = advertise.filter(|address| !address.host().parse().is_ok_and(|ip: IpAddr| ip.is_unspecified() || ip.is_multicast()));
-    let advertise =
-        advertise.ok_or_else(|| Failure::usage("--advertise takes this machine's DNS name or IP address, with an optional port"))?;
+    let advertise = advertise
+        .filter(|address| !address.host().parse().is_ok_and(|ip: IpAddr| ip.is_unspecified() || ip.is_multicast()));
+    let advertise = advertise.ok_or_else(|| {
+        Failure::usage("--advertise takes this machine's DNS name or IP address, with an optional port")
+    })?;
     let listen = machine.arguments.listen.map_or_else(|| choose_listen_address(&advertise), Ok)?;
     Ok((advertise, listen))
 }
@@ -95,13 +124,17 @@ pub(crate) fn expose_edge(machine: &Machine<'_>, draft: &mut Draft, advertise: &
     Ok(advertise)
 }
 
-/// An IP address is bound alone, so that a private one is not exposed on a public interface. A name may come to mean any address.
+/// An IP address is bound alone, so that a private one is not exposed on a public interface. A name may come to mean
+/// any address.
 fn choose_listen_address(advertise: &HostPort) -> Result<IpAddr, Failure> {
     let host = advertise.host();
-    let resolved = (host, 0).to_socket_addrs().map_err(|error| Failure::usage(format!("--advertise: cannot resolve {host}: {error}")))?;
+    let resolved = (host, 0)
+        .to_socket_addrs()
+        .map_err(|error| Failure::usage(format!("--advertise: cannot resolve {host}: {error}")))?;
     let own = resolved.filter(|address| UdpSocket::bind(address).is_ok()).map(|address| address.ip()).min();
-    let own =
-        own.ok_or_else(|| Failure::usage(format!("--advertise: {host} is not this machine. If it is behind NAT, add `--listen 0.0.0.0`")))?;
+    let own = own.ok_or_else(|| {
+        Failure::usage(format!("--advertise: {host} is not this machine. If it is behind NAT, add `--listen 0.0.0.0`"))
+    })?;
     Ok(if host == "localhost" || host.parse::<IpAddr>().is_ok() { own } else { to_wildcard(own) })
 }
 
@@ -138,7 +171,9 @@ fn draft_dashboard(machine: &Machine<'_>, draft: &mut Draft, advertise: &HostPor
         draft.chosen.push(("dashboard", "cert"));
         url.get_or_insert_with(|| format_url(advertise, port));
     } else if inherit("cert").is_some() && arguments.dashboard_url.is_none() {
-        machine.out.warn("without --dashboard-cert and --dashboard-key, this node serves the dashboard only on loopback");
+        machine
+            .out
+            .warn("without --dashboard-cert and --dashboard-key, this node serves the dashboard only on loopback");
         url = None;
     }
     url.into_iter().for_each(|url| draft.set("dashboard", "url", url));
@@ -149,7 +184,9 @@ fn draft_dashboard(machine: &Machine<'_>, draft: &mut Draft, advertise: &HostPor
 pub(crate) fn draft_edge(machine: &Machine<'_>, role: &str, name: Option<&str>) -> Result<Draft, Failure> {
     let mut draft = draft_node(machine, role, name)?;
     let first_port = if role == "relay" { 7610 } else { 7500 };
-    let socket = |path: String, mode: &str| Table::from_iter([("path".to_owned(), Value::from(path)), ("mode".to_owned(), mode.into())]);
+    let socket = |path: String, mode: &str| {
+        Table::from_iter([("path".to_owned(), Value::from(path)), ("mode".to_owned(), mode.into())])
+    };
     draft.set("listen", "grpc", format_loopback(machine, 3, first_port));
     draft.set("listen", "health", format_loopback(machine, 4, first_port + 1));
     if role == "relay" {
@@ -179,12 +216,16 @@ pub(crate) fn check_new_control(machine: &Machine<'_>, config: &ControlConfig) -
 }
 
 pub(crate) fn check_new_edge(config: &EdgeConfig) -> Result<(), Failure> {
-    require_free([config.listen.grpc, config.listen.health].into_iter().chain(config.relay.as_ref().map(|relay| relay.listen)))
+    require_free(
+        [config.listen.grpc, config.listen.health].into_iter().chain(config.relay.as_ref().map(|relay| relay.listen)),
+    )
 }
 
 fn require_free(mut addresses: impl Iterator<Item = SocketAddr>) -> Result<(), Failure> {
     addresses.try_for_each(|address| {
-        let explain = |error| Failure::failed(format!("cannot listen on {address}: {error}. See the options --port and --listen"));
+        let explain = |error| {
+            Failure::failed(format!("cannot listen on {address}: {error}. See the options --port and --listen"))
+        };
         TcpListener::bind(address).map(drop).map_err(explain)
     })
 }
@@ -195,7 +236,10 @@ pub(crate) fn install_certificate(machine: &Machine<'_>) -> Result<(), Failure> 
         let content = fs::read(source).map_err(failed)?;
         let copy = machine.locate(name);
         if fs::read(&copy).is_ok_and(|existing| existing != content) {
-            return Err(Failure::usage(format!("{copy} exists and differs from {}: remove it first", source.display())));
+            return Err(Failure::usage(format!(
+                "{copy} exists and differs from {}: remove it first",
+                source.display()
+            )));
         }
         machine.install_private(&copy, &content)
     };
@@ -211,8 +255,17 @@ pub(crate) fn describe_control(config: &ControlConfig) -> Vec<(&'static str, Str
         ("address", config.advertise().to_string()),
         ("lookups", config.lookups.grpc.map_or_else(off, |listen| format_url(&config.advertise(), listen.port()))),
         ("keeper", keepers::describe(&config.keeper)),
-        ("backups", backups.every.duration().map_or_else(off, |_| format!("every {} to {}", backups.every, backups.folder.display()))),
-        ("dashboard", config.dashboard.as_ref().and_then(|dashboard| dashboard.origin(dashboard.listen).ok()).unwrap_or_else(off)),
+        (
+            "backups",
+            backups
+                .every
+                .duration()
+                .map_or_else(off, |_| format!("every {} to {}", backups.every, backups.folder.display())),
+        ),
+        (
+            "dashboard",
+            config.dashboard.as_ref().and_then(|dashboard| dashboard.origin(dashboard.listen).ok()).unwrap_or_else(off),
+        ),
     ]
 }
 

@@ -1,7 +1,8 @@
 //! A deterministic async runtime for tests: one thread, virtual time and seeded randomness.
 //!
-//! [`SimRuntime`] implements openraft's [`AsyncRuntime`], so a whole cluster can run in it. The clock advances only when every task is
-//! blocked, and then jumps to the next timer. A sleep of an hour takes no real time, and a seed reproduces a run exactly.
+//! [`SimRuntime`] implements openraft's [`AsyncRuntime`], so a whole cluster can run in it. The clock advances only
+//! when every task is blocked, and then jumps to the next timer. A sleep of an hour takes no real time, and a seed
+//! reproduces a run exactly.
 //!
 //! **Invariants**
 //! 1. Tasks are polled in the order in which they were woken.

@@ -16,7 +16,8 @@ use parking_lot::Mutex;
 
 use crate::executor::Executor;
 
-/// Nanoseconds since the runtime was created. It is signed, because openraft computes instants before the start. The operators saturate.
+/// Nanoseconds since the runtime was created. It is signed, because openraft computes instants before the start. The
+/// operators saturate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SimInstant(i64);
 

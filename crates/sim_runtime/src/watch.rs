@@ -1,7 +1,7 @@
 //! A watch channel that wakes receivers in the order in which they began to wait.
 //!
-//! Tokio's watch channel spreads its waiters randomly over several lists. Here it only stores the value and tracks what each receiver has
-//! seen. Receivers wait on a single [`Notify`] instead.
+//! Tokio's watch channel spreads its waiters randomly over several lists. Here it only stores the value and tracks what
+//! each receiver has seen. Receivers wait on a single [`Notify`] instead.
 
 use std::sync::Arc;
 

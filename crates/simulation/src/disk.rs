@@ -1,8 +1,8 @@
 //! A node's disk, which can lose power in the middle of the work, and can lie about what it has made durable.
 //!
-//! A simulated disk of `seams` loses power only between polls, when no task is in the middle of anything. [`NodeDisk`] can also make a
-//! chosen operation fail, and all operations after it. That is what a process sees when the power goes while it writes. The caller that
-//! waits for [`NodeDisk::power_lost`] then crashes the process.
+//! A simulated disk of `seams` loses power only between polls, when no task is in the middle of anything. [`NodeDisk`]
+//! can also make a chosen operation fail, and all operations after it. That is what a process sees when the power goes
+//! while it writes. The caller that waits for [`NodeDisk::power_lost`] then crashes the process.
 
 use std::{
     io,
@@ -53,7 +53,8 @@ impl NodeDisk {
         self.power.lost.notified().await;
     }
 
-    /// Makes all later syncs of the log's files do nothing and report success, so that acknowledged data is not durable.
+    /// Makes all later syncs of the log's files do nothing and report success, so that acknowledged data is not
+    /// durable.
     pub(super) fn lie(&self) {
         lock(&self.power.state).lying = true;
     }
@@ -64,7 +65,8 @@ impl NodeDisk {
         self.disk.crash(entropy)
     }
 
-    /// Ends a loss of power that hit only the process. The disk keeps everything that was written, and may sync any of it later.
+    /// Ends a loss of power that hit only the process. The disk keeps everything that was written, and may sync any of
+    /// it later.
     pub(super) fn outlive(&self) {
         lock(&self.power.state).left = None;
     }
@@ -114,7 +116,9 @@ impl NodeDisk {
     /// Lists the finished files below a directory that are not empty.
     pub(super) fn list_files(&self, dir: &str) -> Vec<PathBuf> {
         let files = self.disk.files().into_iter().filter(|path| path.starts_with(dir));
-        files.filter(|path| path.extension().is_none_or(|end| end != "new") && self.count_used_bytes(path) > 0).collect()
+        files
+            .filter(|path| path.extension().is_none_or(|end| end != "new") && self.count_used_bytes(path) > 0)
+            .collect()
     }
 
     /// Returns the length of a file without the preallocated zeros at its end.

@@ -1,5 +1,5 @@
-//! An edge of a run. It runs the real follower and the real lookup path on a simulated disk, in a process that can die. It may
-//! also relay.
+//! An edge of a run. It runs the real follower and the real lookup path on a simulated disk, in a process that can die.
+//! It may also relay.
 
 use std::{
     sync::{
@@ -11,8 +11,9 @@ use std::{
 
 use consensus::Drive;
 use feed::{
-    Anchor, CoreOptions, CoreParts, FeedError, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, Inline, KeyReceiver,
-    OpenTable, Publish, Relay, RelayOptions, RelayParts, Session, Tables, VerifiedCheckpoint, serve_subscriber,
+    Anchor, CoreOptions, CoreParts, FeedError, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus,
+    Inline, KeyReceiver, OpenTable, Publish, Relay, RelayOptions, RelayParts, Session, Tables, VerifiedCheckpoint,
+    serve_subscriber,
 };
 use lookup::{Checkpoint, Lookup, Serving};
 use openraft::AsyncRuntime;
@@ -126,7 +127,8 @@ struct Running {
     epochs: Arc<Epochs>,
 }
 
-/// Publishes states to the edge's readers, like the crate `edge`. The keys are there already, so only the state follows.
+/// Publishes states to the edge's readers, like the crate `edge`. The keys are there already, so only the state
+/// follows.
 struct Readers {
     node: NodeId,
     serving: Arc<Serving>,
@@ -190,17 +192,19 @@ impl Following {
             offload: Arc::new(Inline),
             keys: self.epochs.clone(),
         };
-        let options = FollowerOptions { backoff_max: Duration::from_secs(2), ..FollowerOptions::new(CLUSTER, self.node) };
+        let options =
+            FollowerOptions { backoff_max: Duration::from_secs(2), ..FollowerOptions::new(CLUSTER, self.node) };
         let key = node_key(self.node);
-        let follower = Follower::new(core, options, parts).signing(Arc::new(move |bytes: &[u8]| Some((0, key.sign_bytes(bytes).to_vec()))));
+        let follower = Follower::new(core, options, parts)
+            .signing(Arc::new(move |bytes: &[u8]| Some((0, key.sign_bytes(bytes).to_vec()))));
         Ok(match &self.relay {
             Some(relay) => follower.with_hook(relay.hook()).passing(relay.acks()),
             None => follower,
         })
     }
 
-    /// Runs the follower as production does. A follower that has lost its disk is opened again after a pause. Meanwhile readers keep the
-    /// state that was published.
+    /// Runs the follower as production does. A follower that has lost its disk is opened again after a pause. Meanwhile
+    /// readers keep the state that was published.
     async fn run(self, mut follower: Follower, running: Running) {
         loop {
             let status = follower.status();
@@ -215,7 +219,11 @@ impl Following {
                 Ok(()) => break,
                 Err(error) => error,
             };
-            self.shared.history.event(format_args!("edge {} has lost its disk: {}", self.node, types::with_causes(&error)));
+            self.shared.history.event(format_args!(
+                "edge {} has lost its disk: {}",
+                self.node,
+                types::with_causes(&error)
+            ));
             self.shared.history.count("followers opened again");
             running.closed.store(true, Ordering::Relaxed);
             follower = loop {
@@ -230,7 +238,11 @@ impl Following {
                         running.closed.store(false, Ordering::Relaxed);
                         break follower;
                     }
-                    Err(error) => self.shared.history.event(format_args!("edge {} cannot open: {}", self.node, types::with_causes(&error))),
+                    Err(error) => self.shared.history.event(format_args!(
+                        "edge {} cannot open: {}",
+                        self.node,
+                        types::with_causes(&error)
+                    )),
                 }
             };
         }
@@ -239,7 +251,11 @@ impl Following {
 }
 
 /// Keeps a copy of the follower's status. This never ends before the follower does.
-async fn watch(mut status: tokio::sync::watch::Receiver<FollowerStatus>, revocation: CancellationToken, running: &Running) {
+async fn watch(
+    mut status: tokio::sync::watch::Receiver<FollowerStatus>,
+    revocation: CancellationToken,
+    running: &Running,
+) {
     let before = running.faults.load(Ordering::Relaxed);
     while status.changed().await.is_ok() {
         let now = status.borrow_and_update().clone();
@@ -298,7 +314,8 @@ impl Edge {
         self.revoked.load(Ordering::Relaxed)
     }
 
-    /// Starts a process with the present content of the disk. The edge must show at once what it holds, even if no voter can be reached.
+    /// Starts a process with the present content of the disk. The edge must show at once what it holds, even if no
+    /// voter can be reached.
     ///
     /// # Errors
     /// The reason why the process did not start, in words.
@@ -307,7 +324,8 @@ impl Edge {
         self.shared.oracle.edge_starts(self.node);
         let process = Process::new();
         let clock = Arc::new(SimClock::new(self.skew.clone()));
-        let serving = Arc::new(Serving::new(clock.clone(), self.keys.clone()).for_edge(self.node).keeping_prepared(PREPARED_MAX));
+        let serving =
+            Arc::new(Serving::new(clock.clone(), self.keys.clone()).for_edge(self.node).keeping_prepared(PREPARED_MAX));
         let name = format!("edge-{}", self.node).parse().expect("a name");
         let lookup = Arc::new(Lookup::new(serving.clone(), &name));
         let mut core = CoreOptions::new(CLUSTER, self.anchor, "edge");
@@ -406,7 +424,8 @@ impl Edge {
 
     /// Returns true if values on its disk cannot be read, because the disk was made to fail or is not open again yet.
     pub(super) fn disk_fails(&self) -> bool {
-        self.disk().is_failing() || lock(&self.running).as_ref().is_some_and(|running| running.closed.load(Ordering::Relaxed))
+        self.disk().is_failing()
+            || lock(&self.running).as_ref().is_some_and(|running| running.closed.load(Ordering::Relaxed))
     }
 
     /// Ends the process in good order.
@@ -431,8 +450,8 @@ impl Edge {
         self.shared.history.event(format_args!("edge {} crashed", self.node));
     }
 
-    /// Kills the process where it is, while the system goes on. The next process finds everything that was written, synced or not. Only
-    /// what the table had not written is gone.
+    /// Kills the process where it is, while the system goes on. The next process finds everything that was written,
+    /// synced or not. Only what the table had not written is gone.
     pub(super) fn kill(&self, entropy: &dyn Entropy) {
         self.die();
         lock(&self.disk).outlive();
@@ -489,7 +508,9 @@ impl Edge {
         self.shared.network.closes(self.node);
         process.kill();
         if process.panics() > 0 {
-            self.shared.history.violated("no panic", format_args!("{} tasks of edge {} panicked", process.panics(), self.node));
+            self.shared
+                .history
+                .violated("no panic", format_args!("{} tasks of edge {} panicked", process.panics(), self.node));
         }
     }
 }

@@ -1,5 +1,6 @@
-//! Draws the faults of a run and their times from the seed. There are four lanes of faults that run side by side. Each lane begins with
-//! the kinds of fault that every seed must have. A focused run has only one lane, which repeats the faults of its plan.
+//! Draws the faults of a run and their times from the seed. There are four lanes of faults that run side by side. Each
+//! lane begins with the kinds of fault that every seed must have. A focused run has only one lane, which repeats the
+//! faults of its plan.
 
 mod relays;
 mod storage;
@@ -16,7 +17,7 @@ use super::{
     Simulation,
     clock::{elapsed, until},
     edge::{Backup, Edge},
-    net::{LinkLimits, LinkConditions},
+    net::{LinkConditions, LinkLimits},
     operator::Step,
     plan::BYTES_PER_SECOND_MIN,
     runtime::lock,
@@ -102,7 +103,8 @@ pub(crate) enum EdgeFault {
 pub(super) struct Lane<'a> {
     sim: &'a Simulation,
     entropy: SimEntropy,
-    /// Draws if the system dies with a process that is killed while it writes, and if disks are slow before all voters lose power.
+    /// Draws if the system dies with a process that is killed while it writes, and if disks are slow before all voters
+    /// lose power.
     kills: SimEntropy,
     until: Duration,
     /// The lane ends by this time, even if too little has happened.
@@ -299,7 +301,9 @@ impl<'a> Lane<'a> {
             VoterFault::CrashInSnapshot => {
                 let under_way = sim.network.snapshot_under_way();
                 let got = SimRuntime::timeout(Duration::from_millis(1_500), under_way).await;
-                if let Some(voter) = got.ok().flatten().and_then(|node| sim.fleet.get(node)).filter(|voter| voter.is_running()) {
+                if let Some(voter) =
+                    got.ok().flatten().and_then(|node| sim.fleet.get(node)).filter(|voter| voter.is_running())
+                {
                     sim.history.count("crashes in a snapshot");
                     self.crash(&voter).await;
                 }
@@ -309,7 +313,8 @@ impl<'a> Lane<'a> {
             VoterFault::CrashAll => {
                 sim.history.count("power cuts of all voters");
                 if self.kills.number().is_multiple_of(2) {
-                    // Clients still get answers while the disks are slow. Everything that is acknowledged now must survive the power cut.
+                    // Clients still get answers while the disks are slow. Everything that is acknowledged now must
+                    // survive the power cut.
                     sim.history.count("power cuts of all voters while their disks were slow");
                     running.iter().for_each(|voter| voter.slow_disk(100 + self.draw(200) as u32));
                     self.pause(600).await;
@@ -354,7 +359,8 @@ impl<'a> Lane<'a> {
         self.sim.start_voter(voter).await;
     }
 
-    /// Replaces a voter whose disk is lost. It does so only while all voters are whole, because no cluster promises to survive more.
+    /// Replaces a voter whose disk is lost. It does so only while all voters are whole, because no cluster promises to
+    /// survive more.
     async fn replace(&self, voter: &Voter) {
         if !lock(&self.sim.todo).is_empty() || !self.sim.list_unrepaired().is_empty() {
             return;
@@ -396,7 +402,9 @@ impl<'a> Lane<'a> {
             NetFault::CutPairOneWay => cuts.push((one, other)),
             NetFault::IsolateLeader | NetFault::Isolate => {
                 let alone = if fault == NetFault::Isolate { one } else { leader };
-                cuts.extend(voters.iter().filter(|voter| **voter != alone).flat_map(|voter| [(alone, *voter), (*voter, alone)]));
+                cuts.extend(
+                    voters.iter().filter(|voter| **voter != alone).flat_map(|voter| [(alone, *voter), (*voter, alone)]),
+                );
             }
             NetFault::Split => {
                 let (left, right): (Vec<NodeId>, Vec<NodeId>) = voters.iter().partition(|_| self.draw(2) == 0);
@@ -410,8 +418,12 @@ impl<'a> Lane<'a> {
                 let up = self.draw(2) == 0;
                 cuts.extend(upstreams.iter().map(|upstream| if up { (edge, *upstream) } else { (*upstream, edge) }));
             }
-            NetFault::IsolateEdge => cuts.extend(upstreams.iter().flat_map(|upstream| [(edge, *upstream), (*upstream, edge)])),
-            NetFault::Throttle => network.limit_links(LinkLimits::BytesPerSecond(BYTES_PER_SECOND_MIN / (1 + self.draw(8)))),
+            NetFault::IsolateEdge => {
+                cuts.extend(upstreams.iter().flat_map(|upstream| [(edge, *upstream), (*upstream, edge)]))
+            }
+            NetFault::Throttle => {
+                network.limit_links(LinkLimits::BytesPerSecond(BYTES_PER_SECOND_MIN / (1 + self.draw(8))))
+            }
             NetFault::DropLargeAtLeader => network.limit_links(LinkLimits::BlackHoleAt(leader)),
             NetFault::Sever => network.sever(edge),
             NetFault::Loss => network.set_conditions(LinkConditions { loss_percent: 2 + self.draw(20), slow: 0 }),
@@ -541,9 +553,9 @@ impl<'a> Lane<'a> {
         sim.start_edge(edge).await;
     }
 
-    /// Starts an edge that may hold less than it has acknowledged. The voter that knows of the newest acknowledgement hears from the edge
-    /// first, and must raise the alarm. Then all voters forget the old acknowledgements. Real voters tell each other about their edges, but
-    /// those of a run do not.
+    /// Starts an edge that may hold less than it has acknowledged. The voter that knows of the newest acknowledgement
+    /// hears from the edge first, and must raise the alarm. Then all voters forget the old acknowledgements. Real
+    /// voters tell each other about their edges, but those of a run do not.
     async fn comes_back_with_less(&self, edge: &Edge) {
         let sim = self.sim;
         let raised = sim.alarms.went_back();
@@ -565,8 +577,10 @@ impl<'a> Lane<'a> {
                 if sim.alarms.went_back() > raised {
                     sim.history.count("edges said to have lost what they acknowledged");
                 } else if heard {
-                    let what =
-                        format_args!("edge {} came back with {held:?}, and {voter}, which knew of {acknowledged}, said nothing", edge.node);
+                    let what = format_args!(
+                        "edge {} came back with {held:?}, and {voter}, which knew of {acknowledged}, said nothing",
+                        edge.node
+                    );
                     sim.history.violated("P8", what);
                 }
             }
@@ -594,7 +608,8 @@ impl<'a> Lane<'a> {
         let _ = SimRuntime::timeout(longest, event).await;
     }
 
-    /// Returns true one time in three. Then only the process is killed. Its writes stay visible, though they are not durable yet.
+    /// Returns true one time in three. Then only the process is killed. Its writes stay visible, though they are not
+    /// durable yet.
     fn only_killed(&self) -> bool {
         self.kills.number().is_multiple_of(3)
     }
@@ -603,8 +618,8 @@ impl<'a> Lane<'a> {
         self.entropy.number() % below
     }
 
-    /// Waits for a random time, but only until the lane is over. Otherwise the last fault of one lane would keep a quiet cluster writing for
-    /// seconds, which is the costliest part of a run.
+    /// Waits for a random time, but only until the lane is over. Otherwise the last fault of one lane would keep a
+    /// quiet cluster writing for seconds, which is the costliest part of a run.
     async fn pause(&self, longest_ms: u64) {
         let end = elapsed() + Duration::from_micros(1 + self.draw(longest_ms * 1_000));
         while elapsed() < end && !self.over() {

@@ -95,7 +95,9 @@ impl History {
         let mut inner = lock(&self.0);
         if inner.violation.is_none() && inner.checked.is_none_or(|checked| checked.contains(&promise)) {
             let before: String = inner.last.iter().map(String::as_str).collect();
-            inner.violation = Some(format!("{promise} is broken: {what}\nthe last events, in nanoseconds of virtual time:\n{before}"));
+            inner.violation = Some(format!(
+                "{promise} is broken: {what}\nthe last events, in nanoseconds of virtual time:\n{before}"
+            ));
         }
     }
 

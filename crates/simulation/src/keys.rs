@@ -65,8 +65,8 @@ impl Keys {
         KekEpoch::new(lock(&self.inner).epoch)
     }
 
-    /// Makes the KEK that wraps data keys from now on, and returns its epoch and commitment. Older KEKs stay in the ring, because edges
-    /// that are behind need them.
+    /// Makes the KEK that wraps data keys from now on, and returns its epoch and commitment. Older KEKs stay in the
+    /// ring, because edges that are behind need them.
     pub(super) fn make_next_epoch(&self) -> (KekEpoch, [u8; 32]) {
         lock(&self.inner).epoch += 1;
         let epoch = self.epoch();
@@ -81,15 +81,22 @@ impl Keys {
         let domain = domain();
         let epoch = self.epoch();
         let old = DekWrap { epoch: from, bytes: &dek.wrap(&domain).expect("a wrap").bytes };
-        let wrapped = self.ring.rewrap_dek(&self.entropy, DekName { account: ACCOUNT, dek: dek.id }, (&domain, old), (&domain, epoch));
+        let wrapped = self.ring.rewrap_dek(
+            &self.entropy,
+            DekName { account: ACCOUNT, dek: dek.id },
+            (&domain, old),
+            (&domain, epoch),
+        );
         let bytes = wrapped.expect("a data key that opens").as_bytes().to_vec();
         Rewrap { account: ACCOUNT, dek: dek.id, from, wrap: WrappedDek { domain, epoch, bytes } }
     }
 
     /// Makes a data key to replace the one in use. Call [`Keys::adopt`] once the cluster has accepted it.
     pub(super) fn mint(&self) -> (MintedDek, NewDek) {
-        let minted = self.ring.mint_dek(&self.entropy, &domain(), self.epoch(), ACCOUNT).expect("an epoch that is there");
-        let wraps = vec![WrappedDek { domain: domain(), epoch: minted.epoch, bytes: minted.wrapped.as_bytes().to_vec() }];
+        let minted =
+            self.ring.mint_dek(&self.entropy, &domain(), self.epoch(), ACCOUNT).expect("an epoch that is there");
+        let wraps =
+            vec![WrappedDek { domain: domain(), epoch: minted.epoch, bytes: minted.wrapped.as_bytes().to_vec() }];
         let replaces = lock(&self.inner).deks.last().map(|dek| dek.id);
         let new = NewDek { id: minted.id, wraps, replaces };
         (minted, new)
@@ -121,7 +128,15 @@ impl Keys {
         let domain = domain();
         let dek = lock(&self.inner).deks.get(dek).cloned().expect("a data key before the first value");
         let Value { store, secret, name, plaintext } = &value;
-        let context = ValueContext { account: ACCOUNT, store: *store, secret: *secret, name, value_id, dek: dek.id, domain: &domain };
+        let context = ValueContext {
+            account: ACCOUNT,
+            store: *store,
+            secret: *secret,
+            name,
+            value_id,
+            dek: dek.id,
+            domain: &domain,
+        };
         let wrap = DekWrap { epoch: dek.epoch, bytes: dek.wrapped.as_bytes() };
         let sealed = self.ring.seal_value(&self.entropy, &context, wrap, plaintext).expect("a value within its limit");
         self.oracle.sealed(value_id, sealed.clone(), plaintext);

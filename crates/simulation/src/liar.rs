@@ -6,8 +6,8 @@ use prost::Message as _;
 use seams::{Entropy, sim::SimEntropy};
 use types::{NodeId, Revision};
 use wire::internal::{
-    ChainMark, EndedStream, NodeReport, Queued, Refused, RefusedKind, Reports, SignedReport, SubscribeDown, SubscribeUp,
-    subscribe_down::Message as Down, subscribe_up::Message as Up,
+    ChainMark, EndedStream, NodeReport, Queued, Refused, RefusedKind, Reports, SignedReport, SubscribeDown,
+    SubscribeUp, subscribe_down::Message as Down, subscribe_up::Message as Up,
 };
 
 use super::{
@@ -88,7 +88,12 @@ impl Liar {
                 self.one_in(6).then(|| vec![self.pick(&self.sent[&to]).clone(), message.clone()])
             }
             (Lie::Alters, _) if self.one_in(6) => {
-                let trick = *self.pick(&[Trick::DropsChangeSets, Trick::TurnsBits, Trick::TurnsSignatures, Trick::ChangesSnapshots]);
+                let trick = *self.pick(&[
+                    Trick::DropsChangeSets,
+                    Trick::TurnsBits,
+                    Trick::TurnsSignatures,
+                    Trick::ChangesSnapshots,
+                ]);
                 tamper::changed(trick, kind, &self.entropy).map(wrap)
             }
             (Lie::InventsChainPoints, Down::SnapshotBegin(begin)) => begin.position.map(|at| {
@@ -99,7 +104,12 @@ impl Liar {
                 wrap(Down::SnapshotBegin(begin))
             }),
             (Lie::Rejects, _) if self.one_in(10) => {
-                let kind = *self.pick(&[RefusedKind::Revoked, RefusedKind::Duplicate, RefusedKind::Fork, RefusedKind::Generation]);
+                let kind = *self.pick(&[
+                    RefusedKind::Revoked,
+                    RefusedKind::Duplicate,
+                    RefusedKind::Fork,
+                    RefusedKind::Generation,
+                ]);
                 Some(wrap(Down::Refused(Refused { kind: kind.into(), retry_after_ms: 3_000, ..Refused::default() })))
             }
             (Lie::Queues, Down::Batch(_) | Down::Checkpoint(_)) => Some(wrap(Down::Queued(Queued { place: 1 }))),
@@ -114,14 +124,16 @@ impl Liar {
         let Some(Up::Reports(reports)) = &message.message else { return vec![message] };
         let lied = match self.lie {
             Lie::Drops => self.one_in(3).then(Vec::new),
-            Lie::InflatesReports if !reports.signed.is_empty() && self.one_in(4) => {
-                Some(vec![wrap(Reports { signed: reports.signed.iter().map(|signed| self.inflate(signed)).collect(), ended: Vec::new() })])
-            }
+            Lie::InflatesReports if !reports.signed.is_empty() && self.one_in(4) => Some(vec![wrap(Reports {
+                signed: reports.signed.iter().map(|signed| self.inflate(signed)).collect(),
+                ended: Vec::new(),
+            })]),
             Lie::RepeatsReports if !reports.signed.is_empty() => {
                 self.reports.extend_from_slice(&reports.signed);
                 let old = self.pick(&self.reports).clone();
                 let ended = NodeReport::decode(old.report_encoded.clone()).ok().filter(|_| self.one_in(4));
-                let ended = ended.map(|report| EndedStream { node: report.node, stream: report.stream }).into_iter().collect();
+                let ended =
+                    ended.map(|report| EndedStream { node: report.node, stream: report.stream }).into_iter().collect();
                 Some(vec![message.clone(), wrap(Reports { signed: vec![old], ended })])
             }
             _ => None,
@@ -133,7 +145,8 @@ impl Liar {
     fn inflate(&self, signed: &SignedReport) -> SignedReport {
         let (position, hash) = self.oracle.acknowledged_point();
         let report = NodeReport::decode(signed.report_encoded.clone()).unwrap_or_default();
-        let report = NodeReport { position: Some(position.into()), chain_hash: hash.as_bytes().to_vec().into(), ..report };
+        let report =
+            NodeReport { position: Some(position.into()), chain_hash: hash.as_bytes().to_vec().into(), ..report };
         SignedReport { report_encoded: report.encode_to_vec().into(), ..signed.clone() }
     }
 

@@ -1,19 +1,22 @@
-//! Deterministic simulation of a whole cluster in one thread. The seed alone determines timing, message loss and crashes.
+//! Deterministic simulation of a whole cluster in one thread. The seed alone determines timing, message loss and
+//! crashes.
 //!
-//! Three or five voters and three edges run the production code for consensus, the segment log, state, replication and lookups. Every other
-//! seed adds relays (`tree`), which can crash or behave maliciously (`liar`). The environment is simulated: virtual time and tasks
-//! (`runtime`, on `sim_runtime`), clock skew, disks that lose writes, fill up or lose power, and a network with delays, reordering, loss,
-//! partitions and broken connections. Clients write (`load`) and read (`readers`), an operator changes membership and keys (`operator`),
-//! faults are injected (`faults`), and an oracle checks what clients observed (`oracle`). Fault injection then stops, and the cluster must
-//! recover. Finally it must commit under one fault that lasts (`liveness`). Each run's history is hashed.
+//! Three or five voters and three edges run the production code for consensus, the segment log, state, replication and
+//! lookups. Every other seed adds relays (`tree`), which can crash or behave maliciously (`liar`). The environment is
+//! simulated: virtual time and tasks (`runtime`, on `sim_runtime`), clock skew, disks that lose writes, fill up or lose
+//! power, and a network with delays, reordering, loss, partitions and broken connections. Clients write (`load`) and
+//! read (`readers`), an operator changes membership and keys (`operator`), faults are injected (`faults`), and an
+//! oracle checks what clients observed (`oracle`). Fault injection then stops, and the cluster must recover. Finally it
+//! must commit under one fault that lasts (`liveness`). Each run's history is hashed.
 //!
 //! **Invariants**
-//! 1. Nothing depends on the system clock, threads, addresses or randomised hashers, so the same seed always produces the same hash.
-//! 2. The oracle is an external observer. Its inputs are what clients and readers saw, what voters applied, and which positions voters
-//!    consider durable on each edge.
+//! 1. Nothing depends on the system clock, threads, addresses or randomised hashers, so the same seed always produces
+//!    the same hash.
+//! 2. The oracle is an external observer. Its inputs are what clients and readers saw, what voters applied, and which
+//!    positions voters consider durable on each edge.
 //!
-//! **Not simulated**: TLS, sockets and sled have separate tests. `edge` tests KEK unwrapping, and `feed` tests disaster recovery into a new
-//! generation.
+//! **Not simulated**: TLS, sockets and sled have separate tests. `edge` tests KEK unwrapping, and `feed` tests disaster
+//! recovery into a new generation.
 #![allow(clippy::expect_used, reason = "this is a test; a name that is none is a mistake of its author")]
 
 mod alarms;
@@ -92,8 +95,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 pub const ACKNOWLEDGED_MIN: u64 = 200;
 /// The faults of a run last at least this long.
 const FAULTS: Duration = Duration::from_secs(10);
-/// The longest time that healing may take once all faults are over. It covers the longest backoff of a follower, its longest silence, an
-/// election, a membership change that was left halfway, and some work.
+/// The longest time that healing may take once all faults are over. It covers the longest backoff of a follower, its
+/// longest silence, an election, a membership change that was left halfway, and some work.
 const HEAL_MAX: Duration = Duration::from_secs(30);
 /// After the faults, the run checks in this interval that all processes are there.
 const KEPT_UP_INTERVAL: Duration = Duration::from_millis(200);
@@ -120,7 +123,8 @@ impl Report {
         self.counts.get(what).copied().unwrap_or_default()
     }
 
-    /// Returns true if enough has happened for the seed to count: a change of leader, two crashes, a cut, and 200 acknowledged writes.
+    /// Returns true if enough has happened for the seed to count: a change of leader, two crashes, a cut, and 200
+    /// acknowledged writes.
     pub fn counts(&self) -> bool {
         let cuts = self.count("cuts one way") + self.count("partial partitions") + self.count("isolations");
         let crashes = self.count("voter crashes") + self.count("edge crashes");
@@ -164,7 +168,8 @@ struct Simulation {
     alarms: Alarms,
     /// The number of alarms that were raised for a reason.
     justified: AtomicU64,
-    /// Set while an edge comes back with less than it had. The alarms of that time are counted as justified when it is over.
+    /// Set while an edge comes back with less than it had. The alarms of that time are counted as justified when it is
+    /// over.
     expects_alarms: AtomicBool,
     shared: Shared,
     keys: Arc<Keys>,
@@ -201,7 +206,8 @@ impl Simulation {
         let skew = || Skew::new(draw(0, 800) as i64 - 400);
         let shared = Shared { network: network.clone(), oracle: oracle.clone(), history: history.clone() };
         let voters = if draw(0, 5) < 4 { 3 } else { 5 };
-        history.event(format_args!("{voters} voters, {sizes:?}, offline_max {offline_max:?}, clocks jump: {clocks_jump}"));
+        history
+            .event(format_args!("{voters} voters, {sizes:?}, offline_max {offline_max:?}, clocks jump: {clocks_jump}"));
         let nodes: Vec<NodeId> = (1..=voters).map(NodeId::new).collect();
         let fleet = Fleet::default();
         for node in &nodes {
@@ -211,7 +217,11 @@ impl Simulation {
         oracle.anchored(anchor);
         let keys = Arc::new(Keys::new(draws.number(), oracle.clone()));
         let edge = |place| {
-            let sizes = EdgeSizes { segment_bytes: draw(16, 64) << 10, snapshot_every_bytes: draw_size(8, 100) << 10, serving: sizes };
+            let sizes = EdgeSizes {
+                segment_bytes: draw(16, 64) << 10,
+                snapshot_every_bytes: draw_size(8, 100) << 10,
+                serving: sizes,
+            };
             Arc::new(Edge::new(place, draws.number(), sizes, anchor, skew(), (keys.ring.clone(), shared.clone())))
         };
         let places = if plan.has_tree(seed) { tree::lay_out_tree(seed % 4 == 3) } else { tree::lay_out_flat() };
@@ -262,7 +272,8 @@ impl Simulation {
         });
         let client = |number: u8| Client::new(clients.clone(), seed ^ u64::from(number) << 40, number);
         operator::found(&sim, &client(0), sim.offline_max).await;
-        let mut working: Vec<_> = (1..=sim.plan.writers()).map(|number| NodeRuntime::spawn(client(number).write())).collect();
+        let mut working: Vec<_> =
+            (1..=sim.plan.writers()).map(|number| NodeRuntime::spawn(client(number).write())).collect();
         if sim.plan.broken == Broken::UnseenRollback {
             Box::pin(sim.roll_back_unseen()).await;
             clients.stop.store(true, Ordering::Relaxed);
@@ -305,7 +316,13 @@ impl Simulation {
             if let Some(faults) = self.plan.focus {
                 Box::pin(lane(1).repeat(faults)).await;
             } else {
-                Box::pin(futures::future::join4(lane(1).voters(), lane(2).network(), lane(3).edges(), lane(4).relays())).await;
+                Box::pin(futures::future::join4(
+                    lane(1).voters(),
+                    lane(2).network(),
+                    lane(3).edges(),
+                    lane(4).relays(),
+                ))
+                .await;
             }
         };
         let watch = async {
@@ -327,7 +344,9 @@ impl Simulation {
             Broken::Nothing | Broken::UnseenRollback => {}
             Broken::VoterLogsNotSynced => self.fleet.alive().iter().for_each(|voter| voter.disk.lie()),
             Broken::EdgeLogsNotSynced => self.edges.iter().for_each(|edge| edge.lie()),
-            Broken::Liars(lie) => self.relays().for_each(|relay| self.begin_lie(relay.node, lie, seed ^ relay.node.get())),
+            Broken::Liars(lie) => {
+                self.relays().for_each(|relay| self.begin_lie(relay.node, lie, seed ^ relay.node.get()))
+            }
             Broken::InTheMiddle(tricks) => {
                 for (edge, trick) in EDGES.into_iter().zip(tricks) {
                     self.network.tamper(edge, Some(tamper::tamper(trick, seed ^ edge.get(), self.history.clone())));
@@ -344,12 +363,20 @@ impl Simulation {
         }
         let node = NodeId::new(number);
         let skew = Skew::new(self.draws.number() as i64 % 400);
-        self.fleet.add(Arc::new(Voter::new(node, Vec::new(), self.draws.number(), self.sizes, skew, self.shared.clone())));
+        self.fleet.add(Arc::new(Voter::new(
+            node,
+            Vec::new(),
+            self.draws.number(),
+            self.sizes,
+            skew,
+            self.shared.clone(),
+        )));
         self.network.configure(self.fleet.alive().iter().map(|voter| voter.node).collect());
         node
     }
 
-    /// Ends the faults that are still there. Then the operator finishes the changes under way, and all nodes must come to show the same.
+    /// Ends the faults that are still there. Then the operator finishes the changes under way, and all nodes must come
+    /// to show the same.
     async fn heal(&self) {
         self.history.event(format_args!("the faults are over"));
         for edge in &self.edges {
@@ -374,9 +401,10 @@ impl Simulation {
         let settled = || lock(&self.todo).is_empty() && lock(&self.revoke).is_none();
         if !until(settled, HEAL_MAX).await {
             let todo = lock(&self.todo).clone();
-            return self
-                .history
-                .violated("healing", format_args!("the members were not changed {HEAL_MAX:?} after the faults ended: {todo:?}"));
+            return self.history.violated(
+                "healing",
+                format_args!("the members were not changed {HEAL_MAX:?} after the faults ended: {todo:?}"),
+            );
         }
         self.follows(self.oracle.head()).await;
     }
@@ -398,7 +426,8 @@ impl Simulation {
         self.history.violated("healing", format_args!("not all edges show {head} {HEAL_MAX:?} after the faults ended"));
     }
 
-    /// Judges the end of the run, after the load. The newest state must be readable, all nodes must show it, and all lookups must be right.
+    /// Judges the end of the run, after the load. The newest state must be readable, all nodes must show it, and all
+    /// lookups must be right.
     async fn end(&self, client: &Client) {
         let mut newest = None;
         for attempt in 0..20 {
@@ -411,14 +440,19 @@ impl Simulation {
             SimRuntime::sleep(Duration::from_millis(500)).await;
         }
         let Some(state) = newest else {
-            return self.history.violated("healing", format_args!("the newest state cannot be read after the faults ended"));
+            return self
+                .history
+                .violated("healing", format_args!("the newest state cannot be read after the faults ended"));
         };
         self.oracle.ended(&state);
         let at = state.position();
         let served = state.state_root();
-        let same = |voter: &Arc<Voter>| voter.local_state().is_some_and(|local| local.position() == at && local.state_root() == served);
+        let same = |voter: &Arc<Voter>| {
+            voter.local_state().is_some_and(|local| local.position() == at && local.state_root() == served)
+        };
         if !until(|| self.fleet.alive().iter().all(same), HEAL_MAX).await {
-            let at = |voter: &Arc<Voter>| (voter.node, voter.local_state().map(|local| local.position()), voter.status());
+            let at =
+                |voter: &Arc<Voter>| (voter.node, voter.local_state().map(|local| local.position()), voter.status());
             let all: Vec<_> = self.fleet.alive().iter().map(at).collect();
             return self.history.violated("healing", format_args!("not all voters hold {}: {all:?}", state.position()));
         }
@@ -430,7 +464,8 @@ impl Simulation {
         for edge in self.edges.iter().filter(|edge| edge.place.role == NodeRole::Edge && !edge.may_be_revoked()) {
             if !until(|| client.look_up_all(edge, at), HEAL_MAX).await {
                 let status = edge.status();
-                self.history.violated("healing", format_args!("edge {} does not answer all lookups: {status:?}", edge.node));
+                self.history
+                    .violated("healing", format_args!("edge {} does not answer all lookups: {status:?}", edge.node));
             }
         }
         self.lacks_nothing(&state).await;
@@ -450,14 +485,17 @@ impl Simulation {
     /// Checks that no alarm was raised without a reason.
     fn check_alarms(&self) {
         if self.alarms.forks() > 0 {
-            self.history.violated("P3", format_args!("{} times an edge was said to have another history", self.alarms.forks()));
+            self.history
+                .violated("P3", format_args!("{} times an edge was said to have another history", self.alarms.forks()));
         }
         let raised = self.alarms.went_back();
         let justified = self.justified.load(Ordering::Relaxed);
         if raised != justified && !self.expects_alarms.load(Ordering::Relaxed) {
             self.history.violated(
                 "P8",
-                format_args!("{raised} times an edge was said to have lost what it acknowledged, {justified} times it had"),
+                format_args!(
+                    "{raised} times an edge was said to have lost what it acknowledged, {justified} times it had"
+                ),
             );
         }
     }
@@ -469,13 +507,16 @@ impl Simulation {
             let has_mismatch = status.peer_faults.values().any(|fault| !matches!(fault, consensus::DataFault::Lost(_)));
 
             if is_false_loss || has_mismatch {
-                self.history
-                    .violated("P1", format_args!("voter {} reports {:?} and {:?}", voter.node, status.data_fault, status.peer_faults));
+                self.history.violated(
+                    "P1",
+                    format_args!("voter {} reports {:?} and {:?}", voter.node, status.data_fault, status.peer_faults),
+                );
             }
         }
     }
 
-    /// Checks that voters that have applied the same entries hold the same records, including those that no edge receives.
+    /// Checks that voters that have applied the same entries hold the same records, including those that no edge
+    /// receives.
     async fn holds_one_state(&self) {
         let all = || self.fleet.alive().iter().filter_map(|voter| voter.local_state()).collect::<Vec<_>>();
         // Ticks go on, but at some moment all voters have applied the same entries.
@@ -512,7 +553,8 @@ impl Simulation {
         edge.crash(entropy);
     }
 
-    /// Runs `work`, and meanwhile restarts voters that may end by themselves. A voter whose disk was full may notice that late.
+    /// Runs `work`, and meanwhile restarts voters that may end by themselves. A voter whose disk was full may notice
+    /// that late.
     async fn kept_up<T>(&self, work: impl Future<Output = T>) -> T {
         let keep = async {
             loop {
@@ -527,7 +569,8 @@ impl Simulation {
         }
     }
 
-    /// Checks that no voter ends by itself while its disk works. A voter whose disk was full may end, and is started again.
+    /// Checks that no voter ends by itself while its disk works. A voter whose disk was full may end, and is started
+    /// again.
     async fn still_up(&self) {
         for voter in self.fleet.running() {
             let Some(reason) = voter.stopped() else { continue };

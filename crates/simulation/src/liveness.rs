@@ -1,7 +1,9 @@
-//! Checks that the cluster makes progress *while* a partial fault lasts. All other checks of progress wait until the faults are over.
+//! Checks that the cluster makes progress *while* a partial fault lasts. All other checks of progress wait until the
+//! faults are over.
 //!
-//! **Invariant**: if a connected quorum of intact voters has working disks and [`BYTES_PER_SECOND_MIN`] on its links, a write that is sent
-//! to one of them commits within [`COMMIT_BOUND`] plus its transfer time. If no other leader could do better, there is no election.
+//! **Invariant**: if a connected quorum of intact voters has working disks and [`BYTES_PER_SECOND_MIN`] on its links, a
+//! write that is sent to one of them commits within [`COMMIT_BOUND`] plus its transfer time. If no other leader could
+//! do better, there is no election.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -66,7 +68,13 @@ impl Simulation {
         std::future::pending().await
     }
 
-    async fn observe_progress(&self, fault: LastingFault, term: u64, client: &Client, healthy: &Voter) -> Result<(), String> {
+    async fn observe_progress(
+        &self,
+        fault: LastingFault,
+        term: u64,
+        client: &Client,
+        healthy: &Voter,
+    ) -> Result<(), String> {
         let bytes = if fault == LastingFault::AllLinksAreSlow { LARGE_WRITE_BYTES } else { SMALL_WRITE_BYTES };
         let bound = match fault {
             LastingFault::AllDisksAreSlow => COMMIT_BOUND + 4 * SLOW_SYNC,

@@ -1,7 +1,8 @@
 //! The clients of a run that write secrets, tokens and bindings.
 //!
-//! A writer waits for the outcome of a write before it sends the next one. If it does not learn the outcome, it usually sends the same
-//! request again, to any voter. Now and then it gives up, and the oracle then keeps the write as open for ever.
+//! A writer waits for the outcome of a write before it sends the next one. If it does not learn the outcome, it usually
+//! sends the same request again, to any voter. Now and then it gives up, and the oracle then keeps the write as open
+//! for ever.
 
 use std::{
     sync::{
@@ -19,11 +20,12 @@ use seams::{Entropy, sim::SimEntropy};
 use sha2::{Digest, Sha256};
 use sim_runtime::SimRuntime;
 use state::{
-    Command, CommandBody, NewSecret, Origin, Principal, RejectionKind, Reply, ReplyBody, RequestKey, SealedInput, Stage, record::BoundTo,
+    Command, CommandBody, NewSecret, Origin, Principal, RejectionKind, Reply, ReplyBody, RequestKey, SealedInput,
+    Stage, record::BoundTo,
 };
 use types::{
-    BindingName, Comment, ConsumerRef, FeatureLevel, NodeId, Position, RequestId, Scope, SecretId, SecretName, StoreId, TokenId,
-    UnixMillis, ValueId, Version, to_hex,
+    BindingName, Comment, ConsumerRef, FeatureLevel, NodeId, Position, RequestId, Scope, SecretId, SecretName, StoreId,
+    TokenId, UnixMillis, ValueId, Version, to_hex,
 };
 use wire::parse::{AccountTarget, ConsumerTarget};
 
@@ -151,8 +153,21 @@ impl Client {
         self.insist(CommandBody::CreateConsumer { consumer: consumer.clone() }).await;
         let bound: BindingName = "STORE".parse().expect("a name");
         let target = BoundTo::Store(store);
-        self.insist(CommandBody::Bind { consumer: consumer.clone(), name: bound.clone(), store, target, replace: false }).await;
-        let known = Known { consumer: consumer.clone(), tokens: Vec::new(), store: bound, secrets: Vec::new(), bindings: Vec::new() };
+        self.insist(CommandBody::Bind {
+            consumer: consumer.clone(),
+            name: bound.clone(),
+            store,
+            target,
+            replace: false,
+        })
+        .await;
+        let known = Known {
+            consumer: consumer.clone(),
+            tokens: Vec::new(),
+            store: bound,
+            secrets: Vec::new(),
+            bindings: Vec::new(),
+        };
         lock(&self.shared.known).push(known);
         Own { store, consumer, slots: Vec::new(), tokens: Vec::new(), made: 0, bound: Vec::new() }
     }
@@ -219,7 +234,9 @@ impl Client {
         if let Some(current) = slot.current.filter(|_| !slot.unsure) {
             match self.draw(10) {
                 0 | 1 => expect = Some(current),
-                2 if current > Version::new(1) => (expect, expected) = (Some(Version::new(1)), Expect::Rejected(RejectionKind::Precondition)),
+                2 if current > Version::new(1) => {
+                    (expect, expected) = (Some(Version::new(1)), Expect::Rejected(RejectionKind::Precondition))
+                }
                 _ => {}
             }
         }
@@ -241,7 +258,13 @@ impl Client {
         let slot = &own.slots[index];
         let comment = self.text();
         let new = Some(Comment::new(comment.clone()).expect("a comment"));
-        let body = CommandBody::EditSecret { account: ACCOUNT, store: own.store, secret: slot.secret, scopes: None, comment: new };
+        let body = CommandBody::EditSecret {
+            account: ACCOUNT,
+            store: own.store,
+            secret: slot.secret,
+            scopes: None,
+            comment: new,
+        };
         let expect = if slot.unsure { Expect::Anything } else { Expect::Done };
         After { fate: self.submit(Wish::Edit { secret: slot.secret, comment }, body, expect).await, sets: false }
     }
@@ -264,16 +287,24 @@ impl Client {
 
     async fn delete(&self, own: &mut Own, index: usize) {
         let slot = own.slots.swap_remove(index);
-        let body = CommandBody::DeleteSecrets { account: ACCOUNT, store: own.store, secrets: vec![slot.secret], force: true };
+        let body =
+            CommandBody::DeleteSecrets { account: ACCOUNT, store: own.store, secrets: vec![slot.secret], force: true };
         let expect = if slot.unsure { Expect::Anything } else { Expect::Done };
         self.submit(Wish::Delete { secret: slot.secret }, body, expect).await;
     }
 
     async fn bind(&self, own: &mut Own, index: usize) {
         let slot = &own.slots[index];
-        let name: BindingName = format!("B_{}", to_hex(&self.entropy.id()[..4]).to_uppercase()).parse().expect("a name");
+        let name: BindingName =
+            format!("B_{}", to_hex(&self.entropy.id()[..4]).to_uppercase()).parse().expect("a name");
         let target = BoundTo::Secret(slot.secret);
-        let body = CommandBody::Bind { consumer: own.consumer.clone(), name: name.clone(), store: own.store, target, replace: false };
+        let body = CommandBody::Bind {
+            consumer: own.consumer.clone(),
+            name: name.clone(),
+            store: own.store,
+            target,
+            replace: false,
+        };
         // The secret may be gone, or lack the scope.
         let fate = self.submit(Wish::Other, body, Expect::Anything).await;
         self.tell(own, |known| known.bindings.push(name.clone()));
@@ -299,7 +330,8 @@ impl Client {
         let text = token.text();
         let account = Some(AccountTarget { id: Some(own.consumer.account), name: None });
         let named = ConsumerTarget { account, kind: own.consumer.kind, name: own.consumer.name.clone() };
-        let caller = |named| authenticator.verify_caller(&ProvenPeer::default(), Some(text.expose()), named).expect("a token");
+        let caller =
+            |named| authenticator.verify_caller(&ProvenPeer::default(), Some(text.expose()), named).expect("a token");
         // These lookups happen on every edge, so they must not count as readers in a rollout.
         let caller = |named| caller(named).with_mark(wire::ReaderKind::Inspection, None);
         let known = Token { hash, caller: caller(None), naming: caller(Some(named)) };
@@ -317,7 +349,13 @@ impl Client {
             return;
         }
         let (token, hash) = own.tokens.swap_remove(self.draw(own.tokens.len() as u64) as usize);
-        let fate = self.submit(Wish::Other, CommandBody::RevokeConsumerToken { consumer: own.consumer.clone(), token }, Expect::Done).await;
+        let fate = self
+            .submit(
+                Wish::Other,
+                CommandBody::RevokeConsumerToken { consumer: own.consumer.clone(), token },
+                Expect::Done,
+            )
+            .await;
         if matches!(fate, Fate::Acknowledged(..)) {
             self.shared.history.count("tokens revoked");
             self.shared.oracle.token_revoked(hash);
@@ -343,7 +381,8 @@ impl Client {
     /// Sends a write until its outcome is known, or until the client gives up.
     pub(super) async fn submit(&self, wish: Wish, mut body: CommandBody, expect: Expect) -> Fate {
         let id = self.shared.oracle.sent(wish);
-        // Without a request id, the cluster cannot tell a second try from a new write. So stop once the first try may have been done.
+        // Without a request id, the cluster cannot tell a second try from a new write. So stop once the first try may
+        // have been done.
         let keyless = self.draw(self.shared.keyless_one_in) == 0;
         let request = RequestId::from_bytes(self.entropy.id());
         let request = (!keyless).then_some(request);
@@ -353,13 +392,18 @@ impl Client {
                 Tried::Done(reply) => {
                     let fate = Fate::Acknowledged(reply.position, version(&reply.body));
                     if let Expect::Rejected(kind) = expect {
-                        self.shared.history.violated("P1", format_args!("{} was done, and was to be refused: {kind}", body.kind()));
+                        self.shared
+                            .history
+                            .violated("P1", format_args!("{} was done, and was to be refused: {kind}", body.kind()));
                     }
                     self.shared.oracle.answered(id, fate);
                     return fate;
                 }
-                Tried::Rejected(RejectionKind::Reseal, _) if !matches!(expect, Expect::Rejected(RejectionKind::Reseal)) => {
-                    // This rejection is never remembered, so the same request goes on under the data key that is in use now.
+                Tried::Rejected(RejectionKind::Reseal, _)
+                    if !matches!(expect, Expect::Rejected(RejectionKind::Reseal)) =>
+                {
+                    // This rejection is never remembered, so the same request goes on under the data key that is in use
+                    // now.
                     self.shared.history.count("sealed again");
                     self.reseal(&mut body);
                     self.pause(Duration::from_millis(50)).await;
@@ -381,7 +425,9 @@ impl Client {
     }
 
     fn reseal(&self, body: &mut CommandBody) {
-        let seal_again = |value: &mut SealedInput| *value = self.shared.keys.seal_again(value.value_id).expect("a value that was sealed");
+        let seal_again = |value: &mut SealedInput| {
+            *value = self.shared.keys.seal_again(value.value_id).expect("a value that was sealed")
+        };
         match body {
             CommandBody::CreateSecrets { items, .. } => items.iter_mut().for_each(|item| seal_again(&mut item.value)),
             CommandBody::SetValue { value, .. } => seal_again(value),
@@ -389,9 +435,9 @@ impl Client {
         }
     }
 
-    /// Judges a rejection. The cluster remembers most rejections like replies. All earlier tries of the request were then rejected as well, and
-    /// the write is not done. But `NotFound` and `Denied` depend on the state, and are decided anew each time. An earlier try that is still
-    /// under way may end differently.
+    /// Judges a rejection. The cluster remembers most rejections like replies. All earlier tries of the request were
+    /// then rejected as well, and the write is not done. But `NotFound` and `Denied` depend on the state, and are
+    /// decided anew each time. An earlier try that is still under way may end differently.
     fn rejected(&self, id: WriteId, expect: Expect, maybe_done: bool, (kind, message): (RejectionKind, &str)) -> Fate {
         self.shared.history.count("refused");
         let fits = match expect {
@@ -400,9 +446,10 @@ impl Client {
             Expect::Anything => matches!(kind, RejectionKind::NotFound | RejectionKind::Denied),
         };
         if !fits {
-            self.shared
-                .history
-                .violated("P1", format_args!("a write was refused ({kind}: {message}), though all it needs was acknowledged"));
+            self.shared.history.violated(
+                "P1",
+                format_args!("a write was refused ({kind}: {message}), though all it needs was acknowledged"),
+            );
         }
         let asked_anew = matches!(kind, RejectionKind::NotFound | RejectionKind::Denied);
         let fate = if maybe_done && asked_anew { Fate::Open } else { Fate::Void };
@@ -448,7 +495,9 @@ impl Client {
             match self.send(&body, request).await {
                 Tried::Done(reply) => return Some(reply.position),
                 // The command that creates the cluster has no request id, so a second try finds the work of the first.
-                Tried::Rejected(RejectionKind::AlreadyExists, _) if matches!(body, CommandBody::InitCluster(_)) => return None,
+                Tried::Rejected(RejectionKind::AlreadyExists, _) if matches!(body, CommandBody::InitCluster(_)) => {
+                    return None;
+                }
                 Tried::Rejected(kind, message) => {
                     self.shared.history.violated("P1", format_args!("{} was refused ({kind}: {message})", body.kind()));
                     return None;
@@ -458,7 +507,8 @@ impl Client {
         }
     }
 
-    /// Sends a command of about `bytes` to one voter until it is committed. It names no existing store, so that it changes nothing.
+    /// Sends a command of about `bytes` to one voter until it is committed. It names no existing store, so that it
+    /// changes nothing.
     pub(super) async fn commit_padded_write(&self, voter: &Voter, bytes: usize) {
         const PADDING_BYTES: usize = 7_000;
 
@@ -496,7 +546,9 @@ impl Client {
                 Tried::Unknown
             }
             CommandOutcome::Replied(Ok(reply)) => Tried::Done(reply),
-            CommandOutcome::Replied(Err(ProposeError::Rejected(rejection))) => Tried::Rejected(rejection.kind, rejection.to_string()),
+            CommandOutcome::Replied(Err(ProposeError::Rejected(rejection))) => {
+                Tried::Rejected(rejection.kind, rejection.to_string())
+            }
             CommandOutcome::Replied(Err(_)) => {
                 self.shared.history.count("not proposed");
                 Tried::NotDone
@@ -510,7 +562,9 @@ impl Client {
             level: FeatureLevel::new(1),
             principal: if begins { Principal::System } else { self.principal },
             stamp,
-            request: request.filter(|_| !begins).map(|id| RequestKey { id, fingerprint: Sha256::digest(id.as_bytes()).into() }),
+            request: request
+                .filter(|_| !begins)
+                .map(|id| RequestKey { id, fingerprint: Sha256::digest(id.as_bytes()).into() }),
             origin: Origin { peer: format!("client-{}", self.number), request: String::new() },
             modifiers: Vec::new(),
             body: body.clone(),

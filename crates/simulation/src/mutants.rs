@@ -1,4 +1,5 @@
-//! Lists the deliberate bugs of the product. Each is caught by a run of a whole cluster or by a test of the crate that has the bug.
+//! Lists the deliberate bugs of the product. Each is caught by a run of a whole cluster or by a test of the crate that
+//! has the bug.
 
 use seams::mutation::Mutation;
 
@@ -44,7 +45,10 @@ pub const SEEN: &[(Mutation, Plan)] = &[
     (Mutation::LoopUnnoticed, Plan::focus_on(&[CrashAllRelays]).in_tree()),
     (Mutation::RevokedFed, Plan::focus_on(&[Net(NetFault::Slow), Edge(EdgeFault::Revoke)]).in_tree()),
     (Mutation::RelayPointsBelieved, EDGES_CRASH.in_tree().with(Broken::Liars(Lie::InventsChainPoints))),
-    (Mutation::ChainUnchecked, Plan::focus_on(&[Net(NetFault::Sever)]).with(Broken::InTheMiddle([Trick::DropsChangeSets; 3]))),
+    (
+        Mutation::ChainUnchecked,
+        Plan::focus_on(&[Net(NetFault::Sever)]).with(Broken::InTheMiddle([Trick::DropsChangeSets; 3])),
+    ),
     (Mutation::StatementUnchecked, Plan::focus_on(&[Net(NetFault::Sever)]).in_small_batches()),
     (Mutation::SignatureUnchecked, CALM.with(Broken::InTheMiddle([Trick::TurnsSignatures; 3]))),
     (Mutation::HalfShown, CALM),

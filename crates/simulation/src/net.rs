@@ -1,9 +1,10 @@
-//! The network of a run. It has ordered streams between edges, relays and voters, which may be delayed, cut in one direction, or broken. It also
-//! knows who is cut off from whom.
+//! The network of a run. It has ordered streams between edges, relays and voters, which may be delayed, cut in one
+//! direction, or broken. It also knows who is cut off from whom.
 //!
-//! A stream delivers its messages in order, each after a random delay, like bytes over TCP. A cut of one direction holds back everything
-//! that is sent that way, even the end of the stream, until the cut is healed. A break loses what is under way, and both sides see it. The
-//! buffer of a stream is bounded, so a sender waits while the other side does not read. Calls between voters are in `peers`.
+//! A stream delivers its messages in order, each after a random delay, like bytes over TCP. A cut of one direction
+//! holds back everything that is sent that way, even the end of the stream, until the cut is healed. A break loses what
+//! is under way, and both sides see it. The buffer of a stream is bounded, so a sender waits while the other side does
+//! not read. Calls between voters are in `peers`.
 
 mod links;
 
@@ -55,7 +56,9 @@ impl Told for SubscribeUp {
         match &self.message {
             Some(Up::Hello(hello)) => format!("hello at {:?}, resumes {:?}", hello.position, hello.resume),
             Some(Up::Ack(ack)) => format!("ack of {:?}", ack.position.map(|at| at.revision)),
-            Some(Up::Reports(reports)) => format!("{} reports, {} streams ended", reports.signed.len(), reports.ended.len()),
+            Some(Up::Reports(reports)) => {
+                format!("{} reports, {} streams ended", reports.signed.len(), reports.ended.len())
+            }
             Some(Up::KeysWanted(wanted)) => format!("keys of {:?} wanted", wanted.added),
             None => "nothing".to_owned(),
         }
@@ -66,17 +69,26 @@ impl Told for SubscribeDown {
     fn told(&self) -> String {
         match &self.message {
             Some(Down::Welcome(welcome)) => format!("welcome at {:?}", welcome.head.map(|at| at.revision)),
-            Some(Down::Batch(batch)) => format!("batch of {}, signed {}", batch.change_sets_encoded.len(), !batch.seal_encoded.is_empty()),
+            Some(Down::Batch(batch)) => {
+                format!("batch of {}, signed {}", batch.change_sets_encoded.len(), !batch.seal_encoded.is_empty())
+            }
             Some(Down::Checkpoint(_)) => "checkpoint".to_owned(),
             Some(Down::SnapshotBegin(begin)) => {
-                format!("snapshot of {:?} from chunk {} of {}", begin.position.map(|at| at.revision), begin.first_chunk, begin.chunks)
+                format!(
+                    "snapshot of {:?} from chunk {} of {}",
+                    begin.position.map(|at| at.revision),
+                    begin.first_chunk,
+                    begin.chunks
+                )
             }
             Some(Down::SnapshotChunk(chunk)) => format!("chunk {} with {} buckets", chunk.index, chunk.proof.len() / 2),
             Some(Down::SnapshotEnd(_)) => "snapshot ends".to_owned(),
             Some(Down::Refused(rejected)) => format!("refused: {}", rejected.message),
             Some(Down::Path(path)) => format!("path {:?}", path.nodes),
             Some(Down::Queued(queued)) => format!("queued at {}", queued.place),
-            Some(Down::Envelopes(_) | Down::KeysBelow(_) | Down::AckWanted(_) | Down::Generation(_)) => "more".to_owned(),
+            Some(Down::Envelopes(_) | Down::KeysBelow(_) | Down::AckWanted(_) | Down::Generation(_)) => {
+                "more".to_owned()
+            }
             None => "nothing".to_owned(),
         }
     }
@@ -237,7 +249,11 @@ impl<M: Told> Direction<M> {
         Poll::Ready(Ok(()))
     }
 
-    fn poll_recv(&self, timer: &mut Option<Pin<Box<SimSleep>>>, context: &mut Context<'_>) -> Poll<Result<M, LinkClosed>> {
+    fn poll_recv(
+        &self,
+        timer: &mut Option<Pin<Box<SimSleep>>>,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<M, LinkClosed>> {
         let cut = self.network.is_cut(self.from, self.to);
         let mut flow = lock(&self.flow);
         if flow.severed {
@@ -250,7 +266,8 @@ impl<M: Told> Direction<M> {
         let now = elapsed();
         match flow.queue.front().map(|(arrives, _)| *arrives) {
             Some(arrives) if arrives <= now => {
-                let message = flow.queue.pop_front().map(|(_, message)| message).ok_or_else(|| closed("nothing was there"))?;
+                let message =
+                    flow.queue.pop_front().map(|(_, message)| message).ok_or_else(|| closed("nothing was there"))?;
                 let writer = flow.writer.take();
                 drop(flow);
                 writer.into_iter().for_each(Waker::wake);
@@ -334,7 +351,13 @@ impl Network {
     /// Creates a network without cuts.
     pub(super) fn new(seed: u64, delay_us: u64, history: History) -> Self {
         let entropy = SimEntropy::new(seed);
-        Self(Arc::new(Shared { state: Mutex::default(), entropy, history, delay_us: delay_us.max(1), snapshot: Notify::new() }))
+        Self(Arc::new(Shared {
+            state: Mutex::default(),
+            entropy,
+            history,
+            delay_us: delay_us.max(1),
+            snapshot: Notify::new(),
+        }))
     }
 
     /// Adds a running voter, which answers from now on.
@@ -445,7 +468,8 @@ impl Network {
         lock(&self.0.state).liars.contains_key(&relay)
     }
 
-    /// Makes a relay honest again. Its streams end, because they may lack messages that nobody would send a second time.
+    /// Makes a relay honest again. Its streams end, because they may lack messages that nobody would send a second
+    /// time.
     pub(super) fn end_lie(&self, relay: NodeId) {
         let has_lied = lock(&self.0.state).liars.remove(&relay).is_some();
         if has_lied {
@@ -457,7 +481,12 @@ impl Network {
     pub(super) fn dialer(&self, place: &Place) -> Arc<dyn Dial<SubscribeUp, SubscribeDown>> {
         let is_direct = lock(&self.0.state).only.contains_key(&place.node);
         let relays = if is_direct { Vec::new() } else { place.prefers.clone() };
-        Arc::new(Dialer { network: self.clone(), edge: place.node, relays, reaches_voters: is_direct || place.reaches_voters })
+        Arc::new(Dialer {
+            network: self.clone(),
+            edge: place.node,
+            relays,
+            reaches_voters: is_direct || place.reaches_voters,
+        })
     }
 
     /// Draws the delay of a message. Most delays are short, and some are ten times the usual.
@@ -517,9 +546,17 @@ impl Network {
         lock(&self.0.state).pipes.extend([up.clone() as Arc<dyn Pipe>, down.clone()]);
         accept(
             edge,
-            Link { sender: Box::new(Sender(down.clone())), receiver: Box::new(Receiver(up.clone())), peer: format!("edge-{edge}") },
+            Link {
+                sender: Box::new(Sender(down.clone())),
+                receiver: Box::new(Receiver(up.clone())),
+                peer: format!("edge-{edge}"),
+            },
         );
-        Some(Link { sender: Box::new(Sender(up)), receiver: Box::new(Receiver(down)), peer: format!("node-{upstream}") })
+        Some(Link {
+            sender: Box::new(Sender(up)),
+            receiver: Box::new(Receiver(down)),
+            peer: format!("node-{upstream}"),
+        })
     }
 }
 

@@ -1,7 +1,9 @@
-//! The operator of a run bootstraps the cluster, changes its members one by one, rotates keys, and revokes tokens and edges.
+//! The operator of a run bootstraps the cluster, changes its members one by one, rotates keys, and revokes tokens and
+//! edges.
 //!
-//! The faults leave a list of steps that change the members. The operator tries each step until it is done, at whichever voter answers,
-//! like a person who reads the errors. So a change goes on after the voter that made it has died.
+//! The faults leave a list of steps that change the members. The operator tries each step until it is done, at
+//! whichever voter answers, like a person who reads the errors. So a change goes on after the voter that made it has
+//! died.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -89,7 +91,9 @@ pub(super) async fn found(sim: &Simulation, client: &Client, offline_max: Option
     let (minted, dek) = client.shared.keys.mint();
     client.insist(CommandBody::MintDek { account: ACCOUNT, dek, grace: true }).await;
     client.shared.keys.adopt(minted);
-    client.insist(CommandBody::CreateStore { account: ACCOUNT, store: STORE, name: "operators".parse().expect("a name") }).await;
+    client
+        .insist(CommandBody::CreateStore { account: ACCOUNT, store: STORE, name: "operators".parse().expect("a name") })
+        .await;
 }
 
 /// Works until the clients are told to stop and nothing is left to do.
@@ -190,7 +194,8 @@ async fn try_revoked_token(client: &Client) {
     let mut hash = [0; 32];
     client.entropy.fill(&mut hash);
     let grants = vec![Grant { role: Role::Admin, scope: GrantScope::Account(ACCOUNT) }];
-    let body = CommandBody::CreateOperatorToken { token, hash, name: "late".parse().expect("a name"), grants, expires: None };
+    let body =
+        CommandBody::CreateOperatorToken { token, hash, name: "late".parse().expect("a name"), grants, expires: None };
     if !matches!(client.submit(Wish::Control, body, Expect::Done).await, Fate::Acknowledged(..)) {
         return;
     }

@@ -1,18 +1,22 @@
-//! Judges from outside whether the promises hold, by the requests and answers of clients and by the states that edges show.
+//! Judges from outside whether the promises hold, by the requests and answers of clients and by the states that edges
+//! show.
 //!
-//! - P1: Every acknowledged write is in the newest state, none is there twice, and positions grow. A write whose outcome nobody knows is
-//!   there once or not at all. A write that was rejected or never sent is not there.
-//! - P3: An edge shows the voters' state at exactly one position, and its positions never go back. The oracle computes the state at each
-//!   position itself, from the change sets as they were first committed. Each of these states must also agree with what clients know of
-//!   their own writes: it shows all that was acknowledged up to its position, and nothing that was acknowledged at a later one.
-//! - P4: Each state that an edge shows has a signed statement over exactly this state. The signer is in the signer set in force, and the
-//!   first set vouches for it.
-//! - P5 to P7: These are about the responses of lookups. See `lookups`. Also, no voter or relay sends an edge a state in which it is revoked.
-//! - P8: After any crash, an edge shows at once what it has acknowledged as durable. If it comes back with less, on an older disk or on
-//!   none, a voter that knows of the acknowledgement raises an alarm. No voter raises one at any other time. See `faults`.
+//! - P1: Every acknowledged write is in the newest state, none is there twice, and positions grow. A write whose
+//!   outcome nobody knows is there once or not at all. A write that was rejected or never sent is not there.
+//! - P3: An edge shows the voters' state at exactly one position, and its positions never go back. The oracle computes
+//!   the state at each position itself, from the change sets as they were first committed. Each of these states must
+//!   also agree with what clients know of their own writes: it shows all that was acknowledged up to its position, and
+//!   nothing that was acknowledged at a later one.
+//! - P4: Each state that an edge shows has a signed statement over exactly this state. The signer is in the signer set
+//!   in force, and the first set vouches for it.
+//! - P5 to P7: These are about the responses of lookups. See `lookups`. Also, no voter or relay sends an edge a state
+//!   in which it is revoked.
+//! - P8: After any crash, an edge shows at once what it has acknowledged as durable. If it comes back with less, on an
+//!   older disk or on none, a voter that knows of the acknowledgement raises an alarm. No voter raises one at any other
+//!   time. See `faults`.
 //! - Log time: A tick is not later than log time, and log time does not follow a single wrong clock.
-//! - Checkpoints: A checkpoint vouches for everything that was committed when its tick was applied, and the edge shows at least the
-//!   position that it names.
+//! - Checkpoints: A checkpoint vouches for everything that was committed when its tick was applied, and the edge shows
+//!   at least the position that it names.
 
 mod lookups;
 
@@ -35,8 +39,8 @@ use super::{
     shape::CLUSTER,
 };
 
-/// The most that log time may be ahead of the true time. The sum has the error of a clock that counts as right, the tolerance between two
-/// clocks, and half of the longest round trip of a reading.
+/// The most that log time may be ahead of the true time. The sum has the error of a clock that counts as right, the
+/// tolerance between two clocks, and half of the longest round trip of a reading.
 const AHEAD_MAX: Duration = Duration::from_millis(400 + 1_000 + 500);
 
 /// The change that a client wanted.
@@ -89,8 +93,8 @@ struct Shown {
     fresh: bool,
     /// Set when the edge has lost its log. It may show nothing until it certainly has back what it has shown.
     lost: bool,
-    /// Set when the edge holds less than it once acknowledged. The voters still remember the old acknowledgement, so their word counts only
-    /// after they have forgotten it.
+    /// Set when the edge holds less than it once acknowledged. The voters still remember the old acknowledgement, so
+    /// their word counts only after they have forgotten it.
     less: bool,
 }
 
@@ -164,13 +168,21 @@ impl Oracle {
             let revision = set.header.position.revision.get() as usize;
             match books.chain.get(revision) {
                 Some(known) if known.chain_hash() == set.hash => {}
-                Some(_) => self.history.violated("P1", format_args!("{} was committed with other content before", set.header.position)),
+                Some(_) => self
+                    .history
+                    .violated("P1", format_args!("{} was committed with other content before", set.header.position)),
                 None => {
                     let mut next = books.chain.last().cloned().unwrap_or_default();
                     match next.accept(set) {
-                        Ok(()) if next.position().revision.get() as usize == books.chain.len() => books.chain.push(next),
-                        Ok(()) => self.history.violated("P3", format_args!("a revision is left out before {}", set.header.position)),
-                        Err(error) => self.history.violated("P3", format_args!("the chain of voter {voter} breaks: {error}")),
+                        Ok(()) if next.position().revision.get() as usize == books.chain.len() => {
+                            books.chain.push(next)
+                        }
+                        Ok(()) => self
+                            .history
+                            .violated("P3", format_args!("a revision is left out before {}", set.header.position)),
+                        Err(error) => {
+                            self.history.violated("P3", format_args!("the chain of voter {voter} breaks: {error}"))
+                        }
                     }
                 }
             }
@@ -182,15 +194,25 @@ impl Oracle {
     /// Checks a tick that a voter has applied.
     pub(super) fn ticked(&self, state: &State, time: UnixMillis) {
         if time > state.last_time() {
-            self.history
-                .violated("P3", format_args!("a tick of {time:?}, and log time is {:?}: nobody has committed it", state.last_time()));
+            self.history.violated(
+                "P3",
+                format_args!("a tick of {time:?}, and log time is {:?}: nobody has committed it", state.last_time()),
+            );
         }
         let ahead = Duration::from_millis(state.last_time().get()).saturating_sub(true_wall());
         if ahead > AHEAD_MAX {
-            self.history.violated("P7", format_args!("log time is {ahead:?} ahead, and only one clock was ever wrong at a time"));
+            self.history.violated(
+                "P7",
+                format_args!("log time is {ahead:?} ahead, and only one clock was ever wrong at a time"),
+            );
         }
-        // If the tick was applied in one batch with later entries, `state` covers more than the tick confirms. So keep the lowest position.
-        lock(&self.books).ticks.entry(time).and_modify(|least| *least = (*least).min(state.position())).or_insert(state.position());
+        // If the tick was applied in one batch with later entries, `state` covers more than the tick confirms. So keep
+        // the lowest position.
+        lock(&self.books)
+            .ticks
+            .entry(time)
+            .and_modify(|least| *least = (*least).min(state.position()))
+            .or_insert(state.position());
         self.history.event(format_args!("tick {}", time.get()));
     }
 
@@ -244,7 +266,10 @@ impl Oracle {
         self.history.count("acknowledged");
         let floor = books.writes[id.0].floor;
         if floor >= Some(position) {
-            self.history.violated("P3", format_args!("write {} was sent after {floor:?} was acknowledged and is at {position}", id.0));
+            self.history.violated(
+                "P3",
+                format_args!("write {} was sent after {floor:?} was acknowledged and is at {position}", id.0),
+            );
         }
         if let Some(other) = books.by_position.insert(position, id).filter(|other| *other != id) {
             self.history.violated("P1", format_args!("writes {} and {} are both at {position}", other.0, id.0));
@@ -271,7 +296,8 @@ impl Oracle {
         lock(&self.books).revoked_edges.entry(edge).or_insert_with(elapsed);
     }
 
-    /// Returns the highest position that was acknowledged to anybody so far. A read that begins now must not be behind it.
+    /// Returns the highest position that was acknowledged to anybody so far. A read that begins now must not be behind
+    /// it.
     pub(super) fn acknowledged(&self) -> Option<Position> {
         lock(&self.books).acknowledged
     }
@@ -283,12 +309,16 @@ impl Oracle {
         (at, books.chain.get(at.revision.get() as usize).map_or(Hash::ZERO, Propagated::chain_hash))
     }
 
-    /// Checks the newest state that a client has read. `floor` is the highest position that was acknowledged before the client asked.
+    /// Checks the newest state that a client has read. `floor` is the highest position that was acknowledged before the
+    /// client asked.
     pub(super) fn read(&self, state: &Propagated, floor: Option<Position>) {
         let books = lock(&self.books);
         self.history.event(format_args!("read at {}", state.position()));
         if Some(state.position()) < floor {
-            self.history.violated("P1", format_args!("a linearizable read shows {}, after {floor:?} was acknowledged", state.position()));
+            self.history.violated(
+                "P1",
+                format_args!("a linearizable read shows {}, after {floor:?} was acknowledged", state.position()),
+            );
         }
         self.is_known(&books, "P1", "a linearizable read", state);
     }
@@ -308,22 +338,27 @@ impl Oracle {
         lock(&self.books).edges.entry(edge).or_default().checkpoint = None;
     }
 
-    /// Checks a process of an edge that has recovered. By now it must show everything that the edge once acknowledged as durable.
+    /// Checks a process of an edge that has recovered. By now it must show everything that the edge once acknowledged
+    /// as durable.
     pub(super) fn edge_recovered(&self, edge: NodeId) {
         let books = lock(&self.books);
         let Some(shown) = books.edges.get(&edge) else { return };
         if shown.fresh && shown.durable.is_some() {
-            self.history.violated("P5", format_args!("edge {edge} holds {:?} durably and shows nothing after its start", shown.durable));
+            self.history.violated(
+                "P5",
+                format_args!("edge {edge} holds {:?} durably and shows nothing after its start", shown.durable),
+            );
         }
     }
 
-    /// Notes that an edge has lost everything on its disk, or has got an older disk. From now on it counts as a new edge.
+    /// Notes that an edge has lost everything on its disk, or has got an older disk. From now on it counts as a new
+    /// edge.
     pub(super) fn edge_lost_everything(&self, edge: NodeId) {
         lock(&self.books).edges.insert(edge, Shown { less: true, ..Shown::default() });
     }
 
-    /// Notes that an edge has lost its log and its table. It may not go back behind what it has shown, and may show nothing until it
-    /// certainly has that back.
+    /// Notes that an edge has lost its log and its table. It may not go back behind what it has shown, and may show
+    /// nothing until it certainly has that back.
     pub(super) fn edge_lost_its_log(&self, edge: NodeId) {
         let mut books = lock(&self.books);
         let shown = books.edges.entry(edge).or_default();
@@ -343,7 +378,10 @@ impl Oracle {
             shown.durable = Some(position);
             self.history.event(format_args!("edge {edge} holds {position}"));
             if shown.published < Some(position) {
-                self.history.violated("P8", format_args!("edge {edge} acknowledged {position} and shows {:?}", shown.published));
+                self.history.violated(
+                    "P8",
+                    format_args!("edge {edge} acknowledged {position} and shows {:?}", shown.published),
+                );
             }
         }
     }
@@ -359,7 +397,10 @@ impl Oracle {
             self.history.violated("P3", format_args!("edge {edge} goes back from {:?} to {at}", shown.published));
         }
         if shown.fresh && shown.durable > Some(at) {
-            self.history.violated("P8", format_args!("edge {edge} had acknowledged {:?} as durable and begins with {at}", shown.durable));
+            self.history.violated(
+                "P8",
+                format_args!("edge {edge} had acknowledged {:?} as durable and begins with {at}", shown.durable),
+            );
         }
         shown.published = Some(at);
         (shown.fresh, shown.lost) = (false, false);
@@ -374,17 +415,22 @@ impl Oracle {
     fn check_signature(&self, books: &mut Books, edge: NodeId, served: &ServedState) {
         if served.signed.statement != served.state.batch_statement(CLUSTER) {
             let at = served.state.position();
-            return self
-                .history
-                .violated("P4", format_args!("edge {edge} shows {at}, and its signature is over {:?}", served.signed.statement));
+            return self.history.violated(
+                "P4",
+                format_args!("edge {edge} shows {at}, and its signature is over {:?}", served.signed.statement),
+            );
         }
         if !books.signatures.insert(served.signed.signature) {
             return;
         }
         let anchor = books.anchor;
-        let verified = mutation::without(|| feed::verify_signed(&served.state, CLUSTER, anchor, "batch", &served.signed));
+        let verified =
+            mutation::without(|| feed::verify_signed(&served.state, CLUSTER, anchor, "batch", &served.signed));
         if let Err(fault) = verified {
-            self.history.violated("P4", format_args!("edge {edge} shows {} under a bad signature: {fault}", served.state.position()));
+            self.history.violated(
+                "P4",
+                format_args!("edge {edge} shows {} under a bad signature: {fault}", served.state.position()),
+            );
         }
     }
 
@@ -401,12 +447,16 @@ impl Oracle {
             let published = shown.published;
             self.history.violated(
                 "P3",
-                format_args!("edge {edge} shows {published:?} and takes a checkpoint of {seen:?}; the tick was at {ticked:?}"),
+                format_args!(
+                    "edge {edge} shows {published:?} and takes a checkpoint of {seen:?}; the tick was at {ticked:?}"
+                ),
             );
         }
         if shown.checkpoint >= Some(seen.time) {
-            self.history
-                .violated("P3", format_args!("edge {edge} takes a checkpoint of {:?} after one of {:?}", seen.time, shown.checkpoint));
+            self.history.violated(
+                "P3",
+                format_args!("edge {edge} takes a checkpoint of {:?} after one of {:?}", seen.time, shown.checkpoint),
+            );
         }
         shown.checkpoint = Some(seen.time);
     }
@@ -422,28 +472,35 @@ impl Oracle {
     pub(super) fn ended(&self, state: &State) {
         let books = lock(&self.books);
         let acknowledged = books.by_position.len() as u64;
-        let open = books.writes.iter().filter(|write| write.fate == Fate::Open && write.wish != Wish::Control).count() as u64;
+        let open =
+            books.writes.iter().filter(|write| write.fate == Fate::Open && write.wish != Wish::Control).count() as u64;
         let revisions = state.position().revision.get();
         self.history.event(format_args!("the end at {}: {acknowledged} acknowledged, {open} open", state.position()));
         if Some(state.position()) < books.acknowledged {
-            self.history
-                .violated("P1", format_args!("the newest state is {}, {:?} was acknowledged", state.position(), books.acknowledged));
+            self.history.violated(
+                "P1",
+                format_args!("the newest state is {}, {:?} was acknowledged", state.position(), books.acknowledged),
+            );
         }
         // Each write makes one change set, and nothing else makes any.
         if revisions < acknowledged || revisions > acknowledged + open {
             self.history.violated(
                 "P1",
-                format_args!("{revisions} change sets for {acknowledged} acknowledged writes and {open} of unknown outcome"),
+                format_args!(
+                    "{revisions} change sets for {acknowledged} acknowledged writes and {open} of unknown outcome"
+                ),
             );
         }
         self.is_known(&books, "P1", "the newest state", state.propagated());
-        // Voters and edges have shown only these states. Check them now, because the outcomes of the writes are known only at the end.
+        // Voters and edges have shown only these states. Check them now, because the outcomes of the writes are known
+        // only at the end.
         for known in &books.chain {
             self.shows_writes(&books, known);
         }
         let again = Propagated::from_records(state.head(), state.records().filter(|(key, _)| key.is_propagated()));
         if again.state_root() != state.state_root() {
-            self.history.violated("P3", format_args!("the state root at {} is not the root of its records", state.position()));
+            self.history
+                .violated("P3", format_args!("the state root at {} is not the root of its records", state.position()));
         }
     }
 
@@ -500,11 +557,13 @@ impl Expected {
                 }
                 Wish::Set { value, .. } => expected.values.push((*value, done, version)),
                 Wish::Edit { comment, .. } => match done {
-                    // A secret has one comment at a time. An edit that is surely done replaces the comments that were sure before it.
+                    // A secret has one comment at a time. An edit that is surely done replaces the comments that were
+                    // sure before it.
                     Sure::Yes => {
                         let open = writes.iter().filter(|other| other.done_at(at) == Sure::Unknown);
-                        let open = open
-                            .filter_map(|other| if let Wish::Edit { comment, .. } = &other.wish { Some(comment.clone()) } else { None });
+                        let open = open.filter_map(|other| {
+                            if let Wish::Edit { comment, .. } = &other.wish { Some(comment.clone()) } else { None }
+                        });
                         expected.comments = open.chain([comment.clone()]).collect();
                     }
                     Sure::Unknown => expected.comments.push(comment.clone()),
@@ -533,15 +592,24 @@ impl Expected {
         }
     }
 
-    fn check_record(&self, books: &Books, secret: SecretId, record: &SecretRecord, state: &Propagated) -> Result<(), String> {
+    fn check_record(
+        &self,
+        books: &Books,
+        secret: SecretId,
+        record: &SecretRecord,
+        state: &Propagated,
+    ) -> Result<(), String> {
         let mut may_be_current = Vec::new();
         let mut last_sure = None;
         for (value, sure, version) in &self.values {
-            let found: Vec<Version> = record.versions.iter().filter(|entry| entry.value_id == *value).map(|entry| entry.version).collect();
+            let found: Vec<Version> =
+                record.versions.iter().filter(|entry| entry.value_id == *value).map(|entry| entry.version).collect();
             match (sure, found.as_slice()) {
                 (_, [_, _, ..]) => return Err(format!("has the value {value} twice")),
                 (Sure::Yes, [there]) if Some(*there) == *version => last_sure = Some(*there),
-                (Sure::Yes, there) => return Err(format!("has {there:?} for the value {value}, acknowledged as {version:?}")),
+                (Sure::Yes, there) => {
+                    return Err(format!("has {there:?} for the value {value}, acknowledged as {version:?}"));
+                }
                 (Sure::No, [_]) => return Err(format!("has the value {value}, which was not set by then")),
                 (Sure::Unknown, [there]) => may_be_current.push(*there),
                 (_, []) => {}
@@ -551,7 +619,9 @@ impl Expected {
         if !may_be_current.contains(&record.current) {
             return Err(format!("has version {} as current, not one of {may_be_current:?}", record.current));
         }
-        if let Some(stranger) = record.versions.iter().find(|entry| self.values.iter().all(|(value, ..)| *value != entry.value_id)) {
+        if let Some(stranger) =
+            record.versions.iter().find(|entry| self.values.iter().all(|(value, ..)| *value != entry.value_id))
+        {
             return Err(format!("has the value {}, which nobody sent", stranger.value_id));
         }
         if !self.comments.iter().any(|comment| comment == record.comment.as_str()) {

@@ -1,8 +1,9 @@
-//! Carries calls between voters. Each call takes its own time, so calls overtake each other. Some get lost, and some come late.
+//! Carries calls between voters. Each call takes its own time, so calls overtake each other. Some get lost, and some
+//! come late.
 //!
-//! The task that carries a call belongs to no process, as packets belong to nobody. So a call arrives even if its caller has given up or
-//! died, and the peer works on it even if nobody waits for the response. Across a cut, a call fails at once or hangs, because some routers
-//! answer for the dead and others do not.
+//! The task that carries a call belongs to no process, as packets belong to nobody. So a call arrives even if its
+//! caller has given up or died, and the peer works on it even if nobody waits for the response. Across a cut, a call
+//! fails at once or hangs, because some routers answer for the dead and others do not.
 
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ use super::net::Network;
 const HANG_MAX: Duration = Duration::from_secs(3);
 /// The number of appends that may be under way in one stream.
 const UNDER_WAY: usize = 16;
-/// The percentage of chunks of snapshot files that get lost, and the percentage of lost answers. A transfer continues where it was cut.
+/// The percentage of chunks of snapshot files that get lost, and the percentage of lost answers. A transfer continues
+/// where it was cut.
 const CHUNKS_LOST: u64 = 12;
 
 /// The size of a chunk. It is so small that a snapshot file takes several, and a transfer can be cut in the middle.
@@ -86,8 +88,9 @@ impl PeerTransport for Port {
     }
 }
 
-/// A stream of appends as its caller sees it. It behaves like one over a real transport: requests go out without waiting, answers come in
-/// order, a response that takes too long ends the stream, and a stream with nothing under way ends without an error.
+/// A stream of appends as its caller sees it. It behaves like one over a real transport: requests go out without
+/// waiting, answers come in order, a response that takes too long ends the stream, and a stream with nothing under way
+/// ends without an error.
 struct Appends {
     to: NodeId,
     requests: BoxStream<'static, Bytes>,
@@ -107,8 +110,14 @@ enum Event {
 }
 
 impl Appends {
-    /// Opens a stream to a peer that is up. The tasks that carry its messages belong to no process, and end with the first lost one.
-    fn new(network: &Network, (from, to): (NodeId, NodeId), requests: BoxStream<'static, Bytes>, deadline: Duration) -> Option<Self> {
+    /// Opens a stream to a peer that is up. The tasks that carry its messages belong to no process, and end with the
+    /// first lost one.
+    fn new(
+        network: &Network,
+        (from, to): (NodeId, NodeId),
+        requests: BoxStream<'static, Bytes>,
+        deadline: Duration,
+    ) -> Option<Self> {
         let peer = network.endpoint(to)?;
         let (send, mut sent) = mpsc::channel::<Bytes>(UNDER_WAY);
         let (arrive, arrived) = mpsc::channel::<Bytes>(UNDER_WAY);
@@ -117,7 +126,9 @@ impl Appends {
         let there = network.clone();
         drop(SimRuntime::spawn(async move {
             while let Some(request) = sent.recv().await {
-                if travel(&there, from, to, request.len(), deadline).await.is_err() || arrive.send(request).await.is_err() {
+                if travel(&there, from, to, request.len(), deadline).await.is_err()
+                    || arrive.send(request).await.is_err()
+                {
                     return;
                 }
             }
@@ -134,7 +145,8 @@ impl Appends {
         let network = network.clone();
         drop(SimRuntime::spawn(async move {
             while let Some(one) = answered.recv().await {
-                if travel(&network, to, from, one.as_ref().map_or(0, Bytes::len), deadline).await.is_err() || back.send(one).await.is_err()
+                if travel(&network, to, from, one.as_ref().map_or(0, Bytes::len), deadline).await.is_err()
+                    || back.send(one).await.is_err()
                 {
                     return;
                 }
@@ -205,7 +217,13 @@ async fn carry(
     Ok(response)
 }
 
-async fn travel(network: &Network, from: NodeId, to: NodeId, bytes: usize, deadline: Duration) -> Result<(), &'static str> {
+async fn travel(
+    network: &Network,
+    from: NodeId,
+    to: NodeId,
+    bytes: usize,
+    deadline: Duration,
+) -> Result<(), &'static str> {
     let Some(transfer) = network.reserve_link(from, to, bytes) else {
         SimRuntime::sleep(deadline.min(HANG_MAX)).await;
         return Err("too large for the link");

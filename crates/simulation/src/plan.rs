@@ -1,7 +1,8 @@
 //! Describes what a run is made of, apart from its seed.
 //!
-//! A mixed run draws its faults from all kinds. It finds bugs that nobody has thought of, but each of them only under some seeds. A focused
-//! run repeats a few faults, with less load and the smallest windows. It finds one known bug within seconds, under nearly every seed.
+//! A mixed run draws its faults from all kinds. It finds bugs that nobody has thought of, but each of them only under
+//! some seeds. A focused run repeats a few faults, with less load and the smallest windows. It finds one known bug
+//! within seconds, under nearly every seed.
 
 use super::{Lie, Trick, faults::Fault};
 
@@ -12,11 +13,14 @@ pub(super) const BYTES_PER_SECOND_MIN: u64 = 125_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Broken {
     Nothing,
-    /// The voters' disks do not sync their logs, so voters acknowledge before anything is durable. The run must find this.
+    /// The voters' disks do not sync their logs, so voters acknowledge before anything is durable. The run must find
+    /// this.
     VoterLogsNotSynced,
-    /// The edges' disks do not sync their logs, so edges show and acknowledge before anything is durable. The run must find this.
+    /// The edges' disks do not sync their logs, so edges show and acknowledge before anything is durable. The run must
+    /// find this.
     EdgeLogsNotSynced,
-    /// Somebody tampers with the messages to each edge all the time, with one trick for each edge. The edges must reject the result.
+    /// Somebody tampers with the messages to each edge all the time, with one trick for each edge. The edges must
+    /// reject the result.
     InTheMiddle([Trick; 3]),
     /// All relays tell this lie all the time. Nobody may believe it.
     Liars(Lie),

@@ -52,7 +52,8 @@ impl Client {
         }
     }
 
-    /// Looks up everything that is known at an edge, and demands a position. Returns false if a lookup was rejected because the copy is old.
+    /// Looks up everything that is known at an edge, and demands a position. Returns false if a lookup was rejected
+    /// because the copy is old.
     pub(super) fn look_up_all(&self, edge: &Edge, least: Position) -> bool {
         let Some(lookup) = edge.lookup() else { return false };
         let mut answered = true;
@@ -67,7 +68,10 @@ impl Client {
                 for (binding, secret) in of_store.chain(single) {
                     let ask = Ask { token, consumer: consumer.clone(), binding, secret, freshness };
                     let told = tell(edge, &lookup, &ask, caller);
-                    answered &= !matches!(&told.outcome, Err(error) if matches!(error.kind(), wire::ErrorKind::NotSynced | wire::ErrorKind::TooStale));
+                    answered &= !matches!(
+                        &told.outcome,
+                        Err(error) if matches!(error.kind(), wire::ErrorKind::NotSynced | wire::ErrorKind::TooStale)
+                    );
                     self.shared.oracle.looked_up(edge.node, &ask, &told);
                 }
             }
@@ -90,7 +94,9 @@ impl Client {
         let acknowledged = self.shared.oracle.acknowledged();
         let min_position = match self.draw(10) {
             0 | 1 => acknowledged,
-            2 => acknowledged.map(|at| Position { revision: Revision::new(at.revision.get() + 1 + self.draw(3)), ..at }),
+            2 => {
+                acknowledged.map(|at| Position { revision: Revision::new(at.revision.get() + 1 + self.draw(3)), ..at })
+            }
             _ => None,
         };
         let max_age = (self.draw(5) == 0).then(|| Duration::from_millis(self.draw(3_000)));
@@ -100,7 +106,8 @@ impl Client {
 }
 
 fn tell(edge: &Edge, lookup: &Lookup, ask: &Ask, caller: &lookup::Caller) -> Told {
-    let wanted = LookupTarget { binding: ask.binding.clone(), secret: ask.secret.clone(), which: VersionChoice::Current };
+    let wanted =
+        LookupTarget { binding: ask.binding.clone(), secret: ask.secret.clone(), which: VersionChoice::Current };
     let found = lookup.get(caller, &wanted, ask.freshness);
     let serving = lookup.serving();
     Told {

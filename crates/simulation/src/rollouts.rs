@@ -1,8 +1,9 @@
-//! Rolls two secrets out together, again and again, while the faults go on. Each secret has a service on a random subset of the edges.
-//! Some values are bad, labels change, and other changes overtake the rollouts.
+//! Rolls two secrets out together, again and again, while the faults go on. Each secret has a service on a random
+//! subset of the edges. Some values are bad, labels change, and other changes overtake the rollouts.
 //!
-//! The edges and the leader judge with the product's code. This client carries the reports, and checks each decision against what the
-//! services have really done. The oracle judges every lookup, so an edge that serves a candidate outside the stages ends the run (P9).
+//! The edges and the leader judge with the product's code. This client carries the reports, and checks each decision
+//! against what the services have really done. The oracle judges every lookup, so an edge that serves a candidate
+//! outside the stages ends the run (P9).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -63,7 +64,10 @@ impl Stager {
         let store = self.store;
         let first = self.secrets[0].0;
         // The voter may be behind, as a control node may be that plans a command.
-        let Some(state) = client.shared.fleet.somebody(client.draw(u64::MAX)).and_then(|voter| voter.local_state()) else { return };
+        let Some(state) = client.shared.fleet.somebody(client.draw(u64::MAX)).and_then(|voter| voter.local_state())
+        else {
+            return;
+        };
         let exists = state.secret(store, first).expect("a secret").is_some();
         let running = state.staged(first).expect("a rollout").map(|staged| staged.rollout);
         drop(state);
@@ -72,9 +76,13 @@ impl Stager {
             (_, 0..3) => self.plan_label(),
             (_, 3) => self.plan_write(Vec::new()),
             (None, _) | (_, 4) => self.plan_write(self.draw_stages()),
-            (Some(rollout), 5) => {
-                CommandBody::SteerRollout { account: ACCOUNT, store, rollout, action: RolloutAction::Abort, note: String::new() }
-            }
+            (Some(rollout), 5) => CommandBody::SteerRollout {
+                account: ACCOUNT,
+                store,
+                rollout,
+                action: RolloutAction::Abort,
+                note: String::new(),
+            },
 
             (Some(rollout), _) => return self.report_and_step(rollout).await,
         };
@@ -84,16 +92,29 @@ impl Stager {
     fn plan_creation(&self) -> CommandBody {
         let create = |(id, name): &(SecretId, SecretName)| {
             let value = self.client.sealed(self.store, *id, name, ValueId::from_bytes(self.client.entropy.id()));
-            NewSecret { id: *id, name: name.clone(), scopes: ScopeSet::WORKERS.into(), comment: Comment::default(), value }
+            NewSecret {
+                id: *id,
+                name: name.clone(),
+                scopes: ScopeSet::WORKERS.into(),
+                comment: Comment::default(),
+                value,
+            }
         };
-        CommandBody::CreateSecrets { account: ACCOUNT, store: self.store, items: self.secrets.iter().map(create).collect(), new_dek: None }
+        CommandBody::CreateSecrets {
+            account: ACCOUNT,
+            store: self.store,
+            items: self.secrets.iter().map(create).collect(),
+            new_dek: None,
+        }
     }
 
     /// The label `mark` is new each time, because the oracle expects a change set of each write.
     fn plan_label(&self) -> CommandBody {
         let node = EDGES[self.client.draw(EDGES.len() as u64) as usize];
         let is_canary = self.client.draw(2) == 0;
-        let set = [("canary".to_owned(), is_canary.to_string()), ("mark".to_owned(), self.client.draw(u64::MAX).to_string())].into();
+        let set =
+            [("canary".to_owned(), is_canary.to_string()), ("mark".to_owned(), self.client.draw(u64::MAX).to_string())]
+                .into();
         CommandBody::LabelNode { node, set, remove: Vec::new() }
     }
 
@@ -110,26 +131,41 @@ impl Stager {
         };
         let values = self.secrets.iter().map(seal).collect();
         let plan = RolloutPlan { stages, soak_ms: SOAK_MS, failures: 1, silent_edges: 0 };
-        CommandBody::SetValuesByPlan { account: ACCOUNT, store: self.store, values, create: Vec::new(), new_dek: None, plan }
+        CommandBody::SetValuesByPlan {
+            account: ACCOUNT,
+            store: self.store,
+            values,
+            create: Vec::new(),
+            new_dek: None,
+            plan,
+        }
     }
 
     /// Lets each service read its secret, and returns the secrets that were read.
     fn run_services(&mut self) -> BTreeSet<SecretId> {
         let all = lock(&self.client.shared.known);
         let mut read = BTreeSet::new();
-        let Some((known, token)) = all.iter().find(|known| known.consumer == self.consumer).and_then(|it| Some((it, it.tokens.last()?)))
+        let Some((known, token)) =
+            all.iter().find(|known| known.consumer == self.consumer).and_then(|it| Some((it, it.tokens.last()?)))
         else {
             return read;
         };
         let caller = token.caller.clone().with_mark(wire::ReaderKind::Unmarked, Some("service".into()));
         for ((secret, name), nodes) in self.secrets.iter().zip(&self.services) {
-            let wanted = LookupTarget { binding: known.store.clone(), secret: Some(name.clone()), which: VersionChoice::Current };
+            let wanted = LookupTarget {
+                binding: known.store.clone(),
+                secret: Some(name.clone()),
+                which: VersionChoice::Current,
+            };
             for lookup in self.edges.iter().filter(|edge| nodes.contains(&edge.node)).filter_map(|edge| edge.lookup()) {
                 let Ok(found) = lookup.get(&caller, &wanted, FreshnessTarget::default()) else { continue };
                 read.insert(*secret);
-                if found.fallback.is_some() && self.tried.entry((*secret, found.version)).or_insert((elapsed(), self.client.draw(5) == 0)).1
+                if found.fallback.is_some()
+                    && self.tried.entry((*secret, found.version)).or_insert((elapsed(), self.client.draw(5) == 0)).1
                 {
-                    lookup.report_result(&caller, &wanted, CandidateResult::Failure("on purpose")).expect("a served candidate");
+                    lookup
+                        .report_result(&caller, &wanted, CandidateResult::Failure("on purpose"))
+                        .expect("a served candidate");
                 }
             }
         }
@@ -139,15 +175,21 @@ impl Stager {
     async fn report_and_step(&mut self, rollout: Position) {
         let in_use = self.run_services();
         let leader = self.client.as_node();
-        let judge = |edge: &Arc<Edge>| Some((edge.node, edge.lookup()?.serving().judge_rollouts().expect("a sound copy")));
+        let judge =
+            |edge: &Arc<Edge>| Some((edge.node, edge.lookup()?.serving().judge_rollouts().expect("a sound copy")));
         let reports: Vec<_> = self.edges.iter().filter_map(judge).collect();
         for (node, report) in reports.iter().filter(|(_, report)| !report.health.is_empty()) {
             leader.report(CommandBody::RecordRolloutHealth { node: *node, trials: report.health.clone() }).await;
         }
-        let Some(state) = leader.shared.fleet.somebody(self.client.draw(u64::MAX)).and_then(|voter| voter.local_state()) else { return };
+        let Some(state) =
+            leader.shared.fleet.somebody(self.client.draw(u64::MAX)).and_then(|voter| voter.local_state())
+        else {
+            return;
+        };
         let Some(record) = state.rollout(ACCOUNT, rollout).expect("a rollout") else { return };
         let edges = reports.iter().filter_map(|(node, report)| Some((*node, report.evidence.get(&rollout)?))).collect();
-        let judgement = state.judge_rollout(rollout, &record, &Evidence { edges, is_recovering: false }, state.last_time());
+        let judgement =
+            state.judge_rollout(rollout, &record, &Evidence { edges, is_recovering: false }, state.last_time());
         let Some(judgement) = judgement.expect("a sound state") else { return };
         // A revoked edge may still serve its services, but takes no part.
         let is_fleet_whole = judgement.edges as usize == EDGES.len();
@@ -161,19 +203,25 @@ impl Stager {
     }
 
     fn check_decision(&self, decision: &RolloutDecision, record: &RolloutRecord, in_use: &BTreeSet<SecretId>) {
-        let has_soaked =
-            |candidate| self.tried.get(candidate).is_some_and(|(at, is_bad)| !is_bad && (elapsed() - *at).as_millis() >= SOAK_MS.into());
+        let has_soaked = |candidate| {
+            self.tried
+                .get(candidate)
+                .is_some_and(|(at, is_bad)| !is_bad && (elapsed() - *at).as_millis() >= SOAK_MS.into())
+        };
         let (what, is_right) = match decision {
-            RolloutDecision::Select(edges) => {
-                ("rollout edges selected", edges.iter().all(|edge| self.services.iter().any(|nodes| nodes.contains(edge))))
-            }
-            RolloutDecision::RollBack => {
-                ("rollouts rolled back", record.secrets.iter().any(|it| self.tried.get(it).is_some_and(|(_, is_bad)| *is_bad)))
-            }
+            RolloutDecision::Select(edges) => (
+                "rollout edges selected",
+                edges.iter().all(|edge| self.services.iter().any(|nodes| nodes.contains(edge))),
+            ),
+            RolloutDecision::RollBack => (
+                "rollouts rolled back",
+                record.secrets.iter().any(|it| self.tried.get(it).is_some_and(|(_, is_bad)| *is_bad)),
+            ),
             RolloutDecision::Advance if record.reach.stages.len() < record.plan.stages.len() => return,
             RolloutDecision::Advance => (
                 "rollouts promoted",
-                record.secrets.iter().any(has_soaked) && record.secrets.iter().all(|it| has_soaked(it) || !in_use.contains(&it.0)),
+                record.secrets.iter().any(has_soaked)
+                    && record.secrets.iter().all(|it| has_soaked(it) || !in_use.contains(&it.0)),
             ),
         };
         self.client.shared.history.count(what);

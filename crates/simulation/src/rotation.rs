@@ -1,11 +1,15 @@
-//! Rotates keys while the faults go on: replaces data keys and the KEK, and seals all values again, by the commands that a leader proposes.
+//! Rotates keys while the faults go on: replaces data keys and the KEK, and seals all values again, by the commands
+//! that a leader proposes.
 //!
-//! The oracle judges every lookup meanwhile. So a value that an edge cannot open, or a data key that is deleted too early, ends the run.
+//! The oracle judges every lookup meanwhile. So a value that an edge cannot open, or a data key that is deleted too
+//! early, ends the run.
 
 use std::time::Duration;
 
 use seams::Entropy;
-use state::{CommandBody, KekStep, NewSecret, RejectionKind, ResealCursor, ResealStep, ResealedValue, State, limits::PAGE_MAX};
+use state::{
+    CommandBody, KekStep, NewSecret, RejectionKind, ResealCursor, ResealStep, ResealedValue, State, limits::PAGE_MAX,
+};
 use types::{Comment, SecretId, SecretName, ValueId};
 
 use super::{
@@ -27,7 +31,9 @@ pub(super) async fn replace_data_key(client: &Client, grace: bool) {
     let secret = SecretId::from_bytes(client.entropy.id());
     let value = ValueId::from_bytes(client.entropy.id());
     let name: SecretName = "LATE".parse().expect("a name");
-    let Some(sealed) = client.shared.keys.seal_under_the_last(value, client.value(STORE, secret, &name)) else { return };
+    let Some(sealed) = client.shared.keys.seal_under_the_last(value, client.value(STORE, secret, &name)) else {
+        return;
+    };
     let scopes = std::iter::once("workers".parse().expect("a scope")).collect();
     let item = NewSecret { id: secret, name, scopes, comment: Comment::new("").expect("a comment"), value: sealed };
     let body = CommandBody::CreateSecrets { account: ACCOUNT, store: STORE, items: vec![item], new_dek: None };
@@ -66,7 +72,9 @@ pub(super) async fn rotate_and_reseal(sim: &Simulation, operator: &Client) {
 fn plan_step(client: &Client, state: &State) -> Option<CommandBody> {
     let (_, job) = state.reseals().expect("jobs").pop().filter(|(_, job)| job.ended.is_none())?;
     let from = ResealCursor { job: None, id: job.id, cursor: job.cursor };
-    let Some(first) = state.next_kept_secret(None, job.cursor).expect("secrets") else { return Some(CommandBody::FinishReseal(from)) };
+    let Some(first) = state.next_kept_secret(None, job.cursor).expect("secrets") else {
+        return Some(CommandBody::FinishReseal(from));
+    };
     let store = first.record.store;
     let next = |last: &state::KeptSecret| state.next_kept_secret(Some(store), Some((store, last.id))).expect("secrets");
     let mut step = ResealStep {

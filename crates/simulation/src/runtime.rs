@@ -1,8 +1,10 @@
-//! Simulates processes in one thread. Each task belongs to a process, so that a crash ends all tasks of this process and no others.
+//! Simulates processes in one thread. Each task belongs to a process, so that a crash ends all tasks of this process
+//! and no others.
 //!
 //! [`NodeRuntime`] is [`SimRuntime`] with one addition: a task that is spawned while a task of a [`Process`] is polled
-//! belongs to that process too. Killing the process drops the futures of all its tasks at once, with everything that they own, such as
-//! links, files and timers. `sim_runtime` provides everything else: virtual time, the order of polls, and randomness.
+//! belongs to that process too. Killing the process drops the futures of all its tasks at once, with everything that
+//! they own, such as links, files and timers. `sim_runtime` provides everything else: virtual time, the order of polls,
+//! and randomness.
 
 use std::{
     cell::RefCell,
@@ -17,7 +19,8 @@ use openraft::{AsyncRuntime, OptionalSend};
 use seams::{BoxFuture, Spawn};
 use sim_runtime::SimRuntime;
 
-/// The longest time that a voter's log waits for its disk between two groups. Apart from retries, nothing else sleeps so briefly.
+/// The longest time that a voter's log waits for its disk between two groups. Apart from retries, nothing else sleeps
+/// so briefly.
 pub(super) const DISK_WORK_MAX: Duration = Duration::from_millis(3);
 
 thread_local! {
@@ -86,7 +89,8 @@ impl Process {
         result.await.ok()
     }
 
-    /// Runs a future in the caller's own task, but on behalf of this process. Tasks that the future spawns belong to the process.
+    /// Runs a future in the caller's own task, but on behalf of this process. Tasks that the future spawns belong to
+    /// the process.
     pub(super) async fn inside<F: Future>(&self, future: F) -> F::Output {
         let mut future = std::pin::pin!(future);
         std::future::poll_fn(|context| {
@@ -96,7 +100,8 @@ impl Process {
         .await
     }
 
-    /// Kills the process between two polls. All its futures are dropped, the oldest first, and it cannot start new tasks.
+    /// Kills the process between two polls. All its futures are dropped, the oldest first, and it cannot start new
+    /// tasks.
     pub(super) fn kill(&self) {
         let alive = {
             let mut tasks = lock(&self.0);
@@ -155,8 +160,8 @@ impl Drop for Inside {
     }
 }
 
-/// A task of a process. It polls the future for as long as there is one. After the process was killed the task never ends, and nobody is
-/// left to wait for it.
+/// A task of a process. It polls the future for as long as there is one. After the process was killed the task never
+/// ends, and nobody is left to wait for it.
 struct Member<F: Future> {
     process: Process,
     id: Option<u64>,

@@ -1,4 +1,5 @@
-//! Tampers with messages between the voters and an edge: withholds, repeats and changes them. The edge must not believe the result.
+//! Tampers with messages between the voters and an edge: withholds, repeats and changes them. The edge must not believe
+//! the result.
 
 use bytes::Bytes;
 use seams::{Entropy, sim::SimEntropy};
@@ -88,7 +89,9 @@ pub(super) fn changed(trick: Trick, message: &Message, entropy: &SimEntropy) -> 
                 batch.change_sets_encoded.remove(index);
             }
         }
-        (Trick::TurnsSignatures, Message::Batch(batch)) => batch.seal_encoded = turned(&batch.seal_encoded, SIGNATURE, entropy)?,
+        (Trick::TurnsSignatures, Message::Batch(batch)) => {
+            batch.seal_encoded = turned(&batch.seal_encoded, SIGNATURE, entropy)?
+        }
         // A chunk ends with the content of a record.
         (Trick::ChangesSnapshots, Message::SnapshotChunk(chunk)) => chunk.records = turned(&chunk.records, 8, entropy)?,
         _ => return None,

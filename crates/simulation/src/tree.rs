@@ -1,7 +1,7 @@
 //! The tree of a run: which nodes relay, and whom each node prefers.
 //!
-//! Mixed runs with an odd seed have a tree. Its relays prefer each other in a circle, so only the rules against loops keep one of them at a
-//! voter. Edge 52 can reach only relays.
+//! Mixed runs with an odd seed have a tree. Its relays prefer each other in a circle, so only the rules against loops
+//! keep one of them at a voter. Edge 52 can reach only relays.
 //!
 //! ```text
 //! voters ── 61 ── 62 ── 51 ── 52      61 and 62 have the role `relay`, and 51 is an edge that relays
@@ -42,14 +42,22 @@ pub(super) struct Place {
 
 /// Returns the places of a run without relays.
 pub(super) fn lay_out_flat() -> Vec<Place> {
-    EDGES.map(|node| Place { node, role: NodeRole::Edge, relays: false, prefers: Vec::new(), reaches_voters: true }).into()
+    EDGES
+        .map(|node| Place { node, role: NodeRole::Edge, relays: false, prefers: Vec::new(), reaches_voters: true })
+        .into()
 }
 
 /// Returns the places of a tree. Its circle has two relays, or all three.
 pub(super) fn lay_out_tree(has_long_circle: bool) -> Vec<Place> {
     let [inner, leaf, other] = EDGES;
     let [top, second] = RELAYS;
-    let place = |node, role, relays, prefers: &[NodeId]| Place { node, role, relays, prefers: prefers.to_vec(), reaches_voters: true };
+    let place = |node, role, relays, prefers: &[NodeId]| Place {
+        node,
+        role,
+        relays,
+        prefers: prefers.to_vec(),
+        reaches_voters: true,
+    };
     vec![
         place(inner, NodeRole::Edge, true, &[second, top]),
         Place { reaches_voters: false, ..place(leaf, NodeRole::Edge, false, &[inner, second]) },
@@ -64,15 +72,23 @@ pub(super) fn node_key(node: NodeId) -> SigningKey {
     SigningKey::generate(&SimEntropy::new(node.get()))
 }
 
-/// Hands each edge an envelope for each open epoch. It holds only the edge's id, because all nodes of a run share one key ring.
+/// Hands each edge an envelope for each open epoch. It holds only the edge's id, because all nodes of a run share one
+/// key ring.
 pub(super) struct Envelopes;
 
 impl Handover for Envelopes {
     fn envelopes(&self, state: &State, node: NodeId) -> Result<Vec<Envelope>, RecordError> {
         let prefix = Prefix::keyspace(Keyspace::KekEpoch);
-        let epochs = state.propagated().scan(&prefix).filter_map(|(_, content)| KekEpochRecord::decode(content.inline()?).ok());
+        let epochs =
+            state.propagated().scan(&prefix).filter_map(|(_, content)| KekEpochRecord::decode(content.inline()?).ok());
         let open = epochs.filter(|epoch| epoch.state != KekState::Destroyed && !RELAYS.contains(&node));
-        Ok(open.map(|epoch| Envelope { domain: domain().to_string(), epoch: epoch.n.get(), envelope: node.to_string().into() }).collect())
+        Ok(open
+            .map(|epoch| Envelope {
+                domain: domain().to_string(),
+                epoch: epoch.n.get(),
+                envelope: node.to_string().into(),
+            })
+            .collect())
     }
 }
 
@@ -87,7 +103,8 @@ impl Epochs {
 
 impl KeyReceiver for Epochs {
     fn received(&self, envelopes: Vec<Envelope>) {
-        lock(&self.1).extend(envelopes.iter().filter(|sealed| sealed.envelope == self.0.to_string()).map(|sealed| sealed.epoch));
+        lock(&self.1)
+            .extend(envelopes.iter().filter(|sealed| sealed.envelope == self.0.to_string()).map(|sealed| sealed.epoch));
     }
 
     fn held_epochs(&self) -> Vec<KeyEpoch> {

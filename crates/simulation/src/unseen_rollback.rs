@@ -1,7 +1,7 @@
 //! The scenario that P1 excludes: a voter is rolled back while every node that knows better is down.
 //!
-//! Writes may be lost, so the oracle is ignored. But the voters must end up either with one state or with the alert, and never differ
-//! silently.
+//! Writes may be lost, so the oracle is ignored. But the voters must end up either with one state or with the alert,
+//! and never differ silently.
 
 use std::time::Duration;
 
@@ -52,7 +52,9 @@ impl Simulation {
     pub(super) async fn check_agreement_or_alert(&self) {
         if !until(|| self.has_alert() || self.has_agreement(), HEAL_MAX).await {
             let statuses: Vec<_> = self.fleet.alive().iter().map(|voter| (voter.status(), voter.stopped())).collect();
-            return self.history.violated(DIVERGENCE, format_args!("the voters differ, and none reports it: {statuses:?}"));
+            return self
+                .history
+                .violated(DIVERGENCE, format_args!("the voters differ, and none reports it: {statuses:?}"));
         }
         self.history.count(if self.has_alert() {
             "unseen rollbacks that end in the alert"
@@ -74,7 +76,9 @@ impl Simulation {
     fn has_agreement(&self) -> bool {
         let states: Option<Vec<_>> = self.fleet.alive().iter().map(|voter| voter.local_state()).collect();
         states.is_some_and(|states| {
-            states.windows(2).all(|pair| pair[0].applied_index() == pair[1].applied_index() && pair[0].records().eq(pair[1].records()))
+            states.windows(2).all(|pair| {
+                pair[0].applied_index() == pair[1].applied_index() && pair[0].records().eq(pair[1].records())
+            })
         })
     }
 }

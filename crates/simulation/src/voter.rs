@@ -1,4 +1,5 @@
-//! A voter of a run. It runs the real consensus, publisher and stream service on a simulated disk, in a process that can die.
+//! A voter of a run. It runs the real consensus, publisher and stream service on a simulated disk, in a process that
+//! can die.
 
 use std::{
     collections::BTreeMap,
@@ -10,10 +11,13 @@ use std::{
 };
 
 use consensus::{
-    Applied, AuditLog, AuditOptions, Bootstrap, ChangeError, Consensus, Drive, IntegrityOptions, Limits, Options, ProposeError, Status,
-    Timing,
+    Applied, AuditLog, AuditOptions, Bootstrap, ChangeError, Consensus, Drive, IntegrityOptions, Limits, Options,
+    ProposeError, Status, Timing,
 };
-use feed::{Acks, AcksOptions, Inline, Publisher, PublisherOptions, PublisherParts, Session, SigningKey, WindowLimits, serve_subscriber};
+use feed::{
+    Acks, AcksOptions, Inline, Publisher, PublisherOptions, PublisherParts, Session, SigningKey, WindowLimits,
+    serve_subscriber,
+};
 use futures::FutureExt;
 use openraft::AsyncRuntime;
 use seams::{Clock, Entropy, sim::SimEntropy};
@@ -62,7 +66,8 @@ pub(super) struct VoterSizes {
 }
 
 impl VoterSizes {
-    /// Returns the limits for the streams that a voter or a relay serves. One snapshot at a time makes others wait in the queue.
+    /// Returns the limits for the streams that a voter or a relay serves. One snapshot at a time makes others wait in
+    /// the queue.
     pub(super) fn stream_options(&self, node: NodeId) -> PublisherOptions {
         let window = WindowLimits {
             sets_max: self.window_sets,
@@ -159,8 +164,16 @@ impl Applied for Listener {
 }
 
 impl Voter {
-    /// Creates a voter that has never run. `first` are the voters that found the cluster. It is empty for a voter that is added later.
-    pub(super) fn new(node: NodeId, first: Vec<NodeId>, seed: u64, sizes: VoterSizes, skew: Skew, shared: Shared) -> Self {
+    /// Creates a voter that has never run. `first` are the voters that found the cluster. It is empty for a voter that
+    /// is added later.
+    pub(super) fn new(
+        node: NodeId,
+        first: Vec<NodeId>,
+        seed: u64,
+        sizes: VoterSizes,
+        skew: Skew,
+        shared: Shared,
+    ) -> Self {
         shared.oracle.skewed(skew.ms());
         Self {
             node,
@@ -207,9 +220,15 @@ impl Voter {
         let process = Process::new();
         let clock = Arc::new(SimClock::new(self.skew.clone()));
         let acks = Acks::new(AcksOptions::default(), clock.clone());
-        let parts = PublisherParts { clock: clock.clone(), offload: Arc::new(Inline), handover: Arc::new(Envelopes), acks: acks.clone() };
+        let parts = PublisherParts {
+            clock: clock.clone(),
+            offload: Arc::new(Inline),
+            handover: Arc::new(Envelopes),
+            acks: acks.clone(),
+        };
         acks.accept_reports(Arc::new(SimEntropy::new(self.shared.network.draw(u64::MAX))), feed::is_signed_by_ed25519);
-        let publisher = Publisher::new(self.sizes.stream_options(self.node), self.signing_key(), parts, &State::empty());
+        let publisher =
+            Publisher::new(self.sizes.stream_options(self.node), self.signing_key(), parts, &State::empty());
         let started = self.consensus(&process, publisher.clone(), clock.clone()).await;
         let consensus = match started {
             Ok(consensus) => consensus,
@@ -221,7 +240,9 @@ impl Voter {
         let term = consensus.status().term;
         let led = self.term_led.load(Ordering::Relaxed);
         if term < led {
-            self.shared.history.violated("P1", format_args!("voter {} has led in term {led}, and begins in term {term}", self.node));
+            self.shared
+                .history
+                .violated("P1", format_args!("voter {} has led in term {led}, and begins in term {term}", self.node));
         }
         let owner = process.clone();
         let clocked = publisher;
@@ -236,7 +257,12 @@ impl Voter {
         Ok(())
     }
 
-    async fn consensus(&self, process: &Process, publisher: Arc<Publisher>, clock: Arc<SimClock>) -> Result<Consensus, String> {
+    async fn consensus(
+        &self,
+        process: &Process,
+        publisher: Arc<Publisher>,
+        clock: Arc<SimClock>,
+    ) -> Result<Consensus, String> {
         let disk: Arc<dyn seams::Disk> = Arc::new(self.disk.clone());
         // Use small parts and small files, which a simulated disk copies quickly.
         let audited = AuditOptions { bytes_max: 128 * self.sizes.segment_bytes, ..AuditOptions::new("voter/audit") };
@@ -254,9 +280,19 @@ impl Voter {
             transport: Arc::new(port),
             applied: Arc::new(Listener { node: self.node, publisher, oracle: self.shared.oracle.clone() }),
             audit: Arc::new(audit),
-            integrity: IntegrityOptions { peers, scrub_interval: SCRUB_INTERVAL, ..IntegrityOptions::new("identity/voter") },
+            integrity: IntegrityOptions {
+                peers,
+                scrub_interval: SCRUB_INTERVAL,
+                ..IntegrityOptions::new("identity/voter")
+            },
             bootstrap: (!voters.is_empty()).then_some(Bootstrap { voters }),
-            timing: Timing { heartbeat: HEARTBEAT, deadline: DEADLINE, tick: self.sizes.tick, drain: DEADLINE, ..Timing::default() },
+            timing: Timing {
+                heartbeat: HEARTBEAT,
+                deadline: DEADLINE,
+                tick: self.sizes.tick,
+                drain: DEADLINE,
+                ..Timing::default()
+            },
             limits: Limits {
                 snapshot_entries: self.sizes.snapshot_entries,
                 keep_entries: self.sizes.keep_entries,
@@ -388,7 +424,8 @@ impl Voter {
         self.shared.history.event(format_args!("voter {} crashed", self.node));
     }
 
-    /// Kills the process where it is, while the system goes on. The next process finds everything that was written, synced or not.
+    /// Kills the process where it is, while the system goes on. The next process finds everything that was written,
+    /// synced or not.
     pub(super) fn kill(&self) {
         self.die();
         self.disk.outlive();
@@ -407,7 +444,9 @@ impl Voter {
     fn end(&self, process: &Process) {
         process.kill();
         if process.panics() > 0 {
-            self.shared.history.violated("no panic", format_args!("{} tasks of voter {} panicked", process.panics(), self.node));
+            self.shared
+                .history
+                .violated("no panic", format_args!("{} tasks of voter {} panicked", process.panics(), self.node));
         }
     }
 }

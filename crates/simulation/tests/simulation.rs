@@ -1,5 +1,5 @@
-//! Seeded runs of whole clusters. The promises hold through crashes, cuts in the network, lost disks and changes of members, and the same
-//! seed always gives the same history. `docs/internals/testing.md` explains the simulation.
+//! Seeded runs of whole clusters. The promises hold through crashes, cuts in the network, lost disks and changes of
+//! members, and the same seed always gives the same history. `docs/internals/testing.md` explains the simulation.
 //!
 //! The tests run fixed seeds. `scripts/simulate` runs any others on all cores, and replays one with its trace.
 #![allow(
@@ -50,8 +50,15 @@ fn heavy_simulation_keeps_its_promises_with_a_long_circle_of_relays() {
 fn heavy_simulation_of_the_same_seed_has_the_same_history() {
     let first = run_kept(1);
     let second = run_kept(1);
-    assert_eq!((&first.hash, first.events), (&second.hash, second.events), "a seed has two histories: something in it is not simulated");
-    assert!(first.count("faults of relays") > 0 && first.count("times of a relay that lies") > 0, "the seed has no tree");
+    assert_eq!(
+        (&first.hash, first.events),
+        (&second.hash, second.events),
+        "a seed has two histories: something in it is not simulated"
+    );
+    assert!(
+        first.count("faults of relays") > 0 && first.count("times of a relay that lies") > 0,
+        "the seed has no tree"
+    );
     assert!(first.count("KEKs rotated") > 0 && first.count("reseals") > 0, "no keys were rotated");
 }
 
@@ -100,23 +107,35 @@ fn keeps_promises_with_somebody_in_the_middle(seed: u64, tricks: [Trick; 3]) {
     let report = run(seed, Plan::MIXED.with(Broken::InTheMiddle(tricks)), false);
     println!("{}", report.json());
     assert_eq!(report.violation, None, "{tricks:?}");
-    assert!(report.count("messages tampered with") >= 2 && report.count("faults refused") >= 2, "{tricks:?} were not at work");
+    assert!(
+        report.count("messages tampered with") >= 2 && report.count("faults refused") >= 2,
+        "{tricks:?} were not at work"
+    );
 }
 
 #[test]
 fn heavy_simulation_keeps_its_promises_with_somebody_who_drops_turns_and_repeats() {
-    keeps_promises_with_somebody_in_the_middle(4, [Trick::DropsChangeSets, Trick::TurnsBits, Trick::RepeatsCheckpoints]);
+    keeps_promises_with_somebody_in_the_middle(
+        4,
+        [Trick::DropsChangeSets, Trick::TurnsBits, Trick::RepeatsCheckpoints],
+    );
 }
 
 #[test]
 fn simulation_keeps_its_promises_with_somebody_who_forges_signatures_and_snapshots() {
-    keeps_promises_with_somebody_in_the_middle(1, [Trick::TurnsSignatures, Trick::ChangesSnapshots, Trick::RepeatsBatches]);
+    keeps_promises_with_somebody_in_the_middle(
+        1,
+        [Trick::TurnsSignatures, Trick::ChangesSnapshots, Trick::RepeatsBatches],
+    );
 }
 
-/// Switches on every fourth deliberate bug, beginning with number `first`. Each must break a promise in the run that provokes it.
+/// Switches on every fourth deliberate bug, beginning with number `first`. Each must break a promise in the run that
+/// provokes it.
 fn mutations_are_caught(first: usize) {
-    let survives = |(mutation, plan): &&(Mutation, Plan)| !with(*mutation, || is_caught(&format!("{mutation:?}"), *plan));
-    let survivors: Vec<_> = mutants::SEEN.iter().skip(first).step_by(4).filter(survives).map(|(mutation, _)| mutation).collect();
+    let survives =
+        |(mutation, plan): &&(Mutation, Plan)| !with(*mutation, || is_caught(&format!("{mutation:?}"), *plan));
+    let survivors: Vec<_> =
+        mutants::SEEN.iter().skip(first).step_by(4).filter(survives).map(|(mutation, _)| mutation).collect();
     assert!(survivors.is_empty(), "the simulation is blind to {survivors:?}");
 }
 
@@ -160,7 +179,10 @@ fn deliberate_bugs_are_each_caught_by_a_run_or_a_test() {
                 text.contains(&format!("fn {test}("))
             });
             assert!(found, "crate {dir} has no test {test}, which is to catch {mutation:?}");
-            assert!(rows[0].contains(test), "docs/internals/testing.md names another test than {test} for {mutation:?}");
+            assert!(
+                rows[0].contains(test),
+                "docs/internals/testing.md names another test than {test} for {mutation:?}"
+            );
         }
     }
 }

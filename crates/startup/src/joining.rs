@@ -1,4 +1,5 @@
-//! Prepares a server's start: it opens its keys, and joins its cluster if it has no certificate yet. Only such a node gets new keys.
+//! Prepares a server's start: it opens its keys, and joins its cluster if it has no certificate yet. Only such a node
+//! gets new keys.
 
 use std::{
     path::{Path, PathBuf},
@@ -32,11 +33,12 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A token that is being written is whole after this time.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
-const JOIN_TOKEN_LEFT: &str = "its join token is still on disk: delete the file, because an attacker could use a token with remaining \
-    uses to join and obtain all keys";
+const JOIN_TOKEN_LEFT: &str = "its join token is still on disk: delete the file, because an attacker could use a token with remaining uses \
+     to join and obtain all keys";
 const ROOT_KEY_LEFT: &str = "the root key file can decrypt values without the keeper: move it off this machine, and destroy it once \
-    `cinnabar key status` shows that it is no longer used";
-const OPERATOR_TOKEN_LEFT: &str = "the operator token from the restore is still on disk: delete the file once you have logged in";
+     `cinnabar key status` shows that it is no longer used";
+const OPERATOR_TOKEN_LEFT: &str =
+    "the operator token from the restore is still on disk: delete the file once you have logged in";
 
 /// Opens a control node's keys, and joins it to its cluster unless it is a member already.
 pub async fn control(config: &ControlConfig, store: KeyStore, metrics: &Metrics) -> Result<NodeKeys, Failure> {
@@ -110,7 +112,12 @@ pub async fn edge(config: &EdgeConfig, store: KeyStore, metrics: &Metrics) -> Re
 }
 
 /// Makes the keys that an edge lacks, and joins it.
-pub async fn edge_with_proof(config: &EdgeConfig, store: KeyStore, metrics: &Metrics, proof: Proof<'_>) -> Result<NodeKeys, Failure> {
+pub async fn edge_with_proof(
+    config: &EdgeConfig,
+    store: KeyStore,
+    metrics: &Metrics,
+    proof: Proof<'_>,
+) -> Result<NodeKeys, Failure> {
     let _lock = lock(&config.node.data_dir)?;
     rejoining::record_proof(config, proof)?;
     let store = store.with_new_keys(OwnKeys::generate().map_err(failed)?.encode_for_edge());
@@ -135,7 +142,8 @@ pub async fn edge_with_proof(config: &EdgeConfig, store: KeyStore, metrics: &Met
     Ok(keys)
 }
 
-/// Fails if nobody can tell whether the certificate exists. The node may be a member that another user has set up. It must not join again.
+/// Fails if nobody can tell whether the certificate exists. The node may be a member that another user has set up. It
+/// must not join again.
 fn check_visible(certificate: &Path) -> Result<(), Failure> {
     certificate.try_exists().map(drop).map_err(|error| {
         Failure::failed(format!(
@@ -145,20 +153,23 @@ fn check_visible(certificate: &Path) -> Result<(), Failure> {
     })
 }
 
-/// Returns the files of the pod's token and of the pin, unless the edge must use a join token. So one manifest also serves a cluster that
-/// has no rule for edges yet.
+/// Returns the files of the pod's token and of the pin, unless the edge must use a join token. So one manifest also
+/// serves a cluster that has no rule for edges yet.
 fn choose_pod_files(config: &EdgeConfig) -> Option<(&Path, &Path)> {
     let join = &config.join;
     let (token_file, pin_file) = join.pod_token_file.as_deref().zip(join.pin_file.as_deref())?;
-    (pin_file.exists() || join.locate_token().is_none() || rejoining::is_possible(config)).then_some((token_file, pin_file))
+    (pin_file.exists() || join.locate_token().is_none() || rejoining::is_possible(config))
+        .then_some((token_file, pin_file))
 }
 
 async fn wait_for_pin(file: &Path) -> Result<JoinPin, Failure> {
     let clock = RealClock::new();
     let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
     while matches!(file.try_exists(), Ok(false)) {
-        tracing::warn!(file = %file.display(), "waiting for the cluster's pin: get it from `cinnabar issuer audiences` and write \
-            it to this file");
+        tracing::warn!(
+            file = %file.display(),
+            "waiting for the cluster's pin: get it from `cinnabar issuer audiences` and write it to this file"
+        );
         clock.sleep(backoff.next_pause()).await;
     }
     JoinPin::read(file).map_err(failed)
@@ -169,13 +180,14 @@ fn token_file(join: &Join, endpoints: &[HostPort], layout: &Layout, role: &str) 
     let no_certificate = format!("this node has no certificate yet ({} does not exist)", layout.tls.cert.display());
     let Some(file) = join.locate_token() else {
         let first = if role == "control" {
-            "run `cinnabar cluster init --config FILE` only if this is the first node of a new cluster. To join an existing cluster, even to replace a node that lost its disk, "
+            "run `cinnabar cluster init --config FILE` only if this is the first node of a new cluster. To join \
+             an existing cluster, even to replace a node that lost its disk, "
         } else {
             ""
         };
         return Err(Failure::failed(format!(
-            "{no_certificate}: {first}create a join token with `cinnabar node token create {role}`, save it in a file with mode 0600, and \
-             set its path in join.token_file or {}",
+            "{no_certificate}: {first}create a join token with `cinnabar node token create {role}`, save it in a \
+             file with mode 0600, and set its path in join.token_file or {}",
             Join::TOKEN_FILE_VARIABLE
         )));
     };
@@ -190,13 +202,16 @@ fn token_file(join: &Join, endpoints: &[HostPort], layout: &Layout, role: &str) 
 /// Waits until the file has a token, and reads it. The node may be started before somebody writes the token.
 async fn wait_for_token(file: &Path) -> Result<JoinToken, Failure> {
     if file.to_str().is_some_and(|text| text.starts_with(JoinToken::PREFIX)) {
-        let message = "join.token_file and CINNABAR_JOIN_TOKEN_FILE take the path of a file, not the token itself: save the token in a \
-            file with mode 0600";
+        let message = "join.token_file and CINNABAR_JOIN_TOKEN_FILE take the path of a file, not the token itself: save the \
+             token in a file with mode 0600";
         return Err(Failure::usage(message));
     }
     if file.is_dir() {
         // Docker makes a directory where the file to mount is missing.
-        return Err(Failure::usage(format!("{} is a directory, but must be a file containing a join token", file.display())));
+        return Err(Failure::usage(format!(
+            "{} is a directory, but must be a file containing a join token",
+            file.display()
+        )));
     }
     let clock = RealClock::new();
     let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
@@ -217,15 +232,19 @@ async fn wait_for_token(file: &Path) -> Result<JoinToken, Failure> {
                 read => return read.map_err(failed),
             }
         }
-        tracing::warn!(file = %file.display(), "waiting for the join token: create one with `cinnabar node token create` and write \
-            it to this file");
+        tracing::warn!(
+            file = %file.display(),
+            "waiting for the join token: create one with `cinnabar node token create` and write it to this file"
+        );
         clock.sleep(backoff.next_pause()).await;
     }
 }
 
 /// Locks the data directory. Otherwise two processes could lock its keys or join from it at the same time.
 fn lock(data: &Path) -> Result<DataLock, Failure> {
-    RealDisk.create_dir_all(data).map_err(|error| Failure::failed(format!("cannot create {}: {error}", data.display())))?;
+    RealDisk
+        .create_dir_all(data)
+        .map_err(|error| Failure::failed(format!("cannot create {}: {error}", data.display())))?;
     DataLock::acquire(data).map_err(failed)
 }
 
@@ -237,8 +256,13 @@ fn envelope_key(keys: &NodeKeys) -> Result<NodePublicKey, Failure> {
     Ok(parse_key(keys, KeyName::Envelope, NodeKeyPair::from_file_bytes)?.public().clone())
 }
 
-fn parse_key<T, E: std::fmt::Display>(keys: &NodeKeys, name: KeyName, parse: fn(&[u8]) -> Result<T, E>) -> Result<T, Failure> {
-    parse(keys.get(name).map_err(failed)?.expose()).map_err(|error| Failure::failed(format!("{}: {error}", keys.path(name).display())))
+fn parse_key<T, E: std::fmt::Display>(
+    keys: &NodeKeys,
+    name: KeyName,
+    parse: fn(&[u8]) -> Result<T, E>,
+) -> Result<T, Failure> {
+    parse(keys.get(name).map_err(failed)?.expose())
+        .map_err(|error| Failure::failed(format!("{}: {error}", keys.path(name).display())))
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Opens a server's private keys before it starts. While no keeper answers, only the health port is open, so the node cannot vote.
+//! Opens a server's private keys before it starts. While no keeper answers, only the health port is open, so the node
+//! cannot vote.
 
 use std::{net::SocketAddr, path::Path, time::Duration};
 
@@ -61,7 +62,8 @@ async fn try_until_open(store: &KeyStore, check: &Check) -> Result<NodeKeys, Fai
     }
 }
 
-/// Without this, systemd would restart the node after its start timeout, and each restart would try a rejected PIN again.
+/// Without this, systemd would restart the node after its start timeout, and each restart would try a rejected PIN
+/// again.
 async fn keep_systemd_waiting(readiness: &Readiness) -> std::convert::Infallible {
     loop {
         RealClock::new().sleep(NOTIFY_INTERVAL).await;

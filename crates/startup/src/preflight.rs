@@ -1,4 +1,5 @@
-//! Tries the files that a configuration names, for `config check`. It writes nothing, runs no program and calls no keeper.
+//! Tries the files that a configuration names, for `config check`. It writes nothing, runs no program and calls no
+//! keeper.
 
 use std::{
     error::Error,
@@ -36,7 +37,9 @@ impl Preflight {
     pub fn check_control(&mut self, config: &ControlConfig) {
         self.check_node(&config.node.data_dir, &config.keeper);
         self.check_identity(&Layout::control(config), KeyFiles::control(config).locked(), &config.join, &config.keeper);
-        self.check("keys.root", Some(&config.keys.root).filter(|path| path.exists()), |path| Ok(FileRoot::open(&RealDisk, path)?));
+        self.check("keys.root", Some(&config.keys.root).filter(|path| path.exists()), |path| {
+            Ok(FileRoot::open(&RealDisk, path)?)
+        });
         self.check_socket("lookups.unix.path", config.lookups.unix.as_ref().map(|unix| &*unix.path));
         let backups = config.snapshots.every.duration().map(|_| &config.snapshots.folder);
         self.check("snapshots.folder", backups, |path| Ok(check_writable(path)?));
@@ -44,7 +47,9 @@ impl Preflight {
             self.check("register.certificate", Some(&node.certificate), |path| Ok(PeerCertificate::read_pem(path)?));
             self.check("register.envelope_key", node.envelope_key.as_ref(), |path| Ok(fs::read(path)?));
         }
-        if let Some((cert, key)) = config.dashboard.as_ref().and_then(|dashboard| dashboard.cert.as_ref().zip(dashboard.key.as_ref())) {
+        if let Some((cert, key)) =
+            config.dashboard.as_ref().and_then(|dashboard| dashboard.cert.as_ref().zip(dashboard.key.as_ref()))
+        {
             self.check("dashboard.cert and dashboard.key", Some(key), |key| {
                 Ok(BrowserTls::check_files(cert, key, RealClock::new().wall())?)
             });
@@ -57,14 +62,18 @@ impl Preflight {
         self.check_node(&config.node.data_dir, &config.keeper);
         self.check_identity(&layout, KeyFiles::edge(config).locked(), &config.join, &config.keeper);
         if let Ok(own) = layout.certificate() {
-            self.check("keys.signers", Some(&layout.signers), |path| Ok(edge::load_anchor(path, own.identity.cluster())?));
+            self.check("keys.signers", Some(&layout.signers), |path| {
+                Ok(edge::load_anchor(path, own.identity.cluster())?)
+            });
         }
         self.check_socket("listen.unix.path", Some(&config.listen.unix.path));
     }
 
     fn check_node(&mut self, data: &Path, keepers: &[KeeperConfig]) {
         match become_owner(data) {
-            Ok(user) => self.notes.extend(user.map(|user| format!("files are checked as {user}, who owns node.data_dir"))),
+            Ok(user) => {
+                self.notes.extend(user.map(|user| format!("files are checked as {user}, who owns node.data_dir")))
+            }
             Err(error) => self.notes.push(format!("cannot check files as the owner of node.data_dir: {error}")),
         }
         self.check("node.data_dir", Some(data), |path| Ok(check_writable(path)?));
@@ -72,8 +81,12 @@ impl Preflight {
             self.check("keeper.path", keeper.path.as_ref(), |path| require_secret(path, KEY_BYTES));
             self.check("keeper.pin_file", keeper.pin_file.as_ref(), |path| require_secret(path, 1));
             // The dynamic linker searches for a bare name.
-            self.check("keeper.module", keeper.module.as_ref().filter(|path| path.components().count() > 1), |path| Ok(fs::read(path)?));
-            self.check("keeper.command", keeper.command.first(), |path| find_program(path, keeper.env.get("PATH").map(OsString::from)));
+            self.check("keeper.module", keeper.module.as_ref().filter(|path| path.components().count() > 1), |path| {
+                Ok(fs::read(path)?)
+            });
+            self.check("keeper.command", keeper.command.first(), |path| {
+                find_program(path, keeper.env.get("PATH").map(OsString::from))
+            });
         }
     }
 
@@ -84,7 +97,8 @@ impl Preflight {
         }
         if matches!(tls.cert.try_exists(), Ok(false)) {
             if layout.peers.exists() {
-                self.problems.push(format!("tls.cert: {} is missing, although this node has joined before", tls.cert.display()));
+                self.problems
+                    .push(format!("tls.cert: {} is missing, although this node has joined before", tls.cert.display()));
             }
             // Joining or `cluster init` writes these.
             for (key, file) in [("tls.cert", &tls.cert), ("tls.ca", &tls.ca)] {
@@ -93,13 +107,19 @@ impl Preflight {
             return self.check_join(join);
         }
         self.check("tls.cert", Some(&tls.cert), |_| Ok(layout.certificate()?));
-        self.check("tls.ca", Some(&tls.ca), |path| Ok(ClientTls::without_certificate(path, Expect::Host { cluster: None })?));
+        self.check("tls.ca", Some(&tls.ca), |path| {
+            Ok(ClientTls::without_certificate(path, Expect::Host { cluster: None })?)
+        });
         if locked.exists() {
             return self.check("keeper", Some(locked), |path| Ok(LockedFile::decode(path, &fs::read(path)?)?));
         }
         self.check("tls", Some(&tls.key), |_| Ok(ServerTls::load(tls, ClientCertificates::Optional)?));
-        self.check("keys.node", Some(&layout.envelope_key), |path| Ok(NodeKeyPair::from_file_bytes(&read_secret_file(path)?)?));
-        self.check("keys.signing", layout.signing_key.as_ref(), |path| Ok(SigningKey::read_with_previous(&read_secret_file(path)?)?));
+        self.check("keys.node", Some(&layout.envelope_key), |path| {
+            Ok(NodeKeyPair::from_file_bytes(&read_secret_file(path)?)?)
+        });
+        self.check("keys.signing", layout.signing_key.as_ref(), |path| {
+            Ok(SigningKey::read_with_previous(&read_secret_file(path)?)?)
+        });
     }
 
     fn check_join(&mut self, join: &Join) {
@@ -115,7 +135,8 @@ impl Preflight {
         }
     }
 
-    /// Checks a socket that the server listens at. One that exists may belong to systemd, in a directory that the server cannot write to.
+    /// Checks a socket that the server listens at. One that exists may belong to systemd, in a directory that the
+    /// server cannot write to.
     pub fn check_socket(&mut self, key: &str, socket: Option<&Path>) {
         self.check(key, socket.filter(|socket| socket.exists()), require_socket);
         let directory = socket.filter(|socket| !socket.exists()).and_then(Path::parent);
@@ -129,11 +150,19 @@ impl Preflight {
             // Reading a pipe could block, or take away what the server is about to read.
             Ok(found) if !found.is_file() && !found.is_dir() => {
                 if !found.file_type().is_socket() {
-                    self.notes.push(format!("{key}: {} was not checked, because it is not a regular file", path.display()));
+                    self.notes
+                        .push(format!("{key}: {} was not checked, because it is not a regular file", path.display()));
                 }
             }
-            Err(_) if ["/run/credentials/", "/run/cinnabar"].iter().any(|start| path.to_string_lossy().starts_with(start)) => {
-                self.notes.push(format!("{key}: {} was not checked, because the service manager provides it at startup", path.display()));
+            Err(_)
+                if ["/run/credentials/", "/run/cinnabar"]
+                    .iter()
+                    .any(|start| path.to_string_lossy().starts_with(start)) =>
+            {
+                self.notes.push(format!(
+                    "{key}: {} was not checked, because the service manager provides it at startup",
+                    path.display()
+                ));
             }
             _ => self.problems.extend(load(path).err().map(|error| match error.downcast_ref::<io::Error>() {
                 Some(error) => format!("{key}: {}: {error}", path.display()),
@@ -145,9 +174,11 @@ impl Preflight {
 
 /// Root can read every file, so its view says nothing about the service's. Returns the new user, if it has changed.
 fn become_owner(data: &Path) -> Outcome<Option<String>> {
-    let Some(owner) = data.metadata().ok().filter(|found| unistd::geteuid().is_root() && found.uid() != 0) else { return Ok(None) };
-    let (name, group) =
-        User::from_uid(owner.uid().into())?.map_or((owner.uid().to_string(), owner.gid().into()), |user| (user.name, user.gid));
+    let Some(owner) = data.metadata().ok().filter(|found| unistd::geteuid().is_root() && found.uid() != 0) else {
+        return Ok(None);
+    };
+    let (name, group) = User::from_uid(owner.uid().into())?
+        .map_or((owner.uid().to_string(), owner.gid().into()), |user| (user.name, user.gid));
     unistd::initgroups(&CString::new(name.clone())?, group)?;
     unistd::setgid(group)?;
     unistd::setuid(owner.uid().into())?;
@@ -155,19 +186,29 @@ fn become_owner(data: &Path) -> Outcome<Option<String>> {
 }
 
 pub fn require_socket(path: &Path) -> Outcome {
-    if path.metadata()?.file_type().is_socket() { Ok(()) } else { Err(format!("{} is not a socket", path.display()).into()) }
+    if path.metadata()?.file_type().is_socket() {
+        Ok(())
+    } else {
+        Err(format!("{} is not a socket", path.display()).into())
+    }
 }
 
 fn require_secret(path: &Path, bytes_min: usize) -> Outcome {
     let bytes = read_secret_file(path)?;
     let length = if bytes.is_ascii() { bytes.trim_ascii().len() } else { bytes.len() };
-    if length < bytes_min { Err(format!("{} has {length} bytes, but needs at least {bytes_min}", path.display()).into()) } else { Ok(()) }
+    if length < bytes_min {
+        Err(format!("{} has {length} bytes, but needs at least {bytes_min}", path.display()).into())
+    } else {
+        Ok(())
+    }
 }
 
 /// A name without a slash is looked up in `search`, or else in `PATH`.
 pub fn find_program(program: &Path, search: Option<OsString>) -> Outcome {
-    let search = search.or_else(|| runtime::variable("PATH")).filter(|_| program.components().count() == 1).unwrap_or_default();
+    let search =
+        search.or_else(|| runtime::variable("PATH")).filter(|_| program.components().count() == 1).unwrap_or_default();
     let mut candidates = std::env::split_paths(&search).map(|directory| directory.join(program));
-    let is_found = candidates.any(|file| file.is_file() && rustix::fs::access(&file, rustix::fs::Access::EXEC_OK).is_ok());
+    let is_found =
+        candidates.any(|file| file.is_file() && rustix::fs::access(&file, rustix::fs::Access::EXEC_OK).is_ok());
     if is_found { Ok(()) } else { Err(format!("{} is missing or not executable", program.display()).into()) }
 }

@@ -1,5 +1,6 @@
-//! An edge that has joined by its pod's token joins again by itself after it was removed, as happens to a machine that is off for a night.
-//! It ends, Kubernetes restarts it, and that start deletes the old identity. The control plane rejects the machine if its edge was revoked.
+//! An edge that has joined by its pod's token joins again by itself after it was removed, as happens to a machine that
+//! is off for a night. It ends, Kubernetes restarts it, and that start deletes the old identity. The control plane
+//! rejects the machine if its edge was revoked.
 //!
 //! ```text
 //! joins-by-pod    this edge joins by its pod's token, so the control plane knows its machine
@@ -7,8 +8,8 @@
 //! ```
 //!
 //! **Invariants**
-//! 1. An edge that has joined by a join token never does this. Its machine is unknown, so it would undo its own revocation.
-//!    For the same reason, an edge that has used its pod's token does not fall back to a join token.
+//! 1. An edge that has joined by a join token never does this. Its machine is unknown, so it would undo its own
+//!    revocation. For the same reason, an edge that has used its pod's token does not fall back to a join token.
 //! 2. `starting-over` is deleted last. So after a crash, no half of an identity is used.
 
 use std::{

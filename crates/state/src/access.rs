@@ -1,11 +1,12 @@
 //! Permissions: roles, grants, and the table of rights.
 //!
-//! A grant gives a role within a reach, which is the cluster, one account or one store. A caller has a right on a target
-//! if one of its grants has a role with this right and reaches the target. In addition, the caller's token must have the
-//! permission that the right needs.
+//! A grant gives a role within a reach, which is the cluster, one account or one store. A caller has a right on a
+//! target if one of its grants has a role with this right and reaches the target. In addition, the caller's token must
+//! have the permission that the right needs.
 //!
-//! [`CommandKind::right`](crate::CommandKind::right) says which right a command needs. `apply` decides by that and by this table.
-//! Control nodes ask the same two earlier, to save work, and a test generates `docs/reference/permissions.md` from them.
+//! [`CommandKind::right`](crate::CommandKind::right) says which right a command needs. `apply` decides by that and by
+//! this table. Control nodes ask the same two earlier, to save work, and a test generates
+//! `docs/reference/permissions.md` from them.
 
 use std::fmt;
 
@@ -33,7 +34,8 @@ pub enum Role {
 }
 
 impl Role {
-    pub const ALL: [Self; 6] = [Self::SuperAdministrator, Self::Admin, Self::Deployer, Self::Reporter, Self::Backup, Self::Rotator];
+    pub const ALL: [Self; 6] =
+        [Self::SuperAdministrator, Self::Admin, Self::Deployer, Self::Reporter, Self::Backup, Self::Rotator];
 
     /// Nodes below this feature level cannot decode the role, so no command may have it before the level is in force.
     pub const fn level(self) -> FeatureLevel {
@@ -120,7 +122,8 @@ impl Grant {
     }
 }
 
-/// The permission of a token. It limits what the token's roles may do. Permissions are stored by their place, so new ones come last.
+/// The permission of a token. It limits what the token's roles may do. Permissions are stored by their place, so new
+/// ones come last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Permission {
     /// The token may only read.
@@ -145,8 +148,8 @@ impl Permission {
     }
 }
 
-/// A person or pipeline that holds roles. Its name, such as an e-mail address, belongs to one account or to the cluster, which is
-/// its home. All its roles lie within its home, and the administrators of the home manage it.
+/// A person or pipeline that holds roles. Its name, such as an e-mail address, belongs to one account or to the
+/// cluster, which is its home. All its roles lie within its home, and the administrators of the home manage it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MemberRef {
     /// The account that the member belongs to. `None` stands for the cluster.
@@ -198,7 +201,11 @@ impl Rights {
         }
         let within = |grant: &Grant| {
             let Grant { role, scope } = *grant;
-            reach.iter().filter_map(move |reach| scope.intersect(*reach)).map(move |scope| Grant { role, scope }).collect::<Vec<_>>()
+            reach
+                .iter()
+                .filter_map(move |reach| scope.intersect(*reach))
+                .map(move |scope| Grant { role, scope })
+                .collect::<Vec<_>>()
         };
         let mut grants: Vec<Grant> = grants.iter().flat_map(within).collect();
         grants.sort_unstable();
@@ -271,8 +278,8 @@ pub enum Right {
     ManageSecrets,
     /// Bind and unbind.
     Bind,
-    /// Create and delete consumers and their tokens. A consumer's token can read every value that is bound to the consumer. So Admin
-    /// may not do this, just as it may not bind.
+    /// Create and delete consumers and their tokens. A consumer's token can read every value that is bound to the
+    /// consumer. So Admin may not do this, just as it may not bind.
     ManageConsumers,
     /// Create, roll and revoke operators' tokens; create members, and grant and revoke their roles.
     /// In the whole cluster, this right also manages issuers and their rules.
@@ -303,15 +310,15 @@ pub enum Right {
     ManageAuthority,
     /// List operators' tokens and members.
     ReadTokens,
-    /// Read the audit log. It shows who works with what, and from where, so not even Reporter may read it. Give a reviewer a Super
-    /// Administrator's token with the permission Read.
+    /// Read the audit log. It shows who works with what, and from where, so not even Reporter may read it. Give a
+    /// reviewer a Super Administrator's token with the permission Read.
     ReadAudit,
     /// See nodes, join tokens and members of the cluster.
     ReadCluster,
     /// Upload and deploy workers. A worker that reads secrets also needs [`Right::Bind`] in their stores.
     DeployWorkers,
-    /// Create key domains, and choose the domain of a store. This decides which edges can open a value, so it counts only for the whole
-    /// cluster.
+    /// Create key domains, and choose the domain of a store. This decides which edges can open a value, so it counts
+    /// only for the whole cluster.
     ManageDomains,
     /// Publish and retire the credentials of secrets with automatic rotation.
     RunRotator,
@@ -330,7 +337,8 @@ struct RightRule {
 const SUPER: RoleSet = RoleSet::new(&[Role::SuperAdministrator]);
 const ADMIN: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Admin]);
 const DEPLOY: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Deployer]);
-const LOOK: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Admin, Role::Deployer, Role::Reporter, Role::Rotator]);
+const LOOK: RoleSet =
+    RoleSet::new(&[Role::SuperAdministrator, Role::Admin, Role::Deployer, Role::Reporter, Role::Rotator]);
 const ROTATE: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Rotator]);
 const SAVE: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Backup]);
 const NONE: RoleSet = RoleSet::new(&[]);
@@ -433,7 +441,8 @@ mod tests {
             (Role::Backup, [false; 5]),
             (Role::Rotator, [true, false, false, false, false]),
         ];
-        let rights = [Right::ReadMetadata, Right::ManageStores, Right::ManageSecrets, Right::Bind, Right::ManageConsumers];
+        let rights =
+            [Right::ReadMetadata, Right::ManageStores, Right::ManageSecrets, Right::Bind, Right::ManageConsumers];
         for (role, allowed) in cases {
             let grant = Grant { role, scope: GrantScope::Account(A) };
             assert_eq!(rights.map(|right| grant.allows(right, target)), allowed, "{}", role.name());
@@ -471,8 +480,13 @@ mod tests {
 
     #[test]
     fn reach_covers_what_lies_within_it_only() {
-        let reaches =
-            [GrantScope::Cluster, GrantScope::Account(A), GrantScope::Account(B), GrantScope::Store(A, S), GrantScope::Store(A, T)];
+        let reaches = [
+            GrantScope::Cluster,
+            GrantScope::Account(A),
+            GrantScope::Account(B),
+            GrantScope::Store(A, S),
+            GrantScope::Store(A, T),
+        ];
         let expected = [
             [true, true, true, true, true],
             [false, true, false, true, true],

@@ -10,18 +10,19 @@
 //! The change set, the remembered answer and the audit entry are then made from what the view holds.
 //!
 //! **Invariants**
-//! 1. The outcome depends on nothing but the arguments. The proposer has put everything into the command that needs a clock,
-//!    randomness or keys.
+//! 1. The outcome depends on nothing but the arguments. The proposer has put everything into the command that needs a
+//!    clock, randomness or keys.
 //! 2. A rejection discards everything that the handler wrote.
 //! 3. Log time goes back only by an accepted `ResetTime`.
-//! 4. The wording of a rejection is no part of the outcome, except below feature level 8, where it is frozen. See [`Rejection`].
+//! 4. The wording of a rejection is no part of the outcome, except below feature level 8, where it is frozen. See
+//!    [`Rejection`].
 //!
 //! **Failure**: A [`Rejection`] is an outcome like a [`Reply`]. A [`Halt`] stops the node before anything has changed.
 
 mod admissions;
-mod backups;
 mod authorities;
 mod authors;
+mod backups;
 mod cascade;
 mod consumers;
 mod copies;
@@ -82,15 +83,16 @@ use view::View;
 use workers::WorkerRef;
 
 use crate::{
-    Applied, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, LimitsEdit, Modifier, Principal, Reason, Rejection, Reply, ReplyBody,
-    SecretEdit, State, key,
+    Applied, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, LimitsEdit, Modifier, Principal, Reason, Rejection,
+    Reply, ReplyBody, SecretEdit, State, key,
 };
 
 impl State {
     /// Decides what a command does, and changes the state accordingly.
     ///
     /// # Errors
-    /// [`Halt`] if this build cannot follow the log, or if the state is corrupt. Nothing has changed then, and the node must stop.
+    /// [`Halt`] if this build cannot follow the log, or if the state is corrupt. Nothing has changed then, and the node
+    /// must stop.
     pub fn apply(&mut self, index: LogIndex, command: &Command) -> Result<Applied, Halt> {
         if index <= self.applied && !mutation::is_on(Mutation::AppliedTwice) {
             return Err(Halt::Order { index, applied: self.applied });
@@ -98,7 +100,8 @@ impl State {
         self.check_level(index, command, FEATURE_LEVEL_MAX)?;
 
         let time = self.time.max(self.read_stamp(command.stamp)?);
-        // A reset is authorized at the corrected time, because the wrong time may have expired every administrator's token.
+        // A reset is authorized at the corrected time, because the wrong time may have expired every administrator's
+        // token.
         let reset_to = if let CommandBody::ResetTime { to } = command.body { Some(to.min(time)) } else { None };
         let mut view = View::new(self, index, reset_to.unwrap_or(time));
         view.modifiers = &command.modifiers;
@@ -125,7 +128,11 @@ impl State {
         sessions::sweep(&mut view)?;
         logins::sweep(&mut view)?;
         admissions::sweep(&mut view);
-        let audit = if is_retry { None } else { entry::append_audit_entry(&mut view, identity.as_ref().ok(), command, &result)? };
+        let audit = if is_retry {
+            None
+        } else {
+            entry::append_audit_entry(&mut view, identity.as_ref().ok(), command, &result)?
+        };
 
         // The state changes only from here on, where nothing can fail.
         for (key, value) in view.into_control_writes() {
@@ -139,8 +146,8 @@ impl State {
         Ok(Applied { result, change_set, audit })
     }
 
-    /// Checks that a node that knows feature levels up to `known` may apply `command`, and can continue after it. A node that is held
-    /// below [`FEATURE_LEVEL_MAX`] must call this before [`State::apply`].
+    /// Checks that a node that knows feature levels up to `known` may apply `command`, and can continue after it. A
+    /// node that is held below [`FEATURE_LEVEL_MAX`] must call this before [`State::apply`].
     pub fn check_level(&self, index: LogIndex, command: &Command, known: FeatureLevel) -> Result<(), Halt> {
         let brought = match &command.body {
             CommandBody::InitCluster(init) => init.settings.feature_level,
@@ -152,10 +159,15 @@ impl State {
         if level > known { Err(Halt::Level { index, level, known }) } else { Ok(()) }
     }
 
-    /// Checks that `principal` may do everything that a command needs, by the same rules as `apply`, and returns the [`Rejection`] that
-    /// `apply` would give. Control nodes use this to reject a command before they do any work for it. `now` may be log time or a clock:
-    /// the later of `now` and log time counts.
-    pub fn authorize_body(&self, principal: Principal, body: &CommandBody, now: UnixMillis) -> Result<Result<(), Rejection>, Halt> {
+    /// Checks that `principal` may do everything that a command needs, by the same rules as `apply`, and returns the
+    /// [`Rejection`] that `apply` would give. Control nodes use this to reject a command before they do any work for
+    /// it. `now` may be log time or a clock: the later of `now` and log time counts.
+    pub fn authorize_body(
+        &self,
+        principal: Principal,
+        body: &CommandBody,
+        now: UnixMillis,
+    ) -> Result<Result<(), Rejection>, Halt> {
         if let CommandBody::RaiseFeatureLevel { to } = body
             && *to > FEATURE_LEVEL_MAX
         {
@@ -163,12 +175,20 @@ impl State {
             return Ok(Err(Reason::LevelUnknown { max: FEATURE_LEVEL_MAX, to: *to }.into()));
         }
         let view = View::new(self, self.applied, now.max(self.time));
-        split_rejection(gate::identify_principal(self, principal, view.time).and_then(|identity| gate::permit_body(&view, &identity, body)))
+        split_rejection(
+            gate::identify_principal(self, principal, view.time)
+                .and_then(|identity| gate::permit_body(&view, &identity, body)),
+        )
     }
 
-    /// Returns the [`Rejection`] that `apply` would give a command on this state, and changes nothing. Control nodes ask this before they write
-    /// files for a command.
-    pub fn rehearse_body(&self, principal: Principal, body: &CommandBody, now: UnixMillis) -> Result<Result<(), Rejection>, Halt> {
+    /// Returns the [`Rejection`] that `apply` would give a command on this state, and changes nothing. Control nodes
+    /// ask this before they write files for a command.
+    pub fn rehearse_body(
+        &self,
+        principal: Principal,
+        body: &CommandBody,
+        now: UnixMillis,
+    ) -> Result<Result<(), Rejection>, Halt> {
         self.rehearse_modified(principal, body, &[], now)
     }
 
@@ -189,7 +209,8 @@ impl State {
     }
 }
 
-/// Like [`split_rejection`], for a command of the log: a rejection gets the form in which every node at this feature level stores it.
+/// Like [`split_rejection`], for a command of the log: a rejection gets the form in which every node at this feature
+/// level stores it.
 fn split_outcome<T>(view: &View<'_>, result: Verdict<T>) -> Result<Result<T, Rejection>, Halt> {
     Ok(match split_rejection(result)? {
         Err(rejection) => Err(rejection.for_level(view.state.feature_level()?)),
@@ -241,7 +262,9 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::CreateAccount { account, name } => stores::create_account(view, *account, name),
         CommandBody::CreateStore { account, store, name } => stores::create_store(view, *account, *store, name),
         CommandBody::DeleteStore { account, store, force } => cascade::delete_store(view, *account, *store, *force),
-        CommandBody::CreateSecrets { account, store, items, new_dek } => secrets::create(view, *account, *store, items, new_dek.as_ref()),
+        CommandBody::CreateSecrets { account, store, items, new_dek } => {
+            secrets::create(view, *account, *store, items, new_dek.as_ref())
+        }
         CommandBody::SetValue { account, store, secret, value, expect, stage, scopes, comment, new_dek } => {
             deks::install_if_new(view, *account, new_dek.as_ref())?;
             let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
@@ -258,10 +281,15 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::SteerRollout { account, store, rollout, action, note } => {
             rollouts::steer(view, key::Rollout { account: *account, rollout: *rollout }, *store, *action, note)
         }
-        CommandBody::StepRollout { account, rollout } => rollouts::step(view, key::Rollout { account: *account, rollout: *rollout }),
-        CommandBody::DecideRollout { account, rollout, stage, stage_began, failures, decision } => {
-            rollouts::decide(view, key::Rollout { account: *account, rollout: *rollout }, (*stage, *stage_began, *failures), decision)
+        CommandBody::StepRollout { account, rollout } => {
+            rollouts::step(view, key::Rollout { account: *account, rollout: *rollout })
         }
+        CommandBody::DecideRollout { account, rollout, stage, stage_began, failures, decision } => rollouts::decide(
+            view,
+            key::Rollout { account: *account, rollout: *rollout },
+            (*stage, *stage_began, *failures),
+            decision,
+        ),
         CommandBody::RetryRollout { account, store, secret, version, plan } => {
             let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
             let reply = dropped::retry(view, at, *version, plan.as_ref())?;
@@ -277,14 +305,19 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::ChangeSecret { account, store, secret, edits } => {
             secret_edits::edit(view, secrets::SecretRef { account: *account, store: *store, secret: *secret }, edits)
         }
-        CommandBody::DeleteSecrets { account, store, secrets, force } => cascade::delete_secrets(view, *account, *store, secrets, *force),
+        CommandBody::DeleteSecrets { account, store, secrets, force } => {
+            cascade::delete_secrets(view, *account, *store, secrets, *force)
+        }
         CommandBody::DuplicateSecret { account, store, source, source_version, item, new_dek } => {
             let at = secrets::SecretRef { account: *account, store: *store, secret: *source };
             copies::duplicate(view, at, *source_version, item, new_dek.as_ref())
         }
-        CommandBody::MovePointer { account, store, secret, to, expect } => {
-            rotator_guard::move_pointer(view, secrets::SecretRef { account: *account, store: *store, secret: *secret }, *to, *expect)
-        }
+        CommandBody::MovePointer { account, store, secret, to, expect } => rotator_guard::move_pointer(
+            view,
+            secrets::SecretRef { account: *account, store: *store, secret: *secret },
+            *to,
+            *expect,
+        ),
         CommandBody::ResealValue { account, store, secret, version, replaces, value } => {
             let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
             secrets::reseal(view, at, *version, *replaces, value)
@@ -305,16 +338,19 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::Bind { consumer, name, store, target, replace } => {
             consumers::bind(view, identity, consumer, name, (*store, *target), *replace)
         }
-        CommandBody::CreateReadGrant { consumer, member, expires } => read_grants::create(view, consumer, member, *expires),
+        CommandBody::CreateReadGrant { consumer, member, expires } => {
+            read_grants::create(view, consumer, member, *expires)
+        }
         CommandBody::RevokeReadGrant { consumer, member } => read_grants::revoke(view, consumer, member),
         CommandBody::CreateReadToken { consumer, hash } => read_grants::create_token(view, identity, consumer, *hash),
         CommandBody::CopySecrets { account, from, store, items, new_dek } => {
             copies::copy_across(view, identity, (*account, *from, *store), items, new_dek.as_ref())
         }
-        CommandBody::EditIssuer { issuer, edits } => {
-            issuer_options::edit(view, issuer, edits).and_then(|reply| logouts::revoke_joined(view, issuer).map(|()| reply))
+        CommandBody::EditIssuer { issuer, edits } => issuer_options::edit(view, issuer, edits)
+            .and_then(|reply| logouts::revoke_joined(view, issuer).map(|()| reply)),
+        CommandBody::ResealClientSecret { issuer, replaces, secret } => {
+            issuer_options::reseal(view, issuer, *replaces, secret)
         }
-        CommandBody::ResealClientSecret { issuer, replaces, secret } => issuer_options::reseal(view, issuer, *replaces, secret),
         CommandBody::RevokeLogins { user } => logouts::revoke_person(view, user),
         CommandBody::LogOut => logouts::revoke_own(view, identity),
         CommandBody::ChangeRotator { account, store, secret, change } => {
@@ -349,9 +385,12 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::RemoveNode { node } | CommandBody::LeaveCluster { node } => departures::remove(view, *node),
         CommandBody::UnlistNodes { nodes } => departures::unlist(view, nodes),
         CommandBody::SetSignerSet { set } => nodes::set_signers(view, set),
-        CommandBody::CreateOperatorToken { token, hash, name, grants, expires } => {
-            operators::create(view, &operators::NewToken { token: *token, hash: *hash, expires: *expires }, name, grants)
-        }
+        CommandBody::CreateOperatorToken { token, hash, name, grants, expires } => operators::create(
+            view,
+            &operators::NewToken { token: *token, hash: *hash, expires: *expires },
+            name,
+            grants,
+        ),
         CommandBody::RevokeOperatorToken { token } => operators::revoke(view, *token),
         CommandBody::SetQuota { account, quota } => stores::set_quota(view, *account, *quota),
         CommandBody::RaiseFeatureLevel { to } => nodes::raise_level(view, *to),
@@ -381,18 +420,28 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::Undelete { account, store, secret } => {
             deleted::undelete(view, secrets::SecretRef { account: *account, store: *store, secret: *secret })
         }
-        CommandBody::Destroy { account, store, secret, version } => {
-            deleted::destroy_secret_or_version(view, secrets::SecretRef { account: *account, store: *store, secret: *secret }, *version)
-        }
+        CommandBody::Destroy { account, store, secret, version } => deleted::destroy_secret_or_version(
+            view,
+            secrets::SecretRef { account: *account, store: *store, secret: *secret },
+            *version,
+        ),
         CommandBody::CreateWithReminders { account, store, items, new_dek, reminders } => {
             secrets::create_with_reminders(view, (*account, *store), items, new_dek.as_ref(), reminders)
         }
         CommandBody::EditWithReminder { account, store, secret, scopes, comment, reminder } => {
             let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
-            secret_edits::edit(view, at, &[SecretEdit::from_fields(*scopes, comment.as_ref()), reminder.to_edits()].concat())
+            secret_edits::edit(
+                view,
+                at,
+                &[SecretEdit::from_fields(*scopes, comment.as_ref()), reminder.to_edits()].concat(),
+            )
         }
-        CommandBody::UndeleteStore { account, store, name } => deleted::undelete_store(view, (*account, *store), name.as_ref()),
-        CommandBody::UpdateNode { node, address, feature_level } => nodes::update(view, *node, address.as_ref(), *feature_level),
+        CommandBody::UndeleteStore { account, store, name } => {
+            deleted::undelete_store(view, (*account, *store), name.as_ref())
+        }
+        CommandBody::UpdateNode { node, address, feature_level } => {
+            nodes::update(view, *node, address.as_ref(), *feature_level)
+        }
         CommandBody::EditStore { account, store, scopes } => stores::edit(view, *account, *store, *scopes),
         CommandBody::RequestNodeKeys { node } => node_keys::request(view, *node),
         CommandBody::ReplaceNodeKeys { node, replaces, public_key, envelope_key, signer_set } => {
@@ -407,9 +456,13 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::CreateSignInCode { code } => sessions::create_code(view, identity, *code),
         CommandBody::StartSession { code, session } => sessions::start(view, identity, *code, *session),
         CommandBody::EndSession { session } => sessions::end(view, identity, *session),
-        CommandBody::PutIssuer { issuer, settings, published, replace } => issuers::put(view, issuer, (&**settings, published), *replace)
-            .and_then(|reply| logouts::revoke_joined(view, issuer).map(|()| reply)),
-        CommandBody::NoteIssuerKeys { issuer, published, modified } => issuers::note_keys(view, issuer, published, *modified),
+        CommandBody::PutIssuer { issuer, settings, published, replace } => {
+            issuers::put(view, issuer, (&**settings, published), *replace)
+                .and_then(|reply| logouts::revoke_joined(view, issuer).map(|()| reply))
+        }
+        CommandBody::NoteIssuerKeys { issuer, published, modified } => {
+            issuers::note_keys(view, issuer, published, *modified)
+        }
         CommandBody::DeleteIssuer { issuer } => issuers::delete(view, issuer),
         CommandBody::CreateRule { rule, claims, result } => issuers::create_rule(view, rule, claims, result),
         CommandBody::DeleteRule { rule } => issuers::delete_rule(view, rule),
@@ -431,9 +484,16 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
             worker_uploads::change(view, identity, WorkerRef { account: *account, worker }, upload)
         }
         CommandBody::DeployKeepingSecrets { account, worker, deployment } => {
-            worker_deployments::deploy_keeping_secrets(view, identity, WorkerRef { account: *account, worker }, deployment)
+            worker_deployments::deploy_keeping_secrets(
+                view,
+                identity,
+                WorkerRef { account: *account, worker },
+                deployment,
+            )
         }
-        CommandBody::ConfigureWorker { account, worker, edit } => workers::configure(view, WorkerRef { account: *account, worker }, edit),
+        CommandBody::ConfigureWorker { account, worker, edit } => {
+            workers::configure(view, WorkerRef { account: *account, worker }, edit)
+        }
         CommandBody::RetireWorkerVersions { account, worker, retired, standing_in } => {
             worker_deployments::retire(view, WorkerRef { account: *account, worker }, retired, standing_in)
         }
@@ -445,7 +505,9 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::CreateJoinTokenForDomains { token, hash, domains } => {
             domain_commands::create_join_token(view, identity, (token, *hash), domains)
         }
-        CommandBody::MoveStore { account, store, domain } => domain_commands::move_store(view, *account, *store, domain),
+        CommandBody::MoveStore { account, store, domain } => {
+            domain_commands::move_store(view, *account, *store, domain)
+        }
         CommandBody::RecoverAccess { token, hash, expires } => {
             operators::recover(view, &operators::NewToken { token: *token, hash: *hash, expires: Some(*expires) })
         }

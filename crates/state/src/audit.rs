@@ -1,19 +1,19 @@
 //! The audit log has an entry for each change and each rejection that `apply` decides. Hashes chain the entries.
 //!
-//! The state holds only the head of the chain. Each entry has the hash of the one before, so a file of entries can be verified
-//! without a cluster: [`AuditEntry::hash_of`] the stored bytes of one entry must be `previous` of the next, and the hash of the
-//! last entry must be the head.
+//! The state holds only the head of the chain. Each entry has the hash of the one before, so a file of entries can be
+//! verified without a cluster: [`AuditEntry::hash_of`] the stored bytes of one entry must be `previous` of the next,
+//! and the hash of the last entry must be the head.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::{
-    AccountId, BindingName, ConsumerRef, Hash, IssuerName, LogIndex, NodeId, Position, PrincipalName, RequestId, RuleName, SecretId,
-    StoreId, TokenId, UnixMillis, Version,
+    AccountId, BindingName, ConsumerRef, Hash, IssuerName, LogIndex, NodeId, Position, PrincipalName, RequestId,
+    RuleName, SecretId, StoreId, TokenId, UnixMillis, Version,
 };
 
 use crate::{
-    CallNotes, ChangePhase, CommandKind, FormatError, Grant, GrantScope, MemberChange, MemberRef, Origin, Permission, Rejection,
-    digest::hash_parts, format, record::RolloutEvent,
+    CallNotes, ChangePhase, CommandKind, FormatError, Grant, GrantScope, MemberChange, MemberRef, Origin, Permission,
+    Rejection, digest::hash_parts, format, record::RolloutEvent,
 };
 
 /// The caller, as the state knew it at the index of the command. No token is ever in here.
@@ -47,7 +47,8 @@ pub struct AuditTarget {
     pub node: Option<NodeId>,
     /// The public id of the token.
     pub token: Option<TokenId>,
-    /// A membership change and its progress. One entry says that the change was requested, and a second one how it ended.
+    /// A membership change and its progress. One entry says that the change was requested, and a second one how it
+    /// ended.
     pub member: Option<(MemberChange, ChangePhase)>,
 }
 
@@ -69,7 +70,8 @@ pub struct AuditDetail {
     /// The effects on rollouts. Since feature level 8. No command has both these and rights.
     #[serde(skip)]
     pub rollouts: Vec<RolloutEvent>,
-    /// The issuer and the rule that the command names. Since feature level 8. No command is about both these and rights.
+    /// The issuer and the rule that the command names. Since feature level 8. No command is about both these and
+    /// rights.
     #[serde(skip)]
     pub identity: Option<AuditIdentity>,
     /// The keys that replace a node's keys, so that a restore can repeat that. Since feature level 9.
@@ -93,7 +95,8 @@ pub struct NodePublicKeys {
 pub struct AuditIdentity {
     pub issuer: IssuerName,
     pub rule: Option<RuleName>,
-    /// The names and values of the claims of a rule, or of the token that has matched it. An issuer has `iss` and the `kid` of each key.
+    /// The names and values of the claims of a rule, or of the token that has matched it. An issuer has `iss` and the
+    /// `kid` of each key.
     pub claims: Vec<(String, String)>,
 }
 
@@ -153,7 +156,8 @@ const PLAIN: u8 = 1;
 const DETAILED: u8 = 2;
 /// The format since level 4, with the rights behind the fields of the second format. Only entries with rights have it.
 const WITH_RIGHTS: u8 = 3;
-/// The format since level 8, with the key domains behind the fields of the second format. Only entries with domains have it.
+/// The format since level 8, with the key domains behind the fields of the second format. Only entries with domains
+/// have it.
 const WITH_DOMAINS: u8 = 4;
 /// The format since level 8 of entries about issuers, with the identity behind the fields of the fourth format.
 const WITH_IDENTITY: u8 = 5;
@@ -163,17 +167,20 @@ const WITH_ROLLOUTS: u8 = 6;
 const WITH_NODE_KEYS: u8 = 7;
 /// The format since level 9 for copies across stores. Their sources follow the fields of the first format.
 const WITH_SOURCES: u8 = 8;
-/// The format since level 9 for automatic rotation. The step and the events of rollouts follow the fields of the first format.
+/// The format since level 9 for automatic rotation. The step and the events of rollouts follow the fields of the first
+/// format.
 const WITH_ROTATION: u8 = 9;
 
 impl AuditEntry {
-    /// Returns the stored bytes: one format byte, then the fields in order as postcard. Format 2 adds the detail at the end, and
-    /// format 3 adds the rights behind it. Format 4 has key domains in their place. Format 5 adds an identity to these, and
-    /// format 6 events of rollouts.
+    /// Returns the stored bytes: one format byte, then the fields in order as postcard. Format 2 adds the detail at the
+    /// end, and format 3 adds the rights behind it. Format 4 has key domains in their place. Format 5 adds an identity
+    /// to these, and format 6 events of rollouts.
     pub fn encode(&self) -> Bytes {
         match &self.detail {
             None => format::encode(PLAIN, self),
-            Some(AuditDetail { rotation: Some(step), rollouts, .. }) => format::encode(WITH_ROTATION, &(self, step, rollouts)),
+            Some(AuditDetail { rotation: Some(step), rollouts, .. }) => {
+                format::encode(WITH_ROTATION, &(self, step, rollouts))
+            }
             Some(AuditDetail { copied_from: Some(sources), .. }) => format::encode(WITH_SOURCES, &(self, sources)),
             Some(AuditDetail { node_keys: Some(keys), .. }) => format::encode(WITH_NODE_KEYS, &(self, keys)),
             Some(detail @ AuditDetail { identity: Some(identity), .. }) => {
@@ -182,7 +189,9 @@ impl AuditEntry {
             Some(detail) if !detail.rollouts.is_empty() => {
                 format::encode(WITH_ROLLOUTS, &(self, detail, &detail.domains, &detail.rollouts))
             }
-            Some(detail) if !detail.domains.is_empty() => format::encode(WITH_DOMAINS, &(self, detail, &detail.domains)),
+            Some(detail) if !detail.domains.is_empty() => {
+                format::encode(WITH_DOMAINS, &(self, detail, &detail.domains))
+            }
             Some(detail) => match &detail.rights {
                 None => format::encode(DETAILED, &(self, detail)),
                 Some(rights) => format::encode(WITH_RIGHTS, &(self, detail, rights)),
@@ -199,7 +208,8 @@ impl AuditEntry {
                 Ok(Self { detail: Some(detail), ..entry })
             }
             Some(&WITH_RIGHTS) => {
-                let (entry, detail, rights): (Self, AuditDetail, AuditRights) = format::decode(what, WITH_RIGHTS, bytes)?;
+                let (entry, detail, rights): (Self, AuditDetail, AuditRights) =
+                    format::decode(what, WITH_RIGHTS, bytes)?;
                 Ok(Self { detail: Some(AuditDetail { rights: Some(rights), ..detail }), ..entry })
             }
             Some(&WITH_DOMAINS) => {
@@ -207,11 +217,13 @@ impl AuditEntry {
                 Ok(Self { detail: Some(AuditDetail { domains, ..detail }), ..entry })
             }
             Some(&WITH_IDENTITY) => {
-                let (entry, detail, domains, identity): (Self, AuditDetail, _, _) = format::decode(what, WITH_IDENTITY, bytes)?;
+                let (entry, detail, domains, identity): (Self, AuditDetail, _, _) =
+                    format::decode(what, WITH_IDENTITY, bytes)?;
                 Ok(Self { detail: Some(AuditDetail { domains, identity: Some(identity), ..detail }), ..entry })
             }
             Some(&WITH_ROLLOUTS) => {
-                let (entry, detail, domains, rollouts): (Self, AuditDetail, _, _) = format::decode(what, WITH_ROLLOUTS, bytes)?;
+                let (entry, detail, domains, rollouts): (Self, AuditDetail, _, _) =
+                    format::decode(what, WITH_ROLLOUTS, bytes)?;
                 Ok(Self { detail: Some(AuditDetail { domains, rollouts, ..detail }), ..entry })
             }
             Some(&WITH_NODE_KEYS) => {
@@ -224,7 +236,10 @@ impl AuditEntry {
             }
             _ => {
                 let (entry, step, rollouts): (Self, _, _) = format::decode(what, WITH_ROTATION, bytes)?;
-                Ok(Self { detail: Some(AuditDetail { rotation: Some(step), rollouts, ..AuditDetail::default() }), ..entry })
+                Ok(Self {
+                    detail: Some(AuditDetail { rotation: Some(step), rollouts, ..AuditDetail::default() }),
+                    ..entry
+                })
             }
         }
     }

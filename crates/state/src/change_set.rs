@@ -14,8 +14,8 @@
 //! 125     n      changes, by rising key: key length (2), key, 0 = deleted or 1 = put, and after 1: value length (4), value
 //! ```
 //!
-//! The hash covers the changes only through their Merkle root. So it will be possible to send only some of the changes, with the
-//! leaf hashes of the others. A set is encoded once, and the log, the streams and relays share the bytes.
+//! The hash covers the changes only through their Merkle root. So it will be possible to send only some of the changes,
+//! with the leaf hashes of the others. A set is encoded once, and the log, the streams and relays share the bytes.
 
 use std::fmt;
 
@@ -104,7 +104,8 @@ impl fmt::Debug for Change {
     }
 }
 
-/// A change set with everything that its bytes claim. [`Propagated::accept`](crate::Propagated::accept) checks the claims.
+/// A change set with everything that its bytes claim. [`Propagated::accept`](crate::Propagated::accept) checks the
+/// claims.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ChangeSet {
     pub header: ChangeSetHeader,
@@ -136,11 +137,19 @@ impl ChangeSet {
     /// Builds the change set that follows the one with the hash `previous`. `changes` must be sorted by key.
     pub fn new(chain: ChainId, position: Position, time: UnixMillis, previous: Hash, changes: Vec<Change>) -> Self {
         let leaves: Vec<Hash> = changes.iter().map(Change::leaf).collect();
-        let header = ChangeSetHeader { chain, position, time, previous, changes_root: merkle(&leaves), count: changes.len() as u32 };
+        let header = ChangeSetHeader {
+            chain,
+            position,
+            time,
+            previous,
+            changes_root: merkle(&leaves),
+            count: changes.len() as u32,
+        };
         Self::from_claims(header, changes, header.hash())
     }
 
-    /// Builds a set with these claims, without checking that they are true. Tests use this to forge sets that must be rejected.
+    /// Builds a set with these claims, without checking that they are true. Tests use this to forge sets that must be
+    /// rejected.
     pub fn from_claims(header: ChangeSetHeader, changes: Vec<Change>, hash: Hash) -> Self {
         let length = PREFIX_BYTES + changes.iter().map(Change::encoded_len).sum::<usize>();
         let mut bytes = Vec::with_capacity(length);
@@ -188,7 +197,14 @@ impl ChangeSet {
         if reader.at != bytes.len() {
             return Err(reader.corrupt("bytes left over"));
         }
-        let header = ChangeSetHeader { chain, position: Position::new(generation, revision), time, previous, changes_root, count };
+        let header = ChangeSetHeader {
+            chain,
+            position: Position::new(generation, revision),
+            time,
+            previous,
+            changes_root,
+            count,
+        };
         Ok(Self { header, changes, hash, encoded: bytes })
     }
 }

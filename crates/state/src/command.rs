@@ -8,9 +8,9 @@
 //! 7       n      principal, stamp, request, origin and body, as postcard
 //! ```
 //!
-//! The feature level and the kind come first, so that an old node can recognise a command that it does not know without decoding
-//! the rest. The proposer puts ids, time stamps and sealed bytes into the command, because `apply` has no clock and no
-//! randomness.
+//! The feature level and the kind come first, so that an old node can recognise a command that it does not know without
+//! decoding the rest. The proposer puts ids, time stamps and sealed bytes into the command, because `apply` has no
+//! clock and no randomness.
 
 mod account_edit;
 mod body;
@@ -31,9 +31,10 @@ use types::{FeatureLevel, NodeId, RequestId, UnixMillis};
 
 pub use account_edit::AccountEdit;
 pub use body::{
-    AuthorityShare, ChangePhase, CommandBody, CopiedSecret, EnrolNode, InitCluster, KekStep, LimitsEdit, MemberChange, MemberNote, NewDek,
-    NewDeployment, NewEpoch, NewJoinToken, NewNode, NewSecret, NewSignerSet, NewValue, NodeEnvelope, PointerMove, Reminder, ReportedRead,
-    Rewrap, RotateAuthority, SealedInput, Stage, TokenHolder, WorkerLimitsEdit,
+    AuthorityShare, ChangePhase, CommandBody, CopiedSecret, EnrolNode, InitCluster, KekStep, LimitsEdit, MemberChange,
+    MemberNote, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewNode, NewSecret, NewSignerSet, NewValue,
+    NodeEnvelope, PointerMove, Reminder, ReportedRead, Rewrap, RotateAuthority, SealedInput, Stage, TokenHolder,
+    WorkerLimitsEdit,
 };
 pub use identity::{Admission, IssuerEdit, NewLogin, RuleMatch};
 pub use kind::CommandKind;
@@ -104,10 +105,14 @@ pub struct Command {
     pub modifiers: Vec<Modifier>,
 }
 
-/// The bytes are no command that this build can apply. A node that finds them in its log must stop before it applies them.
+/// The bytes are no command that this build can apply. A node that finds them in its log must stop before it applies
+/// them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
-    #[error("the log has a command of feature level {got}, but this node supports only up to {}: upgrade this node", FEATURE_LEVEL_MAX)]
+    #[error(
+        "the log has a command of feature level {got}, but this node supports only up to {}: upgrade this node",
+        FEATURE_LEVEL_MAX
+    )]
     Level { got: FeatureLevel },
     #[error("the log has an unknown command (kind {number}): upgrade this node")]
     Kind { number: u16 },
@@ -145,7 +150,8 @@ impl Command {
             return Err(CommandError::TooLarge { bytes: bytes.len() });
         }
         let corrupt = |detail: String| FormatError::Corrupt { what: WHAT, bytes: bytes.len(), detail };
-        let (head, rest) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or_else(|| corrupt("it is truncated".into()))?;
+        let (head, rest) =
+            bytes.split_first_chunk::<HEADER_BYTES>().ok_or_else(|| corrupt("it is truncated".into()))?;
         let [format, l0, l1, l2, l3, k0, k1] = *head;
         if !matches!(format, FORMAT | WITH_MODIFIERS) {
             return Err(FormatError::Newer { what: WHAT, got: format, known: WITH_MODIFIERS }.into());

@@ -1,14 +1,14 @@
 //! A record as the state holds it: its key, its hash, and its bytes or a handle to them.
 //!
-//! The map and the hash buckets both point to the same [`Content`], and so do all versions of the state. Most records take one
-//! allocation, with 60 bytes for the key and the counts:
+//! The map and the hash buckets both point to the same [`Content`], and so do all versions of the state. Most records
+//! take one allocation, with 60 bytes for the key and the counts:
 //!
 //! ```text
 //! | reference counts 16 | key 40 | bucket 2 | length 2 | hash 32, if the record is propagated | unused | bytes |
 //! ```
 //!
-//! Safe Rust can make such an allocation only in sizes that the compiler knows, so there is a list of sizes. A longer record
-//! keeps its bytes in a second allocation, or in a backend for [`LargeValues`].
+//! Safe Rust can make such an allocation only in sizes that the compiler knows, so there is a list of sizes. A longer
+//! record keeps its bytes in a second allocation, or in a backend for [`LargeValues`].
 
 use std::{
     fmt,
@@ -82,8 +82,8 @@ fn allocate_short<const ROOM: usize>(key: Key, bytes: &[u8]) -> Repr {
 }
 
 impl Content {
-    /// Makes the record under `key`. If it is a sealed value above the bound of `backend`, it is stored there. Otherwise the bytes are
-    /// copied, because they may be a slice that keeps a whole change set in memory.
+    /// Makes the record under `key`. If it is a sealed value above the bound of `backend`, it is stored there.
+    /// Otherwise the bytes are copied, because they may be a slice that keeps a whole change set in memory.
     pub fn new(key: &Key, bytes: Bytes, backend: Option<&Arc<dyn LargeValues>>) -> Self {
         match backend.filter(|backend| is_large(key, bytes.len(), backend.bound())) {
             Some(backend) => Self::from_large(key.clone(), Arc::clone(backend).keep(leaf(key, &bytes), bytes)),
@@ -100,7 +100,12 @@ impl Content {
 
     /// Makes a record whose bytes are in a backend already.
     pub fn from_large(key: Key, large: Arc<LargeValue>) -> Self {
-        Self(Repr::Long(Arc::new(Long { bucket: bucket_of(&key), key, leaf: OnceLock::new(), place: Place::Backend(large) })))
+        Self(Repr::Long(Arc::new(Long {
+            bucket: bucket_of(&key),
+            key,
+            leaf: OnceLock::new(),
+            place: Place::Backend(large),
+        })))
     }
 
     /// Like [`Content::copied`], but leaves the hashing to [`Content::store_hashes`], which another thread may call.
@@ -113,8 +118,8 @@ impl Content {
                 })*
             };
         }
-        // With the 60 bytes before them, these fill the allocator's blocks. Unless the size of a block is a power of two, 8 bytes must stay
-        // free: mimalloc adds 7 for alignment, and would take the next larger block.
+        // With the 60 bytes before them, these fill the allocator's blocks. Unless the size of a block is a power of
+        // two, 8 bytes must stay free: mimalloc adds 7 for alignment, and would take the next larger block.
         smallest_of!(28, 44, 68, 92, 124, 156, 196, 252, 316, 380, 452, 572, 700, 828, 964);
         Self(Repr::Long(Arc::new(Long {
             key,
@@ -141,7 +146,8 @@ impl Content {
                 if let Some(long) = Arc::get_mut(long) {
                     long.bucket = bucket_of(&long.key);
                 }
-                // A secret's record is long if it has many versions. It is then likely to change again before anybody needs the state root.
+                // A secret's record is long if it has many versions. It is then likely to change again before anybody
+                // needs the state root.
                 if long.key.keyspace() != Some(Keyspace::Secret) {
                     long.leaf();
                 }
@@ -151,7 +157,9 @@ impl Content {
 
     /// Moves the bytes to `backend` if they belong there.
     pub(crate) fn moved_to(self, backend: Option<&Arc<dyn LargeValues>>) -> Self {
-        let belongs_there = |backend: &&Arc<dyn LargeValues>| self.inline().is_some() && is_large(self.key(), self.len(), backend.bound());
+        let belongs_there = |backend: &&Arc<dyn LargeValues>| {
+            self.inline().is_some() && is_large(self.key(), self.len(), backend.bound())
+        };
         if let Some(backend) = backend.filter(belongs_there)
             && let Ok(bytes) = self.bytes(self.key())
         {
@@ -212,8 +220,8 @@ impl Content {
         self.inline().map_or(LARGE_VALUE_WEIGHT, |bytes| bytes.len() as u64)
     }
 
-    /// Brings records into the processor's cache. A loop that does nothing else waits for many of them at once. One that clones or hashes
-    /// them waits for each in turn.
+    /// Brings records into the processor's cache. A loop that does nothing else waits for many of them at once. One
+    /// that clones or hashes them waits for each in turn.
     pub(crate) fn prefetch<'a>(records: impl IntoIterator<Item = &'a Self>) {
         let mut seen = 0;
         for record in records {

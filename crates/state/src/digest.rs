@@ -1,10 +1,10 @@
 //! SHA-256 over labelled parts: `len(label) label len(part) part ...`. Each length takes 4 bytes, big-endian.
 //!
-//! The label names the kind of data, and the lengths mark where each part ends. Two different inputs can therefore never have the
-//! same bytes, whatever they are.
+//! The label names the kind of data, and the lengths mark where each part ends. Two different inputs can therefore
+//! never have the same bytes, whatever they are.
 //!
-//! The hash comes from AWS-LC, which has vector code for processors without SHA instructions. No plaintext and no usable key is ever in
-//! this crate, so the buffer needs no wiping.
+//! The hash comes from AWS-LC, which has vector code for processors without SHA instructions. No plaintext and no
+//! usable key is ever in this crate, so the buffer needs no wiping.
 
 use aws_lc_rs::digest::{self, Context, SHA256};
 use types::Hash;
@@ -56,7 +56,8 @@ pub(crate) fn hash_parts(label: &str, parts: &[&[u8]]) -> Hash {
     hash_list(label, parts, [])
 }
 
-/// Like [`hash_parts`], and then adds hashes without length prefixes. Their number must be fixed, or be in one of the parts.
+/// Like [`hash_parts`], and then adds hashes without length prefixes. Their number must be fixed, or be in one of the
+/// parts.
 pub(crate) fn hash_list(label: &str, parts: &[&[u8]], hashes: impl IntoIterator<Item = Hash>) -> Hash {
     let mut input = Input { gathered: [0; GATHERED_MAX], len: 0, before: None };
     input.add_part(label.as_bytes());
@@ -79,9 +80,9 @@ pub fn bucket_of(key: &Key) -> u16 {
     u16::from_be_bytes([high, low]) >> 4
 }
 
-/// The root of a binary Merkle tree over `leaves`. As in RFC 6962, the left subtree holds the largest power of two that is less
-/// than the number of leaves. Leaves and inner nodes are hashed under different labels, so a leaf can never pass for an inner
-/// node.
+/// The root of a binary Merkle tree over `leaves`. As in RFC 6962, the left subtree holds the largest power of two that
+/// is less than the number of leaves. Leaves and inner nodes are hashed under different labels, so a leaf can never
+/// pass for an inner node.
 pub(crate) fn merkle(leaves: &[Hash]) -> Hash {
     match leaves {
         [] => hash_parts("cinnabar changes empty v1", &[]),

@@ -48,7 +48,8 @@ impl Flavor for Buffer {
     }
 }
 
-/// Encodes a format byte and a postcard body. The result has no spare capacity, because `Bytes` would need a second allocation for that.
+/// Encodes a format byte and a postcard body. The result has no spare capacity, because `Bytes` would need a second
+/// allocation for that.
 pub(crate) fn encode<T: Serialize>(format: u8, value: &T) -> Bytes {
     let mut short = [format; STACK_BYTES];
     match postcard::to_slice(value, &mut short[1..]).map(|body| body.len()) {
@@ -71,12 +72,18 @@ pub(crate) fn decode<T: DeserializeOwned>(what: &'static str, known: u8, bytes: 
         None => Err(FormatError::Empty { what }),
         Some((&format, body)) if format == known => decode_body(what, bytes.len(), body),
         Some((&got, _)) if got > known => Err(FormatError::Newer { what, got, known }),
-        Some((&got, _)) => Err(FormatError::Corrupt { what, bytes: bytes.len(), detail: format!("format {got} does not exist") }),
+        Some((&got, _)) => {
+            Err(FormatError::Corrupt { what, bytes: bytes.len(), detail: format!("format {got} does not exist") })
+        }
     }
 }
 
 /// Decodes postcard and rejects bytes after it. `bytes` is the length that errors report.
-pub(crate) fn decode_body<T: DeserializeOwned>(what: &'static str, bytes: usize, body: &[u8]) -> Result<T, FormatError> {
+pub(crate) fn decode_body<T: DeserializeOwned>(
+    what: &'static str,
+    bytes: usize,
+    body: &[u8],
+) -> Result<T, FormatError> {
     match postcard::take_from_bytes(body) {
         Ok((value, [])) => Ok(value),
         Ok((_, rest)) => Err(FormatError::Corrupt { what, bytes, detail: format!("{} trailing bytes", rest.len()) }),

@@ -1,9 +1,9 @@
 //! Starts a new generation of the chain, after the control plane was lost and restored from a backup.
 //!
-//! The backup may be older than what edges hold. So the restored control plane continues in the next generation, above every
-//! revision that an edge can have, and with new signers. The offline recovery key signs a statement about this. Without such a
-//! statement, an edge never accepts a different chain. [`begin_generation`] creates the new state and the statement. The state
-//! keeps the statement for nodes that learn of the new generation later.
+//! The backup may be older than what edges hold. So the restored control plane continues in the next generation, above
+//! every revision that an edge can have, and with new signers. The offline recovery key signs a statement about this.
+//! Without such a statement, an edge never accepts a different chain. [`begin_generation`] creates the new state and
+//! the statement. The state keeps the statement for nodes that learn of the new generation later.
 //!
 //! ```text
 //! g.r          the backup that was restored
@@ -33,17 +33,18 @@ use bytes::Bytes;
 use types::{ChainId, ClusterId, Generation, Hash, NodeId, Position, Revision, UnixMillis};
 
 use crate::{
-    AuditEntry, AuditOutcome, AuditPrincipal, AuditTarget, Change, ChangeSet, CommandKind, EnvelopeHolder, Key, Keyspace, NewNode, Origin,
-    Prefix, Propagated, RecordError, State, Statement, StatementError, TypedKey, Write,
+    AuditEntry, AuditOutcome, AuditPrincipal, AuditTarget, Change, ChangeSet, CommandKind, EnvelopeHolder, Key,
+    Keyspace, NewNode, Origin, Prefix, Propagated, RecordError, State, Statement, StatementError, TypedKey, Write,
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX, SIGNERS_MAX},
     record::{
-        AuditHeadRecord, DeparturesRecord, GenerationRecord, KekEpochRecord, KekState, MemberKey, NodeRecord, SettingsRecord,
-        SignerSetRecord,
+        AuditHeadRecord, DeparturesRecord, GenerationRecord, KekEpochRecord, KekState, MemberKey, NodeRecord,
+        SettingsRecord, SignerSetRecord,
     },
     statement::Fields,
 };
 
-/// Says that the chain continues at `begins` with these signers, and from which backup. Only the offline recovery key signs this.
+/// Says that the chain continues at `begins` with these signers, and from which backup. Only the offline recovery key
+/// signs this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GenerationStatement {
     pub cluster: ClusterId,
@@ -139,10 +140,11 @@ impl SignerSetRecord {
 }
 
 impl Propagated {
-    /// The first signer set of the current generation; `None` in an empty state. A node that joins pins this set, and follows the
-    /// chain of signer sets from there.
+    /// The first signer set of the current generation; `None` in an empty state. A node that joins pins this set, and
+    /// follows the chain of signer sets from there.
     pub fn first_signer_set(&self) -> Result<Option<SignerSetRecord>, RecordError> {
-        let begun = self.generation_record(self.generation())?.and_then(|record| SignedGeneration::decode(&record.signed).ok());
+        let begun =
+            self.generation_record(self.generation())?.and_then(|record| SignedGeneration::decode(&record.signed).ok());
         self.signer_set_by_version(begun.map_or(1, |signed| signed.statement.signer_set))
     }
 }
@@ -152,8 +154,8 @@ impl Propagated {
 pub struct GenerationPlan {
     /// The time, by the clock of the machine that restores.
     pub time: UnixMillis,
-    /// The highest revision that any edge may hold. The new generation begins above it and above the restored revision. If nobody
-    /// knows this revision, take the restored one plus [`REVISIONS_SPARED`].
+    /// The highest revision that any edge may hold. The new generation begins above it and above the restored revision.
+    /// If nobody knows this revision, take the restored one plus [`REVISIONS_SPARED`].
     pub above: Revision,
     /// The newest generation that edges may have followed, if an earlier restore began one above the restored state.
     pub supersedes: Generation,
@@ -165,13 +167,13 @@ pub struct GenerationPlan {
     pub signers: Vec<MemberKey>,
     /// How many of them must sign the next set.
     pub threshold: u32,
-    /// More records to write, such as envelopes and a first operator's token. They may be propagated or not. The head, the settings,
-    /// nodes, signers and generations cannot be written here.
+    /// More records to write, such as envelopes and a first operator's token. They may be propagated or not. The head,
+    /// the settings, nodes, signers and generations cannot be written here.
     pub writes: Vec<Write>,
 }
 
-/// How far above the restored revision a new generation begins if nobody knows what edges hold. No control plane makes so many
-/// revisions between two backups.
+/// How far above the restored revision a new generation begins if nobody knows what edges hold. No control plane makes
+/// so many revisions between two backups.
 pub const REVISIONS_SPARED: u64 = 1 << 32;
 
 /// The first state of a new generation.
@@ -183,8 +185,8 @@ pub struct NewGeneration {
     pub signed: SignedGeneration,
     /// The first two change sets: the records from the restorer, then the statement.
     pub sets: [Arc<ChangeSet>; 2],
-    /// The audit entry about the new generation. The audit head in the state counts it already, so the entry must be on disk before
-    /// the state is.
+    /// The audit entry about the new generation. The audit head in the state counts it already, so the entry must be on
+    /// disk before the state is.
     pub audit: AuditEntry,
 }
 
@@ -206,12 +208,14 @@ pub enum GenerationError {
     #[error("starting a new generation: there is no generation or revision after {0}")]
     Exhausted(Position),
     #[error(
-        "cannot restore this backup: the first step needs {changes} changes of {bytes} bytes, which is more than one change set can hold"
+        "cannot restore this backup: the first step needs {changes} changes of {bytes} bytes, which is more than \
+         one change set can hold"
     )]
     TooLarge { changes: usize, bytes: usize },
 }
 
-/// Moves a restored state into the next generation. `sign` must return the recovery key's signature over the bytes that it gets.
+/// Moves a restored state into the next generation. `sign` must return the recovery key's signature over the bytes that
+/// it gets.
 ///
 /// # Errors
 /// [`GenerationError`]. `sign` has not been called then.
@@ -235,7 +239,8 @@ pub fn begin_generation(
     let (records, set) = collect_records(restored, beginning, &settings, time)?;
     let begins = Position::new(generation, first);
     let propagated = records.iter().filter(|(key, _)| key.is_propagated());
-    let changes: Vec<Change> = propagated.map(|(key, value)| Change { key: key.clone(), value: value.clone() }).collect();
+    let changes: Vec<Change> =
+        propagated.map(|(key, value)| Change { key: key.clone(), value: value.clone() }).collect();
     let begin = ChangeSet::new(from.chain, begins, time, from.hash, changes);
     let count = begin.changes.len();
     let bytes = begin.encoded().len();
@@ -338,16 +343,25 @@ fn note_replaced_epochs(restored: &State, records: &mut Records, time: UnixMilli
     let epochs = records.iter().filter(|(key, _)| key.keyspace() == Some(Keyspace::KekEpoch));
     let epochs: Vec<_> = epochs.filter_map(|(_, value)| KekEpochRecord::decode(value.as_ref()?).ok()).collect();
     for active in epochs.iter().filter(|epoch| epoch.state == KekState::Active) {
-        for (epoch, departures) in restored.list_waiting_departures(&active.domain)?.into_iter().filter(|(epoch, _)| *epoch < active.n) {
+        for (epoch, departures) in
+            restored.list_waiting_departures(&active.domain)?.into_iter().filter(|(epoch, _)| *epoch < active.n)
+        {
             let replaced = DeparturesRecord { replaced: Some(time), ..departures };
-            records.insert(TypedKey::Departures { domain: active.domain.clone(), epoch }.encode(), Some(replaced.encode()));
+            records.insert(
+                TypedKey::Departures { domain: active.domain.clone(), epoch }.encode(),
+                Some(replaced.encode()),
+            );
         }
     }
     Ok(())
 }
 
 /// The node records that change, and those of the signers.
-fn collect_nodes(restored: &State, beginning: &GenerationPlan, time: UnixMillis) -> Result<BTreeMap<NodeId, NodeRecord>, GenerationError> {
+fn collect_nodes(
+    restored: &State,
+    beginning: &GenerationPlan,
+    time: UnixMillis,
+) -> Result<BTreeMap<NodeId, NodeRecord>, GenerationError> {
     let mut nodes = BTreeMap::new();
     for node in &beginning.remove {
         let Some(record) = restored.node(*node)? else {
@@ -357,7 +371,10 @@ fn collect_nodes(restored: &State, beginning: &GenerationPlan, time: UnixMillis)
     }
     for new in &beginning.nodes {
         if restored.node_even_former(new.id)?.is_some() || nodes.insert(new.id, new.to_record(time)).is_some() {
-            return Err(GenerationError::Nodes(format!("node {} is already registered; node ids are never reused", new.id)));
+            return Err(GenerationError::Nodes(format!(
+                "node {} is already registered; node ids are never reused",
+                new.id
+            )));
         }
     }
     for signer in &beginning.signers {
@@ -380,10 +397,12 @@ fn build_signer_set(
     let threshold = beginning.threshold;
     if !SignerSetRecord::is_well_formed(keys, threshold) {
         return reject(format!(
-            "a signer set needs 1 to {SIGNERS_MAX} members in ascending id order, and a threshold between 1 and the member count"
+            "a signer set needs 1 to {SIGNERS_MAX} members in ascending id order, and a threshold between 1 and \
+             the member count"
         ));
     }
-    if let Some(member) = keys.iter().find(|member| !nodes.get(&member.node).is_some_and(NodeRecord::is_active_control)) {
+    if let Some(member) = keys.iter().find(|member| !nodes.get(&member.node).is_some_and(NodeRecord::is_active_control))
+    {
         return reject(format!("signer {} is revoked, or is not a control node", member.node));
     }
     let Some(version) = settings.signer_set.checked_add(1) else {

@@ -1,4 +1,5 @@
-//! The keys of records. A key is a keyspace byte followed by ids, numbers and names. They are encoded so that keys sort by these parts.
+//! The keys of records. A key is a keyspace byte followed by ids, numbers and names. They are encoded so that keys sort
+//! by these parts.
 //!
 //! ```text
 //! part      bytes
@@ -106,19 +107,19 @@ pub enum KeyError {
     Part { bytes: usize, part: &'static str },
 }
 
-/// An encoded key. Keys sort by their bytes. Most keys are so short that they are stored in place. Creating, copying and comparing them
-/// then needs no allocation and follows no pointer.
+/// An encoded key. Keys sort by their bytes. Most keys are so short that they are stored in place. Creating, copying
+/// and comparing them then needs no allocation and follows no pointer.
 #[derive(Clone)]
 pub struct Key(Repr);
 
-/// The most bytes of a short key. This is enough for two ids, or for one id and names of usual length. With the length byte and the tag of
-/// the enum, a key takes 40 bytes.
+/// The most bytes of a short key. This is enough for two ids, or for one id and names of usual length. With the length
+/// byte and the tag of the enum, a key takes 40 bytes.
 const SHORT_MAX: usize = 38;
 
 #[derive(Clone)]
 enum Repr {
-    /// The bytes, then zeros, then the length in the last byte. Short keys thus compare as arrays of one fixed length. If a key continues
-    /// another one with zeros only, the length still puts the shorter one first.
+    /// The bytes, then zeros, then the length in the last byte. Short keys thus compare as arrays of one fixed length.
+    /// If a key continues another one with zeros only, the length still puts the shorter one first.
     Short([u8; SHORT_MAX + 1]),
     Long(Arc<[u8]>),
 }
@@ -141,7 +142,8 @@ impl Key {
         self.as_bytes().first().and_then(|number| Keyspace::from_number(*number))
     }
 
-    /// Returns whether edges hold the record too. The first bit says so, also for keyspaces that this build does not know.
+    /// Returns whether edges hold the record too. The first bit says so, also for keyspaces that this build does not
+    /// know.
     pub fn is_propagated(&self) -> bool {
         self.as_bytes().first().is_some_and(|number| *number < 0x80)
     }
@@ -203,8 +205,14 @@ impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.decode() {
             // The hash of a token does not let anybody in, but it stays out of logs all the same.
-            Ok(TypedKey::ConsumerToken { .. } | TypedKey::OperatorToken { .. } | TypedKey::JoinToken { .. }) | Err(_) => {
-                write!(f, "Key({:#04x}, {} bytes)", self.as_bytes().first().copied().unwrap_or_default(), self.as_bytes().len())
+            Ok(TypedKey::ConsumerToken { .. } | TypedKey::OperatorToken { .. } | TypedKey::JoinToken { .. })
+            | Err(_) => {
+                write!(
+                    f,
+                    "Key({:#04x}, {} bytes)",
+                    self.as_bytes().first().copied().unwrap_or_default(),
+                    self.as_bytes().len()
+                )
             }
             Ok(typed) => write!(f, "Key({typed:?})"),
         }

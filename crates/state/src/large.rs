@@ -1,13 +1,15 @@
 //! Sealed values that are stored outside memory.
 //!
-//! An edge holds many values, but is asked for few of them. So it gives its state a backend for [`LargeValues`]. For each sealed
-//! value above the backend's bound, the state then holds only a [`LargeValue`], with the length and the hash of the record. The
-//! hash finds the bytes and proves that they are the right ones. The state root covers the same hash in both cases, so it does
-//! not depend on where the bytes are.
+//! An edge holds many values, but is asked for few of them. So it gives its state a backend for [`LargeValues`]. For
+//! each sealed value above the backend's bound, the state then holds only a [`LargeValue`], with the length and the
+//! hash of the record. The hash finds the bytes and proves that they are the right ones. The state root covers the same
+//! hash in both cases, so it does not depend on where the bytes are.
 //!
 //! **Invariants**
-//! 1. [`LargeValue::read`] returns bytes with the hash that the state root covers, or an error. It never returns another value.
-//! 2. A [`LargeValue`] can be read as long as it exists. Its backend may delete the bytes only after the last handle to them was dropped.
+//! 1. [`LargeValue::read`] returns bytes with the hash that the state root covers, or an error. It never returns
+//!    another value.
+//! 2. A [`LargeValue`] can be read as long as it exists. Its backend may delete the bytes only after the last handle to
+//!    them was dropped.
 //!
 //! **Left out**: This module knows no disks. The crates that do implement the backend.
 
@@ -18,10 +20,12 @@ use types::Hash;
 
 use crate::{Key, Keyspace, digest::leaf};
 
-/// Sealed values with more bytes than this are usually kept outside memory. Reading one from disk costs little compared to decrypting it.
+/// Sealed values with more bytes than this are usually kept outside memory. Reading one from disk costs little compared
+/// to decrypting it.
 pub const LARGE_VALUE_BYTES: usize = 2048;
 
-/// The memory that a value outside memory counts as: its handle, the backend's entry for it, and the reference in the map.
+/// The memory that a value outside memory counts as: its handle, the backend's entry for it, and the reference in the
+/// map.
 pub const LARGE_VALUE_WEIGHT: u64 = 256;
 
 /// Stores the bytes of large values. Every method but [`LargeValues::keep`] may block for a disk.
@@ -29,8 +33,8 @@ pub trait LargeValues: Send + Sync {
     /// The largest sealed value that stays in memory. Values with more bytes belong here.
     fn bound(&self) -> usize;
 
-    /// Stores the bytes of the record with this hash. They can be read at once, and until the last clone of the handle is dropped. As
-    /// long as a handle exists, the same hash returns the same handle.
+    /// Stores the bytes of the record with this hash. They can be read at once, and until the last clone of the handle
+    /// is dropped. As long as a handle exists, the same hash returns the same handle.
     fn keep(self: Arc<Self>, leaf: Hash, bytes: Bytes) -> Arc<LargeValue>;
 
     /// Returns the bytes that were stored under a hash. The caller must check that they have not changed.
@@ -43,7 +47,8 @@ pub trait LargeValues: Send + Sync {
     fn released(&self, leaf: &Hash);
 }
 
-/// The reason why a large value cannot be read now. The value is not lost, because the owner of the state rebuilds the backend.
+/// The reason why a large value cannot be read now. The value is not lost, because the owner of the state rebuilds the
+/// backend.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{detail}")]
 pub struct Unreadable {

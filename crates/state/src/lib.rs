@@ -1,27 +1,31 @@
 //! The control plane's replicated state machine.
 //!
-//! [`State`] maps typed [`Key`]s to [records](record). Consensus appends [`Command`]s to the log, and every control node passes them to
-//! [`State::apply`] in log order. Each command returns a [`Reply`] or a [`Rejection`]. It may also produce an [`AuditEntry`] and a
-//! [`ChangeSet`], which is replicated to edges.
+//! [`State`] maps typed [`Key`]s to [records](record). Consensus appends [`Command`]s to the log, and every control
+//! node passes them to [`State::apply`] in log order. Each command returns a [`Reply`] or a [`Rejection`]. It may also
+//! produce an [`AuditEntry`] and a [`ChangeSet`], which is replicated to edges.
 //!
-//! Edges hold a subset of the records, the [`Propagated`] state. Its change sets form a hash chain, and the state root is a hash over
-//! all its records. A signed [`BatchStatement`] covers both.
+//! Edges hold a subset of the records, the [`Propagated`] state. Its change sets form a hash chain, and the state root
+//! is a hash over all its records. A signed [`BatchStatement`] covers both.
 //!
 //! **Invariants**
-//! 1. The crate is pure: it has no I/O, clock, randomness, unordered maps or logging. The same log therefore produces the same state,
-//!    hashes and state roots on every node. Threads are used only to load a large state, and do not affect the result.
+//! 1. The crate is pure: it has no I/O, clock, randomness, unordered maps or logging. The same log therefore produces
+//!    the same state, hashes and state roots on every node. Threads are used only to load a large state, and do not
+//!    affect the result.
 //! 2. Hashes cover the stored bytes, with a label and length prefixes. Nothing is re-encoded for hashing.
-//! 3. Commands are atomic. A rejected command changes only bookkeeping: it updates log time and the audit head, stores its result for
-//!    retries, and removes expired records.
-//! 4. A change set contains only propagated keys. An edge that accepts every set has the same propagated state as the leader.
-//! 5. This crate never handles plaintext or usable keys. `Debug` and `Display` never print an encrypted value or a wrapped key.
+//! 3. Commands are atomic. A rejected command changes only bookkeeping: it updates log time and the audit head, stores
+//!    its result for retries, and removes expired records.
+//! 4. A change set contains only propagated keys. An edge that accepts every set has the same propagated state as the
+//!    leader.
+//! 5. This crate never handles plaintext or usable keys. `Debug` and `Display` never print an encrypted value or a
+//!    wrapped key.
 //!
-//! **Failure**: A [`Rejection`] is returned to the caller and is part of the replicated result. A [`Halt`] or a [`CommandError`] means
-//! that this node cannot apply the log, because it needs a newer build or a record is corrupt. The node must stop before it applies
-//! the command. On a [`ChainError`], an edge must reject the whole batch and request it again.
+//! **Failure**: A [`Rejection`] is returned to the caller and is part of the replicated result. A [`Halt`] or a
+//! [`CommandError`] means that this node cannot apply the log, because it needs a newer build or a record is corrupt.
+//! The node must stop before it applies the command. On a [`ChainError`], an edge must reject the whole batch and
+//! request it again.
 //!
-//! **Out of scope**: Other crates handle signatures (`feed` signs and verifies [`statement`]s), keys (`seal`), disks (`storage`) and
-//! the log (`consensus`).
+//! **Out of scope**: Other crates handle signatures (`feed` signs and verifies [`statement`]s), keys (`seal`), disks
+//! (`storage`) and the log (`consensus`).
 
 mod access;
 mod apply;
@@ -49,36 +53,44 @@ pub mod statement;
 
 pub use access::{Grant, GrantScope, MemberRef, Permission, Right, Rights, Role, RoleSet, RuleRef};
 pub use apply::Halt;
-pub use audit::{AuditDetail, AuditEntry, AuditIdentity, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, NodePublicKeys};
+pub use audit::{
+    AuditDetail, AuditEntry, AuditIdentity, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, NodePublicKeys,
+};
 pub use change_set::{Change, ChangeSet, ChangeSetError, ChangeSetHeader};
 pub use command::{
-    AccountEdit, Admission, AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError, CommandKind, CopiedSecret,
-    EnrolNode, HealthReport, InitCluster, IssuerEdit, KekStep, KeyEdit, LimitsEdit, MemberChange, MemberNote, Modifier, NewBinding, NewDek,
-    NewDeployment, NewEpoch, NewJoinToken, NewLogin, NewNode, NewSecret, NewSignerSet, NewValue, NodeEnvelope, Origin, PointerMove,
-    Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, ResealCursor, ResealStep, ResealedValue, Rewrap, RolloutAction,
-    RolloutDecision, RotateAuthority, RotatorChange, RotatorStep, RuleMatch, SealedInput, SecretEdit, Stage, TokenHolder, UserSurvey,
+    AccountEdit, Admission, AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError,
+    CommandKind, CopiedSecret, EnrolNode, HealthReport, InitCluster, IssuerEdit, KekStep, KeyEdit, LimitsEdit,
+    MemberChange, MemberNote, Modifier, NewBinding, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewLogin, NewNode,
+    NewSecret, NewSignerSet, NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder, ReminderEdit,
+    ReportedRead, RequestKey, ResealCursor, ResealStep, ResealedValue, Rewrap, RolloutAction, RolloutDecision,
+    RotateAuthority, RotatorChange, RotatorStep, RuleMatch, SealedInput, SecretEdit, Stage, TokenHolder, UserSurvey,
     WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
 };
 pub use content::Content;
 pub use digest::{bucket_of, leaf as record_hash};
 pub use format::FormatError;
 pub use generation::{
-    GenerationError, GenerationPlan, GenerationStatement, NewGeneration, REVISIONS_SPARED, SignedGeneration, begin_generation,
+    GenerationError, GenerationPlan, GenerationStatement, NewGeneration, REVISIONS_SPARED, SignedGeneration,
+    begin_generation,
 };
 pub use key::{EnvelopeHolder, JobId, Key, KeyError, Keyspace, Prefix, ReminderKind, TypedKey};
 pub use large::{LARGE_VALUE_BYTES, LARGE_VALUE_WEIGHT, LargeValue, LargeValues, Unreadable, record_weight};
 pub use notes::{CallNotes, CallRow, NOTE_ROWS_MAX, NOTE_TEXT_BYTES_MAX, NotedPrincipal};
 pub use propagated::{
-    BUCKETS, Basis, ChainError, ChainHead, Propagated, RecordError, ServedState, StateLoader, bucket_hash, state_root_of_buckets,
+    BUCKETS, Basis, ChainError, ChainHead, Propagated, RecordError, ServedState, StateLoader, bucket_hash,
+    state_root_of_buckets,
 };
 pub use reads::{Read, trace_reads};
 pub use rejection::{Arguments, Declaration, List, Optional, Reason, Rejection, RejectionKind};
 pub use reply::{Reply, ReplyBody};
 pub use state::{
-    Applied, DeletedStore, DeletionPreview, EdgeEvidence, Evidence, Judgement, KeptSecret, LoadError, Obstacle, Operator, Page,
-    ReaderState, RolloutStep, RolloutSurvey, SealingDek, StageCount, State, Unused, Write, read_all_pages,
+    Applied, DeletedStore, DeletionPreview, EdgeEvidence, Evidence, Judgement, KeptSecret, LoadError, Obstacle,
+    Operator, Page, ReaderState, RolloutStep, RolloutSurvey, SealingDek, StageCount, State, Unused, Write,
+    read_all_pages,
 };
-pub use statement::{AccessStatement, BatchStatement, CheckpointStatement, RevocationStatement, Signed, Statement, StatementError};
+pub use statement::{
+    AccessStatement, BatchStatement, CheckpointStatement, RevocationStatement, Signed, Statement, StatementError,
+};
 
 use types::FeatureLevel;
 
@@ -96,6 +108,6 @@ use types::FeatureLevel;
 /// | 8 | [`CommandBody::SetValues`], which changes several secrets together; workers change in one command, and own their secrets; rejections are stored as [`Reason`]s; key domains; sessions in the dashboard; edges that leave; issuers and logins; rollouts |
 /// | 9 | replacing a node's keys; resetting cluster time; retries keep the first ids and versions; `apply` guards the own secrets of workers; rollouts follow readers; dropped candidates are retained |
 ///
-/// A new cluster starts at this level, or at a lower one if `CINNABAR_LEVEL_MAX` limits its first node. Every build must be able
-/// to replay the logs of older clusters, so `apply` keeps the behaviour of each older level.
+/// A new cluster starts at this level, or at a lower one if `CINNABAR_LEVEL_MAX` limits its first node. Every build
+/// must be able to replay the logs of older clusters, so `apply` keeps the behaviour of each older level.
 pub const FEATURE_LEVEL_MAX: FeatureLevel = FeatureLevel::new(9);

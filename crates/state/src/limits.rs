@@ -1,23 +1,24 @@
-//! Bounds on what is stored and sent. Operators can change [`Quota`] and [`Limits`] for each account. The constants may change only
-//! together with the feature level, because `apply` must decide alike on all nodes.
+//! Bounds on what is stored and sent. Operators can change [`Quota`] and [`Limits`] for each account. The constants may
+//! change only together with the feature level, because `apply` must decide alike on all nodes.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The most bytes of one stored record with its key: 96 KiB. The longest sealed value fits in, together with its metadata.
+/// The most bytes of one stored record with its key: 96 KiB. The longest sealed value fits in, together with its
+/// metadata.
 pub const RECORD_BYTES_MAX: usize = 96 * 1024;
 /// The most bytes of an encoded command or change set: 8 MiB, which one log entry and one message can hold.
 pub const CHANGE_SET_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The most changes in one change set. Larger jobs run in steps.
 pub const CHANGES_MAX: usize = 4096;
-/// The most changes in one step of a deletion. A larger deletion marks its data as deleted and continues in the background, so that other
-/// commands can run between the steps.
+/// The most changes in one step of a deletion. A larger deletion marks its data as deleted and continues in the
+/// background, so that other commands can run between the steps.
 pub const STEP_CHANGES_MAX: usize = 1000;
 /// The most secrets that one command creates, changes or deletes.
 pub const ITEMS_MAX: usize = 1000;
-/// The most versions that a secret keeps, including those that pointers name. A new version pushes out the oldest one, whose
-/// number is not used again. An own secret of a worker also keeps all that kept versions of the worker name.
+/// The most versions that a secret keeps, including those that pointers name. A new version pushes out the oldest one,
+/// whose number is not used again. An own secret of a worker also keeps all that kept versions of the worker name.
 pub const VERSIONS_MAX: usize = 64;
 /// The most bindings of one consumer. The consumer and its bindings must be deleted in one change set.
 pub const BINDINGS_PER_CONSUMER_MAX: u32 = 1000;
@@ -35,9 +36,11 @@ pub const ACCOUNTS_MAX: u32 = 100_000;
 pub const NODES_MAX: u32 = 10_000;
 /// The most nodes in good standing, since feature level 8.
 pub const MEMBER_NODES_MAX: u32 = 200_000;
-/// The registry lists an edge or relay for this time after it has left or was revoked. Relays tell it so by that record.
+/// The registry lists an edge or relay for this time after it has left or was revoked. Relays tell it so by that
+/// record.
 pub const FORMER_NODES_LISTED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
-/// The leader announces a new epoch this long after the first departure that waits for one. The rest of the hour is for the envelopes.
+/// The leader announces a new epoch this long after the first departure that waits for one. The rest of the hour is for
+/// the envelopes.
 pub const DEPARTURES_SHARED_FOR: Duration = Duration::from_secs(50 * 60);
 pub const OPERATOR_TOKENS_MAX: u32 = 10_000;
 pub const GRANTS_MAX: usize = 64;
@@ -47,8 +50,8 @@ pub const REACH_MAX: usize = 16;
 pub const MEMBERS_MAX: u32 = 10_000;
 /// The most tokens of one member. The member and its tokens must be deleted in one command.
 pub const TOKENS_PER_MEMBER_MAX: usize = 64;
-/// The most records of expired deleted secrets that one command removes. This bounds the work of a command. Ticks remove them too, once a
-/// second, so they do not pile up.
+/// The most records of expired deleted secrets that one command removes. This bounds the work of a command. Ticks
+/// remove them too, once a second, so they do not pile up.
 pub const DELETED_SWEPT_MAX: usize = 256;
 /// The shortest interval of a rotation reminder: a minute.
 pub const ROTATE_INTERVAL_MIN_MS: u64 = 60_000;
@@ -62,16 +65,18 @@ pub const UNDELETE_SECRETS_MAX: u32 = 100_000;
 pub const UNDELETE_BYTES_MAX: u64 = 1 << 30;
 /// The most readers that are remembered for a secret.
 pub const READERS_MAX: usize = 32;
-/// The most nodes that are remembered for a reader and a day. A large fleet would otherwise report the same day a thousand times.
+/// The most nodes that are remembered for a reader and a day. A large fleet would otherwise report the same day a
+/// thousand times.
 pub const READER_NODES_MAX: usize = 3;
 /// The most reads in one report.
 pub const READS_NOTED_MAX: usize = 256;
 /// The most stages of a rollout's plan.
 pub const STAGES_MAX: usize = 8;
-/// The most secrets of one store in running rollouts. Dropping a candidate takes three changes, and all of them must fit into one change
-/// set with a deletion or a write of [`ITEMS_MAX`] secrets.
+/// The most secrets of one store in running rollouts. Dropping a candidate takes three changes, and all of them must
+/// fit into one change set with a deletion or a write of [`ITEMS_MAX`] secrets.
 pub const STAGED_PER_STORE_MAX: usize = 300;
-/// The most dropped candidates that a secret retains beside its [`VERSIONS_MAX`] versions. An undelete must fit both into one change set.
+/// The most dropped candidates that a secret retains beside its [`VERSIONS_MAX`] versions. An undelete must fit both
+/// into one change set.
 pub const DROPPED_MAX: usize = 48;
 /// The most edges that the percentages of one rollout select. Their ids must fit into one record.
 pub const SELECTED_EDGES_MAX: usize = 15_000;
@@ -107,7 +112,8 @@ pub const WORKER_REPLACED_BINDINGS_MAX: usize = 1500;
 pub const OWN_SECRETS_MAX: usize = 128;
 /// The most own secrets that all kept versions of a worker name together.
 pub const OWN_SECRETS_KEPT_MAX: usize = 256;
-/// The most bytes of the sealed own secrets of all workers of an account, with the older values that kept versions name: 64 MiB.
+/// The most bytes of the sealed own secrets of all workers of an account, with the older values that kept versions
+/// name: 64 MiB.
 pub const OWN_SECRET_BYTES_MAX: u64 = 64 << 20;
 /// The most old values of own secrets that one upload removes.
 pub const OWN_VALUES_DROPPED_MAX: usize = 256;
@@ -119,7 +125,8 @@ pub const WORKER_LABELS_MAX: usize = 100;
 pub const JOIN_TOKENS_MAX: usize = 1000;
 /// The most nodes that can join with one token, since feature level 8.
 pub const JOIN_TOKEN_USES_MAX: u32 = 1_000_000;
-/// The record of a join token lists this many nodes, the last that have joined. Below feature level 8, no more can join with it.
+/// The record of a join token lists this many nodes, the last that have joined. Below feature level 8, no more can join
+/// with it.
 pub const JOIN_TOKEN_NODES_LISTED: u32 = 1000;
 /// The longest lifetime of a join token.
 pub const JOIN_TOKEN_AGE_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
@@ -134,15 +141,16 @@ pub const LABELS_MAX: usize = 32;
 pub const LABEL_BYTES_MAX: usize = 255;
 /// The most envelopes in one command for a KEK epoch.
 pub const ENVELOPES_MAX: usize = 4000;
-/// Since feature level 8, each key domain keeps the records of this many destroyed epochs. A changing fleet destroys one each hour.
+/// Since feature level 8, each key domain keeps the records of this many destroyed epochs. A changing fleet destroys
+/// one each hour.
 pub const DESTROYED_EPOCHS_KEPT: usize = 8;
 /// The most former certificate authorities that stay trusted. When one more is replaced, the oldest is dropped.
 pub const FORMER_AUTHORITIES_MAX: usize = 3;
 pub const SIGNERS_MAX: usize = 64;
 /// The most bytes of one wrapped key or envelope. The longest today is an X-Wing envelope of about 1,200 bytes.
 pub const WRAP_BYTES_MAX: usize = 4096;
-/// The most key domains of a cluster. Each may then have four open epochs: a retired, an active and an announced one, and one more for a
-/// revocation.
+/// The most key domains of a cluster. Each may then have four open epochs: a retired, an active and an announced one,
+/// and one more for a revocation.
 pub const DOMAINS_MAX: usize = OPEN_EPOCHS_MAX / 4;
 /// The most key domains that one data key is wrapped for, below feature level 8.
 pub const WRAPS_MAX: usize = 16;
@@ -168,19 +176,24 @@ pub const CLAIM_BYTES_MAX: usize = 512;
 pub const LOGINS_MAX: u32 = 10_000;
 /// A login lasts this long at most.
 pub const LOGIN_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// The most expired logins that one command removes, and the most spent tokens of pods. An idle cluster applies one tick a second.
+/// The most expired logins that one command removes, and the most spent tokens of pods. An idle cluster applies one
+/// tick a second.
 pub const LOGINS_SWEPT_MAX: usize = 128;
 /// The most request ids that are remembered. When there are more, the oldest are forgotten.
 pub const REQUESTS_MAX: u32 = 100_000;
-/// The most remembered requests that one command forgets. This bounds the work of a command, and each command adds at most one.
+/// The most remembered requests that one command forgets. This bounds the work of a command, and each command adds at
+/// most one.
 pub const REQUESTS_SWEPT_MAX: usize = 4;
 /// A request id is remembered for this time, in log time.
 pub const REQUEST_AGE: Duration = Duration::from_secs(24 * 60 * 60);
-/// The replaced data key of an account is still accepted for this time, in log time. A sealer may learn of the new key that late.
+/// The replaced data key of an account is still accepted for this time, in log time. A sealer may learn of the new key
+/// that late.
 pub const DEK_GRACE: Duration = Duration::from_secs(5 * 60);
-/// The most values sealed under one data key. Each value has its own derived key, so this bounds only how much a leaked data key can open.
+/// The most values sealed under one data key. Each value has its own derived key, so this bounds only how much a leaked
+/// data key can open.
 pub const DEK_USES_MAX: u64 = 1 << 20;
-/// Since feature level 8, sealers replace a data key after this time at the latest. Unused keys are deleted, so they do not pile up.
+/// Since feature level 8, sealers replace a data key after this time at the latest. Unused keys are deleted, so they do
+/// not pile up.
 pub const DEK_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 /// The default for the age at which the leader replaces a KEK: 90 days.
 pub const KEK_INTERVAL_DEFAULT_MS: u64 = 90 * 86_400_000;
@@ -206,8 +219,8 @@ impl Default for Quota {
     }
 }
 
-/// Further limits of an account, since feature level 3. [`EditLimits`](crate::CommandBody::EditLimits) changes them for one account, or
-/// changes the default for all accounts that have no limit of their own.
+/// Further limits of an account, since feature level 3. [`EditLimits`](crate::CommandBody::EditLimits) changes them for
+/// one account, or changes the default for all accounts that have no limit of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The most operator tokens that belong to the account because they reach nothing outside it.
@@ -223,6 +236,11 @@ pub struct Limits {
 impl Default for Limits {
     /// Allows 100 tokens. Keeps up to 100 deleted secrets and 16 MiB of their values, for seven days.
     fn default() -> Self {
-        Self { tokens: 100, undelete_window_ms: 7 * 24 * 60 * 60 * 1000, undelete_secrets: 100, undelete_bytes: 16 << 20 }
+        Self {
+            tokens: 100,
+            undelete_window_ms: 7 * 24 * 60 * 60 * 1000,
+            undelete_secrets: 100,
+            undelete_bytes: 16 << 20,
+        }
     }
 }

@@ -1,18 +1,21 @@
-//! An ordered map of records that is cheap to clone. A clone shares all nodes with the original, so readers can keep an old state
-//! while a new one is built. The map holds only a pointer to each record, a [`Content`], which knows its own key.
+//! An ordered map of records that is cheap to clone. A clone shares all nodes with the original, so readers can keep an
+//! old state while a new one is built. The map holds only a pointer to each record, a [`Content`], which knows its own
+//! key.
 //!
-//! The map is a B+ tree. Leaves hold the records, by rising key. A branch holds its children and, between each two of them, a key
-//! that separates them ([`Branch::bounds`]). All leaves have the same depth. A write copies the nodes on its path that are
-//! shared, one for each level, and changes the others in place. A read, and the start of a scan, visit one node for each level. A
-//! branch knows how many records are under it, so counting the records under a prefix, or skipping many of them, is as cheap.
+//! The map is a B+ tree. Leaves hold the records, by rising key. A branch holds its children and, between each two of
+//! them, a key that separates them ([`Branch::bounds`]). All leaves have the same depth. A write copies the nodes on
+//! its path that are shared, one for each level, and changes the others in place. A read, and the start of a scan,
+//! visit one node for each level. A branch knows how many records are under it, so counting the records under a prefix,
+//! or skipping many of them, is as cheap.
 //!
 //! **Invariants**
 //! 1. Keys rise within a leaf. All keys under a child are at or above its lower bound, and below the next bound.
 //! 2. [`Branch::records`] is the number of records under the branch.
-//! 3. Only the root may be empty. Small neighbours are joined, so that the tree becomes shallow again after many deletions.
+//! 3. Only the root may be empty. Small neighbours are joined, so that the tree becomes shallow again after many
+//!    deletions.
 //!
-//! **Left out**: Only pairs of neighbours are joined, and the tree is not balanced in any other way. Speed depends on the depth,
-//! which stays between 3 and 6.
+//! **Left out**: Only pairs of neighbours are joined, and the tree is not balanced in any other way. Speed depends on
+//! the depth, which stays between 3 and 6.
 
 use std::{
     ops::Bound,
@@ -24,8 +27,8 @@ use bytes::Bytes;
 
 use crate::{Content, Key, reads};
 
-/// The most records in a leaf, and the most children of a branch. A write after a clone copies one node for each level, so nodes
-/// should be small. A read visits one node for each level, so there should be few levels.
+/// The most records in a leaf, and the most children of a branch. A write after a clone copies one node for each level,
+/// so nodes should be small. A read visits one node for each level, so there should be few levels.
 const NODE_MAX: usize = 24;
 /// A node with fewer entries than this is joined to a neighbour, if the joined node has room to grow.
 const NODE_SMALL: usize = NODE_MAX / 4;
@@ -47,7 +50,8 @@ enum Node {
 
 #[derive(Clone)]
 struct Branch {
-    /// The keys between the children, one fewer than there are children. Copies of a branch share them as long as they are equal.
+    /// The keys between the children, one fewer than there are children. Copies of a branch share them as long as they
+    /// are equal.
     bounds: Arc<Vec<Key>>,
     children: Vec<Arc<Node>>,
     records: usize,
@@ -160,7 +164,11 @@ impl Records {
     }
 
     /// Returns the records whose keys start with `prefix`. With `after`, it starts behind that key.
-    pub(crate) fn scan<'a>(&'a self, prefix: &'a [u8], after: Option<&'a [u8]>) -> impl Iterator<Item = (&'a Key, &'a Content)> {
+    pub(crate) fn scan<'a>(
+        &'a self,
+        prefix: &'a [u8],
+        after: Option<&'a [u8]>,
+    ) -> impl Iterator<Item = (&'a Key, &'a Content)> {
         reads::note(true, prefix);
         let start = match after {
             Some(after) if after >= prefix => Bound::Excluded(after),
@@ -175,7 +183,11 @@ impl Records {
     }
 
     /// Like `scan`, but skips the first `skip` records. It also returns how many records it could skip.
-    pub(crate) fn scan_skipping<'a>(&'a self, prefix: &'a [u8], skip: usize) -> (usize, impl Iterator<Item = (&'a Key, &'a Content)>) {
+    pub(crate) fn scan_skipping<'a>(
+        &'a self,
+        prefix: &'a [u8],
+        skip: usize,
+    ) -> (usize, impl Iterator<Item = (&'a Key, &'a Content)>) {
         reads::note(true, prefix);
         let first = self.root.count_below(prefix);
         let end = prefix_end(prefix).map_or(self.len, |end| self.root.count_below(&end));
@@ -197,7 +209,10 @@ fn weigh(content: &Content) -> u64 {
 }
 
 /// Spreads entries evenly over as few nodes as possible. `build` makes one node, and names the lowest key under it.
-fn fill_nodes<T>(mut entries: impl ExactSizeIterator<Item = T>, mut build: impl FnMut(Vec<T>) -> (Key, Node)) -> Vec<(Key, Arc<Node>)> {
+fn fill_nodes<T>(
+    mut entries: impl ExactSizeIterator<Item = T>,
+    mut build: impl FnMut(Vec<T>) -> (Key, Node),
+) -> Vec<(Key, Arc<Node>)> {
     let nodes = (1..=entries.len().div_ceil(NODE_MAX)).rev().map(|nodes_left| {
         let count = entries.len() / nodes_left;
         let (lowest, node) = build(entries.by_ref().take(count).collect());
@@ -206,7 +221,8 @@ fn fill_nodes<T>(mut entries: impl ExactSizeIterator<Item = T>, mut build: impl 
     nodes.collect()
 }
 
-/// The capacity of a leaf with `len` records. It has room for one more, but never for twice as many, because leaves take much memory.
+/// The capacity of a leaf with `len` records. It has room for one more, but never for twice as many, because leaves
+/// take much memory.
 const fn leaf_capacity(len: usize) -> usize {
     (len + 1).next_multiple_of(4)
 }
@@ -217,7 +233,8 @@ fn count_records(children: &[Arc<Node>]) -> usize {
 
 /// The place of a key, or the place where it would have to be inserted.
 fn find(records: &[Content], key: &Key) -> Result<usize, usize> {
-    // Compare one key after the other. The processor then fetches several records at once, which a binary search would wait for in turn.
+    // Compare one key after the other. The processor then fetches several records at once, which a binary search would
+    // wait for in turn.
     let at = records.iter().position(|own| own.key() >= key).unwrap_or(records.len());
     if records.get(at).is_some_and(|own| own.key() == key) { Ok(at) } else { Err(at) }
 }
@@ -245,7 +262,8 @@ fn insert(node: &mut Node, content: Content) -> (Option<Content>, Split) {
     }
 }
 
-/// Removes a key that exists. The node may be too small or empty afterwards, and its parent must call [`Branch::rebalance_child`].
+/// Removes a key that exists. The node may be too small or empty afterwards, and its parent must call
+/// [`Branch::rebalance_child`].
 fn remove(node: &mut Node, key: &Key) -> Option<Content> {
     match node {
         Node::Leaf(records) => find(records, key).ok().map(|at| records.remove(at)),
@@ -360,7 +378,8 @@ impl Node {
 }
 
 impl Clone for Node {
-    /// A leaf is copied so that it can be changed, mostly by adding a record. Reserve room for that, or the records would be copied twice.
+    /// A leaf is copied so that it can be changed, mostly by adding a record. Reserve room for that, or the records
+    /// would be copied twice.
     fn clone(&self) -> Self {
         match self {
             Self::Leaf(records) => {
@@ -398,7 +417,9 @@ impl<'a> RecordIter<'a> {
                 }
                 Node::Branch(branch) => {
                     let at = match start {
-                        Bound::Included(start) | Bound::Excluded(start) => branch.bounds.partition_point(|bound| bound.as_bytes() <= start),
+                        Bound::Included(start) | Bound::Excluded(start) => {
+                            branch.bounds.partition_point(|bound| bound.as_bytes() <= start)
+                        }
                         Bound::Unbounded => 0,
                     };
                     let mut children = branch.children[at..].iter();
@@ -494,7 +515,12 @@ mod tests {
         match node {
             Node::Leaf(records) => {
                 assert!(records.is_sorted_by(|one, next| one.key() < next.key()));
-                assert!(records.iter().map(Content::key).all(|key| low.is_none_or(|low| key >= low) && high.is_none_or(|high| key < high)));
+                assert!(
+                    records
+                        .iter()
+                        .map(Content::key)
+                        .all(|key| low.is_none_or(|low| key >= low) && high.is_none_or(|high| key < high))
+                );
                 1
             }
             Node::Branch(branch) => {

@@ -1,8 +1,9 @@
-//! Notes of calls that produced no command: reads by known callers, and calls that a control node rejected before it made a command.
+//! Notes of calls that produced no command: reads by known callers, and calls that a control node rejected before it
+//! made a command.
 //!
 //! Each control node counts similar calls together and stores its notes in a hash chain of its own.
-//! [`CommandBody::NoteCalls`](crate::CommandBody::NoteCalls) then copies a note into the audit log, so one command covers many
-//! calls.
+//! [`CommandBody::NoteCalls`](crate::CommandBody::NoteCalls) then copies a note into the audit log, so one command
+//! covers many calls.
 
 use serde::{Deserialize, Serialize};
 use types::{AccountId, Hash, NodeId, PrincipalName, StoreId, TokenId, UnixMillis};
@@ -14,7 +15,8 @@ pub const NOTE_ROWS_MAX: usize = 256;
 /// The most bytes in each text of a row.
 pub const NOTE_TEXT_BYTES_MAX: usize = 128;
 
-/// The calls that one control node saw in a period of time. Notes are numbered and chained by hashes, so a missing note is noticed.
+/// The calls that one control node saw in a period of time. Notes are numbered and chained by hashes, so a missing note
+/// is noticed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallNotes {
     /// Counts the node's notes from 1. A gap means that the node had no room to store a note.
@@ -62,7 +64,8 @@ impl CallNotes {
 
     /// Checks that the number of rows and the lengths of texts are within their bounds.
     pub fn is_within_bounds(&self) -> bool {
-        let fits = |row: &CallRow| [&row.call, &row.peer, &row.request].iter().all(|text| text.len() <= NOTE_TEXT_BYTES_MAX);
+        let fits =
+            |row: &CallRow| [&row.call, &row.peer, &row.request].iter().all(|text| text.len() <= NOTE_TEXT_BYTES_MAX);
         self.rows.len() <= NOTE_ROWS_MAX && self.rows.iter().all(fits)
     }
 }

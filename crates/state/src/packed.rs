@@ -1,6 +1,7 @@
 //! Serde helpers that read a byte string in one piece. Serde would otherwise visit each byte of it, in every lookup.
 //!
-//! A byte string is stored as its length and its bytes. Postcard stores a list of bytes in the same way, so the format does not change.
+//! A byte string is stored as its length and its bytes. Postcard stores a list of bytes in the same way, so the format
+//! does not change.
 
 use std::fmt;
 
@@ -44,7 +45,9 @@ pub(crate) mod sealed {
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SealedValue, D::Error> {
-        deserializer.deserialize_bytes(Visit(|bytes| SealedValue::from_bytes(bytes.to_vec()).map_err(|error| error.to_string())))
+        deserializer.deserialize_bytes(Visit(|bytes| {
+            SealedValue::from_bytes(bytes.to_vec()).map_err(|error| error.to_string())
+        }))
     }
 }
 
@@ -86,7 +89,11 @@ pub(crate) mod versions {
         let value_id = &bytes[8..24];
         let mut id = [0; 16];
         id.copy_from_slice(value_id);
-        VersionEntry { version: Version::new(version), value_id: ValueId::from_bytes(id), created: UnixMillis::new(created) }
+        VersionEntry {
+            version: Version::new(version),
+            value_id: ValueId::from_bytes(id),
+            created: UnixMillis::new(created),
+        }
     }
 
     #[inline]

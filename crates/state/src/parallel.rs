@@ -1,7 +1,7 @@
 //! Spreads pure work over all cores, while a large state is loaded.
 //!
-//! Each piece of work has a result of its own, and all threads have ended on return. So no caller can tell how the work was shared, and
-//! a simulated run stays deterministic.
+//! Each piece of work has a result of its own, and all threads have ended on return. So no caller can tell how the work
+//! was shared, and a simulated run stays deterministic.
 
 use std::{
     num::NonZero,

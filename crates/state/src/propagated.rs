@@ -1,16 +1,17 @@
 //! The propagated part of the state, which control nodes and edges both hold.
 //!
-//! It has the records, a tree of [hash buckets](buckets) over them, and the head of the chain of change sets. The root of the
-//! tree is the state root. `apply` moves the state of a control node forward, and [`Propagated::accept`] moves that of an edge,
-//! with the same change sets.
+//! It has the records, a tree of [hash buckets](buckets) over them, and the head of the chain of change sets. The root
+//! of the tree is the state root. `apply` moves the state of a control node forward, and [`Propagated::accept`] moves
+//! that of an edge, with the same change sets.
 //!
 //! **Invariants**
 //! 1. The state root depends on the records alone, and not on the order of the changes that led to them.
 //! 2. A change set is accepted as a whole or rejected as a whole.
 //! 3. Readers treat records that are marked as deleting as gone.
 //!
-//! Edges give their state a backend for [`LargeValues`]. It then holds only references to sealed values above a bound (see
-//! `large.rs`). Control nodes hold everything in memory, because `apply` must not read a disk. Quotas limit how much that is.
+//! Edges give their state a backend for [`LargeValues`]. It then holds only references to sealed values above a bound
+//! (see `large.rs`). Control nodes hold everything in memory, because `apply` must not read a disk. Quotas limit how
+//! much that is.
 //!
 //! **Concurrency**: A clone is cheap, because it shares all records with the original.
 
@@ -112,7 +113,8 @@ impl Propagated {
         self.head
     }
 
-    /// The root of the Merkle tree over all records. The first call after a change hashes the buckets that have changed, for all clones.
+    /// The root of the Merkle tree over all records. The first call after a change hashes the buckets that have
+    /// changed, for all clones.
     pub fn state_root(&self) -> Hash {
         self.buckets.state_root()
     }
@@ -141,12 +143,20 @@ impl Propagated {
     }
 
     /// Like [`Propagated::scan`], but starts behind the key `after`.
-    pub fn scan_after<'a>(&'a self, prefix: &'a Prefix, after: Option<&'a Key>) -> impl Iterator<Item = (&'a Key, &'a Content)> {
+    pub fn scan_after<'a>(
+        &'a self,
+        prefix: &'a Prefix,
+        after: Option<&'a Key>,
+    ) -> impl Iterator<Item = (&'a Key, &'a Content)> {
         self.records.scan(prefix.as_bytes(), after.map(Key::as_bytes))
     }
 
     /// Like [`Propagated::scan`], but skips the first `skip` records. It also returns how many records it could skip.
-    pub(crate) fn scan_skipping<'a>(&'a self, prefix: &'a Prefix, skip: usize) -> (usize, impl Iterator<Item = (&'a Key, &'a Content)>) {
+    pub(crate) fn scan_skipping<'a>(
+        &'a self,
+        prefix: &'a Prefix,
+        skip: usize,
+    ) -> (usize, impl Iterator<Item = (&'a Key, &'a Content)>) {
         self.records.scan_skipping(prefix.as_bytes(), skip)
     }
 
@@ -155,8 +165,8 @@ impl Propagated {
         self.records.iter()
     }
 
-    /// The records of a range of buckets, by bucket and then by key. This is a chunk of a snapshot. The state root covers
-    /// [`Propagated::bucket_hashes`], so each bucket can be verified by itself.
+    /// The records of a range of buckets, by bucket and then by key. This is a chunk of a snapshot. The state root
+    /// covers [`Propagated::bucket_hashes`], so each bucket can be verified by itself.
     pub fn bucket_records(&self, range: std::ops::Range<u16>) -> impl Iterator<Item = (&Key, &Content)> {
         self.buckets.records(range)
     }
@@ -184,7 +194,10 @@ impl Propagated {
     /// Applies a change set that was checked, or that `apply` has just made.
     pub(crate) fn advance(&mut self, set: &ChangeSet) {
         for change in &set.changes {
-            self.change(&change.key, change.value.clone().map(|value| Content::new(&change.key, value, self.backend.as_ref())));
+            self.change(
+                &change.key,
+                change.value.clone().map(|value| Content::new(&change.key, value, self.backend.as_ref())),
+            );
         }
         let header = &set.header;
         self.head = ChainHead { chain: header.chain, position: header.position, hash: set.hash, time: header.time };

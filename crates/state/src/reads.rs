@@ -1,5 +1,5 @@
-//! Notes which records a query reads: to keep its result for as long as they stay the same ([`Basis`](crate::Basis)), and for tests that compare
-//! two queries. A thread that notes nothing pays a nanosecond for each read.
+//! Notes which records a query reads: to keep its result for as long as they stay the same ([`Basis`](crate::Basis)),
+//! and for tests that compare two queries. A thread that notes nothing pays a nanosecond for each read.
 
 use std::{
     cell::{Cell, RefCell},

@@ -21,26 +21,29 @@ mod workers;
 pub use crate::key::{BoundTo, RequestOwner};
 pub use access::{BindingRecord, BindingTarget, ConsumerRecord, ConsumerTokenRecord, ReadGrantRecord, ReadTokenRecord};
 pub use control::{
-    AuditHeadRecord, ConsumerUsageRecord, HeadRecord, JobKind, JobRecord, LastBackupRecord, OperatorTokenRecord, OutcomeRecord,
-    OutdatingRecord, RequestAgeRecord, RequestRecord, SecretOutcome, TotalsRecord, UsageRecord,
+    AuditHeadRecord, ConsumerUsageRecord, HeadRecord, JobKind, JobRecord, LastBackupRecord, OperatorTokenRecord,
+    OutcomeRecord, OutdatingRecord, RequestAgeRecord, RequestRecord, SecretOutcome, TotalsRecord, UsageRecord,
 };
 pub use deleted::{DeletedRecord, DeletedStoreRecord, ReminderRecord};
 pub use enrolment::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinTokenRecord, RecoveryRecord, TrustRecord};
 pub use issuers::{
-    Claims, ClientSecret, IssuerKey, IssuerKeys, IssuerOptions, IssuerRecord, IssuerSettings, IssuersEdition, JoinedRules, LoginRecord,
-    LoginTerms, Preset, PublicKey, RuleLoginsRecord, RuleRecord, RuleResult, SignInEndpoints, name_claim,
+    Claims, ClientSecret, IssuerKey, IssuerKeys, IssuerOptions, IssuerRecord, IssuerSettings, IssuersEdition,
+    JoinedRules, LoginRecord, LoginTerms, Preset, PublicKey, RuleLoginsRecord, RuleRecord, RuleResult, SignInEndpoints,
+    name_claim,
 };
 pub use keys::{
-    CurrentDeksRecord, DekRecord, DekState, DomainSet, EnvelopeRecord, KekEpochRecord, KekState, RootKeyRetiredRecord, RootRotationRecord,
-    WrappedDek,
+    CurrentDeksRecord, DekRecord, DekState, DomainSet, EnvelopeRecord, KekEpochRecord, KekState, RootKeyRetiredRecord,
+    RootRotationRecord, WrappedDek,
 };
 pub use members::{HoldingsRecord, LimitsRecord, MemberRecord, TokenTermsRecord};
 pub use nodes::{GenerationRecord, MemberKey, NodeRecord, NodeRole, SetSignature, SettingsRecord, SignerSetRecord};
 pub use readers::{ReaderRecord, ReadersRecord, ReadersSinceRecord};
-pub use registry::{Departure, DeparturesRecord, FormerNodeRecord, LastRevokedRecord, NodeKeyRecord, RegistryRecord, ReplacedKeysRecord};
+pub use registry::{
+    Departure, DeparturesRecord, FormerNodeRecord, LastRevokedRecord, NodeKeyRecord, RegistryRecord, ReplacedKeysRecord,
+};
 pub use rollouts::{
-    DroppedRecord, Failures, HealthOutcome, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent, RolloutPlan, RolloutRecord,
-    SelectionRecord, StagedRecord, RolloutHealthRecord,
+    DroppedRecord, Failures, HealthOutcome, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent,
+    RolloutHealthRecord, RolloutPlan, RolloutRecord, SelectionRecord, StagedRecord,
 };
 pub use rotation::{KekRotationRecord, KeySettingsRecord, OriginRecord, ResealRecord};
 pub use rotators::{LostHolders, RotatedUser, RotatorRecord, RotatorSchedule, Urgency, UserState};
@@ -48,6 +51,7 @@ pub use secrets::{AccountRecord, AuthorsRecord, PreviousDek, SecretRecord, Store
 pub use sessions::{SessionRecord, SessionStage};
 pub use time::TimeResetRecord;
 pub use workers::{
-    BindingKind, Deployment, ModuleKind, OWN_SECRETS_STORE, ReplacedVersion, VersionShare, WorkerBinding, WorkerContent,
-    WorkerLimitsRecord, WorkerModule, WorkerRecord, WorkerServingRecord, WorkerTarget, WorkerUsageRecord, WorkerVersionRecord,
+    BindingKind, Deployment, ModuleKind, OWN_SECRETS_STORE, ReplacedVersion, VersionShare, WorkerBinding,
+    WorkerContent, WorkerLimitsRecord, WorkerModule, WorkerRecord, WorkerServingRecord, WorkerTarget,
+    WorkerUsageRecord, WorkerVersionRecord,
 };

@@ -4,11 +4,13 @@
 //! |---|---|---|---|
 //! | `precondition` | 106, `store_not_empty` | `store` = `web` | the store web is not empty; delete its secrets first, or use force |
 //!
-//! A rejection is part of the replicated result. The audit chain hashes it, nodes remember it for retries, and the leader sends it to the
-//! node that took the request. Since feature level 8 the wording is in none of these, so it can change with any build.
+//! A rejection is part of the replicated result. The audit chain hashes it, nodes remember it for retries, and the
+//! leader sends it to the node that took the request. Since feature level 8 the wording is in none of these, so it can
+//! change with any build.
 //!
-//! Below level 8, nodes store and send a sentence instead. Those sentences are frozen, and [`Rejection::with_reason`] turns one back into
-//! its reason. So callers get the same answer at every level, even if the leader runs an older build.
+//! Below level 8, nodes store and send a sentence instead. Those sentences are frozen, and [`Rejection::with_reason`]
+//! turns one back into its reason. So callers get the same answer at every level, even if the leader runs an older
+//! build.
 //!
 //! | form | bytes, as postcard |
 //! |---|---|
@@ -38,7 +40,8 @@ const WORKER_BINDING: &str = "worker_binding";
 /// The arguments of a reason, by name. They hold names, ids and numbers, but never values.
 pub type Arguments = BTreeMap<String, String>;
 
-/// The response to a command that was not carried out. No part of the command has taken effect. `Display` words it for people.
+/// The response to a command that was not carried out. No part of the command has taken effect. `Display` words it for
+/// people.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
     pub kind: RejectionKind,
@@ -56,8 +59,8 @@ impl Rejection {
         Self { kind, form: Form::Reason(number, arguments) }
     }
 
-    /// Returns the stable name of the reason, and its arguments. A rejection that is stored as a sentence has neither. A reason of a newer
-    /// build has its number for a name.
+    /// Returns the stable name of the reason, and its arguments. A rejection that is stored as a sentence has neither.
+    /// A reason of a newer build has its number for a name.
     pub fn reason(&self) -> Option<(String, &Arguments)> {
         let Form::Reason(number, arguments) = &self.form else { return None };
         Some((Declaration::find(*number).map_or_else(|| number.to_string(), Declaration::name), arguments))
@@ -120,7 +123,9 @@ impl Serialize for Rejection {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match &self.form {
             Form::Sentence(sentence) => (self.kind as u8, sentence).serialize(serializer),
-            Form::Reason(number, arguments) => (REASON_TAG + self.kind as u8, (number, arguments)).serialize(serializer),
+            Form::Reason(number, arguments) => {
+                (REASON_TAG + self.kind as u8, (number, arguments)).serialize(serializer)
+            }
         }
     }
 }
@@ -147,7 +152,11 @@ impl<'de> de::Visitor<'de> for RejectionVisitor {
             Some(place) => (place, fields.next_element()?.map(|(number, arguments)| Form::Reason(number, arguments))),
             None => (tag, fields.next_element()?.map(Form::Sentence)),
         };
-        RejectionKind::ALL.get(usize::from(place)).zip(form).map(|(&kind, form)| Rejection { kind, form }).ok_or_else(malformed)
+        RejectionKind::ALL
+            .get(usize::from(place))
+            .zip(form)
+            .map(|(&kind, form)| Rejection { kind, form })
+            .ok_or_else(malformed)
     }
 }
 
@@ -167,7 +176,10 @@ impl Declaration {
 
     /// Returns the name that callers see, such as `store_not_empty`.
     pub fn name(&self) -> String {
-        let words = self.variant.chars().flat_map(|c| c.is_ascii_uppercase().then_some('_').into_iter().chain([c.to_ascii_lowercase()]));
+        let words = self
+            .variant
+            .chars()
+            .flat_map(|c| c.is_ascii_uppercase().then_some('_').into_iter().chain([c.to_ascii_lowercase()]));
         words.skip(1).collect()
     }
 }

@@ -97,8 +97,8 @@ pub enum ReplyBody {
     RoleGranted,
     /// The member no longer has the role.
     RoleRevoked,
-    /// A new token has replaced the old one. `check` is the start of the new token's hash. Several rolls can keep the same id, and
-    /// `check` tells their answers apart.
+    /// A new token has replaced the old one. `check` is the start of the new token's hash. Several rolls can keep the
+    /// same id, and `check` tells their answers apart.
     OperatorTokenRolled { token: TokenId, check: u64 },
     /// The new limits are in force.
     LimitsSet,
@@ -122,7 +122,8 @@ pub enum ReplyBody {
     WorkerDeleted,
     /// A worker has these labels and routes.
     WorkerEdited,
-    /// The secrets with their current versions, in the order of the command. `modified` is false if no secret got a new version.
+    /// The secrets with their current versions, in the order of the command. `modified` is false if no secret got a new
+    /// version.
     ValuesSet { values: Vec<(SecretId, Version)>, created: Vec<(SecretId, Version)>, modified: bool },
     /// This is the newest version of the worker. It may have been that before.
     WorkerChanged { version: WorkerVersionId, number: u32 },
@@ -157,7 +158,12 @@ pub enum ReplyBody {
     /// This many former nodes were deleted from the registry.
     NodesUnlisted { count: u32 },
     /// Like `ValuesSet`, but the new versions are candidates. Their rollout may have been running already.
-    RolloutStarted { rollout: Position, values: Vec<(SecretId, Version)>, created: Vec<(SecretId, Version)>, modified: bool },
+    RolloutStarted {
+        rollout: Position,
+        values: Vec<(SecretId, Version)>,
+        created: Vec<(SecretId, Version)>,
+        modified: bool,
+    },
     /// The rollout was paused, resumed or ended, or has reached another stage.
     RolloutChanged { rollout: Position },
     /// The reports that were new are recorded.

@@ -1,6 +1,8 @@
-//! The complete state of a control node: the propagated records, which edges hold too, and the records that only control nodes hold.
+//! The complete state of a control node: the propagated records, which edges hold too, and the records that only
+//! control nodes hold.
 //!
-//! **Concurrency**: Only [`State::apply`] changes records. A clone is cheap, because it shares all records with the original.
+//! **Concurrency**: Only [`State::apply`] changes records. A clone is cheap, because it shares all records with the
+//! original.
 
 mod counted;
 mod deleted;
@@ -22,7 +24,10 @@ mod workers;
 use std::{ops::Deref, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use types::{AccountId, DekId, FeatureLevel, Hash, KekEpoch, KeyDomain, LogIndex, NodeId, RequestId, StoreId, TokenId, UnixMillis};
+use types::{
+    AccountId, DekId, FeatureLevel, Hash, KekEpoch, KeyDomain, LogIndex, NodeId, RequestId, StoreId, TokenId,
+    UnixMillis,
+};
 
 pub use deleted::DeletedStore;
 pub use evidence::{EdgeEvidence, Evidence, Judgement, Obstacle, ReaderState};
@@ -36,15 +41,15 @@ pub use rollouts::{RolloutStep, RolloutSurvey, StageCount};
 pub use rotation::{KeptSecret, Unused};
 
 use crate::{
-    AuditEntry, ChangeSet, CommandKind, Content, EnvelopeHolder, JobId, Key, Prefix, Propagated, RecordError, Rejection, Reply, TypedKey,
-    digest, key,
+    AuditEntry, ChangeSet, CommandKind, Content, EnvelopeHolder, JobId, Key, Prefix, Propagated, RecordError,
+    Rejection, Reply, TypedKey, digest, key,
     key::RecordKey,
     limits::{DEK_AGE, Quota},
     map::Records,
     propagated::decode_content,
     record::{
-        AuditHeadRecord, AuthorityRecord, DekRecord, DekState, EnvelopeRecord, HeadRecord, JoinTokenRecord, OperatorTokenRecord,
-        OutcomeRecord, RequestOwner, RequestRecord, TotalsRecord, UsageRecord,
+        AuditHeadRecord, AuthorityRecord, DekRecord, DekState, EnvelopeRecord, HeadRecord, JoinTokenRecord,
+        OperatorTokenRecord, OutcomeRecord, RequestOwner, RequestRecord, TotalsRecord, UsageRecord,
     },
 };
 
@@ -68,8 +73,8 @@ pub struct Applied {
     pub result: Result<Reply, Rejection>,
     /// The changes for edges; `None` if no propagated record has changed.
     pub change_set: Option<Arc<ChangeSet>>,
-    /// The entry for the audit log. There is none for a tick or a report of reads that succeeds, and none for a retry that gets its
-    /// first answer again.
+    /// The entry for the audit log. There is none for a tick or a report of reads that succeeds, and none for a retry
+    /// that gets its first answer again.
     pub audit: Option<AuditEntry>,
 }
 
@@ -133,7 +138,8 @@ impl State {
         self.control.bytes()
     }
 
-    /// Hashes the whole state, so that voters can compare theirs. The head's state root stands for the propagated records.
+    /// Hashes the whole state, so that voters can compare theirs. The head's state root stands for the propagated
+    /// records.
     pub fn compute_hash(&self) -> Hash {
         let count = (self.control.len() as u64).to_be_bytes();
         let records = self.control.iter().map(|(key, content)| digest::leaf(key, content.inline().unwrap_or_default()));
@@ -222,7 +228,12 @@ impl State {
     }
 
     /// The envelope of a KEK epoch for one recipient.
-    pub fn envelope(&self, domain: &KeyDomain, epoch: KekEpoch, recipient: EnvelopeHolder) -> Result<Option<EnvelopeRecord>, RecordError> {
+    pub fn envelope(
+        &self,
+        domain: &KeyDomain,
+        epoch: KekEpoch,
+        recipient: EnvelopeHolder,
+    ) -> Result<Option<EnvelopeRecord>, RecordError> {
         self.read_control(key::Envelope { domain: domain.clone(), epoch, recipient })
     }
 
@@ -249,7 +260,8 @@ impl State {
         Ok(self.read_control(key::Totals)?.unwrap_or_default())
     }
 
-    /// The oldest unfinished background job. The leader proposes a [`Step`](crate::CommandBody::Step) for it until no job is left.
+    /// The oldest unfinished background job. The leader proposes a [`Step`](crate::CommandBody::Step) for it until no
+    /// job is left.
     pub fn next_job(&self) -> Option<JobId> {
         self.keys(&Prefix::keyspace(crate::Keyspace::Job)).find_map(|key| match key {
             TypedKey::Job { job } => Some(job),
@@ -262,16 +274,24 @@ impl State {
         Ok(self.read_control(key::DekUses { account, dek })?.unwrap_or_default())
     }
 
-    /// Chooses the data key that a sealer should use now. Only sealers replace a key because of its age. `apply` rejects a key for
-    /// its use count, its era or the end of its grace period, but never for its age.
-    pub fn sealing_dek(&self, account: AccountId, domain: &KeyDomain, now: UnixMillis) -> Result<SealingDek, RecordError> {
+    /// Chooses the data key that a sealer should use now. Only sealers replace a key because of its age. `apply`
+    /// rejects a key for its use count, its era or the end of its grace period, but never for its age.
+    pub fn sealing_dek(
+        &self,
+        account: AccountId,
+        domain: &KeyDomain,
+        now: UnixMillis,
+    ) -> Result<SealingDek, RecordError> {
         let current = self.current_deks(account, domain)?.current;
-        let (Some(id), Some(settings)) = (current, self.settings()?) else { return Ok(SealingDek::Mint { replaces: current }) };
+        let (Some(id), Some(settings)) = (current, self.settings()?) else {
+            return Ok(SealingDek::Mint { replaces: current });
+        };
         let deletes_unused = settings.feature_level >= CommandKind::DeleteUnusedDeks.level();
-        let age_max = Duration::from_millis(settings.dek_age_max_ms).min(if deletes_unused { DEK_AGE } else { Duration::MAX });
-        let dek = self
-            .dek(account, id)?
-            .filter(|dek| dek.state == DekState::Active && dek.era == settings.dek_era && now.since(dek.created) < age_max);
+        let age_max =
+            Duration::from_millis(settings.dek_age_max_ms).min(if deletes_unused { DEK_AGE } else { Duration::MAX });
+        let dek = self.dek(account, id)?.filter(|dek| {
+            dek.state == DekState::Active && dek.era == settings.dek_era && now.since(dek.created) < age_max
+        });
         match dek {
             Some(dek) if self.dek_uses(account, id)? < settings.dek_uses_max => Ok(SealingDek::Use(Box::new(dek))),
             _ => Ok(SealingDek::Mint { replaces: current }),
@@ -283,7 +303,11 @@ impl State {
         self.read_control(key::Request { owner, request })
     }
 
-    pub fn request_outcome(&self, owner: RequestOwner, request: RequestId) -> Result<Option<OutcomeRecord>, RecordError> {
+    pub fn request_outcome(
+        &self,
+        owner: RequestOwner,
+        request: RequestId,
+    ) -> Result<Option<OutcomeRecord>, RecordError> {
         self.read_control(key::RequestOutcome { owner, request })
     }
 

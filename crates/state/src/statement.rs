@@ -1,7 +1,9 @@
-//! Statements are the bytes that nodes sign. Each type has its own label, so a signature of one type is never valid for another.
+//! Statements are the bytes that nodes sign. Each type has its own label, so a signature of one type is never valid for
+//! another.
 //!
-//! A signature covers the label and the fields in order, each with its length in front (4 bytes, big-endian). `feed` creates and
-//! verifies signatures. A signed statement names its signer, and the version of the signer set that has the signer's key.
+//! A signature covers the label and the fields in order, each with its length in front (4 bytes, big-endian). `feed`
+//! creates and verifies signatures. A signed statement names its signer, and the version of the signer set that has the
+//! signer's key.
 //!
 //! ```text
 //! offset  bytes  content of an encoded signed statement; numbers are big-endian
@@ -93,7 +95,8 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// States the hash of the chain at a position, and the state root there. This covers every change set up to the position.
+/// States the hash of the chain at a position, and the state root there. This covers every change set up to the
+/// position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchStatement {
     pub cluster: ClusterId,
@@ -129,8 +132,8 @@ impl Statement for BatchStatement {
     }
 }
 
-/// A batch statement with a time: it states that the state was still this one at that log time. Only checkpoints show how old a copy is,
-/// and renew leases.
+/// A batch statement with a time: it states that the state was still this one at that log time. Only checkpoints show
+/// how old a copy is, and renew leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointStatement {
     pub cluster: ClusterId,
@@ -202,7 +205,8 @@ impl Statement for BackupStatement {
     }
 }
 
-/// States that a node was revoked. A node erases its keys only when it gets this statement, because that cannot be undone.
+/// States that a node was revoked. A node erases its keys only when it gets this statement, because that cannot be
+/// undone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RevocationStatement {
     pub cluster: ClusterId,
@@ -224,9 +228,10 @@ impl Statement for RevocationStatement {
     }
 }
 
-/// States that the holder of a token may administer the cluster. The offline recovery key signs this when nobody can get into the
-/// cluster any more. It is sent, but never stored. It does not name the cluster, because each cluster is bootstrapped with its own
-/// recovery key. Only a restored copy of a cluster has the same key, and accepts the same statements.
+/// States that the holder of a token may administer the cluster. The offline recovery key signs this when nobody can
+/// get into the cluster any more. It is sent, but never stored. It does not name the cluster, because each cluster is
+/// bootstrapped with its own recovery key. Only a restored copy of a cluster has the same key, and accepts the same
+/// statements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccessStatement {
     pub token: TokenId,
@@ -366,7 +371,11 @@ mod tests {
         let bytes = signed(batch()).encode();
         assert_eq!(Signed::<CheckpointStatement>::decode(&bytes), Err(StatementError::Type { got: 1, expected: 2 }));
         for length in 0..bytes.len() {
-            assert_eq!(Signed::<BatchStatement>::decode(&bytes[..length]), Err(StatementError::Length { bytes: length }), "{length}");
+            assert_eq!(
+                Signed::<BatchStatement>::decode(&bytes[..length]),
+                Err(StatementError::Length { bytes: length }),
+                "{length}"
+            );
         }
         let mut long = bytes.to_vec();
         long.push(0);

@@ -1,4 +1,5 @@
-//! Holds what a write allocates, and the memory that a secret takes. The allocator counts for the whole process, so this file has one test.
+//! Holds what a write allocates, and the memory that a secret takes. The allocator counts for the whole process, so
+//! this file has one test.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 #[allow(dead_code, reason = "the other tests need more of it")]
@@ -7,13 +8,13 @@ mod fixture;
 
 use std::alloc::System;
 
+use fixture::{Fixture, account, dek, new_dek, new_secret, operator, sealed, store};
 use state::{
     ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, NewSecret, Principal, RequestKey, SealedInput, Stage, State,
     limits::{Quota, VERSIONS_MAX},
 };
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, Stats, StatsAlloc};
 use types::{KekEpoch, LogIndex, RequestId, SecretId, ValueId};
-use fixture::{Fixture, account, dek, new_dek, new_secret, operator, sealed, store};
 
 #[global_allocator]
 static COUNTING: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
@@ -52,7 +53,12 @@ fn create_secrets(fixture: &mut Fixture, numbers: std::ops::Range<u128>) -> Comm
         id: SecretId::from_bytes(mix(number)),
         ..new_secret(&format!("SECRET_{number:07}"), "workers", make_value(fixture))
     };
-    CommandBody::CreateSecrets { account: account("a"), store: store("s"), items: numbers.map(item).collect(), new_dek: None }
+    CommandBody::CreateSecrets {
+        account: account("a"),
+        store: store("s"),
+        items: numbers.map(item).collect(),
+        new_dek: None,
+    }
 }
 
 /// A command that gives a secret a new value, with a request id.
@@ -79,7 +85,8 @@ fn count<T>(work: impl FnOnce() -> T) -> (T, Stats) {
     (result, region.change())
 }
 
-/// Counts one write at a control node, and its change set at an edge. Readers hold the state before it, so each path has to be copied.
+/// Counts one write at a control node, and its change set at an edge. Readers hold the state before it, so each path
+/// has to be copied.
 fn count_write(fixture: &mut Fixture, secret: u128) -> [Stats; 2] {
     let command = set_value(fixture, secret);
     let _held = (fixture.state.clone(), fixture.follower.clone());
@@ -102,7 +109,8 @@ fn write_allocates_little_and_secret_takes_little_memory() {
     }
     let (_loaded, stats) = count(|| State::from_records(fixture.state.records()).unwrap());
     let for_each_secret = (stats.bytes_allocated - stats.bytes_deallocated) / SECRETS as usize;
-    // It has four records: name, metadata, value and authors. A large state needs less, because more records share each bucket.
+    // It has four records: name, metadata, value and authors. A large state needs less, because more records share each
+    // bucket.
     assert!(for_each_secret <= 1250, "a secret takes {for_each_secret} bytes");
 
     // Each measured write also drops the oldest version.

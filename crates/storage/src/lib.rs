@@ -9,9 +9,11 @@
 //! **Invariants**
 //! 1. Data acknowledged as durable survives a crash. A read returns what was written, or an error.
 //! 2. Records are opaque bytes. This crate does no encryption or networking.
-//! 3. A table is never the only copy of its data. After any [`seams::TableError`], the caller moves the table aside and rebuilds it.
+//! 3. A table is never the only copy of its data. After any [`seams::TableError`], the caller moves the table aside and
+//!    rebuilds it.
 //!
-//! **Failure**: a corrupt log does not open. A corrupt table or snapshot file is reported, and the node continues without it.
+//! **Failure**: a corrupt log does not open. A corrupt table or snapshot file is reported, and the node continues
+//! without it.
 
 pub mod log;
 pub mod scripts;
@@ -22,11 +24,12 @@ mod timer;
 pub mod values;
 
 pub use log::{Done, Drive, LogError, LogOptions, LogReader, LogTail, LogWriter, Slot, TornEnd, completion, read_tail};
-pub use snapshot::{SnapshotError, SnapshotDir, SnapshotInfo, SnapshotReader, SnapshotWriter};
+pub use snapshot::{SnapshotDir, SnapshotError, SnapshotInfo, SnapshotReader, SnapshotWriter};
 #[cfg(any(test, feature = "sim"))]
 pub use table::MemTable;
 pub use table::{
-    Durable, OpenedTable, SledOptions, SledTable, WriteBehind, WriteBehindError, WriteBehindOptions, open_anew, open_or_set_aside,
+    Durable, OpenedTable, SledOptions, SledTable, WriteBehind, WriteBehindError, WriteBehindOptions, open_anew,
+    open_or_set_aside,
 };
 pub use timer::{IoTimer, TimedIo};
 pub use values::{SplitTable, ValueFiles};

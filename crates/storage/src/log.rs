@@ -1,15 +1,16 @@
-//! The segment log: numbered entries in append-only files, made durable in groups. A voter keeps its Raft log in one, and an edge keeps its
-//! change sets in one.
+//! The segment log: numbered entries in append-only files, made durable in groups. A voter keeps its Raft log in one,
+//! and an edge keeps its change sets in one.
 //!
-//! [`LogWriter`] makes each operation visible to readers at once, and puts it in a queue. The driver of the log (see [`Drive`]) takes a
-//! group of operations from the queue and hands it to `SegmentLog`, which writes the group as one block with one fdatasync. Then the
-//! driver calls [`Done`] for each operation. [`LogReader`] reads every visible entry, from memory or from disk.
+//! [`LogWriter`] makes each operation visible to readers at once, and puts it in a queue. The driver of the log (see
+//! [`Drive`]) takes a group of operations from the queue and hands it to `SegmentLog`, which writes the group as one
+//! block with one fdatasync. Then the driver calls [`Done`] for each operation. [`LogReader`] reads every visible
+//! entry, from memory or from disk.
 //!
 //! # The files of a log's directory
 //! All numbers are little-endian; CRC means CRC32C.
 //!
-//! `%016x.seg` is a segment. Its number is its name. The file is preallocated with zeros, and no number is used twice. Only the last
-//! segment grows: every block in an older one is complete.
+//! `%016x.seg` is a segment. Its number is its name. The file is preallocated with zeros, and no number is used twice.
+//! Only the last segment grows: every block in an older one is complete.
 //! ```text
 //! segment header, 512 bytes
 //! 0      8    "CNBRSEG" 0
@@ -53,18 +54,21 @@
 //! `%016x.new` and `marks.new` are unfinished files. They are removed when the log is opened.
 //!
 //! # Torn or corrupt
-//! The log writes a block only after the fdatasync of the previous one has returned, so a crash can tear only the last block. The mark
-//! shows up to where the log is durable. It is written after each fdatasync, and synced only at each vote, purge and close.
+//! The log writes a block only after the fdatasync of the previous one has returned, so a crash can tear only the last
+//! block. The mark shows up to where the log is durable. It is written after each fdatasync, and synced only at each
+//! vote, purge and close.
 //!
-//! When a block fails a check, opening the log cuts it as torn only if all of these hold. Otherwise the block is damage, and the log
-//! refuses to open:
+//! When a block fails a check, opening the log cuts it as torn only if all of these hold. Otherwise the block is
+//! damage, and the log refuses to open:
 //! - The block is in the last segment, and behind the mark.
 //! - If its header is readable, it continues the chain, and only zeros follow the block.
 //! - If its header is unreadable, no valid block header follows anywhere.
 //!
-//! The cut bytes are overwritten with zeros, so that they cannot come back. [`read_tail`] reads what follows the corruption.
+//! The cut bytes are overwritten with zeros, so that they cannot come back. [`read_tail`] reads what follows the
+//! corruption.
 //!
-//! One case cannot be told apart: an acknowledged last block looks torn if a power loss took its mark and the block was corrupt afterwards.
+//! One case cannot be told apart: an acknowledged last block looks torn if a power loss took its mark and the block was
+//! corrupt afterwards.
 //!
 //! **Invariants**
 //! 1. An operation whose `done` was called with success survives a crash, unless a later operation undoes it.
@@ -72,11 +76,11 @@
 //! 3. The indexes of entries have no gaps.
 //! 4. A segment is removed only when a durable purge covers all its entries.
 //!
-//! **Concurrency**: handles are cheap clones that share one mutex. The mutex is never held during I/O. Senders wait while the queue is
-//! full. `done` runs on the thread that writes, and must not block.
+//! **Concurrency**: handles are cheap clones that share one mutex. The mutex is never held during I/O. Senders wait
+//! while the queue is full. `done` runs on the thread that writes, and must not block.
 //!
-//! **Failure**: the first failed write or sync stops the log, and so does a full disk. Nobody can know then what reached the disk, so every
-//! later operation and read fails with [`LogError::Stopped`]. The node must be restarted.
+//! **Failure**: the first failed write or sync stops the log, and so does a full disk. Nobody can know then what
+//! reached the disk, so every later operation and read fails with [`LogError::Stopped`]. The node must be restarted.
 //!
 //! The log does not lock its directory against a second process, because the data directory has a lock.
 
@@ -113,15 +117,16 @@ pub const ENTRY_BYTES_MAX: usize = 16 << 20;
 /// Called once, on the thread that writes, when an operation is durable or has failed. It must not block.
 pub type Done = Box<dyn FnOnce(Result<(), Arc<LogError>>) + Send>;
 
-/// A small value that the log keeps beside its entries. Only the newest value of each slot counts. The numbers are stored.
+/// A small value that the log keeps beside its entries. Only the newest value of each slot counts. The numbers are
+/// stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Slot {
     /// The Raft vote. It is durable when its `done` is called.
     Vote = 0,
     /// A hint: the index up to which the log was known to be committed. It may lie past the last entry.
     ///
-    /// To save a sync, `done` is called as soon as the hint would survive the end of the process. It survives a power loss from the next
-    /// group on. With [`Drive::Thread`], it first waits up to 2 ms for such a group.
+    /// To save a sync, `done` is called as soon as the hint would survive the end of the process. It survives a power
+    /// loss from the next group on. With [`Drive::Thread`], it first waits up to 2 ms for such a group.
     Committed = 1,
 }
 

@@ -1,7 +1,7 @@
 //! Files of scripts, each under the SHA-256 of its bytes.
 //!
-//! The same bytes are kept once, however many versions of workers name them, and whoever reads a file can check it. Control nodes keep the
-//! files of all versions, and an edge keeps those that it runs.
+//! The same bytes are kept once, however many versions of workers name them, and whoever reads a file can check it.
+//! Control nodes keep the files of all versions, and an edge keeps those that it runs.
 
 use std::{
     collections::BTreeSet,
@@ -34,9 +34,14 @@ impl ScriptFiles {
     }
 
     /// Runs disk work on a thread that may block. An error is logged here.
-    pub async fn run<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    pub async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         let files = self.clone();
-        let done = tokio::task::spawn_blocking(move || work(&files)).await.unwrap_or_else(|error| Err(io::Error::other(error)));
+        let done = tokio::task::spawn_blocking(move || work(&files))
+            .await
+            .unwrap_or_else(|error| Err(io::Error::other(error)));
         done.inspect_err(|error| tracing::error!(%error, "cannot read or write a script file"))
     }
 
@@ -105,7 +110,10 @@ mod tests {
         assert_eq!(files.list().unwrap(), []);
         let hash = files.put(b"export default {}").unwrap();
         assert_eq!(files.put(b"export default {}").unwrap(), hash);
-        assert_eq!((files.list().unwrap(), files.get(hash).unwrap().as_deref()), (vec![hash], Some(&b"export default {}"[..])));
+        assert_eq!(
+            (files.list().unwrap(), files.get(hash).unwrap().as_deref()),
+            (vec![hash], Some(&b"export default {}"[..]))
+        );
         disk.open(&files.path(hash), OpenMode::Write).unwrap().write_all_at(b"E", 0).unwrap();
         assert_eq!((files.get(hash).unwrap(), files.list().unwrap()), (None, Vec::new()));
         let empty = files.put(b"").unwrap();

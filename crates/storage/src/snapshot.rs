@@ -1,12 +1,12 @@
 //! Snapshot files: all records of a state at one moment, in a plain file that can be checked without a cluster.
 //!
-//! [`SnapshotWriter`] writes records to a temporary file. At the end it makes the file durable and gives it its final name. So a file with
-//! a final name is complete, unless the disk corrupt it. [`SnapshotReader`] reads the records back. [`SnapshotDir`] holds several
-//! snapshots, and finds the newest one that is complete.
+//! [`SnapshotWriter`] writes records to a temporary file. At the end it makes the file durable and gives it its final
+//! name. So a file with a final name is complete, unless the disk corrupt it. [`SnapshotReader`] reads the records
+//! back. [`SnapshotDir`] holds several snapshots, and finds the newest one that is complete.
 //!
 //! # The file
-//! `%032x.snap`, where the number is the snapshot's order. While it is being written, it is `%032x.new`. Numbers are little-endian; CRC
-//! means CRC32C.
+//! `%032x.snap`, where the number is the snapshot's order. While it is being written, it is `%032x.new`. Numbers are
+//! little-endian; CRC means CRC32C.
 //! ```text
 //! header
 //! 0      8    "CNBSNAP" 0
@@ -35,9 +35,11 @@
 //!
 //! **Invariants**
 //! 1. A file gets its final name only after its bytes are durable.
-//! 2. A snapshot is known to be complete only when [`SnapshotReader::next_chunk`] has returned `None`. Do not use its records before that.
+//! 2. A snapshot is known to be complete only when [`SnapshotReader::next_chunk`] has returned `None`. Do not use its
+//!    records before that.
 //!
-//! **Failure**: a corrupt file is reported and skipped. A file of a newer format stops the search with an error that says so.
+//! **Failure**: a corrupt file is reported and skipped. A file of a newer format stops the search with an error that
+//! says so.
 //!
 //! A snapshot file knows nothing of what its records mean or who signed them. Callers keep that in `meta`.
 
@@ -85,7 +87,10 @@ pub enum SnapshotError {
     /// The stored bytes are not the bytes that were written.
     #[error("snapshot {file} is corrupt at offset {offset}: {detail}")]
     Corrupt { file: PathBuf, offset: u64, detail: &'static str },
-    #[error("snapshot {file} has format {found}, but this version reads only up to {known}: run the newer Cinnabar version that wrote it")]
+    #[error(
+        "snapshot {file} has format {found}, but this version reads only up to {known}: run the newer Cinnabar \
+         version that wrote it"
+    )]
     Newer { file: PathBuf, found: u32, known: u32 },
     #[error("snapshot: {what} of {got} bytes exceeds the limit of {max}")]
     TooLarge { what: &'static str, got: usize, max: usize },

@@ -1,8 +1,9 @@
 //! Tables: a node's ordered local copy of a state, kept in sled or in memory, and updated in the background.
 //!
-//! [`SledTable`] and `MemTable` pass the same contract test. [`WriteBehind`] queues batches, applies them on its own thread, and reports
-//! which of them are durable. A node starts with [`open_or_set_aside`], which scans the whole table. If anything is wrong with the directory,
-//! it moves the directory aside and returns an empty table, which the caller fills again.
+//! [`SledTable`] and `MemTable` pass the same contract test. [`WriteBehind`] queues batches, applies them on its own
+//! thread, and reports which of them are durable. A node starts with [`open_or_set_aside`], which scans the whole
+//! table. If anything is wrong with the directory, it moves the directory aside and returns an empty table, which the
+//! caller fills again.
 //!
 //! # The value of a record in sled
 //! ```text
@@ -13,13 +14,15 @@
 //! All records are in sled's default tree, under the caller's keys.
 //!
 //! **Invariants**
-//! 1. A batch becomes visible as a whole or not at all, also after a crash. A crash loses only the newest batches, never one in between.
-//! 2. Batches that [`seams::Table::flush`] covered survive a power loss: after sled's flush we call fdatasync on its file ourselves.
+//! 1. A batch becomes visible as a whole or not at all, also after a crash. A crash loses only the newest batches,
+//!    never one in between.
+//! 2. Batches that [`seams::Table::flush`] covered survive a power loss: after sled's flush we call fdatasync on its
+//!    file ourselves.
 //! 3. A read returns the value that was written under that key, or an error.
 //!
-//! **Failure**: sled's errors and panics are caught and returned. After one, the table must not be used again: it is rebuilt in a new
-//! directory. In a binary built with `panic = "abort"`, a panic in sled ends the process. So a directory is also moved aside when the process
-//! died twice in a row while opening it.
+//! **Failure**: sled's errors and panics are caught and returned. After one, the table must not be used again: it is
+//! rebuilt in a new directory. In a binary built with `panic = "abort"`, a panic in sled ends the process. So a
+//! directory is also moved aside when the process died twice in a row while opening it.
 //!
 //! Tables have no transactions across each other, and keep no old versions of records.
 
@@ -46,7 +49,10 @@ pub const KEY_BYTES_MAX: usize = 1024;
 /// The longest value. sled stores anything larger than 128 KiB in separate files, which it never syncs.
 pub const VALUE_BYTES_MAX: usize = 100 << 10;
 
-pub(crate) fn failed(operation: &'static str, cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> TableError {
+pub(crate) fn failed(
+    operation: &'static str,
+    cause: impl Into<Box<dyn std::error::Error + Send + Sync>>,
+) -> TableError {
     TableError::Failed { operation, source: cause.into() }
 }
 
@@ -61,7 +67,10 @@ pub(crate) fn check_sizes(batch: &TableBatch) -> Result<(), TableError> {
             return Err(failed("write", format!("a key of {} bytes exceeds the limit of {KEY_BYTES_MAX}", key.len())));
         }
         if let Some(value) = value.as_ref().filter(|value| value.len() > VALUE_BYTES_MAX) {
-            return Err(failed("write", format!("a value of {} bytes exceeds the limit of {VALUE_BYTES_MAX}", value.len())));
+            return Err(failed(
+                "write",
+                format!("a value of {} bytes exceeds the limit of {VALUE_BYTES_MAX}", value.len()),
+            ));
         }
     }
     Ok(())

@@ -1,6 +1,7 @@
 //! Measures how long disk operations take, including those that have not returned.
 //!
-//! A histogram learns of an operation when it ends, so it shows nothing while a disk hangs. Reading an [`IoTimer`] never waits for the disk.
+//! A histogram learns of an operation when it ends, so it shows nothing while a disk hangs. Reading an [`IoTimer`]
+//! never waits for the disk.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

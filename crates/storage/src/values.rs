@@ -1,9 +1,9 @@
-//! Stores the large values of a table in separate files. That way only the page cache of the system holds them in memory, not the cache of
-//! sled.
+//! Stores the large values of a table in separate files. That way only the page cache of the system holds them in
+//! memory, not the cache of sled.
 //!
-//! [`ValueFiles`] is a directory with one file for each value, named by the value's key. [`SplitTable`] combines it with a table for the small
-//! records. The caller decides which values are large, by giving their keys a first byte that no other key has. Keys are hashes of their
-//! content, so the value under a key never changes.
+//! [`ValueFiles`] is a directory with one file for each value, named by the value's key. [`SplitTable`] combines it
+//! with a table for the small records. The caller decides which values are large, by giving their keys a first byte
+//! that no other key has. Keys are hashes of their content, so the value under a key never changes.
 //!
 //! ```text
 //! Directory/ab/abcd...        the key without its first byte, in hex; ab are its first two digits
@@ -17,12 +17,13 @@
 //!
 //! **Invariants**
 //! 1. A read returns the value that was written under that key, or an error.
-//! 2. Files are removed only by a flush, after the records that named them are gone durably. So no record that survives a crash names a
-//!    value that was removed on purpose.
+//! 2. Files are removed only by a flush, after the records that named them are gone durably. So no record that survives
+//!    a crash names a value that was removed on purpose.
 //!
-//! **Failure**: files are not synced. A value always exists elsewhere too, and thousands of syncs would slow down the filling of a table.
-//! So a power loss may remove or tear a value that a durable record names. A scan notices this: it shows only complete values, so the
-//! caller sees which ones its records miss. The scan also removes incomplete files and unfinished ones.
+//! **Failure**: files are not synced. A value always exists elsewhere too, and thousands of syncs would slow down the
+//! filling of a table. So a power loss may remove or tear a value that a durable record names. A scan notices this: it
+//! shows only complete values, so the caller sees which ones its records miss. The scan also removes incomplete files
+//! and unfinished ones.
 
 mod split;
 
@@ -72,7 +73,10 @@ impl ValueFiles {
                 let name = to_hex(rest);
                 Ok(self.dir.join(&name[..2]).join(name))
             }
-            _ => Err(failed(operation, format!("a value's key has {} bytes, but must have 2 to {}", key.len(), NAME_BYTES_MAX + 1))),
+            _ => Err(failed(
+                operation,
+                format!("a value's key has {} bytes, but must have 2 to {}", key.len(), NAME_BYTES_MAX + 1),
+            )),
         }
     }
 
@@ -88,7 +92,8 @@ impl ValueFiles {
         decode(operation, &*file, key).map(Some)
     }
 
-    /// Writes the value to a temporary file, then renames it. So a file with its final name is complete, unless there was a power loss.
+    /// Writes the value to a temporary file, then renames it. So a file with its final name is complete, unless there
+    /// was a power loss.
     fn put(&self, key: &[u8], value: &[u8]) -> Result<(), TableError> {
         let path = self.path("write", key)?;
         let fresh = path.with_extension("new");
@@ -98,7 +103,9 @@ impl ValueFiles {
 
     fn create(&self, fresh: &Path) -> io::Result<Box<dyn DiskFile>> {
         match self.disk.open(fresh, OpenMode::CreateNew) {
-            Err(error) if error.kind() == ErrorKind::NotFound => self.disk.create_dir_all(fresh.parent().unwrap_or(&self.dir))?,
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                self.disk.create_dir_all(fresh.parent().unwrap_or(&self.dir))?
+            }
             // An earlier write failed and left this file.
             Err(error) if error.kind() == ErrorKind::AlreadyExists => self.disk.remove_file(fresh)?,
             opened => return opened,
@@ -134,7 +141,11 @@ impl ValueFiles {
                     Ok(Some(value)) => visit(&key, &value)?,
                     Ok(None) => {}
                     Err(error @ TableError::Corrupt { .. }) => {
-                        tracing::warn!(error = &error as &dyn std::error::Error, file = %path.display(), "removed an incomplete value file; the value will be fetched again");
+                        tracing::warn!(
+                            error = &error as &dyn std::error::Error,
+                            file = %path.display(),
+                            "removed an incomplete value file; the value will be fetched again"
+                        );
                         self.remove_file(&path)?;
                     }
                     Err(error) => return Err(error),
@@ -151,8 +162,8 @@ impl ValueFiles {
         }
     }
 
-    /// Moves all values into the directory of a table that was moved aside. If a crash prevents this, the values stay behind. No record names
-    /// them then, and the next scan finds them.
+    /// Moves all values into the directory of a table that was moved aside. If a crash prevents this, the values stay
+    /// behind. No record names them then, and the next scan finds them.
     pub(crate) fn set_aside(&self, aside: &Path) -> Result<(), TableError> {
         if self.list(&self.dir)?.is_empty() {
             return Ok(());

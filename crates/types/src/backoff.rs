@@ -34,8 +34,8 @@ impl Backoff {
     }
 }
 
-/// Turns a random number into a time from `least` up to just below `most`. Such jitter keeps those who failed together from coming back
-/// together.
+/// Turns a random number into a time from `least` up to just below `most`. Such jitter keeps those who failed together
+/// from coming back together.
 pub fn jitter_between(least: Duration, most: Duration, random: u64) -> Duration {
     let span = u64::try_from(most.saturating_sub(least).as_micros()).unwrap_or(u64::MAX);
     least + Duration::from_micros(random % span.max(1))

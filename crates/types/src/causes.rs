@@ -2,8 +2,8 @@
 
 use std::error::Error;
 
-/// Joins an error and its causes: `cannot read a.toml: permission denied`. Many libraries repeat the cause in the message of the error
-/// itself. Such a repeated cause is left out.
+/// Joins an error and its causes: `cannot read a.toml: permission denied`. Many libraries repeat the cause in the
+/// message of the error itself. Such a repeated cause is left out.
 pub fn with_causes(error: &dyn Error) -> String {
     and_causes(error.to_string(), error)
 }
@@ -43,8 +43,11 @@ mod tests {
     #[test]
     fn each_cause_is_told_once() {
         assert_eq!(with_causes(&told(&["it stopped", "the disk is full"])), "it stopped: the disk is full");
-        let repeated =
-            told(&["when Write: log: stopped; source: the disk is full", "log: stopped; source: the disk is full", "the disk is full"]);
+        let repeated = told(&[
+            "when Write: log: stopped; source: the disk is full",
+            "log: stopped; source: the disk is full",
+            "the disk is full",
+        ]);
         assert_eq!(with_causes(&repeated), "when Write: log: stopped; source: the disk is full");
     }
 }

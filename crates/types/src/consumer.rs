@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{AccountId, ConsumerName, NameError, WorkerName, WorkerVersionId};
 
-/// The kind of a consumer. Each kind reads secrets of one scope. The number is stored, so new kinds are only added at the end.
+/// The kind of a consumer. Each kind reads secrets of one scope. The number is stored, so new kinds are only added at
+/// the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
 pub enum ConsumerKind {
@@ -27,7 +28,8 @@ pub enum ConsumerKind {
 /// The text does not name a consumer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseConsumerError {
-    /// The kind is unknown. The message leaves out the text, which may be a secret value that was typed in the wrong place.
+    /// The kind is unknown. The message leaves out the text, which may be a secret value that was typed in the wrong
+    /// place.
     #[error("unknown consumer kind: use one of {}", ConsumerKind::all().map(|k| k.name()).collect::<Vec<_>>().join(", "))]
     Kind,
     /// The `/` between kind and name is missing.

@@ -1,11 +1,12 @@
-//! These types hold identifiers: random 128-bit ids that are shown as 32 lower-case hex digits, node numbers, and SHA-256 hashes.
+//! These types hold identifiers: random 128-bit ids that are shown as 32 lower-case hex digits, node numbers, and
+//! SHA-256 hashes.
 
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-/// The text is not an id: it has the wrong length, or a character that is not a hex digit. The message leaves out the text, which may be a
-/// token that was pasted where its id belongs.
+/// The text is not an id: it has the wrong length, or a character that is not a hex digit. The message leaves out the
+/// text, which may be a token that was pasted where its id belongs.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not {what}: expected {form}, got {got} characters")]
 pub struct ParseIdError {
@@ -15,7 +16,11 @@ pub struct ParseIdError {
 }
 
 fn hex<const N: usize>(what: &'static str, text: &str) -> Result<[u8; N], ParseIdError> {
-    let reject = || ParseIdError { what, form: if N == 16 { "32 hex digits" } else { "64 hex digits" }, got: text.chars().count() };
+    let reject = || ParseIdError {
+        what,
+        form: if N == 16 { "32 hex digits" } else { "64 hex digits" },
+        got: text.chars().count(),
+    };
     if text.len() != 2 * N {
         return Err(reject());
     }
@@ -71,7 +76,8 @@ macro_rules! bytes_id {
 }
 
 bytes_id!(
-    /// Names one cluster for ever. Signed and sealed bytes carry it, so that data of one cluster is rejected in another.
+    /// Names one cluster for ever. Signed and sealed bytes carry it, so that data of one cluster is rejected in
+    /// another.
     ClusterId, 16, "a cluster id");
 bytes_id!(
     /// Names an account, which owns stores, consumers and quotas.
@@ -80,7 +86,8 @@ bytes_id!(
     /// Names a store, unique over all accounts.
     StoreId, 16, "a store id");
 bytes_id!(
-    /// Names a secret, unique over all stores. It is never reused, so a binding to a deleted secret cannot come back to life.
+    /// Names a secret, unique over all stores. It is never reused, so a binding to a deleted secret cannot come back to
+    /// life.
     SecretId, 16, "a secret id");
 bytes_id!(
     /// Names one sealed value. It is random, because the sealer needs it before the value has a version.
@@ -104,7 +111,8 @@ bytes_id!(
     /// A decision about which versions of a worker answer requests.
     DeploymentId, 16, "a deployment id");
 bytes_id!(
-    /// A SHA-256 hash. The hashed bytes carry a label and lengths, so that hashes of different kinds of data never match.
+    /// A SHA-256 hash. The hashed bytes carry a label and lengths, so that hashes of different kinds of data never
+    /// match.
     Hash, 32, "a hash");
 
 impl Hash {
@@ -137,7 +145,11 @@ impl fmt::Display for NodeId {
 impl FromStr for NodeId {
     type Err = ParseIdError;
     fn from_str(text: &str) -> Result<Self, ParseIdError> {
-        text.parse().map(Self).map_err(|_| ParseIdError { what: "a node id", form: "a decimal number", got: text.chars().count() })
+        text.parse().map(Self).map_err(|_| ParseIdError {
+            what: "a node id",
+            form: "a decimal number",
+            got: text.chars().count(),
+        })
     }
 }
 
@@ -169,8 +181,13 @@ mod tests {
 
     #[test]
     fn id_bad_text_rejected_with_what_was_expected() {
-        for text in ["", "30", "zz313233343536373839616263646566", "+0313233343536373839616263646566", "3031323334353637383961626364656é"]
-        {
+        for text in [
+            "",
+            "30",
+            "zz313233343536373839616263646566",
+            "+0313233343536373839616263646566",
+            "3031323334353637383961626364656é",
+        ] {
             let error = text.parse::<StoreId>().unwrap_err().to_string();
             assert!(error.starts_with("not a store id: expected 32 hex digits"), "{text}: {error}");
         }

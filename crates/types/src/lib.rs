@@ -31,15 +31,16 @@ pub use causes::{and_causes, list_causes, with_causes};
 pub use consumer::{ConsumerKind, ConsumerRef, ParseConsumerError};
 pub use hex::{from_hex, to_hex};
 pub use ids::{
-    AccountId, ClusterId, DekId, DeploymentId, Hash, NodeId, ParseIdError, RequestId, RootKeyId, SecretId, StoreId, TokenId, ValueId,
-    WorkerVersionId, uuid_of,
+    AccountId, ClusterId, DekId, DeploymentId, Hash, NodeId, ParseIdError, RequestId, RootKeyId, SecretId, StoreId,
+    TokenId, ValueId, WorkerVersionId, uuid_of,
 };
 pub use names::{
-    AccountName, BindingName, CONTROL_SERVER_NAME, Comment, ConsumerName, IssuerName, KeyDomain, NameError, NodeName, ORIGINAL_USER,
-    PrincipalName, RuleName, SecretName, StoreName, WorkerName, is_visible, name_store_binding,
+    AccountName, BindingName, CONTROL_SERVER_NAME, Comment, ConsumerName, IssuerName, KeyDomain, NameError, NodeName,
+    ORIGINAL_USER, PrincipalName, RuleName, SecretName, StoreName, WorkerName, is_visible, name_store_binding,
 };
 pub use numbers::{
-    ChainId, FeatureLevel, Generation, KekEpoch, LogIndex, ParsePositionError, Position, Revision, UnixMillis, Version, to_millis,
+    ChainId, FeatureLevel, Generation, KekEpoch, LogIndex, ParsePositionError, Position, Revision, UnixMillis, Version,
+    to_millis,
 };
 pub use roughly::roughly;
 pub use route::{HostPattern, ParseRouteError, RoutePattern, normalise_path};

@@ -1,13 +1,16 @@
-//! A mutation is a deliberate bug that a test must catch. Each one stands for a class of bug that would break a promise of the product.
+//! A mutation is a deliberate bug that a test must catch. Each one stands for a class of bug that would break a promise
+//! of the product.
 //!
-//! The product asks `if mutation::is_on(Mutation::X)` at the place of the bug. Without this crate's feature `sim` the response is a constant,
-//! so a release contains none of these bugs. With the feature, a test turns one mutation on for its own thread (see `with`).
+//! The product asks `if mutation::is_on(Mutation::X)` at the place of the bug. Without this crate's feature `sim` the
+//! response is a constant, so a release contains none of these bugs. With the feature, a test turns one mutation on for
+//! its own thread (see `with`).
 //!
-//! This module is here, and not beside the simulated clock and disk in `seams`, because `state` may not use `seams`. All other crates
-//! import it as `seams::mutation`.
+//! This module is here, and not beside the simulated clock and disk in `seams`, because `state` may not use `seams`.
+//! All other crates import it as `seams::mutation`.
 //!
-//! Some of these bugs do no harm while everything else works. A missing check of a chain, a signature, a proof or a repeated checkpoint
-//! shows only when someone changes the data in transit. A missing limit on age shows only when nothing arrives for a long time.
+//! Some of these bugs do no harm while everything else works. A missing check of a chain, a signature, a proof or a
+//! repeated checkpoint shows only when someone changes the data in transit. A missing limit on age shows only when
+//! nothing arrives for a long time.
 
 /// A deliberate bug. Each doc says which part misbehaves, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -26,7 +29,8 @@ pub enum Mutation {
     PurgedEarly,
     /// The log of a voter or an edge takes a block for whole if its last byte is there, as if disks wrote in order.
     EndBelieved,
-    /// After a failed sync, the log of a voter or an edge takes what it reads at the next start for durable after one more sync.
+    /// After a failed sync, the log of a voter or an edge takes what it reads at the next start for durable after one
+    /// more sync.
     FailedSyncBelieved,
     /// A voter applies every command twice.
     AppliedTwice,
@@ -38,7 +42,8 @@ pub enum Mutation {
     LostProposalRepeated,
     /// `apply` gives the same revision to two change sets in a row.
     RevisionReused,
-    /// `apply` trusts the grants that were checked before the proposal. It does not check expiry, revocation and reach again.
+    /// `apply` trusts the grants that were checked before the proposal. It does not check expiry, revocation and reach
+    /// again.
     StaleGrantAccepted,
     /// `apply` does not remember request ids.
     RequestForgotten,
@@ -94,14 +99,15 @@ pub enum Mutation {
     SnapshotPutOnTop,
     /// An edge does not check the records of a snapshot against the signed state root.
     SnapshotUnproven,
-    /// An edge forgets how far the previous process had shown changes. If a restart lost some of them, readers go back in time.
+    /// An edge forgets how far the previous process had shown changes. If a restart lost some of them, readers go back
+    /// in time.
     MarkForgotten,
     /// An edge accepts a checkpoint that is not newer than the last one.
     CheckpointRepeated,
     /// A lookup reports a binding as absent while the node has not received its first state.
     AbsentWhenNotSynced,
-    /// A lookup goes on after its node was revoked. It also accepts an expired token, and takes an unknown token for the consumer that the
-    /// request names.
+    /// A lookup goes on after its node was revoked. It also accepts an expired token, and takes an unknown token for
+    /// the consumer that the request names.
     RevocationIgnored,
     /// A lookup ignores `min_position`.
     MinPositionIgnored,
@@ -181,7 +187,8 @@ mod switch {
 
     use super::Mutation;
 
-    // Tests run in parallel, each simulation in one thread. A switch per thread keeps one test's mutation out of the others.
+    // Tests run in parallel, each simulation in one thread. A switch per thread keeps one test's mutation out of the
+    // others.
     thread_local!(static ON: Cell<Option<Mutation>> = const { Cell::new(None) });
 
     /// Tells if a mutation is on in this thread.
@@ -189,12 +196,14 @@ mod switch {
         ON.get() == Some(mutation)
     }
 
-    /// Runs `run` with a mutation turned on in this thread. Work that `run` hands to other threads does not have the mutation.
+    /// Runs `run` with a mutation turned on in this thread. Work that `run` hands to other threads does not have the
+    /// mutation.
     pub fn with<T>(mutation: Mutation, run: impl FnOnce() -> T) -> T {
         having(Some(mutation), run)
     }
 
-    /// Runs `run` with all mutations off. The code that judges a simulation uses this, so that it does not have the bug itself.
+    /// Runs `run` with all mutations off. The code that judges a simulation uses this, so that it does not have the bug
+    /// itself.
     pub fn without<T>(run: impl FnOnce() -> T) -> T {
         having(None, run)
     }

@@ -4,7 +4,8 @@ use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-/// The reason why a text is not a valid name. It leaves out the text, which may be a secret value that was pasted into the wrong field.
+/// The reason why a text is not a valid name. It leaves out the text, which may be a secret value that was pasted into
+/// the wrong field.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// The text is empty.
@@ -37,7 +38,13 @@ pub enum NameError {
     },
 }
 
-fn check(what: &'static str, text: &str, max: usize, allowed: &'static str, fits: impl Fn(usize, char) -> bool) -> Result<(), NameError> {
+fn check(
+    what: &'static str,
+    text: &str,
+    max: usize,
+    allowed: &'static str,
+    fits: impl Fn(usize, char) -> bool,
+) -> Result<(), NameError> {
     if text.is_empty() {
         return Err(NameError::Empty { what });
     }
@@ -135,7 +142,8 @@ name!(
     /// The name of a node, such as `edge-1`. People use it; the cluster tells nodes apart by their ids.
     NodeName, "a node name", 63, "lowercase letters, digits and '-'", |_, c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
 name!(
-    /// A key domain has keys of its own. Each store belongs to one, and an edge opens only the values of the domains that it holds.
+    /// A key domain has keys of its own. Each store belongs to one, and an edge opens only the values of the domains
+    /// that it holds.
     KeyDomain, "a key domain", 63, "lowercase letters, digits and '-'", |_, c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
 name!(
     /// The name of an issuer of signed identities, such as `github`.
@@ -145,17 +153,20 @@ name!(
     RuleName, "a rule name", 63, "lowercase letters, digits and '-'", |_, c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
 
 impl PrincipalName {
-    /// Returns whether the audit log shows a part of the system under this name. An operator of this name could pass for it.
+    /// Returns whether the audit log shows a part of the system under this name. An operator of this name could pass
+    /// for it.
     pub fn is_of_system(&self) -> bool {
         matches!(self.as_str(), "system" | "recovery-key") || self.as_str().starts_with("node:")
     }
 
-    /// Splits the name of a person's login, `LABEL(MEMBER/SUBJECT)`. People may be able to choose the label, but not the subject.
+    /// Splits the name of a person's login, `LABEL(MEMBER/SUBJECT)`. People may be able to choose the label, but not
+    /// the subject.
     pub fn split_label(name: &str) -> Option<(&str, &str)> {
         name.strip_suffix(')')?.split_once('(').filter(|(_, login)| login.contains('/'))
     }
 
-    /// Replaces the member in the name of a login whose members belong to different accounts, because each of those sees the name.
+    /// Replaces the member in the name of a login whose members belong to different accounts, because each of those
+    /// sees the name.
     pub const SEVERAL_MEMBERS: &str = "several";
 
     /// Precedes an e-mail address that the provider has not verified.
@@ -172,16 +183,17 @@ impl PrincipalName {
     }
 }
 
-/// Returns whether a person can see the character, or sees a plain space. Control characters, spaces of no width and marks for the direction
-/// of a text are not visible.
+/// Returns whether a person can see the character, or sees a plain space. Control characters, spaces of no width and
+/// marks for the direction of a text are not visible.
 pub fn is_visible(c: char) -> bool {
-    // The standard library escapes what cannot be printed. It escapes quotes too, and at the beginning also accents, so one letter is put
-    // before.
+    // The standard library escapes what cannot be printed. It escapes quotes too, and at the beginning also accents, so
+    // one letter is put before.
     c.is_ascii_graphic() || c == ' ' || !c.is_ascii() && ['x', c].iter().collect::<String>().escape_debug().count() == 2
 }
 
 impl ConsumerName {
-    /// Makes the name of a worker, or of one of its versions: `shop.3f2a…`. Both fit within the bounds of a consumer's name.
+    /// Makes the name of a worker, or of one of its versions: `shop.3f2a…`. Both fit within the bounds of a consumer's
+    /// name.
     pub(crate) fn of_worker(worker: &WorkerName, version: Option<crate::WorkerVersionId>) -> Self {
         Self(version.map_or_else(|| worker.to_string(), |version| format!("{worker}.{version}")))
     }
@@ -199,7 +211,8 @@ impl KeyDomain {
     }
 }
 
-/// Free text on a secret, at most 1,024 bytes. It may be empty. It may have tabs and line breaks, but no other control characters.
+/// Free text on a secret, at most 1,024 bytes. It may be empty. It may have tabs and line breaks, but no other control
+/// characters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Comment(String);
@@ -240,7 +253,8 @@ impl From<Comment> for String {
     }
 }
 
-/// Every control node's certificate has this name, and no other node's. A client with several addresses can verify it at all of them.
+/// Every control node's certificate has this name, and no other node's. A client with several addresses can verify it
+/// at all of them.
 pub const CONTROL_SERVER_NAME: &str = "control.cinnabar.internal";
 
 /// Returns the default name of a binding to this store. It must be an identifier.
@@ -249,7 +263,8 @@ pub fn name_store_binding(store: &str) -> String {
     format!("{prefix}{store}").replace('-', "_")
 }
 
-/// Stands for the value that a secret had when its automatic rotation was enabled. Cinnabar does not know that user's name.
+/// Stands for the value that a secret had when its automatic rotation was enabled. Cinnabar does not know that user's
+/// name.
 pub const ORIGINAL_USER: &str = "original-value";
 
 #[cfg(test)]
@@ -269,7 +284,10 @@ mod tests {
         for (text, error) in cases {
             assert_eq!(SecretName::new(text).unwrap_err().to_string(), error);
         }
-        assert_eq!(SecretName::new("a".repeat(256)).unwrap_err().to_string(), "a secret name has 256 bytes, at most 255 are allowed");
+        assert_eq!(
+            SecretName::new("a".repeat(256)).unwrap_err().to_string(),
+            "a secret name has 256 bytes, at most 255 are allowed"
+        );
     }
 
     #[test]

@@ -39,13 +39,16 @@ number!(
     /// The number of a value within its secret, counted from 1. A number is never reused, not even after a rollback.
     Version, u64);
 number!(
-    /// Orders all changes of propagated keys within a generation. Each change set adds one, without gaps. 0 is the empty state.
+    /// Orders all changes of propagated keys within a generation. Each change set adds one, without gaps. 0 is the
+    /// empty state.
     Revision, u64);
 number!(
-    /// Rises each time the control plane is recovered from a backup. The chain of a later generation replaces the one before.
+    /// Rises each time the control plane is recovered from a backup. The chain of a later generation replaces the one
+    /// before.
     Generation, u32);
 number!(
-    /// Names one of several chains of change sets. It is always 0 today. Formats already carry it, so that a state can be split later.
+    /// Names one of several chains of change sets. It is always 0 today. Formats already carry it, so that a state can
+    /// be split later.
     ChainId, u32);
 number!(
     /// The index of an entry in the Raft log.
@@ -57,7 +60,8 @@ number!(
     /// The replicated level of behaviour. `apply` depends on this level and never on the version of a binary.
     FeatureLevel, u32);
 
-/// The point that a state has reached. Positions order by generation, then by revision, and are written `GENERATION.REVISION`.
+/// The point that a state has reached. Positions order by generation, then by revision, and are written
+/// `GENERATION.REVISION`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Position {
     /// The generation of the control plane.

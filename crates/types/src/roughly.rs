@@ -20,9 +20,14 @@ mod tests {
 
     #[test]
     fn rough_duration_has_two_or_more_of_its_unit() {
-        for (millis, text) in
-            [(0, "0 ms"), (1999, "1999 ms"), (45_900, "45 s"), (5_400_000, "90 min"), (108_000_000, "30 h"), (691_262_953, "8 days")]
-        {
+        for (millis, text) in [
+            (0, "0 ms"),
+            (1999, "1999 ms"),
+            (45_900, "45 s"),
+            (5_400_000, "90 min"),
+            (108_000_000, "30 h"),
+            (691_262_953, "8 days"),
+        ] {
             assert_eq!(roughly(Duration::from_millis(millis)), text);
         }
     }

@@ -21,7 +21,10 @@ pub struct HostPattern {
 
 /// The text is no route.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{pattern:?} is not a route pattern: write HOST/PATH, with * at the start of the host, at the end of the path, or in both places")]
+#[error(
+    "{pattern:?} is not a route pattern: write HOST/PATH, with * at the start of the host, at the end of the \
+     path, or in both places"
+)]
 pub struct ParseRouteError {
     pattern: String,
 }
@@ -40,12 +43,14 @@ impl FromStr for RoutePattern {
 }
 
 impl RoutePattern {
-    /// Tells if a request for `path` at `host` fits. The host is as for [`HostPattern::matches`], and the path comes from [`normalise_path`].
+    /// Tells if a request for `path` at `host` fits. The host is as for [`HostPattern::matches`], and the path comes
+    /// from [`normalise_path`].
     pub fn matches(&self, host: &str, path: &str) -> bool {
         self.hosts.matches(host) && if self.any_end { path.starts_with(&self.path) } else { path == self.path }
     }
 
-    /// If several patterns fit, the one with the greatest rank decides: an exact host before any, then the longer host, then the longer path.
+    /// If several patterns fit, the one with the greatest rank decides: an exact host before any, then the longer host,
+    /// then the longer path.
     pub fn rank(&self) -> ((bool, usize), usize, bool) {
         (self.hosts.rank(), self.path.len(), !self.any_end)
     }
@@ -103,7 +108,8 @@ pub fn normalise_path(path: &str) -> String {
     format!("/{}", segments.join("/"))
 }
 
-/// Decodes the escapes of letters, digits and `-._~`, writes the others in upper case, and escapes what may not stand in a path.
+/// Decodes the escapes of letters, digits and `-._~`, writes the others in upper case, and escapes what may not stand
+/// in a path.
 fn normalise_escapes(path: &str) -> String {
     let mut normal = String::with_capacity(path.len());
     let mut rest = path.as_bytes();
@@ -115,7 +121,8 @@ fn normalise_escapes(path: &str) -> String {
             (byte, _) if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) => normal.push(char::from(byte)),
             (b'\\', false) => normal.push('/'),
             (byte, false) if b"/!$&'()*+,;=:@[]|".contains(&byte) => normal.push(char::from(byte)),
-            // A lone `%` is escaped too. Otherwise it could form a new escape with the digits that are decoded behind it.
+            // A lone `%` is escaped too. Otherwise it could form a new escape with the digits that are decoded behind
+            // it.
             (byte, _) => normal.push_str(&format!("%{byte:02X}")),
         }
     }

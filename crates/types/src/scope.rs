@@ -28,7 +28,8 @@ const TABLE: [ScopeRow; 6] = [
 #[serde(try_from = "u8", into = "u8")]
 pub struct Scope(u8);
 
-/// The text or number names no scope. The message leaves it out, because it may be a secret value that was typed in the wrong place.
+/// The text or number names no scope. The message leaves it out, because it may be a secret value that was typed in the
+/// wrong place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("unknown scope: use one of {}", Scope::all().map(|s| s.name()).collect::<Vec<_>>().join(", "))]
 pub struct ParseScopeError;
@@ -145,7 +146,8 @@ impl From<ScopeSet> for u32 {
     }
 }
 
-/// A secret has its own scopes, or follows its store. The stored number is the bits of its own set, or the highest bit alone.
+/// A secret has its own scopes, or follows its store. The stored number is the bits of its own set, or the highest bit
+/// alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u32", into = "u32")]
 pub enum SecretScopes {
@@ -210,12 +212,17 @@ mod tests {
     #[test]
     fn scopes_of_a_secret_are_stored_as_the_set_was_before_or_as_the_store_s() {
         let own: SecretScopes = [Scope(0), Scope(3)].into_iter().collect();
-        for (scopes, stored) in [(own, 0b1001), (SecretScopes::Own(ScopeSet::default()), 0), (SecretScopes::OfStore, OF_STORE)] {
+        for (scopes, stored) in
+            [(own, 0b1001), (SecretScopes::Own(ScopeSet::default()), 0), (SecretScopes::OfStore, OF_STORE)]
+        {
             assert_eq!(u32::from(scopes), stored);
             assert_eq!(SecretScopes::try_from(stored), Ok(scopes));
         }
         assert!(SecretScopes::try_from(OF_STORE | 1).is_err());
-        assert_eq!(SecretScopes::OfStore.within(ScopeSet::WORKERS).iter().map(Scope::name).collect::<Vec<_>>(), ["workers"]);
+        assert_eq!(
+            SecretScopes::OfStore.within(ScopeSet::WORKERS).iter().map(Scope::name).collect::<Vec<_>>(),
+            ["workers"]
+        );
         assert!(SecretScopes::Own(ScopeSet::default()).within(ScopeSet::WORKERS).is_empty());
     }
 

@@ -1,4 +1,5 @@
-//! A sealed value is the encrypted form of a secret value. State, disks and streams hold this container and never the plaintext.
+//! A sealed value is the encrypted form of a secret value. State, disks and streams hold this container and never the
+//! plaintext.
 
 use serde::{Deserialize, Serialize};
 

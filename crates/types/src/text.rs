@@ -13,13 +13,15 @@ pub struct NotText {
     reason: &'static str,
 }
 
-/// Returns the text of a file without its byte-order mark. Most files are UTF-8, but some Windows programs save UTF-16 with such a mark.
-/// The error never repeats a part of the file.
+/// Returns the text of a file without its byte-order mark. Most files are UTF-8, but some Windows programs save UTF-16
+/// with such a mark. The error never repeats a part of the file.
 pub fn decode_text(bytes: &[u8]) -> Result<String, NotText> {
     match bytes {
         [0xff, 0xfe, rest @ ..] => return from_utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => return from_utf16(rest, u16::from_be_bytes),
-        [0, _, ..] | [_, 0, ..] => return Err(NotText { line: 0, reason: "this is probably UTF-16 without a byte order mark" }),
+        [0, _, ..] | [_, 0, ..] => {
+            return Err(NotText { line: 0, reason: "this is probably UTF-16 without a byte order mark" });
+        }
         _ => {}
     }
     let text = std::str::from_utf8(bytes).map_err(|error| {
@@ -32,11 +34,13 @@ pub fn decode_text(bytes: &[u8]) -> Result<String, NotText> {
 fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotText> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let text: Result<String, _> = char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect();
-    text.ok().filter(|_| rest.is_empty()).ok_or(NotText { line: 0, reason: "the file has a UTF-16 byte order mark, but is corrupt" })
+    text.ok()
+        .filter(|_| rest.is_empty())
+        .ok_or(NotText { line: 0, reason: "the file has a UTF-16 byte order mark, but is corrupt" })
 }
 
-/// Makes a text fit for a table or message, where it must stay on one line. Line breaks, control characters and characters that nobody sees
-/// are shown as escapes, such as `\n` and `\u{200b}`.
+/// Makes a text fit for a table or message, where it must stay on one line. Line breaks, control characters and
+/// characters that nobody sees are shown as escapes, such as `\n` and `\u{200b}`.
 pub fn escape_invisible(text: &str) -> Cow<'_, str> {
     if text.chars().all(is_visible) {
         return text.into();
@@ -45,7 +49,8 @@ pub fn escape_invisible(text: &str) -> Cow<'_, str> {
 }
 
 /// Word processors put these in place of straight quotes.
-pub const CURLY_QUOTES: [char; 7] = ['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}', '\u{201a}', '\u{201f}'];
+pub const CURLY_QUOTES: [char; 7] =
+    ['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}', '\u{201a}', '\u{201f}'];
 
 /// Names a character of a value that nobody sees. `at` is counted from 0.
 pub fn describe_invisible(at: usize, character: char) -> String {
@@ -54,7 +59,11 @@ pub fn describe_invisible(at: usize, character: char) -> String {
 
 /// Lists the first `most` names and counts the others, as in `a, b and 3 more`.
 pub fn join_first(names: &[String], most: usize) -> String {
-    if names.len() <= most { names.join(", ") } else { format!("{} and {} more", names[..most].join(", "), names.len() - most) }
+    if names.len() <= most {
+        names.join(", ")
+    } else {
+        format!("{} and {} more", names[..most].join(", "), names.len() - most)
+    }
 }
 
 #[cfg(test)]

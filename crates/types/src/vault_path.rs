@@ -1,7 +1,7 @@
 //! Maps Vault paths to store and secret names, and back. `prod/tls.key` has the name `prod--tls_x2Ekey`.
 //!
-//! `--` stands for `/`, and `_xHH` for a byte that names cannot contain. A `-` or `_` is escaped only where it would be ambiguous.
-//! Imported secrets keep their names, so this mapping must never change.
+//! `--` stands for `/`, and `_xHH` for a byte that names cannot contain. A `-` or `_` is escaped only where it would be
+//! ambiguous. Imported secrets keep their names, so this mapping must never change.
 
 /// Returns the name for a path. It may exceed the length limit of names.
 pub fn to_name(path: &str) -> String {
@@ -25,11 +25,15 @@ pub fn from_name(name: &str) -> String {
     let mut rest = name.as_bytes();
     let mut path = Vec::new();
     while let Some(&first) = rest.first() {
-        let (byte, length) = if rest.starts_with(b"--") { (b'/', 2) } else { read_escape(rest).map_or((first, 1), |byte| (byte, 4)) };
+        let (byte, length) =
+            if rest.starts_with(b"--") { (b'/', 2) } else { read_escape(rest).map_or((first, 1), |byte| (byte, 4)) };
         path.push(byte);
         rest = &rest[length..];
     }
-    String::from_utf8(path).ok().filter(|path| is_valid(path) && to_name(path) == name).unwrap_or_else(|| name.to_owned())
+    String::from_utf8(path)
+        .ok()
+        .filter(|path| is_valid(path) && to_name(path) == name)
+        .unwrap_or_else(|| name.to_owned())
 }
 
 /// Clients normalize URLs, so they cannot request a path with an empty or relative segment.

@@ -1,8 +1,10 @@
-//! Generates the code for the files in `proto`. This needs no `protoc`: protox compiles the files, and tonic and prost write the Rust code.
+//! Generates the code for the files in `proto`. This needs no `protoc`: protox compiles the files, and tonic and prost
+//! write the Rust code.
 //!
-//! Most bytes fields become `Bytes`, which shares the receive buffer instead of copying it. The messages in [`CARRIERS`] carry plaintexts,
-//! which must neither stay in a shared buffer nor keep one alive. So their fields become `Vec<u8>`. They get no derived `Debug`, either:
-//! `src/redact.rs` has one that shows only lengths. A test compares the list with the descriptors.
+//! Most bytes fields become `Bytes`, which shares the receive buffer instead of copying it. The messages in
+//! [`CARRIERS`] carry plaintexts, which must neither stay in a shared buffer nor keep one alive. So their fields become
+//! `Vec<u8>`. They get no derived `Debug`, either: `src/redact.rs` has one that shows only lengths. A test compares the
+//! list with the descriptors.
 
 #![allow(clippy::print_stdout, reason = "cargo reads its orders from stdout")]
 
@@ -64,7 +66,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         return Err(format!("src/carriers.rs names {unknown}, which is in no proto file").into());
     }
 
-    let out = PathBuf::from(std::env::var_os("OUT_DIR").ok_or_else(|| io::Error::other("OUT_DIR is not set: run through cargo"))?);
+    let out = PathBuf::from(
+        std::env::var_os("OUT_DIR").ok_or_else(|| io::Error::other("OUT_DIR is not set: run through cargo"))?,
+    );
     fs::write(out.join("cinnabar.descriptors"), compiler.encode_file_descriptor_set())?;
     fs::write(out.join("services.rs"), services::generate(&descriptors)?)?;
     let mut builder = tonic_prost_build::configure().codec_path("crate::codec::FieldLimitCodec");

@@ -1,4 +1,5 @@
-//! Writes the table of the services that control nodes offer, so that servers, clients and tests need no list of their own.
+//! Writes the table of the services that control nodes offer, so that servers, clients and tests need no list of their
+//! own.
 
 use std::fmt::Write as _;
 
@@ -10,17 +11,20 @@ use crate::CARRIERS;
 const LOOKUP: &str = "Lookup";
 
 /// The client names a method after its request, except here.
-const CLIENT_NAMES: [(&str, &str); 3] = [("exposure", "node_exposure"), ("show_status", "status"), ("wait_live", "wait_live_once")];
+const CLIENT_NAMES: [(&str, &str); 3] =
+    [("exposure", "node_exposure"), ("show_status", "status"), ("wait_live", "wait_live_once")];
 
 /// Returns the Rust code of the macro `with_services`, and of `Change` for each request that has a request id.
 pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
     let files: Vec<_> = descriptors.file.iter().filter(|file| file.package() == "cinnabar.v1").collect();
     let messages = files.iter().flat_map(|file| &file.message_type);
-    let with_id: Vec<_> = messages.filter(|message| message.field.iter().any(|field| field.name() == "request_id")).collect();
+    let with_id: Vec<_> =
+        messages.filter(|message| message.field.iter().any(|field| field.name() == "request_id")).collect();
     let mut table = String::new();
     let mut changes = String::new();
     for file in files {
-        for (service_index, service) in file.service.iter().enumerate().filter(|(_, service)| service.name() != LOOKUP) {
+        for (service_index, service) in file.service.iter().enumerate().filter(|(_, service)| service.name() != LOOKUP)
+        {
             let mut unary = String::new();
             let mut streams = String::new();
             for (method_index, method) in service.method.iter().enumerate() {
@@ -34,7 +38,8 @@ pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, std::f
                 if has_id {
                     writeln!(
                         changes,
-                        "impl Change for v1::{request} {{ fn request_id(&mut self) -> &mut String {{ &mut self.request_id }} }}"
+                        "impl Change for v1::{request} {{ fn request_id(&mut self) -> &mut String {{ &mut \
+                         self.request_id }} }}"
                     )?;
                 }
                 let shows_token = CARRIERS.contains(&method.output_type().trim_start_matches('.'));
@@ -48,19 +53,28 @@ pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, std::f
             }
             let name = service.name();
             let module = snake_case(service.name());
-            writeln!(table, "{name} {module} {module}_server {module}_client::{name}Client {{ {unary} }} streams {{ {streams} }}")?;
+            writeln!(
+                table,
+                "{name} {module} {module}_server {module}_client::{name}Client {{ {unary} }} streams {{ {streams} }}"
+            )?;
         }
     }
     let header = include_str!("services.md");
     Ok(format!(
-        "#[doc = {header:?}]\n#[macro_export]\nmacro_rules! with_services {{ ($then:ident) => {{ $then! {{\n{table}}} }}; }}\n{changes}"
+        "#[doc = {header:?}]\n#[macro_export]\nmacro_rules! with_services {{ ($then:ident) => {{ $then! {{\n\
+         {table}}} }}; }}\n{changes}"
     ))
 }
 
 fn describe_method(method: &MethodDescriptorProto) -> String {
     let name = method.name();
     let function = snake_case(method.name());
-    format!("{name} {function} {}({}) -> {}", function.to_uppercase(), short_name(method.input_type()), short_name(method.output_type()))
+    format!(
+        "{name} {function} {}({}) -> {}",
+        function.to_uppercase(),
+        short_name(method.input_type()),
+        short_name(method.output_type())
+    )
 }
 
 fn name_client_method(request: &str) -> String {

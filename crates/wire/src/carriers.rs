@@ -1,5 +1,5 @@
-/// Lists the messages that carry a plaintext or a token, by full name. The build script includes this file, and tests check that the list
-/// is complete.
+/// Lists the messages that carry a plaintext or a token, by full name. The build script includes this file, and tests
+/// check that the list is complete.
 pub(crate) const CARRIERS: [&str; 21] = [
     "cinnabar.v1.NewSecret",
     "cinnabar.v1.NewValue",

@@ -1,7 +1,7 @@
 //! This codec is protobuf on gRPC with one more check: it rejects a message with too many fields before it decodes it.
 //!
-//! An empty entry of a list takes two bytes on the wire and about a hundred in memory. A limit on the size of a message therefore does not
-//! limit the memory that it needs. A limit on the number of its fields does.
+//! An empty entry of a list takes two bytes on the wire and about a hundred in memory. A limit on the size of a message
+//! therefore does not limit the memory that it needs. A limit on the number of its fields does.
 
 use std::marker::PhantomData;
 
@@ -16,11 +16,12 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
-/// The most fields that a message may have, where each entry of a list counts as one. Fields of nested messages do not count. No call needs
-/// nearly as many.
+/// The most fields that a message may have, where each entry of a list counts as one. Fields of nested messages do not
+/// count. No call needs nearly as many.
 const FIELDS_MAX: usize = 50_000;
 
-/// Each call starts with a buffer of this size for each direction, at both ends. Most messages fit, and all of it is wiped afterwards.
+/// Each call starts with a buffer of this size for each direction, at both ends. Most messages fit, and all of it is
+/// wiped afterwards.
 const BUFFER_BYTES: usize = 2 << 10;
 /// A stream sends its waiting messages once they have this many bytes.
 const SEND_BYTES: usize = 32 << 10;
@@ -100,7 +101,8 @@ mod tests {
     #[test]
     fn fields_are_counted_one_by_one_and_up_to_what_is_none() {
         let secrets = vec![v1::NewSecret { name: "A".into(), value: vec![7; 300], ..Default::default() }; 40];
-        let mut message = v1::CreateSecretsRequest { secrets, request_id: "one".into(), ..Default::default() }.encode_to_vec();
+        let mut message =
+            v1::CreateSecretsRequest { secrets, request_id: "one".into(), ..Default::default() }.encode_to_vec();
         assert_eq!(count_fields(&message), 41);
         message.extend([0xff; 3]);
         assert_eq!(count_fields(&message), 41);

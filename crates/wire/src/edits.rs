@@ -34,8 +34,14 @@ impl v1::SetValueRequest {
         let Self { secret, value, expect_version, request_id, comment, scopes, plan, .. } = self;
         let v1::SecretRef { account, store, secret } = secret.unwrap_or_default();
         let values = vec![v1::NewValue { secret, value, expect_version, comment, scopes }];
-        v1::SetValuesRequest { store: Some(v1::StoreRef { account, store }), values, create: Vec::new(), request_id, plan }
-            .with_plain(vec![name])
+        v1::SetValuesRequest {
+            store: Some(v1::StoreRef { account, store }),
+            values,
+            create: Vec::new(),
+            request_id,
+            plan,
+        }
+        .with_plain(vec![name])
     }
 }
 

@@ -19,7 +19,8 @@ use crate::{ErrorKind, v1};
 /// A failed call has this metadata: an encoded `ErrorDetail`. Its message is left out, because the status has it.
 pub const ERROR_METADATA: &str = "cinnabar-error-bin";
 
-/// Every call has this metadata: an id that finds the call in the logs. The caller sends it, or else the server picks one.
+/// Every call has this metadata: an id that finds the call in the logs. The caller sends it, or else the server picks
+/// one.
 pub const REQUEST_ID_METADATA: &str = "cinnabar-request-id";
 
 /// A reply has this metadata once a certificate authority was replaced: the version of the list of trusted authorities.
@@ -37,7 +38,8 @@ const ARGUMENTS_BYTES_MAX: usize = 2048;
 /// The longest subject, which is the path of a field, and the longest reason. A client cuts a longer one.
 const SUBJECT_BYTES_MAX: usize = 128;
 
-/// An error as a caller sees it. It holds no secret bytes, because the server writes the message from names, numbers and ids only.
+/// An error as a caller sees it. It holds no secret bytes, because the server writes the message from names, numbers
+/// and ids only.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct PublicError {
@@ -49,11 +51,11 @@ pub struct PublicError {
     pub request_id: String,
     /// The caller should wait at least this long before it tries again.
     pub retry_after: Option<Duration>,
-    /// Tells programs what the error is about: `account`, `store`, `secret` and so on if that was not found, or the path of a field. It may
-    /// be empty.
+    /// Tells programs what the error is about: `account`, `store`, `secret` and so on if that was not found, or the
+    /// path of a field. It may be empty.
     pub subject: String,
-    /// Tells programs what went wrong, by a stable name from [`reason`](crate::reason) or from the table of the crate `state`. It is empty if
-    /// the kind says enough, or if the server is older.
+    /// Tells programs what went wrong, by a stable name from [`reason`](crate::reason) or from the table of the crate
+    /// `state`. It is empty if the kind says enough, or if the server is older.
     pub reason: String,
     /// The names, ids and numbers that belong to the reason.
     pub arguments: BTreeMap<String, String>,
@@ -74,7 +76,8 @@ impl PublicError {
         self
     }
 
-    /// Adds an argument of the reason. One that does not fit is left out, because a part of a name could name something else.
+    /// Adds an argument of the reason. One that does not fit is left out, because a part of a name could name something
+    /// else.
     #[must_use]
     pub fn with_argument(mut self, name: &str, value: impl ToString) -> Self {
         let value = value.to_string();
@@ -125,13 +128,14 @@ impl PublicError {
         }
     }
 
-    /// Reads the error from a reply of a stream. A kind that this version does not know becomes [`ErrorKind::Internal`].
+    /// Reads the error from a reply of a stream. A kind that this version does not know becomes
+    /// [`ErrorKind::Internal`].
     pub fn from_detail(detail: v1::ErrorDetail) -> Self {
         Self::from_parts(detail, ErrorKind::Internal, None)
     }
 
-    /// Reads the error of a failed call. A status of a Cinnabar server gives back the exact error. Any other status gives the kind that is
-    /// nearest to its code.
+    /// Reads the error of a failed call. A status of a Cinnabar server gives back the exact error. Any other status
+    /// gives the kind that is nearest to its code.
     pub fn from_status(status: &Status) -> Self {
         let fallback = ErrorKind::from_code(status.code());
         // tonic reports a broken connection as unknown, and gives the transport's error as the cause.
@@ -192,7 +196,8 @@ fn build_standard_details(error: &PublicError) -> ErrorDetails {
     details
 }
 
-/// Adds the details to an error that tonic returned by itself, for example for an oversized or compressed request. The code is kept.
+/// Adds the details to an error that tonic returned by itself, for example for an oversized or compressed request. The
+/// code is kept.
 pub fn add_error_details<B>(mut response: http::Response<B>) -> http::Response<B> {
     let headers = response.headers_mut();
     if headers.contains_key(Status::GRPC_STATUS)
@@ -261,7 +266,8 @@ mod tests {
 
     #[test]
     fn argument_too_long_is_left_out() {
-        let error = PublicError::new(ErrorKind::Internal, "").with_argument("long", "x".repeat(3000)).with_argument("short", 1);
+        let error =
+            PublicError::new(ErrorKind::Internal, "").with_argument("long", "x".repeat(3000)).with_argument("short", 1);
         assert_eq!((error.argument("long"), error.argument("short")), (None, Some("1")));
     }
 
@@ -269,20 +275,28 @@ mod tests {
     fn message_too_long_is_cut_at_a_character() {
         let error = PublicError::new(ErrorKind::Internal, "é".repeat(3000));
         assert_eq!(error.message.len(), MESSAGE_BYTES_MAX);
-        assert_eq!(PublicError::new(ErrorKind::Internal, format!("x{}", "é".repeat(3000))).message.len(), MESSAGE_BYTES_MAX - 1);
+        assert_eq!(
+            PublicError::new(ErrorKind::Internal, format!("x{}", "é".repeat(3000))).message.len(),
+            MESSAGE_BYTES_MAX - 1
+        );
     }
 
     #[test]
     fn standard_details_name_the_reason_and_fit_the_header_limit_of_other_clients() {
-        let status =
-            Status::from(PublicError::new(ErrorKind::Busy, "wait").with_reason("too_fast").with_retry_after(Duration::from_secs(2)));
+        let status = Status::from(
+            PublicError::new(ErrorKind::Busy, "wait").with_reason("too_fast").with_retry_after(Duration::from_secs(2)),
+        );
         let info = status.get_details_error_info().unwrap();
         assert_eq!([&info.reason, &info.metadata["error_kind"]], ["TOO_FAST", "busy"]);
         assert_eq!(status.get_details_retry_info().unwrap().retry_delay, Some(Duration::from_secs(2)));
         for words in 0..400 {
-            let error = PublicError::new(ErrorKind::Denied, "word ".repeat(words)).with_argument("names", "name,".repeat(words));
+            let error = PublicError::new(ErrorKind::Denied, "word ".repeat(words))
+                .with_argument("names", "name,".repeat(words));
             let response = Status::from(error).into_http::<()>();
-            assert!(response.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum::<usize>() < 8192);
+            assert!(
+                response.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum::<usize>()
+                    < 8192
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Frames carry lookups on the UNIX socket without the cost of HTTP/2. The messages are those of the gRPC call `Stream`.
+//! Frames carry lookups on the UNIX socket without the cost of HTTP/2. The messages are those of the gRPC call
+//! `Stream`.
 //!
 //! A connection has this layout:
 //!
@@ -10,8 +11,9 @@
 //! | server | frames | [`StreamReply`](crate::v1::StreamReply), each with the tag of its request, in any order |
 //! | server | a frame | at most one, and the last: a reply with the tag 0. Its error says why the server ends the connection |
 //!
-//! A frame is the length of its content (4 bytes, big-endian) and the content. The content is at most [`REQUEST_BYTES_MAX`] bytes from a
-//! client and [`REPLY_BYTES_MAX`] bytes from a server. An HTTP/2 connection begins with `PRI `, so one socket can serve both protocols.
+//! A frame is the length of its content (4 bytes, big-endian) and the content. The content is at most
+//! [`REQUEST_BYTES_MAX`] bytes from a client and [`REPLY_BYTES_MAX`] bytes from a server. An HTTP/2 connection begins
+//! with `PRI `, so one socket can serve both protocols.
 
 use prost::{
     Message,
@@ -29,7 +31,8 @@ pub const TAG_OF_CONNECTION: u64 = 0;
 /// The longest content of a client's frame. A request with the longest names stays below 2 KiB.
 pub const REQUEST_BYTES_MAX: usize = 8 << 10;
 
-/// The longest token that an edge reads. A request with one still fits into a frame. A pod's token usually has less than 2 KiB.
+/// The longest token that an edge reads. A request with one still fits into a frame. A pod's token usually has less
+/// than 2 KiB.
 pub const TOKEN_BYTES_MAX: usize = 7 << 10;
 
 /// The longest content of a server's frame: the longest value and the fields beside it.
@@ -67,7 +70,8 @@ pub fn decode<M: Message + Default>(frame: &[u8]) -> Result<M, FrameError> {
     M::decode(frame).map_err(|_| FrameError::Malformed)
 }
 
-/// Decodes a frame that may be large, with the same limit on fields as gRPC has. The message's byte fields share `frame`.
+/// Decodes a frame that may be large, with the same limit on fields as gRPC has. The message's byte fields share
+/// `frame`.
 pub fn decode_shared<M: Message + Default>(frame: bytes::Bytes) -> Result<M, FrameError> {
     if crate::codec::has_too_many_fields(&frame) {
         return Err(FrameError::Malformed);
@@ -197,7 +201,10 @@ mod tests {
     #[test]
     fn frame_that_is_announced_too_long_is_rejected_before_it_comes() {
         assert_eq!(split(&[0, 0, 0, 101], 100), Err(FrameError::TooLong { bytes: 101, max: 100 }));
-        assert_eq!(split(&[0xff; 4], REPLY_BYTES_MAX), Err(FrameError::TooLong { bytes: u32::MAX as usize, max: REPLY_BYTES_MAX }));
+        assert_eq!(
+            split(&[0xff; 4], REPLY_BYTES_MAX),
+            Err(FrameError::TooLong { bytes: u32::MAX as usize, max: REPLY_BYTES_MAX })
+        );
         assert_eq!(decode::<v1::StreamRequest>(&[0xff]), Err(FrameError::Malformed));
     }
 
@@ -206,20 +213,35 @@ mod tests {
         let consumer = v1::ConsumerRef { name: "web".into(), ..Default::default() };
         let get = |wanted| v1::GetRequest { consumer: Some(consumer.clone()), wanted: Some(wanted), freshness: None };
         let of_store = v1::Wanted { binding: "ALL".into(), secret: "DB".into(), ..Default::default() };
-        let frame = v1::StreamRequest { tag: 300, get: Some(get(of_store.clone())), ..Default::default() }.encode_to_vec();
+        let frame =
+            v1::StreamRequest { tag: 300, get: Some(get(of_store.clone())), ..Default::default() }.encode_to_vec();
         let encoded = consumer.encode_to_vec();
         let binding = b"ALL";
         let secret = b"DB";
-        assert_eq!(BorrowedRequest::read(&frame), Some(BorrowedRequest { tag: 300, consumer: &encoded, binding, secret }));
+        assert_eq!(
+            BorrowedRequest::read(&frame),
+            Some(BorrowedRequest { tag: 300, consumer: &encoded, binding, secret })
+        );
         let frame = request(1).encode_to_vec();
-        assert_eq!(BorrowedRequest::read(&frame), Some(BorrowedRequest { tag: 1, consumer: b"", binding: b"DB", secret: b"" }));
+        assert_eq!(
+            BorrowedRequest::read(&frame),
+            Some(BorrowedRequest { tag: 1, consumer: b"", binding: b"DB", secret: b"" })
+        );
         for other in [&frame[..frame.len() - 1], &frame[2..], &[&frame[..], b"\x08\x01"].concat(), b""] {
             assert_eq!(BorrowedRequest::read(other), None);
         }
         let previous = v1::Wanted { which: Some(v1::wanted::Which::Version(3)), ..of_store.clone() };
-        let fresh = v1::GetRequest { freshness: Some(v1::Freshness { max_age_ms: Some(1), ..Default::default() }), ..get(of_store) };
+        let fresh = v1::GetRequest {
+            freshness: Some(v1::Freshness { max_age_ms: Some(1), ..Default::default() }),
+            ..get(of_store)
+        };
         for get in [get(previous), fresh] {
-            assert_eq!(BorrowedRequest::read(&v1::StreamRequest { tag: 1, get: Some(get), ..Default::default() }.encode_to_vec()), None);
+            assert_eq!(
+                BorrowedRequest::read(
+                    &v1::StreamRequest { tag: 1, get: Some(get), ..Default::default() }.encode_to_vec()
+                ),
+                None
+            );
         }
     }
 

@@ -1,4 +1,5 @@
-//! The build script generates these modules from the files in `proto`. The comments of those files are the documentation.
+//! The build script generates these modules from the files in `proto`. The comments of those files are the
+//! documentation.
 
 /// The public API, package `cinnabar.v1`.
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::wildcard_imports, reason = "generated from proto")]

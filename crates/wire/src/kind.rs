@@ -1,4 +1,5 @@
-//! Each kind of public error has one row in a table here. The row gives its gRPC code, HTTP status, exit code and advice.
+//! Each kind of public error has one row in a table here. The row gives its gRPC code, HTTP status, exit code and
+//! advice.
 
 use tonic::Code;
 
@@ -134,7 +135,8 @@ static TABLE: [KindFacts; 25] = {
         KindFacts {
             kind: Level, name: "level", number: Wire::Level,
             code: Code::FailedPrecondition, http: 409, retryable: false, exit: 5,
-            advice: "Upgrade all nodes, then run `cinnabar cluster level raise`; `cinnabar cluster level` shows which need upgrading.",
+            advice: "Upgrade all nodes, then run `cinnabar cluster level raise`; `cinnabar cluster level` shows which \
+                 need upgrading.",
         },
         KindFacts {
             kind: Reseal, name: "reseal", number: Wire::Reseal,
@@ -159,12 +161,14 @@ static TABLE: [KindFacts; 25] = {
         KindFacts {
             kind: Locked, name: "locked", number: Wire::Locked,
             code: Code::Unavailable, http: 503, retryable: true, exit: 6,
-            advice: "Use an unlocked node (check each with `cinnabar status`), or restore this node's key file and restart it.",
+            advice: "Use an unlocked node (check each with `cinnabar status`), or restore this node's key file and \
+                 restart it.",
         },
         KindFacts {
             kind: DeadlineExceeded, name: "deadline_exceeded", number: Wire::DeadlineExceeded,
             code: Code::DeadlineExceeded, http: 504, retryable: true, exit: 7,
-            advice: "Check whether the change was applied, or retry with the same request id. Use `--timeout` to wait longer.",
+            advice: "Check whether the change was applied, or retry with the same request id. Use `--timeout` to wait \
+                 longer.",
         },
         KindFacts {
             kind: NotBound, name: "not_bound", number: Wire::NotBound,
@@ -229,7 +233,8 @@ impl ErrorKind {
         self.facts().http
     }
 
-    /// Tells if the same request may succeed later or on another node. Send a change again only with the same request id.
+    /// Tells if the same request may succeed later or on another node. Send a change again only with the same request
+    /// id.
     pub const fn retryable(self) -> bool {
         self.facts().retryable
     }
@@ -249,7 +254,8 @@ impl ErrorKind {
         Self::all().find(|kind| kind.number() as i32 == number)
     }
 
-    /// Returns the kind for a bare gRPC code. Such an error comes from the transport, a proxy, or a server that is not Cinnabar.
+    /// Returns the kind for a bare gRPC code. Such an error comes from the transport, a proxy, or a server that is not
+    /// Cinnabar.
     pub(crate) const fn from_code(code: Code) -> Self {
         match code {
             Code::Ok | Code::Unknown | Code::Internal | Code::DataLoss => Self::Internal,
@@ -284,7 +290,10 @@ mod tests {
     fn table_has_every_kind_of_the_proto_file_exactly_once() {
         let mut numbers: Vec<_> = ErrorKind::all().map(|kind| kind.number() as i32).collect();
         assert_eq!(numbers, (1..=25).collect::<Vec<_>>(), "in the order of the proto file, none missing, none twice");
-        assert!(v1::ErrorKind::try_from(26).is_err(), "a kind was added to error.proto: add its row and raise the numbers here");
+        assert!(
+            v1::ErrorKind::try_from(26).is_err(),
+            "a kind was added to error.proto: add its row and raise the numbers here"
+        );
         numbers.dedup();
         assert_eq!(ErrorKind::all().map(ErrorKind::name).collect::<BTreeSet<_>>().len(), numbers.len(), "names differ");
         for kind in ErrorKind::all() {
@@ -312,7 +321,11 @@ mod tests {
                 other => panic!("{kind:?} has HTTP status {other}"),
             };
             assert!(exits.contains(&kind.exit_code()), "{kind:?}");
-            assert_eq!(kind.retryable(), [6, 7].contains(&kind.exit_code()), "{kind:?}: exit codes 6 and 7 mean: try again");
+            assert_eq!(
+                kind.retryable(),
+                [6, 7].contains(&kind.exit_code()),
+                "{kind:?}: exit codes 6 and 7 mean: try again"
+            );
         }
     }
 
@@ -350,7 +363,8 @@ mod tests {
     fn kind_from_a_bare_code_has_that_code_where_one_exists() {
         for code in (1..=16).map(Code::from_i32) {
             let kind = ErrorKind::from_code(code);
-            let excepted = matches!(code, Code::Unknown | Code::DataLoss | Code::Cancelled | Code::OutOfRange | Code::Aborted);
+            let excepted =
+                matches!(code, Code::Unknown | Code::DataLoss | Code::Cancelled | Code::OutOfRange | Code::Aborted);
             assert!(excepted || kind.code() == code, "{code:?} became {kind:?}");
         }
     }

@@ -1,8 +1,9 @@
-//! The wire protocol for nodes and clients: code generated from `proto`, validated conversions to `types`, and the public error type.
+//! The wire protocol for nodes and clients: code generated from `proto`, validated conversions to `types`, and the
+//! public error type.
 //!
-//! [`v1`] is the public API, and [`internal`] is the protocol between nodes. Messages are untrusted, so services validate them with
-//! [`parse`], whose errors name the invalid field. Nodes return errors as [`PublicError`], and one table maps each [`ErrorKind`] to its
-//! gRPC code, HTTP status, exit code and advice.
+//! [`v1`] is the public API, and [`internal`] is the protocol between nodes. Messages are untrusted, so services
+//! validate them with [`parse`], whose errors name the invalid field. Nodes return errors as [`PublicError`], and one
+//! table maps each [`ErrorKind`] to its gRPC code, HTTP status, exit code and advice.
 //!
 //! **Invariants**
 //! 1. `Debug` output shows the length of a plaintext value or token, never its content.
@@ -28,9 +29,13 @@ mod redact;
 mod reply;
 mod timeout;
 
-pub use error::{ERROR_METADATA, PublicError, REQUEST_ID_METADATA, TOKEN_EXPIRY_METADATA, TRUST_METADATA, add_error_details};
+pub use error::{
+    ERROR_METADATA, PublicError, REQUEST_ID_METADATA, TOKEN_EXPIRY_METADATA, TRUST_METADATA, add_error_details,
+};
 pub use generated::{Change, DESCRIPTORS, describe_public_api, internal, v1};
 pub use kind::ErrorKind;
-pub use limits::{FEED_MESSAGE_BYTES_MAX, GET_MANY_MAX, LOOKUP_REPLY_BYTES_MAX, PAGE_MAX, PAGE_USUAL, REQUEST_BYTES_MAX};
+pub use limits::{
+    FEED_MESSAGE_BYTES_MAX, GET_MANY_MAX, LOOKUP_REPLY_BYTES_MAX, PAGE_MAX, PAGE_USUAL, REQUEST_BYTES_MAX,
+};
 pub use reader::{INSTANCE_METADATA, READER_METADATA, ReaderKind};
 pub use timeout::read_grpc_timeout;

@@ -1,6 +1,7 @@
 //! Servers and clients reject messages that exceed these limits.
 
-/// The largest request of the public API. A command holds at most 8 MiB, and the request has names and comments beside the values.
+/// The largest request of the public API. A command holds at most 8 MiB, and the request has names and comments beside
+/// the values.
 pub const REQUEST_BYTES_MAX: usize = 9 << 20;
 
 /// The most lookups in one `GetMany`.

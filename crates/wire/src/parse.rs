@@ -1,15 +1,15 @@
 //! A service calls these functions first. They turn the messages of strangers into checked values.
 //!
-//! They take messages by value, so that a text moves into its name without a copy. An error names the field by its path from the start of
-//! the message, such as `secrets[2].name`. A parser knows only its own message, so the caller adds the outer part with
-//! [`FieldError::under`].
+//! They take messages by value, so that a text moves into its name without a copy. An error names the field by its path
+//! from the start of the message, such as `secrets[2].name`. A parser knows only its own message, so the caller adds
+//! the outer part with [`FieldError::under`].
 
 use std::{fmt, str::FromStr, time::Duration};
 
 use types::{
-    AccountId, AccountName, BindingName, ChainId, ClusterId, Comment, ConsumerKind, ConsumerName, Generation, Hash, KekEpoch, KeyDomain,
-    Position, PrincipalName, RequestId, Revision, Scope, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, StoreName, VALUE_BYTES_MAX,
-    Version, is_visible,
+    AccountId, AccountName, BindingName, ChainId, ClusterId, Comment, ConsumerKind, ConsumerName, Generation, Hash,
+    KekEpoch, KeyDomain, Position, PrincipalName, RequestId, Revision, Scope, ScopeSet, SecretId, SecretName,
+    SecretScopes, StoreId, StoreName, VALUE_BYTES_MAX, Version, is_visible,
 };
 
 use crate::{ErrorKind, GET_MANY_MAX, PAGE_MAX, PAGE_USUAL, PublicError, internal, reason, v1};
@@ -93,9 +93,10 @@ pub fn new_principal(field: &str, text: String) -> Result<PrincipalName, FieldEr
         return Err(FieldError::new(field, "is reserved for system entries in the audit log: choose another name"));
     }
     match name.as_str().chars().find(|c| !is_visible(*c)) {
-        Some(hidden) => {
-            Err(FieldError::new(field, format_args!("contains the invisible character {}: delete it", hidden.escape_unicode())))
-        }
+        Some(hidden) => Err(FieldError::new(
+            field,
+            format_args!("contains the invisible character {}: delete it", hidden.escape_unicode()),
+        )),
         None => Ok(name),
     }
 }
@@ -220,8 +221,8 @@ pub fn consumer_kind(field: &str, number: i32) -> Result<ConsumerKind, FieldErro
     }
 }
 
-/// Parses a list of scope names. An empty list or the word `none` lets no service use the secret. The word `store` makes it follow its
-/// store.
+/// Parses a list of scope names. An empty list or the word `none` lets no service use the secret. The word `store`
+/// makes it follow its store.
 pub fn scopes(field: &str, names: &[String]) -> Result<SecretScopes, FieldError> {
     match names {
         [one] if one == SCOPES_NONE => Ok(SecretScopes::Own(ScopeSet::default())),
@@ -230,10 +231,14 @@ pub fn scopes(field: &str, names: &[String]) -> Result<SecretScopes, FieldError>
             let parse = |(place, name): (usize, &String)| {
                 let field = || format!("{field}[{place}]");
                 match name.as_str() {
-                    SCOPES_NONE | SCOPES_OF_STORE => {
-                        Err(FieldError::new(field(), format_args!("is `{name}`, which cannot be combined with other scopes")))
-                    }
-                    "" => Err(FieldError::new(field(), format_args!("is empty; use `{SCOPES_NONE}` to deny all consumers"))),
+                    SCOPES_NONE | SCOPES_OF_STORE => Err(FieldError::new(
+                        field(),
+                        format_args!("is `{name}`, which cannot be combined with other scopes"),
+                    )),
+                    "" => Err(FieldError::new(
+                        field(),
+                        format_args!("is empty; use `{SCOPES_NONE}` to deny all consumers"),
+                    )),
                     name => name.parse::<Scope>().map_err(|error| FieldError::malformed(field(), error)),
                 }
             };
@@ -251,13 +256,15 @@ pub fn new_scopes(field: &str, names: &[String]) -> Result<SecretScopes, FieldEr
 pub fn store_scopes(field: &str, names: &[String]) -> Result<ScopeSet, FieldError> {
     match scopes(field, names)? {
         SecretScopes::Own(scopes) => Ok(scopes),
-        SecretScopes::OfStore => {
-            Err(FieldError::new(field, "cannot be `store`: list the scopes that the store itself should have, such as `workers`"))
-        }
+        SecretScopes::OfStore => Err(FieldError::new(
+            field,
+            "cannot be `store`: list the scopes that the store itself should have, such as `workers`",
+        )),
     }
 }
 
-/// Parses the id that a caller repeats with a retry, so that it is not taken for a new request: 32 hex digits, a UUID, or empty for none.
+/// Parses the id that a caller repeats with a retry, so that it is not taken for a new request: 32 hex digits, a UUID,
+/// or empty for none.
 pub fn request_id(text: &str) -> Result<Option<RequestId>, FieldError> {
     if text.split('-').map(str::len).eq([8, 4, 4, 4, 12]) {
         return id("request_id", &text.replace('-', "").to_ascii_lowercase()).map(Some);
@@ -304,7 +311,8 @@ pub struct PageTarget {
 impl From<Option<v1::Page>> for PageTarget {
     fn from(message: Option<v1::Page>) -> Self {
         let v1::Page { size, token } = message.unwrap_or_default();
-        let size = if size == 0 { PAGE_USUAL } else { usize::try_from(size).map_or(PAGE_MAX, |size| size.min(PAGE_MAX)) };
+        let size =
+            if size == 0 { PAGE_USUAL } else { usize::try_from(size).map_or(PAGE_MAX, |size| size.min(PAGE_MAX)) };
         Self { size, token: (!token.is_empty()).then_some(token) }
     }
 }
@@ -370,7 +378,8 @@ pub struct GetTarget {
 impl TryFrom<v1::GetRequest> for GetTarget {
     type Error = FieldError;
     fn try_from(message: v1::GetRequest) -> Result<Self, FieldError> {
-        let wanted = LookupTarget::try_from(required("wanted", message.wanted)?).map_err(|error| error.under("wanted"))?;
+        let wanted =
+            LookupTarget::try_from(required("wanted", message.wanted)?).map_err(|error| error.under("wanted"))?;
         Ok(Self { consumer: optional_consumer(message.consumer)?, wanted, freshness: message.freshness.into() })
     }
 }
@@ -390,7 +399,10 @@ impl TryFrom<v1::GetManyRequest> for GetManyTarget {
     fn try_from(message: v1::GetManyRequest) -> Result<Self, FieldError> {
         let count = message.wanted.len();
         if count > GET_MANY_MAX {
-            return Err(FieldError::too_large("wanted", format_args!("has {count} entries, at most {GET_MANY_MAX} are allowed")));
+            return Err(FieldError::too_large(
+                "wanted",
+                format_args!("has {count} entries, at most {GET_MANY_MAX} are allowed"),
+            ));
         }
         let parse = |(place, wanted): (usize, v1::Wanted)| {
             LookupTarget::try_from(wanted).map_err(|error| error.under(format_args!("wanted[{place}]")))
@@ -409,7 +421,8 @@ fn optional_consumer(message: Option<v1::ConsumerRef>) -> Result<Option<Consumer
 pub struct HelloTarget {
     pub cluster: ClusterId,
     pub chain: ChainId,
-    /// The position that is durable on the subscriber, and the chain hash there. It is none if the subscriber holds nothing.
+    /// The position that is durable on the subscriber, and the chain hash there. It is none if the subscriber holds
+    /// nothing.
     pub holds: Option<(Position, Hash)>,
     /// The key epochs whose opened keys the subscriber holds.
     pub epochs: Vec<(KeyDomain, KekEpoch)>,
@@ -425,8 +438,8 @@ impl TryFrom<&internal::Hello> for HelloTarget {
             Some(position) => Some((position.into(), Hash::from_bytes(fixed("chain_hash", &message.chain_hash)?))),
         };
         let epoch = |(place, key): (usize, &internal::KeyEpoch)| {
-            let domain =
-                KeyDomain::new(key.domain.clone()).map_err(|error| FieldError::malformed(format!("holds[{place}].domain"), error))?;
+            let domain = KeyDomain::new(key.domain.clone())
+                .map_err(|error| FieldError::malformed(format!("holds[{place}].domain"), error))?;
             Ok((domain, KekEpoch::new(key.epoch)))
         };
         let epochs = message.holds.iter().enumerate().map(epoch).collect::<Result<_, FieldError>>()?;
@@ -456,6 +469,9 @@ pub fn redirect_uri(uri: &str) -> Result<(&str, u16, &str), FieldError> {
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     match authority.split_once(':').map_or((authority, Ok(0)), |(host, port)| (host, port.parse())) {
         (host @ ("localhost" | "127.0.0.1"), Ok(port)) => Ok((host, port, path)),
-        _ => Err(FieldError::new("redirect_uri", "must be like http://localhost:8250/callback, on localhost or 127.0.0.1")),
+        _ => Err(FieldError::new(
+            "redirect_uri",
+            "must be like http://localhost:8250/callback, on localhost or 127.0.0.1",
+        )),
     }
 }

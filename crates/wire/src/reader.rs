@@ -1,5 +1,5 @@
-//! A client can say how it uses the values that it reads. That decides what counts as holding a value and as evidence for a rollout.
-//! It grants no access, and hides nothing from the access log.
+//! A client can say how it uses the values that it reads. That decides what counts as holding a value and as evidence
+//! for a rollout. It grants no access, and hides nothing from the access log.
 
 /// The header with the name of a [`ReaderKind`].
 pub const READER_METADATA: &str = "cinnabar-reader";

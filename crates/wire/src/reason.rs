@@ -1,7 +1,7 @@
 //! The reasons of errors that arise outside the replicated log. The crate `state` has the table of the others.
 //!
-//! An error needs a reason only if a front end or a program must tell it from others of its kind, for example to add advice. A released
-//! name and its arguments never change. `docs/reference/reasons.md` is made from both tables.
+//! An error needs a reason only if a front end or a program must tell it from others of its kind, for example to add
+//! advice. A released name and its arguments never change. `docs/reference/reasons.md` is made from both tables.
 
 macro_rules! reasons {
     ($($constant:ident = $name:literal [$($argument:ident),*] $meaning:literal;)*) => {

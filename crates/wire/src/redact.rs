@@ -1,4 +1,5 @@
-//! Messages with a plaintext or a token have a `Debug` of their own. It shows the length of each secret field in place of its content.
+//! Messages with a plaintext or a token have a `Debug` of their own. It shows the length of each secret field in place
+//! of its content.
 
 use std::fmt;
 
@@ -12,7 +13,8 @@ impl fmt::Debug for Length {
     }
 }
 
-/// Implements `Debug` as the derive would, except for the fields marked `as Length`. A new field does not compile until it is listed.
+/// Implements `Debug` as the derive would, except for the fields marked `as Length`. A new field does not compile until
+/// it is listed.
 macro_rules! redacted_debug {
     ($package:ident::$message:ident { $($field:ident $(as $mask:ident)?),* }) => {
         impl fmt::Debug for $package::$message {
@@ -66,7 +68,9 @@ mod tests {
 
     /// Tells if a log line with this message would show the canary, as text or as the numbers of its bytes.
     fn shows(message: &impl Debug) -> bool {
-        [format!("{message:?}"), format!("{message:#?}")].iter().any(|text| text.contains(CANARY) || text.contains("99, 97, 110"))
+        [format!("{message:?}"), format!("{message:#?}")]
+            .iter()
+            .any(|text| text.contains(CANARY) || text.contains("99, 97, 110"))
     }
 
     #[test]
@@ -99,13 +103,16 @@ mod tests {
             for message in &file.message_type {
                 let name = format!("{}.{}", file.package(), message.name());
                 let secret = message.field.iter().any(|field| {
-                    // These messages have public bytes: a saved snapshot is sealed, a certificate is public, an audit entry has only ids
-                    // and names, and a module is code.
-                    let open = ["SaveSnapshotReply", "Authority", "AuditEntry", "WorkerModule"].contains(&message.name());
+                    // These messages have public bytes: a saved snapshot is sealed, a certificate is public, an audit
+                    // entry has only ids and names, and a module is code.
+                    let open =
+                        ["SaveSnapshotReply", "Authority", "AuditEntry", "WorkerModule"].contains(&message.name());
                     let public_bytes = field.r#type() == Type::Bytes && file.package() == "cinnabar.v1" && !open;
                     let signs_in = file.name().ends_with("sessions.proto") && field.r#type() == Type::String;
                     // The token of a page marks a place in a list, and is no secret.
-                    public_bytes || signs_in || ["token", "client_secret"].contains(&field.name()) && message.name() != "Page"
+                    public_bytes
+                        || signs_in
+                        || ["token", "client_secret"].contains(&field.name()) && message.name() != "Page"
                 });
                 if secret {
                     carriers.push(name);

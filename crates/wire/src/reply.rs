@@ -37,20 +37,25 @@ impl From<ConsumerKind> for v1::ConsumerKind {
 
 impl From<ConsumerRef> for v1::ConsumerRef {
     fn from(consumer: ConsumerRef) -> Self {
-        Self { account: consumer.account.to_string(), kind: v1::ConsumerKind::from(consumer.kind).into(), name: consumer.name.into() }
+        Self {
+            account: consumer.account.to_string(),
+            kind: v1::ConsumerKind::from(consumer.kind).into(),
+            name: consumer.name.into(),
+        }
     }
 }
 
 impl v1::Secret {
-    /// Returns the version that a new value would replace, and that its write must expect: that of a running rollout, or the current one.
+    /// Returns the version that a new value would replace, and that its write must expect: that of a running rollout,
+    /// or the current one.
     pub const fn version_to_replace(&self) -> u64 {
         if self.staged_version == 0 { self.current_version } else { self.staged_version }
     }
 }
 
 impl v1::WaitLiveReply {
-    /// Tells if every edge has the position. It is false when there is no edge, and when a control node did not answer, because its edges
-    /// are then unknown.
+    /// Tells if every edge has the position. It is false when there is no edge, and when a control node did not answer,
+    /// because its edges are then unknown.
     pub const fn is_everywhere(&self) -> bool {
         self.edges_known > 0 && self.edges_live >= self.edges_known && self.controls_unheard == 0
     }

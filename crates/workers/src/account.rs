@@ -1,8 +1,8 @@
-//! Decides which versions of an account's workers run, and which of them answer. It starts nothing itself: the supervisor does what
-//! [`Account::decide`] says, and tells what came of it.
+//! Decides which versions of an account's workers run, and which of them answer. It starts nothing itself: the
+//! supervisor does what [`Account::decide`] says, and tells what came of it.
 //!
-//! Each worker has one *lead* version. The lead answers service bindings, and takes the share of every version that does not listen. It
-//! is the first of these that has started:
+//! Each worker has one *lead* version. The lead answers service bindings, and takes the share of every version that
+//! does not listen. It is the first of these that has started:
 //!
 //! 1. the deployed version with the largest share
 //! 2. the versions that were deployed after the last lead, and replaced before they could start
@@ -112,7 +112,8 @@ impl Account {
 
     /// Returns whether the reason is a new one. A process that listens stays, unless it holds a version that must end.
     pub(crate) fn note_failed(&mut self, service: &Service, fault: Fault) -> bool {
-        let must_end = self.started(service).is_some_and(|program| program.has_member(|member, plan| self.must_end(member, plan)));
+        let must_end =
+            self.started(service).is_some_and(|program| program.has_member(|member, plan| self.must_end(member, plan)));
         let Some(slot) = self.slot_mut(service) else { return false };
         if must_end || !slot.listens {
             (slot.started, slot.listens) = (None, false);
@@ -203,11 +204,20 @@ impl Account {
 
     /// The states of the deployed versions, and of the replaced ones that still answer callers or service bindings.
     pub(crate) fn states(&self) -> BTreeMap<Service, VersionState> {
-        let programs = self.workers.values().flat_map(|worker| worker.slots.values()).filter_map(|slot| slot.started.as_ref());
-        let members = programs.flat_map(|program| program.members.keys()).filter(|service| self.workers.contains_key(&service.worker));
+        let programs =
+            self.workers.values().flat_map(|worker| worker.slots.values()).filter_map(|slot| slot.started.as_ref());
+        let members = programs
+            .flat_map(|program| program.members.keys())
+            .filter(|service| self.workers.contains_key(&service.worker));
         let mut states: BTreeMap<_, _> = members.map(|service| (service.clone(), VersionState::Running)).collect();
         for (name, worker) in &self.workers {
-            states.extend(worker.plan.shares.iter().map(|share| (Service::new(name, &share.version), worker.state(&share.version))));
+            states.extend(
+                worker
+                    .plan
+                    .shares
+                    .iter()
+                    .map(|share| (Service::new(name, &share.version), worker.state(&share.version))),
+            );
         }
         states
     }
@@ -230,7 +240,8 @@ impl Worker {
         let before = std::mem::replace(&mut self.plan, plan);
         let slots = std::mem::take(&mut self.slots);
         for (id, mut slot) in slots {
-            // A version that is deployed again gets a fresh attempt, so that its old fault is not reported for the new deployment.
+            // A version that is deployed again gets a fresh attempt, so that its old fault is not reported for the new
+            // deployment.
             let is_deployed_again = slot.started.is_none() && self.plan.is_deployed(&id) && !before.is_deployed(&id);
             if is_deployed_again || self.is_withdrawn(&slot.plan) {
                 continue;
@@ -257,10 +268,22 @@ impl Worker {
         let deployed = self.plan.shares.iter().map(|share| share.version.as_str());
         let needed: BTreeSet<String> =
             deployed.chain(candidates.into_iter().take(tried)).chain(self.lead.as_deref()).map(str::to_owned).collect();
-        self.slots
-            .retain(|id, slot| needed.contains(id) || (slot.started.is_none() && slot.fault.is_some() && self.plan.version(id).is_some()));
-        for version in self.plan.versions.iter().filter(|version| needed.contains(&version.id) && version.withdrawn_secret().is_none()) {
-            let new = || Slot { plan: Arc::new(version.clone()), contents: Arc::default(), started: None, listens: false, fault: None };
+        self.slots.retain(|id, slot| {
+            needed.contains(id) || (slot.started.is_none() && slot.fault.is_some() && self.plan.version(id).is_some())
+        });
+        for version in self
+            .plan
+            .versions
+            .iter()
+            .filter(|version| needed.contains(&version.id) && version.withdrawn_secret().is_none())
+        {
+            let new = || Slot {
+                plan: Arc::new(version.clone()),
+                contents: Arc::default(),
+                started: None,
+                listens: false,
+                fault: None,
+            };
             self.slots.entry(version.id.clone()).or_insert_with(new);
         }
         needed.iter().map(|id| Service::new(&self.plan.name, id)).collect()
@@ -274,20 +297,34 @@ impl Worker {
         let largest = deployed.next();
         // Whoever deletes a secret does not want an earlier version to come back, with an earlier value or without any.
         let may_go_back = !largest.is_some_and(|id| self.lacks_secret(id));
-        let replaced = self.plan.versions.iter().map(|version| version.id.as_str()).filter(|id| may_go_back && !self.plan.is_deployed(id));
+        let replaced = self
+            .plan
+            .versions
+            .iter()
+            .map(|version| version.id.as_str())
+            .filter(|id| may_go_back && !self.plan.is_deployed(id));
         let replaced: Vec<&str> = replaced.collect();
         let lead = self.lead.as_deref();
-        let is_newer =
-            |id: &str| lead.is_some_and(|lead| lead != id && !self.plan.is_deployed(lead)) && !self.beside_lead.iter().any(|old| old == id);
+        let is_newer = |id: &str| {
+            lead.is_some_and(|lead| lead != id && !self.plan.is_deployed(lead))
+                && !self.beside_lead.iter().any(|old| old == id)
+        };
         let (newer, older) = replaced.split_at(replaced.iter().take_while(|id| is_newer(id)).count());
-        largest.into_iter().chain(newer.iter().copied()).chain(lead).chain(deployed).chain(older.iter().copied()).collect()
+        largest
+            .into_iter()
+            .chain(newer.iter().copied())
+            .chain(lead)
+            .chain(deployed)
+            .chain(older.iter().copied())
+            .collect()
     }
 
     fn running_lead(&self) -> Option<&str> {
         self.lead.as_deref().filter(|id| self.has_started(id))
     }
 
-    /// Tells if its callers should wait for a version that is starting. They do not wait for one stand-in to replace another.
+    /// Tells if its callers should wait for a version that is starting. They do not wait for one stand-in to replace
+    /// another.
     fn is_about_to_change(&self) -> bool {
         let next = self.candidates().into_iter().find(|id| !self.has_failed(id));
         next.is_some_and(|id| !self.has_started(id) && (self.plan.is_deployed(id) || self.running_lead().is_none()))
@@ -323,7 +360,9 @@ impl Worker {
 
     fn state(&self, id: &str) -> VersionState {
         if let Some(name) = self.plan.version(id).and_then(VersionPlan::withdrawn_secret) {
-            let reason = format!("its secret {name} was deleted, or Workers may not read it; set it again: wrangler secret put {name}");
+            let reason = format!(
+                "its secret {name} was deleted, or Workers may not read it; set it again: wrangler secret put {name}"
+            );
             return VersionState::Failed { reason };
         }
         match self.slots.get(id) {

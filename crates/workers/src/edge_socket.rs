@@ -42,7 +42,10 @@ pub enum SocketError {
 impl SocketError {
     /// Tells if the same request may succeed in a moment.
     pub(crate) fn may_pass(&self) -> bool {
-        !matches!(self, Self::Rejected { status, .. } if status.is_client_error() && *status != StatusCode::TOO_MANY_REQUESTS)
+        !matches!(
+            self,
+            Self::Rejected { status, .. } if status.is_client_error() && *status != StatusCode::TOO_MANY_REQUESTS
+        )
     }
 
     /// Tells if the edge itself may no longer hand out secrets.
@@ -89,25 +92,49 @@ impl EdgeSocket {
     }
 
     pub async fn get(&self, path: &str) -> Result<Bytes, SocketError> {
-        self.get_if_changed(path, None, Duration::ZERO).await.map(|response| response.map(|response| response.body).unwrap_or_default())
+        self.get_if_changed(path, None, Duration::ZERO)
+            .await
+            .map(|response| response.map(|response| response.body).unwrap_or_default())
     }
 
     /// Returns none if the resource still has the tag `known` after `wait`.
-    pub async fn get_if_changed(&self, path: &str, known: Option<&str>, wait: Duration) -> Result<Option<EdgeResponse>, SocketError> {
+    pub async fn get_if_changed(
+        &self,
+        path: &str,
+        known: Option<&str>,
+        wait: Duration,
+    ) -> Result<Option<EdgeResponse>, SocketError> {
         let request = known.into_iter().fold(Request::builder(), |request, known| request.header(IF_NONE_MATCH, known));
         let (status, response) = self.send(path, request, Bytes::new(), wait).await?;
         Ok((status != StatusCode::NOT_MODIFIED).then_some(response))
     }
 
     pub(crate) async fn post_json(&self, path: &str, json: Vec<u8>) -> Result<(), SocketError> {
-        self.send(path, Request::builder().method("POST").header(CONTENT_TYPE, "application/json"), json.into(), Duration::ZERO)
-            .await
-            .map(drop)
+        self.send(
+            path,
+            Request::builder().method("POST").header(CONTENT_TYPE, "application/json"),
+            json.into(),
+            Duration::ZERO,
+        )
+        .await
+        .map(drop)
     }
 
-    async fn send(&self, path: &str, request: Builder, body: Bytes, wait: Duration) -> Result<(StatusCode, EdgeResponse), SocketError> {
-        let response = timeout(&*self.clock, wait + RESPONSE_TIMEOUT, self.exchange(request.uri(format!("http://edge{path}")), body)).await;
-        let (status, response) = response.unwrap_or_else(|| Err("timed out".into())).map_err(|source| self.unreachable(source))?;
+    async fn send(
+        &self,
+        path: &str,
+        request: Builder,
+        body: Bytes,
+        wait: Duration,
+    ) -> Result<(StatusCode, EdgeResponse), SocketError> {
+        let response = timeout(
+            &*self.clock,
+            wait + RESPONSE_TIMEOUT,
+            self.exchange(request.uri(format!("http://edge{path}")), body),
+        )
+        .await;
+        let (status, response) =
+            response.unwrap_or_else(|| Err("timed out".into())).map_err(|source| self.unreachable(source))?;
         if status.is_success() || status == StatusCode::NOT_MODIFIED {
             Ok((status, response))
         } else {

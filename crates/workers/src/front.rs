@@ -56,7 +56,8 @@ const KEY: HeaderName = HeaderName::from_static("cloudflare-workers-version-key"
 const OVERRIDES: HeaderName = HeaderName::from_static("cloudflare-workers-version-overrides");
 /// Each answer says which version made it.
 const ANSWERED_BY: HeaderName = HeaderName::from_static("cinnabar-worker-version");
-/// This stride visits each point from 0 to 9,999 once, in large jumps. So versions get their exact shares, evenly over time.
+/// This stride visits each point from 0 to 9,999 once, in large jumps. So versions get their exact shares, evenly over
+/// time.
 const STEP: u32 = 6_181;
 /// Without this pause after a failed `accept`, a process that has no file descriptors left would spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -120,17 +121,28 @@ impl Front {
         timeout(&*self.clock, DRAIN, permits.acquire_many(self.limits.connections_max)).await;
     }
 
-    async fn serve_connection(self: Arc<Self>, stream: TcpStream, from: SocketAddr, permit: Permit, cancel: CancellationToken) {
+    async fn serve_connection(
+        self: Arc<Self>,
+        stream: TcpStream,
+        from: SocketAddr,
+        permit: Permit,
+        cancel: CancellationToken,
+    ) {
         let service = service_fn(move |request: Request<Incoming>| {
             let front = self.clone();
             let permit = permit.clone();
             async move {
                 let request = request.map(|body| Upload::new(body, front.clock.clone()));
-                Ok::<_, std::convert::Infallible>(front.answer(from, request, permit).await.unwrap_or_else(ErrorResponse::into_response))
+                Ok::<_, std::convert::Infallible>(
+                    front.answer(from, request, permit).await.unwrap_or_else(ErrorResponse::into_response),
+                )
             }
         });
         // With a timer, hyper closes a connection that has sent no complete head for 30 s.
-        let connection = http1::Builder::new().timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service).with_upgrades();
+        let connection = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .serve_connection(TokioIo::new(stream), service)
+            .with_upgrades();
         let mut connection = std::pin::pin!(connection);
         tokio::select! {
             _ = &mut connection => return,
@@ -139,20 +151,35 @@ impl Front {
         let _ = connection.await;
     }
 
-    async fn answer(&self, from: SocketAddr, mut request: Request<Upload>, permit: Permit) -> Result<Response<Body>, ErrorResponse> {
-        let address = Address::read(&request).ok_or_else(|| ErrorResponse::new(StatusCode::BAD_REQUEST, "the request needs one valid host"))?;
+    async fn answer(
+        &self,
+        from: SocketAddr,
+        mut request: Request<Upload>,
+        permit: Permit,
+    ) -> Result<Response<Body>, ErrorResponse> {
+        let address = Address::read(&request)
+            .ok_or_else(|| ErrorResponse::new(StatusCode::BAD_REQUEST, "the request needs one valid host"))?;
         let target = self.wait_for_target(&address, request.headers()).await?;
         // The caller may ask for another protocol, such as WebSocket.
         let upgrade = request.headers().contains_key(header::UPGRADE).then(|| hyper::upgrade::on(&mut request));
         rewrite::rewrite_request(&mut request, &address, from.ip().to_canonical());
-        let late = || ErrorResponse::new(StatusCode::GATEWAY_TIMEOUT, "the Worker did not respond within limits.answer_timeout");
+        let late = || {
+            ErrorResponse::new(StatusCode::GATEWAY_TIMEOUT, "the Worker did not respond within limits.answer_timeout")
+        };
         let answer = timeout(&*self.clock, self.limits.answer_timeout, target.send(request)).await.ok_or_else(late)?;
         let mut response = answer.map_err(|error| {
             tracing::debug!(error = &error as &dyn std::error::Error, host = address.host, "a Worker did not respond");
-            ErrorResponse::new(StatusCode::BAD_GATEWAY, "the Worker did not respond: check the `cinnabar worker run` log for a crash or hang")
+            ErrorResponse::new(
+                StatusCode::BAD_GATEWAY,
+                "the Worker did not respond: check the `cinnabar worker run` log for a crash or hang",
+            )
         })?;
         match upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
-            Some(caller) => drop(tokio::spawn(join_connections(caller, hyper::upgrade::on(&mut response), (target.clone(), permit)))),
+            Some(caller) => drop(tokio::spawn(join_connections(
+                caller,
+                hyper::upgrade::on(&mut response),
+                (target.clone(), permit),
+            ))),
             None => rewrite::remove_hop_headers(response.headers_mut()),
         }
         response.headers_mut().insert(ANSWERED_BY, target.version().clone());
@@ -180,17 +207,27 @@ impl Front {
 }
 
 /// Returns none while the worker is starting.
-fn choose_target(table: Option<&Table>, address: &Address, headers: &HeaderMap, point: u16) -> Result<Option<Target>, ErrorResponse> {
+fn choose_target(
+    table: Option<&Table>,
+    address: &Address,
+    headers: &HeaderMap,
+    point: u16,
+) -> Result<Option<Target>, ErrorResponse> {
     let unavailable = |message: &str| ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, message);
-    let table = table.ok_or_else(|| unavailable("no Workers are running: see the /readyz endpoint of `cinnabar worker run`"))?;
+    let table = table
+        .ok_or_else(|| unavailable("no Workers are running: see the /readyz endpoint of `cinnabar worker run`"))?;
     let worker = table.routing.find_worker(&address.host, &address.path).map_err(|miss| match miss {
-        Miss::Contested => unavailable("several accounts claim this host: assign it to one with [[account]] in workers.toml"),
+        Miss::Contested => {
+            unavailable("several accounts claim this host: assign it to one with [[account]] in workers.toml")
+        }
         Miss::NoWorker => ErrorResponse::new(
             StatusCode::NOT_FOUND,
-            "no Worker matches this request: use one of its routes, or http://NAME.localhost unless it has workers_dev = false",
+            "no Worker matches this request: use one of its routes, or http://NAME.localhost unless it has \
+             workers_dev = false",
         ),
     })?;
-    let failed = || unavailable(&format!("the Worker {0} failed to start: see `cinnabar worker versions {0}`", worker.name));
+    let failed =
+        || unavailable(&format!("the Worker {0} failed to start: see `cinnabar worker versions {0}`", worker.name));
     let versions = table.workers.get(worker).ok_or_else(failed)?;
     let wanted = read_override(headers, &worker.name);
     let wanted = wanted.and_then(|id| versions.deployed.iter().find(|target| *target.version() == id));
@@ -203,7 +240,8 @@ fn choose_target(table: Option<&Table>, address: &Address, headers: &HeaderMap, 
 
 /// Reads the id that a caller asks for: `shop="ID", other="ID"`. wrangler prints ids with dashes.
 fn read_override(headers: &HeaderMap, worker: &str) -> Option<String> {
-    let entries = headers.get_all(OVERRIDES).iter().filter_map(|value| value.to_str().ok()).flat_map(|text| text.split(','));
+    let entries =
+        headers.get_all(OVERRIDES).iter().filter_map(|value| value.to_str().ok()).flat_map(|text| text.split(','));
     let (_, id) = entries.filter_map(|entry| entry.trim().split_once('=')).find(|(name, _)| *name == worker)?;
     Some(id.replace(['"', '-'], "").to_ascii_lowercase())
 }

@@ -1,7 +1,7 @@
 //! Sums up the state of all workers for `/readyz`.
 //!
-//! One bad worker must not take the machine out of a load balancer, because it is just as bad on every other machine. So the check fails
-//! only if no worker answers at all.
+//! One bad worker must not take the machine out of a load balancer, because it is just as bad on every other machine.
+//! So the check fails only if no worker answers at all.
 
 use runtime::health::Check;
 
@@ -35,7 +35,10 @@ impl<'a> Health<'a> {
             ("these Workers are busy or restarting", &self.silent),
             ("several accounts claim these hosts (assign them with [[account]])", &self.contested),
         ];
-        let troubles = lists.iter().filter(|(_, names)| !names.is_empty()).map(|(what, names)| format!("{what}: {}", names.join(", ")));
+        let troubles = lists
+            .iter()
+            .filter(|(_, names)| !names.is_empty())
+            .map(|(what, names)| format!("{what}: {}", names.join(", ")));
         let troubles = troubles.collect::<Vec<_>>().join("; ");
         if troubles.is_empty() {
             check.ready();
@@ -58,7 +61,14 @@ mod tests {
         let readiness = Readiness::new();
         let check = readiness.check("workers");
         let mut health = Health::default();
-        let worker = |name, has_fault| Standing { name, shares: &[], lead: None, is_starting: false, has_fault, is_behind: false };
+        let worker = |name, has_fault| Standing {
+            name,
+            shares: &[],
+            lead: None,
+            is_starting: false,
+            has_fault,
+            is_behind: false,
+        };
         health.add(&worker("new", false), [].into_iter());
         health.update(&check);
         assert!(readiness.is_ready(), "the first deploy does not make the machine unready");
@@ -68,7 +78,8 @@ mod tests {
         assert!(!readiness.is_ready());
         health.add(&worker("shop", false), [false].into_iter());
         health.update(&check);
-        let troubles = "these Workers have a version that failed to start: bad; these Workers are busy or restarting: spin";
+        let troubles =
+            "these Workers have a version that failed to start: bad; these Workers are busy or restarting: spin";
         assert_eq!(readiness.report(), format!("[!] workers ready, but {troubles}\n"));
     }
 }

@@ -1,4 +1,5 @@
-//! The life of one process, as a task of its own: it starts, answers, is watched for crashes and hangs, and ends after its last request.
+//! The life of one process, as a task of its own: it starts, answers, is watched for crashes and hangs, and ends after
+//! its last request.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +16,8 @@ use crate::{
 };
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// Without new requests, only one round in so many has a probe. Otherwise a machine with many idle workers would be busy probing.
+/// Without new requests, only one round in so many has a probe. Otherwise a machine with many idle workers would be
+/// busy probing.
 const IDLE_ROUNDS: u32 = 10;
 /// A process counts as busy when it has answered nothing for this long.
 const BUSY_AFTER: Duration = Duration::from_secs(1);
@@ -54,7 +56,12 @@ impl Launcher {
     pub(crate) fn launch(&mut self, program: Arc<Program>, pause: Duration) -> Instance {
         self.launched += 1;
         let (deadline, deadlines) = watch::channel(None);
-        let life = Life { id: self.launched, program: program.clone(), starter: self.starter.clone(), events: self.events.clone() };
+        let life = Life {
+            id: self.launched,
+            program: program.clone(),
+            starter: self.starter.clone(),
+            events: self.events.clone(),
+        };
         self.tasks.spawn(async move {
             let last = tokio::select! {
                 last = Box::pin(life.run(pause)) => last,
@@ -131,7 +138,11 @@ impl Life {
             () = self.wait_for_hang(&traffic) => {
                 metrics::counter!("cinnabar_workers_hangs_total").increment(1);
                 let limit = self.starter.config.limits.busy_max;
-                tracing::error!(worker, version, "this Worker has been unresponsive for {limit:?} (limits.busy_max); restarting it");
+                tracing::error!(
+                    worker,
+                    version,
+                    "this Worker has been unresponsive for {limit:?} (limits.busy_max); restarting it"
+                );
             }
         }
     }
@@ -171,7 +182,11 @@ impl Life {
                 }
             }
             if is_busy {
-                tracing::info!(worker = self.program.main.worker, version = self.program.main.version, "this Worker is responding again");
+                tracing::info!(
+                    worker = self.program.main.worker,
+                    version = self.program.main.version,
+                    "this Worker is responding again"
+                );
                 self.send(Event::Busy(false)).await;
             }
         }

@@ -3,7 +3,8 @@
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 
-/// A longer line is skipped. `workerd` gives our log worker at most 256 KB for a request, and that fits even if it is escaped twice.
+/// A longer line is skipped. `workerd` gives our log worker at most 256 KB for a request, and that fits even if it is
+/// escaped twice.
 const LINE_BYTES_MAX: usize = 2 << 20;
 
 /// Reads the log of one `workerd`.
@@ -12,7 +13,8 @@ pub(crate) struct Logs {
     pub(crate) log_prefix: String,
     /// The worker whose process this is.
     pub(crate) worker: String,
-    /// The setting `workerd.network`. `workerd` complains about connections that it forbids, but cannot know the setting's name.
+    /// The setting `workerd.network`. `workerd` complains about connections that it forbids, but cannot know the
+    /// setting's name.
     pub(crate) network: String,
 }
 
@@ -73,7 +75,11 @@ impl<R: AsyncRead + Unpin> Pipe<R> {
             self.reader.consume(length + usize::from(end.is_some()));
             if is_whole {
                 let line = std::mem::take(&mut self.line);
-                return Some(if line.len() > LINE_BYTES_MAX { LogLine::TooLong } else { logs.read(&String::from_utf8_lossy(&line)) });
+                return Some(if line.len() > LINE_BYTES_MAX {
+                    LogLine::TooLong
+                } else {
+                    logs.read(&String::from_utf8_lossy(&line))
+                });
             }
         }
     }
@@ -115,9 +121,17 @@ impl Logs {
                 tracing::debug!(target: "workerd", worker, "{}", escape_controls(&message));
             }
             LogLine::Runtime { message } => {
-                tracing::warn!(target: "workerd", worker, workerd.network = self.network, "{}", escape_controls(&message));
+                tracing::warn!(
+                    target: "workerd",
+                    worker,
+                    workerd.network = self.network,
+                    "{}",
+                    escape_controls(&message)
+                );
             }
-            LogLine::TooLong => tracing::warn!(target: "workerd", worker, "skipped a log line of more than {LINE_BYTES_MAX} bytes"),
+            LogLine::TooLong => {
+                tracing::warn!(target: "workerd", worker, "skipped a log line of more than {LINE_BYTES_MAX} bytes")
+            }
             LogLine::Listens | LogLine::Needless => {}
         }
     }

@@ -1,4 +1,5 @@
-//! The plan says which workers to run. An edge sends it as JSON to `cinnabar worker run`, which answers with a [`Report`] of what runs.
+//! The plan says which workers to run. An edge sends it as JSON to `cinnabar worker run`, which answers with a
+//! [`Report`] of what runs.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,13 +22,14 @@ pub struct WorkerPlan {
     pub name: String,
     /// Patterns of the requests that it answers.
     pub routes: Vec<String>,
-    /// If this is set, requests do not reach it by its name, but only by routes and service bindings (`workers_dev = false`).
+    /// If this is set, requests do not reach it by its name, but only by routes and service bindings
+    /// (`workers_dev = false`).
     #[serde(default)]
     pub private: bool,
     /// The versions that answer requests, with their shares.
     pub shares: Vec<SharePlan>,
-    /// Those versions, and then the replaced ones that may still read their secrets, the last replaced first. These stand in while a
-    /// deployed version does not start.
+    /// Those versions, and then the replaced ones that may still read their secrets, the last replaced first. These
+    /// stand in while a deployed version does not start.
     pub versions: Vec<VersionPlan>,
 }
 
@@ -104,7 +106,8 @@ pub enum BindingPlan {
     },
 }
 
-/// The state of the versions at one runner. It goes to `/v1/workers/report` after each change, and at least every [`Report::INTERVAL`].
+/// The state of the versions at one runner. It goes to `/v1/workers/report` after each change, and at least every
+/// [`Report::INTERVAL`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// Each version that has a share, and each replaced one that still answers new requests.

@@ -27,7 +27,8 @@ const MESSAGES_MAX: usize = 5;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StartError {
-    #[error("cannot start {}: {source}; set workerd.program to the workerd binary (bin/workerd in the npm package @cloudflare/workerd-linux-64)", program.display())]
+    #[error("cannot start {}: {source}; set workerd.program to the workerd binary (bin/workerd in the npm package \
+         @cloudflare/workerd-linux-64)", program.display())]
     Spawn { program: PathBuf, source: io::Error },
     #[error("cannot prepare workerd's sockets and configuration: {0}")]
     Prepare(io::Error),
@@ -57,7 +58,8 @@ impl Process {
     ) -> Result<Self, StartError> {
         let failed = |source| StartError::Spawn { program: program.to_owned(), source };
         let mut child = guarded_command(&find_program(program).map_err(failed)?)
-            // The configuration holds secrets, so it is a file in memory. With `--control-fd` workerd tells where it listens.
+            // The configuration holds secrets, so it is a file in memory. With `--control-fd` workerd tells where it
+            // listens.
             .args(["serve", "/proc/self/fd/0", "--control-fd", "1"])
             .env_clear()
             .stdin(config)
@@ -68,7 +70,9 @@ impl Process {
             .kill_on_drop(true)
             .spawn()
             .map_err(failed)?;
-        let (Some(out), Some(err)) = (child.stdout.take(), child.stderr.take()) else { return Err(StartError::Late(Duration::ZERO)) };
+        let (Some(out), Some(err)) = (child.stdout.take(), child.stderr.take()) else {
+            return Err(StartError::Late(Duration::ZERO));
+        };
         let mut out = Pipe::new(out);
         let mut err = Pipe::new(err);
         let within = START_TIMEOUT + START_TIMEOUT_PER_NODE * u32::try_from(versions).unwrap_or(u32::MAX);
@@ -99,7 +103,8 @@ impl Process {
 /// Returns the day of `workerd`'s release, such as `2026-04-26`. It knows all compatibility dates up to that day.
 pub(crate) async fn read_release_date(program: &Path, clock: &dyn Clock) -> Option<String> {
     let mut command = Command::new(find_program(program).ok()?);
-    let output = timeout(clock, START_TIMEOUT, command.arg("--version").env_clear().kill_on_drop(true).output()).await?.ok()?;
+    let output =
+        timeout(clock, START_TIMEOUT, command.arg("--version").env_clear().kill_on_drop(true).output()).await?.ok()?;
     let is_date = |word: &&str| word.split('-').map(str::len).eq([4, 2, 2]);
     String::from_utf8_lossy(&output.stdout).split_whitespace().find(is_date).map(str::to_owned)
 }

@@ -1,13 +1,14 @@
 //! A program is everything that one process runs: one version of a worker, and a copy of each worker that it calls.
 //!
-//! `workerd` connects service bindings only within a process. So if `web` calls `api`, and `api` calls `auth`, there are three programs:
+//! `workerd` connects service bindings only within a process. So if `web` calls `api`, and `api` calls `auth`, there
+//! are three programs:
 //!
 //! ```text
 //! auth.1          api.7 -> auth.1          web.3 -> api.7 -> auth.1
 //! ```
 //!
-//! The copies and their bindings are taken from programs that have started. So if a program does not start, the fault is in its main
-//! version or in that version's bindings, and nobody has to search for it.
+//! The copies and their bindings are taken from programs that have started. So if a program does not start, the fault
+//! is in its main version or in that version's bindings, and nobody has to search for it.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -43,7 +44,8 @@ pub(crate) struct Member {
     pub(crate) plan: Arc<VersionPlan>,
     /// The versions behind its service bindings, by worker. A worker that does not run is missing here.
     pub(crate) calls: BTreeMap<String, Service>,
-    /// The first start that succeeds sets this. Later starts need neither the edge nor a plan that still names the version.
+    /// The first start that succeeds sets this. Later starts need neither the edge nor a plan that still names the
+    /// version.
     pub(crate) contents: Arc<OnceLock<Arc<Contents>>>,
 }
 
@@ -85,12 +87,15 @@ impl Program {
         find_program: impl Fn(&Service) -> Option<&'a Self>,
         must_end: impl Fn(&Service, &VersionPlan) -> bool,
     ) -> Self {
-        let mut waiting: Vec<(Service, Option<&Self>)> = member.calls.values().map(|called| (called.clone(), None)).collect();
+        let mut waiting: Vec<(Service, Option<&Self>)> =
+            member.calls.values().map(|called| (called.clone(), None)).collect();
         let mut members = BTreeMap::from([(main.clone(), member)]);
         while let Some((service, of_caller)) = waiting.pop() {
             let source = find_program(&service).or(of_caller);
             let found = source.and_then(|program| program.members.get(&service));
-            if let Some(member) = found.filter(|member| !members.contains_key(&service) && !must_end(&service, &member.plan)) {
+            if let Some(member) =
+                found.filter(|member| !members.contains_key(&service) && !must_end(&service, &member.plan))
+            {
                 waiting.extend(member.calls.values().map(|called| (called.clone(), source)));
                 members.insert(service, member.clone());
             }

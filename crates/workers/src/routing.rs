@@ -1,8 +1,10 @@
-//! Finds the worker for a request: by a `[[route]]` of the configuration, by a route of its own, or by its name in the host.
+//! Finds the worker for a request: by a `[[route]]` of the configuration, by a route of its own, or by its name in the
+//! host.
 //!
-//! Whoever may deploy can write any route, so accounts must be kept from taking each other's requests. Cookies belong to a host, so a host
-//! belongs to one account, whatever the paths are. The operator assigns hosts with `[[account]]`. Any other host stays with the account
-//! that claimed it first. Where that is not known, as after a restart, nobody gets it.
+//! Whoever may deploy can write any route, so accounts must be kept from taking each other's requests. Cookies belong
+//! to a host, so a host belongs to one account, whatever the paths are. The operator assigns hosts with `[[account]]`.
+//! Any other host stays with the account that claimed it first. Where that is not known, as after a restart, nobody
+//! gets it.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -61,7 +63,10 @@ enum Way {
 impl Routing {
     /// The configuration was checked when it was loaded, so all its patterns parse.
     pub(crate) fn new(config: &WorkersConfig) -> Self {
-        let hosts = config.account.iter().flat_map(|account| account.hosts.iter().map(|host| (host, account.id.to_ascii_lowercase())));
+        let hosts = config
+            .account
+            .iter()
+            .flat_map(|account| account.hosts.iter().map(|host| (host, account.id.to_ascii_lowercase())));
         let configured = config.route.iter().filter_map(|route| {
             let worker = route.worker.clone();
             let account = route.account.as_deref().map(str::to_ascii_lowercase);
@@ -81,29 +86,45 @@ impl Routing {
         let configured = self.configured.clone();
         let mut next = Self { owners, confined, configured, plans: self.plans + 1, ..Self::default() };
         let ages: HashMap<_, _> = self.claims.iter().map(|claim| (claim.subject(), claim.since)).collect();
-        for (account, worker) in plan.accounts.iter().flat_map(|account| account.workers.iter().map(|worker| (&account.id, worker))) {
+        for (account, worker) in
+            plan.accounts.iter().flat_map(|account| account.workers.iter().map(|worker| (&account.id, worker)))
+        {
             for way in self.list_ways(account, worker) {
-                let mut claim = Claim { worker: WorkerKey { account: account.clone(), name: worker.name.clone() }, way, since: next.plans };
+                let mut claim = Claim {
+                    worker: WorkerKey { account: account.clone(), name: worker.name.clone() },
+                    way,
+                    since: next.plans,
+                };
                 claim.since = ages.get(&claim.subject()).copied().unwrap_or(next.plans);
                 next.claims.push(claim);
             }
         }
         if plan.accounts.len() > 1 {
-            let is_contested = |host: &String| next.claims_at(host).map(|claim| &claim.worker.account).collect::<BTreeSet<_>>().len() > 1;
+            let is_contested = |host: &String| {
+                next.claims_at(host).map(|claim| &claim.worker.account).collect::<BTreeSet<_>>().len() > 1
+            };
             next.contested = next.claims.iter().map(Claim::sample_host).filter(is_contested).collect();
         }
         for host in next.contested.difference(&self.contested) {
-            tracing::warn!(host, "several accounts claim this host; assign it to one with [[account]] in the configuration");
+            tracing::warn!(
+                host,
+                "several accounts claim this host; assign it to one with [[account]] in the configuration"
+            );
         }
         next
     }
 
     fn list_ways(&self, account: &str, worker: &WorkerPlan) -> Vec<Way> {
-        let is_for_it = |route: &&ConfiguredRoute| route.worker == worker.name && route.account.as_ref().is_none_or(|id| id == account);
+        let is_for_it = |route: &&ConfiguredRoute| {
+            route.worker == worker.name && route.account.as_ref().is_none_or(|id| id == account)
+        };
         let configured = self.configured.iter().filter(is_for_it).cloned().map(Way::Configured);
         let own = worker.routes.iter().filter_map(|route| {
             // Only a control plane of an earlier release has stored such a route.
-            route.parse().inspect_err(|error| tracing::debug!(worker = worker.name, %error, "skipped an invalid route")).ok()
+            route
+                .parse()
+                .inspect_err(|error| tracing::debug!(worker = worker.name, %error, "skipped an invalid route"))
+                .ok()
         });
         configured.chain(own.map(Way::Route)).chain((!worker.private).then_some(Way::Name)).collect()
     }
@@ -111,9 +132,18 @@ impl Routing {
     /// The host and the path must be in their normal forms.
     pub(crate) fn find_worker(&self, host: &str, path: &str) -> Result<&WorkerKey, Miss> {
         let mut claims: Vec<&Claim> = self.claims_at(host).collect();
-        let configured = self.configured.iter().filter(|route| route.pattern.matches(host, path)).max_by_key(|route| route.pattern.rank());
+        let configured = self
+            .configured
+            .iter()
+            .filter(|route| route.pattern.matches(host, path))
+            .max_by_key(|route| route.pattern.rank());
         if let Some(route) = configured {
-            claims.retain(|claim| matches!(&claim.way, Way::Configured(its) if its.pattern == route.pattern && its.worker == route.worker));
+            claims.retain(|claim| {
+                matches!(
+                    &claim.way,
+                    Way::Configured(its) if its.pattern == route.pattern && its.worker == route.worker
+                )
+            });
         }
         let account = choose_account(&claims, host)?;
         let rank = |claim: &Claim| match claim.pattern() {
@@ -121,7 +151,10 @@ impl Routing {
             // A name goes after every route.
             None => Some(None),
         };
-        let fitting = claims.iter().filter(|claim| claim.worker.account == account).filter_map(|claim| Some((rank(claim)?, &claim.worker)));
+        let fitting = claims
+            .iter()
+            .filter(|claim| claim.worker.account == account)
+            .filter_map(|claim| Some((rank(claim)?, &claim.worker)));
         fitting.max_by_key(|(rank, _)| *rank).map(|(_, worker)| worker).ok_or(Miss::NoWorker)
     }
 
@@ -143,7 +176,8 @@ impl Routing {
 /// Chooses the account that claimed the host first.
 fn choose_account<'a>(claims: &[&'a Claim], host: &str) -> Result<&'a str, Miss> {
     let first = *claims.iter().min_by_key(|claim| claim.since).ok_or(Miss::NoWorker)?;
-    let (own, rivals): (Vec<&Claim>, Vec<&Claim>) = claims.iter().partition(|claim| claim.worker.account == first.worker.account);
+    let (own, rivals): (Vec<&Claim>, Vec<&Claim>) =
+        claims.iter().partition(|claim| claim.worker.account == first.worker.account);
     // Otherwise an early `*/*`, or a worker called `www`, would get the hosts that other accounts bring later.
     let is_only_by_chance = !own.iter().any(|claim| claim.names(host)) && rivals.iter().any(|claim| claim.names(host));
     if is_only_by_chance || rivals.iter().any(|claim| claim.since == first.since) {
@@ -174,10 +208,14 @@ impl Claim {
 
     /// A host that the claim covers.
     fn sample_host(&self) -> String {
-        self.pattern().map_or_else(|| format!("{}.localhost", self.worker.name.to_ascii_lowercase()), |pattern| pattern.hosts().to_string())
+        self.pattern().map_or_else(
+            || format!("{}.localhost", self.worker.name.to_ascii_lowercase()),
+            |pattern| pattern.hosts().to_string(),
+        )
     }
 
-    /// Claims with the same subject have the same age. So an account keeps a host when it changes a path or moves a route.
+    /// Claims with the same subject have the same age. So an account keeps a host when it changes a path or moves a
+    /// route.
     fn subject(&self) -> (String, bool, String) {
         (self.worker.account.clone(), self.pattern().is_some(), self.sample_host())
     }
@@ -202,10 +240,16 @@ mod tests {
         let worker = |text: &&str| {
             let mut words = text.split(' ').map(str::to_owned);
             let name = words.next().unwrap();
-            WorkerPlan { private: name == "private", name, routes: words.collect(), shares: Vec::new(), versions: Vec::new() }
+            WorkerPlan {
+                private: name == "private",
+                name,
+                routes: words.collect(),
+                shares: Vec::new(),
+                versions: Vec::new(),
+            }
         };
-        let accounts =
-            [(A, of_a), (B, of_b)].map(|(id, workers)| AccountPlan { id: id.to_owned(), workers: workers.iter().map(worker).collect() });
+        let accounts = [(A, of_a), (B, of_b)]
+            .map(|(id, workers)| AccountPlan { id: id.to_owned(), workers: workers.iter().map(worker).collect() });
         Plan { accounts: accounts.into() }
     }
 
@@ -246,7 +290,10 @@ mod tests {
         assert_eq!(find(&routing, "blog.localhost/"), "b:blog");
         assert_eq!(routing.contested_hosts(), ["blog.localhost", "shop.example.com", "shop.localhost"]);
 
-        let routing = routing.with_plan(&plan(&["mine shop.example.com/app/login* */*"], &["moved shop.example.com/*", "new new.org/*"]));
+        let routing = routing.with_plan(&plan(
+            &["mine shop.example.com/app/login* */*"],
+            &["moved shop.example.com/*", "new new.org/*"],
+        ));
         assert_eq!(find(&routing, "shop.example.com/app/login"), "b:moved");
         assert_eq!([find(&routing, "new.org/"), find(&routing, "new.localhost/")], ["Contested"; 2]);
         assert_eq!(find(&configure("").with_plan(&both), "shop.example.com/app/login"), "Contested", "after a restart");
@@ -255,11 +302,13 @@ mod tests {
     #[test]
     fn account_with_hosts_answers_there_alone_and_nowhere_else() {
         let text = format!(
-            "[[account]]\nid = \"{B}\"\nhosts = [\"*.example.com\"]\n[[route]]\npattern = \"old.org/*\"\nworker = \"shop\"\naccount = \"{B}\"\n"
+            "[[account]]\nid = \"{B}\"\nhosts = [\"*.example.com\"]\n[[route]]\npattern = \"old.org/*\"\nworker = \
+             \"shop\"\naccount = \"{B}\"\n"
         );
         let of_a = ["shop shop.example.com/login* old.org/login*"];
         let routing = configure(&text).with_plan(&plan(&of_a, &[])).with_plan(&plan(&of_a, &["shop other.org/*"]));
-        let found = ["shop.example.com/login", "old.org/login", "shop.localhost/", "other.org/"].map(|address| find(&routing, address));
+        let found = ["shop.example.com/login", "old.org/login", "shop.localhost/", "other.org/"]
+            .map(|address| find(&routing, address));
         assert_eq!(found, ["b:shop", "b:shop", "a:shop", "NoWorker"]);
     }
 }

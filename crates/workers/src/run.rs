@@ -86,12 +86,14 @@ impl Running {
     }
 }
 
-/// Passes each new plan on. While the edge is away, the last plan holds. If the edge is revoked or too stale, there is none.
+/// Passes each new plan on. While the edge is away, the last plan holds. If the edge is revoked or too stale, there is
+/// none.
 async fn follow_plans(edge: EdgeSocket, clock: Arc<dyn Clock>, plans: watch::Sender<Option<Plan>>, check: Check) {
     let mut follower = Follower::new(clock, Duration::ZERO);
     let mut known = None;
     loop {
-        // The first read after a failure must not wait for a change. So each read takes the tag, and only a success puts one back.
+        // The first read after a failure must not wait for a change. So each read takes the tag, and only a success
+        // puts one back.
         let read = read_plan(&edge, known.take());
         let Some((tag, plan)) = follower.try_next(read, |notice| tell(&notice, &plans, &check)).await else { continue };
         known = tag;

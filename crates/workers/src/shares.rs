@@ -15,7 +15,9 @@ pub(crate) fn choose_share<T>(shares: &[(u16, T)], point: u16) -> Option<&T> {
 /// Maps a caller's key to a fixed point from 0 to 9,999.
 pub(crate) fn point_of_key(key: &[u8]) -> u16 {
     // FNV-1a: it only has to spread, and to give the same at every edge.
-    let hash = key.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3));
+    let hash = key
+        .iter()
+        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3));
     ((hash >> 32) % 10_000) as u16
 }
 
@@ -28,8 +30,9 @@ mod tests {
         let shares = [(1_000, 'a'), (9_000, 'b')];
         let chosen = (0..10_000).filter(|point| choose_share(&shares, *point) == Some(&'a')).count();
         assert_eq!(chosen, 1_000);
-        let keyed =
-            (0..20_000_u32).filter(|user| choose_share(&shares, point_of_key(format!("user-{user}").as_bytes())) == Some(&'a')).count();
+        let keyed = (0..20_000_u32)
+            .filter(|user| choose_share(&shares, point_of_key(format!("user-{user}").as_bytes())) == Some(&'a'))
+            .count();
         assert!((1_800..2_200).contains(&keyed), "{keyed}");
         assert_eq!(point_of_key(b"user-1"), point_of_key(b"user-1"));
     }

@@ -1,4 +1,5 @@
-//! Starts a program: fetches the modules and secrets of its main version from the edge, and hands everything to a new `workerd`.
+//! Starts a program: fetches the modules and secrets of its main version from the edge, and hands everything to a new
+//! `workerd`.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -21,10 +22,12 @@ use crate::{
     workerd_config::{Parts, render_config},
 };
 
-/// This many processes start at once. With more, a machine with many workers would take so long for each that it seems to hang.
+/// This many processes start at once. With more, a machine with many workers would take so long for each that it seems
+/// to hang.
 const STARTS_AT_ONCE: usize = 8;
 const REASON_CHARS_MAX: usize = 500;
-/// A reason shows no part of a secret that has this many bytes. V8 quotes ten characters of a text that it cannot parse.
+/// A reason shows no part of a secret that has this many bytes. V8 quotes ten characters of a text that it cannot
+/// parse.
 const PART_BYTES: usize = 6;
 
 pub(crate) struct Starter {
@@ -49,7 +52,8 @@ impl Starter {
         };
         let _turn = self.turns.acquire().await;
         let mut started = self.start_process(program, &contents).await;
-        // A new project has the date of its day, which an installed `workerd` often does not know yet. `wrangler dev` falls back, too.
+        // A new project has the date of its day, which an installed `workerd` often does not know yet. `wrangler dev`
+        // falls back, too.
         if matches!(started, Err(StartError::Ended(_)))
             && let Some(known) = process::read_release_date(&self.config.workerd.program, &*self.clock).await
             && known < contents.compatibility_date
@@ -60,12 +64,14 @@ impl Starter {
                 tracing::warn!(
                     worker = program.main.worker,
                     version = program.main.version,
-                    "workerd does not support the compatibility date {}, so this version runs with {known}; install a newer workerd",
+                    "workerd does not support the compatibility date {}, so this version runs with {known}; \
+                     install a newer workerd",
                     main.plan.compatibility_date
                 );
             }
         }
-        let process = started.map_err(|error| Fault { kind: FaultKind::Other, reason: word_reason(&error, program, &contents) })?;
+        let process = started
+            .map_err(|error| Fault { kind: FaultKind::Other, reason: word_reason(&error, program, &contents) })?;
         main.contents.get_or_init(|| contents);
         Ok(process)
     }
@@ -78,12 +84,17 @@ impl Starter {
         let mut contents = Contents { compatibility_date: version.compatibility_date.clone(), ..Contents::default() };
         for module in &version.modules {
             let content = self.edge.get(&format!("/v1/workers/modules/{}", module.hash)).await;
-            let content = content.map_err(|error| fault(format!("its module {}", module.name), error, FaultKind::Other))?;
+            let content =
+                content.map_err(|error| fault(format!("its module {}", module.name), error, FaultKind::Other))?;
             contents.modules.insert(module.hash.clone(), content);
         }
         for binding in &version.bindings {
             if let BindingPlan::OwnSecret { name, path, .. } = binding {
-                let value = self.edge.get(path).await.map_err(|error| fault(format!("its secret {name}"), error, FaultKind::Secret))?;
+                let value = self
+                    .edge
+                    .get(path)
+                    .await
+                    .map_err(|error| fault(format!("its secret {name}"), error, FaultKind::Secret))?;
                 contents.secrets.insert(name.clone(), Zeroizing::new(value.to_vec()));
             }
         }
@@ -93,12 +104,22 @@ impl Starter {
     async fn start_process(&self, program: &Arc<Program>, of_main: &Arc<Contents>) -> Result<Process, StartError> {
         let dir = tempfile::Builder::new().prefix("w").tempdir_in(&self.dir).map_err(StartError::Prepare)?;
         let log_prefix = types::to_hex(&OsEntropy.id());
-        let logs =
-            Logs { log_prefix: log_prefix.clone(), worker: program.main.worker.clone(), network: self.config.workerd.network.join(",") };
+        let logs = Logs {
+            log_prefix: log_prefix.clone(),
+            worker: program.main.worker.clone(),
+            network: self.config.workerd.network.join(","),
+        };
         let members = program.members.iter();
-        let contents: BTreeMap<_, _> =
-            members.map(|(service, member)| (service.clone(), member.contents.get().unwrap_or(of_main).clone())).collect();
-        let parts = Parts { config: self.config.clone(), program: program.clone(), contents, dir: dir.path().to_owned(), log_prefix };
+        let contents: BTreeMap<_, _> = members
+            .map(|(service, member)| (service.clone(), member.contents.get().unwrap_or(of_main).clone()))
+            .collect();
+        let parts = Parts {
+            config: self.config.clone(),
+            program: program.clone(),
+            contents,
+            dir: dir.path().to_owned(),
+            log_prefix,
+        };
         // Modules can have many megabytes, and requests must not wait for them.
         let file = tokio::task::spawn_blocking(move || process::create_memory_file(&render_config(&parts))).await;
         let file = file.map_err(std::io::Error::from).flatten().map_err(StartError::Prepare)?;
@@ -108,12 +129,16 @@ impl Starter {
 
 /// Turns an error into a line for users. A script's exception can quote its secrets, so these are hidden.
 fn word_reason(error: &StartError, program: &Program, of_main: &Contents) -> String {
-    let named = program.members.keys().fold(error.to_string(), |text, service| text.replace(&service.to_string(), &service.worker));
+    let named = program
+        .members
+        .keys()
+        .fold(error.to_string(), |text, service| text.replace(&service.to_string(), &service.worker));
     let short: String = named.chars().take(4 * REASON_CHARS_MAX).collect();
     let called = program.members.values().filter_map(|member| member.contents.get().map(Arc::as_ref));
     let secrets = called.chain([of_main]).flat_map(|contents| contents.secrets.values());
     let hidden = hide_values(&short, secrets.map(|value| value.as_slice()));
-    let words: Vec<&str> = hidden.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty()).collect();
+    let words: Vec<&str> =
+        hidden.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty()).collect();
     words.join(" ").chars().take(REASON_CHARS_MAX).collect()
 }
 

@@ -1,8 +1,9 @@
-//! Keeps the processes in line with the plan. After each new plan and each event of a process, it asks every [`Account`] what should run,
-//! starts and retires processes, and publishes the result to the front, to `/readyz` and to the edge.
+//! Keeps the processes in line with the plan. After each new plan and each event of a process, it asks every
+//! [`Account`] what should run, starts and retires processes, and publishes the result to the front, to `/readyz` and
+//! to the edge.
 //!
-//! A new process always starts beside the one that it replaces, and gets requests only when it listens. The old one is then *retired*: it
-//! gets no new requests, and ends with its last one.
+//! A new process always starts beside the one that it replaces, and gets requests only when it listens. The old one is
+//! then *retired*: it gets no new requests, and ends with its last one.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -26,7 +27,8 @@ use crate::{
     start::Starter,
 };
 
-/// Every start that failed is tried again, because the cause may lie outside of the version: memory, a missing `workerd`, the edge.
+/// Every start that failed is tried again, because the cause may lie outside of the version: memory, a missing
+/// `workerd`, the edge.
 const AFTER_FAILURE: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(300));
 /// The pauses while the edge cannot give a part, and between crashes that follow each other.
 const AFTER_MISHAP: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
@@ -77,14 +79,20 @@ struct Live {
 }
 
 /// Runs what `plans` names until `stop` is cancelled. While there is no plan, nothing runs.
-pub(crate) async fn supervise(starter: Starter, mut plans: watch::Receiver<Option<Plan>>, outlets: Outlets, stop: CancellationToken) {
+pub(crate) async fn supervise(
+    starter: Starter,
+    mut plans: watch::Receiver<Option<Plan>>,
+    outlets: Outlets,
+    stop: CancellationToken,
+) {
     let (sender, mut events) = mpsc::channel(EVENTS_MAX);
     let routing = Arc::new(Routing::new(&starter.config));
     let tasks = TaskTracker::new();
     let launcher = Launcher { starter: Arc::new(starter), events: sender, tasks: tasks.clone(), launched: 0 };
     let accounts = BTreeMap::new();
     let runs = BTreeMap::new();
-    let mut supervisor = Supervisor { launcher, outlets, routing, accounts, runs, retired: Vec::new(), has_plan: false, is_warm: false };
+    let mut supervisor =
+        Supervisor { launcher, outlets, routing, accounts, runs, retired: Vec::new(), has_plan: false, is_warm: false };
     let mut batch = Vec::new();
     loop {
         tokio::select! {
@@ -140,7 +148,12 @@ impl Supervisor {
                 if account.note_failed(service, fault) {
                     let worker = &service.worker;
                     let version = &service.version;
-                    tracing::error!(worker, version, reason, "this version failed to start; any previous version keeps running");
+                    tracing::error!(
+                        worker,
+                        version,
+                        reason,
+                        "this version failed to start; any previous version keeps running"
+                    );
                 }
             }
             Event::Busy(is_busy) => run.live.iter_mut().for_each(|live| live.is_busy = is_busy),
@@ -174,7 +187,9 @@ impl Supervisor {
         match self.accounts.get(id) {
             Some(account) if program.has_member(|service, plan| account.is_withdrawn(service, plan)) => DRAIN_WITHDRAWN,
             // The version itself still runs: only a worker that it calls has changed.
-            _ if self.runs.contains_key(&(id.to_owned(), program.main.clone())) => self.launcher.starter.config.limits.drain_max,
+            _ if self.runs.contains_key(&(id.to_owned(), program.main.clone())) => {
+                self.launcher.starter.config.limits.drain_max
+            }
             _ => DRAIN,
         }
     }
@@ -185,10 +200,16 @@ impl Supervisor {
         let mut report = Report::default();
         for (id, account) in &self.accounts {
             for standing in account.standings() {
-                let find_live = |version: &str| self.runs.get(&(id.clone(), Service::new(standing.name, version)))?.live.as_ref();
+                let find_live =
+                    |version: &str| self.runs.get(&(id.clone(), Service::new(standing.name, version)))?.live.as_ref();
                 let versions = list_versions(&standing, |version| find_live(version).map(|live| &live.target));
-                let lives: Vec<&Live> =
-                    standing.shares.iter().map(|share| &*share.version).chain(standing.lead).filter_map(find_live).collect();
+                let lives: Vec<&Live> = standing
+                    .shares
+                    .iter()
+                    .map(|share| &*share.version)
+                    .chain(standing.lead)
+                    .filter_map(find_live)
+                    .collect();
                 health.add(&standing, lives.iter().map(|live| live.is_busy));
                 workers.insert(WorkerKey { account: id.clone(), name: standing.name.to_owned() }, versions);
             }
@@ -201,7 +222,8 @@ impl Supervisor {
             }));
         }
         let is_pending = |((id, service), run): (&(String, Service), &Run)| {
-            (run.live.is_none() || run.starting.is_some()) && self.accounts.get(id).is_some_and(|account| !account.has_failed(service))
+            (run.live.is_none() || run.starting.is_some())
+                && self.accounts.get(id).is_some_and(|account| !account.has_failed(service))
         };
         self.is_warm = self.has_plan && (self.is_warm || !self.runs.iter().any(is_pending));
         match (self.has_plan, self.is_warm) {
@@ -210,7 +232,8 @@ impl Supervisor {
             (true, true) => health.update(&self.outlets.check),
         }
         self.outlets.table.send_replace(self.has_plan.then(|| Table { routing: self.routing.clone(), workers }));
-        // After a restart, an early report would lack the stand-ins, and the control plane would take their secrets away.
+        // After a restart, an early report would lack the stand-ins, and the control plane would take their secrets
+        // away.
         let report = self.is_warm.then_some(report);
         self.outlets.report.send_if_modified(|sent| std::mem::replace(sent, report) != *sent);
     }
@@ -223,7 +246,8 @@ impl Supervisor {
 /// Tells the front which processes answer for a worker.
 fn list_versions<'a>(standing: &Standing<'_>, find_target: impl Fn(&str) -> Option<&'a Target>) -> Versions {
     let lead = standing.lead.and_then(&find_target);
-    let shares = standing.shares.iter().map(|share| (share.basis_points, find_target(&share.version).or(lead).cloned()));
+    let shares =
+        standing.shares.iter().map(|share| (share.basis_points, find_target(&share.version).or(lead).cloned()));
     let deployed = standing.shares.iter().filter_map(|share| find_target(&share.version).cloned());
     Versions { shares: shares.collect(), deployed: deployed.collect(), is_starting: standing.is_starting }
 }

@@ -1,7 +1,8 @@
 //! The configuration of `workerd`, in the text form of Cap'n Proto.
 //!
-//! Each member of a [`Program`] is a service named `WORKER.VERSION`. Beside it stands a small worker that reads its secrets from the edge:
-//! the version's own code gets an object with `get`, and reaches neither the path nor the socket behind it.
+//! Each member of a [`Program`] is a service named `WORKER.VERSION`. Beside it stands a small worker that reads its
+//! secrets from the edge: the version's own code gets an object with `get`, and reaches neither the path nor the socket
+//! behind it.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -52,11 +53,15 @@ pub(crate) fn render_config(parts: &Parts) -> Zeroizing<String> {
 }
 
 fn write_program(out: &mut String, parts: &Parts) -> fmt::Result {
-    out.push_str("using Workerd = import \"/workerd/workerd.capnp\";\n\nconst config :Workerd.Config = (\n  logging = (structuredLogging = true),\n  services = [\n");
+    out.push_str(
+        "using Workerd = import \"/workerd/workerd.capnp\";\n\nconst config :Workerd.Config = (\n  logging = \
+         (structuredLogging = true),\n  services = [\n",
+    );
     write_outside(out, &parts.config)?;
     writeln!(
         out,
-        "    (name = \"helpers\", worker = (modules = [(name = \"helpers.js\", esModule = {})], compatibilityDate = {}, bindings = [(name = \"MARK\", text = {}), (name = \"EDGE\", service = \"edge\")])),",
+        "    (name = \"helpers\", worker = (modules = [(name = \"helpers.js\", esModule = {})], compatibilityDate \
+         = {}, bindings = [(name = \"MARK\", text = {}), (name = \"EDGE\", service = \"edge\")])),",
         Text(HELPERS),
         Text(OWN_DATE),
         Text(&parts.log_prefix)
@@ -69,7 +74,13 @@ fn write_program(out: &mut String, parts: &Parts) -> fmt::Result {
     for (socket, service) in [(WORKER_SOCKET, parts.program.main.to_string()), (PROBE_SOCKET, "helpers".to_owned())] {
         let address = format!("unix:{}", parts.dir.join(socket).display());
         let http = format!("http = (forwardedProtoHeader = \"X-Forwarded-Proto\", cfBlobHeader = {})", Text(CF_HEADER));
-        writeln!(out, "    (name = {}, address = {}, {http}, service = {}),", Text(socket), Text(&address), Text(&service))?;
+        writeln!(
+            out,
+            "    (name = {}, address = {}, {http}, service = {}),",
+            Text(socket),
+            Text(&address),
+            Text(&service)
+        )?;
     }
     out.push_str("  ],\n);\n");
     Ok(())
@@ -80,21 +91,34 @@ fn write_outside(out: &mut String, config: &WorkersConfig) -> fmt::Result {
     write_edge_service(out, &config.edge.socket)?;
     match &config.workerd.proxy {
         Some(proxy) => {
-            writeln!(out, "    (name = \"internet\", external = (address = {}, http = (style = proxy))),", Text(proxy.to_string()))
+            writeln!(
+                out,
+                "    (name = \"internet\", external = (address = {}, http = (style = proxy))),",
+                Text(proxy.to_string())
+            )
         }
         None => {
             let allow: Vec<String> = config.workerd.network.iter().map(|network| Text(network).to_string()).collect();
             let tls = "tlsOptions = (trustBrowserCas = true)";
-            // For `workerd`, "private" includes this machine, where the health ports and other unguarded services listen.
+            // For `workerd`, "private" includes this machine, where the health ports and other unguarded services
+            // listen.
             let has = |name: &str| config.workerd.network.iter().any(|network| network == name);
             let deny = if has("private") && !has("local") && !has("127.0.0.0/8") { "\"local\"" } else { "" };
-            writeln!(out, "    (name = \"internet\", network = (allow = [{}], deny = [{deny}], {tls})),", allow.join(", "))
+            writeln!(
+                out,
+                "    (name = \"internet\", network = (allow = [{}], deny = [{deny}], {tls})),",
+                allow.join(", ")
+            )
         }
     }
 }
 
 fn write_edge_service(out: &mut String, socket: &Path) -> fmt::Result {
-    writeln!(out, "    (name = \"edge\", external = (address = {}, http = ())),", Text(format!("unix:{}", socket.display())))
+    writeln!(
+        out,
+        "    (name = \"edge\", external = (address = {}, http = ())),",
+        Text(format!("unix:{}", socket.display()))
+    )
 }
 
 fn write_version(out: &mut String, service: &Service, member: &Member, contents: &Contents) -> fmt::Result {
@@ -104,7 +128,9 @@ fn write_version(out: &mut String, service: &Service, member: &Member, contents:
         .bindings
         .iter()
         .filter_map(|binding| match binding {
-            BindingPlan::Secret { store_id, secret_name, path, .. } => Some((format!("{store_id}/{secret_name}"), path.as_str())),
+            BindingPlan::Secret { store_id, secret_name, path, .. } => {
+                Some((format!("{store_id}/{secret_name}"), path.as_str()))
+            }
             _ => None,
         })
         .collect();
@@ -115,12 +141,15 @@ fn write_version(out: &mut String, service: &Service, member: &Member, contents:
     writeln!(out, "      compatibilityDate = {},", Text(&contents.compatibility_date))?;
     let flags: Vec<String> = version.compatibility_flags.iter().map(|flag| Text(flag).to_string()).collect();
     writeln!(out, "      compatibilityFlags = [{}],", flags.join(", "))?;
-    let props = serde_json::json!({ "worker": service.worker, "version": version.id, "paths": Vec::from_iter(paths.values()) }).to_string();
+    let props =
+        serde_json::json!({ "worker": service.worker, "version": version.id, "paths": Vec::from_iter(paths.values()) })
+            .to_string();
     writeln!(out, "      tails = [(name = \"helpers\", entrypoint = \"log\", props = (json = {}))],", Text(&props))?;
     out.push_str("      cacheApiOutbound = (name = \"helpers\", entrypoint = \"cache\"),\n");
     out.push_str("      modules = [\n");
     // The first one answers requests.
-    let (main, others): (Vec<_>, Vec<_>) = version.modules.iter().partition(|module| module.name == version.main_module);
+    let (main, others): (Vec<_>, Vec<_>) =
+        version.modules.iter().partition(|module| module.name == version.main_module);
     for module in main.into_iter().chain(others) {
         let bytes = contents.modules.get(&module.hash).map(Bytes::as_ref).unwrap_or_default();
         // Imports are written `./NAME`, and found under NAME.
@@ -145,7 +174,8 @@ fn write_version(out: &mut String, service: &Service, member: &Member, contents:
 fn write_secrets_service(out: &mut String, name: &str, paths: &str) -> fmt::Result {
     writeln!(
         out,
-        "    (name = {}, worker = (modules = [(name = \"secrets.js\", esModule = {})], compatibilityDate = {}, bindings = [(name = \"EDGE\", service = \"edge\"), (name = \"PATHS\", json = {})])),",
+        "    (name = {}, worker = (modules = [(name = \"secrets.js\", esModule = {})], compatibilityDate = {}, \
+         bindings = [(name = \"EDGE\", service = \"edge\"), (name = \"PATHS\", json = {})])),",
         Text(name),
         Text(EDGE_SECRETS),
         Text(OWN_DATE),
@@ -153,11 +183,21 @@ fn write_secrets_service(out: &mut String, name: &str, paths: &str) -> fmt::Resu
     )
 }
 
-fn write_binding(out: &mut String, binding: &BindingPlan, secrets: &str, member: &Member, contents: &Contents) -> fmt::Result {
+fn write_binding(
+    out: &mut String,
+    binding: &BindingPlan,
+    secrets: &str,
+    member: &Member,
+    contents: &Contents,
+) -> fmt::Result {
     match binding {
         BindingPlan::Secret { name, store_id, secret_name, .. } => {
             let props = serde_json::json!({ "store_id": store_id, "secret_name": secret_name }).to_string();
-            writeln!(out, "        (name = {}, wrapped = (moduleName = \"cinnabar:secret\", innerBindings = [", Text(name))?;
+            writeln!(
+                out,
+                "        (name = {}, wrapped = (moduleName = \"cinnabar:secret\", innerBindings = [",
+                Text(name)
+            )?;
             write_secret_binding(out, "secret", secrets, &props)?;
             writeln!(out, "        ])),")
         }
@@ -171,19 +211,32 @@ fn write_binding(out: &mut String, binding: &BindingPlan, secrets: &str, member:
             let Some(called) = member.calls.get(worker) else {
                 return writeln!(out, "        (name = {}, service = \"helpers\"),", Text(name));
             };
-            let entrypoint = entrypoint.as_ref().map(|class| format!(", entrypoint = {}", Text(class))).unwrap_or_default();
+            let entrypoint =
+                entrypoint.as_ref().map(|class| format!(", entrypoint = {}", Text(class))).unwrap_or_default();
             let props = props.as_ref().map(|json| format!(", props = (json = {})", Text(json))).unwrap_or_default();
-            writeln!(out, "        (name = {}, service = (name = {}{entrypoint}{props})),", Text(name), Text(called.to_string()))
+            writeln!(
+                out,
+                "        (name = {}, service = (name = {}{entrypoint}{props})),",
+                Text(name),
+                Text(called.to_string())
+            )
         }
     }
 }
 
 fn write_secret_binding(out: &mut String, name: &str, service: &str, props: &str) -> fmt::Result {
     let entrypoint = "entrypoint = \"SecretsStoreSecret\"";
-    writeln!(out, "        (name = {}, service = (name = {}, {entrypoint}, props = (json = {}))),", Text(name), Text(service), Text(props))
+    writeln!(
+        out,
+        "        (name = {}, service = (name = {}, {entrypoint}, props = (json = {}))),",
+        Text(name),
+        Text(service),
+        Text(props)
+    )
 }
 
-/// A configuration for a `workerd` that somebody else runs. Its worker reads what is bound to a consumer, such as `worker/shop`.
+/// A configuration for a `workerd` that somebody else runs. Its worker reads what is bound to a consumer, such as
+/// `worker/shop`.
 pub fn render_consumer_config(consumer: &str, names: &[String], edge: &Path) -> String {
     let mut out = String::new();
     // Writing to a String cannot fail.

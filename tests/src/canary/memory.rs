@@ -1,7 +1,7 @@
 //! The memory of a running process, with all that a core dump would hold.
 //!
-//! The servers forbid core dumps and debuggers (`runtime::process::harden`), so their memory is read from `/proc/PID/mem`. The kernel shows
-//! that file to root, but in a container only with `CAP_SYS_PTRACE`.
+//! The servers forbid core dumps and debuggers (`runtime::process::harden`), so their memory is read from
+//! `/proc/PID/mem`. The kernel shows that file to root, but in a container only with `CAP_SYS_PTRACE`.
 
 use std::{
     collections::BTreeSet,
@@ -19,7 +19,7 @@ use super::{Search, Sighting};
 
 /// Says what a test needs when the kernel rejects.
 pub const NEEDED: &str = "to read the memory and the environment of a hardened process takes root, and in a container CAP_SYS_PTRACE \
-                          (docker run --cap-add SYS_PTRACE)";
+     (docker run --cap-add SYS_PTRACE)";
 /// The pause between two searches.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The size of the entry that `/proc/PID/pagemap` has for each page.
@@ -47,12 +47,14 @@ impl Memory {
     /// Opens the memory of a process. If the kernel rejects, the error names the missing capability.
     pub fn of(pid: u32) -> io::Result<Self> {
         let open = |name: &str| {
-            File::open(format!("/proc/{pid}/{name}")).map_err(|error| io::Error::new(error.kind(), format!("{error}: {NEEDED}")))
+            File::open(format!("/proc/{pid}/{name}"))
+                .map_err(|error| io::Error::new(error.kind(), format!("{error}: {NEEDED}")))
         };
         Ok(Self { pid, file: open("mem")?, pages: open("pagemap")? })
     }
 
-    /// Searches the memory as it is now, without the program's own code and constants. Returns the number of bytes and all sightings.
+    /// Searches the memory as it is now, without the program's own code and constants. Returns the number of bytes and
+    /// all sightings.
     pub fn search(&mut self, search: &Search, name: &str) -> (u64, BTreeSet<Sighting>) {
         let mut bytes = 0;
         let mut found = BTreeSet::new();
@@ -63,7 +65,9 @@ impl Memory {
                     continue;
                 }
                 let mut part = Part { file: &mut self.file, left: end - start };
-                if let Ok((read, sightings)) = search.stream(&format!("the memory of {name} ({})", mapping.line), &mut part) {
+                if let Ok((read, sightings)) =
+                    search.stream(&format!("the memory of {name} ({})", mapping.line), &mut part)
+                {
                     bytes += read;
                     found.extend(sightings);
                 }
@@ -72,10 +76,15 @@ impl Memory {
         (bytes, found)
     }
 
-    /// Returns the parts of a mapping that were ever written. An allocator reserves a gigabyte, but uses only a twentieth of it.
+    /// Returns the parts of a mapping that were ever written. An allocator reserves a gigabyte, but uses only a
+    /// twentieth of it.
     fn held(&self, mapping: &Mapping) -> io::Result<Vec<(u64, u64)>> {
         let page_bytes = rustix::param::page_size() as u64;
-        let mut entries = vec![0; usize::try_from((mapping.end - mapping.start) / page_bytes * ENTRY_BYTES).map_err(io::Error::other)?];
+        let mut entries = vec![
+            0;
+            usize::try_from((mapping.end - mapping.start) / page_bytes * ENTRY_BYTES)
+                .map_err(io::Error::other)?
+        ];
         self.pages.read_exact_at(&mut entries, mapping.start / page_bytes * ENTRY_BYTES)?;
         let mut held: Vec<(u64, u64)> = Vec::new();
         let (pages, _) = entries.as_chunks::<{ ENTRY_BYTES as usize }>();
@@ -89,8 +98,8 @@ impl Memory {
         Ok(held)
     }
 
-    /// Searches again and again until nothing is found. After the time `freed_within`, the process has freed all that it does not use, so
-    /// the last sightings are returned.
+    /// Searches again and again until nothing is found. After the time `freed_within`, the process has freed all that
+    /// it does not use, so the last sightings are returned.
     pub fn stays(&mut self, search: &Search, name: &str, freed_within: Duration) -> BTreeSet<Sighting> {
         let clock = RealClock::new();
         let end = clock.monotonic() + freed_within;
@@ -109,7 +118,8 @@ impl Memory {
     }
 }
 
-/// Reads a line such as `7f2e54000000-7f2e54134000 rw-p 00000000 00:00 0 [heap]`. Returns none if this part is not searched.
+/// Reads a line such as `7f2e54000000-7f2e54134000 rw-p 00000000 00:00 0 [heap]`. Returns none if this part is not
+/// searched.
 fn mapping(line: &str) -> Option<Mapping> {
     let mut words = line.split_whitespace();
     let range = words.next()?;
@@ -121,7 +131,11 @@ fn mapping(line: &str) -> Option<Mapping> {
     }
     let (start, end) = range.split_once('-')?;
     let address = |text: &str| u64::from_str_radix(text, 16).ok();
-    Some(Mapping { start: address(start)?, end: address(end)?, line: line.split_whitespace().collect::<Vec<_>>().join(" ") })
+    Some(Mapping {
+        start: address(start)?,
+        end: address(end)?,
+        line: line.split_whitespace().collect::<Vec<_>>().join(" "),
+    })
 }
 
 /// The next `left` bytes of a file.

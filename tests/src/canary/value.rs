@@ -1,11 +1,14 @@
-//! The canary of one cluster: a value that is written when the cluster begins to take writes, and searched for when it ends.
+//! The canary of one cluster: a value that is written when the cluster begins to take writes, and searched for when it
+//! ends.
 //!
-//! It has an account of its own, so that it disturbs no test. It is written over TLS, and read at an edge's socket. When the search begins,
-//! everybody who wrote or read it has hung up. It must then be in nothing that was printed or logged, in no response that rejected something,
-//! on no page of a health port, in no file, and in no node's arguments, environment or memory.
+//! It has an account of its own, so that it disturbs no test. It is written over TLS, and read at an edge's socket.
+//! When the search begins, everybody who wrote or read it has hung up. It must then be in nothing that was printed or
+//! logged, in no response that rejected something, on no page of a health port, in no file, and in no node's arguments,
+//! environment or memory.
 //!
-//! **Left out**: Without root, the kernel shows neither the memory nor the environment of a hardened process. The search at the end of a
-//! test then leaves them out. The tests that are about them (`tests/tests/process/canary.rs`) are marked as needing root.
+//! **Left out**: Without root, the kernel shows neither the memory nor the environment of a hardened process. The
+//! search at the end of a test then leaves them out. The tests that are about them (`tests/tests/process/canary.rs`)
+//! are marked as needing root.
 
 use std::{
     collections::BTreeSet,
@@ -41,7 +44,8 @@ pub fn letters(count: usize) -> String {
     bytes.iter().map(|byte| char::from(LETTERS[usize::from(*byte) % LETTERS.len()])).collect()
 }
 
-/// Everything that clients in this process were told: the output of commands and of other people's programs, and the responses of servers.
+/// Everything that clients in this process were told: the output of commands and of other people's programs, and the
+/// responses of servers.
 static HEARD: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 /// Keeps what a client was told, so that every [`Canary`] of this process is searched for in it.
@@ -76,7 +80,8 @@ impl Canary {
 
     /// Writes and binds the value as the first operator, whose context is in the file `contexts`.
     pub async fn write_as(&mut self, contexts: &Path) {
-        let context = cli::Contexts::load(contexts).expect("contexts").contexts.into_values().next().expect("a context");
+        let context =
+            cli::Contexts::load(contexts).expect("contexts").contexts.into_values().next().expect("a context");
         let tls = Tls { ca_pem: context.ca.clone(), ..Tls::default() };
         self.write(Config::tls([context.control], tls).token(Token::new(context.token).expect("a token"))).await;
     }
@@ -87,7 +92,8 @@ impl Canary {
         self.written = Some(and_hang_up(async move || written(operator, value).await).await);
     }
 
-    /// Reads the value at an edge's socket, as soon as the edge has it. If the value is not written yet, this does nothing.
+    /// Reads the value at an edge's socket, as soon as the edge has it. If the value is not written yet, this does
+    /// nothing.
     pub async fn read(&self, socket: &Path) {
         let Some((token, bound)) = self.written.clone() else { return };
         let socket = socket.to_owned();
@@ -114,15 +120,19 @@ impl Canary {
         assert!(found.is_empty(), "P2: a secret's value was left behind:{}", places(&found));
     }
 
-    /// Searches for the value at these nodes, in all that clients were told, and in every file below `dir`. The nodes get the time
-    /// `freed_within` to free the memory that their callers used. Then they are killed.
+    /// Searches for the value at these nodes, in all that clients were told, and in every file below `dir`. The nodes
+    /// get the time `freed_within` to free the memory that their callers used. Then they are killed.
     ///
     /// If the value was never written, the test fails, because there was nothing to find.
     pub fn finds(&self, nodes: Vec<Server>, dir: &Path, freed_within: Duration) -> BTreeSet<Sighting> {
-        assert!(self.is_written(), "the canary was never written: this test would find nothing, whatever is left behind");
+        assert!(
+            self.is_written(),
+            "the canary was never written: this test would find nothing, whatever is left behind"
+        );
         let mut found = BTreeSet::new();
         for node in &nodes {
-            // A node that the test has frozen must go on, to answer and to close the connections that its callers have closed.
+            // A node that the test has frozen must go on, to answer and to close the connections that its callers have
+            // closed.
             node.wakes();
             found.extend(node_shows(node, &self.search));
             if let Ok(mut memory) = Memory::of(node.pid()) {
@@ -141,10 +151,12 @@ impl Canary {
     }
 }
 
-/// Runs a client in a runtime of its own, and closes its connections at the end. A node frees what a caller has sent or read only when the
-/// caller hangs up. The test's own runtime may stand still during the search, so it could not close the connections.
+/// Runs a client in a runtime of its own, and closes its connections at the end. A node frees what a caller has sent or
+/// read only when the caller hangs up. The test's own runtime may stand still during the search, so it could not close
+/// the connections.
 async fn and_hang_up<T: Send + 'static>(client: impl AsyncFnOnce() -> T + Send + 'static) -> T {
-    let run = || tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(client());
+    let run =
+        || tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(client());
     tokio::task::spawn_blocking(run).await.expect("the canary is written and read")
 }
 
@@ -156,7 +168,12 @@ async fn written(operator: Config, value: String) -> (String, Position) {
     let store = v1::StoreRef { account: account.clone(), store: "default".into() };
     let new = v1::CreateStoreRequest { account: account.clone(), name: store.store.clone(), ..Default::default() };
     client.create_store(new).await.expect("a store");
-    let secret = v1::NewSecret { name: NAME.into(), value: value.into_bytes(), scopes: vec!["workers".into()], comment: String::new() };
+    let secret = v1::NewSecret {
+        name: NAME.into(),
+        value: value.into_bytes(),
+        scopes: vec!["workers".into()],
+        comment: String::new(),
+    };
     let create = v1::CreateSecretsRequest { store: Some(store.clone()), secrets: vec![secret], ..Default::default() };
     client.create_secrets(create).await.expect("a secret");
     let consumer = Some(v1::ConsumerRef { account, kind: v1::ConsumerKind::Worker.into(), name: NAME.to_lowercase() });
@@ -167,7 +184,8 @@ async fn written(operator: Config, value: String) -> (String, Position) {
     let secret = v1::SecretRef { account: store.account, store: store.store, secret: NAME.into() };
     let target = Some(v1::bind_request::Target::Secret(secret));
     let bind = v1::BindRequest { consumer, name: NAME.into(), target, ..Default::default() };
-    let bound = client.bind(bind).await.expect("a binding").receipt.and_then(|receipt| receipt.position).expect("a position");
+    let bound =
+        client.bind(bind).await.expect("a binding").receipt.and_then(|receipt| receipt.position).expect("a position");
     (token, bound.into())
 }
 

@@ -1,4 +1,5 @@
-//! The devices that keep a node's keys in tests: tokens of SoftHSM2, and TPMs of swtpm. `scripts/clients` installs both.
+//! The devices that keep a node's keys in tests: tokens of SoftHSM2, and TPMs of swtpm. `scripts/clients` installs
+//! both.
 
 use std::{
     fs,
@@ -31,7 +32,10 @@ impl SoftHsm {
         fs::create_dir_all(dir.join("tokens")).expect("a folder");
         fs::write(dir.join("conf"), format!("directories.tokendir = {}/tokens\n", dir.display())).expect("a file");
         hsm.write_pin(None);
-        let made = hsm.run("softhsm2-util", &["--init-token", "--free", "--label", "cinnabar", "--pin", PIN, "--so-pin", "271828"]);
+        let made = hsm.run(
+            "softhsm2-util",
+            &["--init-token", "--free", "--label", "cinnabar", "--pin", PIN, "--so-pin", "271828"],
+        );
         assert!(made.status.success(), "{made:?}");
         hsm.make_key("root-1", "--sensitive");
         hsm
@@ -42,14 +46,16 @@ impl SoftHsm {
         let dir = dir.display();
         let module = module();
         format!(
-            "\n[[keeper]]\nname = 'hsm'\nkind = 'pkcs11'\nmodule = '{}'\ntoken = 'cinnabar'\nkey = '{key}'\npin_file = '{dir}/pin'\nenv = {{ SOFTHSM2_CONF = '{dir}/conf' }}\n",
+            "\n[[keeper]]\nname = 'hsm'\nkind = 'pkcs11'\nmodule = '{}'\ntoken = 'cinnabar'\nkey = '{key}'\n\
+             pin_file = '{dir}/pin'\nenv = {{ SOFTHSM2_CONF = '{dir}/conf' }}\n",
             module.display()
         )
     }
 
     /// Puts the right PIN into the file, or a wrong one.
     pub fn write_pin(&self, wrong: Option<&str>) {
-        runtime::write_secret_file(&self.dir.join("pin"), format!("{}\n", wrong.unwrap_or(PIN)).as_bytes()).expect("a file");
+        runtime::write_secret_file(&self.dir.join("pin"), format!("{}\n", wrong.unwrap_or(PIN)).as_bytes())
+            .expect("a file");
     }
 
     /// `protection` is `--sensitive` or `--extractable`.
@@ -93,12 +99,22 @@ impl SoftTpm {
         let sockets = [dir.join("s"), dir.join("s.ctrl")];
         sockets.iter().for_each(|socket| drop(fs::remove_file(socket)));
         let mut command = program("swtpm");
-        command.args(["socket", "--tpm2", "--flags", "not-need-init,startup-clear", "--tpmstate", &format!("dir={}", dir.display())]);
+        command.args([
+            "socket",
+            "--tpm2",
+            "--flags",
+            "not-need-init,startup-clear",
+            "--tpmstate",
+            &format!("dir={}", dir.display()),
+        ]);
         for (option, socket) in ["--server", "--ctrl"].into_iter().zip(&sockets) {
             command.args([option, &format!("type=unixio,path={}", socket.display())]);
         }
         let tpm = Self(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("swtpm starts"));
-        until("swtpm to listen", async || sockets.iter().all(|socket| socket.exists()).then_some(()).ok_or_else(String::new)).await;
+        until("swtpm to listen", async || {
+            sockets.iter().all(|socket| socket.exists()).then_some(()).ok_or_else(String::new)
+        })
+        .await;
         tpm
     }
 
@@ -107,7 +123,8 @@ impl SoftTpm {
         let recipe = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/keepers/tpm");
         let bin = installed("keepers").join("bin");
         format!(
-            "\n[[keeper]]\nname = 'tpm'\nkind = 'command'\ncommand = ['{recipe}']\nenv = {{ TPM2TOOLS_TCTI = 'swtpm:path={}/s', PATH = '{}:/usr/bin:/bin' }}\n",
+            "\n[[keeper]]\nname = 'tpm'\nkind = 'command'\ncommand = ['{recipe}']\nenv = {{ TPM2TOOLS_TCTI = \
+             'swtpm:path={}/s', PATH = '{}:/usr/bin:/bin' }}\n",
             dir.display(),
             bin.display()
         )

@@ -1,4 +1,5 @@
-//! A gate between clients and a control node. It speaks plain HTTP with the client and TLS with the node, and can lose answers of the node.
+//! A gate between clients and a control node. It speaks plain HTTP with the client and TLS with the node, and can lose
+//! answers of the node.
 
 use std::{
     io,
@@ -78,7 +79,8 @@ impl Gate {
         format!("http://{}/client/v4", self.address)
     }
 
-    /// Loses this many of the next answers. The node does what the client asked, but the connection ends without a response.
+    /// Loses this many of the next answers. The node does what the client asked, but the connection ends without a
+    /// response.
     pub fn lose(&self, responses: usize) {
         self.losing.store(responses, Ordering::SeqCst);
     }
@@ -89,10 +91,16 @@ impl Gate {
     }
 }
 
-async fn pass(mut client: BufStream<TcpStream>, mut rest: Rest, seen: &Mutex<Vec<Seen>>, losing: &AtomicUsize) -> io::Result<()> {
+async fn pass(
+    mut client: BufStream<TcpStream>,
+    mut rest: Rest,
+    seen: &Mutex<Vec<Seen>>,
+    losing: &AtomicUsize,
+) -> io::Result<()> {
     loop {
         let mut request = read_request(&mut client).await?;
-        let headers: Vec<_> = request.headers.iter().filter(|(name, _)| !OF_CONNECTION.contains(&name.as_str())).cloned().collect();
+        let headers: Vec<_> =
+            request.headers.iter().filter(|(name, _)| !OF_CONNECTION.contains(&name.as_str())).cloned().collect();
         let headers: Vec<_> = headers.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let response = rest.send(&request.method, &request.path, &headers, &request.body).await?;
         request.status = response.status;

@@ -60,7 +60,9 @@ impl Signer {
     pub async fn register(operator: &Cli, preset: &str) -> Self {
         let url = format!("https://{preset}.example");
         let keys = LocalIssuer::es256(preset).expect("a key");
-        let run = operator.pipe(keys.keys_json().as_bytes(), &["issuer", "create", preset, "--url", &url, "--keys", "-"]).await;
+        let run = operator
+            .pipe(keys.keys_json().as_bytes(), &["issuer", "create", preset, "--url", &url, "--keys", "-"])
+            .await;
         assert_eq!(run.code, 0, "{run:?}");
         Self { url, keys: Arc::new(keys) }
     }
@@ -81,7 +83,8 @@ impl Signer {
         let address = listener.local_addr().unwrap();
         let response = service_fn(move |request: Request<Incoming>| {
             assert_eq!(request.headers()["authorization"], format!("Bearer {}", Self::RUNNER_TOKEN));
-            let audience = request.uri().query().and_then(|query| query.split_once("&audience=")).expect("an audience").1;
+            let audience =
+                request.uri().query().and_then(|query| query.split_once("&audience=")).expect("an audience").1;
             let body = json!({ "value": signer.sign(&audience.replace("%3A", ":"), &claims) }).to_string();
             async move { Ok::<_, Infallible>(Response::new(Full::<Bytes>::from(body))) }
         });

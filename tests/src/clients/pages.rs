@@ -31,8 +31,13 @@ impl Pages {
         let stranger = Self::stranger(address, origin);
         let response = stranger.post("/sign-in", &[("token", token)]).await;
         assert_eq!(response.status, 303, "{}", response.text());
-        let cookie = response.header("set-cookie").and_then(|line| line.split(';').next()).expect("a cookie").to_owned();
-        Self { base: response.header("location").expect("a first page").trim_end_matches('/').to_owned(), cookie, ..stranger }
+        let cookie =
+            response.header("set-cookie").and_then(|line| line.split(';').next()).expect("a cookie").to_owned();
+        Self {
+            base: response.header("location").expect("a first page").trim_end_matches('/').to_owned(),
+            cookie,
+            ..stranger
+        }
     }
 
     /// Returns the same session at another node.
@@ -54,12 +59,23 @@ impl Pages {
     }
 
     /// Sends the session's cookie and a form, and no other headers than these.
-    pub async fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], fields: &[(&str, &str)]) -> RestResponse {
+    pub async fn send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        fields: &[(&str, &str)],
+    ) -> RestResponse {
         let encode = |text: &str| text.bytes().map(|byte| format!("%{byte:02X}")).collect::<Vec<_>>().concat();
         let body = fields.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect::<Vec<_>>().join("&");
         let length = body.len().to_string();
-        let own = [("Cookie", &*self.cookie), ("Content-Type", "application/x-www-form-urlencoded"), ("Content-Length", &*length)];
-        let head = headers.iter().chain(&own).map(|(name, value)| format!("{name}: {value}\r\n")).collect::<Vec<_>>().concat();
+        let own = [
+            ("Cookie", &*self.cookie),
+            ("Content-Type", "application/x-www-form-urlencoded"),
+            ("Content-Length", &*length),
+        ];
+        let head =
+            headers.iter().chain(&own).map(|(name, value)| format!("{name}: {value}\r\n")).collect::<Vec<_>>().concat();
         let request = format!("{method} {}{path} HTTP/1.1\r\n{head}\r\n{body}", self.base);
         let exchange = async {
             let mut stream = BufStream::new(TcpStream::connect(self.address).await?);
@@ -67,6 +83,9 @@ impl Pages {
             stream.flush().await?;
             read_response(&mut stream, false).await
         };
-        timeout(RESPONSE_TIMEOUT, exchange).await.expect("an answer in time").unwrap_or_else(|error| panic!("{method} {path}: {error}"))
+        timeout(RESPONSE_TIMEOUT, exchange)
+            .await
+            .expect("an answer in time")
+            .unwrap_or_else(|error| panic!("{method} {path}: {error}"))
     }
 }

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use crate::process::{TIMEOUT, Run, run_within};
+use crate::process::{Run, TIMEOUT, run_within};
 
 /// Starting Node or Python with a large library takes seconds of processor time, which the other tests compete for.
 const SLOW_START_TIMEOUT: Duration = TIMEOUT.saturating_mul(4);
@@ -100,7 +100,14 @@ impl Programs {
     pub async fn wrangler(&self, which: Wrangler, stdin: &[u8], arguments: &[&str]) -> Run {
         let mut command = self.command(Path::new("node"));
         command.arg(wrangler(which)).args(arguments);
-        run_within(SLOW_START_TIMEOUT, &mut command, &format!("{which:?} wrangler {}", arguments.join(" ")), stdin, &self.home).await
+        run_within(
+            SLOW_START_TIMEOUT,
+            &mut command,
+            &format!("{which:?} wrangler {}", arguments.join(" ")),
+            stdin,
+            &self.home,
+        )
+        .await
     }
 
     /// Runs a script in bash. In it, `wrangler` and `npx wrangler` run `program` with `arguments`.
@@ -109,7 +116,10 @@ impl Programs {
         let words: Vec<_> = arguments.iter().map(|argument| format!(" '{argument}'")).collect();
         let call = format!("exec '{}'{}", program.display(), words.concat());
         put(&shims.path().join("wrangler"), &format!("#!/usr/bin/env bash\n{call} \"$@\"\n"));
-        put(&shims.path().join("npx"), &format!("#!/usr/bin/env bash\n[[ $1 == wrangler ]] || exit 64\n{call} \"${{@:2}}\"\n"));
+        put(
+            &shims.path().join("npx"),
+            &format!("#!/usr/bin/env bash\n[[ $1 == wrangler ]] || exit 64\n{call} \"${{@:2}}\"\n"),
+        );
         let mut command = self.command(Path::new("bash"));
         let path = std::env::var("PATH").expect("programs are found by PATH");
         command.env("PATH", format!("{}:{path}", shims.path().display())).args(["-euo", "pipefail", "-c", script]);
@@ -134,15 +144,20 @@ impl Programs {
         run_within(SLOW_START_TIMEOUT, self.command(Path::new("node")).arg(&file), "node", b"", &self.home).await
     }
 
-    /// Runs a program of `tests/browser`, which drives Chromium. It takes dozens of steps, and each has a deadline of its own.
+    /// Runs a program of `tests/browser`, which drives Chromium. It takes dozens of steps, and each has a deadline of
+    /// its own.
     pub async fn browser(&self, file: &str, arguments: &[&str]) -> Run {
         installed("browser");
         let mut command = self.command(Path::new("node"));
-        command.env("CINNABAR_CLIENTS", clients()).arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("browser").join(file)).args(arguments);
+        command
+            .env("CINNABAR_CLIENTS", clients())
+            .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("browser").join(file))
+            .args(arguments);
         run_within(8 * TIMEOUT, &mut command, file, b"", &self.home).await
     }
 
-    /// Runs a script in Python. `library` is the version of Cloudflare's library that it can import, `grpc`, `parsers` or `ai`.
+    /// Runs a script in Python. `library` is the version of Cloudflare's library that it can import, `grpc`, `parsers`
+    /// or `ai`.
     pub async fn python(&self, library: &str, script: &str) -> Run {
         let dir = installed(&format!("python-{library}"));
         let file = self.home.join(format!("script-{library}.py"));
@@ -167,7 +182,8 @@ fn wrangler(which: Wrangler) -> PathBuf {
 /// Returns the `workerd` that comes with the newest wrangler. It panics if that is not installed.
 pub fn workerd() -> PathBuf {
     let packages = installed(Wrangler::New.dir()).join("node_modules/@cloudflare");
-    let packages = fs::read_dir(&packages).expect("a folder").map(|entry| entry.expect("an entry").path().join("bin/workerd"));
+    let packages =
+        fs::read_dir(&packages).expect("a folder").map(|entry| entry.expect("an entry").path().join("bin/workerd"));
     packages.into_iter().find(|program| program.is_file()).expect("wrangler brings workerd for this machine")
 }
 
@@ -184,7 +200,11 @@ pub fn promtool() -> PathBuf {
 /// Returns the directory `target/clients/NAME`, which `scripts/clients` fills. It panics if that has not happened.
 pub fn installed(name: &str) -> PathBuf {
     let dir = clients().join(name);
-    assert!(dir.join("installed").is_file(), "{} is missing: run scripts/clients, then run the test again", dir.display());
+    assert!(
+        dir.join("installed").is_file(),
+        "{} is missing: run scripts/clients, then run the test again",
+        dir.display()
+    );
     dir
 }
 

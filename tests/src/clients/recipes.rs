@@ -35,7 +35,9 @@ fn below<'a>(text: &[&'a str], heading: &str) -> Vec<&'a str> {
 
 /// Reads lines of the form `NAME: value`.
 fn map(lines: &[&str]) -> Environment {
-    let pair = |line: &&str| line.trim().split_once(": ").map(|(name, value)| (name.to_owned(), value.trim_matches('"').to_owned()));
+    let pair = |line: &&str| {
+        line.trim().split_once(": ").map(|(name, value)| (name.to_owned(), value.trim_matches('"').to_owned()))
+    };
     lines.iter().filter_map(pair).collect()
 }
 
@@ -44,7 +46,8 @@ fn script(first: &str, lines: &[&str], indent: usize) -> String {
     if first != "|" {
         return first.to_owned();
     }
-    let block = lines.iter().take_while(|line| line.trim().is_empty() || line.len() - line.trim_start().len() >= indent);
+    let block =
+        lines.iter().take_while(|line| line.trim().is_empty() || line.len() - line.trim_start().len() >= indent);
     block.map(|line| line.get(indent..).unwrap_or_default()).collect::<Vec<_>>().join("\n")
 }
 
@@ -59,7 +62,9 @@ fn github(text: &str, job: &str) -> Vec<Step> {
     let mut found = Vec::new();
     for (start, end) in starts.iter().copied().zip(ends) {
         let step = &steps[start..end];
-        let Some((at, first)) = step.iter().enumerate().find_map(|(at, line)| Some((at, line.strip_prefix("        run: ")?))) else {
+        let Some((at, first)) =
+            step.iter().enumerate().find_map(|(at, line)| Some((at, line.strip_prefix("        run: ")?)))
+        else {
             continue;
         };
         let mut environment = shared.clone();
@@ -81,7 +86,8 @@ fn gitlab(text: &str, job: &str) -> Vec<Step> {
     written
         .map(|list| {
             let lines = below(&job, list);
-            let commands = (0..lines.len()).filter_map(|at| Some(script(lines[at].strip_prefix("    - ")?, &lines[at + 1..], 6)));
+            let commands =
+                (0..lines.len()).filter_map(|at| Some(script(lines[at].strip_prefix("    - ")?, &lines[at + 1..], 6)));
             Step { environment: environment.clone(), script: commands.collect::<Vec<_>>().join("\n") }
         })
         .collect()
@@ -109,11 +115,13 @@ pub struct Pipeline<'a> {
 }
 
 impl<'a> Pipeline<'a> {
-    /// Prepares a pipeline that writes to the store `default` of the account, with a role for this store alone. The pipeline calls the
-    /// node `control`. The operator binds the secrets to `worker/web` and reads them with `get` and the arguments `reading`.
+    /// Prepares a pipeline that writes to the store `default` of the account, with a role for this store alone. The
+    /// pipeline calls the node `control`. The operator binds the secrets to `worker/web` and reads them with `get` and
+    /// the arguments `reading`.
     pub async fn new(operator: &'a Cli, (control, ca): (&str, &str), account: &str, reading: &[&str]) -> Self {
         let text = |value: &serde_json::Value| value.as_str().expect("a text").to_owned();
-        let store = text(&operator.ok(&["--format", "json", "-a", account, "store", "show", "default"]).await.json()["id"]);
+        let store =
+            text(&operator.ok(&["--format", "json", "-a", account, "store", "show", "default"]).await.json()["id"]);
         operator.ok(&["role", "grant", "ci", &format!("admin@{account}/{store}")]).await;
         let audience = text(&operator.ok(&["--format", "json", "issuer", "audiences"]).await.json()["login"]);
         let settings = [
@@ -128,8 +136,8 @@ impl<'a> Pipeline<'a> {
         Self { operator, reading, ca: ca.to_owned(), settings }
     }
 
-    /// Runs the recipe for GitHub once for each round, in the directory `home`. The first round creates the secrets, and later ones set them
-    /// again. It panics if a step fails, or if the new values do not arrive.
+    /// Runs the recipe for GitHub once for each round, in the directory `home`. The first round creates the secrets,
+    /// and later ones set them again. It panics if a step fails, or if the new values do not arrive.
     pub async fn github(&self, home: &Path, rounds: &[&str]) {
         let text = recipe("github-actions.yml");
         let claims = json!({
@@ -143,7 +151,8 @@ impl<'a> Pipeline<'a> {
         ]
         .into();
         for round in rounds {
-            let mut known: Environment = self.settings.iter().map(|(name, value)| (format!("vars.{name}"), value.clone())).collect();
+            let mut known: Environment =
+                self.settings.iter().map(|(name, value)| (format!("vars.{name}"), value.clone())).collect();
             known.insert("github.workspace".into(), home.display().to_string());
             known.insert("secrets.API_KEY_VALUE".into(), format!("{VALUE} {round}"));
             known.insert("secrets.DEV_VARS".into(), format!("# ours\nFIRST='{VALUE} {round}'\nSECOND=x"));
@@ -171,7 +180,8 @@ impl<'a> Pipeline<'a> {
             fs::write(&vars, format!("FIRST='{VALUE} {round}'\nSECOND=x\n")).unwrap();
             // GitLab gives all variables of the project to every job.
             let mut outer = self.settings.clone();
-            let files = [("CINNABAR_CA_FILE", shown(&ca)), ("DEV_VARS_FILE", shown(&vars)), ("CI_PROJECT_DIR", shown(home))];
+            let files =
+                [("CINNABAR_CA_FILE", shown(&ca)), ("DEV_VARS_FILE", shown(&vars)), ("CI_PROJECT_DIR", shown(home))];
             outer.extend(files.map(|(name, value)| (name.to_owned(), value)));
             outer.insert("API_KEY_VALUE".into(), format!("{VALUE} {round}"));
             let mut known = outer.clone();
@@ -190,7 +200,11 @@ impl<'a> Pipeline<'a> {
     /// Creates the issuer, and the rule that the comment of the recipe shows, for the project with the id 7.
     async fn trust(&self, recipe: &str, preset: &str) -> Signer {
         let signer = Signer::register(self.operator, preset).await;
-        let rule = recipe.lines().find_map(|line| line.strip_prefix("#   cinnabar issuer rule ")).expect("a rule").replace("=ID", "=7");
+        let rule = recipe
+            .lines()
+            .find_map(|line| line.strip_prefix("#   cinnabar issuer rule "))
+            .expect("a rule")
+            .replace("=ID", "=7");
         self.operator.ok(&["issuer", "rule"].into_iter().chain(rule.split(' ')).collect::<Vec<_>>()).await;
         signer
     }
@@ -223,7 +237,10 @@ impl<'a> Pipeline<'a> {
                 "{}",
                 step.script
             );
-            assert!(!step.script.contains("${{"), "what is a setting comes by the environment, never as a part of a script");
+            assert!(
+                !step.script.contains("${{"),
+                "what is a setting comes by the environment, never as a part of a script"
+            );
         }
     }
 }
@@ -245,13 +262,23 @@ mod tests {
 
     #[test]
     fn steps_are_found_whole() {
-        let text = "jobs:\n  a:\n    env:\n      A: \"1\"\n    steps:\n      - uses: x\n      - name: n\n        env:\n          B: 2\n        run: |\n          one \\\n            two\n          three\n\n      - run: no\n      - name: m\n        run: four\n  b:\n    steps:\n";
-        let env =
-            |pairs: &[(&str, &str)]| pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect::<Environment>();
+        let text = "jobs:\n  a:\n    env:\n      A: \"1\"\n    steps:\n      - uses: x\n      - name: n\n        \
+             env:\n          B: 2\n        run: |\n          one \\\n            two\n          three\n\n      - \
+             run: no\n      - name: m\n        run: four\n  b:\n    steps:\n";
+        let env = |pairs: &[(&str, &str)]| {
+            pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect::<Environment>()
+        };
         let steps = github(text, "a");
-        assert_eq!(steps[0], Step { environment: env(&[("A", "1"), ("B", "2")]), script: "one \\\n  two\nthree\n".into() });
+        assert_eq!(
+            steps[0],
+            Step { environment: env(&[("A", "1"), ("B", "2")]), script: "one \\\n  two\nthree\n".into() }
+        );
         assert_eq!(steps.last(), Some(&Step { environment: env(&[("A", "1")]), script: "four".into() }));
-        let text = "a:\n  variables:\n    A: 1\n  script:\n    - one\n    # why\n    - |\n      two\n        three\n    - four\nb:\n";
-        assert_eq!(gitlab(text, "a"), [Step { environment: env(&[("A", "1")]), script: "one\ntwo\n  three\nfour".into() }]);
+        let text = "a:\n  variables:\n    A: 1\n  script:\n    - one\n    # why\n    - |\n      two\n        three\n    \
+             - four\nb:\n";
+        assert_eq!(
+            gitlab(text, "a"),
+            [Step { environment: env(&[("A", "1")]), script: "one\ntwo\n  three\nfour".into() }]
+        );
     }
 }

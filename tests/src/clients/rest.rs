@@ -42,7 +42,8 @@ impl RestResponse {
     /// Returns the envelope of the response. It panics if the body is no valid envelope, or contradicts the status.
     pub fn envelope(&self) -> Value {
         let text = String::from_utf8_lossy(&self.body);
-        let envelope: Value = serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {}: {text}", self.status));
+        let envelope: Value =
+            serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {}: {text}", self.status));
         let good = (200..300).contains(&self.status);
         assert_eq!(envelope["success"], good, "{}: {text}", self.status);
         assert!(envelope["messages"].is_array() && envelope.get("result").is_some(), "{text}");
@@ -129,16 +130,29 @@ impl Rest {
 
     /// A node closes a connection that stays idle, for example while the test waits for a slow program.
     fn drop_closed_connection(&mut self) {
-        self.stream.take_if(|stream| futures::FutureExt::now_or_never(stream.get_ref().get_ref().0.peek(&mut [0])).is_some());
+        self.stream
+            .take_if(|stream| futures::FutureExt::now_or_never(stream.get_ref().get_ref().0.peek(&mut [0])).is_some());
     }
 
     /// Sends the request at most once. The error says why no complete answer came.
-    pub async fn send(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> io::Result<RestResponse> {
+    pub async fn send(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> io::Result<RestResponse> {
         self.send_bytes(method.as_bytes(), path.as_bytes(), headers, body).await
     }
 
     /// Does the same as `send`, but method and path need not be UTF-8.
-    pub async fn send_bytes(&mut self, method: &[u8], path: &[u8], headers: &[(&str, &str)], body: &[u8]) -> io::Result<RestResponse> {
+    pub async fn send_bytes(
+        &mut self,
+        method: &[u8],
+        path: &[u8],
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> io::Result<RestResponse> {
         let mut request = [method, b" ", path, b" HTTP/1.1\r\nHost: "].concat();
         request.extend_from_slice(format!("{}\r\n", self.address).as_bytes());
         let own = self.credentials.iter().map(|(name, value)| (name.as_str(), value.as_str()));
@@ -183,7 +197,11 @@ impl Rest {
 pub(super) async fn read_response(stream: &mut (impl AsyncBufRead + Unpin), bare: bool) -> io::Result<RestResponse> {
     let broken = |what: &str| io::Error::other(what.to_owned());
     let line = read_line(stream).await?;
-    let status = line.split(' ').nth(1).and_then(|status| status.parse().ok()).ok_or_else(|| broken(&format!("no answer: {line:?}")))?;
+    let status = line
+        .split(' ')
+        .nth(1)
+        .and_then(|status| status.parse().ok())
+        .ok_or_else(|| broken(&format!("no answer: {line:?}")))?;
     let mut response = RestResponse { status, headers: Vec::new(), body: Vec::new() };
     loop {
         let line = read_line(stream).await?;

@@ -1,6 +1,7 @@
 //! Feeds `cinnabar audit verify` with exported audit logs. Such a file may come from someone who has something to hide.
 //!
-//! **Invariant** of each input, beside those of all targets: if no fault is found in a file, it has exactly the entries that a node signed.
+//! **Invariant** of each input, beside those of all targets: if no fault is found in a file, it has exactly the entries
+//! that a node signed.
 
 use std::sync::OnceLock;
 
@@ -14,10 +15,11 @@ use types::{Hash, LogIndex, NodeId, Position, UnixMillis};
 
 use super::{Seen, Target, hex, replicated::CLUSTER};
 
-pub(super) const TARGETS: &[Target] = &[Target::new("audit_export", &["node_admin/src/audit/check.rs"], exports, export)
-    .with_words(WORDS)
-    // Every line may have a fault, and each fault gets a sentence.
-    .up_to(8 << 10, 8 << 20)];
+pub(super) const TARGETS: &[Target] =
+    &[Target::new("audit_export", &["node_admin/src/audit/check.rs"], exports, export)
+        .with_words(WORDS)
+        // Every line may have a fault, and each fault gets a sentence.
+        .up_to(8 << 10, 8 << 20)];
 
 const NODE: NodeId = NodeId::new(7);
 
@@ -72,7 +74,8 @@ fn chain(sequences: std::ops::RangeInclusive<u64>, mut previous: Hash) -> Vec<Au
     sequences.map(entry).collect()
 }
 
-/// Two logs of entries that a node signed: a complete one, and one whose oldest entries were removed because of their age.
+/// Two logs of entries that a node signed: a complete one, and one whose oldest entries were removed because of their
+/// age.
 fn signed() -> &'static [Vec<AuditEntryLine>; 2] {
     static SIGNED: OnceLock<[Vec<AuditEntryLine>; 2]> = OnceLock::new();
     SIGNED.get_or_init(|| [chain(1..=3, Hash::ZERO), chain(9..=10, Hash::from_bytes([8; 32]))])
@@ -90,9 +93,22 @@ fn written(entries: &[AuditEntryLine]) -> Vec<u8> {
     let cut = (first.sequence > 1).then(|| {
         let sequence = first.sequence - 1;
         let hash = hash(&first.previous);
-        let cut = AuditCut { sequence, hash, index: LogIndex::new(sequence + 100), time: UnixMillis::new(5), signature: None };
+        let cut = AuditCut {
+            sequence,
+            hash,
+            index: LogIndex::new(sequence + 100),
+            time: UnixMillis::new(5),
+            signature: None,
+        };
         let signature = hex(&key().sign_bytes(&cut.signing_bytes(CLUSTER, NODE)));
-        AuditCutLine { sequence, hash: hash.to_string(), index: cut.index.get(), time_ms: cut.time.get(), node: NODE.get(), signature }
+        AuditCutLine {
+            sequence,
+            hash: hash.to_string(),
+            index: cut.index.get(),
+            time_ms: cut.time.get(),
+            node: NODE.get(),
+            signature,
+        }
     });
     let begin = AuditBegin {
         format: AUDIT_EXPORT_FORMAT,
@@ -111,7 +127,10 @@ fn written(entries: &[AuditEntryLine]) -> Vec<u8> {
         signature: hex(&key().sign_bytes(&audit_head_signing_bytes(CLUSTER, NODE, ends.0, ends.1))),
         entries: entries.len() as u64,
     };
-    let lines = [AuditLine::Begin(begin)].into_iter().chain(entries.iter().cloned().map(AuditLine::Entry)).chain([AuditLine::End(end)]);
+    let lines = [AuditLine::Begin(begin)]
+        .into_iter()
+        .chain(entries.iter().cloned().map(AuditLine::Entry))
+        .chain([AuditLine::End(end)]);
     let text: Vec<String> = lines.map(|line| serde_json::to_string(&line).expect("a line of JSON")).collect();
     text.join("\n").into_bytes()
 }

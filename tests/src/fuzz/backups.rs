@@ -1,5 +1,5 @@
-//! Feeds the reader of backups, which `snapshot save` writes. One target checks a backup from outside, without a key. The other one
-//! changes the content and then seals it properly, so that the reader opens it.
+//! Feeds the reader of backups, which `snapshot save` writes. One target checks a backup from outside, without a key.
+//! The other one changes the content and then seals it properly, so that the reader opens it.
 
 use std::sync::OnceLock;
 
@@ -29,7 +29,8 @@ fn recovery() -> &'static (RecoveryKey, BackupKey, Vec<u8>) {
         let entropy = SimEntropy::new(3);
         let recovery = RecoveryKey::generate(&entropy).expect("a key");
         let key = BackupKey::generate(&entropy);
-        let envelope = seal::seal_backup_key(&entropy, CLUSTER, ID, seal::Recipient::Recovery, &recovery.public().opening, &key);
+        let envelope =
+            seal::seal_backup_key(&entropy, CLUSTER, ID, seal::Recipient::Recovery, &recovery.public().opening, &key);
         (recovery, key, envelope.expect("sealed"))
     })
 }
@@ -110,7 +111,9 @@ fn repair(input: &mut [u8]) {
             bytes[at..at + 4].copy_from_slice(&crc.to_be_bytes());
         }
     };
-    let length = |bytes: &[u8], at: usize| bytes.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |length| u32::from_be_bytes(*length));
+    let length = |bytes: &[u8], at: usize| {
+        bytes.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |length| u32::from_be_bytes(*length))
+    };
     put(input, 0, 16);
     let header = length(input, 12) as usize;
     put(input, 20, 20_usize.saturating_add(header).saturating_add(68));

@@ -1,4 +1,5 @@
-//! Inputs that are kept with the sources. Each target has a file with one input per line, in hex. A `#` begins a remark.
+//! Inputs that are kept with the sources. Each target has a file with one input per line, in hex. A `#` begins a
+//! remark.
 
 use std::{
     fmt::Write as _,
@@ -15,7 +16,10 @@ pub fn committed(target: &str) -> Vec<Vec<u8>> {
     let path = file(target);
     let Ok(text) = fs::read_to_string(&path) else { return Vec::new() };
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
-    lines.filter(|line| !line.is_empty()).map(|line| unhex(line).unwrap_or_else(|| panic!("{}: no hex: {line}", path.display()))).collect()
+    lines
+        .filter(|line| !line.is_empty())
+        .map(|line| unhex(line).unwrap_or_else(|| panic!("{}: no hex: {line}", path.display())))
+        .collect()
 }
 
 pub fn hex(bytes: &[u8]) -> String {
@@ -27,6 +31,7 @@ pub fn hex(bytes: &[u8]) -> String {
 }
 
 fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digits: Vec<u8> = text.chars().map(|digit| digit.to_digit(16).map(|digit| digit as u8)).collect::<Option<_>>()?;
+    let digits: Vec<u8> =
+        text.chars().map(|digit| digit.to_digit(16).map(|digit| digit as u8)).collect::<Option<_>>()?;
     digits.len().is_multiple_of(2).then(|| digits.chunks_exact(2).map(|pair| pair[0] << 4 | pair[1]).collect())
 }

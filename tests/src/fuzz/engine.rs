@@ -75,7 +75,8 @@ pub fn fuzz(target: &'static Target, plan: &Plan) -> Report {
     while report.inputs < plan.inputs_max && (!report.inputs.is_multiple_of(POLL_INTERVAL) || clock.monotonic() < end) {
         // Change the newest inputs more often. Their last change led somewhere new, so the next one may lead further.
         let newest = kept.len().saturating_sub(16);
-        let place = if random.one_in(3) { newest + random.below(kept.len() - newest) } else { random.below(kept.len()) };
+        let place =
+            if random.one_in(3) { newest + random.below(kept.len() - newest) } else { random.below(kept.len()) };
         let mut input = kept[place].clone();
         mutate::change(&mut random, target, &mut input, &kept);
         let (behaviour, _) = report.run(target, plan, &input);
@@ -105,7 +106,8 @@ impl Report {
                     Seen::Read(text) => ("read", text, true),
                 };
                 self.read += u64::from(read);
-                // The allocated bytes, in powers of four, are a part of the behaviour. Another amount hints at another path in the decoder.
+                // The allocated bytes, in powers of four, are a part of the behaviour. Another amount hints at another
+                // path in the decoder.
                 (format!("{word}: {} ({})", masked(&text), allocated.checked_ilog2().unwrap_or_default() / 2), read)
             }
             Err(why) => fail(target, plan, input, &why),

@@ -1,5 +1,5 @@
-//! Feeds the decoders of the files that `feed` writes, and of the chunks of snapshots. The other messages of streams are in `protocol`, and
-//! the change sets and statements inside them are in `replicated`.
+//! Feeds the decoders of the files that `feed` writes, and of the chunks of snapshots. The other messages of streams
+//! are in `protocol`, and the change sets and statements inside them are in `replicated`.
 
 use std::{cell::RefCell, sync::OnceLock};
 
@@ -45,7 +45,8 @@ fn entry(signed: &[u8]) -> Vec<u8> {
 }
 
 fn mark(checkpoint: &[u8]) -> Vec<u8> {
-    let mut bytes = [&[1][..], b"CMK1", &[1; 76], &(checkpoint.len() as u16).to_le_bytes(), checkpoint, &[0; 4]].concat();
+    let mut bytes =
+        [&[1][..], b"CMK1", &[1; 76], &(checkpoint.len() as u16).to_le_bytes(), checkpoint, &[0; 4]].concat();
     repair(&mut bytes);
     bytes
 }
@@ -61,16 +62,28 @@ fn past(generation: &[u8], marks: u8) -> Vec<u8> {
 
 fn seeds() -> Vec<Vec<u8>> {
     let head = [&[3, 1][..], &[5; 56], b"what belongs to it"].concat();
-    vec![entry(&[]), entry(&batch_statement()), mark(&[]), mark(&batch_statement()), past(&[], 0), past(&generation(), 2), head]
+    vec![
+        entry(&[]),
+        entry(&batch_statement()),
+        mark(&[]),
+        mark(&batch_statement()),
+        past(&[], 0),
+        past(&generation(), 2),
+        head,
+    ]
 }
 
-/// Corrects the CRC. In a past it covers everything before it and ends the file. In a mark it comes right after the checkpoint.
+/// Corrects the CRC. In a past it covers everything before it and ends the file. In a mark it comes right after the
+/// checkpoint.
 fn repair(input: &mut [u8]) {
     let forms = feed::FORMS.len() as u8;
     let Some((form, bytes)) = input.split_first_mut() else { return };
     let end = match *form % forms {
         1 => {
-            let length = bytes.get(80..).and_then(<[u8]>::first_chunk).map_or(0, |length| usize::from(u16::from_le_bytes(*length)));
+            let length = bytes
+                .get(80..)
+                .and_then(<[u8]>::first_chunk)
+                .map_or(0, |length| usize::from(u16::from_le_bytes(*length)));
             bytes.len().min(82 + length + 4)
         }
         2 => bytes.len(),
@@ -100,7 +113,8 @@ fn cuts() -> &'static [(SnapshotBegin, SnapshotChunk)] {
     })
 }
 
-/// An input has the number of the snapshot (1 byte), the length of the list of buckets (2 bytes), this list, and the records.
+/// An input has the number of the snapshot (1 byte), the length of the list of buckets (2 bytes), this list, and the
+/// records.
 fn chunks() -> Vec<Vec<u8>> {
     let seed = |(number, (_, chunk)): (usize, &(SnapshotBegin, SnapshotChunk))| {
         [&[number as u8][..], &(chunk.proof.len() as u16).to_le_bytes(), &chunk.proof, &chunk.records].concat()
@@ -123,7 +137,8 @@ fn chunk(input: &[u8]) -> Seen {
         return Seen::Rejected("a list that is cut off".into());
     };
     let number = usize::from(*number) % cuts().len();
-    let sent = SnapshotChunk { index: 0, records: Bytes::copy_from_slice(records), proof: Bytes::copy_from_slice(proof) };
+    let sent =
+        SnapshotChunk { index: 0, records: Bytes::copy_from_slice(records), proof: Bytes::copy_from_slice(proof) };
     BEGUN.with_borrow_mut(|all| {
         all.resize_with(cuts().len(), || None);
         let mut snapshot = all[number].take().unwrap_or_else(|| begun(number));

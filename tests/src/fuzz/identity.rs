@@ -1,4 +1,5 @@
-//! Feeds the readers of identities: names in certificates, whole certificates, requests for certificates, and the files of a joining node.
+//! Feeds the readers of identities: names in certificates, whole certificates, requests for certificates, and the files
+//! of a joining node.
 
 use std::{path::Path, sync::OnceLock};
 
@@ -6,20 +7,25 @@ use runtime::tls::{PeerCertificate, PeerIdentity};
 
 use super::{Seen, Target};
 
-pub(super) const TARGETS: &[Target] =
-    &[
-        Target::new("spiffe_name", &["runtime/src/tls/identity.rs", "types/src/consumer.rs", "types/src/route.rs"], names, name)
-            .with_words(&["spiffe://", "/node/", "/account/", "/", "%2f"]),
-        Target::new("certificate", &["runtime/src/tls/identity.rs"], || vec![material().certificate.clone()], certificate)
-            .up_to(4096, 1 << 20),
-        Target::new("certificate_request", &["enrol/src/keys.rs"], || vec![material().request.clone()], request).up_to(4096, 1 << 20),
-        Target::new(
-            "joining_files",
-            &["enrol/src/peers.rs", "enrol/src/founding.rs", "keeper/src/format.rs"],
-            || material().files.clone(),
-            file,
-        ),
-    ];
+pub(super) const TARGETS: &[Target] = &[
+    Target::new(
+        "spiffe_name",
+        &["runtime/src/tls/identity.rs", "types/src/consumer.rs", "types/src/route.rs"],
+        names,
+        name,
+    )
+    .with_words(&["spiffe://", "/node/", "/account/", "/", "%2f"]),
+    Target::new("certificate", &["runtime/src/tls/identity.rs"], || vec![material().certificate.clone()], certificate)
+        .up_to(4096, 1 << 20),
+    Target::new("certificate_request", &["enrol/src/keys.rs"], || vec![material().request.clone()], request)
+        .up_to(4096, 1 << 20),
+    Target::new(
+        "joining_files",
+        &["enrol/src/peers.rs", "enrol/src/founding.rs", "keeper/src/format.rs"],
+        || material().files.clone(),
+        file,
+    ),
+];
 
 struct Material {
     certificate: Vec<u8>,
@@ -65,10 +71,15 @@ fn material() -> &'static Material {
         use seams::Clock;
         use types::{ClusterId, NodeId};
         let dir = tempfile::tempdir().expect("a folder");
-        let pki = TestPki::ensure(&dir.path().join("pki"), ClusterId::from_bytes([1; 16]), RealClock::new().wall()).expect("a CA");
+        let pki = TestPki::ensure(&dir.path().join("pki"), ClusterId::from_bytes([1; 16]), RealClock::new().wall())
+            .expect("a CA");
         let files = pki.node(NodeId::new(7)).expect("a certificate");
         let key = enrol::NodeKey::generate().expect("a key");
-        let peers = enrol::Peers(vec![enrol::Peer { node: NodeId::new(2), address: "control-2:7400".into(), public_key: vec![1; 40] }]);
+        let peers = enrol::Peers(vec![enrol::Peer {
+            node: NodeId::new(2),
+            address: "control-2:7400".into(),
+            public_key: vec![1; 40],
+        }]);
         let path = dir.path().join("file");
         peers.write(&path).expect("written");
         let peers = runtime::read_checked_file(&path).expect("the file");

@@ -6,9 +6,10 @@ use types::UnixMillis;
 
 use super::{Seen, Target};
 
-pub(super) const TARGETS: &[Target] = &[Target::new("issuer_text", &["oidc/src/token.rs", "oidc/src/keys.rs"], seeds, read)
-    .with_words(&[".", "=", "\"", "null", "[", "http://", "\"d\":1,", "RSA"])
-    .up_to(2048, 1 << 20)];
+pub(super) const TARGETS: &[Target] =
+    &[Target::new("issuer_text", &["oidc/src/token.rs", "oidc/src/keys.rs"], seeds, read)
+        .with_words(&[".", "=", "\"", "null", "[", "http://", "\"d\":1,", "RSA"])
+        .up_to(2048, 1 << 20)];
 
 const URL: &str = "https://a.example";
 /// This key is no point of the curve, so it verifies nothing.
@@ -25,15 +26,23 @@ fn seeds() -> Vec<Vec<u8>> {
 fn read(bytes: &[u8]) -> Seen {
     if bytes.starts_with(b"{") {
         let keys = oidc::read_keys(bytes).map(|_| "keys");
-        let discovery = Discovery::read(URL, bytes).map(|read| if read.sign_in_endpoints().is_ok() { "for people" } else { "discovery" });
+        let discovery = Discovery::read(URL, bytes)
+            .map(|read| if read.sign_in_endpoints().is_ok() { "for people" } else { "discovery" });
         let read = oidc::read_tokens(bytes).map(|_| "answer").or(discovery).or(keys);
         return read.map_or_else(|error| Seen::Rejected(error.to_string()), |what| Seen::Read(what.to_owned()));
     }
-    let settings =
-        IssuerSettings { url: URL.into(), preset: Preset::Generic, fetches_keys: false, ca_pem: None, client_id: None, scopes: Vec::new() };
+    let settings = IssuerSettings {
+        url: URL.into(),
+        preset: Preset::Generic,
+        fetches_keys: false,
+        ca_pem: None,
+        client_id: None,
+        scopes: Vec::new(),
+    };
     let published = IssuerKeys { keys: oidc::read_keys(KEYS.as_bytes()).expect("a set of keys"), endpoints: None };
     let issuer = ("a".parse().expect("a name"), IssuerRecord { settings, published, modified: UnixMillis::new(0) });
-    match SignedToken::verify(&String::from_utf8_lossy(bytes), &[issuer]).err().expect("no token has a valid signature") {
+    match SignedToken::verify(&String::from_utf8_lossy(bytes), &[issuer]).err().expect("no token has a valid signature")
+    {
         TokenError::Signature => Seen::Read("token".to_owned()),
         TokenError::UnknownIssuer { .. } => Seen::Rejected("another issuer".to_owned()),
         error => Seen::Rejected(error.to_string()),

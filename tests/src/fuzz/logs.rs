@@ -1,11 +1,11 @@
-//! Feeds the decoders of the files that `storage` writes: segments and marks of the log, snapshot files, files of large values, and records
-//! of the table.
+//! Feeds the decoders of the files that `storage` writes: segments and marks of the log, snapshot files, files of large
+//! values, and records of the table.
 //!
-//! An input of `segment_log` is a whole directory. Each file has the length of its name (1 byte), its name, the length of its content (4
-//! bytes), and its content.
+//! An input of `segment_log` is a whole directory. Each file has the length of its name (1 byte), its name, the length
+//! of its content (4 bytes), and its content.
 //!
-//! After a change, the `repair` functions correct the checksums, so that the change reaches the code behind them. The modules of these
-//! formats document the layouts.
+//! After a change, the `repair` functions correct the checksums, so that the change reaches the code behind them. The
+//! modules of these formats document the layouts.
 
 use std::{
     path::Path,
@@ -22,14 +22,25 @@ use storage::{Drive, LogOptions, LogWriter, Slot, SnapshotDir, SnapshotReader, S
 use super::{Seen, Target, reread};
 
 pub(super) const TARGETS: &[Target] = &[
-    Target::new("segment_log", &["storage/src/log/format.rs", "storage/src/log/marks.rs", "storage/src/log/recover.rs"], logs, log)
-        .repaired(repair_log)
-        .up_to(40 << 10, 4 << 20),
-    Target::new("snapshot_file", &["storage/src/snapshot/format.rs", "storage/src/snapshot/read.rs"], snapshots, snapshot)
-        .repaired(repair_snapshot)
-        .up_to(LENGTH_MAX, 4 << 20),
+    Target::new(
+        "segment_log",
+        &["storage/src/log/format.rs", "storage/src/log/marks.rs", "storage/src/log/recover.rs"],
+        logs,
+        log,
+    )
+    .repaired(repair_log)
+    .up_to(40 << 10, 4 << 20),
+    Target::new(
+        "snapshot_file",
+        &["storage/src/snapshot/format.rs", "storage/src/snapshot/read.rs"],
+        snapshots,
+        snapshot,
+    )
+    .repaired(repair_snapshot)
+    .up_to(LENGTH_MAX, 4 << 20),
     Target::new("value_file", &["storage/src/values.rs"], values, value).repaired(repair_value),
-    Target::new("table_record", &["storage/src/table/sled.rs"], table_records, table_record).repaired(repair_table_record),
+    Target::new("table_record", &["storage/src/table/sled.rs"], table_records, table_record)
+        .repaired(repair_table_record),
     Target::new("chain_points", &["feed/src/chain_points.rs"], chain_points, |bytes| {
         reread(bytes, feed::decode_chain_points, |points| feed::encode_chain_points(points).to_vec(), "marks")
     })
@@ -40,10 +51,17 @@ const LENGTH_MAX: usize = 8 << 10;
 const DIR: &str = "data/log";
 
 fn options() -> LogOptions {
-    LogOptions { segment_bytes: 4096, cache_bytes_max: 300, queue_bytes_max: 1 << 20, group_bytes_max: 2048, ..LogOptions::new(DIR) }
+    LogOptions {
+        segment_bytes: 4096,
+        cache_bytes_max: 300,
+        queue_bytes_max: 1 << 20,
+        group_bytes_max: 2048,
+        ..LogOptions::new(DIR)
+    }
 }
 
-/// Returns the result of a future that is ready at once. The log does its work inside the call here, so nothing has to wait.
+/// Returns the result of a future that is ready at once. The log does its work inside the call here, so nothing has to
+/// wait.
 fn now<F: Future>(future: F) -> F::Output {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => output,
@@ -133,7 +151,11 @@ fn log(input: &[u8]) -> Seen {
     let (_again, reader) = open().expect("a log that opened opens again");
     assert_eq!(reader.bounds().0, bounds, "a log opens with other bounds the second time");
     assert_eq!(read(&reader), entries, "a log opens with other entries the second time");
-    assert_eq!((reader.slot(Slot::Vote), reader.slot(Slot::Committed)), slots, "a log opens with other slots the second time");
+    assert_eq!(
+        (reader.slot(Slot::Vote), reader.slot(Slot::Committed)),
+        slots,
+        "a log opens with other slots the second time"
+    );
     Seen::Read(format!("{} entries, cut {cut}, {}", bounds.end - bounds.start, entries.err().unwrap_or_default()))
 }
 
@@ -162,7 +184,8 @@ fn repair_log(input: &mut [u8]) {
     }
 }
 
-/// Corrects the checksum of the segment's header. Then it corrects the checksums of each block, and its link to the one before.
+/// Corrects the checksum of the segment's header. Then it corrects the checksums of each block, and its link to the one
+/// before.
 fn repair_segment(file: &mut [u8]) {
     if file.len() < 512 {
         return;
@@ -279,13 +302,15 @@ fn value(bytes: &[u8]) -> Seen {
 
 fn repair_value(input: &mut [u8]) {
     let Some(value) = input.get(9..) else { return };
-    let crc = crc32c::crc32c_append(crc32c::crc32c_append(crc32c::crc32c(&(KEY.len() as u32).to_le_bytes()), &KEY), value);
+    let crc =
+        crc32c::crc32c_append(crc32c::crc32c_append(crc32c::crc32c(&(KEY.len() as u32).to_le_bytes()), &KEY), value);
     put_crc(input, 5, crc);
 }
 
 /// Makes records as sled stores them. An input has the length of the key (1 byte), the key, and the stored bytes.
 fn table_records() -> Vec<Vec<u8>> {
-    let record = |key: &[u8], value: &[u8]| [&[key.len() as u8][..], key, &storage::table::encode_record(key, value)].concat();
+    let record =
+        |key: &[u8], value: &[u8]| [&[key.len() as u8][..], key, &storage::table::encode_record(key, value)].concat();
     vec![record(b"a", b""), record(&KEY, b"a value"), record(&[0; 200], &[7; 3000])]
 }
 
@@ -308,14 +333,19 @@ fn table_record(input: &[u8]) -> Seen {
 fn repair_table_record(input: &mut [u8]) {
     let Some((key, stored)) = table_record_parts(input) else { return };
     let (at, Some(value)) = (1 + key.len(), stored.get(5..)) else { return };
-    let crc = crc32c::crc32c_append(crc32c::crc32c_append(crc32c::crc32c(&(key.len() as u32).to_le_bytes()), key), value);
+    let crc =
+        crc32c::crc32c_append(crc32c::crc32c_append(crc32c::crc32c(&(key.len() as u32).to_le_bytes()), key), value);
     put_crc(input, at + 1, crc);
 }
 
 fn chain_points() -> Vec<Vec<u8>> {
     use types::{Generation, Hash, Position, Revision};
-    let mark = |n: u8| (Position::new(Generation::new(3), Revision::new(u64::from(n) * 1024)), Hash::from_bytes([n; 32]));
-    vec![feed::encode_chain_points(&[]).to_vec(), feed::encode_chain_points(&(1..4).map(mark).collect::<Vec<_>>()).to_vec()]
+    let mark =
+        |n: u8| (Position::new(Generation::new(3), Revision::new(u64::from(n) * 1024)), Hash::from_bytes([n; 32]));
+    vec![
+        feed::encode_chain_points(&[]).to_vec(),
+        feed::encode_chain_points(&(1..4).map(mark).collect::<Vec<_>>()).to_vec(),
+    ]
 }
 
 /// Corrects the CRC-32C at the end of the input, which covers everything before it.

@@ -22,7 +22,8 @@ const ODD: [u64; 16] = [
     u64::MAX,
 ];
 
-/// Changes an input in up to four places. In four of five cases it then corrects the checksums, if the target can do that.
+/// Changes an input in up to four places. In four of five cases it then corrects the checksums, if the target can do
+/// that.
 pub(super) fn change(random: &mut Random, target: &Target, input: &mut Vec<u8>, others: &[Vec<u8>]) {
     for _ in 0..=random.below(4) {
         once(random, target, input, others);

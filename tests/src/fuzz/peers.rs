@@ -1,4 +1,5 @@
-//! Feeds the decoders of `consensus`: records of the Raft log, its slots, the labels of states, and all messages between voters.
+//! Feeds the decoders of `consensus`: records of the Raft log, its slots, the labels of states, and all messages
+//! between voters.
 
 use std::sync::OnceLock;
 
@@ -8,7 +9,12 @@ use openraft_rt_tokio::TokioRuntime;
 use super::{Seen, Target, replicated::history, target::reread_form};
 
 pub(super) const TARGETS: &[Target] = &[
-    Target::new("raft_stored", &["consensus/src/format.rs", "consensus/src/snapshot.rs"], || seeds(0..4), |bytes| read(bytes, 0..4)),
+    Target::new(
+        "raft_stored",
+        &["consensus/src/format.rs", "consensus/src/snapshot.rs"],
+        || seeds(0..4),
+        |bytes| read(bytes, 0..4),
+    ),
     Target::new(
         "raft_sent",
         &["consensus/src/network/calls.rs", "consensus/src/network/forwards.rs"],
@@ -41,7 +47,9 @@ fn membership() -> Vec<u8> {
     let mut bytes = vec![2, 0, 2, 0];
     bytes.extend_from_slice(&[1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0]);
     bytes.extend_from_slice(&[1, 0, 1, 0, 0, 0, 0, 0, 0, 0]);
-    bytes.extend_from_slice(&[2, 0, 1, 0, 0, 0, 0, 0, 0, 0, 3, 0, b'a', b':', b'1', 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, b'b', b':', b'2']);
+    bytes.extend_from_slice(&[
+        2, 0, 1, 0, 0, 0, 0, 0, 0, 0, 3, 0, b'a', b':', b'1', 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, b'b', b':', b'2',
+    ]);
     bytes
 }
 
@@ -67,7 +75,8 @@ fn samples() -> Vec<Vec<u8>> {
     let mut samples = records();
     samples.push([&[1][..], &VOTE].concat());
     samples.push([&[1][..], &LOG_ID].concat());
-    // A state label. It has the last applied log id, the membership with the log id that set it, and the count of records.
+    // A state label. It has the last applied log id, the membership with the log id that set it, and the count of
+    // records.
     samples.push([&[1][..], &id, &id, &membership(), &[9, 0, 0, 0, 0, 0, 0, 0]].concat());
     samples.push(append(&[]));
     samples.push(append(&records()));
@@ -75,14 +84,23 @@ fn samples() -> Vec<Vec<u8>> {
     samples.extend([[&[1, 0][..], &id].concat(), [&[1, 1][..], &LOG_ID].concat(), [&[1, 2][..], &VOTE].concat()]);
     samples.push([&[1][..], &VOTE, &id, &[1]].concat());
     samples.push([&[1][..], &VOTE, &[1], &id].concat());
-    samples.push([&[1][..], &VOTE, &id, &id, &membership(), &[100, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0], b"chunk"].concat());
+    samples.push(
+        [&[1][..], &VOTE, &id, &id, &membership(), &[100, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0], b"chunk"]
+            .concat(),
+    );
     samples.push([&[1][..], &VOTE, &[9, 0, 0, 0, 0, 0, 0, 0]].concat());
     samples.push([&[1][..], &VOTE, &[2, 0, 0, 0, 0, 0, 0, 0], &id].concat());
     samples.extend([[&[1, 1][..], &VOTE, &VOTE].concat(), [&[1, 2][..], &id, &id].concat()]);
     samples.push([&[1, 0x88, 0x13, 0, 0][..], b"command"].concat());
-    // These are in postcard: a call to add node 4 at "c:3" within 5 s, one to remove node 4, a question, and answers of all kinds.
+    // These are in postcard: a call to add node 4 at "c:3" within 5 s, one to remove node 4, a question, and answers of
+    // all kinds.
     samples.extend([vec![1, 0x88, 0x27, 0, 4, 3, b'c', b':', b'3'], vec![1, 0x88, 0x27, 2, 4, 1], vec![1, 0x88, 0x27]]);
-    samples.extend([vec![1, 0, 9], vec![1, 1, 1, 2, 3, b'b', b':', b'2'], vec![1, 2, 3, b'w', b'h', b'y'], vec![1, 5, 1, 3, 0]]);
+    samples.extend([
+        vec![1, 0, 9],
+        vec![1, 1, 1, 2, 3, b'b', b':', b'2'],
+        vec![1, 2, 3, b'w', b'h', b'y'],
+        vec![1, 5, 1, 3, 0],
+    ]);
     samples.push(vec![1, 0, 2, 3, 1, 9, 2, 1, 1, 9, 1, 0, 2, 0, 1, 7]);
     // A report from node 2, with a generation, a fault and one log end.
     samples.push(vec![1, 2, 1, 1, 1, 0, 1, b'x', 1, 2, 9, 0, 1, 8, 77, 1, 8, 0, 99, 0, 0]);

@@ -1,6 +1,8 @@
-//! Feeds every gRPC message of both packages. Some messages name accounts, secrets and the like, and then go on to the parsers of `wire`.
+//! Feeds every gRPC message of both packages. Some messages name accounts, secrets and the like, and then go on to the
+//! parsers of `wire`.
 //!
-//! The first inputs are made from the protocol's descriptors, with every field filled. So a new field is fuzzed without a change here.
+//! The first inputs are made from the protocol's descriptors, with every field filled. So a new field is fuzzed without
+//! a change here.
 
 use std::sync::OnceLock;
 
@@ -14,21 +16,36 @@ use wire::{internal, parse, v1};
 use super::{Seen, Target};
 
 pub(super) const TARGETS: &[Target] = &[
-    Target::new("requests", &["wire/src/parse.rs"], || seeds(&[REQUESTS, CALLS]), |bytes| read(&[REQUESTS, CALLS], bytes))
-        .with_words(WORDS),
-    Target::new("replies", &["wire/src/error.rs"], || seeds(&[REPLIES, ANSWERS]), |bytes| read(&[REPLIES, ANSWERS], bytes))
-        .with_words(WORDS),
+    Target::new(
+        "requests",
+        &["wire/src/parse.rs"],
+        || seeds(&[REQUESTS, CALLS]),
+        |bytes| read(&[REQUESTS, CALLS], bytes),
+    )
+    .with_words(WORDS),
+    Target::new(
+        "replies",
+        &["wire/src/error.rs"],
+        || seeds(&[REPLIES, ANSWERS]),
+        |bytes| read(&[REPLIES, ANSWERS], bytes),
+    )
+    .with_words(WORDS),
     Target::new("frames", &["wire/src/frames.rs"], frames, frame).with_words(WORDS),
     Target::new("feed_sent", &["wire/src/parse.rs"], || seeds(&[FEED]), |bytes| read(&[FEED], bytes)).with_words(WORDS),
 ];
 
-const WORDS: &[&str] = &["workers", "worker/web", "00112233445566778899aabbccddeeff", "\u{0}", "\u{202e}", "..", "A", "global"];
+const WORDS: &[&str] =
+    &["workers", "worker/web", "00112233445566778899aabbccddeeff", "\u{0}", "\u{202e}", "..", "A", "global"];
 
 /// The name of a message in the descriptors, and the function that reads it.
 type Kind = (&'static str, fn(&[u8]) -> Result<String, String>);
 
-/// Decodes a message, encodes it, and decodes that again. Then it calls `then`, which does with the message what a server would.
-fn message<M: Message + Default + PartialEq + Clone>(bytes: &[u8], then: impl Fn(M) -> Option<String>) -> Result<String, String> {
+/// Decodes a message, encodes it, and decodes that again. Then it calls `then`, which does with the message what a
+/// server would.
+fn message<M: Message + Default + PartialEq + Clone>(
+    bytes: &[u8],
+    then: impl Fn(M) -> Option<String>,
+) -> Result<String, String> {
     let read = M::decode(bytes).map_err(|error| error.to_string())?;
     let written = read.encode_to_vec();
     // Compare the decoded messages and not the bytes, because a map has no fixed order.
@@ -108,7 +125,8 @@ messages! {
     UnknownKeysReport, UsageReport, UsageReported,
 }
 
-/// Lists the messages that are fuzzed, such as `v1.GetRequest`. A test finds the messages of calls that are missing here.
+/// Lists the messages that are fuzzed, such as `v1.GetRequest`. A test finds the messages of calls that are missing
+/// here.
 pub fn messages() -> Vec<&'static str> {
     [REQUESTS, CALLS, REPLIES, ANSWERS, FEED].into_iter().flatten().map(|(name, _)| *name).collect()
 }
@@ -116,7 +134,8 @@ pub fn messages() -> Vec<&'static str> {
 /// The first byte selects the message.
 fn read(lists: &[&[Kind]], bytes: &[u8]) -> Seen {
     let Some((kind, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
-    let (name, read) = lists.iter().copied().flatten().cycle().nth(usize::from(*kind)).expect("the lists are not empty");
+    let (name, read) =
+        lists.iter().copied().flatten().cycle().nth(usize::from(*kind)).expect("the lists are not empty");
     match read(bytes) {
         Ok(text) => Seen::Read(format!("{name}: {text}")),
         Err(text) => Seen::Rejected(text),
@@ -131,7 +150,8 @@ pub fn descriptors() -> &'static FileDescriptorSet {
 fn seeds(lists: &[&[Kind]]) -> Vec<Vec<u8>> {
     let seed = |(number, (name, _)): (usize, &Kind)| {
         let (package, name) = name.split_once('.').expect("package and name");
-        let full = if package == "v1" { format!(".cinnabar.v1.{name}") } else { format!(".cinnabar.internal.v1.{name}") };
+        let full =
+            if package == "v1" { format!(".cinnabar.v1.{name}") } else { format!(".cinnabar.internal.v1.{name}") };
         let mut bytes = vec![number as u8];
         fill(&full, 0, &mut bytes);
         bytes
@@ -141,15 +161,20 @@ fn seeds(lists: &[&[Kind]]) -> Vec<Vec<u8>> {
 
 fn find(full: &str) -> &'static DescriptorProto {
     fn within(message: &'static DescriptorProto, own: &str, full: &str) -> Option<&'static DescriptorProto> {
-        let deeper = || message.nested_type.iter().find_map(|nested| within(nested, &format!("{own}.{}", nested.name()), full));
+        let deeper =
+            || message.nested_type.iter().find_map(|nested| within(nested, &format!("{own}.{}", nested.name()), full));
         if own == full { Some(message) } else { deeper() }
     }
-    let mut all = descriptors().file.iter().flat_map(|file| file.message_type.iter().map(move |message| (file.package(), message)));
+    let mut all = descriptors()
+        .file
+        .iter()
+        .flat_map(|file| file.message_type.iter().map(move |message| (file.package(), message)));
     let found = all.find_map(|(package, message)| within(message, &format!(".{package}.{}", message.name()), full));
     found.unwrap_or_else(|| panic!("no message {full}"))
 }
 
-/// Fills every field of a message: texts that many fields accept, small numbers, and other messages up to three levels deep.
+/// Fills every field of a message: texts that many fields accept, small numbers, and other messages up to three levels
+/// deep.
 fn fill(full: &str, depth: usize, out: &mut Vec<u8>) {
     for field in &find(full).field {
         let number = field.number() as u32;

@@ -4,8 +4,8 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 use state::{
-    AuditEntry, BatchStatement, ChangeSet, CheckpointStatement, Command, GenerationStatement, Key, Keyspace, Signed, SignedGeneration,
-    State, Statement, statement::BackupStatement,
+    AuditEntry, BatchStatement, ChangeSet, CheckpointStatement, Command, GenerationStatement, Key, Keyspace, Signed,
+    SignedGeneration, State, Statement, statement::BackupStatement,
 };
 use types::{ChainId, ClusterId, Generation, Hash, LogIndex, NodeId, Position, Revision, SealedValue, UnixMillis};
 
@@ -14,7 +14,12 @@ use super::{Seen, Target, reread};
 pub(super) const TARGETS: &[Target] = &[
     Target::new("command", &["state/src/command.rs", "state/src/format.rs"], || history().commands.clone(), command),
     Target::new("change_set", &["state/src/change_set.rs"], || history().change_sets.clone(), change_set),
-    Target::new("record", &["state/src/format.rs", "state/src/propagated/readers.rs", "state/src/state/issuers.rs"], records, record),
+    Target::new(
+        "record",
+        &["state/src/format.rs", "state/src/propagated/readers.rs", "state/src/state/issuers.rs"],
+        records,
+        record,
+    ),
     Target::new("key", &["state/src/key.rs", "state/src/key/codec.rs"], keys, key),
     Target::new(
         "audit_entry",
@@ -41,8 +46,13 @@ pub(super) struct History {
 pub(super) fn history() -> &'static History {
     static HISTORY: OnceLock<History> = OnceLock::new();
     HISTORY.get_or_init(|| {
-        let mut history =
-            History { commands: Vec::new(), change_sets: Vec::new(), audit: Vec::new(), records: Vec::new(), states: Vec::new() };
+        let mut history = History {
+            commands: Vec::new(),
+            change_sets: Vec::new(),
+            audit: Vec::new(),
+            records: Vec::new(),
+            states: Vec::new(),
+        };
         for log in [
             &include_bytes!("../../../crates/state/tests/fixtures/level-1.log")[..],
             &include_bytes!("../../../crates/state/tests/fixtures/level-2.log")[..],
@@ -103,8 +113,12 @@ fn apply(command: &Command) -> String {
 
 fn change_set(bytes: &[u8]) -> Seen {
     let decode = |bytes: &[u8]| ChangeSet::decode(Bytes::copy_from_slice(bytes));
-    let seen =
-        reread(bytes, decode, |set| ChangeSet::from_claims(set.header, set.changes.clone(), set.hash).encoded().to_vec(), "change set");
+    let seen = reread(
+        bytes,
+        decode,
+        |set| ChangeSet::from_claims(set.header, set.changes.clone(), set.hash).encoded().to_vec(),
+        "change set",
+    );
     let (Ok(set), Seen::Read(_)) = (decode(bytes), &seen) else { return seen };
     let mut propagated = state::Propagated::empty();
     match propagated.accept(&set) {
@@ -113,7 +127,8 @@ fn change_set(bytes: &[u8]) -> Seen {
     }
 }
 
-/// Makes up to eight inputs for each keyspace, from the stored records that it can read. The same bytes may fit several keyspaces.
+/// Makes up to eight inputs for each keyspace, from the stored records that it can read. The same bytes may fit several
+/// keyspaces.
 fn records() -> Vec<Vec<u8>> {
     let mut seeds: Vec<Vec<u8>> = Vec::new();
     for (number, keyspace) in Keyspace::ALL.iter().enumerate() {
@@ -158,7 +173,13 @@ fn signed<T: Statement>(statement: T) -> Vec<u8> {
 }
 
 pub(super) fn batch_statement() -> Vec<u8> {
-    signed(BatchStatement { cluster: CLUSTER, chain: ChainId::new(0), position: AT, chain_hash: Hash::ZERO, state_root: Hash::ZERO })
+    signed(BatchStatement {
+        cluster: CLUSTER,
+        chain: ChainId::new(0),
+        position: AT,
+        chain_hash: Hash::ZERO,
+        state_root: Hash::ZERO,
+    })
 }
 
 pub(super) fn generation() -> Vec<u8> {
@@ -204,12 +225,15 @@ fn statement(bytes: &[u8]) -> Seen {
     ];
     let read = all.iter().position(|seen| matches!(seen, Seen::Read(_)));
     match read {
-        Some(which) => Seen::Read(["batch", "checkpoint", "acknowledgement", "archive", "generation"][which].to_owned()),
+        Some(which) => {
+            Seen::Read(["batch", "checkpoint", "acknowledgement", "archive", "generation"][which].to_owned())
+        }
         None => Seen::Rejected(format!("{:?}", all[0])),
     }
 }
 
-/// Encodes whole states. Each record has the length of its key (2 bytes), its key, the length of its value (4 bytes), and its value.
+/// Encodes whole states. Each record has the length of its key (2 bytes), its key, the length of its value (4 bytes),
+/// and its value.
 fn states() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for state in &history().states {
@@ -250,7 +274,12 @@ fn sealed() -> Vec<u8> {
 }
 
 fn sealed_value(bytes: &[u8]) -> Seen {
-    let seen = reread(bytes, |bytes| SealedValue::from_bytes(bytes.to_vec()), |value| value.as_bytes().to_vec(), "sealed value");
+    let seen = reread(
+        bytes,
+        |bytes| SealedValue::from_bytes(bytes.to_vec()),
+        |value| value.as_bytes().to_vec(),
+        "sealed value",
+    );
     if let Ok(value) = SealedValue::from_bytes(bytes.to_vec()) {
         assert_eq!(value.plaintext_len() + 29, bytes.len());
         assert_eq!(value.nonce().len() + value.ciphertext_and_tag().len() + 1, bytes.len());

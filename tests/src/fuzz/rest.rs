@@ -1,8 +1,9 @@
-//! Feeds the REST interface. One target feeds the functions that read single parts of a request: bodies, queries, headers and addresses.
-//! The other one sends whole requests to a control node in this process, without a connection.
+//! Feeds the REST interface. One target feeds the functions that read single parts of a request: bodies, queries,
+//! headers and addresses. The other one sends whole requests to a control node in this process, without a connection.
 //!
 //! **Invariants** of each whole request, beside those of all targets
-//! 1. It gets a response, and never 500 or 503. The response is in the envelope, and its `success` agrees with the status.
+//! 1. It gets a response, and never 500 or 503. The response is in the envelope, and its `success` agrees with the
+//!    status.
 //! 2. If the request has a value only as the value of a secret, the response does not repeat it.
 //! 3. A created secret looks the same when it is read by its id or its name as it did in the first answer.
 
@@ -21,11 +22,13 @@ use types::{ClusterId, NodeId};
 
 use super::{Seen, Target};
 
-const FILES: &[&str] = &["control/src/api/rest/bindings.rs", "control/src/api/rest/body.rs", "control/src/api/rest/forms.rs"];
+const FILES: &[&str] =
+    &["control/src/api/rest/bindings.rs", "control/src/api/rest/body.rs", "control/src/api/rest/forms.rs"];
 
 pub(super) const TARGETS: &[Target] = &[
     Target::new("rest_parts", FILES, parts, part).with_words(WORDS).up_to(16 << 10, 1 << 20),
-    // Other threads of the node allocate at the same time, and the node reads its audit log in pieces of several megabytes.
+    // Other threads of the node allocate at the same time, and the node reads its audit log in pieces of several
+    // megabytes.
     Target::new("rest_request", FILES, requests, whole).with_words(WORDS).up_to(8 << 10, 96 << 20).suite_inputs(200),
 ];
 
@@ -118,7 +121,12 @@ fn parts() -> Vec<Vec<u8>> {
         ],
         &[r#"{"value":"new","scopes":["access"],"comment":""}"#, r#"{"comment":"c"}"#, "{}"],
         &[r#"{"name":"COPY","scopes":["workers"],"comment":""}"#, r#"{"name":"COPY"}"#],
-        &[r#"{"ids":["00112233445566778899aabbccddeeff"]}"#, r#"{"secret_ids":["A"]}"#, r#"["A","B"]"#, r#"[{"id":"A"}]"#],
+        &[
+            r#"{"ids":["00112233445566778899aabbccddeeff"]}"#,
+            r#"{"secret_ids":["A"]}"#,
+            r#"["A","B"]"#,
+            r#"[{"id":"A"}]"#,
+        ],
         &[
             r#"{"consumer":{"kind":"worker","name":"shop"},"name":"API_KEY","store_id":"default","secret_name":"KEY"}"#,
             r#"{"consumer":{"kind":"gateway","name":"a.b"},"name":"$","store_id":"default"}"#,
@@ -138,8 +146,9 @@ fn parts() -> Vec<Vec<u8>> {
         &["/client/v4//accounts/acme///secrets_store/stores?search=//", "https://localhost:7400/client/v4/user", "*"],
     ];
     assert_eq!(of.len(), rest_forms().len(), "a part without a seed");
-    let one =
-        |(place, texts): (usize, &&[&str])| texts.iter().map(move |text| [&[place as u8], text.as_bytes()].concat()).collect::<Vec<_>>();
+    let one = |(place, texts): (usize, &&[&str])| {
+        texts.iter().map(move |text| [&[place as u8], text.as_bytes()].concat()).collect::<Vec<_>>()
+    };
     of.iter().enumerate().flat_map(one).collect()
 }
 
@@ -151,7 +160,9 @@ fn part(bytes: &[u8]) -> Seen {
         Ok(RestRead { said, again }) => {
             if let Some(again) = again {
                 match read(&again) {
-                    Ok(RestRead { said: twice, .. }) => assert_eq!(twice, said, "{name}: what was answered reads as another"),
+                    Ok(RestRead { said: twice, .. }) => {
+                        assert_eq!(twice, said, "{name}: what was answered reads as another")
+                    }
                     Err(error) => panic!("{name}: what was answered is refused: {error}"),
                 }
             }
@@ -169,12 +180,20 @@ fn requests() -> Vec<Vec<u8>> {
     let acme = format!("{ACCOUNTS}/acme");
     let secrets = format!("{acme}/secrets_store/stores/default/secrets");
     let item = |name: &str| json!({"name": name, "value": CANARY, "scopes": ["workers"], "comment": "of the shop"});
-    let bind = json!({"consumer": {"kind": "worker", "name": "shop"}, "name": "API_KEY", "store_id": "default", "secret_name": "KEY"});
+    let bind = json!({
+        "consumer": {"kind": "worker", "name": "shop"},
+        "name": "API_KEY",
+        "store_id": "default",
+        "secret_name": "KEY"
+    });
     let texts = [
         format!("GET {acme}/secrets_store/stores?per_page=10&page=1\n"),
         format!("POST {acme}/secrets_store/stores\n\n{}", json!({"name": "spare"})),
         format!("DELETE {acme}/secrets_store/stores/spare\nx-stainless-retry-count: 0\n\n"),
-        format!("POST {secrets}\ncontent-type: text/plain;charset=UTF-8\nuser-agent: wrangler/4.86.0\n\n{}", json!([item("KEY")])),
+        format!(
+            "POST {secrets}\ncontent-type: text/plain;charset=UTF-8\nuser-agent: wrangler/4.86.0\n\n{}",
+            json!([item("KEY")])
+        ),
         format!("POST {secrets}\nx-stainless-retry-count: 0\n\n{}", json!([item("A"), item("B")])),
         format!("POST {secrets}\nidempotency-key: order 17\n\n{}", item("C")),
         format!("GET {secrets}?order=created&direction=desc&search=KEY&scopes=workers&scopes=dex\n"),
@@ -189,7 +208,9 @@ fn requests() -> Vec<Vec<u8>> {
         format!("GET {acme}/secrets_store/bindings?consumer=worker/shop&page=1\n"),
         format!("DELETE {acme}/secrets_store/bindings/worker/shop/API_KEY\n"),
         format!("GET {acme}/secrets_store/quota\nx-auth-email: a@example\n"),
-        format!("GET {acme}/logs/audit?since=2026-01-01&before=2100-01-01T00:00:00%2B02:00&limit=3&action_type.not=view\n"),
+        format!(
+            "GET {acme}/logs/audit?since=2026-01-01&before=2100-01-01T00:00:00%2B02:00&limit=3&action_type.not=view\n"
+        ),
         format!("GET {acme}/logs/audit/3/history?limit=2\n"),
         format!("GET {acme}/audit_logs?page=1&per_page=2&direction=asc&action.type=create\n"),
         "GET /client/v4//user/tokens/verify\n".to_owned(),
@@ -202,7 +223,10 @@ fn requests() -> Vec<Vec<u8>> {
 
 /// Builds the request, or returns none if HTTP has no such request.
 fn request(bytes: &[u8], token: &str) -> Option<Request<Bytes>> {
-    let (head, body) = bytes.windows(2).position(|two| two == b"\n\n").map_or((bytes, &b""[..]), |end| (&bytes[..end], &bytes[end + 2..]));
+    let (head, body) = bytes
+        .windows(2)
+        .position(|two| two == b"\n\n")
+        .map_or((bytes, &b""[..]), |end| (&bytes[..end], &bytes[end + 2..]));
     let mut lines = head.split(|byte| *byte == b'\n');
     let first = lines.next()?;
     let space = first.iter().position(|byte| *byte == b' ')?;
@@ -236,9 +260,11 @@ struct RestResponse {
     body: Value,
 }
 
-type Answering = dyn Fn(Request<Bytes>) -> futures::future::BoxFuture<'static, tonic::codegen::http::Response<Bytes>> + Send + Sync;
+type Answering =
+    dyn Fn(Request<Bytes>) -> futures::future::BoxFuture<'static, tonic::codegen::http::Response<Bytes>> + Send + Sync;
 
-/// A control node with the account `acme` and its store `default`. When it is dropped, its tasks end before its directory goes.
+/// A control node with the account `acme` and its store `default`. When it is dropped, its tasks end before its
+/// directory goes.
 struct Node {
     runtime: tokio::runtime::Runtime,
     answering: Arc<Answering>,
@@ -259,7 +285,8 @@ impl Node {
     }
 
     fn start() -> Self {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
         let dir = tempfile::tempdir().expect("a folder");
         let at = |name: &str| dir.path().join(name);
         let cluster = ClusterId::from_bytes([0xc1; 16]);
@@ -272,9 +299,11 @@ impl Node {
         let token = OperatorToken::generate(&OsEntropy);
         let (authority_certificate, authority_key) = pki.authority().expect("an authority");
         let recovery = RecoveryKey::generate(&OsEntropy).expect("a recovery key").public();
-        let recovery = RecoveryKeys { signing: recovery.signing, envelope: recovery.opening.encode(), first_set: Vec::new() };
+        let recovery =
+            RecoveryKeys { signing: recovery.signing, envelope: recovery.opening.encode(), first_set: Vec::new() };
         std::fs::create_dir_all(at("data")).expect("a folder");
-        let bootstrap = BootstrapData { cluster, operator_token: token.hash(), authority_certificate, authority_key, recovery };
+        let bootstrap =
+            BootstrapData { cluster, operator_token: token.hash(), authority_certificate, authority_key, recovery };
         write("data/founding", &bootstrap.encode().expect("the founding"));
         let mut config = ControlConfig::default();
         (config.node.id, config.node.cluster, config.node.data_dir) = (Some(id), Some(cluster), at("data"));
@@ -302,7 +331,8 @@ impl Node {
         if what.starts_with("HEAD ") || grpc {
             return RestResponse { status, body: Value::Null };
         }
-        let body: Value = serde_json::from_slice(response.body()).unwrap_or_else(|error| panic!("{what}: no JSON: {error}"));
+        let body: Value =
+            serde_json::from_slice(response.body()).unwrap_or_else(|error| panic!("{what}: no JSON: {error}"));
         if body.get("openapi").is_none() {
             assert_eq!(body["success"], status.is_success(), "{what}: {status} {body}");
             let errors = body["errors"].as_array().map(Vec::len);
@@ -336,7 +366,8 @@ impl Node {
             let client = self.client();
             let new = v1::CreateAccountRequest { name: "acme".into(), ..Default::default() };
             client.create_account(new).await.expect("an account");
-            let shop = v1::ConsumerRef { account: "acme".into(), kind: v1::ConsumerKind::Worker.into(), name: "shop".into() };
+            let shop =
+                v1::ConsumerRef { account: "acme".into(), kind: v1::ConsumerKind::Worker.into(), name: "shop".into() };
             let new = v1::CreateConsumerRequest { consumer: Some(shop), request_id: String::new() };
             client.create_consumer(new).await.expect("a consumer");
         });
@@ -373,7 +404,8 @@ fn whole(bytes: &[u8]) -> Seen {
     Seen::Read(format!("{method} {} {code} {} {entries}", answer.status, message.as_str().unwrap_or_default()))
 }
 
-/// Returns true if the mark stands only where the body gives the value of a secret. A response may repeat other parts of a request.
+/// Returns true if the mark stands only where the body gives the value of a secret. A response may repeat other parts
+/// of a request.
 fn only_as_a_value(request: &Request<Bytes>) -> bool {
     let Ok(body) = std::str::from_utf8(request.body()) else { return false };
     let head = format!("{} {:?}", request.uri(), request.headers());

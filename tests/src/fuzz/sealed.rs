@@ -1,11 +1,11 @@
-//! Feeds the decoders of `seal` and the functions that decrypt: wrapped keys, envelopes, values, public keys, key files, and the texts of
-//! tokens and recovery keys.
+//! Feeds the decoders of `seal` and the functions that decrypt: wrapped keys, envelopes, values, public keys, key
+//! files, and the texts of tokens and recovery keys.
 
 use std::{path::Path, sync::OnceLock};
 
 use seal::{
-    BackupKey, BackupOpener, ConsumerToken, Dek, FileRoot, JoinToken, Kek, KekName, NodeKeyPair, NodePublicKey, OperatorToken,
-    RecoveryKey, RootKey, RootProvider, ValueContext, WrappedDek, WrappedKek,
+    BackupKey, BackupOpener, ConsumerToken, Dek, FileRoot, JoinToken, Kek, KekName, NodeKeyPair, NodePublicKey,
+    OperatorToken, RecoveryKey, RootKey, RootProvider, ValueContext, WrappedDek, WrappedKek,
 };
 use seams::{
     Disk, OpenMode,
@@ -13,7 +13,8 @@ use seams::{
 };
 use sha2::{Digest, Sha256};
 use types::{
-    AccountId, ClusterId, DekId, Hash, KekEpoch, KeyDomain, NodeId, RootKeyId, SealedValue, SecretId, SecretName, StoreId, ValueId,
+    AccountId, ClusterId, DekId, Hash, KekEpoch, KeyDomain, NodeId, RootKeyId, SealedValue, SecretId, SecretName,
+    StoreId, ValueId,
 };
 
 use super::{Seen, Target, reread};
@@ -28,11 +29,22 @@ pub(super) const TARGETS: &[Target] = &[
     Target::new(
         "envelope",
         &["seal/src/envelope.rs", "seal/src/authority.rs", "seal/src/archive.rs"],
-        || vec![tagged(0, material().envelope.clone()), tagged(1, material().authority.clone()), tagged(2, material().backup_key.clone())],
+        || {
+            vec![
+                tagged(0, material().envelope.clone()),
+                tagged(1, material().authority.clone()),
+                tagged(2, material().backup_key.clone()),
+            ]
+        },
         envelope,
     ),
     Target::new("opened_value", &["seal/src/value.rs"], || vec![material().value.clone()], opened_value),
-    Target::new("node_public_key", &["seal/src/envelope.rs"], || vec![material().node.public().encode()], node_public_key),
+    Target::new(
+        "node_public_key",
+        &["seal/src/envelope.rs"],
+        || vec![material().node.public().encode()],
+        node_public_key,
+    ),
     Target::new(
         "key_file",
         &["seal/src/envelope.rs", "seal/src/file_root.rs", "feed/src/sign.rs"],
@@ -115,9 +127,17 @@ fn material() -> &'static Material {
             kek_wrap: root.wrap_kek(&entropy, ROOT, &name, &kek).expect("wrapped").as_bytes().to_vec(),
             dek_wrap: minted.wrapped.as_bytes().to_vec(),
             envelope: seal::seal_envelope(&entropy, &name, NODE, node.public(), &kek).expect("sealed"),
-            authority: seal::seal_authority(&entropy, CLUSTER, NODE, node.public(), b"an authority's key").expect("sealed"),
-            backup_key: seal::seal_backup_key(&entropy, CLUSTER, BACKUP, NODE, node.public(), &BackupKey::generate(&entropy))
+            authority: seal::seal_authority(&entropy, CLUSTER, NODE, node.public(), b"an authority's key")
                 .expect("sealed"),
+            backup_key: seal::seal_backup_key(
+                &entropy,
+                CLUSTER,
+                BACKUP,
+                NODE,
+                node.public(),
+                &BackupKey::generate(&entropy),
+            )
+            .expect("sealed"),
             root_file: disk.read(Path::new("root")).expect("the root file"),
             value: Vec::new(),
             name: "API_KEY".parse().expect("a name"),
@@ -207,7 +227,12 @@ fn tokens() -> Vec<Vec<u8>> {
     let entropy = SimEntropy::new(2);
     let recovery = RecoveryKey::generate(&entropy).expect("a key");
     let join = JoinToken::generate(&entropy, CLUSTER, Hash::ZERO, Hash::ZERO);
-    let texts = [OperatorToken::generate(&entropy).text(), ConsumerToken::generate(&entropy).text(), join.text(), recovery.text()];
+    let texts = [
+        OperatorToken::generate(&entropy).text(),
+        ConsumerToken::generate(&entropy).text(),
+        join.text(),
+        recovery.text(),
+    ];
     texts.iter().map(|text| text.expose().as_bytes().to_vec()).collect()
 }
 
@@ -237,8 +262,8 @@ fn token(bytes: &[u8]) -> Seen {
     Seen::Rejected(said)
 }
 
-/// Replaces characters that no token has, so that the parser gets as far as the checksum. The checksum in the last five characters stays
-/// wrong, and most changed tokens are still rejected.
+/// Replaces characters that no token has, so that the parser gets as far as the checksum. The checksum in the last five
+/// characters stays wrong, and most changed tokens are still rejected.
 fn repair_token(input: &mut [u8]) {
     for byte in input.iter_mut().skip(4) {
         if !matches!(byte, b'a'..=b'z' | b'2'..=b'7') {

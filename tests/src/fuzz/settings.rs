@@ -1,4 +1,5 @@
-//! Feeds the readers of files that people write: the configuration of both servers, the contexts of `cinnabar`, and secrets to import.
+//! Feeds the readers of files that people write: the configuration of both servers, the contexts of `cinnabar`, and
+//! secrets to import.
 
 use std::{fs, path::Path};
 
@@ -15,13 +16,23 @@ pub(super) const TARGETS: &[Target] = &[
     )
     .with_words(WORDS)
     .up_to(16 << 10, 8 << 20),
-    Target::new("edge_toml", &["runtime/src/config.rs", "runtime/src/config/peers.rs"], || samples("edge"), parsed::<EdgeConfig>)
-        .with_words(WORDS)
-        .up_to(16 << 10, 8 << 20),
+    Target::new(
+        "edge_toml",
+        &["runtime/src/config.rs", "runtime/src/config/peers.rs"],
+        || samples("edge"),
+        parsed::<EdgeConfig>,
+    )
+    .with_words(WORDS)
+    .up_to(16 << 10, 8 << 20),
     Target::new("contexts_toml", &["cli/src/context.rs"], contexts, context).with_words(WORDS).up_to(16 << 10, 8 << 20),
-    Target::new("import_file", &["import_file/src/lib.rs", "import_file/src/env.rs", "import_file/src/json.rs"], imports, import)
-        .with_words(IMPORT_WORDS)
-        .up_to(16 << 10, 8 << 20),
+    Target::new(
+        "import_file",
+        &["import_file/src/lib.rs", "import_file/src/env.rs", "import_file/src/json.rs"],
+        imports,
+        import,
+    )
+    .with_words(IMPORT_WORDS)
+    .up_to(16 << 10, 8 << 20),
 ];
 
 const WORDS: &[&str] = &[
@@ -112,7 +123,11 @@ fn parsed<C: Checks>(bytes: &[u8]) -> Seen {
         Ok(config) => {
             let written = config::render(&config).expect("a configuration can be written");
             let again = config::parse::<C>(Path::new("file.toml"), &written).expect("what was rendered parses");
-            assert_eq!(config::render(&again).expect("again"), written, "a configuration that is rendered and read again is another");
+            assert_eq!(
+                config::render(&again).expect("again"),
+                written,
+                "a configuration that is rendered and read again is another"
+            );
             Seen::Read(format!("{} bytes", written.len()))
         }
         Err(error) => Seen::Rejected(error.to_string()),
@@ -120,8 +135,8 @@ fn parsed<C: Checks>(bytes: &[u8]) -> Seen {
 }
 
 fn contexts() -> Vec<Vec<u8>> {
-    let text = "current = \"dev\"\n\n[contexts.dev]\ncontrol = \"127.0.0.1:7400\"\nca = \"pem\"\ntoken = \"cbo_x\"\nmembers = [\"a:1\"]\n\n\
-        [[contexts.dev.edges]]\nname = \"edge-1\"\nsocket = \"edge.sock\"\n";
+    let text = "current = \"dev\"\n\n[contexts.dev]\ncontrol = \"127.0.0.1:7400\"\nca = \"pem\"\ntoken = \"cbo_x\"\n\
+         members = [\"a:1\"]\n\n[[contexts.dev.edges]]\nname = \"edge-1\"\nsocket = \"edge.sock\"\n";
     vec![text.into()]
 }
 
@@ -152,7 +167,10 @@ fn import(bytes: &[u8]) -> Seen {
             let held: usize = found.iter().map(|(_, length)| length).sum();
             // The file may be in UTF-16. Two bytes there can become three bytes of UTF-8.
             assert!(held <= bytes.len() * 3 / 2, "{held} bytes of values out of {}", bytes.len());
-            assert!(found.iter().all(|(name, length)| *length > 0 && types::SecretName::new(name.as_str()).is_ok()), "{found:?}");
+            assert!(
+                found.iter().all(|(name, length)| *length > 0 && types::SecretName::new(name.as_str()).is_ok()),
+                "{found:?}"
+            );
             Seen::Read(format!("{} secrets", found.len()))
         }
         Err(faults) => Seen::Rejected(faults.into_iter().map(|fault| fault.what).collect::<Vec<_>>().join("; ")),

@@ -4,9 +4,11 @@ use std::fmt::Display;
 
 use bytes::Bytes;
 
-/// An input may cause this many bytes to be allocated for each of its own. This includes reading it again and comparing.
+/// An input may cause this many bytes to be allocated for each of its own. This includes reading it again and
+/// comparing.
 pub const BYTES_PER_BYTE: usize = 64;
-/// An input of any length may allocate this much more. serde reserves up to 1 MiB for a sequence because it believes the claimed length.
+/// An input of any length may allocate this much more. serde reserves up to 1 MiB for a sequence because it believes
+/// the claimed length.
 const EXTRA_BYTES: usize = 1 << 20;
 /// No input is longer than this, unless a target sets its own maximum.
 const LENGTH_MAX: usize = 8 << 10;
@@ -86,19 +88,24 @@ impl Target {
     }
 }
 
-/// Decodes an input of a format that a crate offers for this test, and encodes the result. That must be decoded and encoded to the same
-/// bytes again.
+/// Decodes an input of a format that a crate offers for this test, and encodes the result. That must be decoded and
+/// encoded to the same bytes again.
 pub(super) fn reread_form(name: &str, reread: fn(Bytes) -> Result<Bytes, String>, bytes: &[u8]) -> Seen {
     match reread(Bytes::copy_from_slice(bytes)) {
         Ok(written) => {
-            assert_eq!(reread(written.clone()).as_ref(), Ok(&written), "{name}: what was read and written reads as another");
+            assert_eq!(
+                reread(written.clone()).as_ref(),
+                Ok(&written),
+                "{name}: what was read and written reads as another"
+            );
             Seen::Read(name.to_owned())
         }
         Err(error) => Seen::Rejected(format!("{name}: {error}")),
     }
 }
 
-/// Decodes an input, encodes the result, and decodes that again. The second result must encode to the same bytes as the first.
+/// Decodes an input, encodes the result, and decodes that again. The second result must encode to the same bytes as the
+/// first.
 pub(super) fn reread<T, E: Display>(
     bytes: &[u8],
     decode: impl Fn(&[u8]) -> Result<T, E>,

@@ -7,9 +7,14 @@ use runtime::config::VaultMounts;
 use super::{Seen, Target};
 
 pub(super) const TARGETS: &[Target] = &[
-    Target::new("vault_request", &["lookup_server/src/service/vault/request.rs", "types/src/vault_path.rs"], list_requests, read_request)
-        .with_words(&["/", "%2F", "%FF", "..", "?list=true", "data", "metadata", "role.", "_x", "--"])
-        .up_to(8192, 1 << 20),
+    Target::new(
+        "vault_request",
+        &["lookup_server/src/service/vault/request.rs", "types/src/vault_path.rs"],
+        list_requests,
+        read_request,
+    )
+    .with_words(&["/", "%2F", "%FF", "..", "?list=true", "data", "metadata", "role.", "_x", "--"])
+    .up_to(8192, 1 << 20),
     Target::new("vault_response", &["import_file/src/vault.rs"], list_responses, read_response)
         .with_words(&["\"data\":", "{", "}", "null", ",", "\\u", " "])
         .up_to(2048, 1 << 20),
@@ -63,6 +68,11 @@ fn read_response(bytes: &[u8]) -> Seen {
     if let Some(fields) = secret {
         assert_eq!(vault::read_secret(&format!(r#"{{ "data" : {fields} }}"#), false), Some((fields, None)));
     }
-    let found = [secret.is_some(), vault::read_mount(&text).is_some(), vault::read_keys(&text).is_some(), vault::is_absent(&text)];
+    let found = [
+        secret.is_some(),
+        vault::read_mount(&text).is_some(),
+        vault::read_keys(&text).is_some(),
+        vault::is_absent(&text),
+    ];
     if found.contains(&true) { Seen::Read(format!("{found:?}")) } else { Seen::Rejected("another shape".to_owned()) }
 }

@@ -45,13 +45,18 @@ pub(super) fn check(history: &History) -> Result<(), Violation> {
     history.lookups.iter().try_for_each(|lookup| look(lookup, history, &keys, &values, &mut known))
 }
 
-/// Checks that a change has a lower position than every change that began after it was answered. `changes` are sorted by position.
+/// Checks that a change has a lower position than every change that began after it was answered. `changes` are sorted
+/// by position.
 fn real_time(changes: &[Change]) -> Result<(), Violation> {
     let mut earliest: Option<&Change> = None;
-    // Go from the highest position down, and remember the earliest end seen so far. A change that began after this end is out of order.
+    // Go from the highest position down, and remember the earliest end seen so far. A change that began after this end
+    // is out of order.
     for change in changes.iter().rev() {
         if let Some(earlier) = earliest.filter(|earlier| earlier.call.ended < change.call.began) {
-            return reject(format!("{:?} was answered before {:?} began, and lies behind it", earlier.call, change.call));
+            return reject(format!(
+                "{:?} was answered before {:?} began, and lies behind it",
+                earlier.call, change.call
+            ));
         }
         if earliest.is_none_or(|earliest| change.call.ended < earliest.call.ended) {
             earliest = Some(change);
@@ -60,22 +65,32 @@ fn real_time(changes: &[Change]) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Checks that a key's versions rise with its positions, and that there are no more versions than writes that may have happened.
+/// Checks that a key's versions rise with its positions, and that there are no more versions than writes that may have
+/// happened.
 fn versions(key: u32, changes: &[Change], history: &History) -> Result<(), Violation> {
-    let versions: Vec<(u64, &Change)> = changes.iter().filter_map(|change| change.version.map(|version| (version, change))).collect();
+    let versions: Vec<(u64, &Change)> =
+        changes.iter().filter_map(|change| change.version.map(|version| (version, change))).collect();
     if let Some(pair) = versions.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
-        return reject(format!("versions of key {key} do not rise with positions: {:?}, then {:?}", pair[0].1.call, pair[1].1.call));
+        return reject(format!(
+            "versions of key {key} do not rise with positions: {:?}, then {:?}",
+            pair[0].1.call, pair[1].1.call
+        ));
     }
     if let Some(pair) = changes.windows(2).find(|pair| pair[0].version.is_none()) {
-        return reject(format!("key {key} was deleted, and changed again: {:?}, then {:?}", pair[0].call, pair[1].call));
+        return reject(format!(
+            "key {key} was deleted, and changed again: {:?}, then {:?}",
+            pair[0].call, pair[1].call
+        ));
     }
-    let tried = history.calls.iter().filter(|call| call.key == key && matches!(call.op, Op::Create { .. } | Op::Set { .. }));
+    let tried =
+        history.calls.iter().filter(|call| call.key == key && matches!(call.op, Op::Create { .. } | Op::Set { .. }));
     // A rejected write made no version.
     let made = tried.filter(|call| matches!(call.outcome, Outcome::Written { .. } | Outcome::Unknown)).count() as u64;
     match versions.last() {
-        Some((newest, change)) if *newest > made => {
-            reject(format!("key {key} has version {newest}, and at most {made} writes: one counts twice, at the latest {:?}", change.call))
-        }
+        Some((newest, change)) if *newest > made => reject(format!(
+            "key {key} has version {newest}, and at most {made} writes: one counts twice, at the latest {:?}",
+            change.call
+        )),
         _ => Ok(()),
     }
 }
@@ -85,7 +100,10 @@ fn edges_go_forward(lookups: &[Lookup]) -> Result<(), Violation> {
     let mut edges: BTreeMap<u32, Vec<(u64, Position, bool)>> = BTreeMap::new();
     for lookup in lookups {
         if let Shown::Value { position, .. } = lookup.shown {
-            edges.entry(lookup.edge).or_default().extend([(lookup.began, position, false), (lookup.ended, position, true)]);
+            edges
+                .entry(lookup.edge)
+                .or_default()
+                .extend([(lookup.began, position, false), (lookup.ended, position, true)]);
         }
     }
     for (edge, mut events) in edges {
@@ -133,13 +151,16 @@ impl Known {
         known
     }
 
-    /// Remembers a pair, and returns false if its version was seen with another value, or its value with another version.
+    /// Remembers a pair, and returns false if its version was seen with another value, or its value with another
+    /// version.
     fn agrees(&mut self, key: u32, version: u64, value: u64) -> bool {
-        *self.by_version.entry((key, version)).or_insert(value) == value && *self.by_value.entry(value).or_insert(version) == version
+        *self.by_version.entry((key, version)).or_insert(value) == value
+            && *self.by_value.entry(value).or_insert(version) == version
     }
 }
 
-/// Checks one lookup. It must show the key's newest value at the position that it names, and have reached the demanded position.
+/// Checks one lookup. It must show the key's newest value at the position that it names, and have reached the demanded
+/// position.
 fn look(
     lookup: &Lookup,
     history: &History,
@@ -169,13 +190,18 @@ fn look(
         return reject(format!("one version with two values, or one value as two versions: {lookup:?}"));
     }
     let (before, behind) = changes.split_at(changes.partition_point(|change| change.position <= position));
-    // Versions rise with positions, and a deletion is the last change. It is therefore enough to check the change just before this position
-    // and the one just after it.
+    // Versions rise with positions, and a deletion is the last change. It is therefore enough to check the change just
+    // before this position and the one just after it.
     if let Some(newer) = before.last().filter(|change| change.version.is_none_or(|other| other > version)) {
-        return reject(format!("an older state was shown than that of its position: {lookup:?}, though {:?}", newer.call));
+        return reject(format!(
+            "an older state was shown than that of its position: {lookup:?}, though {:?}",
+            newer.call
+        ));
     }
     match behind.first().filter(|change| change.version.is_some_and(|other| other <= version)) {
-        Some(later) => reject(format!("a newer state was shown than that of its position: {lookup:?}, though {:?}", later.call)),
+        Some(later) => {
+            reject(format!("a newer state was shown than that of its position: {lookup:?}, though {:?}", later.call))
+        }
         None => Ok(()),
     }
 }
@@ -184,9 +210,15 @@ fn look(
 fn absent(lookup: &Lookup, history: &History, changes: &[Change]) -> Result<(), Violation> {
     let bound = history.bound.get(lookup.key as usize).is_some_and(|bound| lookup.demanded >= Some(*bound));
     let deletion = |call: &&Call| call.key == lookup.key && call.op == Op::Delete && call.began < lookup.ended;
-    let deleted = history.calls.iter().filter(deletion).any(|call| matches!(call.outcome, Outcome::Deleted { .. } | Outcome::Unknown));
+    let deleted = history
+        .calls
+        .iter()
+        .filter(deletion)
+        .any(|call| matches!(call.outcome, Outcome::Deleted { .. } | Outcome::Unknown));
     match (bound, changes.first()) {
-        (true, Some(first)) if !deleted => reject(format!("absence was claimed of what is there: {lookup:?}, {:?}", first.call)),
+        (true, Some(first)) if !deleted => {
+            reject(format!("absence was claimed of what is there: {lookup:?}, {:?}", first.call))
+        }
         _ => Ok(()),
     }
 }

@@ -57,11 +57,21 @@ fn search_takes_what_some_order_explains() {
     let made = call(0, 1, create(10), written(1, 1));
     for (what, more) in [
         ("one after the other", vec![call(2, 3, set(11), written(2, 2)), call(4, 5, Op::Read, Outcome::Seen(2))]),
-        ("a read beside a write sees the old", vec![call(2, 5, set(11), written(2, 2)), call(3, 4, Op::Read, Outcome::Seen(1))]),
-        ("a read beside a write sees the new", vec![call(2, 5, set(11), written(2, 2)), call(3, 4, Op::Read, Outcome::Seen(2))]),
+        (
+            "a read beside a write sees the old",
+            vec![call(2, 5, set(11), written(2, 2)), call(3, 4, Op::Read, Outcome::Seen(1))],
+        ),
+        (
+            "a read beside a write sees the new",
+            vec![call(2, 5, set(11), written(2, 2)), call(3, 4, Op::Read, Outcome::Seen(2))],
+        ),
         (
             "two writes beside each other, in either order",
-            vec![call(2, 5, set(11), written(3, 3)), call(3, 4, set(12), written(2, 2)), call(6, 7, Op::Read, Outcome::Seen(3))],
+            vec![
+                call(2, 5, set(11), written(3, 3)),
+                call(3, 4, set(12), written(2, 2)),
+                call(6, 7, Op::Read, Outcome::Seen(3)),
+            ],
         ),
         ("a lost write that happened", vec![lost(2, set(11)), call(3, 4, Op::Read, Outcome::Seen(2))]),
         (
@@ -77,12 +87,20 @@ fn search_takes_what_some_order_explains() {
         ("a second creation", vec![call(2, 3, create(11), Outcome::Exists)]),
         (
             "nothing after a deletion",
-            vec![call(2, 3, Op::Delete, deleted(2)), call(4, 5, set(11), Outcome::Missing), call(6, 7, Op::Delete, Outcome::Missing)],
+            vec![
+                call(2, 3, Op::Delete, deleted(2)),
+                call(4, 5, set(11), Outcome::Missing),
+                call(6, 7, Op::Delete, Outcome::Missing),
+            ],
         ),
     ] {
         searched(&[vec![made], more].concat(), true, what);
     }
-    searched(&[call(0, 3, create(10), written(1, 1)), call(1, 2, Op::Read, Outcome::Missing)], true, "missing beside its creation");
+    searched(
+        &[call(0, 3, create(10), written(1, 1)), call(1, 2, Op::Read, Outcome::Missing)],
+        true,
+        "missing beside its creation",
+    );
     searched(&[], true, "nothing");
 }
 
@@ -91,12 +109,22 @@ fn search_rejects_what_no_order_explains() {
     let made = call(0, 1, create(10), written(1, 1));
     for (what, more) in [
         ("a stale read", vec![call(2, 3, set(11), written(2, 2)), call(4, 5, Op::Read, Outcome::Seen(1))]),
-        ("a read of what was not yet written", vec![call(2, 3, Op::Read, Outcome::Seen(2)), call(4, 5, set(11), written(2, 2))]),
+        (
+            "a read of what was not yet written",
+            vec![call(2, 3, Op::Read, Outcome::Seen(2)), call(4, 5, set(11), written(2, 2))],
+        ),
         (
             "a read that goes back",
-            vec![call(2, 9, set(11), written(2, 2)), call(3, 4, Op::Read, Outcome::Seen(2)), call(5, 6, Op::Read, Outcome::Seen(1))],
+            vec![
+                call(2, 9, set(11), written(2, 2)),
+                call(3, 4, Op::Read, Outcome::Seen(2)),
+                call(5, 6, Op::Read, Outcome::Seen(1)),
+            ],
         ),
-        ("an acknowledged write that is lost", vec![call(2, 3, set(11), written(2, 2)), call(4, 5, set(12), written(2, 3))]),
+        (
+            "an acknowledged write that is lost",
+            vec![call(2, 3, set(11), written(2, 2)), call(4, 5, set(12), written(2, 3))],
+        ),
         ("one write that counts twice", vec![call(2, 3, set(11), written(3, 3))]),
         (
             "two that expect the same, and both get it",
@@ -106,7 +134,10 @@ fn search_rejects_what_no_order_explains() {
         ("an expectation that is not met, and ignored", vec![call(2, 3, set_after(11, 7), written(2, 2))]),
         ("two creations", vec![call(2, 3, create(11), written(1, 2))]),
         ("missing though it is there", vec![call(2, 3, Op::Read, Outcome::Missing)]),
-        ("there though it was deleted", vec![call(2, 3, Op::Delete, deleted(2)), call(4, 5, Op::Read, Outcome::Seen(1))]),
+        (
+            "there though it was deleted",
+            vec![call(2, 3, Op::Delete, deleted(2)), call(4, 5, Op::Read, Outcome::Seen(1))],
+        ),
         (
             "a lost write that happened, and then did not",
             vec![lost(2, set(11)), call(3, 4, Op::Read, Outcome::Seen(2)), call(5, 6, Op::Read, Outcome::Seen(1))],
@@ -116,10 +147,15 @@ fn search_rejects_what_no_order_explains() {
     ] {
         searched(&[vec![made], more].concat(), false, what);
     }
-    searched(&[call(0, 1, Op::Read, Outcome::Seen(1)), call(2, 3, create(10), written(1, 1))], false, "there before it was made");
+    searched(
+        &[call(0, 1, Op::Read, Outcome::Seen(1)), call(2, 3, create(10), written(1, 1))],
+        false,
+        "there before it was made",
+    );
 }
 
-/// Asserts that the check over all keys accepts this history if `good`, and rejects it otherwise. Key 0 is bound at position 1.2.
+/// Asserts that the check over all keys accepts this history if `good`, and rejects it otherwise. Key 0 is bound at
+/// position 1.2.
 fn ordered(calls: &[Call], lookups: &[Lookup], good: bool, what: &str) {
     let history = History { calls: calls.to_vec(), lookups: lookups.to_vec(), bound: vec![at(2)] };
     assert_eq!(history.ordered().is_ok(), good, "{what}: {:?}", history.ordered());
@@ -136,17 +172,40 @@ fn order_takes_what_agrees() {
     ordered(&calls, &[], true, "two writes");
     ordered(
         &calls,
-        &[lookup(4, 5, None, value(10, 1, 4)), lookup(6, 7, None, value(11, 2, 5)), lookup(8, 9, Some(5), value(11, 2, 9))],
+        &[
+            lookup(4, 5, None, value(10, 1, 4)),
+            lookup(6, 7, None, value(11, 2, 5)),
+            lookup(8, 9, Some(5), value(11, 2, 9)),
+        ],
         true,
         "an edge that follows",
     );
-    ordered(&calls, &[lookup(4, 5, None, Shown::Absent), lookup(6, 7, Some(1), Shown::Absent)], true, "absent before it is bound");
-    let more = [calls.clone(), vec![lost(4, set(12))]].concat();
-    ordered(&more, &[lookup(5, 6, None, value(12, 3, 8)), lookup(7, 8, None, value(12, 3, 8))], true, "a lost write that is seen");
-    let gone = [calls, vec![call(4, 7, Op::Delete, deleted(8))]].concat();
-    ordered(&gone, &[lookup(5, 6, Some(5), Shown::Absent), lookup(8, 9, Some(8), Shown::Absent)], true, "absent once it is deleted");
     ordered(
-        &[call(0, 5, create(10), written(1, 1)), call(1, 4, set(11), written(2, 2)), call(2, 3, set(12), written(3, 3))],
+        &calls,
+        &[lookup(4, 5, None, Shown::Absent), lookup(6, 7, Some(1), Shown::Absent)],
+        true,
+        "absent before it is bound",
+    );
+    let more = [calls.clone(), vec![lost(4, set(12))]].concat();
+    ordered(
+        &more,
+        &[lookup(5, 6, None, value(12, 3, 8)), lookup(7, 8, None, value(12, 3, 8))],
+        true,
+        "a lost write that is seen",
+    );
+    let gone = [calls, vec![call(4, 7, Op::Delete, deleted(8))]].concat();
+    ordered(
+        &gone,
+        &[lookup(5, 6, Some(5), Shown::Absent), lookup(8, 9, Some(8), Shown::Absent)],
+        true,
+        "absent once it is deleted",
+    );
+    ordered(
+        &[
+            call(0, 5, create(10), written(1, 1)),
+            call(1, 4, set(11), written(2, 2)),
+            call(2, 3, set(12), written(3, 3)),
+        ],
         &[],
         true,
         "writes beside each other",
@@ -166,7 +225,12 @@ fn order_rejects_what_does_not() {
     }
     let calls = two_versions();
     let gone = [calls.clone(), vec![call(4, 5, Op::Delete, deleted(8))]].concat();
-    ordered(&[gone.clone(), vec![call(6, 7, set(12), written(3, 9))]].concat(), &[], false, "a version after the deletion");
+    ordered(
+        &[gone.clone(), vec![call(6, 7, set(12), written(3, 9))]].concat(),
+        &[],
+        false,
+        "a version after the deletion",
+    );
     for (what, shown) in [
         ("less than was demanded", value(10, 1, 4)),
         ("a value that nobody wrote", value(99, 2, 6)),
@@ -178,14 +242,26 @@ fn order_rejects_what_does_not() {
     }
     ordered(&calls, &[lookup(6, 7, None, value(11, 2, 4))], false, "a newer version than its position has");
     ordered(&gone, &[lookup(6, 7, None, value(11, 2, 8))], false, "what was deleted");
-    ordered(&calls, &[lookup(4, 5, None, value(11, 2, 6)), lookup(6, 7, None, value(11, 2, 5))], false, "an edge that goes back");
+    ordered(
+        &calls,
+        &[lookup(4, 5, None, value(11, 2, 6)), lookup(6, 7, None, value(11, 2, 5))],
+        false,
+        "an edge that goes back",
+    );
     let rejected = [calls.clone(), vec![call(4, 5, set_after(12, 9), Outcome::Mismatch)]].concat();
     ordered(&rejected, &[lookup(6, 7, None, value(12, 3, 9))], false, "a value that was refused");
     let unanswered = [calls.clone(), vec![lost(4, set(12))]].concat();
-    for (what, then) in [("one write as two versions", value(12, 4, 10)), ("one version with two values", value(11, 3, 10))] {
+    for (what, then) in
+        [("one write as two versions", value(12, 4, 10)), ("one version with two values", value(11, 3, 10))]
+    {
         ordered(&unanswered, &[lookup(5, 6, None, value(12, 3, 9)), lookup(7, 8, None, then)], false, what);
     }
-    ordered(&[calls, vec![lost(8, set(12))]].concat(), &[lookup(4, 5, None, value(12, 3, 9))], false, "what is not written yet");
+    ordered(
+        &[calls, vec![lost(8, set(12))]].concat(),
+        &[lookup(4, 5, None, value(12, 3, 9))],
+        false,
+        "what is not written yet",
+    );
 }
 
 /// Answers `op` as a correct store does, and changes the key accordingly.
@@ -210,7 +286,8 @@ fn answer(key: &mut Option<u64>, op: Op, revision: u64) -> Outcome {
     }
 }
 
-/// Tries every order of the calls, and returns true if one explains all answers. Calls without a response may be left out.
+/// Tries every order of the calls, and returns true if one explains all answers. Calls without a response may be left
+/// out.
 fn by_force(calls: &[Call], key: Option<u64>, left: &mut Vec<usize>) -> bool {
     if left.iter().all(|number| calls[*number].outcome == Outcome::Unknown) {
         return true;
@@ -250,8 +327,8 @@ fn ops() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// Makes calls that a correct store answers at some time between their beginning and their end. Some answers are lost, and up to two are
-/// replaced by others.
+/// Makes calls that a correct store answers at some time between their beginning and their end. Some answers are lost,
+/// and up to two are replaced by others.
 fn histories() -> impl Strategy<Value = Vec<Call>> {
     let one = (ops(), 0_u64..30, 0_u64..12, 0_u64..12, prop::bool::weighted(0.15));
     let lie = (
@@ -274,8 +351,11 @@ fn histories() -> impl Strategy<Value = Vec<Call>> {
             let outcome = answer(&mut key, op, 0);
             // The call's number makes all times different.
             let time = |time: u64, end: u64| time * 100 + 2 * number as u64 + end;
-            calls[number] =
-                if unanswered { lost(time(began, 0), op) } else { call(time(began, 0), time(began + before + after, 1), op, outcome) };
+            calls[number] = if unanswered {
+                lost(time(began, 0), op)
+            } else {
+                call(time(began, 0), time(began + before + after, 1), op, outcome)
+            };
         }
         for (number, outcome) in lies {
             if let Some(call) = calls.get_mut(number).filter(|call| call.outcome != Outcome::Unknown) {
@@ -296,7 +376,8 @@ proptest! {
     }
 }
 
-/// The search must end quickly even when eight clients make some hundred operations on one key and some answers are lost.
+/// The search must end quickly even when eight clients make some hundred operations on one key and some answers are
+/// lost.
 #[test]
 fn search_of_eight_clients_ends() {
     let mut calls = Vec::new();

@@ -1,9 +1,9 @@
 //! Checks by search whether one key's operations are linearizable.
 //!
-//! The beginnings and ends of all operations stand in one list, sorted by time. An operation may come next if it began before the first end
-//! that is left in the list. The search applies it to the key's state and removes its beginning and its end. If it reaches the end of an
-//! operation that it has not applied, it goes back and tries another one. It remembers each set of applied operations together with the
-//! state, and never tries the same combination twice.
+//! The beginnings and ends of all operations stand in one list, sorted by time. An operation may come next if it began
+//! before the first end that is left in the list. The search applies it to the key's state and removes its beginning
+//! and its end. If it reaches the end of an operation that it has not applied, it goes back and tries another one. It
+//! remembers each set of applied operations together with the state, and never tries the same combination twice.
 
 use std::collections::HashSet;
 
@@ -14,8 +14,8 @@ type Key = Option<u64>;
 
 const FIRST: u64 = 1;
 
-/// Returns the state after an operation, or none if its response is wrong in the state `key`. An operation without a response that would
-/// change nothing also gives none, because the search can leave it out.
+/// Returns the state after an operation, or none if its response is wrong in the state `key`. An operation without a
+/// response that would change nothing also gives none, because the search can leave it out.
 fn step(key: Key, call: &Call) -> Option<Key> {
     let written = |version: u64| match call.outcome {
         Outcome::Written { version: told, .. } if told == version => Some(Some(version)),
@@ -26,7 +26,9 @@ fn step(key: Key, call: &Call) -> Option<Key> {
         (Op::Create { .. }, None) => written(FIRST),
         (Op::Create { .. }, Some(_)) => (call.outcome == Outcome::Exists).then_some(key),
         (Op::Set { .. } | Op::Delete | Op::Read, None) => (call.outcome == Outcome::Missing).then_some(key),
-        (Op::Set { expect: Some(expect), .. }, Some(current)) if expect != current => (call.outcome == Outcome::Mismatch).then_some(key),
+        (Op::Set { expect: Some(expect), .. }, Some(current)) if expect != current => {
+            (call.outcome == Outcome::Mismatch).then_some(key)
+        }
         (Op::Set { .. }, Some(current)) => written(current + 1),
         (Op::Delete, Some(_)) => matches!(call.outcome, Outcome::Deleted { .. } | Outcome::Unknown).then_some(None),
         (Op::Read, Some(current)) => (call.outcome == Outcome::Seen(current)).then_some(key),
@@ -40,7 +42,8 @@ enum Event {
     End(usize),
 }
 
-/// A linked list of events, so that an event can be removed and put back at once. Events have the places 1 and up. Place 0 is the start.
+/// A linked list of events, so that an event can be removed and put back at once. Events have the places 1 and up.
+/// Place 0 is the start.
 struct List {
     events: Vec<Event>,
     before: Vec<usize>,
@@ -72,7 +75,8 @@ impl List {
 fn list(calls: &[Call]) -> (List, Vec<Option<usize>>) {
     let begins = calls.iter().enumerate().map(|(number, call)| (call.began, Event::Begin(number)));
     let ends = calls.iter().enumerate().filter(|(_, call)| call.outcome != Outcome::Unknown && call.ended != NEVER);
-    let mut timed: Vec<(u64, Event)> = begins.chain(ends.map(|(number, call)| (call.ended, Event::End(number)))).collect();
+    let mut timed: Vec<(u64, Event)> =
+        begins.chain(ends.map(|(number, call)| (call.ended, Event::End(number)))).collect();
     timed.sort_by_key(|(time, _)| *time);
     let mut ends = vec![None; calls.len()];
     for (place, (_, event)) in timed.iter().enumerate() {
@@ -83,14 +87,19 @@ fn list(calls: &[Call]) -> (List, Vec<Option<usize>>) {
     let events: Vec<Event> = timed.into_iter().map(|(_, event)| event).collect();
     let count = events.len();
     // The last place marks the end of the list. It has links, but no event.
-    let list = List { events, before: (0..=count + 1).map(|place| place.saturating_sub(1)).collect(), behind: (1..=count + 2).collect() };
+    let list = List {
+        events,
+        before: (0..=count + 1).map(|place| place.saturating_sub(1)).collect(),
+        behind: (1..=count + 2).collect(),
+    };
     (list, ends)
 }
 
 /// Succeeds if some order explains all answers. Otherwise the error is the call at which the longest attempt got stuck.
 pub(super) fn check(calls: &[Call]) -> Result<(), Call> {
     // A read without a response says nothing.
-    let calls: Vec<Call> = calls.iter().filter(|call| call.outcome != Outcome::Unknown || call.op != Op::Read).copied().collect();
+    let calls: Vec<Call> =
+        calls.iter().filter(|call| call.outcome != Outcome::Unknown || call.op != Op::Read).copied().collect();
     let (mut list, ends) = list(&calls);
     let mut left = ends.iter().flatten().count();
     let mut taken = vec![0_u64; calls.len().div_ceil(64)];

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-/// Returns the binary of the profile that this test was built with, which is `target/PROFILE/cinnabar`. To test a build as it is shipped,
-/// set `CINNABAR_BINARY` to its path.
+/// Returns the binary of the profile that this test was built with, which is `target/PROFILE/cinnabar`. To test a build
+/// as it is shipped, set `CINNABAR_BINARY` to its path.
 ///
 /// If the binary is missing, the test fails and says how to build it.
 pub fn binary() -> PathBuf {
@@ -15,6 +15,10 @@ pub fn binary() -> PathBuf {
     let dir = own.parent().expect("an executable lies in a folder");
     let profile = if dir.ends_with("deps") { dir.parent().expect("the profile's folder") } else { dir };
     let binary = profile.join("cinnabar");
-    assert!(binary.is_file(), "{} is missing: build it with `cargo build -p cinnabar`, then run the test again", binary.display());
+    assert!(
+        binary.is_file(),
+        "{} is missing: build it with `cargo build -p cinnabar`, then run the test again",
+        binary.display()
+    );
     binary
 }

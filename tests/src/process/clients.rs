@@ -1,5 +1,5 @@
-//! Typed clients with a function for each thing that tests often do as an operator or a consumer. A function that does not return a
-//! `Result` fails the test when the server rejects the request.
+//! Typed clients with a function for each thing that tests often do as an operator or a consumer. A function that does
+//! not return a `Result` fails the test when the server rejects the request.
 
 use std::time::Duration;
 
@@ -32,7 +32,8 @@ impl Operator {
 
     /// Creates the account, its store and its consumer.
     pub async fn found(&self) {
-        let account = v1::CreateAccountRequest { name: ACCOUNT_NAME.into(), id: self.account.clone(), ..Default::default() };
+        let account =
+            v1::CreateAccountRequest { name: ACCOUNT_NAME.into(), id: self.account.clone(), ..Default::default() };
         self.client.create_account(account).await.expect("an account");
         let store = v1::CreateStoreRequest { account: self.account.clone(), name: STORE.into(), ..Default::default() };
         self.client.create_store(store).await.expect("a store");
@@ -40,7 +41,8 @@ impl Operator {
     }
 
     pub async fn consumer(&self, kind: v1::ConsumerKind, name: &str) {
-        let request = v1::CreateConsumerRequest { consumer: Some(consumer_ref(&self.account, kind, name)), ..Default::default() };
+        let request =
+            v1::CreateConsumerRequest { consumer: Some(consumer_ref(&self.account, kind, name)), ..Default::default() };
         self.client.create_consumer(request).await.expect("a consumer");
     }
 
@@ -59,7 +61,12 @@ impl Operator {
 
     /// Creates a secret that workers may read.
     pub async fn try_create(&self, name: &str, value: &[u8]) -> Result<Position, ClientError> {
-        let item = v1::NewSecret { name: name.into(), value: value.into(), scopes: vec!["workers".into()], comment: String::new() };
+        let item = v1::NewSecret {
+            name: name.into(),
+            value: value.into(),
+            scopes: vec!["workers".into()],
+            comment: String::new(),
+        };
         let request = v1::CreateSecretsRequest { store: Some(self.store()), secrets: vec![item], ..Default::default() };
         Ok(position(told(self.client.create_secrets(request).await)?.receipt))
     }
@@ -72,7 +79,8 @@ impl Operator {
 
     /// Gives a secret a new value. Returns the new version, and the position of the change.
     pub async fn try_set(&self, name: &str, value: &[u8]) -> Result<(u64, Position), ClientError> {
-        let request = v1::SetValueRequest { secret: Some(self.secret(name)), value: value.into(), ..Default::default() };
+        let request =
+            v1::SetValueRequest { secret: Some(self.secret(name)), value: value.into(), ..Default::default() };
         let reply = told(self.client.set_value(request).await)?;
         Ok((reply.version, position(reply.receipt)))
     }
@@ -85,7 +93,12 @@ impl Operator {
     /// Binds a secret to the usual consumer, under the name `variable`.
     pub async fn bind(&self, variable: &str, secret: &str) -> Position {
         let target = v1::bind_request::Target::Secret(self.secret(secret));
-        let request = v1::BindRequest { consumer: Some(self.web()), name: variable.into(), target: Some(target), ..Default::default() };
+        let request = v1::BindRequest {
+            consumer: Some(self.web()),
+            name: variable.into(),
+            target: Some(target),
+            ..Default::default()
+        };
         position(self.client.bind(request).await.expect("a binding").receipt)
     }
 
@@ -97,7 +110,12 @@ impl Operator {
 
     /// Deletes a secret, even if it is bound.
     pub async fn delete(&self, name: &str) -> Position {
-        let request = v1::DeleteSecretsRequest { store: Some(self.store()), secrets: vec![name.into()], force: true, ..Default::default() };
+        let request = v1::DeleteSecretsRequest {
+            store: Some(self.store()),
+            secrets: vec![name.into()],
+            force: true,
+            ..Default::default()
+        };
         position(self.client.delete_secrets(request).await.expect("no secret").receipt)
     }
 

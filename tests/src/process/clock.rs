@@ -1,7 +1,7 @@
 //! A wall clock that a test sets for single processes.
 //!
-//! A small library (`clock.c`) is loaded before the C library, from which Rust's standard library takes the wall clock. Monotonic clocks
-//! stay as they are, as when a real clock is set.
+//! A small library (`clock.c`) is loaded before the C library, from which Rust's standard library takes the wall clock.
+//! Monotonic clocks stay as they are, as when a real clock is set.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -35,7 +35,8 @@ impl WallClock {
         [("LD_PRELOAD", self.library.display().to_string()), ("TEST_CLOCK", self.path.display().to_string())]
     }
 
-    /// Sets the clock so many seconds ahead of the machine's, or behind it if the number is negative. Running processes see that at once.
+    /// Sets the clock so many seconds ahead of the machine's, or behind it if the number is negative. Running processes
+    /// see that at once.
     pub fn set_ahead(&self, seconds: i64) {
         self.ahead.write_all_at(&(seconds * 1000).to_ne_bytes(), 0).expect("the clock can be set");
     }

@@ -1,5 +1,5 @@
-//! A cluster of one control node and some edges, each a process of its own. `cinnabar dev --prepare` writes its keys, certificates and
-//! configurations into a temporary directory, where a test can change them.
+//! A cluster of one control node and some edges, each a process of its own. `cinnabar dev --prepare` writes its keys,
+//! certificates and configurations into a temporary directory, where a test can change them.
 
 use std::{
     fs,
@@ -14,14 +14,16 @@ use tempfile::TempDir;
 use super::{Cli, Operator, Ports, Reader, Server, clients::CONTEXT, server::command};
 use crate::canary::Canary;
 
-/// The directory and the processes of a cluster. When dropped, it searches for the [`Canary`], kills the processes and removes the directory.
+/// The directory and the processes of a cluster. When dropped, it searches for the [`Canary`], kills the processes and
+/// removes the directory.
 pub struct Cluster {
     canary: Canary,
     control: Option<Server>,
     edges: Vec<Option<Server>>,
     account: String,
     ports: Ports,
-    // Fields are dropped in this order. The directory is last, because all processes must have ended before it is removed.
+    // Fields are dropped in this order. The directory is last, because all processes must have ended before it is
+    // removed.
     dir: TempDir,
 }
 
@@ -35,7 +37,9 @@ impl Cluster {
         let data = dir.path().join("data");
         let data_text = data.display().to_string();
         let count = edges.max(1).to_string();
-        let prepared = command(&["dev", "--prepare", "--data", &data_text, "--edges", &count], &[]).output().expect("the binary starts");
+        let prepared = command(&["dev", "--prepare", "--data", &data_text, "--edges", &count], &[])
+            .output()
+            .expect("the binary starts");
         assert!(prepared.status.success(), "{}", String::from_utf8_lossy(&prepared.stderr));
         let account = fs::read_to_string(data.join("account")).expect("the account's id").trim().to_owned();
         let mut cluster = Self {
@@ -77,7 +81,8 @@ impl Cluster {
         cluster
     }
 
-    /// The marked value of this cluster. It is written at the first start of the control node, and searched for when the cluster ends.
+    /// The marked value of this cluster. It is written at the first start of the control node, and searched for when
+    /// the cluster ends.
     pub fn canary(&self) -> &Canary {
         &self.canary
     }
@@ -179,7 +184,8 @@ impl Cluster {
         self.edges[number - 1].as_mut().expect("the edge runs")
     }
 
-    /// Takes the control node's process out of the cluster, so that a test can end it. It is then not searched for the [`Canary`].
+    /// Takes the control node's process out of the cluster, so that a test can end it. It is then not searched for the
+    /// [`Canary`].
     pub fn take_control(&mut self) -> Server {
         self.control.take().expect("the control node runs")
     }
@@ -208,19 +214,25 @@ impl Cluster {
         Operator::new(Client::new(config).expect("a client"), &self.account)
     }
 
-    /// Returns the settings of a client of the control node, with this token and certificate. The caller can still change them.
+    /// Returns the settings of a client of the control node, with this token and certificate. The caller can still
+    /// change them.
     pub fn control_client(&self, token: Option<&str>, certificate: Option<&TlsFiles>) -> Config {
         self.over_tls(self.control_config().listen.grpc, token, certificate)
     }
 
-    /// Returns the settings of a client of an edge's TLS port, with this token and certificate. The caller can still change them.
+    /// Returns the settings of a client of an edge's TLS port, with this token and certificate. The caller can still
+    /// change them.
     pub fn edge_client(&self, number: usize, token: Option<&str>, certificate: Option<&TlsFiles>) -> Config {
         self.over_tls(self.edge_config(number).listen.grpc, token, certificate)
     }
 
     fn over_tls(&self, address: SocketAddr, token: Option<&str>, certificate: Option<&TlsFiles>) -> Config {
-        let identity = certificate.map(|files| Identity { certificate_pem: read(&files.cert), key_pem: read(&files.key).into() });
-        with_token(Config::tls([address.to_string()], Tls { ca_pem: self.ca_pem(), identity, server_name: None }), token)
+        let identity =
+            certificate.map(|files| Identity { certificate_pem: read(&files.cert), key_pem: read(&files.key).into() });
+        with_token(
+            Config::tls([address.to_string()], Tls { ca_pem: self.ca_pem(), identity, server_name: None }),
+            token,
+        )
     }
 
     /// Returns the settings of a client of an edge's socket, with this token. The caller can still change them.
@@ -228,8 +240,8 @@ impl Cluster {
         with_token(Config::unix(self.edge_config(number).listen.unix.path), token)
     }
 
-    /// Returns the usual consumer at an edge's socket. The edge knows it by this process's uid. Its client does not retry, so a test sees
-    /// the edge's first answer.
+    /// Returns the usual consumer at an edge's socket. The edge knows it by this process's uid. Its client does not
+    /// retry, so a test sees the edge's first answer.
     pub fn reader(&self, number: usize) -> Reader {
         let config = self.socket_client(number, None).retries(Retries::NONE);
         Reader::new(Client::new(config).expect("a client"), &self.account)
@@ -253,8 +265,8 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // A test that has failed already has its own reason, and shows what its servers printed. So nothing is searched then. Without a
-        // control node that has run, the canary was never written.
+        // A test that has failed already has its own reason, and shows what its servers printed. So nothing is searched
+        // then. Without a control node that has run, the canary was never written.
         if !std::thread::panicking() && self.canary.is_written() {
             let nodes: Vec<_> = self.control.take().into_iter().chain(self.edges.drain(..).flatten()).collect();
             self.canary.ends(nodes, self.dir.path());
@@ -276,5 +288,6 @@ fn read(path: &Path) -> String {
 fn configure<C: Checks>(file: &Path, change: impl FnOnce(&mut C)) {
     let mut configuration: C = config::load(file).expect("a valid configuration");
     change(&mut configuration);
-    fs::write(file, config::render(&configuration).expect("a configuration can be written")).expect("the file can be written");
+    fs::write(file, config::render(&configuration).expect("a configuration can be written"))
+        .expect("the file can be written");
 }

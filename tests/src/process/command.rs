@@ -40,7 +40,8 @@ impl Run {
 }
 
 impl Cli {
-    /// Prepares commands that use `config` as their context file. While they run, their output is kept in files below `dir`.
+    /// Prepares commands that use `config` as their context file. While they run, their output is kept in files below
+    /// `dir`.
     pub fn new(dir: &Path, config: &Path) -> Self {
         Self { dir: dir.to_owned(), config: config.to_owned(), program: None, shown: false, environment: Vec::new() }
     }
@@ -100,7 +101,8 @@ impl Cli {
 
 /// Runs a program with `stdin` as its input, and waits until it ends. Messages call it `what`.
 ///
-/// Its output goes to files below `dir` first. It is then kept in memory, so that the canary is searched for in it when the test ends.
+/// Its output goes to files below `dir` first. It is then kept in memory, so that the canary is searched for in it when
+/// the test ends.
 pub async fn run(program: &mut Command, what: &str, stdin: &[u8], dir: &Path) -> Run {
     run_within(TIMEOUT, program, what, stdin, dir).await
 }
@@ -117,10 +119,13 @@ pub async fn run_within(patience: Duration, program: &mut Command, what: &str, s
     // A program may close its input without reading it, so an error is ignored.
     let writer = std::thread::spawn(move || pipe.write_all(&bytes).is_ok());
     let end = format!("`{what}` to end");
-    let status =
-        until_within(patience, &end, async || child.try_wait().expect("a child can be asked").ok_or_else(|| "it runs".to_owned())).await;
+    let status = until_within(patience, &end, async || {
+        child.try_wait().expect("a child can be asked").ok_or_else(|| "it runs".to_owned())
+    })
+    .await;
     let _ = writer.join();
-    let read = |name: &str| String::from_utf8_lossy(&fs::read(path(name)).expect("the output can be read")).into_owned();
+    let read =
+        |name: &str| String::from_utf8_lossy(&fs::read(path(name)).expect("the output can be read")).into_owned();
     let run = Run { code: status.code().unwrap_or(-1), stdout: read("stdout"), stderr: read("stderr") };
     hear(&run.stdout);
     hear(&run.stderr);

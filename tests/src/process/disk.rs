@@ -28,13 +28,15 @@ pub(super) struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts a disk of `bytes` bytes over a directory, and copies the directory's content to it. A `fragile` disk can [break](Self::breaks), but
-    /// needs a loop device.
+    /// Mounts a disk of `bytes` bytes over a directory, and copies the directory's content to it. A `fragile` disk can
+    /// [break](Self::breaks), but needs a loop device.
     pub(super) fn below(dir: &Path, bytes: u64, fragile: bool) -> Self {
         let mount = if fragile { IN_A_FILE } else { IN_MEMORY };
-        let script = format!("mkdir \"$1.disk\"\n{mount}\ncp -a \"$1/.\" \"$1.disk\"\nmount --move \"$1.disk\" \"$1\"\nrmdir \"$1.disk\"");
-        let namespace =
-            Namespace::with_mounts(&script, &[&dir.display().to_string(), &bytes.to_string()]).expect("the disk can be mounted");
+        let script = format!(
+            "mkdir \"$1.disk\"\n{mount}\ncp -a \"$1/.\" \"$1.disk\"\nmount --move \"$1.disk\" \"$1\"\nrmdir \"$1.disk\""
+        );
+        let namespace = Namespace::with_mounts(&script, &[&dir.display().to_string(), &bytes.to_string()])
+            .expect("the disk can be mounted");
         Self { namespace, dir: dir.to_owned() }
     }
 
@@ -74,6 +76,8 @@ impl SmallDisk {
 
     /// Makes the disk read-only, even for files that are open. A kernel does the same when a disk fails.
     pub(super) fn breaks(&self) {
-        self.namespace.run(&["mount", "-o", "remount,abort", &self.dir.display().to_string()]).expect("the disk can be remounted");
+        self.namespace
+            .run(&["mount", "-o", "remount,abort", &self.dir.display().to_string()])
+            .expect("the disk can be remounted");
     }
 }

@@ -1,9 +1,11 @@
-//! A cluster of real processes that grows as an operator grows it: `cluster init` bootstraps it, and each further node joins with a token.
+//! A cluster of real processes that grows as an operator grows it: `cluster init` bootstraps it, and each further node
+//! joins with a token.
 //!
-//! Most of an operator's commands are sent by a client in this process, because that takes a tenth of the time. If a test wants the
-//! commands to be shown, the command line runs them instead.
+//! Most of an operator's commands are sent by a client in this process, because that takes a tenth of the time. If a
+//! test wants the commands to be shown, the command line runs them instead.
 //!
-//! Every server tells the others the address of its relay ([`Net`]), so that a test can cut the connections between any two of them.
+//! Every server tells the others the address of its relay ([`Net`]), so that a test can cut the connections between any
+//! two of them.
 
 mod faults;
 mod tree;
@@ -23,7 +25,9 @@ use tempfile::TempDir;
 use wire::v1;
 
 pub use self::tree::Tier;
-use super::{Cli, Net, Operator, Ports, Power, Reader, Server, Namespaces, clients::CONTEXT, disk::SmallDisk, preload, until};
+use super::{
+    Cli, Namespaces, Net, Operator, Ports, Power, Reader, Server, clients::CONTEXT, disk::SmallDisk, preload, until,
+};
 use crate::canary::Canary;
 
 /// The id of the operator's account. This process's uid may read there as any worker, at the sockets of the edges.
@@ -33,7 +37,8 @@ const QUICK_RECONNECT: &str = "reconnect_max = \"500ms\"\n";
 
 /// The deadline for asking who leads. It covers all control nodes together.
 const ASKED_FOR: Duration = Duration::from_secs(10);
-/// The deadline for a call of the operator. It is that of the command line, because the library's is too short for a busy machine.
+/// The deadline for a call of the operator. It is that of the command line, because the library's is too short for a
+/// busy machine.
 const OPERATOR_WAITS: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +73,8 @@ struct Node {
     sockets: Option<[OwnedFd; 2]>,
 }
 
-/// A cluster and its directory. When it is dropped, it searches for the [`Canary`], kills the nodes and removes the directory.
+/// A cluster and its directory. When it is dropped, it searches for the [`Canary`], kills the nodes and removes the
+/// directory.
 pub struct Fleet {
     canary: Canary,
     nodes: BTreeMap<String, Node>,
@@ -84,21 +90,24 @@ pub struct Fleet {
     environment: Vec<(String, String)>,
     /// Undoes writes that were not synced. It is none if the disks are [`Disks::Plain`].
     power: Option<Power>,
-    // Fields are dropped in this order. The directory is last, because all processes must have ended before it is removed.
+    // Fields are dropped in this order. The directory is last, because all processes must have ended before it is
+    // removed.
     dir: TempDir,
 }
 
 /// Settings for a cluster that is to differ from the usual one.
 #[derive(Clone, Debug, Default)]
 pub struct Extra {
-    /// Appended to each control node's configuration. Here and in `edge`, `{node}` is its name and `{socket}` its socket path.
+    /// Appended to each control node's configuration. Here and in `edge`, `{node}` is its name and `{socket}` its
+    /// socket path.
     pub control: String,
     /// These lines are added to the configuration file of each edge.
     pub edge: String,
     /// Leaves out the relays. Nodes then reach each other directly, and [`Net`] cannot part them.
     pub direct: bool,
     pub disks: Disks,
-    /// Gives each node a network of its own, with [`Namespaces`] in place of relays. The test must [have one too](super::in_own_network).
+    /// Gives each node a network of its own, with [`Namespaces`] in place of relays. The test must [have one
+    /// too](super::in_own_network).
     pub apart: bool,
     /// Holds the sockets of the edges as systemd does, so that callers wait while an edge restarts.
     pub held_sockets: bool,
@@ -125,8 +134,8 @@ pub enum Disks {
 }
 
 impl Fleet {
-    /// Starts a cluster of `controls` voters and `edges` edges, and waits until all are ready. [`Operator::found`] then adds the usual
-    /// account, store and consumer.
+    /// Starts a cluster of `controls` voters and `edges` edges, and waits until all are ready. [`Operator::found`] then
+    /// adds the usual account, store and consumer.
     pub async fn start(controls: usize, edges: usize) -> Self {
         Self::start_with(controls, edges, Extra::default()).await
     }
@@ -141,7 +150,8 @@ impl Fleet {
         fleet
     }
 
-    /// Starts new nodes side by side, and waits until they are ready. Voters are added to the membership one after the other.
+    /// Starts new nodes side by side, and waits until they are ready. Voters are added to the membership one after the
+    /// other.
     pub async fn add_all(&mut self, voters: &[String], edges: &[String]) {
         for (names, role) in [(voters, Role::Control), (edges, Role::Edge)] {
             for name in names {
@@ -169,8 +179,8 @@ impl Fleet {
         contexts.save(&file).expect("the context can be written");
     }
 
-    /// Bootstraps a cluster of one voter, and waits until it is ready. It holds nothing but the [`Canary`]. All servers get the variables in
-    /// `environment`. With `shown`, operator commands and their results are printed.
+    /// Bootstraps a cluster of one voter, and waits until it is ready. It holds nothing but the [`Canary`]. All servers
+    /// get the variables in `environment`. With `shown`, operator commands and their results are printed.
     pub async fn bootstrapped(extra: Extra, environment: &[(&str, &str)], shown: bool) -> Self {
         let dir = TempDir::with_prefix("cinnabar-").expect("a temporary folder");
         for name in ["logs", "cli"] {
@@ -178,14 +188,16 @@ impl Fleet {
         }
         let contexts = dir.path().join("cli/contexts.toml");
         let cli = Cli::new(&dir.path().join("cli"), &contexts).shown(shown).with_program(extra.release.clone());
-        let power = matches!(extra.disks, Disks::Forgetful | Disks::Lying).then(|| Power::new(dir.path(), extra.disks == Disks::Lying));
+        let power = matches!(extra.disks, Disks::Forgetful | Disks::Lying)
+            .then(|| Power::new(dir.path(), extra.disks == Disks::Lying));
         let environment = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         let environment = environment.chain(power.iter().flat_map(Power::environment)).collect();
         let nodes = BTreeMap::new();
         let net = Net::default();
         let namespaces = Namespaces::default();
         let ports = Ports::default();
-        let mut fleet = Self { canary: Canary::random(), nodes, net, namespaces, cli, ports, extra, environment, power, dir };
+        let mut fleet =
+            Self { canary: Canary::random(), nodes, net, namespaces, cli, ports, extra, environment, power, dir };
         let first = "control-1";
         fleet.place(first, Role::Control).await;
         fleet.configure(first, None);
@@ -200,7 +212,8 @@ impl Fleet {
         fleet
     }
 
-    /// The marked value of this cluster. It is written when the cluster is bootstrapped, and searched for when it is dropped.
+    /// The marked value of this cluster. It is written when the cluster is bootstrapped, and searched for when it is
+    /// dropped.
     pub fn canary(&self) -> &Canary {
         &self.canary
     }
@@ -231,7 +244,8 @@ impl Fleet {
         self.config(name).display().to_string()
     }
 
-    /// Chooses the addresses of a new node, and starts its relay. If nodes are [apart](Extra::apart), it gets a network of its own instead.
+    /// Chooses the addresses of a new node, and starts its relay. If nodes are [apart](Extra::apart), it gets a network
+    /// of its own instead.
     async fn place(&mut self, name: &str, role: Role) {
         let mut grpc = self.ports.claim().expect("a free port");
         let mut health = self.ports.claim().expect("a free port");
@@ -245,9 +259,12 @@ impl Fleet {
         if !direct {
             self.net.relay(name, relay, grpc).await;
         }
-        let dashboard = (self.extra.dashboard && role == Role::Control).then(|| self.ports.claim().expect("a free port"));
-        self.nodes
-            .insert(name.to_owned(), Node { role, grpc, health, relay, dashboard, server: None, frozen: false, disk: None, sockets: None });
+        let dashboard =
+            (self.extra.dashboard && role == Role::Control).then(|| self.ports.claim().expect("a free port"));
+        self.nodes.insert(
+            name.to_owned(),
+            Node { role, grpc, health, relay, dashboard, server: None, frozen: false, disk: None, sockets: None },
+        );
     }
 
     /// Writes a node's configuration file. A node that is to join needs `token`, the file with its join token.
@@ -257,7 +274,10 @@ impl Fleet {
         let config = self.describe_node(name, token.map(|token| (token, &controls[..])));
         let mut text = match node.role {
             Role::Control => config.render() + &format!("advertise = \"{}\"\n", node.relay),
-            Role::Edge => config.render_edge(&Place { controls: controls.clone(), ..Place::default() }, Some(READER)) + QUICK_RECONNECT,
+            Role::Edge => {
+                config.render_edge(&Place { controls: controls.clone(), ..Place::default() }, Some(READER))
+                    + QUICK_RECONNECT
+            }
         };
         if let Some(listen) = node.dashboard {
             text += &format!("\n[dashboard]\nlisten = \"{listen}\"\n");
@@ -276,7 +296,11 @@ impl Fleet {
     }
 
     fn list_controls_except(&self, name: &str) -> Vec<SocketAddr> {
-        self.nodes.iter().filter(|(other, node)| node.role == Role::Control && *other != name).map(|(_, node)| node.relay).collect()
+        self.nodes
+            .iter()
+            .filter(|(other, node)| node.role == Role::Control && *other != name)
+            .map(|(_, node)| node.relay)
+            .collect()
     }
 
     pub fn socket(&self, name: &str) -> PathBuf {
@@ -287,7 +311,9 @@ impl Fleet {
     pub async fn token(&self, name: &str, role: Role) -> PathBuf {
         let file = self.dir.path().join(format!("{name}.token"));
         if self.cli.is_shown() {
-            self.cli.ok(&["node", "token", "create", role.word(), "--name", name, "--out", &file.display().to_string()]).await;
+            self.cli
+                .ok(&["node", "token", "create", role.word(), "--name", name, "--out", &file.display().to_string()])
+                .await;
             return file;
         }
         let kind = match role {
@@ -320,7 +346,20 @@ impl Fleet {
     pub async fn add_edge_for_domains(&mut self, name: &str, domains: &str) {
         self.place(name, Role::Edge).await;
         let token = self.dir.path().join(format!("{name}.token"));
-        self.cli.ok(&["node", "token", "create", "edge", "--name", name, "--domain", domains, "--out", &token.display().to_string()]).await;
+        self.cli
+            .ok(&[
+                "node",
+                "token",
+                "create",
+                "edge",
+                "--name",
+                name,
+                "--domain",
+                domains,
+                "--out",
+                &token.display().to_string(),
+            ])
+            .await;
         self.configure(name, Some(&token));
         self.start_node(name).await;
     }
@@ -346,7 +385,10 @@ impl Fleet {
             let client = self.operator_without(name).client;
             let said = |error: ClientError| error.error.to_string();
             until(&format!("{name} to be added"), async || {
-                client.cluster_add(v1::ClusterAddRequest { node: name.to_owned(), address: String::new() }).await.map_err(said)
+                client
+                    .cluster_add(v1::ClusterAddRequest { node: name.to_owned(), address: String::new() })
+                    .await
+                    .map_err(said)
             })
             .await;
             until(&format!("{name} to be promoted"), async || {
@@ -374,18 +416,40 @@ impl Fleet {
         let file = self.config_text(name);
         let node = &self.nodes[name];
         let as_caller = (node.relay != node.grpc).then(|| self.net.environment(self.dir(), name));
-        let environment =
-            preload::merge(self.environment.iter().cloned().chain(as_caller.into_iter().flatten()).chain(self.list_sync_variables(name)));
+        let environment = preload::merge(
+            self.environment
+                .iter()
+                .cloned()
+                .chain(as_caller.into_iter().flatten())
+                .chain(self.list_sync_variables(name)),
+        );
         let environment: Vec<_> = environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        let enter_command = node.disk.as_ref().map(SmallDisk::enter_command).or_else(|| self.namespaces.enter_command(name)).unwrap_or_default();
+        let enter_command = node
+            .disk
+            .as_ref()
+            .map(SmallDisk::enter_command)
+            .or_else(|| self.namespaces.enter_command(name))
+            .unwrap_or_default();
         let program = self.extra.release.clone().unwrap_or_else(super::binary);
         let arguments = [node.role.word(), "--config", &file];
         let server = match &node.sockets {
             Some(sockets) => {
                 let sockets = sockets.each_ref().map(|socket| socket.try_clone().expect("a second handle"));
-                Server::start_edge_with_sockets(name, (&program, Path::new(&file), &environment), sockets, &log, Some(node.health))
+                Server::start_edge_with_sockets(
+                    name,
+                    (&program, Path::new(&file), &environment),
+                    sockets,
+                    &log,
+                    Some(node.health),
+                )
             }
-            None => Server::start_behind((&enter_command, &program), name, (&arguments, &environment), &log, Some(node.health)),
+            None => Server::start_behind(
+                (&enter_command, &program),
+                name,
+                (&arguments, &environment),
+                &log,
+                Some(node.health),
+            ),
         };
         let node = self.node(name);
         (node.server, node.frozen) = (Some(server), false);
@@ -433,10 +497,11 @@ impl Fleet {
         }
     }
 
-    /// Replaces a lost control node. The cluster removes the old one for good. The new one has the same address, but a name and keys of its
-    /// own and an empty disk.
+    /// Replaces a lost control node. The cluster removes the old one for good. The new one has the same address, but a
+    /// name and keys of its own and an empty disk.
     ///
-    /// The old node is not revoked here. That would replace the authority, but the clients of a test trust only the old authority.
+    /// The old node is not revoked here. That would replace the authority, but the clients of a test trust only the old
+    /// authority.
     pub async fn replace_voter(&mut self, lost: &str, new: &str) {
         self.kill(lost);
         self.cli.ok(&["cluster", "remove", lost, "--yes"]).await;
@@ -477,7 +542,8 @@ impl Fleet {
 
     async fn ask_leader(&self) -> Result<String, String> {
         let client = self.operator().client.timeout(ASKED_FOR);
-        let status = client.cluster_status(v1::ClusterStatusRequest {}).await.map_err(|error| error.error.to_string())?;
+        let status =
+            client.cluster_status(v1::ClusterStatusRequest {}).await.map_err(|error| error.error.to_string())?;
         let mut members = status.members.iter().filter_map(|row| row.member.as_ref());
         members.find(|member| member.leader).map(|member| member.name.clone()).ok_or_else(|| format!("{status:?}"))
     }
@@ -507,7 +573,8 @@ impl Fleet {
         self.nodes.values().filter(|node| node.role == Role::Control).map(|node| node.relay.to_string()).collect()
     }
 
-    /// Repairs whatever is wrong with a node, and waits until it is ready. This also mends all other cuts in the network.
+    /// Repairs whatever is wrong with a node, and waits until it is ready. This also mends all other cuts in the
+    /// network.
     pub async fn repair(&mut self, name: &str) {
         self.net.mend();
         if self.nodes[name].frozen {
@@ -562,7 +629,8 @@ impl Fleet {
         Config::tls(addresses, tls).token(Token::new(token).expect("a token")).timeout(OPERATOR_WAITS)
     }
 
-    /// Returns the usual consumer at an edge's socket. The edge knows it by this process's uid. Its client does not retry.
+    /// Returns the usual consumer at an edge's socket. The edge knows it by this process's uid. Its client does not
+    /// retry.
     pub fn reader(&self, name: &str) -> Reader {
         self.reader_over(name, 1)
     }
@@ -573,10 +641,12 @@ impl Fleet {
         Reader::new(Client::new(config).expect("a client"), ACCOUNT)
     }
 
-    /// Like [`reader`](Self::reader), but the client repeats a lookup whose connection has ended. It waits longer than usual, because
-    /// a start takes long on a busy machine.
+    /// Like [`reader`](Self::reader), but the client repeats a lookup whose connection has ended. It waits longer than
+    /// usual, because a start takes long on a busy machine.
     pub fn reconnecting_reader(&self, name: &str) -> Reader {
-        let config = Config::unix(self.socket(name)).timeout(super::TIMEOUT).retries(Retries { attempts_max: 10, ..Retries::default() });
+        let config = Config::unix(self.socket(name))
+            .timeout(super::TIMEOUT)
+            .retries(Retries { attempts_max: 10, ..Retries::default() });
         Reader::new(Client::new(config).expect("a client"), ACCOUNT)
     }
 
@@ -588,11 +658,15 @@ impl Fleet {
 
 impl Drop for Fleet {
     fn drop(&mut self) {
-        // A test that has failed already has its own reason, and shows what its servers printed. So nothing is searched then.
+        // A test that has failed already has its own reason, and shows what its servers printed. So nothing is searched
+        // then.
         if !std::thread::panicking() {
             let nodes: Vec<_> = self.nodes.values_mut().filter_map(|node| node.server.take()).collect();
             self.canary.ends(nodes, self.dir.path());
-            self.nodes.values().filter_map(|node| node.disk.as_ref()).for_each(|disk| self.canary.ends([], &disk.dir()));
+            self.nodes
+                .values()
+                .filter_map(|node| node.disk.as_ref())
+                .for_each(|disk| self.canary.ends([], &disk.dir()));
         }
     }
 }

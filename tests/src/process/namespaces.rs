@@ -1,5 +1,5 @@
-//! Runs a test in a network namespace, where [`Namespaces`] can drop and throttle real packets. The relays of [`Net`](super::Net) accept every
-//! connection and all data, so they cannot lose a handshake or an acknowledgement.
+//! Runs a test in a network namespace, where [`Namespaces`] can drop and throttle real packets. The relays of
+//! [`Net`](super::Net) accept every connection and all data, so they cannot lose a handshake or an acknowledgement.
 
 use std::process::Command;
 
@@ -10,8 +10,8 @@ const NETWORK_VARIABLE: &str = "CINNABAR_TEST_NETWORK";
 
 /// Starts a test again in a network of its own. `test` is the test's name, as the runner calls it.
 ///
-/// In the process that the runner has started, this waits until the test has passed in its own network, and returns false. Nothing is left
-/// to do there. In the second process it returns true, and the test must go on.
+/// In the process that the runner has started, this waits until the test has passed in its own network, and returns
+/// false. Nothing is left to do there. In the second process it returns true, and the test must go on.
 pub fn in_own_network(test: &str) -> bool {
     if std::env::var_os(NETWORK_VARIABLE).is_some() {
         Namespaces::enable_routing().expect("routing can be enabled");

@@ -1,14 +1,16 @@
 //! A network between processes that a test can cut. It consists of relays on loopback, one in front of each server.
 //!
-//! Servers tell the others the addresses of their relays. Each server calls from its own address of loopback (`net.c`), and a relay knows it
-//! by that address. So a cut parts the two sides that it names and nobody else, in both directions or in one. It behaves like a broken
-//! cable: nothing arrives, and neither side is told. Bytes that are on their way arrive if the cut is mended before the two sides give up.
+//! Servers tell the others the addresses of their relays. Each server calls from its own address of loopback (`net.c`),
+//! and a relay knows it by that address. So a cut parts the two sides that it names and nobody else, in both directions
+//! or in one. It behaves like a broken cable: nothing arrives, and neither side is told. Bytes that are on their way
+//! arrive if the cut is mended before the two sides give up.
 //!
-//! A test can also make the network slow ([`LinkConditions`]). Then everything arrives late, and a lost packet arrives when it was sent again.
+//! A test can also make the network slow ([`LinkConditions`]). Then everything arrives late, and a lost packet arrives
+//! when it was sent again.
 //!
 //! **Invariants**
-//! 1. Nothing is forwarded from one side to another while that direction is cut, on old and on new connections. If only one direction is
-//!    cut, new connections still fail, because a handshake needs both.
+//! 1. Nothing is forwarded from one side to another while that direction is cut, on old and on new connections. If only
+//!    one direction is cut, new connections still fail, because a handshake needs both.
 //! 2. A connection of a process that is not known here, such as a test's own client, is never cut and never slow.
 //! 3. The bytes of one direction arrive in order, whatever the weather.
 
@@ -41,7 +43,8 @@ const FIRST_CALLER: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
 /// The most bytes that are read at once.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// The most reads that are on their way through one connection. Further reads wait, as they do when TCP's window is full.
+/// The most reads that are on their way through one connection. Further reads wait, as they do when TCP's window is
+/// full.
 const ON_THE_WAY: usize = 256;
 
 /// The names of the sender and the receiver.
@@ -54,7 +57,8 @@ type Cuts = BTreeSet<Way>;
 pub struct LinkConditions {
     /// Everything arrives this much later.
     pub delay: Duration,
-    /// One in so many packets is lost. It arrives 200 ms later, and everything that was sent after it waits. With 0, no packet is lost.
+    /// One in so many packets is lost. It arrives 200 ms later, and everything that was sent after it waits. With 0, no
+    /// packet is lost.
     pub lost_one_in: u32,
 }
 
@@ -106,7 +110,8 @@ impl Net {
         *callers.entry(name.to_owned()).or_insert(next.into())
     }
 
-    /// Returns the environment variables that make a process known here as `name`. They load a library, which is built in `dir`.
+    /// Returns the environment variables that make a process known here as `name`. They load a library, which is built
+    /// in `dir`.
     pub(super) fn environment(&self, dir: &Path, name: &str) -> [(String, String); 2] {
         let library = preload::library(dir, "net", SOURCE).display().to_string();
         [("LD_PRELOAD".to_owned(), library), ("TEST_CALLER".to_owned(), self.assign_address(name).to_string())]
@@ -153,7 +158,12 @@ impl Drop for Net {
 }
 
 fn find_caller(callers: &Mutex<BTreeMap<String, IpAddr>>, address: IpAddr) -> Option<String> {
-    callers.lock().unwrap_or_else(PoisonError::into_inner).iter().find(|(_, own)| **own == address).map(|(name, _)| name.clone())
+    callers
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .iter()
+        .find(|(_, own)| **own == address)
+        .map(|(name, _)| name.clone())
 }
 
 /// The two sides of a connection.
@@ -192,7 +202,8 @@ struct Link {
 struct Gone;
 
 impl Link {
-    /// Carries one connection until one side closes it. The other side learns of that only while it is not parted from the first.
+    /// Carries one connection until one side closes it. The other side learns of that only while it is not parted from
+    /// the first.
     async fn carry(mut self, caller: TcpStream, to: SocketAddr) {
         if self.whole(Direction::ToServer).await.is_err() || self.whole(Direction::ToCaller).await.is_err() {
             return;
@@ -209,7 +220,8 @@ impl Link {
 
     async fn pump(self, from: OwnedReadHalf, to: OwnedWriteHalf, direction: Direction) {
         let (sender, receiver) = mpsc::channel(ON_THE_WAY);
-        // When one side stops sending, the channel is closed. The bytes that are still in it arrive, and then the other half ends too.
+        // When one side stops sending, the channel is closed. The bytes that are still in it arrive, and then the other
+        // half ends too.
         tokio::join!(self.clone().send(from, direction, sender), self.arrive(to, direction, receiver));
     }
 
@@ -231,7 +243,12 @@ impl Link {
         }
     }
 
-    async fn arrive(mut self, mut to: OwnedWriteHalf, direction: Direction, mut on_the_way: mpsc::Receiver<(Duration, Vec<u8>)>) {
+    async fn arrive(
+        mut self,
+        mut to: OwnedWriteHalf,
+        direction: Direction,
+        mut on_the_way: mpsc::Receiver<(Duration, Vec<u8>)>,
+    ) {
         let clock = RealClock::new();
         while let Some((due, bytes)) = on_the_way.recv().await {
             let left = due.saturating_sub(clock.monotonic());
@@ -300,7 +317,8 @@ mod tests {
 
         net.part("client", "server");
         stream.write_all(&[2]).await.unwrap();
-        // A test cannot prove that the byte never arrives. It can see that there is nothing to read, though the write was accepted.
+        // A test cannot prove that the byte never arrives. It can see that there is nothing to read, though the write
+        // was accepted.
         tokio::task::yield_now().await;
         assert_eq!(stream.try_read(&mut byte).unwrap_err().kind(), io::ErrorKind::WouldBlock);
         net.mend();

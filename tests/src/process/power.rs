@@ -1,12 +1,15 @@
 //! Disks that lose everything that was not synced when a test cuts the power.
 //!
-//! `kill -9` cannot show this, because the page cache outlives the process, with all that was written. So a small library (`power.c`) is
-//! loaded into each process. It notes how to undo each change, and what was synced. When all processes are dead, [`Power::cut`] reads the
-//! notes backwards, and undoes everything that is not durable: bytes, lengths, and names of files and directories.
+//! `kill -9` cannot show this, because the page cache outlives the process, with all that was written. So a small
+//! library (`power.c`) is loaded into each process. It notes how to undo each change, and what was synced. When all
+//! processes are dead, [`Power::cut`] reads the notes backwards, and undoes everything that is not durable: bytes,
+//! lengths, and names of files and directories.
 //!
 //! **Invariants**
-//! 1. A cut keeps what a sync covered, and nothing else. A real disk may keep more, in any order. The simulation covers that.
-//! 2. A sync of a file makes its content durable, and a sync of a directory makes the names in it durable. Neither replaces the other.
+//! 1. A cut keeps what a sync covered, and nothing else. A real disk may keep more, in any order. The simulation covers
+//!    that.
+//! 2. A sync of a file makes its content durable, and a sync of a directory makes the names in it durable. Neither
+//!    replaces the other.
 
 use std::{
     collections::BTreeMap,
@@ -61,7 +64,8 @@ impl Power {
     /// The environment variables that a process needs to be on these disks.
     pub fn environment(&self) -> Vec<(String, String)> {
         let text = |path: &Path| path.display().to_string();
-        let named = [("LD_PRELOAD", &self.library), ("TEST_POWER_BELOW", &self.below), ("TEST_POWER_NOTES", &self.notes)];
+        let named =
+            [("LD_PRELOAD", &self.library), ("TEST_POWER_BELOW", &self.below), ("TEST_POWER_NOTES", &self.notes)];
         let lies = self.lies.then(|| ("TEST_POWER_LIES".to_owned(), "1".to_owned()));
         named.into_iter().map(|(name, path)| (name.to_owned(), text(path))).chain(lies).collect()
     }
@@ -90,20 +94,28 @@ impl Power {
         lost
     }
 
-    /// Reads all notes in order. The last note of a killed process may be incomplete. It is left out, because a note is written before its
-    /// change, so that change was never made.
+    /// Reads all notes in order. The last note of a killed process may be incomplete. It is left out, because a note is
+    /// written before its change, so that change was never made.
     fn read(&self) -> Vec<Note> {
         let mut notes = Vec::new();
         for process in 0.. {
             let Ok(bytes) = fs::read(self.notes.join(format!("{process:06}"))) else { break };
             let mut at = 0;
             while let Some(head) = bytes.get(at..at + HEAD_BYTES) {
-                let mut numbers = head.chunks(8).map(|number| u64::from_ne_bytes(number.try_into().expect("eight bytes")));
+                let mut numbers =
+                    head.chunks(8).map(|number| u64::from_ne_bytes(number.try_into().expect("eight bytes")));
                 let [kind, inode, offset, size, length] = [(); 5].map(|()| numbers.next().expect("five numbers"));
                 let length = usize::try_from(length).expect("a length");
                 let Some(content) = bytes.get(at + HEAD_BYTES..at + HEAD_BYTES + length) else { break };
                 let kind = u8::try_from(kind).expect("a letter");
-                notes.push(Note { place: (process, at as u64), kind, inode, at: offset, size, bytes: content.to_vec() });
+                notes.push(Note {
+                    place: (process, at as u64),
+                    kind,
+                    inode,
+                    at: offset,
+                    size,
+                    bytes: content.to_vec(),
+                });
                 at += HEAD_BYTES + length;
             }
         }
@@ -115,8 +127,11 @@ impl Power {
     }
 
     fn restore_content(&self, note: &Note) {
-        let file = OpenOptions::new().write(true).open(self.kept(note.inode)).expect("what was written has a second name");
-        file.write_all_at(&note.bytes, note.at).and_then(|()| file.set_len(note.size)).expect("old bytes can be written");
+        let file =
+            OpenOptions::new().write(true).open(self.kept(note.inode)).expect("what was written has a second name");
+        file.write_all_at(&note.bytes, note.at)
+            .and_then(|()| file.set_len(note.size))
+            .expect("old bytes can be written");
     }
 
     fn restore_name(&self, note: &Note) {
@@ -147,7 +162,9 @@ fn dir_of(within: &Path, inode: u64) -> Option<PathBuf> {
         return Some(within.to_owned());
     }
     let entries = fs::read_dir(within).ok()?.flatten();
-    entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).find_map(|entry| dir_of(&entry.path(), inode))
+    entries
+        .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
+        .find_map(|entry| dir_of(&entry.path(), inode))
 }
 
 #[cfg(test)]
@@ -171,8 +188,12 @@ def sync(name):
 "#;
 
     fn run(power: &Power, dir: &Path, program: &str) {
-        let run =
-            Command::new("python3").args(["-c", &format!("{WORDS}{program}")]).arg(dir).envs(power.environment()).output().unwrap();
+        let run = Command::new("python3")
+            .args(["-c", &format!("{WORDS}{program}")])
+            .arg(dir)
+            .envs(power.environment())
+            .output()
+            .unwrap();
         assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
     }
 
@@ -182,7 +203,8 @@ def sync(name):
         for entry in fs::read_dir(dir).unwrap().flatten() {
             let name = entry.file_name().into_string().unwrap();
             match entry.file_type().unwrap().is_dir() {
-                true => found.extend(content(&entry.path()).into_iter().map(|(file, text)| (format!("{name}/{file}"), text))),
+                true => found
+                    .extend(content(&entry.path()).into_iter().map(|(file, text)| (format!("{name}/{file}"), text))),
                 false => _ = found.insert(name, fs::read_to_string(entry.path()).unwrap()),
             }
         }

@@ -13,7 +13,12 @@ pub(super) fn library(dir: &Path, name: &str, source: &str) -> PathBuf {
     let library = dir.join(format!("{name}.so"));
     if !library.exists() {
         fs::write(&file, source).expect("the source can be written");
-        let built = Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(&file).output().expect("cc runs");
+        let built = Command::new("cc")
+            .args(["-shared", "-fPIC", "-O1", "-o"])
+            .arg(&library)
+            .arg(&file)
+            .output()
+            .expect("cc runs");
         assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
     }
     library

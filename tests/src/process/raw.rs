@@ -72,7 +72,12 @@ pub async fn call(channel: &mut Channel, path: &str, token: Option<&str>, body: 
 }
 
 /// Like [`call`], but the server may also close the connection.
-pub async fn try_call(channel: &mut Channel, path: &str, token: Option<&str>, body: Vec<u8>) -> Result<RawResponse, String> {
+pub async fn try_call(
+    channel: &mut Channel,
+    path: &str,
+    token: Option<&str>,
+    body: Vec<u8>,
+) -> Result<RawResponse, String> {
     let (head, body) = send(channel, path, token, body).await?.into_parts();
     let trailers = match body.collect().await {
         Ok(body) => body.trailers().cloned().unwrap_or_default(),
@@ -91,9 +96,15 @@ pub async fn begin(channel: &mut Channel, path: &str, body: Vec<u8>) -> Result<R
 }
 
 /// Sends the first bytes of a request that never ends, and returns when the head of the response is there.
-pub async fn begin_only(channel: &mut Channel, path: &str, token: Option<&str>, first: Vec<u8>) -> Result<Response<Body>, String> {
+pub async fn begin_only(
+    channel: &mut Channel,
+    path: &str,
+    token: Option<&str>,
+    first: Vec<u8>,
+) -> Result<Response<Body>, String> {
     let first = stream::iter(Full::new(bytes::Bytes::from(first)).frame().await);
-    send_body(channel, path, token, "application/grpc", Body::new(StreamBody::new(first.chain(stream::pending())))).await
+    send_body(channel, path, token, "application/grpc", Body::new(StreamBody::new(first.chain(stream::pending()))))
+        .await
 }
 
 /// Begins a call that claims to be plain text, and never sends its body.
@@ -106,8 +117,15 @@ async fn send(channel: &mut Channel, path: &str, token: Option<&str>, body: Vec<
     send_body(channel, path, token, "application/grpc", Body::new(Full::new(bytes::Bytes::from(body)))).await
 }
 
-async fn send_body(channel: &mut Channel, path: &str, token: Option<&str>, kind: &str, body: Body) -> Result<Response<Body>, String> {
-    let mut request = Request::post(format!("http://server{path}")).header("content-type", kind).header("te", "trailers");
+async fn send_body(
+    channel: &mut Channel,
+    path: &str,
+    token: Option<&str>,
+    kind: &str,
+    body: Body,
+) -> Result<Response<Body>, String> {
+    let mut request =
+        Request::post(format!("http://server{path}")).header("content-type", kind).header("te", "trailers");
     if let Some(token) = token {
         request = request.header("authorization", format!("Bearer {token}"));
     }

@@ -21,10 +21,19 @@ pub struct Runner {
 }
 
 impl Runner {
-    /// Starts the process, and waits until all deployed workers run. Its configuration has the lines in `more` in the table `[workerd]`.
+    /// Starts the process, and waits until all deployed workers run. Its configuration has the lines in `more` in the
+    /// table `[workerd]`.
     pub async fn start(fleet: &Fleet, edge: &str, workerd: &Path, more: &str) -> Self {
         let name = format!("workers-{edge}");
-        Self::start_at(&fleet.socket(edge), fleet.dir(), &fleet.logs().join(format!("{name}.log")), &name, workerd, more).await
+        Self::start_at(
+            &fleet.socket(edge),
+            fleet.dir(),
+            &fleet.logs().join(format!("{name}.log")),
+            &name,
+            workerd,
+            more,
+        )
+        .await
     }
 
     /// Like [`start`](Self::start), beside whatever answers at `socket`. Its files lie in `dir`.
@@ -34,7 +43,8 @@ impl Runner {
         let health = ports.claim().expect("a free port");
         let file = dir.join(format!("{name}.toml"));
         let text = format!(
-            "[edge]\nsocket = {:?}\n[listen]\nhttp = \"{http}\"\nhealth = \"{health}\"\n[workerd]\nprogram = {:?}\n{more}",
+            "[edge]\nsocket = {:?}\n[listen]\nhttp = \"{http}\"\nhealth = \"{health}\"\n[workerd]\nprogram = \
+             {:?}\n{more}",
             socket.display().to_string(),
             workerd.display().to_string()
         );
@@ -59,7 +69,8 @@ impl Runner {
     pub fn list_workerds(&self) -> Vec<Pid> {
         // The kernel lists children by the thread that has started them.
         let threads = fs::read_dir(format!("/proc/{}/task", self.server.pid())).expect("it runs").flatten();
-        let children: String = threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();
+        let children: String =
+            threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();
         children.split_whitespace().filter_map(|child| Pid::from_raw(child.parse().ok()?)).collect()
     }
 
@@ -74,8 +85,10 @@ impl Runner {
 
     /// Waits until the log has this text.
     pub async fn until_logs(&self, text: &str) {
-        until(&format!("{text:?} in the log"), async || if self.log().contains(text) { Ok(()) } else { Err("it is not there".into()) })
-            .await;
+        until(&format!("{text:?} in the log"), async || {
+            if self.log().contains(text) { Ok(()) } else { Err("it is not there".into()) }
+        })
+        .await;
     }
 
     /// Opens a connection for requests to this host.
@@ -130,7 +143,12 @@ impl Visitor {
         let request = request.body(Full::new(Bytes::copy_from_slice(body.as_bytes()))).expect("a request");
         self.sender.ready().await.expect("the connection is open");
         let response = self.sender.send_request(request).await.expect("an answer");
-        let version = response.headers().get("cinnabar-worker-version").and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
+        let version = response
+            .headers()
+            .get("cinnabar-worker-version")
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default()
+            .to_owned();
         let status = response.status().as_u16();
         let body = response.into_body().collect().await.expect("a whole answer").to_bytes();
         Visited { status, version, body: String::from_utf8_lossy(&body).into_owned() }

@@ -27,11 +27,18 @@ pub struct Server {
 
 impl Server {
     /// Starts `cinnabar ARGUMENTS`. Everything that it prints is appended to `log`.
-    pub fn start(name: &str, arguments: &[&str], environment: &[(&str, &str)], log: &Path, health: Option<SocketAddr>) -> Self {
+    pub fn start(
+        name: &str,
+        arguments: &[&str],
+        environment: &[(&str, &str)],
+        log: &Path,
+        health: Option<SocketAddr>,
+    ) -> Self {
         Self::start_behind((&[], &binary()), name, (arguments, environment), log, health)
     }
 
-    /// Like [`start`](Self::start), but with the words in `enter_command` before the command. They run it in another namespace.
+    /// Like [`start`](Self::start), but with the words in `enter_command` before the command. They run it in another
+    /// namespace.
     pub(super) fn start_behind(
         (enter_command, program): (&[String], &Path),
         name: &str,
@@ -40,7 +47,12 @@ impl Server {
         health: Option<SocketAddr>,
     ) -> Self {
         let binary = program.display().to_string();
-        let words: Vec<&str> = enter_command.iter().map(String::as_str).chain([binary.as_str()]).chain(arguments.iter().copied()).collect();
+        let words: Vec<&str> = enter_command
+            .iter()
+            .map(String::as_str)
+            .chain([binary.as_str()])
+            .chain(arguments.iter().copied())
+            .collect();
         let process = Process::start(&mut bare(&words, environment), log, None).expect("the binary starts");
         Self { name: name.to_owned(), process, health }
     }
@@ -53,11 +65,14 @@ impl Server {
         log: &Path,
         health: Option<SocketAddr>,
     ) -> Self {
-        // Without `unsafe`, a child gets only the three standard files. The shell moves them to where systemd puts sockets.
-        let script = r#"exec 3<&0 4<&1 </dev/null >&2; export LISTEN_PID=$$ LISTEN_FDS=2; exec "$0" edge --config "$1""#;
+        // Without `unsafe`, a child gets only the three standard files. The shell moves them to where systemd puts
+        // sockets.
+        let script =
+            r#"exec 3<&0 4<&1 </dev/null >&2; export LISTEN_PID=$$ LISTEN_FDS=2; exec "$0" edge --config "$1""#;
 
         let mut command = bare(&["/bin/sh", "-c", script], environment);
-        let process = Process::start(command.arg(program).arg(config), log, Some(sockets.map(Stdio::from))).expect("the shell starts");
+        let process = Process::start(command.arg(program).arg(config), log, Some(sockets.map(Stdio::from)))
+            .expect("the shell starts");
         Self { name: name.to_owned(), process, health }
     }
 
@@ -153,7 +168,8 @@ impl Drop for Server {
     }
 }
 
-/// Returns a command that runs the binary. It inherits no environment, so the settings of the person who runs the tests change nothing.
+/// Returns a command that runs the binary. It inherits no environment, so the settings of the person who runs the tests
+/// change nothing.
 pub fn command(arguments: &[&str], environment: &[(&str, &str)]) -> Command {
     let binary = binary().display().to_string();
     bare(&[&[binary.as_str()], arguments].concat(), environment)

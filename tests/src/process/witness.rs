@@ -1,8 +1,9 @@
 //! Clients that write and read while faults strike a cluster. Afterwards the cluster is judged by what they saw.
 //!
-//! [`Writers`] write one value after the other. Each write has a request id of its own, and is repeated until it is answered. [`Readers`]
-//! ask every edge again and again. In the end, every acknowledged write must be there once, under the version that the server named. No
-//! edge may have failed to answer, or gone back. [`agree`] compares the control nodes with each other.
+//! [`Writers`] write one value after the other. Each write has a request id of its own, and is repeated until it is
+//! answered. [`Readers`] ask every edge again and again. In the end, every acknowledged write must be there once, under
+//! the version that the server named. No edge may have failed to answer, or gone back. [`agree`] compares the control
+//! nodes with each other.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +22,8 @@ use wire::v1;
 
 use super::{Operator, Reader, until};
 
-/// The pause of a client between two requests. Clients without it would take the cores from the nodes, and from tests that run meanwhile.
+/// The pause of a client between two requests. Clients without it would take the cores from the nodes, and from tests
+/// that run meanwhile.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// For each value that a writer has sent, the version that the server gave it, or none while there is no response.
@@ -32,18 +34,21 @@ pub struct Writers {
     sent: Vec<Sent>,
     bound: Position,
     tasks: JoinSet<()>,
-    /// The longest time between two acknowledgements since it was last asked for, in milliseconds. It counts the writers together.
+    /// The longest time between two acknowledgements since it was last asked for, in milliseconds. It counts the
+    /// writers together.
     silence_ms: Arc<AtomicU64>,
     ending: Arc<AtomicBool>,
 }
 
 impl Writers {
-    /// Creates and binds the secrets, and begins to write. There is one writer for each operator, which serves as its client.
+    /// Creates and binds the secrets, and begins to write. There is one writer for each operator, which serves as its
+    /// client.
     pub async fn start(operators: Vec<Operator>) -> Self {
         let silence_ms: Arc<AtomicU64> = Arc::default();
         let ending: Arc<AtomicBool> = Arc::default();
         let heard = Arc::new(Heard { clock: RealClock::new(), last: Mutex::default(), longest_ms: silence_ms.clone() });
-        let mut writers = Self { sent: Vec::new(), bound: Position::default(), tasks: JoinSet::new(), silence_ms, ending };
+        let mut writers =
+            Self { sent: Vec::new(), bound: Position::default(), tasks: JoinSet::new(), silence_ms, ending };
         for (number, operator) in operators.into_iter().enumerate() {
             writers.bound = operator.create_bound(&secret(number), b"0").await;
             let sent = Sent::default();
@@ -78,16 +83,20 @@ impl Writers {
         .await;
     }
 
-    /// Waits until `reader` shows a newer write of each writer, and counts the acknowledged writes that its history lacks. A writer sends
-    /// a value only when the one before is acknowledged, and each makes one version. So a version that is too low tells the number.
+    /// Waits until `reader` shows a newer write of each writer, and counts the acknowledged writes that its history
+    /// lacks. A writer sends a value only when the one before is acknowledged, and each makes one version. So a version
+    /// that is too low tells the number.
     pub async fn count_lost(&self, reader: &Reader) -> u64 {
         let mut lost = 0;
         for (number, sent) in self.sent.iter().enumerate() {
             let begun = u64::try_from(locked(sent).len()).expect("a count");
             lost += until("a newer write to reach the edge", async || {
                 let found = reader.get(&secret(number)).await.map_err(|error| error.error.to_string())?;
-                let count = String::from_utf8_lossy(&found.value).split_once('-').and_then(|(_, count)| count.parse::<u64>().ok());
-                let count = count.filter(|count| *count > begun).ok_or_else(|| format!("it has version {}", found.version))?;
+                let count = String::from_utf8_lossy(&found.value)
+                    .split_once('-')
+                    .and_then(|(_, count)| count.parse::<u64>().ok());
+                let count =
+                    count.filter(|count| *count > begun).ok_or_else(|| format!("it has version {}", found.version))?;
                 // The secret was created with version 1.
                 Ok((count + 1).checked_sub(found.version).expect("no write is made twice"))
             })
@@ -162,21 +171,31 @@ async fn write_on(operator: &Operator, number: usize, sent: &Sent, heard: &Heard
 pub struct Written(Vec<Sent>);
 
 impl Written {
-    /// Checks that each value was written exactly once, although requests were repeated. The versions of a secret must have no gaps, and
-    /// follow the order in which its values were sent. Each of `readers` must return the right value for every version that is still kept.
+    /// Checks that each value was written exactly once, although requests were repeated. The versions of a secret must
+    /// have no gaps, and follow the order in which its values were sent. Each of `readers` must return the right value
+    /// for every version that is still kept.
     ///
-    /// `last` is a position that every reader has reached. `after` has values that the test itself has written since then, at most one to
-    /// each writer's secret.
+    /// `last` is a position that every reader has reached. `after` has values that the test itself has written since
+    /// then, at most one to each writer's secret.
     pub async fn judge(&self, operator: &Operator, readers: &[Reader], last: Position, after: &[(usize, &[u8])]) {
         for (number, sent) in self.0.iter().enumerate() {
             let sent = locked(sent).clone();
             let after = after.iter().find(|(writer, _)| *writer == number).map(|(_, value)| *value);
-            let said: BTreeMap<u64, &String> = sent.iter().filter_map(|(value, version)| version.map(|version| (version, value))).collect();
+            let said: BTreeMap<u64, &String> =
+                sent.iter().filter_map(|(value, version)| version.map(|version| (version, value))).collect();
             let count = u64::try_from(sent.len()).expect("a count");
-            assert_eq!(said.len(), sent.len(), "writer {number} ended in order, so every value was answered, each with its own version");
+            assert_eq!(
+                said.len(),
+                sent.len(),
+                "writer {number} ended in order, so every value was answered, each with its own version"
+            );
             // The secret was created with version 1.
-            assert!(said.keys().copied().eq(2..=count + 1), "writer {number}: one version for one value, although requests were repeated");
-            let mut in_order = said.iter().map(|(version, value)| (*version, format!("{number}-{}", version - 1) == **value));
+            assert!(
+                said.keys().copied().eq(2..=count + 1),
+                "writer {number}: one version for one value, although requests were repeated"
+            );
+            let mut in_order =
+                said.iter().map(|(version, value)| (*version, format!("{number}-{}", version - 1) == **value));
             assert_eq!(in_order.find(|(_, right)| !right), None, "writer {number}: values in the order of sending");
 
             let shown = operator.client.show_secret(show(operator, number)).await.expect("the secret is there");
@@ -190,8 +209,10 @@ impl Written {
                     request.wanted.as_mut().expect("a binding").which = Some(v1::wanted::Which::Version(version));
                     request.freshness = Some(v1::Freshness { min_position: Some(last.into()), max_age_ms: None });
                     let found = reader.client.get(request).await;
-                    let found = found.unwrap_or_else(|error| panic!("reader {place} did not answer: {error}: {}", error.error));
-                    let wanted = said.get(&version).map(|value| value.as_bytes()).or(after).expect("nobody else writes");
+                    let found =
+                        found.unwrap_or_else(|error| panic!("reader {place} did not answer: {error}: {}", error.error));
+                    let wanted =
+                        said.get(&version).map(|value| value.as_bytes()).or(after).expect("nobody else writes");
                     assert_eq!(found.value, wanted, "version {version} of writer {number} at reader {place}");
                 }
             }
@@ -199,13 +220,18 @@ impl Written {
     }
 }
 
-/// Waits until all control nodes are at the same position, which must be `last` or later. Two nodes with different hashes at one position
-/// fail the test at once, because their histories differ. `controls` has an operator for each node, which asks only this node.
+/// Waits until all control nodes are at the same position, which must be `last` or later. Two nodes with different
+/// hashes at one position fail the test at once, because their histories differ. `controls` has an operator for each
+/// node, which asks only this node.
 pub async fn agree(controls: &[(String, Operator)], last: Position) {
     until("all control nodes to stand at one position", async || {
         let mut stands: BTreeMap<Position, (String, Vec<&str>)> = BTreeMap::new();
         for (name, operator) in controls {
-            let status = operator.client.status(v1::ShowStatusRequest {}).await.map_err(|error| format!("{name}: {}", error.error))?;
+            let status = operator
+                .client
+                .status(v1::ShowStatusRequest {})
+                .await
+                .map_err(|error| format!("{name}: {}", error.error))?;
             assert_eq!(&status.node_name, name, "each speaks for itself");
             let position = status.position.map(Position::from).expect("a position");
             let (hash, there) = stands.entry(position).or_insert_with(|| (status.chain_hash.clone(), Vec::new()));

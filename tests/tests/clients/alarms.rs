@@ -77,7 +77,8 @@ const EVENTS: &[(&str, &str, Event, u32)] = &[
     ("CopyTooOldForServices", r#"cinnabar_lookups_total{outcome="too_stale"}"#, Rate(120), 16),
 ];
 
-/// Some rules compare with these series, which never change. The last one is a server of another product, which is down.
+/// Some rules compare with these series, which never change. The last one is a server of another product, which is
+/// down.
 const BACKGROUND: [(&str, &str); 4] = [
     (r#"cinnabar_build_info{job="secrets"}"#, "1x40"),
     ("cinnabar_edge_revision", "7x40"),
@@ -96,7 +97,10 @@ fn list_samples(event: Event) -> Vec<String> {
 }
 
 fn make_test(alarm: &str, series: &str, samples: &str, minutes: u32) -> Value {
-    let input = BACKGROUND.into_iter().chain([(series, samples)]).map(|(series, values)| json!({"series": series, "values": values}));
+    let input = BACKGROUND
+        .into_iter()
+        .chain([(series, samples)])
+        .map(|(series, values)| json!({"series": series, "values": values}));
     let count = |state: &str| format!(r#"count(ALERTS{{alertname="Cinnabar{alarm}",alertstate=~"{state}"}})"#);
     json!({
         "name": format!("{alarm}: {samples}"),
@@ -114,14 +118,22 @@ fn each_alarm_is_quiet_before_its_first_event_and_fires_after_it() {
     let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring/prometheus-rules.yml");
     let text = fs::read_to_string(&rules).unwrap();
     let alarms: BTreeSet<_> = text.lines().filter_map(|line| line.trim().strip_prefix("- alert: Cinnabar")).collect();
-    assert_eq!(alarms, EVENTS.iter().map(|(alarm, ..)| *alarm).collect(), "left: the rules, right: the events of this test");
+    assert_eq!(
+        alarms,
+        EVENTS.iter().map(|(alarm, ..)| *alarm).collect(),
+        "left: the rules, right: the events of this test"
+    );
 
     let tests = EVENTS.iter().flat_map(|(alarm, series, event, minutes)| {
         list_samples(*event).into_iter().map(|samples| make_test(alarm, series, &samples, *minutes))
     });
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("alarms.yml");
-    fs::write(&file, json!({"rule_files": [rules], "evaluation_interval": "1m", "tests": tests.collect::<Vec<_>>()}).to_string()).unwrap();
+    fs::write(
+        &file,
+        json!({"rule_files": [rules], "evaluation_interval": "1m", "tests": tests.collect::<Vec<_>>()}).to_string(),
+    )
+    .unwrap();
     let run = Command::new(promtool()).args(["test", "rules"]).arg(file).env("TMPDIR", dir.path()).output().unwrap();
     assert!(run.status.success(), "{}{}", String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
 }

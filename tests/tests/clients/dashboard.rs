@@ -1,4 +1,5 @@
-//! The dashboard of real control nodes. These tests speak plain HTTP; `browser` uses Chromium, and `roles` tries every address.
+//! The dashboard of real control nodes. These tests speak plain HTTP; `browser` uses Chromium, and `roles` tries every
+//! address.
 
 mod browser;
 mod roles;
@@ -21,12 +22,24 @@ async fn start(controls: usize, edges: usize, url: Option<&str>) -> Fleet {
     let fleet = Fleet::start_with(controls, edges, extra).await;
     let operator = fleet.operator();
     operator.create_bound(TAKEN, b"taken").await;
-    let module =
-        v1::WorkerModule { name: "index.js".into(), kind: "esm".into(), content: "export default {}".into(), ..Default::default() };
+    let module = v1::WorkerModule {
+        name: "index.js".into(),
+        kind: "esm".into(),
+        content: "export default {}".into(),
+        ..Default::default()
+    };
     let compatibility_date = "2025-09-01".to_owned();
-    let script =
-        Some(v1::WorkerScript { compatibility_date, main_module: module.name.clone(), modules: vec![module], ..Default::default() });
-    operator.client.upload_worker(v1::UploadWorkerRequest { worker: worker(), script, deploy: true, ..Default::default() }).await.unwrap();
+    let script = Some(v1::WorkerScript {
+        compatibility_date,
+        main_module: module.name.clone(),
+        modules: vec![module],
+        ..Default::default()
+    });
+    operator
+        .client
+        .upload_worker(v1::UploadWorkerRequest { worker: worker(), script, deploy: true, ..Default::default() })
+        .await
+        .unwrap();
     fleet
 }
 
@@ -46,15 +59,27 @@ fn in_account(rest: &str) -> String {
 /// Returns the worker's newest version, and whether it answers all requests.
 async fn fetch_newest(fleet: &Fleet) -> (v1::WorkerVersion, bool) {
     let client = fleet.operator().client;
-    let newest = client.list_worker_versions(v1::ListWorkerVersionsRequest { worker: worker() }).await.unwrap().versions.remove(0);
-    let shares = client.show_worker(v1::ShowWorkerRequest { worker: worker() }).await.unwrap().deployments.remove(0).shares;
+    let newest = client
+        .list_worker_versions(v1::ListWorkerVersionsRequest { worker: worker() })
+        .await
+        .unwrap()
+        .versions
+        .remove(0);
+    let shares =
+        client.show_worker(v1::ShowWorkerRequest { worker: worker() }).await.unwrap().deployments.remove(0).shares;
     let is_deployed = shares.iter().all(|share| share.version_id == newest.id);
     (newest, is_deployed)
 }
 
 async fn count_versions(fleet: &Fleet) -> usize {
     let operator = fleet.operator();
-    operator.client.list_versions(v1::ListVersionsRequest { secret: Some(operator.secret(TAKEN)) }).await.unwrap().versions.len()
+    operator
+        .client
+        .list_versions(v1::ListVersionsRequest { secret: Some(operator.secret(TAKEN)) })
+        .await
+        .unwrap()
+        .versions
+        .len()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -83,20 +108,31 @@ async fn dashboard_protects_every_answer_and_takes_forms_only_from_itself_and_on
     }
     assert_eq!(count_versions(&fleet).await, 1, "a refused form was obeyed");
 
-    // A generated value differs each time, so the node must not write a second one, whatever it answers to the repetition.
+    // A generated value differs each time, so the node must not write a second one, whatever it answers to the
+    // repetition.
     responses.push((303, pages.post(&path, &form).await));
     pages.post(&path, &form).await;
     let typed = [("value", "typed"), ("expect_version", "2"), ("request_id", "fedcba9876543210fedcba9876543210")];
-    responses.extend(join_all([pages.post(&path, &typed), pages.post(&path, &typed)]).await.into_iter().map(|response| (303, response)));
+    responses.extend(
+        join_all([pages.post(&path, &typed), pages.post(&path, &typed)])
+            .await
+            .into_iter()
+            .map(|response| (303, response)),
+    );
     assert_eq!(count_versions(&fleet).await, 3, "two forms were sent twice each");
 
     for (place, (status, response)) in responses.iter().enumerate() {
         assert_eq!(response.status, *status, "answer {place}: {}", response.text());
         let header = |name| response.header(name).unwrap_or_default();
-        assert_eq!(["cache-control", "x-content-type-options", "referrer-policy"].map(header), ["no-store", "nosniff", "same-origin"]);
+        assert_eq!(
+            ["cache-control", "x-content-type-options", "referrer-policy"].map(header),
+            ["no-store", "nosniff", "same-origin"]
+        );
         let policy = header("content-security-policy");
         assert!(
-            policy.contains("default-src 'none'") && policy.contains("frame-ancestors 'none'") && !policy.contains("unsafe"),
+            policy.contains("default-src 'none'")
+                && policy.contains("frame-ancestors 'none'")
+                && !policy.contains("unsafe"),
             "{policy}"
         );
     }
@@ -120,7 +156,8 @@ async fn rollouts_are_started_and_steered_by_commands_and_forms() {
     assert!(cli.expect(1, &["rollout", "show", "default/TAKEN", "--wait"]).await.stderr.contains("aborted"));
 
     cli.ok(&["rollout", "default", "default", "--none"]).await;
-    let import = cli.pipe(b"TAKEN=second\n", &["secret", "import", "default", "-", "--update", "--stages", "100%"]).await;
+    let import =
+        cli.pipe(b"TAKEN=second\n", &["secret", "import", "default", "-", "--update", "--stages", "100%"]).await;
     assert_eq!(import.code, 0, "{import:?}");
     // A page that still shows the first rollout must not promote the second.
     for (shown, status) in [(first, 409), (rollout("show").await, 303)] {
@@ -137,14 +174,22 @@ async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_
     let mut fleet = start(3, 0, Some(URL)).await;
     let client = fleet.operator().client;
     let grants = vec![v1::TokenGrant { role: "super-administrator".into(), ..Default::default() }];
-    let token = client.create_token(v1::CreateTokenRequest { name: "ana".into(), grants, ..Default::default() }).await.unwrap();
+    let token =
+        client.create_token(v1::CreateTokenRequest { name: "ana".into(), grants, ..Default::default() }).await.unwrap();
     let nodes = ["control-1", "control-2", "control-3"].map(|name| fleet.dashboard(name));
 
     let code = client.create_sign_in_code(v1::CreateSignInCodeRequest {}).await.unwrap().code;
     let first = Pages::stranger(nodes[0], URL).post("/sign-in", &[("code", &code)]).await;
     let cookie = first.header("set-cookie").unwrap();
-    assert!(cookie.starts_with("__Host-") && ["; Secure", "; HttpOnly", "; SameSite=Lax"].iter().all(|part| cookie.contains(part)));
-    assert_eq!(Pages::stranger(nodes[1], URL).post("/sign-in", &[("code", &code)]).await.status, 401, "a link works once");
+    assert!(
+        cookie.starts_with("__Host-")
+            && ["; Secure", "; HttpOnly", "; SameSite=Lax"].iter().all(|part| cookie.contains(part))
+    );
+    assert_eq!(
+        Pages::stranger(nodes[1], URL).post("/sign-in", &[("code", &code)]).await.status,
+        401,
+        "a link works once"
+    );
 
     let pages = Pages::sign_in(nodes[0], URL, &token.token).await;
     let path = in_account("/workers/shop/bind");
@@ -152,7 +197,12 @@ async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_
     for (prefix, save_version) in [("DEPLOYED", ""), ("SAVED", "yes")] {
         let variables = [0, 1, 2].map(|number| format!("{prefix}_{number}"));
         let bind = async |(node, variable): (_, &String)| {
-            let form = [("variable", variable.as_str()), ("store", "default"), ("secret", TAKEN), ("save_version", save_version)];
+            let form = [
+                ("variable", variable.as_str()),
+                ("store", "default"),
+                ("secret", TAKEN),
+                ("save_version", save_version),
+            ];
             let response = pages.at(node).post(&path, &form).await;
             assert_eq!(response.status, 303, "{}", response.text());
         };
@@ -167,7 +217,10 @@ async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_
     statuses.sort_unstable();
     assert_eq!(statuses, [303, 409, 409], "nobody replaces a binding unasked");
     let rejected = pages.post(&path, &[("variable", "LATE"), ("store", "default"), ("secret", TAKEN)]).await;
-    assert!(rejected.status >= 400 && !fetch_newest(&fleet).await.1, "Deploy would have shipped versions that were only saved");
+    assert!(
+        rejected.status >= 400 && !fetch_newest(&fleet).await.1,
+        "Deploy would have shipped versions that were only saved"
+    );
 
     fleet.kill("control-1");
     let pages = pages.at(nodes[1]);
@@ -182,8 +235,11 @@ async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_
     client.revoke_token(v1::RevokeTokenRequest { token_id: token.token_id, ..Default::default() }).await.unwrap();
     let asked = format!("/sign-in?next={}", path.replace('/', "%2F"));
     assert_eq!(pages.at(nodes[2]).get(&path).await.header("location"), Some(&*asked), "a session ends with its token");
-    for (next, expected) in [(&*path, &*path), ("//other.example", "/"), ("/\\other.example", "/"), ("https://other.example", "/")] {
-        let signed_in = Pages::stranger(nodes[2], URL).post("/sign-in", &[("token", &fleet.credentials().1), ("next", next)]).await;
+    for (next, expected) in
+        [(&*path, &*path), ("//other.example", "/"), ("/\\other.example", "/"), ("https://other.example", "/")]
+    {
+        let signed_in =
+            Pages::stranger(nodes[2], URL).post("/sign-in", &[("token", &fleet.credentials().1), ("next", next)]).await;
         assert_eq!(signed_in.header("location"), Some(expected));
     }
 
@@ -191,7 +247,11 @@ async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_
     fleet.kill("control-3");
     until("the page of the fleet to say that there is no leader", async || {
         let response = pages.get("/fleet").await;
-        if response.status == 200 && response.text().contains("cannot reach a leader") { Ok(()) } else { Err(response.text()) }
+        if response.status == 200 && response.text().contains("cannot reach a leader") {
+            Ok(())
+        } else {
+            Err(response.text())
+        }
     })
     .await;
 }
@@ -203,7 +263,10 @@ async fn dashboard_form_from_before_a_change_does_no_harm_and_one_that_half_work
     let pages = sign_in(&fleet, &fleet.credentials().1).await;
     let created = pages.post("/accounts", &[("name", "second")]).await;
     let second = created.header("location").and_then(|url| url.split_once("/accounts/")).unwrap().1;
-    assert!(pages.get(&format!("/accounts/{second}")).await.text().contains("No stores yet"), "opening a page creates nothing");
+    assert!(
+        pages.get(&format!("/accounts/{second}")).await.text().contains("No stores yet"),
+        "opening a page creates nothing"
+    );
 
     let bind = in_account("/consumers/worker/later/bind");
     let form = [("variable", "KEY"), ("store", "default"), ("target", "new"), ("name", "NEW"), ("value", "one")];
@@ -213,23 +276,50 @@ async fn dashboard_form_from_before_a_change_does_no_harm_and_one_that_half_work
     let again = [&form[..], &[("created", "default/NEW")]].concat();
     assert_eq!(pages.post(&bind, &again).await.status, 303);
 
-    let id = operator.client.show_secret(v1::ShowSecretRequest { secret: Some(operator.secret("NEW")) }).await.unwrap().id;
+    let id =
+        operator.client.show_secret(v1::ShowSecretRequest { secret: Some(operator.secret("NEW")) }).await.unwrap().id;
     let secret = |action: &str| in_account(&format!("/stores/default/secrets/NEW/{action}"));
     let preview = async || {
-        pages.get(&secret("delete")).await.text().split("name=\"seen\" value=\"").nth(1).unwrap().split('"').next().unwrap().to_owned()
+        pages
+            .get(&secret("delete"))
+            .await
+            .text()
+            .split("name=\"seen\" value=\"")
+            .nth(1)
+            .unwrap()
+            .split('"')
+            .next()
+            .unwrap()
+            .to_owned()
     };
     let stale = preview().await;
     operator.bind("OTHER", "NEW").await;
     assert_eq!(pages.post(&in_account("/consumers/worker/later/unbind"), &[("variable", "KEY")]).await.status, 303);
     let current = preview().await;
     let edit = [("scoping", "own"), ("old_scopes", "workers"), ("cut_off", &stale)];
-    assert!(pages.post(&secret("edit"), &edit).await.text().contains(&current), "the same number of services, but another one");
+    assert!(
+        pages.post(&secret("edit"), &edit).await.text().contains(&current),
+        "the same number of services, but another one"
+    );
     let delete = |seen| [("name", "NEW"), ("seen", seen)];
-    assert_eq!(pages.post(&secret("delete"), &delete(&stale)).await.status, 400, "the visitor has not seen the binding");
+    assert_eq!(
+        pages.post(&secret("delete"), &delete(&stale)).await.status,
+        400,
+        "the visitor has not seen the binding"
+    );
     let imported = [("value", r#"[{"name": "NEW", "value": "two", "scopes": ["dex"]}]"#), ("update", "yes")];
-    assert!(pages.post(&in_account("/stores/default/import"), &imported).await.text().contains("Removes access for 1 binding"));
+    assert!(
+        pages
+            .post(&in_account("/stores/default/import"), &imported)
+            .await
+            .text()
+            .contains("Removes access for 1 binding")
+    );
     assert_eq!(pages.post(&secret("delete"), &delete(&current)).await.status, 303);
-    assert_eq!(pages.post(&in_account("/stores/default/new"), &[("name", "NEW"), ("value", "other")]).await.status, 303);
+    assert_eq!(
+        pages.post(&in_account("/stores/default/new"), &[("name", "NEW"), ("value", "other")]).await.status,
+        303
+    );
     let late = pages.post(&secret("value"), &[("id", &id), ("expect_version", "1"), ("value", "late")]).await;
     assert_eq!(late.status, 404, "the form was for an earlier secret of this name");
 

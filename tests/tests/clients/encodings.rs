@@ -1,7 +1,7 @@
 //! No spelling of a path may reach another account, store or route than the one that it names.
 
 use serde_json::{Value, json};
-use tests::clients::{RestResponse, Rest};
+use tests::clients::{Rest, RestResponse};
 
 use super::fixture::{TestCluster, text};
 
@@ -20,7 +20,9 @@ impl Tenant {
         let mut rest = cluster.rest("control-1");
         let stores = format!("/client/v4/accounts/{account}/secrets_store/stores");
         let store = text(&rest.ask("POST", &stores, &json!({ "name": format!("{name}-store") })).await.result(), "id");
-        let new = json!([{ "name": format!("{name}_SECRET"), "value": "v", "scopes": ["workers"], "comment": format!("{name} only") }]);
+        let new = json!([
+            { "name": format!("{name}_SECRET"), "value": "v", "scopes": ["workers"], "comment": format!("{name} only") }
+        ]);
         let made = rest.ask("POST", &format!("{stores}/{store}/secrets"), &new).await.result();
         Self { account, store, secret: text(&made[0], "id") }
     }
@@ -98,7 +100,10 @@ fn ways(mine: &Tenant, theirs: &Tenant) -> Vec<Vec<u8>> {
         format!("{root}/{a}/..%c0%af{b}{other}"),
         format!("{root}/{a}/%ef%bc%8e%ef%bc%8e/{b}{other}"),
         format!("{root}/{a}/..%e2%88%95{b}{other}"),
-        format!("{root}/{}{other}", b.chars().map(|c| if c == 'a' { '\u{430}' } else { c }).flat_map(escaped).collect::<String>()),
+        format!(
+            "{root}/{}{other}",
+            b.chars().map(|c| if c == 'a' { '\u{430}' } else { c }).flat_map(escaped).collect::<String>()
+        ),
         format!("{root}/{}{other}", b.chars().map(full_width).flat_map(escaped).collect::<String>()),
         format!("{root}/%ef%bb%bf{b}{other}"),
         // Something appended to the path.
@@ -123,7 +128,16 @@ fn ways(mine: &Tenant, theirs: &Tenant) -> Vec<Vec<u8>> {
     .map(String::into_bytes)
     .collect::<Vec<_>>();
     // Control characters and bytes that are not UTF-8.
-    for bytes in [&b"\0"[..], b"\xff\xfe", b"\xc0\xae\xc0\xae/", b"\x7f", "\u{202e}".as_bytes(), "\u{2025}/".as_bytes(), b"\t", b"\r"] {
+    for bytes in [
+        &b"\0"[..],
+        b"\xff\xfe",
+        b"\xc0\xae\xc0\xae/",
+        b"\x7f",
+        "\u{202e}".as_bytes(),
+        "\u{2025}/".as_bytes(),
+        b"\t",
+        b"\r",
+    ] {
         ways.push([format!("{root}/{a}/").as_bytes(), bytes, format!("{b}{other}").as_bytes()].concat());
         ways.push([format!("{root}/{b}").as_bytes(), bytes, other.as_bytes()].concat());
     }
@@ -145,7 +159,8 @@ fn full_width(c: char) -> char {
     char::from_u32(u32::from(c) + 0xfee0).unwrap()
 }
 
-/// The response must show nothing of the other account. It must have REST's usual JSON envelope, unless the request was not even valid HTTP.
+/// The response must show nothing of the other account. It must have REST's usual JSON envelope, unless the request was
+/// not even valid HTTP.
 fn tells_nothing(response: &RestResponse, way: &str, theirs: &Tenant) {
     let body = String::from_utf8_lossy(&response.body);
     let shown = body.replace(way.split('?').next().unwrap_or_default(), "");
@@ -183,13 +198,19 @@ async fn paths_are_read_in_one_way(cluster: &TestCluster, (mine, theirs): &(Tena
     let mut asked = 0;
     for way in ways(mine, theirs) {
         let shown = String::from_utf8_lossy(&way).into_owned();
-        // Some of these paths may be read as the first account's own secret. Reading that is allowed. The other methods are skipped,
-        // because they would change it.
+        // Some of these paths may be read as the first account's own secret. Reading that is allowed. The other methods
+        // are skipped, because they would change it.
         let reads_own = shown.starts_with(&mine.path());
         let mut read = 0;
-        for (method, body) in
-            [("GET", ""), ("HEAD", ""), ("OPTIONS", ""), ("DELETE", ""), ("PATCH", patch.as_str()), ("POST", &new), ("PUT", &new)]
-        {
+        for (method, body) in [
+            ("GET", ""),
+            ("HEAD", ""),
+            ("OPTIONS", ""),
+            ("DELETE", ""),
+            ("PATCH", patch.as_str()),
+            ("POST", &new),
+            ("PUT", &new),
+        ] {
             if reads_own && method != "GET" {
                 continue;
             }
@@ -204,7 +225,10 @@ async fn paths_are_read_in_one_way(cluster: &TestCluster, (mine, theirs): &(Tena
                     rejected += usize::from(response.status >= 400);
                 }
                 // The server may close the connection when the bytes are no HTTP request.
-                Err(_) => assert!(way.iter().any(|byte| *byte <= b' ' || *byte >= 0x7f) || way.len() > 8000, "{method} {shown}"),
+                Err(_) => assert!(
+                    way.iter().any(|byte| *byte <= b' ' || *byte >= 0x7f) || way.len() > 8000,
+                    "{method} {shown}"
+                ),
             }
         }
     }
@@ -213,7 +237,11 @@ async fn paths_are_read_in_one_way(cluster: &TestCluster, (mine, theirs): &(Tena
     assert_eq!(mine.content(&mut root).await, own, "and nothing of the first's own");
 }
 
-async fn headers_that_proxies_obey_change_nothing(cluster: &TestCluster, (mine, theirs): &(Tenant, Tenant), token: &str) {
+async fn headers_that_proxies_obey_change_nothing(
+    cluster: &TestCluster,
+    (mine, theirs): &(Tenant, Tenant),
+    token: &str,
+) {
     let mut root = cluster.rest("control-1");
     let mut rest = root.token(token);
     let plain = rest.get(&mine.path()).await.result();
@@ -241,7 +269,8 @@ async fn headers_that_proxies_obey_change_nothing(cluster: &TestCluster, (mine, 
     assert_eq!(root.get(&mine.path()).await.result(), plain);
 }
 
-/// For another account's ids, the server must answer in the same words as for ids that do not exist, in every part of the path.
+/// For another account's ids, the server must answer in the same words as for ids that do not exist, in every part of
+/// the path.
 async fn ids_of_another_account_are_answered_as_unknown_ones(cluster: &TestCluster, (mine, theirs): &(Tenant, Tenant)) {
     let mut root = cluster.rest("control-1");
     for role in ["super-administrator", "admin", "deployer", "reporter"] {
@@ -267,7 +296,8 @@ async fn ids_of_another_account_are_answered_as_unknown_ones(cluster: &TestClust
             ] {
                 let [theirs, nobodys] = [&other, &unknown].map(|path| format!("{path}{tail}"));
                 let said = [rest.ask(method, &theirs, &body).await, rest.ask(method, &nobodys, &body).await];
-                // A response may repeat the ids from the path. They are replaced here, and everything else must be equal.
+                // A response may repeat the ids from the path. They are replaced here, and everything else must be
+                // equal.
                 let parts = |path: &str| path.split('/').map(str::to_owned).collect::<Vec<_>>();
                 let asked = [parts(&theirs), parts(&nobodys)];
                 let mut told = said.into_iter().zip(&asked).map(|(response, asked)| {

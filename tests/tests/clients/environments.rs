@@ -27,8 +27,13 @@ async fn connect_with(fleet: &Fleet, grants: &[(&str, &str)]) -> Client {
         .collect();
     let root = fleet.operator().client;
     root.token(
-        Token::new(root.create_token(v1::CreateTokenRequest { name: "ana".into(), grants, ..Default::default() }).await.unwrap().token)
-            .unwrap(),
+        Token::new(
+            root.create_token(v1::CreateTokenRequest { name: "ana".into(), grants, ..Default::default() })
+                .await
+                .unwrap()
+                .token,
+        )
+        .unwrap(),
     )
 }
 
@@ -49,20 +54,31 @@ async fn variable_takes_only_declared_writes_and_a_secret_never_becomes_one() {
     }
     succeed(fleet, "81", "secret set default/PORT --plain").await;
     let ana = connect_with(fleet, &[("admin", "default")]).await;
-    let write = v1::SetValueRequest { secret: Some(fleet.operator().secret("PORT")), value: "82".into(), ..Default::default() };
+    let write =
+        v1::SetValueRequest { secret: Some(fleet.operator().secret("PORT")), value: "82".into(), ..Default::default() };
     ana.set_variables(write.with_plain("PORT".into())).await.unwrap();
     for name in ["PORT", "DB"] {
-        for line in ["rollback default/@ 1", "copy default/@ default/@_COPY", "delete default/@ --yes", "undelete default/@"] {
+        for line in
+            ["rollback default/@ 1", "copy default/@ default/@_COPY", "delete default/@ --yes", "undelete default/@"]
+        {
             succeed(fleet, "", &format!("secret {}", line.replace('@', name))).await;
         }
     }
     let listed = succeed(fleet, "", "secret list default --plain").await;
-    let listed: Vec<_> = listed.as_array().unwrap().iter().map(|row| ["name", "value"].map(|field| row[field].as_str().unwrap())).collect();
+    let listed: Vec<_> = listed
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|row| ["name", "value"].map(|field| row[field].as_str().unwrap()))
+        .collect();
     assert_eq!(listed, [["PORT", "80"], ["PORT_COPY", "80"]]);
     let versions = succeed(fleet, "", "secret versions default/PORT").await;
     let root = succeed(fleet, "", "whoami").await["name"].take();
     assert_eq!([0, 1, 2].map(|place| versions[place]["author"].clone()), ["ana".into(), root.clone(), root]);
-    assert_eq!(fleet.reader("edge-1").get_at("PORT", fleet.operator().bind("PORT", "PORT").await).await.unwrap().value, b"80");
+    assert_eq!(
+        fleet.reader("edge-1").get_at("PORT", fleet.operator().bind("PORT", "PORT").await).await.unwrap().value,
+        b"80"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -103,10 +119,23 @@ async fn copy_across_stores_needs_both_rights_and_keeps_its_audit_trail_and_expo
             secret: "DB".into(),
             ..Default::default()
         };
-        assert_eq!(auditor.list_audit(v1::ListAuditRequest { filter: Some(filter), ..Default::default() }).await.unwrap().entries.len(), 1);
+        assert_eq!(
+            auditor
+                .list_audit(v1::ListAuditRequest { filter: Some(filter), ..Default::default() })
+                .await
+                .unwrap()
+                .entries
+                .len(),
+            1
+        );
         let everywhere = Some(v1::StoreRef { account: Fleet::ACCOUNT.into(), store: String::new() });
         let found = auditor
-            .browse_secrets(v1::BrowseSecretsRequest { store: everywhere, take: 9, names: vec!["DB".into()], ..Default::default() })
+            .browse_secrets(v1::BrowseSecretsRequest {
+                store: everywhere,
+                take: 9,
+                names: vec!["DB".into()],
+                ..Default::default()
+            })
             .await
             .unwrap();
         assert_eq!((found.total, found.secrets[0].store_name.as_str()), (1, store));
@@ -123,5 +152,8 @@ async fn copy_across_stores_needs_both_rights_and_keeps_its_audit_trail_and_expo
     succeed(fleet, "value", "secret create default/KEY").await;
     succeed(fleet, "", "store edit default --scope ai_gateway").await;
     assert_eq!(copy(&both, "KEY", "staging").await.unwrap_err().reason, "copy_exposes_key");
-    assert_eq!(copy(&[("deployer", ""), ("admin", "")], "KEY", "staging").await.unwrap().secrets[0].scopes, ["ai_gateway"]);
+    assert_eq!(
+        copy(&[("deployer", ""), ("admin", "")], "KEY", "staging").await.unwrap().secrets[0].scopes,
+        ["ai_gateway"]
+    );
 }

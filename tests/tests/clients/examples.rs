@@ -1,5 +1,5 @@
-//! Runs the examples from Cloudflare's guides that use secrets in a worker's code. They all stand in one deployed script. A proxy plays the
-//! services that they call, so nothing leaves this machine.
+//! Runs the examples from Cloudflare's guides that use secrets in a worker's code. They all stand in one deployed
+//! script. A proxy plays the services that they call, so nothing leaves this machine.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -138,11 +138,15 @@ async fn answer(stream: TcpStream) -> std::io::Result<()> {
     }
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await?;
-    let shown = head.iter().find_map(|line| line.to_ascii_lowercase().starts_with("authorization:").then(|| line[14..].trim().to_owned()));
+    let shown = head
+        .iter()
+        .find_map(|line| line.to_ascii_lowercase().starts_with("authorization:").then(|| line[14..].trim().to_owned()));
     let status = if shown.as_deref() == Some("Bearer old") { "401 Unauthorized" } else { "200 OK" };
     let said = json!({ "asked": head[0], "shown": shown, "body": String::from_utf8_lossy(&body) }).to_string();
-    let head =
-        format!("HTTP/1.1 {status}\r\ncontent-type: application/json\r\ncontent-length: {}\r\nconnection: close\r\n\r\n", said.len());
+    let head = format!(
+        "HTTP/1.1 {status}\r\ncontent-type: application/json\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
+        said.len()
+    );
     stream.write_all(format!("{head}{said}").as_bytes()).await
 }
 
@@ -156,19 +160,27 @@ async fn heavy_examples_of_the_guides_work_in_a_deployed_worker() {
         cluster.fleet.operator().try_create(name, value.as_bytes()).await.unwrap();
     }
     let deploy = async |worker: &str, script: &str, secrets: &[(&str, &str)], more: &str| {
-        let secret =
-            |(binding, name): &(&str, &str)| format!(r#"{{ binding = "{binding}", store_id = "default", secret_name = "{name}" }}"#);
+        let secret = |(binding, name): &(&str, &str)| {
+            format!(r#"{{ binding = "{binding}", store_id = "default", secret_name = "{name}" }}"#)
+        };
         let secrets = secrets.iter().map(secret).collect::<Vec<_>>().join(", ");
         let config = format!(
-            "name = \"{worker}\"\nmain = \"{worker}.ts\"\ncompatibility_date = \"2025-09-01\"\nsecrets_store_secrets = [{secrets}]\n{more}"
+            "name = \"{worker}\"\nmain = \"{worker}.ts\"\ncompatibility_date = \"2025-09-01\"\n\
+             secrets_store_secrets = [{secrets}]\n{more}"
         );
         project(&user, &config, &[(&format!("{worker}.ts"), script)]);
         run_wrangler(NEW, &user, "", &["deploy"]).await;
     };
     deploy("auth", AUTH, &[("JWT_SECRET", "JWT_SECRET")], "").await;
-    let bound = [("OLD_KEY", "OLD_KEY"), ("NEW_KEY", "NEW_KEY"), ("DATABASE", "DATABASE"), ("HMAC", "HMAC"), ("open_AI_key", "OPENAI")];
-    let more =
-        "services = [{ binding = \"AUTH\", service = \"auth\" }]\nroutes = [{ pattern = \"api.test/*\", zone_name = \"api.test\" }]\n";
+    let bound = [
+        ("OLD_KEY", "OLD_KEY"),
+        ("NEW_KEY", "NEW_KEY"),
+        ("DATABASE", "DATABASE"),
+        ("HMAC", "HMAC"),
+        ("open_AI_key", "OPENAI"),
+    ];
+    let more = "services = [{ binding = \"AUTH\", service = \"auth\" }]\nroutes = [{ pattern = \"api.test/*\", zone_name \
+         = \"api.test\" }]\n";
     deploy("api", API, &bound, more).await;
 
     let proxy = format!("proxy = \"{}\"\n", upstream().await);
@@ -177,7 +189,8 @@ async fn heavy_examples_of_the_guides_work_in_a_deployed_worker() {
     let mut visitor = runner.visitor("api.test").await;
     let mut ask = async |example: &str, body: &str| {
         let answer = visitor.ask(&format!("/{example}"), &[], body).await;
-        serde_json::from_str::<Value>(&answer.body).unwrap_or_else(|error| panic!("{example}: {error}: {answer:?}\n{}", runner.log()))
+        serde_json::from_str::<Value>(&answer.body)
+            .unwrap_or_else(|error| panic!("{example}: {error}: {answer:?}\n{}", runner.log()))
     };
     let asked = "GET https://api.example.com/data HTTP/1.1";
     assert_eq!(ask("basic", "").await, json!({ "asked": asked, "shown": "Bearer new", "body": "" }));

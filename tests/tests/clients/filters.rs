@@ -98,7 +98,8 @@ async fn reader_of_each_format_gets_the_exact_value_or_render_rejects() {
         operator.create_bound(&format!("V{number}"), value.as_bytes()).await;
         plan += &format!("[[file]]\npath = '{number}/value'\nsecret = 'V{number}'\n");
         for (name, template) in FORMATS {
-            fs::write(home.join(format!("{number}.{name}")), template.replace(" S", &format!(" secret('V{number}')"))).unwrap();
+            fs::write(home.join(format!("{number}.{name}")), template.replace(" S", &format!(" secret('V{number}')")))
+                .unwrap();
             plan += &format!("[[file]]\npath = '{number}/{name}'\ntemplate = '{number}.{name}'\n");
         }
     }

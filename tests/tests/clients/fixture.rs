@@ -29,7 +29,10 @@ impl TestCluster {
 
     /// Returns the id of the operator's store. Asking wrangler for it would take seconds.
     pub(crate) async fn store_id(&self) -> String {
-        text(&self.fleet.cli.ok(&["--format", "json", "-a", Fleet::ACCOUNT, "store", "show", "default"]).await.json(), "id")
+        text(
+            &self.fleet.cli.ok(&["--format", "json", "-a", Fleet::ACCOUNT, "store", "show", "default"]).await.json(),
+            "id",
+        )
     }
 
     /// Creates a token with these roles.
@@ -56,7 +59,8 @@ impl TestCluster {
         // Any node takes any request, so this does not look for the leader.
         let node = self.fleet.names(Role::Control).pop().unwrap();
         let programs = Programs::new(&self.fleet.dir().join(format!("user-{name}")), &ca);
-        let programs = programs.with(&[("CLOUDFLARE_API_BASE_URL", &self.base(&node)), ("CLOUDFLARE_API_TOKEN", token)]);
+        let programs =
+            programs.with(&[("CLOUDFLARE_API_BASE_URL", &self.base(&node)), ("CLOUDFLARE_API_TOKEN", token)]);
         match account {
             Some(account) => programs.with(&[("CLOUDFLARE_ACCOUNT_ID", account)]),
             None => programs,

@@ -1,5 +1,6 @@
-//! The official libraries of OpenAI and Anthropic, and a worker, call a stand-in for both providers through `cinnabar gateway run`. The
-//! stand-in, `tests/gateway/provider.py`, answers with the end of the key that it got, and rejects requests that carry a token of ours.
+//! The official libraries of OpenAI and Anthropic, and a worker, call a stand-in for both providers through
+//! `cinnabar gateway run`. The stand-in, `tests/gateway/provider.py`, answers with the end of the key that it got, and
+//! rejects requests that carry a token of ours.
 
 use std::{fs, net::SocketAddr};
 
@@ -41,7 +42,11 @@ impl Fixture {
         let provider = ports.claim().unwrap();
         let listen = ports.claim().unwrap();
         let health = ports.claim().unwrap();
-        let child = Command::new("python3").args(["-c", PROVIDER, &provider.port().to_string()]).kill_on_drop(true).spawn().unwrap();
+        let child = Command::new("python3")
+            .args(["-c", PROVIDER, &provider.port().to_string()])
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
 
         let mut config = format!("account = \"{account}\"\nlisten = \"{listen}\"\nhealth = \"{health}\"\n");
         for (name, prefix, key) in [("openai", "/v1", "sk-of-openai-111"), ("anthropic", "", "sk-of-anthropic-222")] {
@@ -82,7 +87,8 @@ pub(super) async fn until_answers(address: SocketAddr, path: &str) {
 }
 
 async fn store(fleet: &Fleet, name: &str, value: &str, scope: &str) {
-    let run = fleet.cli.pipe(value.as_bytes(), &["secret", "create", &format!("default/{name}"), "--scope", scope]).await;
+    let run =
+        fleet.cli.pipe(value.as_bytes(), &["secret", "create", &format!("default/{name}"), "--scope", scope]).await;
     assert_eq!(run.code, 0, "{run:?}");
 }
 
@@ -124,16 +130,17 @@ async fn heavy_libraries_get_answers_and_streams_print_the_gateways_errors_and_n
         ("STRANGER", &create_application(fleet, "container/stranger").await),
         ("PROVIDER", &format!("http://{}", fixture.provider)),
     ]);
-    for run in
-        [user.python("ai", include_str!("../../gateway/sdks.py")).await, user.node_with("ai", include_str!("../../gateway/sdks.mjs")).await]
-    {
+    for run in [
+        user.python("ai", include_str!("../../gateway/sdks.py")).await,
+        user.node_with("ai", include_str!("../../gateway/sdks.mjs")).await,
+    ] {
         assert_eq!(run.code, 0, "{}{}", run.stdout, run.stderr);
         check_report(&run.stdout);
     }
 }
 
-/// Makes the request of the example in Cloudflare's announcement, with `cf-aig-authorization` added. At `/own`, it also sends its own key,
-/// as the example does.
+/// Makes the request of the example in Cloudflare's announcement, with `cf-aig-authorization` added. At `/own`, it also
+/// sends its own key, as the example does.
 const WORKER: &str = r#"
 export default {
   async fetch(request, env) {

@@ -1,5 +1,6 @@
-//! Runs the example in `docs/guides/gateway.md` in one shell, against `cinnabar dev`. Each `sh` block must succeed, and print the `text`
-//! block that follows it. Only the ports differ from the page, and `scripts/clients` has installed the library in place of `pip`.
+//! Runs the example in `docs/guides/gateway.md` in one shell, against `cinnabar dev`. Each `sh` block must succeed, and
+//! print the `text` block that follows it. Only the ports differ from the page, and `scripts/clients` has installed the
+//! library in place of `pip`.
 
 use std::{
     fs::{self, File},
@@ -12,7 +13,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process_group};
 use tests::{
     clients::{Programs, installed},
-    process::{TIMEOUT, Ports, binary, until_within},
+    process::{Ports, TIMEOUT, binary, until_within},
 };
 
 use super::gateway::{PROVIDER, until_answers};
@@ -28,7 +29,14 @@ impl Shell {
     pub(super) fn open(user: &Programs) -> Self {
         let errors = File::create(user.home().join("stderr")).unwrap();
         let mut command = user.command(Path::new("bash"));
-        let child = command.arg("-eu").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(errors).process_group(0).spawn().unwrap();
+        let child = command
+            .arg("-eu")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(errors)
+            .process_group(0)
+            .spawn()
+            .unwrap();
         Self { child, dir: user.home().to_owned() }
     }
 
@@ -79,7 +87,8 @@ async fn heavy_quick_start_of_the_gateway_does_as_printed() {
     let mut shell = Shell::open(&Programs::new(checkout.path(), "").without("SSL_CERT_FILE").with(&environment));
 
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/gateway.md")).unwrap();
-    let mut steps = page.split("\n## ").find(|section| section.starts_with("Try it with a mock provider")).unwrap().to_owned();
+    let mut steps =
+        page.split("\n## ").find(|section| section.starts_with("Try it with a mock provider")).unwrap().to_owned();
     let [provider, listen, health] = [(); 3].map(|()| ports.claim().unwrap());
     // A placeholder comes first, because a new port may contain the digits of another old one.
     let replaced = [("8789", provider), ("8788", listen), ("7602", health)];

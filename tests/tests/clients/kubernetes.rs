@@ -37,7 +37,10 @@ async fn manifests_for_kubernetes_are_valid_and_so_are_the_configurations_in_the
     assert_eq!(edge.control.endpoints, control.join.endpoints, "edges follow the control nodes");
     assert!(control.snapshots.every.duration().is_some(), "the cluster saves archives");
     let kustomization = std::fs::read_to_string(Path::new(manifests).join("kustomization.yaml")).unwrap();
-    assert!(kustomization.contains(concat!("newTag: ", env!("CARGO_PKG_VERSION"), "\n")), "the image has the tag of this version");
+    assert!(
+        kustomization.contains(concat!("newTag: ", env!("CARGO_PKG_VERSION"), "\n")),
+        "the image has the tag of this version"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -53,8 +56,9 @@ async fn external_secrets_operator_gets_values_through_its_webhook() {
     let edge = cluster.fleet.address("edge-1");
     for (key, expected) in [("DB", "hunter2 200"), (&format!("{STORE}%2FDB"), "hunter2 200"), ("NOPE", "403")] {
         let script = format!(
-            "printf 'Authorization: Bearer %s' \"$CLOUDFLARE_API_TOKEN\" | curl -sS -H @- -H Accept: -A Go-http-client/1.1 --http1.1 \
-             --cacert \"$HOME/ca.pem\" -w ' %{{http_code}}' https://{edge}/v1/secrets/{key}"
+            "printf 'Authorization: Bearer %s' \"$CLOUDFLARE_API_TOKEN\" | curl -sS -H @- -H Accept: -A \
+             Go-http-client/1.1 --http1.1 --cacert \"$HOME/ca.pem\" -w ' %{{http_code}}' \
+             https://{edge}/v1/secrets/{key}"
         );
         let run = user.shell(&Wrangler::Old.call(), b"", &script).await;
         assert!(run.code == 0 && run.stdout.ends_with(expected), "{key}: {run:?}");

@@ -1,5 +1,5 @@
-//! P1 over REST. Clients of two accounts write and read at three nodes, and leaders are killed meanwhile. Judged by what the clients saw,
-//! no acknowledged write may be lost or done twice, and none may show up in the other account.
+//! P1 over REST. Clients of two accounts write and read at three nodes, and leaders are killed meanwhile. Judged by
+//! what the clients saw, no acknowledged write may be lost or done twice, and none may show up in the other account.
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +15,7 @@ use runtime::RealClock;
 use seams::Clock;
 use serde_json::{Value, json};
 use tests::{
-    clients::{RestResponse, Rest},
+    clients::{Rest, RestResponse},
     drill_number,
     process::{Fleet, Role, until},
 };
@@ -23,8 +23,8 @@ use tokio::task::JoinSet;
 
 use super::fixture::{TestCluster, text};
 
-/// Number of clients that write, and of clients that read. `CINNABAR_DRILL_CLIENTS` overrides it. It must be even, because half of them
-/// belong to each account.
+/// Number of clients that write, and of clients that read. `CINNABAR_DRILL_CLIENTS` overrides it. It must be even,
+/// because half of them belong to each account.
 const CLIENTS: usize = 50;
 /// Number of leaders that are killed. `CINNABAR_DRILL_KILLS` overrides it.
 const KILLS: usize = 10;
@@ -160,8 +160,9 @@ impl Load {
         self.tasks.spawn(async move {
             let mut seen = 0;
             while !ending.load(Ordering::Relaxed) {
-                let listed =
-                    client.ask("GET", &format!("{}?search={}&per_page=100", mine.secrets(), own(number)), None, &Value::Null).await;
+                let listed = client
+                    .ask("GET", &format!("{}?search={}&per_page=100", mine.secrets(), own(number)), None, &Value::Null)
+                    .await;
                 for secret in listed.result().as_array().unwrap() {
                     let name = text(secret, "name");
                     let store = text(secret, "store_id");
@@ -172,14 +173,20 @@ impl Load {
                 if let Some(id) = known {
                     // A read must show every write that was acknowledged before it began, at any node.
                     let before = locked(&followed).versions.last().copied().unwrap_or(1);
-                    let found = client.ask("GET", &format!("{}/{id}", mine.secrets()), None, &Value::Null).await.result();
+                    let found =
+                        client.ask("GET", &format!("{}/{id}", mine.secrets()), None, &Value::Null).await.result();
                     let version = found["version"].as_u64().unwrap();
-                    assert!(version >= seen.max(before), "{number} saw version {version} after {seen}, and {before} was acknowledged");
+                    assert!(
+                        version >= seen.max(before),
+                        "{number} saw version {version} after {seen}, and {before} was acknowledged"
+                    );
                     seen = version;
                 }
                 let other = locked(&foreign).made.get(&next).cloned();
                 if let Some(id) = other {
-                    for (path, status) in [(format!("{}/{id}", theirs.secrets()), 403), (format!("{}/{id}", mine.secrets()), 404)] {
+                    for (path, status) in
+                        [(format!("{}/{id}", theirs.secrets()), 403), (format!("{}/{id}", mine.secrets()), 404)]
+                    {
                         let response = client.ask("GET", &path, None, &Value::Null).await;
                         assert_eq!(response.rejection().0, status, "{path}");
                     }
@@ -271,11 +278,16 @@ async fn judge(load: &Load, rest: &mut Rest) {
         let mut wanted = BTreeMap::new();
         for (number, told) in load.told.iter().enumerate().filter(|(number, _)| number % 2 == side) {
             let told = locked(told);
-            // Version 1 is the value from the creation. The versions must have no gaps, even though some writes were sent more than once.
+            // Version 1 is the value from the creation. The versions must have no gaps, even though some writes were
+            // sent more than once.
             let versions: Vec<u64> = (2..).take(told.versions.len()).collect();
             assert_eq!(told.versions, versions, "writer {number}");
             let newest = versions.last().copied().unwrap_or(1);
-            wanted.extend(told.made.iter().map(|(name, id)| (name.clone(), (id.clone(), if *name == own(number) { newest } else { 1 }))));
+            wanted.extend(
+                told.made
+                    .iter()
+                    .map(|(name, id)| (name.clone(), (id.clone(), if *name == own(number) { newest } else { 1 }))),
+            );
         }
         assert_eq!(found, wanted, "account {side}");
     }
@@ -290,7 +302,8 @@ async fn values(cluster: &TestCluster, load: &Load) {
         let mut secret = operator.secret(&own(number));
         secret.store = "load".into();
         let target = Some(wire::v1::bind_request::Target::Secret(secret));
-        let bind = wire::v1::BindRequest { consumer: Some(operator.web()), name: own(number), target, ..Default::default() };
+        let bind =
+            wire::v1::BindRequest { consumer: Some(operator.web()), name: own(number), target, ..Default::default() };
         let position = operator.client.bind(bind).await.unwrap().receipt.unwrap().position.unwrap();
         let found = reader.get_at(&own(number), position.into()).await.unwrap();
         assert_eq!(String::from_utf8_lossy(&found.value), last, "writer {number}");

@@ -1,4 +1,5 @@
-//! Programs that others wrote, against real control nodes with TLS. Everything that their users do must work in the way they know.
+//! Programs that others wrote, against real control nodes with TLS. Everything that their users do must work in the way
+//! they know.
 
 mod alarms;
 mod dashboard;
@@ -6,9 +7,9 @@ mod encodings;
 mod environments;
 mod examples;
 mod filters;
+mod fixture;
 mod gateway;
 mod gateway_page;
-mod fixture;
 mod kubernetes;
 mod load;
 mod matrix;

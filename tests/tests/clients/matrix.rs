@@ -1,11 +1,14 @@
-//! The matrix of permissions. It tries every REST route and every gRPC call with every role and every permission, on the caller's own
-//! account and on another one. The expected results come from the two tables behind `docs/reference/permissions.md`: the right that each call
-//! needs (`control::rpcs`), and the roles that have it (`state::Right`).
+//! The matrix of permissions. It tries every REST route and every gRPC call with every role and every permission, on
+//! the caller's own account and on another one. The expected results come from the two tables behind
+//! `docs/reference/permissions.md`: the right that each call needs (`control::rpcs`), and the roles that have it
+//! (`state::Right`).
 //!
-//! The suite uses only the callers that tell one rule from another ([`Caller::tells`]). `scripts/drill matrix` uses all of them.
+//! The suite uses only the callers that tell one rule from another ([`Caller::tells`]). `scripts/drill matrix` uses all
+//! of them.
 //!
-//! Calls must be repeatable, so a permitted call asks for something impossible, such as a name that is taken or a node that does not exist.
-//! The test only looks at the kind of rejection: a lack of permission, or the impossible request itself.
+//! Calls must be repeatable, so a permitted call asks for something impossible, such as a name that is taken or a node
+//! that does not exist. The test only looks at the kind of rejection: a lack of permission, or the impossible request
+//! itself.
 
 mod calls;
 mod page;
@@ -59,23 +62,35 @@ impl Tenant {
         let binding = "BOUND";
         let member = "clerk";
         let worker = "site";
-        let made = client.create_account(v1::CreateAccountRequest { name: name.into(), ..Default::default() }).await.unwrap();
+        let made =
+            client.create_account(v1::CreateAccountRequest { name: name.into(), ..Default::default() }).await.unwrap();
         let account = made.account.unwrap().id;
         let new = v1::CreateStoreRequest { account: account.clone(), name: "store".into(), ..Default::default() };
         let store = client.create_store(new).await.unwrap().store.unwrap().id;
-        let new =
-            |name: &str| v1::NewSecret { name: name.into(), value: b"v".to_vec(), scopes: vec!["workers".into()], ..Default::default() };
+        let new = |name: &str| v1::NewSecret {
+            name: name.into(),
+            value: b"v".to_vec(),
+            scopes: vec!["workers".into()],
+            ..Default::default()
+        };
         let gone = Some(v1::StoreRef { account: account.clone(), store: GONE.into() });
-        client.create_store(v1::CreateStoreRequest { account: account.clone(), name: GONE.into(), ..Default::default() }).await.unwrap();
+        client
+            .create_store(v1::CreateStoreRequest { account: account.clone(), name: GONE.into(), ..Default::default() })
+            .await
+            .unwrap();
         let create = v1::CreateSecretsRequest { store: gone.clone(), secrets: vec![new("KEPT")], ..Default::default() };
         client.create_secrets(create).await.unwrap();
         client.delete_store(v1::DeleteStoreRequest { store: gone, force: true, ..Default::default() }).await.unwrap();
         let at = Some(v1::StoreRef { account: account.clone(), store: store.clone() });
         let secrets = vec![new("KEPT"), new(TAKEN)];
-        let made = client.create_secrets(v1::CreateSecretsRequest { store: at, secrets, ..Default::default() }).await.unwrap();
+        let made =
+            client.create_secrets(v1::CreateSecretsRequest { store: at, secrets, ..Default::default() }).await.unwrap();
         let secret = made.secrets[0].id.clone();
         let mut tenant = Self { account, store, secret, consumer, binding, token: String::new(), member, worker };
-        client.create_consumer(v1::CreateConsumerRequest { consumer: tenant.consumer(), ..Default::default() }).await.unwrap();
+        client
+            .create_consumer(v1::CreateConsumerRequest { consumer: tenant.consumer(), ..Default::default() })
+            .await
+            .unwrap();
         tenant.bind(fleet, binding).await;
         let new = v1::CreateMemberRequest { member: tenant.member(member), ..Default::default() };
         client.create_member(new).await.unwrap();
@@ -93,7 +108,11 @@ impl Tenant {
     }
 
     fn consumer(&self) -> Option<v1::ConsumerRef> {
-        Some(v1::ConsumerRef { account: self.account.clone(), kind: v1::ConsumerKind::Worker.into(), name: self.consumer.into() })
+        Some(v1::ConsumerRef {
+            account: self.account.clone(),
+            kind: v1::ConsumerKind::Worker.into(),
+            name: self.consumer.into(),
+        })
     }
 
     fn member(&self, name: &str) -> Option<v1::MemberRef> {
@@ -106,7 +125,8 @@ impl Tenant {
 
     /// Uploads a new worker.
     async fn upload(&self, fleet: &Fleet, name: &str) {
-        let upload = v1::UploadWorkerRequest { worker: self.worker(name), script: Some(script()), ..Default::default() };
+        let upload =
+            v1::UploadWorkerRequest { worker: self.worker(name), script: Some(script()), ..Default::default() };
         fleet.operator().client.upload_worker(upload).await.unwrap();
     }
 
@@ -119,25 +139,39 @@ impl Tenant {
     /// Creates and deletes a secret, and returns its id.
     async fn delete_one(&self, fleet: &Fleet, name: &str) -> String {
         let client = fleet.operator().client;
-        let new = v1::NewSecret { name: name.into(), value: b"v".to_vec(), scopes: vec!["workers".into()], ..Default::default() };
+        let new = v1::NewSecret {
+            name: name.into(),
+            value: b"v".to_vec(),
+            scopes: vec!["workers".into()],
+            ..Default::default()
+        };
         let create = v1::CreateSecretsRequest { store: self.store(), secrets: vec![new], ..Default::default() };
         let made = client.create_secrets(create).await.unwrap().secrets[0].id.clone();
-        let delete = v1::DeleteSecretsRequest { store: self.store(), secrets: vec![made.clone()], ..Default::default() };
+        let delete =
+            v1::DeleteSecretsRequest { store: self.store(), secrets: vec![made.clone()], ..Default::default() };
         client.delete_secrets(delete).await.unwrap();
         made
     }
 
     /// Creates a token that a call may replace or revoke, and returns its id.
     async fn make_token(&self, fleet: &Fleet) -> String {
-        let new = v1::CreateTokenRequest { name: "spare".into(), grants: vec![grant("reporter", &self.account)], ..Default::default() };
+        let new = v1::CreateTokenRequest {
+            name: "spare".into(),
+            grants: vec![grant("reporter", &self.account)],
+            ..Default::default()
+        };
         fleet.operator().client.create_token(new).await.unwrap().token_id
     }
 }
 
 /// A worker script that does nothing.
 fn script() -> v1::WorkerScript {
-    let module =
-        v1::WorkerModule { name: "index.js".into(), kind: "esm".into(), content: "export default {}".into(), ..Default::default() };
+    let module = v1::WorkerModule {
+        name: "index.js".into(),
+        kind: "esm".into(),
+        content: "export default {}".into(),
+        ..Default::default()
+    };
     v1::WorkerScript { main_module: module.name.clone(), modules: vec![module], ..Default::default() }
 }
 
@@ -164,7 +198,8 @@ impl Caller {
                     let grants = vec![grant(role.name(), account.as_deref().unwrap_or_default())];
                     let name = format!("{}-{}", role.name(), permission.name());
                     let permission_name = permission.name().to_owned();
-                    let new = v1::CreateTokenRequest { name, grants, permission: permission_name, ..Default::default() };
+                    let new =
+                        v1::CreateTokenRequest { name, grants, permission: permission_name, ..Default::default() };
                     let token = fleet.operator().client.create_token(new).await.unwrap().token;
                     callers.push(Self { role, permission, account: account.clone(), token });
                 }
@@ -177,7 +212,8 @@ impl Caller {
         right.roles().contains(self.role) && self.permission >= right.permission()
     }
 
-    /// Reads from the tables what must happen to a call about an object in `account`. `named` is true if the request names this account.
+    /// Reads from the tables what must happen to a call about an object in `account`. `named` is true if the request
+    /// names this account.
     fn expected(&self, need: Need, account: &str, named: bool) -> Verdict {
         let has = |right: Right| self.has(right);
         let verdict = |allowed: bool| if allowed { Verdict::Allowed } else { Verdict::Rejected };
@@ -195,15 +231,22 @@ impl Caller {
         }
     }
 
-    /// Returns true if this caller is needed to tell one rule from another. Callers of the whole cluster are needed with every role and
-    /// permission, but only for the first account (`own`). Among the callers of one account, only the most powerful one is needed.
+    /// Returns true if this caller is needed to tell one rule from another. Callers of the whole cluster are needed
+    /// with every role and permission, but only for the first account (`own`). Among the callers of one account, only
+    /// the most powerful one is needed.
     fn tells(&self, own: bool) -> bool {
-        let most = self.role == Role::SuperAdministrator && Permission::ALL.iter().all(|other| self.permission >= *other);
+        let most =
+            self.role == Role::SuperAdministrator && Permission::ALL.iter().all(|other| self.permission >= *other);
         if self.account.is_some() { most } else { own }
     }
 
     fn shown(&self) -> String {
-        format!("{} with {} in {}", self.role.name(), self.permission.name(), self.account.as_deref().unwrap_or("the cluster"))
+        format!(
+            "{} with {} in {}",
+            self.role.name(),
+            self.permission.name(),
+            self.account.as_deref().unwrap_or("the cluster")
+        )
     }
 }
 
@@ -217,7 +260,9 @@ fn need_of(call: &str) -> Need {
 
 /// Starts one control node without rate limits, with two accounts and all callers.
 async fn cluster() -> (Fleet, [Tenant; 2], Vec<Caller>) {
-    let control = "\n[rates]\nwrites_per_second = 0\nfailed_logins_per_minute = 0\nfailed_logins_in_all_per_minute = 0\n".to_owned();
+    let control =
+        "\n[rates]\nwrites_per_second = 0\nfailed_logins_per_minute = 0\nfailed_logins_in_all_per_minute = 0\n"
+            .to_owned();
     let fleet = Fleet::start_with(1, 0, Extra { control, ..Default::default() }).await;
     let tenants = [Tenant::new(&fleet, "own").await, Tenant::new(&fleet, "other").await];
     let callers = Caller::all(&fleet, &tenants[0].account).await;
@@ -246,13 +291,18 @@ async fn heavy_matrix_of_calls_holds_for_every_caller_in_both_accounts() {
 async fn check_calls(select: Select) {
     let (fleet, tenants, callers) = cluster().await;
     // Both accounts are tested at the same time, because each caller spends most of its time waiting.
-    let wrong = join_all(tenants.iter().map(|tenant| wrong_calls(&fleet, tenant, &callers, select, tenant.account == tenants[0].account)))
-        .await
-        .concat();
+    let wrong = join_all(
+        tenants
+            .iter()
+            .map(|tenant| wrong_calls(&fleet, tenant, &callers, select, tenant.account == tenants[0].account)),
+    )
+    .await
+    .concat();
     assert!(wrong.is_empty(), "{} are wrong:\n{}", wrong.len(), wrong.join("\n"));
 }
 
-/// Makes every call about an object in `tenant` as each selected caller, and returns the results that contradict the tables.
+/// Makes every call about an object in `tenant` as each selected caller, and returns the results that contradict the
+/// tables.
 async fn wrong_calls(fleet: &Fleet, tenant: &Tenant, callers: &[Caller], select: Select, own: bool) -> Vec<String> {
     let (ca, _) = fleet.credentials();
     let mut channel = raw::connect(fleet.address("control-1"), &ca, None);
@@ -270,7 +320,10 @@ async fn wrong_calls(fleet: &Fleet, tenant: &Tenant, callers: &[Caller], select:
                 let of = if own { "own" } else { "other" };
                 let name = call.name;
                 let caller = caller.shown();
-                wrong.push(format!("{name} of the {of} account as {caller}: {got:?}, not {expected:?}: {:?}", response.error));
+                wrong.push(format!(
+                    "{name} of the {of} account as {caller}: {got:?}, not {expected:?}: {:?}",
+                    response.error
+                ));
             }
         }
         let fresh = calls::fresh(fleet, tenant, call.fresh).await;
@@ -299,8 +352,11 @@ fn verdict(response: &raw::RawResponse) -> Verdict {
 /// The matrix must list exactly the calls that the protocol has.
 #[test]
 fn matrix_has_every_call() {
-    let listed: BTreeSet<String> =
-        calls::all().iter().map(|call| call.name.to_owned()).chain(calls::ELSEWHERE.iter().map(|name| (*name).to_owned())).collect();
+    let listed: BTreeSet<String> = calls::all()
+        .iter()
+        .map(|call| call.name.to_owned())
+        .chain(calls::ELSEWHERE.iter().map(|name| (*name).to_owned()))
+        .collect();
     assert_eq!(listed, calls::declared());
 }
 
@@ -335,7 +391,11 @@ async fn check_routes(select: Select) {
                 };
                 if got != expected {
                     let body = String::from_utf8_lossy(&response.body);
-                    wrong.push(format!("{} {path} as {}: {got:?}, not {expected:?}: {body}", route.method, caller.shown()));
+                    wrong.push(format!(
+                        "{} {path} as {}: {got:?}, not {expected:?}: {body}",
+                        route.method,
+                        caller.shown()
+                    ));
                 }
             }
             let path = route.path(tenant, "BOUND");

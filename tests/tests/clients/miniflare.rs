@@ -17,9 +17,12 @@ const WORKER: &str = r#"export default { async fetch(request, env) {
 async fn worker_with_kv_and_d1_reads_its_secrets_and_keeps_its_data() {
     let fleet = Fleet::start(1, 1).await;
     let mut ports = Ports::default();
-    let programs = Programs::new(&fleet.dir().join("project"), &fleet.credentials().0)
-        .with(&[("EDGE_SOCKET", fleet.socket("edge-1").to_str().unwrap()), ("PORT", &ports.claim().unwrap().port().to_string())]);
-    std::os::unix::fs::symlink(installed("wrangler-4.86.0").join("node_modules"), programs.home().join("node_modules")).unwrap();
+    let programs = Programs::new(&fleet.dir().join("project"), &fleet.credentials().0).with(&[
+        ("EDGE_SOCKET", fleet.socket("edge-1").to_str().unwrap()),
+        ("PORT", &ports.claim().unwrap().port().to_string()),
+    ]);
+    std::os::unix::fs::symlink(installed("wrangler-4.86.0").join("node_modules"), programs.home().join("node_modules"))
+        .unwrap();
     std::fs::write(programs.home().join("worker.js"), WORKER).unwrap();
     let request = "console.log(await (await fetch(await miniflare.ready)).text()); await miniflare.dispose();";
     let operator = fleet.operator();

@@ -1,5 +1,6 @@
-//! Rollouts with the guide's first plan, in a fleet where each service runs on only some edges. Every second edge is behind a relay, and
-//! the last one is dead. A value is good if it begins with `good`. Each service appends `EDGE VALUE` to the file `seen`.
+//! Rollouts with the guide's first plan, in a fleet where each service runs on only some edges. Every second edge is
+//! behind a relay, and the last one is dead. A value is good if it begins with `good`. Each service appends
+//! `EDGE VALUE` to the file `seen`.
 
 use std::{collections::BTreeSet, convert::Infallible, fs, io::Write, net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -59,11 +60,19 @@ impl Fixture {
         let mut fleet = Fleet::start_with(controls, 0, Extra { direct: true, ..Extra::default() }).await;
         fleet.add_to_tree("relay", Tier::Relay, &[]).await;
         for number in 1..=edges {
-            fleet.add_to_tree(&format!("edge-{number}"), Tier::Edge, if number % 2 == 0 { &["relay"] } else { &[] }).await;
+            fleet
+                .add_to_tree(&format!("edge-{number}"), Tier::Edge, if number % 2 == 0 { &["relay"] } else { &[] })
+                .await;
         }
         fleet.cli.ok(&["node", "label", "edge-1", "canary=true"]).await;
         let seen = fleet.dir().join("seen");
-        let mut fixture = Self { servers: Vec::new(), runners: Vec::new(), ports: Ports::default(), seen, cluster: TestCluster { fleet } };
+        let mut fixture = Self {
+            servers: Vec::new(),
+            runners: Vec::new(),
+            ports: Ports::default(),
+            seen,
+            cluster: TestCluster { fleet },
+        };
         for (name, kind, edges) in services {
             let token = fixture.register(name, *kind).await;
             for edge in *edges {
@@ -79,7 +88,9 @@ impl Fixture {
     async fn register(&self, name: &str, kind: Kind) -> String {
         let cli = &self.cluster.fleet.cli;
         let secret = format!("default/{name}");
-        let created = cli.pipe(format!("good-{name}-0").as_bytes(), &["secret", "create", &secret, "--scope", "workers,ai_gateway"]).await;
+        let created = cli
+            .pipe(format!("good-{name}-0").as_bytes(), &["secret", "create", &secret, "--scope", "workers,ai_gateway"])
+            .await;
         assert_eq!(created.code, 0, "{created:?}");
         let (consumer, binding) = match kind {
             Kind::Gateway => ("gateway/main".to_owned(), "--store=default".to_owned()),
@@ -89,7 +100,11 @@ impl Fixture {
         cli.ok(&["bind", &consumer, &binding]).await;
         if let Kind::Worker = kind {
             let user = self.cluster.user("team", &self.cluster.fleet.credentials().1, Some(Fleet::ACCOUNT));
-            project(&user, &format!("name = '{name}'\nmain = 'index.js'\ncompatibility_date = '2025-09-01'\n"), &[("index.js", WORKER)]);
+            project(
+                &user,
+                &format!("name = '{name}'\nmain = 'index.js'\ncompatibility_date = '2025-09-01'\n"),
+                &[("index.js", WORKER)],
+            );
             run_wrangler(Wrangler::New, &user, "", &["deploy"]).await;
         }
         text(&cli.ok(&["--format", "json", "consumer", "token", "create", &consumer, "--wait"]).await.json(), "token")
@@ -97,17 +112,32 @@ impl Fixture {
 
     async fn start_instance(&mut self, name: &str, kind: Kind, edge: &str, token: &str) {
         let fleet = &self.cluster.fleet;
-        let [config, file, log] = ["toml", "value", "log"].map(|end| format!("{}/{name}-{edge}.{end}", fleet.dir().display()));
+        let [config, file, log] =
+            ["toml", "value", "log"].map(|end| format!("{}/{name}-{edge}.{end}", fleet.dir().display()));
         let consumer = format!("worker/{name}");
         let socket = fleet.socket(edge).display().to_string();
         let check = format!("echo {edge} $V >>{}; case $V in good*) ;; *) exit 1;; esac", self.seen.display());
         let service = format!("{check}; exec /bin/sleep 999");
         let arguments = match kind {
             Kind::Exec => {
-                vec!["exec", &consumer, "--edge", &socket, "--on-change", "restart", "--spread", "1s", "--", "/bin/sh", "-c", &service]
+                vec![
+                    "exec",
+                    &consumer,
+                    "--edge",
+                    &socket,
+                    "--on-change",
+                    "restart",
+                    "--spread",
+                    "1s",
+                    "--",
+                    "/bin/sh",
+                    "-c",
+                    &service,
+                ]
             }
             Kind::Render => {
-                let target = format!("path = {file:?}\nsecret = 'V'\non_change = ['/bin/sh', '-c', 'read V <{file}; {check}']");
+                let target =
+                    format!("path = {file:?}\nsecret = 'V'\non_change = ['/bin/sh', '-c', 'read V <{file}; {check}']");
                 fs::write(&config, format!("consumer = {consumer:?}\nedge = {socket:?}\n[[file]]\n{target}")).unwrap();
                 vec!["render", &config, "--watch"]
             }
@@ -115,9 +145,13 @@ impl Fixture {
                 let [listen, health] = [(); 2].map(|()| self.ports.claim().unwrap());
                 let account = Fleet::ACCOUNT;
                 let url = start_google(edge.to_owned(), self.seen.clone()).await;
-                let own = format!("account = '{account}'\nlisten = '{listen}'\nhealth = '{health}'\ntoken_file = {file:?}");
-                fs::write(&config, format!("{own}\n[[upstream]]\nname = 'google-ai-studio'\nurl = 'http://{url}'\ncallers = ['*']"))
-                    .unwrap();
+                let own =
+                    format!("account = '{account}'\nlisten = '{listen}'\nhealth = '{health}'\ntoken_file = {file:?}");
+                fs::write(
+                    &config,
+                    format!("{own}\n[[upstream]]\nname = 'google-ai-studio'\nurl = 'http://{url}'\ncallers = ['*']"),
+                )
+                .unwrap();
                 fs::write(&file, token).unwrap();
                 keep_calling(
                     listen,
@@ -139,8 +173,13 @@ impl Fixture {
 
     fn list_users(&self, value: &str) -> BTreeSet<String> {
         let seen = fs::read_to_string(&self.seen).unwrap_or_default();
-        let workers = self.runners.iter().filter(|(_, runner)| runner.log().contains(value)).map(|(edge, _)| edge.as_str());
-        seen.lines().filter_map(|line| line.strip_suffix(value)).chain(workers).map(|edge| edge.trim().to_owned()).collect()
+        let workers =
+            self.runners.iter().filter(|(_, runner)| runner.log().contains(value)).map(|(edge, _)| edge.as_str());
+        seen.lines()
+            .filter_map(|line| line.strip_suffix(value))
+            .chain(workers)
+            .map(|edge| edge.trim().to_owned())
+            .collect()
     }
 
     async fn until_used(&self, value: &str, edges: usize) {
@@ -156,12 +195,18 @@ impl Fixture {
         let stages = guide.split_whitespace().skip_while(|word| *word != "--stages").nth(1).unwrap();
         let fleet = &self.cluster.fleet;
         let operator = self.cluster.fleet.operator();
-        let run =
-            fleet.cli.pipe(value.as_bytes(), &["secret", "set", &format!("default/{name}"), "--stages", stages, "--soak", "2s"]).await;
+        let run = fleet
+            .cli
+            .pipe(value.as_bytes(), &["secret", "set", &format!("default/{name}"), "--stages", stages, "--soak", "2s"])
+            .await;
         assert_eq!(run.code, 0, "{run:?}");
         until_within(Duration::from_secs(120), &format!("the end of the rollout of {value}"), async || {
             RealClock::new().sleep(Duration::from_millis(250)).await;
-            match operator.client.show_rollout(v1::ShowRolloutRequest { secret: Some(operator.secret(name)), id: None }).await {
+            match operator
+                .client
+                .show_rollout(v1::ShowRolloutRequest { secret: Some(operator.secret(name)), id: None })
+                .await
+            {
                 Ok(rollout) if rollout.ended_ms != 0 => Ok(rollout),
                 other => Err(format!("{other:?}")),
             }
@@ -175,7 +220,11 @@ impl Fixture {
             let [bad, good] = ["bad", "good"].map(|quality| format!("{quality}-{name}-{round}"));
             let failed = self.roll_out(name, &bad).await;
             let promoted = self.roll_out(name, &good).await;
-            assert_eq!((failed.state(), failed.stage), (RolloutState::Failed, if edges.contains(&1) { 1 } else { 2 }), "{failed:?}");
+            assert_eq!(
+                (failed.state(), failed.stage),
+                (RolloutState::Failed, if edges.contains(&1) { 1 } else { 2 }),
+                "{failed:?}"
+            );
             assert_eq!(promoted.state(), RolloutState::Promoted, "{promoted:?}");
             self.until_used(&good, edges.len()).await;
             assert_eq!(self.list_users(&bad).len(), 1, "{bad}");
@@ -193,9 +242,17 @@ async fn start_google(edge: String, seen: PathBuf) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let respond = move |request: Request<Incoming>| {
         let key = request.headers()["x-goog-api-key"].to_str().unwrap();
-        drop(fs::File::options().append(true).open(&seen).and_then(|mut file| file.write_all(format!("{edge} {key}\n").as_bytes())));
-        let (status, body) =
-            if key.starts_with("good") { (200, "{}") } else { (400, r#"{"error":{"details":[{"reason":"API_KEY_INVALID"}]}}"#) };
+        drop(
+            fs::File::options()
+                .append(true)
+                .open(&seen)
+                .and_then(|mut file| file.write_all(format!("{edge} {key}\n").as_bytes())),
+        );
+        let (status, body) = if key.starts_with("good") {
+            (200, "{}")
+        } else {
+            (400, r#"{"error":{"details":[{"reason":"API_KEY_INVALID"}]}}"#)
+        };
         async move { Ok::<_, Infallible>(Response::builder().status(status).body(Full::new(Bytes::from(body))).unwrap()) }
     };
     let address = listener.local_addr().unwrap();
@@ -228,8 +285,12 @@ async fn check_fleet(controls: usize, edges: usize, services: &[Service], rounds
 
 #[tokio::test(flavor = "multi_thread")]
 async fn small_fleet_promotes_good_values_and_rolls_back_bad_ones() {
-    let services: [Service; 4] =
-        [("shop", Kind::Exec, &[2, 3]), ("proxy", Kind::Render, &[1, 2]), (GATEWAY_KEY, Kind::Gateway, &[3]), ("api", Kind::Worker, &[2])];
+    let services: [Service; 4] = [
+        ("shop", Kind::Exec, &[2, 3]),
+        ("proxy", Kind::Render, &[1, 2]),
+        (GATEWAY_KEY, Kind::Gateway, &[3]),
+        ("api", Kind::Worker, &[2]),
+    ];
     check_fleet(1, 4, &services, 1).await;
 }
 

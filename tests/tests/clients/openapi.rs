@@ -6,7 +6,10 @@ use std::process::Command;
 fn published_openapi_document_is_valid() {
     let document = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/openapi.json");
     let mut linter = Command::new("node");
-    linter.arg(tests::clients::redocly()).args(["lint", "--format", "summary", document]).env("REDOCLY_TELEMETRY", "off");
+    linter
+        .arg(tests::clients::redocly())
+        .args(["lint", "--format", "summary", document])
+        .env("REDOCLY_TELEMETRY", "off");
     let run = linter.output().expect("Node runs");
     assert!(run.status.success(), "{}{}", String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
 }

@@ -12,10 +12,14 @@ const DASHBOARD: &str = "https://secrets.example";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn person_signs_in_on_the_command_line_and_across_two_dashboards_and_gets_the_roles_of_her_group() {
-    let extra = Extra { dashboard: true, dashboard_url: Some(DASHBOARD.to_owned()), direct: true, ..Default::default() };
+    let extra =
+        Extra { dashboard: true, dashboard_url: Some(DASHBOARD.to_owned()), direct: true, ..Default::default() };
     let fleet = Fleet::start_with(2, 0, extra).await;
     let provider = Provider::start(&fleet.dir().join("provider")).await;
-    fleet.cli.ok(&["issuer", "create", "company", "--url", &provider.url, "--client-id", "cinnabar", "--scope", "groups"]).await;
+    fleet
+        .cli
+        .ok(&["issuer", "create", "company", "--url", &provider.url, "--client-id", "cinnabar", "--scope", "groups"])
+        .await;
     fleet.cli.ok(&["role", "grant", "operations", "reporter"]).await;
     fleet.cli.ok(&["issuer", "rule", "create", "company/ops", "--claim", "groups=ops", "--member", "operations"]).await;
 
@@ -24,7 +28,12 @@ async fn person_signs_in_on_the_command_line_and_across_two_dashboards_and_gets_
 
     let cinnabar = binary().display().to_string();
     let control = fleet.address("control-2").to_string();
-    let variables = [("CINNABAR", cinnabar.as_str()), ("CONTROL", &control), ("PROGRAM", Provider::PROGRAM), ("BROWSER", "./browser")];
+    let variables = [
+        ("CINNABAR", cinnabar.as_str()),
+        ("CONTROL", &control),
+        ("PROGRAM", Provider::PROGRAM),
+        ("BROWSER", "./browser"),
+    ];
     let person = Provider::prepare_person(&fleet.dir().join("person")).with(&variables);
     fs::write(person.home().join("cluster.pem"), fleet.credentials().0).unwrap();
     let shell = async |script: &str| person.shell(&Wrangler::Old.call(), b"", script).await;
@@ -50,21 +59,36 @@ async fn person_signs_in_on_the_command_line_and_across_two_dashboards_and_gets_
     let back = visit.stdout.trim().strip_prefix(DASHBOARD).unwrap_or_else(|| panic!("{visit:?}"));
     assert_eq!(second.get(back).await.status, 401, "another browser has completed the sign-in");
 
-    let come_back = async |path: &str| second.send("GET", path, &[("Host", second.host()), ("Cookie", cookie)], &[]).await;
+    let come_back =
+        async |path: &str| second.send("GET", path, &[("Host", second.host()), ("Cookie", cookie)], &[]).await;
     let rejected = come_back(&format!("{}&error=%3Cscript%3E", back.replace("code=", "none="))).await.text();
     assert!(rejected.contains("&lt;script&gt;"), "{rejected}");
     let signed_in = come_back(back).await;
-    assert!(signed_in.header("set-cookie").is_some_and(|line| line.starts_with("__Host-cinnabar-session=")), "{}", signed_in.text());
+    assert!(
+        signed_in.header("set-cookie").is_some_and(|line| line.starts_with("__Host-cinnabar-session=")),
+        "{}",
+        signed_in.text()
+    );
     assert_eq!(signed_in.header("location"), Some("/tokens"));
     assert_ne!(come_back(back).await.status, 303, "a code works twice");
 
-    fleet.cli.ok(&["issuer", "rule", "create", "company/staff", "--claim", "groups=staff", "--member", "operations"]).await;
+    fleet
+        .cli
+        .ok(&["issuer", "rule", "create", "company/staff", "--claim", "groups=staff", "--member", "operations"])
+        .await;
     fleet.cli.ok(&["issuer", "edit", "company", "--match", "first"]).await;
     let left = first.get("/sign-in/provider?issuer=company&next=/tokens").await;
-    let headers = [("Host", first.host()), ("Cookie", left.header("set-cookie").and_then(|line| line.split(';').next()).unwrap())];
+    let headers = [
+        ("Host", first.host()),
+        ("Cookie", left.header("set-cookie").and_then(|line| line.split(';').next()).unwrap()),
+    ];
     let visit = shell(&format!(r#"node "$PROGRAM" visit '{}'"#, left.header("location").unwrap())).await;
     let choice = first.send("GET", visit.stdout.trim().strip_prefix(DASHBOARD).unwrap(), &headers, &[]).await;
-    assert!(choice.header("set-cookie").is_some_and(|line| line.starts_with("__Host-cinnabar-session=")), "{}", choice.text());
+    assert!(
+        choice.header("set-cookie").is_some_and(|line| line.starts_with("__Host-cinnabar-session=")),
+        "{}",
+        choice.text()
+    );
     assert!(["rule=staff", r#"href="/tokens""#].iter().all(|link| choice.text().contains(link)), "{}", choice.text());
 }
 
@@ -77,7 +101,8 @@ async fn confidential_client_signs_in_through_a_proxy_after_a_key_rotation_and_l
     let redirect = format!("http://localhost:{}/done", ports.claim().unwrap().port());
     let config = format!("Listen 127.0.0.1\nPort {}\nBasicAuth node letmein\nLogLevel Connect\n", address.port());
     let proxy = Daemon::start_proxy("tinyproxy", &["-d"], &config, address, home.path()).await;
-    let environment = [("https_proxy", &*format!("http://node:letmein@{address}")), ("no_proxy", ".internal,127.0.0.1")];
+    let environment =
+        [("https_proxy", &*format!("http://node:letmein@{address}")), ("no_proxy", ".internal,127.0.0.1")];
     let fleet = Fleet::bootstrapped(Extra { direct: true, ..Default::default() }, &environment, false).await;
 
     let [cert, key] = make_certificate(home.path());
@@ -95,7 +120,8 @@ async fn confidential_client_signs_in_through_a_proxy_after_a_key_rotation_and_l
     ]);
     let provider = Provider::start_with(&person, "https").await;
     let options = "--client-id confidential --client-secret-file - --scope groups";
-    let create = format!("issuer create company --url {} --ca {cert} --redirect-uri {redirect} {options}", provider.url);
+    let create =
+        format!("issuer create company --url {} --ca {cert} --redirect-uri {redirect} {options}", provider.url);
     let mut said = String::new();
     for line in [
         &create,
@@ -125,19 +151,27 @@ async fn confidential_client_signs_in_through_a_proxy_after_a_key_rotation_and_l
         { until url=$(grep -so 'https://.*' prompt); do sleep 0.1; done; echo typo; ELSEWHERE=1 ./browser "$url"; } |
             "$CINNABAR" --format json login --oidc --no-browser 2>prompt"#;
     let run = person.shell(&Wrangler::Old.call(), b"", script).await;
-    assert!(run.stderr.contains("the copy gets 4") && run.json()["roles"] == serde_json::json!(["admin", "reporter"]), "{run:?}");
+    assert!(
+        run.stderr.contains("the copy gets 4") && run.json()["roles"] == serde_json::json!(["admin", "reporter"]),
+        "{run:?}"
+    );
     assert!(fleet.cli.ok(&["logout", "--user", "ana@example.com"]).await.stderr.contains("revoked: 1"));
     assert!(fleet.cli.expect(5, &["logout"]).await.stderr.contains("was kept"));
 
     assert!(proxy.read_log().contains("CONNECT localhost:"), "{}", proxy.read_log());
     drop(proxy);
     // The client tries other control nodes only after a temporary error.
-    let [issuer, code, code_verifier, redirect_uri, nonce] = ["company", "code", "verifier", &redirect, "nonce"].map(String::from);
+    let [issuer, code, code_verifier, redirect_uri, nonce] =
+        ["company", "code", "verifier", &redirect, "nonce"].map(String::from);
     let request = wire::v1::LoginRequest { issuer, code, code_verifier, redirect_uri, nonce, ..Default::default() };
     let failed = fleet.operator().client.impatient().login(request).await.unwrap_err();
     assert!(failed.attempts > 1 && failed.error.message.contains("through the proxy"), "{failed:?}");
     for (host, is_proxied) in [("localhost", true), ("127.0.0.1", false)] {
-        let failed = fleet.cli.expect(5, &["issuer", "create", "other", "--url", &provider.url.replace("localhost", host)]).await.stderr;
+        let failed = fleet
+            .cli
+            .expect(5, &["issuer", "create", "other", "--url", &provider.url.replace("localhost", host)])
+            .await
+            .stderr;
         assert!(failed.contains("through the proxy") == is_proxied && !failed.contains("letmein"), "{failed}");
     }
     let (_, found) = Search::new(&[&Needle::of("the client secret", secret.as_bytes())]).dir(fleet.dir(), &[]);

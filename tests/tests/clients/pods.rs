@@ -1,4 +1,5 @@
-//! Programs in pods show the token in a file. `scripts/check-kubernetes` does the same with the tokens of a real API server.
+//! Programs in pods show the token in a file. `scripts/check-kubernetes` does the same with the tokens of a real API
+//! server.
 
 use std::{fs, path::Path};
 
@@ -29,9 +30,14 @@ async fn edge_joins_by_its_pod_and_programs_beside_it_follow_their_token_files()
     let audiences = cli.ok(&["--format", "json", "issuer", "audiences"]).await.json();
     let place = |name: &str| fleet.dir().join(name).display().to_string();
     let project = |file: &str, purpose: &str, account: &str| {
-        let pod = json!({ "namespace": "shop", "node": { "name": "machine-1", "uid": "1" }, "pod": { "name": account, "uid": "2" } });
+        let pod = json!({
+            "namespace": "shop",
+            "node": { "name": "machine-1", "uid": "1" },
+            "pod": { "name": account, "uid": "2" }
+        });
         let claims = json!({ "sub": format!("system:serviceaccount:shop:{account}"), "kubernetes.io": pod });
-        runtime::write_secret_file(Path::new(file), kubernetes.sign(&text(&audiences, purpose), &claims).as_bytes()).unwrap();
+        runtime::write_secret_file(Path::new(file), kubernetes.sign(&text(&audiences, purpose), &claims).as_bytes())
+            .unwrap();
     };
     let allow = async |account: &str, result: &[&str]| {
         let rule = format!("kubernetes/{account}");
@@ -45,7 +51,8 @@ async fn edge_joins_by_its_pod_and_programs_beside_it_follow_their_token_files()
         Server::start(command[0], &[command, &["--config", &file]].concat(), &[], &log, Some(health))
     };
 
-    let [data, socket, pin, own, web, gate] = ["machine", "edge.sock", "pin", "edge.jwt", "web.jwt", "gateway.jwt"].map(place);
+    let [data, socket, pin, own, web, gate] =
+        ["machine", "edge.sock", "pin", "edge.jwt", "web.jwt", "gateway.jwt"].map(place);
     project(&own, "admission", "edge");
     let unmatched = cli.expect(4, &["issuer", "test", &own]).await;
     assert!(unmatched.stderr.contains("no rule matches"), "{unmatched:?}");
@@ -55,8 +62,9 @@ async fn edge_joins_by_its_pod_and_programs_beside_it_follow_their_token_files()
     let grpc = ports.claim().unwrap();
     let health = ports.claim().unwrap();
     let config = format!(
-        "[node]\nname = 'machine-1'\ndata_dir = '{data}'\n[control]\nendpoints = ['{control}']\n\
-         [listen]\ngrpc = '{grpc}'\nhealth = '{health}'\nunix.path = '{socket}'\n[join]\npod_token_file = '{own}'\npin_file = '{pin}'\n"
+        "[node]\nname = 'machine-1'\ndata_dir = '{data}'\n[control]\nendpoints = ['{control}']\n[listen]\ngrpc = \
+         '{grpc}'\nhealth = '{health}'\nunix.path = '{socket}'\n[join]\npod_token_file = '{own}'\npin_file = \
+         '{pin}'\n"
     );
     fs::write(&pin, text(&audiences, "pin")).unwrap();
     let edge = start(&["edge"], config, health);
@@ -68,7 +76,8 @@ async fn edge_joins_by_its_pod_and_programs_beside_it_follow_their_token_files()
     allow("new", &["--consumer", "gateway/main"]).await;
     allow("web", &["--consumer", "worker/web", "--wait"]).await;
     project(&web, "lookup", "web");
-    let exec = ["exec", "worker/web", "--edge", &socket, "--token-file", &web, "--", "/bin/sh", "-c", "printf %s \"$DB\""];
+    let exec =
+        ["exec", "worker/web", "--edge", &socket, "--token-file", &web, "--", "/bin/sh", "-c", "printf %s \"$DB\""];
     assert_eq!(cli.ok(&exec).await.stdout, "hunter2");
 
     // A deleted rule ends a token at once, so the test need not wait until it expires.
@@ -76,7 +85,9 @@ async fn edge_joins_by_its_pod_and_programs_beside_it_follow_their_token_files()
     let account = Fleet::ACCOUNT;
     let listen = ports.claim().unwrap();
     let health = ports.claim().unwrap();
-    let config = format!("account = '{account}'\nlisten = '{listen}'\nhealth = '{health}'\nedge = '{socket}'\ntoken_file = '{gate}'\n");
+    let config = format!(
+        "account = '{account}'\nlisten = '{listen}'\nhealth = '{health}'\nedge = '{socket}'\ntoken_file = '{gate}'\n"
+    );
     let gateway = start(&["gateway", "run"], config, health);
     until_readiness(&gateway, 200).await;
     cli.ok(&["issuer", "rule", "delete", "kubernetes/old"]).await;
@@ -86,11 +97,18 @@ async fn edge_joins_by_its_pod_and_programs_beside_it_follow_their_token_files()
 }
 
 /// Starts an edge with a fresh token of its pod. Edges with the same name and `disk` share their data directory.
-async fn start_edge(fleet: &Fleet, kubernetes: &Signer, ports: &mut Ports, (name, uid): (&str, &str), disk: &str) -> Server {
+async fn start_edge(
+    fleet: &Fleet,
+    kubernetes: &Signer,
+    ports: &mut Ports,
+    (name, uid): (&str, &str),
+    disk: &str,
+) -> Server {
     let [data, socket, config, token, pin] =
         ["data", "sock", "toml", "jwt", "pin"].map(|kind| fleet.dir().join(format!("{name}-{disk}.{kind}")));
     let audiences = fleet.cli.ok(&["--format", "json", "issuer", "audiences"]).await.json();
-    let claims = json!({ "sub": "system:serviceaccount:shop:edge", "kubernetes.io": { "node": { "name": name, "uid": uid } } });
+    let claims =
+        json!({ "sub": "system:serviceaccount:shop:edge", "kubernetes.io": { "node": { "name": name, "uid": uid } } });
     runtime::write_secret_file(&token, kubernetes.sign(&text(&audiences, "admission"), &claims).as_bytes()).unwrap();
     fs::write(&pin, text(&audiences, "pin")).unwrap();
     let control = fleet.address("control-1");
@@ -156,8 +174,9 @@ async fn restore_bars_the_machine_of_a_revoked_edge_and_not_that_of_a_removed_on
     let kubernetes = Signer::register(&fleet.cli, "kubernetes").await;
     fleet.cli.ok(&["issuer", "rule", "create", "kubernetes/edges", "--service-account", "shop/edge", "--edge"]).await;
     let dir = fleet.dir().to_owned();
-    let mut start_edge =
-        async |fleet: &Fleet, machine: &str, disk: &str| start_edge(fleet, &kubernetes, &mut ports, (machine, machine), disk).await;
+    let mut start_edge = async |fleet: &Fleet, machine: &str, disk: &str| {
+        start_edge(fleet, &kubernetes, &mut ports, (machine, machine), disk).await
+    };
     for machine in ["removed", "revoked"] {
         until_readiness(&start_edge(&fleet, machine, "first").await, 200).await;
     }
@@ -174,8 +193,20 @@ async fn restore_bars_the_machine_of_a_revoked_edge_and_not_that_of_a_removed_on
     fleet.cli.ok(&["audit", "export", &export]).await;
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
-    let restored =
-        fleet.cli.ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export]).await;
+    let restored = fleet
+        .cli
+        .ok(&[
+            "snapshot",
+            "restore",
+            &backup,
+            "--config",
+            &config,
+            "--recovery-key-file",
+            &recovery,
+            "--audit",
+            &export,
+        ])
+        .await;
     let told = format!("{restored:?}");
     let lost = ["the rule kubernetes/later was created after the backup", "its machine can join again"];
     assert!(lost.iter().all(|line| told.contains(line)), "{told}");
@@ -183,7 +214,11 @@ async fn restore_bars_the_machine_of_a_revoked_edge_and_not_that_of_a_removed_on
     // A restore replaces the certificate authority, and with it the pin.
     until("the old authority to go", async || {
         let shown = fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json();
-        if shown["exposed"] == false && shown["authorities"].as_array().unwrap().len() == 1 { Ok(()) } else { Err(shown.to_string()) }
+        if shown["exposed"] == false && shown["authorities"].as_array().unwrap().len() == 1 {
+            Ok(())
+        } else {
+            Err(shown.to_string())
+        }
     })
     .await;
 

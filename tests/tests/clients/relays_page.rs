@@ -13,7 +13,9 @@ async fn page_of_relays_does_as_printed() {
     fs::create_dir(home.path().join("bin")).unwrap();
     symlink(binary(), home.path().join("bin/cinnabar")).unwrap();
     let contexts = home.path().join("contexts.toml").display().to_string();
-    let mut shell = Shell::open(&Programs::new(home.path(), "").with(&[("CINNABAR_CONFIG", &contexts), ("CINNABAR_ANY_PORT", "1")]));
+    let mut shell = Shell::open(
+        &Programs::new(home.path(), "").with(&[("CINNABAR_CONFIG", &contexts), ("CINNABAR_ANY_PORT", "1")]),
+    );
     shell.run("PATH=$HOME/bin:$PATH").await;
 
     let read = |path: &str| fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)).unwrap();

@@ -39,8 +39,11 @@ impl Fixture {
     }
 
     async fn pipe(&self, stdin: &str, line: &str) -> Value {
-        let run =
-            self.fleet.cli.pipe(stdin.as_bytes(), &self.expand(&format!("--format json {line}")).split(' ').collect::<Vec<_>>()).await;
+        let run = self
+            .fleet
+            .cli
+            .pipe(stdin.as_bytes(), &self.expand(&format!("--format json {line}")).split(' ').collect::<Vec<_>>())
+            .await;
         assert_eq!(run.code, 0, "{line}: {run:?}");
         serde_json::from_str(&run.stdout).unwrap_or_default()
     }
@@ -62,7 +65,8 @@ impl Fixture {
 
     /// Runs a script on a machine that has none of the operator's files.
     async fn run(&self, code: i32, environment: &[(&str, &str)], script: &str) -> Run {
-        let prelude = format!("export CINNABAR_CONFIG=~/own.toml PATH=~:{}:$PATH\n", binary().parent().unwrap().display());
+        let prelude =
+            format!("export CINNABAR_CONFIG=~/own.toml PATH=~:{}:$PATH\n", binary().parent().unwrap().display());
         let programs = Programs::new(&self.fleet.dir().join("machine"), "").without("CI").with(environment);
         let run = programs.shell(&Wrangler::Old.call(), b"", &self.expand(&format!("{prelude}{script}\nexit"))).await;
         assert_eq!(run.code, code, "{script}: {run:?}");
@@ -72,11 +76,21 @@ impl Fixture {
     fn spawn(&self, line: &str, edges: &str) -> Server {
         let line = self.expand(line);
         let [ca, token, config] = ["~/ca.pem", "~/token", "~/own.toml"].map(|path| self.expand(path));
-        let environment =
-            [("CINNABAR_CONFIG", &*config), ("CINNABAR_EDGE", edges), ("CINNABAR_CA_FILE", &ca), ("CINNABAR_CONSUMER_TOKEN_FILE", &token)];
+        let environment = [
+            ("CINNABAR_CONFIG", &*config),
+            ("CINNABAR_EDGE", edges),
+            ("CINNABAR_CA_FILE", &ca),
+            ("CINNABAR_CONSUMER_TOKEN_FILE", &token),
+        ];
         let words = line.split(' ').collect::<Vec<_>>();
         let count = if edges.is_empty() { 1 } else { environment.len() };
-        Server::start(words[0], &words, &environment[..count], &self.fleet.dir().join(format!("{}.out", words[0])), None)
+        Server::start(
+            words[0],
+            &words,
+            &environment[..count],
+            &self.fleet.dir().join(format!("{}.out", words[0])),
+            None,
+        )
     }
 
     fn spawn_service(&self, edges: &str) -> Server {
@@ -106,7 +120,9 @@ async fn balance(servers: [SocketAddr; 2]) -> (String, Arc<Mutex<usize>>) {
         for server in servers.into_iter().cycle() {
             let mut client = listener.accept().await.unwrap().0;
             *count.lock() += 1;
-            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut TcpStream::connect(server).await?).await });
+            tokio::spawn(async move {
+                tokio::io::copy_bidirectional(&mut client, &mut TcpStream::connect(server).await?).await
+            });
         }
     });
     result
@@ -142,7 +158,8 @@ async fn remote_readers_survive_a_renewed_token_the_loss_of_their_edge_and_a_ca_
         fixture.pipe(&value, "secret set shop/DB").await;
         until_logged(&service, &value).await;
         until_logged(&watch, &format!("version {version} ")).await;
-        until(&value, async || expect_text(fs::read_to_string(fixture.expand("~/db")).unwrap_or_default(), &value)).await;
+        until(&value, async || expect_text(fs::read_to_string(fixture.expand("~/db")).unwrap_or_default(), &value))
+            .await;
     };
     until_logged(&service, "started with one").await;
     change(&fixture, 2).await;
@@ -154,14 +171,21 @@ async fn remote_readers_survive_a_renewed_token_the_loss_of_their_edge_and_a_ca_
     change(&fixture, 4).await;
 
     fixture.fleet.start_node("edge-1").await;
-    // An edge presents its cross-signed chain until its next renewal, so only a second rotation makes the first CA useless.
+    // An edge presents its cross-signed chain until its next renewal, so only a second rotation makes the first CA
+    // useless.
     for _ in 0..2 {
         fixture.operate("cluster ca rotate --yes").await;
         fixture.until_output("cluster ca show", "\"behind\":[]").await;
         fixture.operate("cluster ca finish --yes").await;
     }
-    let get = format!("cinnabar --timeout 2s get shop shop/DB --edge {} --ca ~/ca.pem --token-file ~/token || :", fixture.url("edge-1"));
-    until("the old CA to be useless", async || expect_text(fixture.run(0, &[], &get).await.stderr, "CA certificate is current")).await;
+    let get = format!(
+        "cinnabar --timeout 2s get shop shop/DB --edge {} --ca ~/ca.pem --token-file ~/token || :",
+        fixture.url("edge-1")
+    );
+    until("the old CA to be useless", async || {
+        expect_text(fixture.run(0, &[], &get).await.stderr, "CA certificate is current")
+    })
+    .await;
     fixture.write("ca.pem", &fixture.fleet.credentials().0);
     fixture.fleet.kill("edge-2");
     change(&fixture, 5).await;
@@ -170,7 +194,9 @@ async fn remote_readers_survive_a_renewed_token_the_loss_of_their_edge_and_a_ca_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn remote_exec_behind_a_load_balancer_keeps_its_edge_reports_there_and_rejects_an_older_one() {
-    let mut fixture = Fixture::start(1, Extra { edge: "\n[connections]\nconnection_age_max = '1s'\n".into(), ..Extra::default() }).await;
+    let mut fixture =
+        Fixture::start(1, Extra { edge: "\n[connections]\nconnection_age_max = '1s'\n".into(), ..Extra::default() })
+            .await;
     fixture.fleet.add_to_tree("relay", Tier::Relay, &[]).await;
     fixture.fleet.add_to_tree("edge-2", Tier::Edge, &["relay"]).await;
     fixture.issue_token("shop").await;
@@ -192,7 +218,10 @@ async fn remote_exec_behind_a_load_balancer_keeps_its_edge_reports_there_and_rej
     fixture.fleet.kill("edge-1");
     let before = *connections.lock();
     let starts = service.log().matches("started with").count();
-    until("attempts at the stale edge", async || (*connections.lock() > before + 12).then_some(()).ok_or_else(String::new)).await;
+    until("attempts at the stale edge", async || {
+        (*connections.lock() > before + 12).then_some(()).ok_or_else(String::new)
+    })
+    .await;
     fixture.pipe("last", "secret set shop/DB").await;
     fixture.fleet.start_node("edge-1").await;
     until_logged(&service, "started with last").await;
@@ -205,7 +234,10 @@ async fn plain_remote_exec_is_no_evidence_for_a_rollout() {
     fixture.issue_token("shop").await;
     fixture.operate("node label edge-1 canary=true").await;
     fixture.pipe("bad", "secret set shop/DB --stages canary=true --soak 1s").await;
-    let exec = format!("cinnabar exec shop --edge {} --ca ~/ca.pem --token-file ~/token -- printenv DB", fixture.url("edge-1"));
+    let exec = format!(
+        "cinnabar exec shop --edge {} --ca ~/ca.pem --token-file ~/token -- printenv DB",
+        fixture.url("edge-1")
+    );
     until("the candidate", async || expect_text(fixture.run(0, &[], &exec).await.stdout, "bad")).await;
     fixture.until_output("rollout show shop/DB", "worker/shop on edge-1").await;
     fixture.until_output("rollout show shop/DB", "waiting").await;
@@ -228,10 +260,17 @@ async fn remote_gateway_identifies_its_clients_and_fails_over_only_to_a_current_
     let own = format!("account = '{}'\nstore = 'main'\nlisten = '{listen}'\nhealth = '{health}'", Fleet::ACCOUNT);
     let rules = "callers = ['worker/shop']\nallow = ['GET /*']\nheaders.authorization = '{KEY}'";
     fixture.write("gateway.toml", &format!("{own}\n[[upstream]]\nname = 'api'\nurl = 'http://{upstream}'\n{rules}"));
-    let gateway = fixture.spawn("gateway run --config ~/gateway.toml", &["edge-1", "edge-2", "stale"].map(|edge| fixture.url(edge)).join(","));
+    let gateway = fixture.spawn(
+        "gateway run --config ~/gateway.toml",
+        &["edge-1", "edge-2", "stale"].map(|edge| fixture.url(edge)).join(","),
+    );
     until_logged(&gateway, "is serving").await;
-    let call =
-        |token: &str| format!("curl -s -w ' %{{http_code}}' -H 'authorization: Bearer {token}' {listen}/v1/{}/main/api/x", Fleet::ACCOUNT);
+    let call = |token: &str| {
+        format!(
+            "curl -s -w ' %{{http_code}}' -H 'authorization: Bearer {token}' {listen}/v1/{}/main/api/x",
+            Fleet::ACCOUNT
+        )
+    };
     assert_eq!(fixture.run(0, &[], &call(&client)).await.stdout, "valid: true 200");
     assert!(fixture.run(0, &[], &call("wrong")).await.stdout.ends_with(" 401"));
     fixture.fleet.kill("edge-1");
@@ -253,7 +292,8 @@ async fn developer_reads_only_while_granted_and_is_named_in_the_logs() {
     fixture.operate("role grant developers super-administrator").await;
     fixture.operate("issuer rule create generic/dev --claim groups=dev --member developers").await;
     fixture.write("id.jwt", &company.sign(&audience, &json!({ "sub": "ann", "groups": ["dev"] })));
-    let add = format!("cinnabar context add work --control {} --ca ~/ca.pem --no-token", fixture.fleet.address("control-1"));
+    let add =
+        format!("cinnabar context add work --control {} --ca ~/ca.pem --no-token", fixture.fleet.address("control-1"));
     fixture.run(0, &[], &format!("{add}; cinnabar login --oidc --id-token-file ~/id.jwt")).await;
     let exec = "cinnabar -c work exec shop -- printenv DB";
     assert!(fixture.run(4, &[], exec).await.stderr.contains("consumer grant create worker/shop developers"));
@@ -273,17 +313,27 @@ async fn developer_reads_only_while_granted_and_is_named_in_the_logs() {
     fixture.run(4, &[], exec).await;
     assert!(!service.log().contains("started with two"));
     let audit = fixture.operate("audit list").await.to_string();
-    assert!(["create-read-grant", "create-read-token", "revoke-read-grant"].iter().all(|action| audit.contains(action)), "{audit}");
+    assert!(
+        ["create-read-grant", "create-read-token", "revoke-read-grant"].iter().all(|action| audit.contains(action)),
+        "{audit}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn credentials_for_the_control_plane_are_not_sent_to_an_edge() {
     let fixture = Fixture::start(1, Extra::default()).await;
     let (url, connections) = balance([fixture.fleet.address("edge-1"); 2]).await;
-    let login =
-        Signer::register(&fixture.fleet.cli, "gitlab").await.sign(&text(&fixture.operate("issuer audiences").await, "login"), &json!({}));
+    let login = Signer::register(&fixture.fleet.cli, "gitlab")
+        .await
+        .sign(&text(&fixture.operate("issuer audiences").await, "login"), &json!({}));
     for (token, code) in [(fixture.fleet.credentials().1, 4), (login, 2)] {
-        fixture.run(code, &[("CINNABAR_CONSUMER_TOKEN", &token)], &format!("cinnabar get shop shop/DB --edge {url} --ca ~/ca.pem")).await;
+        fixture
+            .run(
+                code,
+                &[("CINNABAR_CONSUMER_TOKEN", &token)],
+                &format!("cinnabar get shop shop/DB --edge {url} --ca ~/ca.pem"),
+            )
+            .await;
     }
     fixture.fleet.cli.expect(4, &["get", "shop", "shop/DB", "--edge", &url]).await;
     assert_eq!(*connections.lock(), 0);
@@ -307,7 +357,9 @@ async fn reading_recipes_work_without_the_control_plane_and_github_masks_reach_o
     let edge = fixture.url("edge-1");
     fixture.fleet.kill("control-1");
 
-    let service = github.serve_as_github(json!({ "sub": "s", "repository_id": "7", "ref": "refs/heads/main", "event_name": "push" })).await;
+    let service = github
+        .serve_as_github(json!({ "sub": "s", "repository_id": "7", "ref": "refs/heads/main", "event_name": "push" }))
+        .await;
     let url = format!("http://{service}/token?api-version=2.0");
     let ca = fixture.fleet.credentials().0;
     let temporary = fixture.expand("~");
@@ -321,12 +373,21 @@ async fn reading_recipes_work_without_the_control_plane_and_github_masks_reach_o
     // The outer shell stands for the runner, which reads a pipe and is not in the step's environment.
     let run_step = async |code, job: &[(&str, &str)], step: &str| {
         fixture.write("step", step);
-        fixture.run(code, job, "set -o pipefail; { { GITHUB_ACTIONS=true bash -e ~/step; exit; } 2>&1 >&3 | cat >&2; } 3>&1").await
+        fixture
+            .run(
+                code,
+                job,
+                "set -o pipefail; { { GITHUB_ACTIONS=true bash -e ~/step; exit; } 2>&1 >&3 | cat >&2; } 3>&1",
+            )
+            .await
     };
     let orphaned = format!("({step} >~/late 2>&1 &); until [ -s ~/late ]; do sleep 0.1; done; cat ~/late");
-    for step in
-        [step.clone(), orphaned, format!("{step} 2>&1 | cat"), step.replace(" -- ", " --on-change restart -- ") + " >~/log 2>&1; cat ~/log"]
-    {
+    for step in [
+        step.clone(),
+        orphaned,
+        format!("{step} 2>&1 | cat"),
+        step.replace(" -- ", " --on-change restart -- ") + " >~/log 2>&1; cat ~/log",
+    ] {
         let run = run_step(0, &job, &step).await;
         assert_eq!((&*run.stdout, &*run.stderr), ("11\n", "\n::add-mask::100%25%0Asecond\n"), "{step}");
     }
@@ -337,8 +398,13 @@ async fn reading_recipes_work_without_the_control_plane_and_github_masks_reach_o
     for (seconds, id, code, said) in
         [(3600, "7", 0, "11\n"), (7200, "7", 4, "`timeout` in GitLab"), (3600, "8", 4, "project_id=8 ref_path=")]
     {
-        let claims = json!({ "sub": "s", "project_id": id, "ref_path": "refs/heads/main", "iat": now, "exp": now + seconds });
-        let job = [("CINNABAR_EDGE", &*edge), ("CINNABAR_CA_FILE", &ca), ("CINNABAR_CONSUMER_TOKEN", &gitlab.sign(&audience, &claims))];
+        let claims =
+            json!({ "sub": "s", "project_id": id, "ref_path": "refs/heads/main", "iat": now, "exp": now + seconds });
+        let job = [
+            ("CINNABAR_EDGE", &*edge),
+            ("CINNABAR_CA_FILE", &ca),
+            ("CINNABAR_CONSUMER_TOKEN", &gitlab.sign(&audience, &claims)),
+        ];
         let run = fixture.run(code, &job, &script).await;
         expect_text(run.stdout + &run.stderr, said).unwrap();
     }
@@ -356,7 +422,11 @@ async fn new_signing_key_is_fetched_on_first_use_at_a_limited_rate() {
         served.lock().1 += 1;
         served.lock().0.clone()
     });
-    let control = format!("\n[[key_source]]\nissuer = 'kubernetes'\nurl = 'http://{}'\ntoken_file = {:?}\n", api.await, bearer.path());
+    let control = format!(
+        "\n[[key_source]]\nissuer = 'kubernetes'\nurl = 'http://{}'\ntoken_file = {:?}\n",
+        api.await,
+        bearer.path()
+    );
     let fixture = Fixture::start(1, Extra { control, ..Extra::default() }).await;
     fixture.operate("issuer create kubernetes --url https://localhost:1").await;
     fixture.operate("issuer rule create kubernetes/shop --claim sub=shop --consumer shop --wait").await;
@@ -365,10 +435,19 @@ async fn new_signing_key_is_fetched_on_first_use_at_a_limited_rate() {
     let read = async |key: &LocalIssuer, expires: u64, timeout: &str| {
         fixture.write(
             "token",
-            &key.sign(&json!({ "iss": "https://localhost:1", "sub": "shop", "aud": audience, "iat": now, "exp": expires })).unwrap(),
+            &key.sign(
+                &json!({ "iss": "https://localhost:1", "sub": "shop", "aud": audience, "iat": now, "exp": expires }),
+            )
+            .unwrap(),
         );
         let socket = fixture.fleet.socket("edge-1");
-        fixture.run(0, &[], &format!("cinnabar --timeout {timeout} get shop shop/DB --edge {socket:?} --token-file ~/token || :")).await
+        fixture
+            .run(
+                0,
+                &[],
+                &format!("cinnabar --timeout {timeout} get shop shop/DB --edge {socket:?} --token-file ~/token || :"),
+            )
+            .await
     };
     published.lock().0 = new.keys_json();
     assert_eq!(read(&new, now + 600, "30s").await.stdout, "one\n");

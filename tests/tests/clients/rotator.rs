@@ -19,7 +19,8 @@ const GUIDE: &str = include_str!("../../../docs/guides/rotate-database-passwords
 const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/rotators");
 const RUN: &str = "cinnabar rotator run --config rotator.toml";
 const ROTATE: &str = "cinnabar secret rotate shop/DATABASE_URL";
-/// Connects to the port in `$2` and alters a table, again and again. While the file `only` exists, it rejects every other URL.
+/// Connects to the port in `$2` and alters a table, again and again. While the file `only` exists, it rejects every
+/// other URL.
 const SERVICE: &str = r#"echo "$DATABASE_URL" | tee -a urls >"$1.url"
 [ ! -e only ] || cmp -s only "$1.url" || exit 1
 while sleep 0.2; do
@@ -37,7 +38,8 @@ struct Process(Child);
 impl Drop for Process {
     fn drop(&mut self) {
         if matches!(self.0.try_wait(), Ok(None)) {
-            let _ = rustix::process::kill_process(rustix::process::Pid::from_child(&self.0), rustix::process::Signal::TERM);
+            let _ =
+                rustix::process::kill_process(rustix::process::Pid::from_child(&self.0), rustix::process::Signal::TERM);
         }
         let _ = self.0.wait();
     }
@@ -90,12 +92,19 @@ impl Fixture {
         ]);
         let mut fixture = Self { database: None, fleet, programs, ports };
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/databases.sh");
-        fixture.database = Some(fixture.spawn("database", &format!("bash {script:?} {:?} {kind} $PORT $SECOND", postgres.parent().unwrap())));
-        until("the database", async || fs::metadata(fixture.locate("ready")).map_err(|_| fixture.read("database.log"))).await;
+        fixture.database = Some(
+            fixture
+                .spawn("database", &format!("bash {script:?} {:?} {kind} $PORT $SECOND", postgres.parent().unwrap())),
+        );
+        until("the database", async || fs::metadata(fixture.locate("ready")).map_err(|_| fixture.read("database.log")))
+            .await;
         if kind == "postgres" {
-            fixture.run(&format!("setsid -w admin psql -v ON_ERROR_STOP=1 <<'END'{}admin\nadmin\nEND", find_block("sql"))).await;
+            fixture
+                .run(&format!("setsid -w admin psql -v ON_ERROR_STOP=1 <<'END'{}admin\nadmin\nEND", find_block("sql")))
+                .await;
         }
-        let controls: Vec<_> = (1..=controls).map(|number| fixture.fleet.address(&format!("control-{number}")).to_string()).collect();
+        let controls: Vec<_> =
+            (1..=controls).map(|number| fixture.fleet.address(&format!("control-{number}")).to_string()).collect();
         let config = find_block("toml")
             .replace("5432", &port)
             .replace("db.example.com", "127.0.0.1")
@@ -104,10 +113,17 @@ impl Fixture {
         fixture.write("rotator.toml", &format!("check_every = '1s'{config}"));
         fixture.write("service", SERVICE);
         fixture
-            .run(&format!("cinnabar context add test --control {} --ca ca.pem <<<{}", controls.join(","), fixture.fleet.credentials().1))
+            .run(&format!(
+                "cinnabar context add test --control {} --ca ca.pem <<<{}",
+                controls.join(","),
+                fixture.fleet.credentials().1
+            ))
             .await;
         fixture
-            .run("cp ca.pem rotator-ca.pem; cinnabar app create shop --from - <<<DATABASE_URL=postgres://shop:initial@127.0.0.1:$PORT/shop")
+            .run(
+                "cp ca.pem rotator-ca.pem; cinnabar app create shop --from - \
+                 <<<DATABASE_URL=postgres://shop:initial@127.0.0.1:$PORT/shop",
+            )
             .await;
         fixture.run("umask 077; cinnabar consumer token create shop --wait --format json | jq -r .token >token").await;
         fixture.run(&list_commands()[..2].join("\n")).await;
@@ -158,8 +174,12 @@ impl Fixture {
     }
 
     async fn start_service(&self, name: &str, edge: &str, options: &str, port: &str) -> Process {
-        let service =
-            self.spawn(name, &format!("cinnabar exec shop --edge ../{edge}.sock --token-file token {options} -- sh service {name} {port}"));
+        let service = self.spawn(
+            name,
+            &format!(
+                "cinnabar exec shop --edge ../{edge}.sock --token-file token {options} -- sh service {name} {port}"
+            ),
+        );
         self.wait_for_connection(name).await;
         service
     }
@@ -179,7 +199,8 @@ impl Fixture {
     async fn wait_for_users(&self, states: &str, reasons: &[&str]) -> Value {
         until(states, async || {
             let group = self.list_group().await;
-            let matches = join_states(&group) == states && reasons.iter().all(|reason| group.to_string().contains(reason));
+            let matches =
+                join_states(&group) == states && reasons.iter().all(|reason| group.to_string().contains(reason));
             if matches { Ok(group) } else { Err(format!("{group}\n{}", self.read("rotator.log"))) }
         })
         .await
@@ -188,7 +209,9 @@ impl Fixture {
     async fn assert_only_login(&self) -> String {
         let current = text(&self.wait_for_users("current", &[]).await["users"][0], "name");
         assert_eq!(
-            self.run(r#"admin psql -Atc "SELECT rolname FROM pg_roles WHERE rolcanlogin AND rolname ~ '^shop'""#).await.trim(),
+            self.run(r#"admin psql -Atc "SELECT rolname FROM pg_roles WHERE rolcanlogin AND rolname ~ '^shop'""#)
+                .await
+                .trim(),
             current
         );
         current
@@ -200,7 +223,8 @@ impl Fixture {
 
     /// Searches the files and logs of the database, the rotator and all nodes.
     async fn assert_no_password_is_stored(&self) {
-        let search = "grep -oE '[0-9a-f]{40}' urls >found; grep -rlFf found -D skip .. --exclude={found,urls,'*.url'} || true";
+        let search =
+            "grep -oE '[0-9a-f]{40}' urls >found; grep -rlFf found -D skip .. --exclude={found,urls,'*.url'} || true";
         assert_eq!(self.run(search).await, "");
     }
 }
@@ -214,9 +238,11 @@ async fn guide_works_and_a_plain_exec_and_a_frozen_edge_keep_their_user() {
     let mut fixture = Fixture::start("postgres", 1, 2).await;
     let guide = list_commands();
     assert!(fixture.run(&guide[2..5].join("\n")).await.contains("waiting for the overlap"));
-    for command in
-        ["secret set shop/DATABASE_URL <<<old", "secret copy shop/DATABASE_URL default/COPY", "secret copy shop/DATABASE_URL shop/COPY"]
-    {
+    for command in [
+        "secret set shop/DATABASE_URL <<<old",
+        "secret copy shop/DATABASE_URL default/COPY",
+        "secret copy shop/DATABASE_URL shop/COPY",
+    ] {
         assert!(fixture.expect(5, &format!("cinnabar {command}")).await.contains("rotated automatically"));
     }
     let _rotator = fixture.spawn("rotator", RUN);
@@ -254,15 +280,21 @@ async fn guide_works_and_a_plain_exec_and_a_frozen_edge_keep_their_user() {
 async fn failing_recipe_publishes_nothing_and_an_api_or_a_random_value_needs_no_database() {
     let fixture = Fixture::start("none", 1, 1).await;
     let once = format!("{ROTATE}; {RUN} --once");
-    let get = "cinnabar -q secret set default/SYNC --wait <<<$RANDOM >&2; cinnabar exec shop --edge ../edge-1.sock --token-file token -- printenv DATABASE_URL";
+    let get = "cinnabar -q secret set default/SYNC --wait <<<$RANDOM >&2; cinnabar exec shop --edge ../edge-1.sock \
+         --token-file token -- printenv DATABASE_URL";
     fixture.run("mkdir keys; cinnabar secret create default/SYNC <<<value").await;
     fixture.choose_recipe(&["sh", "-c", r#"[ $0 != create ] || { echo "bad $(cat)" >&2; exit 1; }"#]);
     assert!(fixture.expect(1, &once).await.contains("bad ***") && fixture.run(get).await.contains("initial"));
     assert!(fixture.run("cinnabar doctor --format json || true").await.contains("rotator_failed"));
-    fixture.choose_recipe(&["sh", "-c", "case $0 in create) echo key-$1 | tee keys/$1 ;; test) cmp - keys/$1 ;; list) ls keys ;; esac"]);
+    fixture.choose_recipe(&[
+        "sh",
+        "-c",
+        "case $0 in create) echo key-$1 | tee keys/$1 ;; test) cmp - keys/$1 ;; list) ls keys ;; esac",
+    ]);
     assert!(fixture.run(&format!("{once}; {get}")).await.contains(":key-shop_"));
     let leak = format!("[ -e leaked ] || {{ touch leaked; {ROTATE} --leaked >&2; }}; ls keys");
-    let verbs = format!(r#"create) [ "$ROTATOR_URGENT" ] && touch keys/$1 ;; list) {leak} ;; revoke) rm -f keys/$1 ;;"#);
+    let verbs =
+        format!(r#"create) [ "$ROTATOR_URGENT" ] && touch keys/$1 ;; list) {leak} ;; revoke) rm -f keys/$1 ;;"#);
     fixture.choose_recipe(&["sh", "-c", &format!("case $0 in {verbs} esac")]);
     fixture.run(&once).await;
     fixture.choose_recipe(&[]);
@@ -275,11 +307,21 @@ async fn failing_recipe_publishes_nothing_and_an_api_or_a_random_value_needs_no_
 async fn holder_of_an_earlier_version_keeps_the_original_user_when_its_edge_falls_silent_or_is_removed() {
     let mut fixture = Fixture::start("none", 1, 1).await;
     fixture.choose_recipe(&[]);
-    fixture.run("sed -i 's|postgres://.*/shop|{password}|' rotator.toml; cinnabar rotator disable shop/DATABASE_URL").await;
-    let _service = fixture.spawn("service", "cinnabar exec shop --edge ../edge-1.sock --token-file token -- sh -c 'echo up; exec sleep 600'");
-    until("the service", async || fixture.read("service.log").contains("up").then_some(()).ok_or_else(String::new)).await;
+    fixture
+        .run("sed -i 's|postgres://.*/shop|{password}|' rotator.toml; cinnabar rotator disable shop/DATABASE_URL")
+        .await;
+    let _service = fixture.spawn(
+        "service",
+        "cinnabar exec shop --edge ../edge-1.sock --token-file token -- sh -c 'echo up; exec sleep 600'",
+    );
+    until("the service", async || fixture.read("service.log").contains("up").then_some(()).ok_or_else(String::new))
+        .await;
     let enable = "cinnabar rotator enable shop/DATABASE_URL --every 30d --overlap 1s";
-    fixture.run(&format!("cinnabar secret set shop/DATABASE_URL <<<same-login; {enable} --deadline 15s; {ROTATE}; {RUN} --once")).await;
+    fixture
+        .run(&format!(
+            "cinnabar secret set shop/DATABASE_URL <<<same-login; {enable} --deadline 15s; {ROTATE}; {RUN} --once"
+        ))
+        .await;
     fixture.wait_for_users("current old", &["worker/shop on edge-1 (running)"]).await;
     // A report takes longer to expire than this deadline, so the user has been old for all of it.
     fixture.fleet.stop("edge-1").await;
@@ -297,13 +339,17 @@ async fn heavy_twenty_rotations_with_crashes_a_failover_and_a_bad_canary_fail_no
     fixture.drop_overlap().await;
     fixture.write("crash", CRASHING_RECIPE);
     fixture.choose_recipe(&["sh", "crash", &format!("{RECIPES}/postgres"), "shop"]);
-    fixture.run("cinnabar node label edge-1 canary=true; cinnabar rollout default shop --stages canary=true --soak 2s").await;
+    fixture
+        .run("cinnabar node label edge-1 canary=true; cinnabar rollout default shop --stages canary=true --soak 2s")
+        .await;
     let _direct = fixture.start_service("direct", "edge-1", "--on-change restart", "$PORT").await;
     let _pooled = fixture.start_service("pooled", "edge-2", "--on-change restart", "$SECOND").await;
     let mut rotators = [(); 2].map(|()| fixture.spawn("rotator", RUN));
     let mut crashes = 0;
-    let points: Vec<_> =
-        ["create", "test", "list", "revoke"].into_iter().flat_map(|verb| [format!("before-{verb}"), format!("after-{verb}")]).collect();
+    let points: Vec<_> = ["create", "test", "list", "revoke"]
+        .into_iter()
+        .flat_map(|verb| [format!("before-{verb}"), format!("after-{verb}")])
+        .collect();
     for round in 0..20 {
         if round == 14 {
             fixture.run("cp direct.url only").await;
@@ -330,7 +376,8 @@ async fn heavy_twenty_rotations_with_crashes_a_failover_and_a_bad_canary_fail_no
                 }
             }
             let group = fixture.list_group().await;
-            let is_done = join_states(&group).starts_with("current") && !before.contains(&text(&group["users"][0], "name"));
+            let is_done =
+                join_states(&group).starts_with("current") && !before.contains(&text(&group["users"][0], "name"));
             is_done.then_some(()).ok_or_else(|| format!("round {round}: {group}\n{}", fixture.read("rotator.log")))
         })
         .await;
@@ -355,7 +402,9 @@ async fn heavy_restores_of_cinnabar_and_of_the_database_end_with_one_working_use
     fixture.run(&format!("{ROTATE} --wait; {}", list_commands()[5])).await;
     fixture.assert_only_login().await;
     let service = fixture.start_service("web", "edge-1", "--on-change restart", "$PORT").await;
-    fixture.run(&format!("cinnabar snapshot save backup; admin pg_dumpall --roles-only >roles.sql; {ROTATE} --wait")).await;
+    fixture
+        .run(&format!("cinnabar snapshot save backup; admin pg_dumpall --roles-only >roles.sql; {ROTATE} --wait"))
+        .await;
     let lost = fixture.assert_only_login().await;
     drop(rotator);
 
@@ -363,13 +412,19 @@ async fn heavy_restores_of_cinnabar_and_of_the_database_end_with_one_working_use
     fixture.fleet.lose_disk("control-1");
     let file = fixture.fleet.config("control-1");
     let hidden = fixture.ports.claim().unwrap();
-    let restore = format!("cinnabar snapshot restore backup --config {file:?} --recovery-key-file {:?} 2>&1", fixture.fleet.recovery_key());
+    let restore = format!(
+        "cinnabar snapshot restore backup --config {file:?} --recovery-key-file {:?} 2>&1",
+        fixture.fleet.recovery_key()
+    );
     assert!(fixture.run(&restore).await.contains("rotator.md#restores"));
     let usual = fs::read_to_string(&file).unwrap();
     fs::write(&file, usual.replacen(&fixture.fleet.address("control-1").to_string(), &hidden.to_string(), 1)).unwrap();
     fixture.fleet.start_node("control-1").await;
     fixture
-        .run(&format!("cp {:?} rotator-ca.pem; {RUN} --once --control {hidden}", fixture.fleet.data("control-1").join("identity/ca.pem")))
+        .run(&format!(
+            "cp {:?} rotator-ca.pem; {RUN} --once --control {hidden}",
+            fixture.fleet.data("control-1").join("identity/ca.pem")
+        ))
         .await;
     fixture.fleet.stop("control-1").await;
     fs::write(&file, usual).unwrap();
@@ -377,8 +432,10 @@ async fn heavy_restores_of_cinnabar_and_of_the_database_end_with_one_working_use
     fixture.run("cinnabar whoami").await;
     let rotator = fixture.spawn("rotator", RUN);
     fixture.wait_for_users("current unmanaged", &[&lost]).await;
-    until("the service to switch", async || (!fixture.read("web.url").contains(&lost)).then_some(()).ok_or_else(|| fixture.read("web.log")))
-        .await;
+    until("the service to switch", async || {
+        (!fixture.read("web.url").contains(&lost)).then_some(()).ok_or_else(|| fixture.read("web.log"))
+    })
+    .await;
     fixture.run(&format!("cinnabar rotator retire shop/DATABASE_URL {lost} --yes")).await;
     let current = fixture.assert_only_login().await;
     fixture.wait_for_connection("web").await;
@@ -386,7 +443,12 @@ async fn heavy_restores_of_cinnabar_and_of_the_database_end_with_one_working_use
 
     drop(rotator);
     // A rotator with the wrong database sees the same.
-    assert!(fixture.expect(1, &format!("admin psql -c 'DROP ROLE {current}' -f roles.sql; {RUN} --once")).await.contains("--repair"));
+    assert!(
+        fixture
+            .expect(1, &format!("admin psql -c 'DROP ROLE {current}' -f roles.sql; {RUN} --once"))
+            .await
+            .contains("--repair")
+    );
     fixture.wait_for_users("current", &["database lacks"]).await;
     fixture.run(&format!("{RUN} --once --repair")).await;
     let _rotator = fixture.spawn("rotator", RUN);
@@ -397,8 +459,13 @@ async fn heavy_restores_of_cinnabar_and_of_the_database_end_with_one_working_use
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_mysql_mariadb_and_redis_keep_a_user_with_a_session_and_close_it_after_a_leak() {
-    let mysql = ("mysql", "sh'o`p", r#"MYSQL_PWD=$password exec mysql --no-defaults -u "$user" shop -e "DO SLEEP($1)""#);
-    let redis = ("redis", "~shop:* +@list", r#"REDISCLI_AUTH=$password exec redis-cli -e -p "$SECOND" --user "$user" BLPOP shop:a "$1""#);
+    let mysql =
+        ("mysql", "sh'o`p", r#"MYSQL_PWD=$password exec mysql --no-defaults -u "$user" shop -e "DO SLEEP($1)""#);
+    let redis = (
+        "redis",
+        "~shop:* +@list",
+        r#"REDISCLI_AUTH=$password exec redis-cli -e -p "$SECOND" --user "$user" BLPOP shop:a "$1""#,
+    );
     for (kind, (recipe, role, connect)) in [("mysql", mysql), ("mariadb", mysql), ("redis", redis)] {
         let mut fixture = Fixture::start(kind, 1, 1).await;
         fixture.drop_overlap().await;
@@ -406,7 +473,10 @@ async fn heavy_mysql_mariadb_and_redis_keep_a_user_with_a_session_and_close_it_a
         fixture.write("connect", &format!("IFS=:/@ read -r _ _ _ user password _ <urls\n{connect}"));
         let rotator = fixture.spawn("rotator", RUN);
         fixture
-            .run(&format!("{ROTATE} --wait; cinnabar exec shop --edge ../edge-1.sock --token-file token -- printenv DATABASE_URL >urls"))
+            .run(&format!(
+                "{ROTATE} --wait; cinnabar exec shop --edge ../edge-1.sock --token-file token -- printenv \
+                 DATABASE_URL >urls"
+            ))
             .await;
         assert_eq!(fixture.run("bash connect 0.01 2>&1").await.trim(), "");
         let mut session = fixture.spawn("session", "bash connect 300");
@@ -419,7 +489,10 @@ async fn heavy_mysql_mariadb_and_redis_keep_a_user_with_a_session_and_close_it_a
         fixture.run("cinnabar exec shop --edge ../edge-1.sock --token-file token -- printenv DATABASE_URL >urls").await;
         if kind == "mariadb" {
             fixture
-                .run("bash connect '0); CREATE TABLE t (a int); CREATE TRIGGER stamp BEFORE INSERT ON t FOR EACH ROW SET NEW.a = (1'")
+                .run(
+                    "bash connect '0); CREATE TABLE t (a int); CREATE TRIGGER stamp BEFORE INSERT ON t FOR EACH \
+                     ROW SET NEW.a = (1'",
+                )
                 .await;
             assert!(fixture.expect(1, &format!("{ROTATE} --wait")).await.contains("DEFINER=CURRENT_ROLE: stamp"));
         } else if kind == "redis" {
@@ -429,10 +502,16 @@ async fn heavy_mysql_mariadb_and_redis_keep_a_user_with_a_session_and_close_it_a
             fixture.run("(bash connect 0.01 2>&1 || true) | grep WRONGPASS").await;
             let _rotator = fixture.spawn("rotator", RUN);
             fixture.run("cinnabar -q secret create default/SYNC --wait <<<value").await;
-            fixture.run("cinnabar exec shop --edge ../edge-1.sock --token-file token -- printenv DATABASE_URL >urls").await;
-            fixture.run(r#"redis-cli -p "$SECOND" --user rotator ACL DELUSER "$(grep -oE 'shop_[0-9a-f]+' urls)""#).await;
+            fixture
+                .run("cinnabar exec shop --edge ../edge-1.sock --token-file token -- printenv DATABASE_URL >urls")
+                .await;
+            fixture
+                .run(r#"redis-cli -p "$SECOND" --user rotator ACL DELUSER "$(grep -oE 'shop_[0-9a-f]+' urls)""#)
+                .await;
             fixture.wait_for_users("current", &["database lacks"]).await;
-            assert!(fixture.run(&format!("ROTATOR_PREFIX=shop {RECIPES:?}/redis - list")).await.ends_with(" 0 partial\n"));
+            assert!(
+                fixture.run(&format!("ROTATOR_PREFIX=shop {RECIPES:?}/redis - list")).await.ends_with(" 0 partial\n")
+            );
         }
     }
 }
@@ -441,21 +520,39 @@ async fn heavy_mysql_mariadb_and_redis_keep_a_user_with_a_session_and_close_it_a
 async fn heavy_wrong_url_stopped_replica_crashed_repair_and_moved_store_are_all_reported() {
     let mut fixture = Fixture::start("postgres", 1, 1).await;
     fixture.expect(7, &format!("{ROTATE} --wait --timeout 2s")).await;
-    fixture.write("typo.toml", &format!("recipe_timeout = '5s'\n{}", fixture.read("rotator.toml").replace("/shop\"", "/shpo\"")));
+    fixture.write(
+        "typo.toml",
+        &format!("recipe_timeout = '5s'\n{}", fixture.read("rotator.toml").replace("/shop\"", "/shpo\"")),
+    );
     assert!(fixture.expect(1, "cinnabar rotator run --config typo.toml --once").await.contains("shpo"));
-    assert!(fixture.expect(1, &format!("admin psql -c 'ALTER ROLE shop REPLICATION'; {ROTATE}; {RUN} --once")).await.contains("REPLICATION"));
+    assert!(
+        fixture
+            .expect(1, &format!("admin psql -c 'ALTER ROLE shop REPLICATION'; {ROTATE}; {RUN} --once"))
+            .await
+            .contains("REPLICATION")
+    );
     fixture.run("admin psql -c 'ALTER ROLE shop NOREPLICATION'").await;
     fixture.run(&format!("{ROTATE}; {RUN} --once; {}; {RUN} --once", list_commands()[5])).await;
     let leaked = fixture.assert_only_login().await;
     let stopped = fixture.ports.claim().unwrap();
     fixture.expect(1, &format!("{ROTATE} --leaked; REPLICAS={stopped} {RUN} --once")).await;
-    assert_eq!(fixture.run(&format!("admin psql -Atc \"SELECT rolcanlogin FROM pg_roles WHERE rolname = '{leaked}'\"")).await, "f\n");
+    assert_eq!(
+        fixture.run(&format!("admin psql -Atc \"SELECT rolcanlogin FROM pg_roles WHERE rolname = '{leaked}'\"")).await,
+        "f\n"
+    );
     fixture.run(&format!("{RUN} --once")).await;
 
-    fixture.run(&format!("admin psql -c \"ALTER ROLE {} VALID UNTIL '2020-01-01'\"", fixture.assert_only_login().await)).await;
+    fixture
+        .run(&format!("admin psql -c \"ALTER ROLE {} VALID UNTIL '2020-01-01'\"", fixture.assert_only_login().await))
+        .await;
     fixture.write("crash", CRASHING_RECIPE);
     fixture.choose_recipe(&["sh", "crash", &format!("{RECIPES}/postgres"), "shop"]);
-    assert!(fixture.expect(1, &format!("touch before-create; {RUN} --once --repair || {RUN} --once")).await.contains("still served"));
+    assert!(
+        fixture
+            .expect(1, &format!("touch before-create; {RUN} --once --repair || {RUN} --once"))
+            .await
+            .contains("still served")
+    );
 
     fixture.fleet.freeze("edge-1");
     fixture.run(&format!("{ROTATE}; {RUN} --once; cinnabar key domain create pay")).await;

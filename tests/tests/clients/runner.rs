@@ -1,4 +1,5 @@
-//! `cinnabar worker run` keeps what works: through bad versions, bursts of deploys, crashes and hangs. It runs real `workerd`.
+//! `cinnabar worker run` keeps what works: through bad versions, bursts of deploys, crashes and hangs. It runs real
+//! `workerd`.
 
 mod stage;
 
@@ -28,7 +29,13 @@ fn saying(id: &str, text: &str) -> Value {
 
 /// Binds the worker `api` as `API`.
 fn call_api(entrypoint: Option<&str>) -> Value {
-    json!({ "type": "worker", "name": "API", "worker": "api", "entrypoint": entrypoint, "props": r#"{"role":"reader"}"# })
+    json!({
+        "type": "worker",
+        "name": "API",
+        "worker": "api",
+        "entrypoint": entrypoint,
+        "props": r#"{"role":"reader"}"#
+    })
 }
 
 async fn assert_says(runner: &Runner, worker: &str, text: &str) {
@@ -39,7 +46,9 @@ async fn assert_says(runner: &Runner, worker: &str, text: &str) {
 async fn read_until(stream: &mut TcpStream, text: &str) {
     let mut read = Vec::new();
     while !read.ends_with(text.as_bytes()) {
-        read.push(stream.read_u8().await.unwrap_or_else(|error| panic!("{error} after {:?}", String::from_utf8_lossy(&read))));
+        read.push(
+            stream.read_u8().await.unwrap_or_else(|error| panic!("{error} after {:?}", String::from_utf8_lossy(&read))),
+        );
     }
 }
 
@@ -52,13 +61,20 @@ async fn last_version_that_started_answers_callers_and_bindings_until_a_better_o
     stage.until_reported(&["api.1 running", "web.1 running"]).await;
 
     // The plan drops the good version. One bad version has a wrong entrypoint, and one throws its secret.
-    let throws =
-        version("3", "} }; import { env } from 'cloudflare:workers'; throw Error(env.KEY); { {", &[own_secret(Some("hunter2"), false)]);
+    let throws = version(
+        "3",
+        "} }; import { env } from 'cloudflare:workers'; throw Error(env.KEY); { {",
+        &[own_secret(Some("hunter2"), false)],
+    );
     let typo = version("2", FORWARD, &[call_api(Some("Typo"))]);
     let lacking = worker("pay", &[&version("2", "", &[own_secret(None, false)]), &saying("1", "without its key")]);
     stage.deploy(&[&worker("api", &[&throws, &version("2", "broken (", &[])]), &lacking, &worker("web", &[&typo])]);
-    let reasons = stage.until_reported(&["api.1 running", "api.3 failed", "pay.2 failed", "web.1 running", "web.2 failed"]).await;
-    assert!(reasons.contains("Error: ***") && reasons.contains("its secret KEY") && reasons.contains("Typo"), "{reasons}");
+    let reasons =
+        stage.until_reported(&["api.1 running", "api.3 failed", "pay.2 failed", "web.1 running", "web.2 failed"]).await;
+    assert!(
+        reasons.contains("Error: ***") && reasons.contains("its secret KEY") && reasons.contains("Typo"),
+        "{reasons}"
+    );
     assert!(!stage.runner.log().contains("hunter2"));
     assert_eq!(stage.runner.get("pay.localhost", "/").await.0, 503);
     assert_says(&stage.runner, "web", "good").await;
@@ -88,7 +104,9 @@ async fn last_version_that_started_answers_callers_and_bindings_until_a_better_o
 #[tokio::test(flavor = "multi_thread")]
 async fn own_secret_ends_with_its_deletion_and_with_the_edge() {
     let stage = Stage::new("").await;
-    let api = |withdrawn| worker("api", &[&version("1", "return new Response(env.KEY)", &[own_secret(Some("one"), withdrawn)])]);
+    let api = |withdrawn| {
+        worker("api", &[&version("1", "return new Response(env.KEY)", &[own_secret(Some("one"), withdrawn)])])
+    };
     let web = worker("web", &[&version("1", FORWARD, &[call_api(None)])]);
     stage.deploy(&[&api(false), &web]);
     stage.runner.until_says("web.localhost", "/", "one").await;
@@ -98,7 +116,10 @@ async fn own_secret_ends_with_its_deletion_and_with_the_edge() {
     assert_says(&stage.runner, "api", "one").await;
     for kind in ["revoked", "too_stale"] {
         stage.reject(kind);
-        until("each workerd to end", async || stage.runner.list_workerds().first().map_or(Ok(()), |pid| Err(format!("{pid:?}")))).await;
+        until("each workerd to end", async || {
+            stage.runner.list_workerds().first().map_or(Ok(()), |pid| Err(format!("{pid:?}")))
+        })
+        .await;
         assert_eq!((stage.runner.readiness().0, stage.runner.get("api.localhost", "/").await.0), (503, 503));
         stage.deploy(&[&api(false), &web]);
         stage.runner.until_says("web.localhost", "/", "one").await;
@@ -145,14 +166,18 @@ async fn websocket_outlives_the_deploy_of_a_worker_that_its_own_calls() {
     stage.deploy(&[&worker("api", &[&saying("1", "one")]), &chat]);
     stage.runner.until_says("chat.localhost", "/", "one").await;
     let mut socket = TcpStream::connect(stage.runner.http).await.unwrap();
-    let head = "GET / HTTP/1.1\r\nHost: chat.localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n";
+    let head = "GET / HTTP/1.1\r\nHost: chat.localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+         Sec-WebSocket-Version: 13\r\n";
     socket.write_all(format!("{head}Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n").as_bytes()).await.unwrap();
     read_until(&mut socket, "\r\n\r\n").await;
 
     stage.deploy(&[&worker("api", &[&saying("2", "two")]), &chat]);
     stage.runner.until_says("chat.localhost", "/", "two").await;
     // The old process of `api` is unused and ends. That of `chat` stays beside the two new ones.
-    until("a process to end", async || Some(stage.runner.list_workerds().len()).filter(|count| *count <= 3).ok_or(String::new())).await;
+    until("a process to end", async || {
+        Some(stage.runner.list_workerds().len()).filter(|count| *count <= 3).ok_or(String::new())
+    })
+    .await;
     // This is a text frame with a mask of zeros.
     socket.write_all(b"\x81\x82\0\0\0\0hi").await.unwrap();
     read_until(&mut socket, "echo hi").await;
@@ -200,7 +225,12 @@ async fn deploy(fleet: &Fleet, name: &str, body: &str, binding: v1::worker_bindi
         bindings: vec![v1::WorkerBinding { name: "API".into(), target: Some(binding) }],
         ..Default::default()
     };
-    let upload = v1::UploadWorkerRequest { worker: worker.clone(), script: Some(script), keep_own_secrets: true, ..Default::default() };
+    let upload = v1::UploadWorkerRequest {
+        worker: worker.clone(),
+        script: Some(script),
+        keep_own_secrets: true,
+        ..Default::default()
+    };
     let version_id = client.upload_worker(upload).await.unwrap().version.unwrap().id;
     let shares = vec![v1::WorkerShare { version_id, basis_points: 10_000 }];
     client.deploy_worker(v1::DeployWorkerRequest { worker, shares, ..Default::default() }).await.unwrap();
@@ -223,11 +253,18 @@ async fn deploy_in_a_row(changes: u32) {
     let fleet = &cluster.fleet;
     fleet.operator().try_create("STORED", b"stored").await.unwrap();
     let deploy_api = async |round: u32| {
-        let body = format!("await scheduler.wait(5); return new Response(`{round} ${{env.KEY}} ${{await env.API.get()}}`)");
+        let body =
+            format!("await scheduler.wait(5); return new Response(`{round} ${{env.KEY}} ${{await env.API.get()}}`)");
         deploy(fleet, "api", &body, v1::worker_binding::Target::Secret(fleet.operator().secret("STORED"))).await;
     };
     deploy_api(0).await;
-    deploy(fleet, "web", FORWARD, v1::worker_binding::Target::Worker(v1::WorkerTarget { name: "api".into(), ..Default::default() })).await;
+    deploy(
+        fleet,
+        "web",
+        FORWARD,
+        v1::worker_binding::Target::Worker(v1::WorkerTarget { name: "api".into(), ..Default::default() }),
+    )
+    .await;
     let runner = Runner::start(fleet, "edge-1", &workerd(), "").await;
     runner.until_says("web.localhost", "/", "0 undefined stored").await;
 
@@ -247,8 +284,11 @@ async fn deploy_in_a_row(changes: u32) {
         let secrets = format!("/client/v4/accounts/{}/workers/scripts/api/secrets", Fleet::ACCOUNT);
         for round in 1..=rounds {
             deploy_api(round).await;
-            rest.ask("PUT", &secrets, &json!({ "name": "KEY", "text": format!("key-{round}"), "type": "secret_text" })).await.result();
-            // Most changes come faster than a process starts. Some must get through, so that requests meet hand-overs, too.
+            rest.ask("PUT", &secrets, &json!({ "name": "KEY", "text": format!("key-{round}"), "type": "secret_text" }))
+                .await
+                .result();
+            // Most changes come faster than a process starts. Some must get through, so that requests meet hand-overs,
+            // too.
             if round % 3 == 0 || round == rounds {
                 runner.until_says("web.localhost", "/", &format!("{round} key-{round} stored")).await;
             }

@@ -1,4 +1,5 @@
-//! `cinnabar worker run` with all kinds of scripts, good and bad. A `workerd` that somebody runs by hand must be able to read secrets, too.
+//! `cinnabar worker run` with all kinds of scripts, good and bad. A `workerd` that somebody runs by hand must be able
+//! to read secrets, too.
 
 use std::fs;
 
@@ -26,7 +27,8 @@ export default {
 };
 "#;
 /// A WebAssembly module with one function, `two`, which returns 2.
-const TWO: &str = "\0asm\x01\0\0\0\x01\x05\x01\x60\0\x01\x7f\x03\x02\x01\0\x07\x07\x01\x03two\0\0\x0a\x06\x01\x04\0\x41\x02\x0b";
+const TWO: &str =
+    "\0asm\x01\0\0\0\x01\x05\x01\x60\0\x01\x7f\x03\x02\x01\0\x07\x07\x01\x03two\0\0\x0a\x06\x01\x04\0\x41\x02\x0b";
 
 fn worker(name: &str) -> String {
     format!("name = \"{name}\"\nmain = \"index.js\"\ncompatibility_date = \"2025-09-01\"\n")
@@ -39,7 +41,8 @@ async fn heavy_worker_of_any_kind_runs_and_a_bad_one_leaves_the_others_alone() {
     let token = cluster.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
     let user = cluster.user("team", &token, Some(Fleet::ACCOUNT));
 
-    let config = worker("kinds") + "vars = { STAGE = \"live\" }\nversion_metadata = { binding = \"VERSION\" }\n[env.staging]\n";
+    let config =
+        worker("kinds") + "vars = { STAGE = \"live\" }\nversion_metadata = { binding = \"VERSION\" }\n[env.staging]\n";
     let config = config + "vars = { STAGE = \"staging\" }\nversion_metadata = { binding = \"VERSION\" }\n";
     project(&user, &config, &[("index.js", KINDS), ("note.txt", "a note"), ("data.bin", "12345"), ("two.wasm", TWO)]);
     run_wrangler(NEW, &user, "", &["deploy", "--env="]).await;
@@ -48,7 +51,11 @@ async fn heavy_worker_of_any_kind_runs_and_a_bad_one_leaves_the_others_alone() {
     runner.until_says("kinds.localhost", "/", r#"["a note",5,2,"live",36,true]"#).await;
     runner.until_says("kinds-staging.localhost", "/", r#"["a note",5,2,"staging",36,true]"#).await;
 
-    project(&user, &(worker("kv") + "kv_namespaces = [{ binding = \"CACHE\", id = \"0123\" }]\n"), &[("index.js", "export default {}")]);
+    project(
+        &user,
+        &(worker("kv") + "kv_namespaces = [{ binding = \"CACHE\", id = \"0123\" }]\n"),
+        &[("index.js", "export default {}")],
+    );
     reject_wrangler(NEW, &user, "", &["deploy"], &["CACHE", "KV", "10021"]).await;
 
     // One worker fails at its start, and another never finishes it.
@@ -85,7 +92,8 @@ async fn workerd_of_ones_own_reads_what_is_bound_to_its_consumer() {
     let address = ports.claim().unwrap();
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("web.capnp"), printed.replace("127.0.0.1:8080", &address.to_string())).unwrap();
-    fs::write(dir.join("worker.js"), "export default { fetch: async (_, env) => new Response(await env.DB.get()) };").unwrap();
+    fs::write(dir.join("worker.js"), "export default { fetch: async (_, env) => new Response(await env.DB.get()) };")
+        .unwrap();
     let mut own = tokio::process::Command::new(workerd());
     let _own = own.args(["serve", "web.capnp"]).current_dir(&dir).kill_on_drop(true).spawn().unwrap();
     until("workerd to answer with the secret", async || match http(address, "/") {

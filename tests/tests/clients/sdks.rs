@@ -1,4 +1,5 @@
-//! Cloudflare's client libraries. Their calls must work, and so must the repetitions that they make by themselves when a response is lost.
+//! Cloudflare's client libraries. Their calls must work, and so must the repetitions that they make by themselves when
+//! a response is lost.
 
 use serde_json::{Value, json};
 use tests::{
@@ -32,7 +33,8 @@ fn good(run: &Run) {
     assert_eq!(run.code, 0, "{}\n{}", run.stdout, run.stderr);
 }
 
-/// A user of a library with an account of their own. The environment holds two tokens for it: one for changes and one for reading.
+/// A user of a library with an account of their own. The environment holds two tokens for it: one for changes and one
+/// for reading.
 async fn library_user(cluster: &TestCluster, name: &str) -> (Programs, String) {
     let account = cluster.account(name).await;
     let token = cluster.token(name, &[format!("super-administrator@{account}")]).await;

@@ -1,5 +1,6 @@
-//! Cloudflare's guides tell users to type these commands and requests for Secrets Store. Each shell block runs in real wrangler and in our
-//! own commands, and each request is sent as printed. `docs/internals/testing.md#cloudflare-examples` lists what is not replayed.
+//! Cloudflare's guides tell users to type these commands and requests for Secrets Store. Each shell block runs in real
+//! wrangler and in our own commands, and each request is sent as printed.
+//! `docs/internals/testing.md#cloudflare-examples` lists what is not replayed.
 
 use std::path::PathBuf;
 
@@ -35,7 +36,8 @@ const fn block(shell: &'static str, with: &'static [&'static str], wrangler: Out
     Block { shell, with, wrangler, ours }
 }
 
-/// wrangler finds a secret only by its id, and has no command for the quota. The guide says otherwise, and our commands follow the guide.
+/// wrangler finds a secret only by its id, and has no command for the quota. The guide says otherwise, and our commands
+/// follow the guide.
 const NO_SUCH_OPTION: Outcome = Rejected("secret-id");
 
 const BLOCKS: [Block; 15] = [
@@ -51,22 +53,40 @@ const BLOCKS: [Block; 15] = [
         Done(&["MY_SECRET"]),
     ),
     block(
-        "cat secret.txt | wrangler secrets-store secret create <store-id> \\\n  --name MY_SECRET \\\n  --scopes workers \\\n  --remote",
+        "cat secret.txt | wrangler secrets-store secret create <store-id> \\\n  --name MY_SECRET \\\n  --scopes \
+         workers \\\n  --remote",
         &[],
         Done(&["MY_SECRET"]),
         Done(&["MY_SECRET"]),
     ),
-    block("wrangler secrets-store secret list <store-id> --remote", &["MY_SECRET"], Done(&["MY_SECRET"]), Done(&["MY_SECRET"])),
-    block("wrangler secrets-store secret get <store-id> --name MY_SECRET --remote", &["MY_SECRET"], NO_SUCH_OPTION, Done(&["MY_SECRET"])),
     block(
-        "wrangler secrets-store secret update <store-id> \\\n  --name MY_SECRET \\\n  --new-value \"new value\" \\\n  --remote",
+        "wrangler secrets-store secret list <store-id> --remote",
+        &["MY_SECRET"],
+        Done(&["MY_SECRET"]),
+        Done(&["MY_SECRET"]),
+    ),
+    block(
+        "wrangler secrets-store secret get <store-id> --name MY_SECRET --remote",
         &["MY_SECRET"],
         NO_SUCH_OPTION,
         Done(&["MY_SECRET"]),
     ),
-    block("wrangler secrets-store secret delete <store-id> --name MY_SECRET --remote", &["MY_SECRET"], NO_SUCH_OPTION, Done(&[])),
     block(
-        "wrangler secrets-store secret duplicate <store-id> \\\n  --name ORIGINAL_SECRET \\\n  --new-name COPIED_SECRET \\\n  --remote",
+        "wrangler secrets-store secret update <store-id> \\\n  --name MY_SECRET \\\n  --new-value \"new value\" \
+         \\\n  --remote",
+        &["MY_SECRET"],
+        NO_SUCH_OPTION,
+        Done(&["MY_SECRET"]),
+    ),
+    block(
+        "wrangler secrets-store secret delete <store-id> --name MY_SECRET --remote",
+        &["MY_SECRET"],
+        NO_SUCH_OPTION,
+        Done(&[]),
+    ),
+    block(
+        "wrangler secrets-store secret duplicate <store-id> \\\n  --name ORIGINAL_SECRET \\\n  --new-name \
+         COPIED_SECRET \\\n  --remote",
         &["ORIGINAL_SECRET"],
         NO_SUCH_OPTION,
         Done(&["COPIED_SECRET", "ORIGINAL_SECRET"]),
@@ -75,31 +95,44 @@ const BLOCKS: [Block; 15] = [
     block("wrangler secrets-store quota --remote", &[], Rejected("quota"), Done(&[])),
     // Pipelines of GitHub and GitLab.
     block(
-        "echo \"${API_KEY_VALUE}\" | \\\nnpx wrangler secrets-store secret create ${STORE_ID} \\\n  --name API_KEY \\\n  --scopes workers \\\n  --remote",
+        "echo \"${API_KEY_VALUE}\" | \\\nnpx wrangler secrets-store secret create ${STORE_ID} \\\n  --name \
+         API_KEY \\\n  --scopes workers \\\n  --remote",
         &[],
         Done(&["API_KEY"]),
         Done(&["API_KEY"]),
     ),
     block(
-        "echo \"$API_KEY_VALUE\" | \\\n  npx wrangler secrets-store secret create $STORE_ID \\\n    --name API_KEY \\\n    --scopes workers \\\n    --remote",
+        "echo \"$API_KEY_VALUE\" | \\\n  npx wrangler secrets-store secret create $STORE_ID \\\n    --name \
+         API_KEY \\\n    --scopes workers \\\n    --remote",
         &["OTHER"],
         Done(&["API_KEY", "OTHER"]),
         Done(&["API_KEY", "OTHER"]),
     ),
-    // From the announcement. At that time there was no `--remote`, and wrangler asked for every argument that was left out.
+    // From the announcement. At that time there was no `--remote`, and wrangler asked for every argument that was left
+    // out.
     block("wrangler secrets-store store create <name>", &[], Rejected("--remote"), Rejected("cinnabar dev")),
     block("wrangler secrets-store secret create <store-id>", &[], Rejected("name"), Rejected("name")),
 ];
 
 /// Runs blocks as the user `who`, with `call` in place of `wrangler`.
-async fn replay(cluster: &TestCluster, who: &str, call: (PathBuf, Vec<String>), blocks: &[&Block], outcome: impl Fn(&Block) -> Outcome) {
+async fn replay(
+    cluster: &TestCluster,
+    who: &str,
+    call: (PathBuf, Vec<String>),
+    blocks: &[&Block],
+    outcome: impl Fn(&Block) -> Outcome,
+) {
     let account = cluster.account(who).await;
     let token = cluster.token(who, &[format!("super-administrator@{account}")]).await;
     let user = cluster.user(who, &token, Some(&account));
     std::fs::write(user.home().join("secret.txt"), "from a file\n").unwrap();
     // Our commands find the cluster through a context file of their own.
     let contexts = user.home().join("contexts.toml").display().to_string();
-    let mut user = user.with(&[("CINNABAR_CONFIG", &contexts), ("CINNABAR_ACCOUNT", &account), ("API_KEY_VALUE", "of the pipeline")]);
+    let mut user = user.with(&[
+        ("CINNABAR_CONFIG", &contexts),
+        ("CINNABAR_ACCOUNT", &account),
+        ("API_KEY_VALUE", "of the pipeline"),
+    ]);
     add_context(cluster, &user, &token).await;
     let mut rest = cluster.rest("control-1");
     let stores = format!("/client/v4/accounts/{account}/secrets_store/stores");
@@ -138,7 +171,8 @@ async fn replay(cluster: &TestCluster, who: &str, call: (PathBuf, Vec<String>), 
 
 async fn add_context(cluster: &TestCluster, user: &Programs, token: &str) {
     let address = cluster.fleet.address("control-1").to_string();
-    let call = (binary(), ["context", "add", "guide", "--control", &address, "--ca", "ca.pem"].map(str::to_owned).to_vec());
+    let call =
+        (binary(), ["context", "add", "guide", "--control", &address, "--ca", "ca.pem"].map(str::to_owned).to_vec());
     let run: Run = user.shell(&call, token.as_bytes(), "wrangler").await;
     assert_eq!(run.code, 0, "{run:?}");
 }
@@ -170,11 +204,14 @@ async fn curl_shows_credentials_in_two_ways(cluster: &TestCluster) {
     let account = cluster.account("mine").await;
     let token = cluster.token("mine", &[format!("super-administrator@{account}")]).await;
     let user = cluster.user("mine", &token, None);
-    let user = user.with(&[("ACCOUNT_ID", &account), ("CLOUDFLARE_EMAIL", "me@example.com"), ("CLOUDFLARE_API_KEY", &token)]);
+    let user =
+        user.with(&[("ACCOUNT_ID", &account), ("CLOUDFLARE_EMAIL", "me@example.com"), ("CLOUDFLARE_API_KEY", &token)]);
     let base = cluster.base("control-1");
     for script in [
-        "curl https://api.cloudflare.com/client/v4/accounts/$ACCOUNT_ID/secrets_store/stores \\\n  -H \"Authorization: Bearer $CLOUDFLARE_API_TOKEN\"",
-        "curl https://api.cloudflare.com/client/v4/accounts/$ACCOUNT_ID/secrets_store/stores \\\n  -H \"X-Auth-Email: $CLOUDFLARE_EMAIL\" \\\n  -H \"X-Auth-Key: $CLOUDFLARE_API_KEY\"",
+        "curl https://api.cloudflare.com/client/v4/accounts/$ACCOUNT_ID/secrets_store/stores \\\n  -H \
+         \"Authorization: Bearer $CLOUDFLARE_API_TOKEN\"",
+        "curl https://api.cloudflare.com/client/v4/accounts/$ACCOUNT_ID/secrets_store/stores \\\n  -H \
+         \"X-Auth-Email: $CLOUDFLARE_EMAIL\" \\\n  -H \"X-Auth-Key: $CLOUDFLARE_API_KEY\"",
     ] {
         let script = script.replace("https://api.cloudflare.com/client/v4", &base);
         let run = user.shell(&(binary(), Vec::new()), b"", &script).await;
@@ -199,10 +236,18 @@ async fn requests_are_answered_as_printed(cluster: &TestCluster) {
     let secrets = format!("{store}/secrets");
     assert_eq!(rest.get(&secrets).await.result(), json!([]));
 
-    // A single secret is answered with one object, and a list with a list. The guide writes one of the scopes as `ai-gateway`.
-    let one = json!({ "name": "my_secret", "value": "secret_value", "scopes": ["workers"], "comment": "Optional description" });
+    // A single secret is answered with one object, and a list with a list. The guide writes one of the scopes as
+    // `ai-gateway`.
+    let one = json!({
+        "name": "my_secret",
+        "value": "secret_value",
+        "scopes": ["workers"],
+        "comment": "Optional description"
+    });
     let made = rest.ask("POST", &secrets, &one).await.result();
-    for (field, value) in [("name", json!("my_secret")), ("scopes", json!(["workers"])), ("comment", json!("Optional description"))] {
+    for (field, value) in
+        [("name", json!("my_secret")), ("scopes", json!(["workers"])), ("comment", json!("Optional description"))]
+    {
         assert_eq!(made[field], value, "{made}");
     }
     for field in ["created", "modified"] {
@@ -220,7 +265,8 @@ async fn requests_are_answered_as_printed(cluster: &TestCluster) {
     assert_eq!((got["id"].clone(), got.get("value")), (json!(id), None));
     let patch = json!({ "value": "new_value", "comment": "Updated value" });
     assert_eq!(rest.ask("PATCH", &format!("{secrets}/{id}"), &patch).await.result()["comment"], "Updated value");
-    let copy = rest.ask("POST", &format!("{secrets}/{id}/duplicate"), &json!({ "name": "new_secret_name" })).await.result();
+    let copy =
+        rest.ask("POST", &format!("{secrets}/{id}/duplicate"), &json!({ "name": "new_secret_name" })).await.result();
     assert_eq!(copy["scopes"], json!(["workers"]), "the source's, where none are named");
     assert_eq!(rest.get(&quota).await.result()["secrets"]["usage"], 4);
 

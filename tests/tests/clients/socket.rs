@@ -2,8 +2,8 @@
 
 use super::fixture::TestCluster;
 
-/// The first call of `docs/reference/grpc.md`, which asks for the binding DB. The request stands here in bytes, so no code has to be generated. The
-/// token says who the consumer is.
+/// The first call of `docs/reference/grpc.md`, which asks for the binding DB. The request stands here in bytes, so no
+/// code has to be generated. The token says who the consumer is.
 const GET: &str = r#"
 import os, grpc
 channel = grpc.insecure_channel("unix:" + os.environ["SOCKET"])

@@ -42,7 +42,11 @@ impl Fixture {
         let fixture = Self { fleet, programs, urls, ports };
         for name in ["other", "shop"] {
             fixture.operate(&format!("consumer create container/{name}")).await;
-            fixture.operate(&format!("issuer rule create kubernetes/{name} --service-account shop/web --consumer container/{name}")).await;
+            fixture
+                .operate(&format!(
+                    "issuer rule create kubernetes/{name} --service-account shop/web --consumer container/{name}"
+                ))
+                .await;
         }
         let audience = text(&fixture.operate("issuer audiences").await, "lookup");
         let claims = json!({ "sub": "system:serviceaccount:shop:web", "kubernetes.io": { "namespace": "shop" } });
@@ -92,16 +96,31 @@ async fn hvac_reads_only_what_is_bound_without_the_control_plane_and_an_empty_ed
     let mut fixture = Fixture::start().await;
     fixture.operate("key domain create eu").await;
     fixture.operate("quota set --stores 20").await;
-    for store in ["secret--shop", "secret--shop--deep", "secret--bank", "secret--shop--closed", "team--old", "europe --domain eu"] {
+    for store in [
+        "secret--shop",
+        "secret--shop--deep",
+        "secret--bank",
+        "secret--shop--closed",
+        "team--old",
+        "europe --domain eu",
+    ] {
         fixture.operate(&format!("store create {store}")).await;
     }
-    for (name, value) in [("prod--db", &br#"{"n":12345678901234567890123,"on":true}"#[..]), ("tls_x2Ekey", b"\xff"), ("a---b", b"first")] {
+    for (name, value) in
+        [("prod--db", &br#"{"n":12345678901234567890123,"on":true}"#[..]), ("tls_x2Ekey", b"\xff"), ("a---b", b"first")]
+    {
         fixture.expect(0, value, &format!("secret create secret--shop/{name} --scope containers")).await;
     }
     for name in ["secret--shop/deep--hidden", "secret--bank/one", "secret--bank/two", "team--old/key", "europe/key"] {
         fixture.operate(&format!("secret create {name} --scope containers")).await;
     }
-    for target in ["--store secret--shop", "--store secret--shop--deep", "--store team--old", "--store europe", "ONE=secret--bank/one"] {
+    for target in [
+        "--store secret--shop",
+        "--store secret--shop--deep",
+        "--store team--old",
+        "--store europe",
+        "ONE=secret--bank/one",
+    ] {
         fixture.operate(&format!("bind container/shop {target}")).await;
     }
     fixture.operate("secret create secret--shop/workers--key").await;
@@ -121,7 +140,10 @@ async fn hvac_reads_only_what_is_bound_without_the_control_plane_and_an_empty_ed
     fixture.operate("secret set secret--shop/a---b --wait").await;
 
     // The listener can also be the source of an import.
-    fixture.choose_source(&fixture.urls[0].clone(), &format!("role.shop.{}", fs::read_to_string(fixture.programs.home().join("jwt")).unwrap()));
+    fixture.choose_source(
+        &fixture.urls[0].clone(),
+        &format!("role.shop.{}", fs::read_to_string(fixture.programs.home().join("jwt")).unwrap()),
+    );
     fixture.operate("account create copy").await;
     fixture.operate("-a copy quota set --stores 1 --secrets 3").await;
     let import = "-a copy secret import --from-vault secret --scope containers";
@@ -132,7 +154,8 @@ async fn hvac_reads_only_what_is_bound_without_the_control_plane_and_an_empty_ed
     fixture.operate(&import.replace("vault secret", "vault secret/shop/prod")).await;
     fixture.expect(5, b"", import).await;
     assert!(fixture.expect(5, b"", &format!("{import} --update --depth 2")).await.stderr.contains("same --depth"));
-    let narrower = fixture.expect(0, b"", &format!("{} --update --dry-run", import.replace("containers", "workers"))).await.stderr;
+    let narrower =
+        fixture.expect(0, b"", &format!("{} --update --dry-run", import.replace("containers", "workers"))).await.stderr;
     assert!(narrower.contains("new secrets in secret--shop lack its scope containers"), "{narrower}");
     assert_eq!(
         fixture.operate(&format!("{import} --update")).await[1],
@@ -168,9 +191,18 @@ async fn heavy_imported_mounts_equal_vault_and_real_clients_read_them_without_th
     let address = fixture.ports.claim().unwrap();
     let url = format!("http://{address}");
     let mut command = fixture.programs.command(&tools.join("bin/vault"));
-    command.args(["server", "-dev", "-dev-no-store-token", "-dev-root-token-id=root", &format!("-dev-listen-address={address}")]);
+    command.args([
+        "server",
+        "-dev",
+        "-dev-no-store-token",
+        "-dev-root-token-id=root",
+        &format!("-dev-listen-address={address}"),
+    ]);
     let vault = Daemon::start(&mut command, address, fixture.programs.home().join("vault.log")).await;
-    until("Vault to start", async || vault.read_log().contains("Root Token").then_some(()).ok_or_else(|| vault.read_log())).await;
+    until("Vault to start", async || {
+        vault.read_log().contains("Root Token").then_some(()).ok_or_else(|| vault.read_log())
+    })
+    .await;
     fixture.run_hvac(&format!("fill_vault('{url}')")).await;
     fixture.choose_source(&url, "root");
     fixture.operate("quota set --stores 20").await;
@@ -190,6 +222,7 @@ async fn heavy_imported_mounts_equal_vault_and_real_clients_read_them_without_th
     drop(vault);
 
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients/vault_clients.sh");
-    let run = fixture.programs.shell(&Wrangler::Old.call(), b"", &format!("bash {script:?} {:?}", tools.join("../.."))).await;
+    let run =
+        fixture.programs.shell(&Wrangler::Old.call(), b"", &format!("bash {script:?} {:?}", tools.join("../.."))).await;
     assert_eq!(run.code, 0, "{}{}", run.stdout, run.stderr);
 }

@@ -14,13 +14,19 @@ use super::{
 
 const HOST: &str = "shop.localhost";
 const DIRECT: &str = "export default { fetch: (request, env) => new Response(env.API_KEY) };";
-const FROM_STORE: &str = "export default { fetch: async (request, env) => new Response(await (env.NEXT ?? env.API_KEY).get()) };";
+const FROM_STORE: &str =
+    "export default { fetch: async (request, env) => new Response(await (env.NEXT ?? env.API_KEY).get()) };";
 
 fn config(store: &str, bindings: &[(&str, &str)]) -> String {
     let table = |(binding, secret): &(&str, &str)| {
-        format!("[[secrets_store_secrets]]\nbinding = \"{binding}\"\nstore_id = \"{store}\"\nsecret_name = \"{secret}\"\n")
+        format!(
+            "[[secrets_store_secrets]]\nbinding = \"{binding}\"\nstore_id = \"{store}\"\nsecret_name = \"{secret}\"\n"
+        )
     };
-    format!("name = \"shop\"\nmain = \"index.js\"\ncompatibility_date = \"2025-09-01\"\n{}", String::from_iter(bindings.iter().map(table)))
+    format!(
+        "name = \"shop\"\nmain = \"index.js\"\ncompatibility_date = \"2025-09-01\"\n{}",
+        String::from_iter(bindings.iter().map(table))
+    )
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -32,7 +38,13 @@ async fn heavy_migration_and_rotation_end_without_a_failed_request_and_a_broken_
     let run = async |stdin: &str, arguments: &[&str]| run_wrangler(Wrangler::Old, &user, stdin, arguments).await;
     let store = cluster.store_id().await;
     let create = async |name: &str, value: &str| {
-        rows(&run(value, &["secrets-store", "secret", "create", &store, "--name", name, "--scopes", "workers", "--remote"]).await)[0][1]
+        rows(
+            &run(
+                value,
+                &["secrets-store", "secret", "create", &store, "--name", name, "--scopes", "workers", "--remote"],
+            )
+            .await,
+        )[0][1]
             .clone()
     };
     let deploy = async |bindings: &[(&str, &str)], script: &str| {
@@ -68,7 +80,11 @@ async fn heavy_migration_and_rotation_end_without_a_failed_request_and_a_broken_
         let failed = cli.expect(1, &["worker", "wait", "shop"]).await;
         assert!(failed.stderr.contains("out of order"), "{}", failed.stderr);
         let versions = cli.ok(&["--format", "json", "worker", "versions", "shop"]).await.json();
-        assert_eq!((&versions[0]["state"], &versions[1]["state"]), (&"does not start".into(), &"stands in".into()), "{versions}");
+        assert_eq!(
+            (&versions[0]["state"], &versions[1]["state"]),
+            (&"does not start".into(), &"stands in".into()),
+            "{versions}"
+        );
         is_done.set(true);
     };
     let load = async {

@@ -1,4 +1,5 @@
-//! The way of a secret into a worker. Real wrangler writes the secret and deploys the worker, and real `workerd` runs it at each edge.
+//! The way of a secret into a worker. Real wrangler writes the secret and deploys the worker, and real `workerd` runs
+//! it at each edge.
 
 use std::{fs, path::Path};
 
@@ -49,7 +50,8 @@ vars = {{ GREETING = "{greeting}" }}
 
 /// The ids of all versions, oldest first.
 async fn versions(which: Wrangler, user: &Programs) -> Vec<String> {
-    let listed: Value = serde_json::from_str(&run_wrangler(which, user, "", &["versions", "list", "--json"]).await.stdout).unwrap();
+    let listed: Value =
+        serde_json::from_str(&run_wrangler(which, user, "", &["versions", "list", "--json"]).await.stdout).unwrap();
     listed.as_array().unwrap().iter().map(|version| text(version, "id")).collect()
 }
 
@@ -89,8 +91,8 @@ async fn heavy_deployed_worker_answers_with_each_new_value_also_without_the_cont
         edge.until_says(HOST, "/", "one second").await;
     }
 
-    // Two versions share the requests. Each caller gets both in the chosen ratio. A caller that sends a version key always gets the same
-    // one of them.
+    // Two versions share the requests. Each caller gets both in the chosen ratio. A caller that sends a version key
+    // always gets the same one of them.
     project(&user, &shop("two"), &[]);
     run_wrangler(NEW, &user, "", &["versions", "upload"]).await;
     let [old, new] = versions(NEW, &user).await.try_into().unwrap();
@@ -152,10 +154,15 @@ async fn commands(which: Wrangler, cluster: &TestCluster) {
     run("", &["secret", "bulk", "more.json"]).await;
     run("", &["secret", "delete", "A"]).await;
     let names = async || {
-        let listed: Value = serde_json::from_str(&run("", &["secret", "list", "--format", "json"]).await.stdout).unwrap();
+        let listed: Value =
+            serde_json::from_str(&run("", &["secret", "list", "--format", "json"]).await.stdout).unwrap();
         listed.as_array().unwrap().iter().map(|secret| text(secret, "name")).collect::<Vec<_>>()
     };
-    project(&user, &format!("{PLAIN}workers_dev = false\n"), &[("index.js", "export default { fetch: () => new Response('again') };")]);
+    project(
+        &user,
+        &format!("{PLAIN}workers_dev = false\n"),
+        &[("index.js", "export default { fetch: () => new Response('again') };")],
+    );
     run("", &["deploy"]).await;
     assert_eq!(names().await, ["B", "OWN"]);
     let listed = cluster.fleet.cli.ok(&["-a", &account, "--format", "json", "worker", "list"]).await.json();
@@ -183,14 +190,23 @@ async fn deploy_and_change_secrets(which: Wrangler) {
 
     let token = cluster.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
     let user = cluster.user("team", &token, Some(Fleet::ACCOUNT));
-    project(&user, PLAIN, &[("index.js", "export default { fetch: () => new Response('hello') };"), ("more.json", r#"{"A":"1"}"#)]);
+    project(
+        &user,
+        PLAIN,
+        &[("index.js", "export default { fetch: () => new Response('hello') };"), ("more.json", r#"{"A":"1"}"#)],
+    );
     let deploy_again = ["deploy", "--var", "V:1"];
-    for arguments in [&["deploy"][..], &["secret", "bulk", "more.json"], &deploy_again, &["versions", "secret", "delete", "A"]] {
+    for arguments in
+        [&["deploy"][..], &["secret", "bulk", "more.json"], &deploy_again, &["versions", "secret", "delete", "A"]]
+    {
         run_wrangler(which, &user, "", arguments).await;
     }
     let worker = Some(v1::WorkerRef { account: Fleet::ACCOUNT.into(), name: "shop".into() });
-    let shown = cluster.fleet.operator().client.list_worker_versions(v1::ListWorkerVersionsRequest { worker }).await.unwrap();
-    let names = |version: v1::WorkerVersion| version.script.unwrap().bindings.into_iter().map(|binding| binding.name).collect::<Vec<_>>();
+    let shown =
+        cluster.fleet.operator().client.list_worker_versions(v1::ListWorkerVersionsRequest { worker }).await.unwrap();
+    let names = |version: v1::WorkerVersion| {
+        version.script.unwrap().bindings.into_iter().map(|binding| binding.name).collect::<Vec<_>>()
+    };
     let versions: Vec<_> = shown.versions.into_iter().map(names).collect();
     assert_eq!(versions, [&["V"][..], &["A", "V"], &["A"], &[]]);
 }

@@ -1,7 +1,8 @@
-//! Every secrets-store command of wrangler, in the newest version and in the last one for Node 20. Commands that are rejected must say why.
+//! Every secrets-store command of wrangler, in the newest version and in the last one for Node 20. Commands that are
+//! rejected must say why.
 //!
-//! wrangler needs seconds of processor time to start, so each call here has a reason. The REST tests in `control` show which
-//! error code stands for which rejection.
+//! wrangler needs seconds of processor time to start, so each call here has a reason. The REST tests in `control` show
+//! which error code stands for which rejection.
 
 use tests::{
     clients::{Programs, Wrangler},
@@ -25,7 +26,12 @@ async fn rejected(which: Wrangler, user: &Programs, stdin: &str, arguments: &[&s
 
 /// The last id in a command's output. A copy names the source before the new secret.
 fn id(run: &Run) -> String {
-    let after = run.stdout.rsplit("ID: ").next().filter(|after| after.len() < run.stdout.len()).unwrap_or_else(|| panic!("{run:?}"));
+    let after = run
+        .stdout
+        .rsplit("ID: ")
+        .next()
+        .filter(|after| after.len() < run.stdout.len())
+        .unwrap_or_else(|| panic!("{run:?}"));
     let id: String = after.chars().take_while(char::is_ascii_hexdigit).collect();
     assert_eq!(id.len(), 32, "{run:?}");
     id
@@ -55,10 +61,20 @@ async fn commands(which: Wrangler, cluster: &TestCluster) {
     wrangler("", &["store", "delete", &made]).await;
     let store = listed[0][1].clone();
 
-    // The value comes through a pipe. wrangler removes white space at its end, and keeps what is inside. The value contains the canary, so
-    // it is searched for at the end.
+    // The value comes through a pipe. wrangler removes white space at its end, and keeps what is inside. The value
+    // contains the canary, so it is searched for at the end.
     let value = format!("{}\ntwo", fleet.canary().value());
-    let create = ["secret", "create", &store, "--name", "API_KEY", "--scopes", "workers,ai_gateway", "--comment", "first of all"];
+    let create = [
+        "secret",
+        "create",
+        &store,
+        "--name",
+        "API_KEY",
+        "--scopes",
+        "workers,ai_gateway",
+        "--comment",
+        "first of all",
+    ];
     let run = wrangler(&format!("{value} \n\n"), &create).await;
     let secret = id(&run);
     let row = rows(&run).remove(0);
@@ -80,7 +96,8 @@ async fn commands(which: Wrangler, cluster: &TestCluster) {
 
     // Sets a new value. Then, with nothing on stdin, changes everything except the value.
     run("rotated\n", &of("update", &secret), &[]).await;
-    let edited = rows(&run("", &of("update", &secret), &["--comment", "second", "--scopes", "workers"]).await).remove(0);
+    let edited =
+        rows(&run("", &of("update", &secret), &["--comment", "second", "--scopes", "workers"]).await).remove(0);
     assert_eq!(edited[3..5], ["second".to_owned(), "workers".to_owned()]);
     assert_eq!(read("API_KEY").await, "rotated");
 
@@ -90,7 +107,8 @@ async fn commands(which: Wrangler, cluster: &TestCluster) {
     assert_eq!(read("COPY").await, "rotated");
     operator.unbind("COPY").await;
     run("", &of("delete", &id(&copy)), &[]).await;
-    rejected(which, &user, "", &["secret", "get", &store, "--secret-id", &id(&copy)], "secret_not_found [code: 1001]").await;
+    rejected(which, &user, "", &["secret", "get", &store, "--secret-id", &id(&copy)], "secret_not_found [code: 1001]")
+        .await;
 }
 
 /// Provokes each kind of rejection once and checks what wrangler says.
@@ -100,11 +118,14 @@ async fn rejections(which: Wrangler, cluster: &TestCluster) {
     let look = cluster.token("look", &[format!("reporter@{mine}")]).await;
     let editor = cluster.user("edit", &edit, Some(&mine));
     let viewer = cluster.user("look", &look, Some(&mine));
-    let no = async |user: &Programs, stdin: &str, arguments: &[&str], words: &str| rejected(which, user, stdin, arguments, words).await;
+    let no = async |user: &Programs, stdin: &str, arguments: &[&str], words: &str| {
+        rejected(which, user, stdin, arguments, words).await
+    };
 
     let store = id(&done(which, &editor, "", &["store", "create", "team"]).await);
     let new = ["secret", "create", &store, "--name", "API_KEY", "--scopes", "workers"];
-    // A value may have 65,536 bytes, but not one more. The newest wrangler checks that itself, and the older one asks the server.
+    // A value may have 65,536 bytes, but not one more. The newest wrangler checks that itself, and the older one asks
+    // the server.
     let longest = "x".repeat(65_536);
     let said = if which == Wrangler::Old { "secret_value_too_long" } else { "" };
     no(&editor, &format!("{longest}x"), &new, said).await;
@@ -113,7 +134,8 @@ async fn rejections(which: Wrangler, cluster: &TestCluster) {
     no(&viewer, "", &["store", "delete", &store], "Unauthorized to access requested resource").await;
     // A token that nobody has created.
     let forged = format!("{}0", &edit[..edit.len() - 1]);
-    no(&cluster.user("forged", &forged, Some(&mine)), "", &["store", "list"], "Authentication error [code: 10000]").await;
+    no(&cluster.user("forged", &forged, Some(&mine)), "", &["store", "list"], "Authentication error [code: 10000]")
+        .await;
 }
 
 /// Without a named account, wrangler looks for the one that its token can see.
@@ -125,7 +147,14 @@ async fn account_that_is_not_named(which: Wrangler, cluster: &TestCluster) {
 
     // If the token sees several accounts, wrangler asks for one.
     let (_, everywhere) = cluster.fleet.credentials();
-    rejected(which, &cluster.user("root", &everywhere, None), "", &["store", "list"], "More than one account available").await;
+    rejected(
+        which,
+        &cluster.user("root", &everywhere, None),
+        "",
+        &["store", "list"],
+        "More than one account available",
+    )
+    .await;
     // The older form of credentials, with a key and an email address.
     let legacy = cluster.user("legacy", "", Some(&account)).without("CLOUDFLARE_API_TOKEN");
     let legacy = legacy.with(&[("CLOUDFLARE_API_KEY", &token), ("CLOUDFLARE_EMAIL", "mine@example.com")]);

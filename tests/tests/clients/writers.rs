@@ -47,7 +47,8 @@ async fn prepare_project(fleet: &Fleet) -> Programs {
         ("CLIENTS", installed("node-grpc").parent().unwrap().to_str().unwrap()),
         ("PYTHONPATH", installed("python-grpc").to_str().unwrap()),
     ]);
-    let created = fleet.cli.ok(&["--format", "json", "token", "create", "writer", "--grant", "admin@shop/default"]).await.json();
+    let created =
+        fleet.cli.ok(&["--format", "json", "token", "create", "writer", "--grant", "admin@shop/default"]).await.json();
     fs::write(programs.home().join("token"), text(&created, "token")).unwrap();
     let script = r#"cp -r "$ROOT"/{proto,docs/examples/write.*} . && ln -s "$CLIENTS/node-grpc/node_modules" .
         python3 -m grpc_tools.protoc -I proto --python_out=. --grpc_python_out=. proto/cinnabar/v1/*.proto"#;
@@ -78,7 +79,9 @@ async fn write_through_failover(fleet: &mut Fleet, programs: &Programs, commands
         Writer(programs.command(Path::new("sh")).args(["-c", &script]).stdin(Stdio::piped()).spawn().unwrap())
     };
     let mut writers: Vec<_> = commands.iter().enumerate().map(start).collect();
-    let send = |number: u64| writers.iter().for_each(|writer| writeln!(writer.0.stdin.as_ref().unwrap(), "value {number}").unwrap());
+    let send = |number: u64| {
+        writers.iter().for_each(|writer| writeln!(writer.0.stdin.as_ref().unwrap(), "value {number}").unwrap())
+    };
     send(1);
     for index in 0..commands.len() {
         wait_for_version(index, 1).await;
@@ -89,7 +92,8 @@ async fn write_through_failover(fleet: &mut Fleet, programs: &Programs, commands
     send(WRITES);
     for (index, (writer, command)) in writers.iter_mut().zip(commands).enumerate() {
         drop(writer.0.stdin.take());
-        let status = until("the writer to exit", async || writer.0.try_wait().unwrap().ok_or_else(|| read_log(index))).await;
+        let status =
+            until("the writer to exit", async || writer.0.try_wait().unwrap().ok_or_else(|| read_log(index))).await;
         assert!(
             status.success() && read_log(index).contains(&format!("version {WRITES} is live on 1 edges")),
             "{command}: {}",
@@ -114,14 +118,19 @@ async fn examples_lose_and_duplicate_no_write_when_the_leader_dies() {
     let mut fleet = Fleet::start(3, 1).await;
     let programs = prepare_project(&fleet).await;
     let rust = std::env::current_exe().unwrap().with_file_name("../examples/write");
-    write_through_failover(&mut fleet, &programs, &["python3 write.py", "node write.mjs", rust.to_str().unwrap()]).await;
+    write_through_failover(&mut fleet, &programs, &["python3 write.py", "node write.mjs", rust.to_str().unwrap()])
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn standard_services_and_error_details_work_and_no_edge_gets_the_common_name() {
     let edge = format!("\n[certificates]\nnames = ['{}.', 'edge.example']\n", CONTROL_SERVER_NAME.to_uppercase());
     let fleet = Fleet::start_with(1, 1, Extra { edge, ..Default::default() }).await;
-    let names = PeerCertificate::read_pem(&fleet.data("edge-1").join("identity/node.pem")).unwrap().names.join(" ").to_lowercase();
+    let names = PeerCertificate::read_pem(&fleet.data("edge-1").join("identity/node.pem"))
+        .unwrap()
+        .names
+        .join(" ")
+        .to_lowercase();
     assert!(names.contains("edge.example") && !names.contains(CONTROL_SERVER_NAME), "{names}");
     let programs = prepare_project(&fleet).await.with(&[("EDGE", &fleet.address("edge-1").to_string())]);
     let run = programs.python("grpc", include_str!("grpc_standards.py")).await;

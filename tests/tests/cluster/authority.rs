@@ -1,4 +1,5 @@
-//! P7 for a stolen control node. A control node can open the CA's key. This key must be worth nothing once the cluster has replaced the CA.
+//! P7 for a stolen control node. A control node can open the CA's key. This key must be worth nothing once the cluster
+//! has replaced the CA.
 
 use std::{fs, net::SocketAddr, path::Path, time::Duration};
 
@@ -29,15 +30,16 @@ struct Thief {
 }
 
 impl Thief {
-    /// Opens the CA's key with the files of a node. This reads the sealed record from a backup. A real thief would read it from the
-    /// node's own log.
+    /// Opens the CA's key with the files of a node. This reads the sealed record from a backup. A real thief would read
+    /// it from the node's own log.
     async fn rob(fleet: &Fleet, node: &str) -> Self {
         let file = fleet.dir().join("look.cbsnap");
         fleet.cli.ok(&["snapshot", "save", &text(&file), "--force"]).await;
         let recovery = RecoveryKey::parse(fs::read_to_string(fleet.recovery_key()).unwrap().trim()).unwrap();
         let origin = backup::Origin::RecoveryKey(recovery.public().signing);
         let state = backup::open(fs::File::open(file).unwrap(), recovery.opening(), origin).unwrap().state;
-        let pair = NodeKeyPair::from_file_bytes(&fs::read(fleet.data(node).join("identity/envelope.key")).unwrap()).unwrap();
+        let pair =
+            NodeKeyPair::from_file_bytes(&fs::read(fleet.data(node).join("identity/envelope.key")).unwrap()).unwrap();
         let PeerIdentity::Node { cluster, node } = own(fleet, node).identity else { panic!("a node's certificate") };
         let authority = state.authority().unwrap().unwrap();
         let envelope = authority.envelope(EnvelopeHolder::Node(node)).unwrap();
@@ -64,8 +66,10 @@ impl Thief {
     fn consumer(&self, believes: String, at: &str) -> Client {
         let consumer = ConsumerRef::parse(self.account.parse().unwrap(), "worker/web").unwrap();
         let files = self.forge("web", &PeerIdentity::Consumer { cluster: self.cluster, consumer }, None);
-        let identity =
-            Identity { certificate_pem: fs::read_to_string(&files.cert).unwrap(), key_pem: fs::read_to_string(&files.key).unwrap().into() };
+        let identity = Identity {
+            certificate_pem: fs::read_to_string(&files.cert).unwrap(),
+            key_pem: fs::read_to_string(&files.key).unwrap().into(),
+        };
         let tls = Tls { ca_pem: believes, identity: Some(identity), server_name: None };
         Client::new(Config::tls([at], tls).retries(Retries::NONE)).unwrap()
     }
@@ -77,7 +81,11 @@ impl Thief {
     /// Starts a server that claims to be a control node. A caller that trusts it would show it tokens.
     async fn serve(&self) -> SocketAddr {
         let identity = PeerIdentity::Node { cluster: self.cluster, node: NodeId::new(4711) };
-        let tls = ServerTls::load(&self.forge("server", &identity, Some(CertifiedRole::Control)), ClientCertificates::Optional).unwrap();
+        let tls = ServerTls::load(
+            &self.forge("server", &identity, Some(CertifiedRole::Control)),
+            ClientCertificates::Optional,
+        )
+        .unwrap();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at = listener.local_addr().unwrap();
         let tasks = TokioSpawn::new(tokio::runtime::Handle::current(), Default::default());
@@ -150,11 +158,18 @@ pub(crate) async fn control_node_is_stolen(fleet: &mut Fleet) {
     })
     .await;
     let window = shown(fleet).await;
-    assert_eq!((&window["authorities"][0]["number"], &window["authorities"][1]["number"]), (&2.into(), &1.into()), "{window}");
-    assert!(window["authorities"][1]["drop_by"].is_string(), "what may be stolen is believed for a bounded time: {window}");
+    assert_eq!(
+        (&window["authorities"][0]["number"], &window["authorities"][1]["number"]),
+        (&2.into(), &1.into()),
+        "{window}"
+    );
+    assert!(
+        window["authorities"][1]["drop_by"].is_string(),
+        "what may be stolen is believed for a bounded time: {window}"
+    );
 
-    // While both CAs are trusted, everything works, also for clients that know only the old one. They learn the new one with the next
-    // request that they make.
+    // While both CAs are trusted, everything works, also for clients that know only the old one. They learn the new one
+    // with the next request that they make.
     until_read(fleet, "edge-3", "B", operator.create_bound("B", b"2").await).await;
     let other = Cli::new(&fleet.dir().join("cli"), &elsewhere);
     assert_eq!(ca_text(&elsewhere), first);
@@ -180,16 +195,22 @@ pub(crate) async fn control_node_is_stolen(fleet: &mut Fleet) {
             fresh.map_err(|error| error.kind()).err(),
             listener.map_err(|error| error.kind()).err(),
         ];
-        if kinds.into_iter().all(rejected) && servers == [false; 2] { Ok(()) } else { Err(format!("{kinds:?} {servers:?}")) }
+        if kinds.into_iter().all(rejected) && servers == [false; 2] {
+            Ok(())
+        } else {
+            Err(format!("{kinds:?} {servers:?}"))
+        }
     })
     .await;
     let last = operator.create_bound("C", b"3").await;
     until_read(fleet, "edge-3", "C", last).await;
 
-    // The stopped edge has a certificate of a CA that nobody trusts. It can renew it with its registered key, and then follows again.
+    // The stopped edge has a certificate of a CA that nobody trusts. It can renew it with its registered key, and then
+    // follows again.
     fleet.start_node("edge-2").await;
     until_read(fleet, "edge-2", "C", last).await;
-    // Each control node drops the old CA within a second, so the edge may have replicated from one of them before it renewed.
+    // Each control node drops the old CA within a second, so the edge may have replicated from one of them before it
+    // renewed.
     until("edge-2 to renew its certificate", async || {
         let end = shown(fleet).await;
         if end["behind"].as_array().unwrap().is_empty() && end["authorities"].as_array().unwrap().len() == 1 {

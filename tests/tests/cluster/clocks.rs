@@ -38,8 +38,11 @@ async fn until_ok(fleet: &Fleet, stdin: &[u8], arguments: &[&str]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn clocks_that_were_a_year_ahead_need_one_command_and_lose_no_write() {
     let (_dir, clock, mut fleet) = start(&["control-2".into(), "control-3".into()]).await;
-    let ana =
-        fleet.cli.ok(&["--format", "json", "token", "create", "ana", "--grant", "super-administrator", "--expires-in", "90d"]).await.json();
+    let ana = fleet
+        .cli
+        .ok(&["--format", "json", "token", "create", "ana", "--grant", "super-administrator", "--expires-in", "90d"])
+        .await
+        .json();
     let contexts = fleet.dir().join("cli/contexts.toml");
     let as_ana = fs::read_to_string(&contexts).unwrap().replace(&fleet.credentials().1, ana["token"].as_str().unwrap());
 
@@ -57,7 +60,10 @@ async fn clocks_that_were_a_year_ahead_need_one_command_and_lose_no_write() {
     until_ok(&fleet, b"three", &["secret", "set", "default/DB"]).await;
     until_diagnosed(&fleet, &[("time_ahead", "")]).await;
     let server = fleet.server("control-1");
-    until("/readyz to name the fix", async || server.health("/readyz").unwrap().1.find("cluster reset-time").ok_or_else(String::new)).await;
+    until("/readyz to name the fix", async || {
+        server.health("/readyz").unwrap().1.find("cluster reset-time").ok_or_else(String::new)
+    })
+    .await;
 
     // Cluster time has expired this token.
     fs::write(&contexts, as_ana).unwrap();
@@ -87,13 +93,24 @@ async fn six_days_without_the_control_plane_https_and_the_relay_still_serve() {
     fs::remove_file(identity.join("node.pem.serving")).unwrap();
     let before = fs::read(identity.join("node.pem")).unwrap();
     fleet.start_node("edge-1").await;
-    until("a renewal", async || (fs::read(identity.join("node.pem")).unwrap() != before).then_some(()).ok_or_else(String::new)).await;
+    until("a renewal", async || {
+        (fs::read(identity.join("node.pem")).unwrap() != before).then_some(()).ok_or_else(String::new)
+    })
+    .await;
 
     // It is no credential for calls.
-    let files =
-        runtime::config::TlsFiles { cert: identity.join("node.pem.serving"), key: identity.join("node.key"), ca: identity.join("ca.pem") };
-    let channel = ClientTls::load(&files, Expect::Host { cluster: None }).unwrap().channel(&fleet.endpoints()[0].parse().unwrap());
-    assert_eq!(ReadsClient::new(channel).report(ReadsReport::default()).await.unwrap_err().code(), tonic::Code::Unauthenticated);
+    let files = runtime::config::TlsFiles {
+        cert: identity.join("node.pem.serving"),
+        key: identity.join("node.key"),
+        ca: identity.join("ca.pem"),
+    };
+    let channel = ClientTls::load(&files, Expect::Host { cluster: None })
+        .unwrap()
+        .channel(&fleet.endpoints()[0].parse().unwrap());
+    assert_eq!(
+        ReadsClient::new(channel).report(ReadsReport::default()).await.unwrap_err().code(),
+        tonic::Code::Unauthenticated
+    );
 
     fleet.kill("control-1");
     fleet.kill("edge-1");

@@ -1,7 +1,8 @@
-//! Corrupt files. In each file of a node in turn, one bit is flipped or the end is cut off, at a place that is drawn from a seed.
+//! Corrupt files. In each file of a node in turn, one bit is flipped or the end is cut off, at a place that is drawn
+//! from a seed.
 //!
-//! The node must either heal and then show the right data, or refuse to start, name the file and say what to do. It must never panic, retry
-//! forever without a word, or show anything but what was written.
+//! The node must either heal and then show the right data, or refuse to start, name the file and say what to do. It
+//! must never panic, retry forever without a word, or show anything but what was written.
 
 use std::{
     fs,
@@ -19,8 +20,8 @@ use super::support::{configured, judge, log, text, until_silent};
 /// Writes that must be acknowledged before each round of damage.
 const WRITES: usize = 2;
 
-/// Number of rounds. Each one damages every file once, and even rounds damage it in the other way than odd ones. `CINNABAR_DRILL_ROUNDS`
-/// overrides the number.
+/// Number of rounds. Each one damages every file once, and even rounds damage it in the other way than odd ones.
+/// `CINNABAR_DRILL_ROUNDS` overrides the number.
 fn rounds() -> u64 {
     drill_number("CINNABAR_DRILL_ROUNDS", 4)
 }
@@ -51,8 +52,8 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Damages a file at a random place, and returns the place. Zeros at the end are only allocated ahead, so they are left alone. Returns
-/// `None` if the file holds nothing else.
+/// Damages a file at a random place, and returns the place. Zeros at the end are only allocated ahead, so they are left
+/// alone. Returns `None` if the file holds nothing else.
 fn corrupt(file: &Path, corruption: Corruption, entropy: &dyn Entropy) -> Option<usize> {
     let mut bytes = fs::read(file).unwrap();
     let written = bytes.iter().rposition(|byte| *byte != 0)? + 1;
@@ -87,7 +88,8 @@ impl Patient {
     }
 
     fn list_files(&mut self) {
-        self.names = files(&self.dir).into_iter().map(|file| file.strip_prefix(&self.dir).unwrap().to_owned()).collect();
+        self.names =
+            files(&self.dir).into_iter().map(|file| file.strip_prefix(&self.dir).unwrap().to_owned()).collect();
         assert!(self.names.len() > 10, "{:?}", self.names);
     }
 

@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use tests::process::{Extra, Fleet, TIMEOUT, Ports, Role};
+use tests::process::{Extra, Fleet, Ports, Role, TIMEOUT};
 
-use super::{support::text, revocation::until_rejected};
+use super::{revocation::until_rejected, support::text};
 
 /// Restarts both edges, so that `edge-2` is the only upstream of `edge-1`.
 async fn put_behind_relay(fleet: &mut Fleet, ports: &mut Ports) {
@@ -13,7 +13,8 @@ async fn put_behind_relay(fleet: &mut Fleet, ports: &mut Ports) {
     let behind = format!("[control]\nrelays = ['{relay}']\n# ");
     for (edge, section) in [("edge-2", relaying), ("edge-1", behind)] {
         fleet.stop(edge).await;
-        fs::write(fleet.config(edge), fs::read_to_string(fleet.config(edge)).unwrap().replace("[control]\n", &section)).unwrap();
+        fs::write(fleet.config(edge), fs::read_to_string(fleet.config(edge)).unwrap().replace("[control]\n", &section))
+            .unwrap();
         fleet.start_node(edge).await;
     }
 }

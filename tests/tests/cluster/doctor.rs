@@ -1,15 +1,17 @@
-//! `doctor` follows a cluster from health to the loss of all control nodes, and the nodes and their metrics say the same.
+//! `doctor` follows a cluster from health to the loss of all control nodes, and the nodes and their metrics say the
+//! same.
 
 use std::{collections::BTreeMap, fs};
 
 use tests::process::{Fleet, Role, until};
 
 use super::support::{
-    find_seen, log, metric, others, restore_disk_image, save_disk_image, text, until_diagnosed, until_ready_page_says, until_reported,
+    find_seen, log, metric, others, restore_disk_image, save_disk_image, text, until_diagnosed, until_ready_page_says,
+    until_reported,
 };
 
-/// Starts a voter from a copy of its disk that lacks a write which it has acknowledged. The other follower is down, which
-/// holds up the repair. Returns its name.
+/// Starts a voter from a copy of its disk that lacks a write which it has acknowledged. The other follower is down,
+/// which holds up the repair. Returns its name.
 async fn start_from_older_disk(fleet: &mut Fleet, node: &str) -> String {
     fleet.stop(node).await;
     save_disk_image(fleet, node);
@@ -39,7 +41,10 @@ async fn doctor_names_each_failing_node_until_no_control_node_is_left() {
     })
     .await;
     assert_eq!(healthy["summary"]["voters_to_spare"], 1);
-    assert!(healthy["findings"].as_array().unwrap().iter().any(|finding| finding["kind"] == "first_token_valid"), "{healthy}");
+    assert!(
+        healthy["findings"].as_array().unwrap().iter().any(|finding| finding["kind"] == "first_token_valid"),
+        "{healthy}"
+    );
 
     fleet.kill("edge-1");
     let older = others(&fleet, &fleet.leader().await).remove(0);
@@ -68,7 +73,10 @@ async fn doctor_names_each_failing_node_until_no_control_node_is_left() {
 
     fleet.cli.ok(&["node", "revoke", "edge-1", "--yes"]).await;
     let report = until_diagnosed(&fleet, &[("no_spare_voter", ""), ("not_voting", &older)]).await;
-    assert!(report["findings"].as_array().unwrap().iter().any(|finding| finding["kind"] == "secrets_exposed"), "{report}");
+    assert!(
+        report["findings"].as_array().unwrap().iter().any(|finding| finding["kind"] == "secrets_exposed"),
+        "{report}"
+    );
 
     let survivor = others(&fleet, &older).into_iter().find(|node| *node != leader).unwrap();
     fleet.kill(&leader);
@@ -78,7 +86,11 @@ async fn doctor_names_each_failing_node_until_no_control_node_is_left() {
     fleet.kill(&survivor);
     fleet.launch(&survivor);
     let addresses: BTreeMap<_, _> = fleet.names(Role::Control).into_iter().zip(fleet.endpoints()).collect();
-    until_diagnosed(&fleet, &[("control_not_serving", &addresses[&survivor]), ("control_unreachable", &addresses[&leader])]).await;
+    until_diagnosed(
+        &fleet,
+        &[("control_not_serving", &addresses[&survivor]), ("control_unreachable", &addresses[&leader])],
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -87,11 +99,20 @@ async fn node_with_an_unusable_dashboard_or_backup_directory_starts_and_doctor_s
     let file = fleet.config("control-1");
     let usual = fs::read_to_string(&file).unwrap();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let no_files = "listen = '127.0.0.1:0'\nurl = 'https://secrets.example'\ncert = '/none.pem'\nkey = '/none.key'".to_owned();
-    for (dashboard, cause) in [(no_files, "/none.pem"), (format!("listen = '{}'", taken.local_addr().unwrap()), "dashboard.listen")] {
+    let no_files =
+        "listen = '127.0.0.1:0'\nurl = 'https://secrets.example'\ncert = '/none.pem'\nkey = '/none.key'".to_owned();
+    for (dashboard, cause) in
+        [(no_files, "/none.pem"), (format!("listen = '{}'", taken.local_addr().unwrap()), "dashboard.listen")]
+    {
         fleet.stop("control-1").await;
-        fs::write(&file, format!("{usual}\n[dashboard]\n{dashboard}\n[snapshots]\nevery = '1h'\nfolder = {:?}\n", file.join("below")))
-            .unwrap();
+        fs::write(
+            &file,
+            format!(
+                "{usual}\n[dashboard]\n{dashboard}\n[snapshots]\nevery = '1h'\nfolder = {:?}\n",
+                file.join("below")
+            ),
+        )
+        .unwrap();
         fleet.start_node("control-1").await;
         let report = until_diagnosed(&fleet, &[("dashboard_fails", "control-1"), ("backup_fails", "control-1")]).await;
         assert!(find_seen(&report, "dashboard_fails", "control-1").unwrap().contains(cause), "{report}");
@@ -112,7 +133,8 @@ async fn doctor_names_a_job_that_keeps_failing_until_it_recovers() {
     assert!(seen.contains("save_level") && seen.contains(level.to_str().unwrap()), "{seen}");
 
     std::fs::remove_dir(&level).unwrap();
-    until_reported(&fleet, "the job to recover", |report| find_seen(report, "job_failing", "control-1").is_none()).await;
+    until_reported(&fleet, "the job to recover", |report| find_seen(report, "job_failing", "control-1").is_none())
+        .await;
     let log = log(&fleet, "control-1");
     assert_eq!(log.matches("save_level").count(), 2, "{log}");
 }

@@ -1,4 +1,5 @@
-//! Key domains in a whole cluster. An edge has all sealed values, but must never be able to open one from outside its domains.
+//! Key domains in a whole cluster. An edge has all sealed values, but must never be able to open one from outside its
+//! domains.
 
 use std::{collections::BTreeSet, fs, pin::pin};
 
@@ -11,8 +12,8 @@ use types::{Hash, KekEpoch, NodeId};
 use wire::{ErrorKind, v1};
 
 use super::{
-    support::{metric, text},
     revocation::state,
+    support::{metric, text},
 };
 
 /// The private key of an edge.
@@ -23,7 +24,8 @@ struct Thief {
 
 impl Thief {
     async fn rob(fleet: &Fleet, edge: &str) -> Self {
-        let pair = NodeKeyPair::from_file_bytes(&fs::read(fleet.data(edge).join("identity/envelope.key")).unwrap()).unwrap();
+        let pair =
+            NodeKeyPair::from_file_bytes(&fs::read(fleet.data(edge).join("identity/envelope.key")).unwrap()).unwrap();
         let nodes = fleet.operator().client.list_nodes(v1::ListNodesRequest::default()).await.unwrap().nodes;
         Self { node: NodeId::new(nodes.iter().find(|node| node.name == edge).unwrap().node_id), pair }
     }
@@ -33,23 +35,30 @@ impl Thief {
         let ring = KeyRing::new(history[0].settings().unwrap().unwrap().cluster);
         for state in history {
             for epoch in state.all_kek_epochs(None, 100).unwrap().items {
-                let Some(envelope) = state.envelope(&epoch.domain, epoch.n, EnvelopeHolder::Node(self.node)).unwrap() else { continue };
+                let Some(envelope) = state.envelope(&epoch.domain, epoch.n, EnvelopeHolder::Node(self.node)).unwrap()
+                else {
+                    continue;
+                };
                 let commitment = Hash::from_bytes(epoch.commitment);
-                ring.open_envelope(self.node, &self.pair, &epoch.domain, epoch.n, &commitment, &envelope.bytes).unwrap();
+                ring.open_envelope(self.node, &self.pair, &epoch.domain, epoch.n, &commitment, &envelope.bytes)
+                    .unwrap();
             }
         }
         ring
     }
 
-    /// Returns every plaintext that these keys open. A data key counts if any wrap that it ever had can be opened, in whatever domain.
+    /// Returns every plaintext that these keys open. A data key counts if any wrap that it ever had can be opened, in
+    /// whatever domain.
     fn open_all(&self, history: &[State]) -> BTreeSet<String> {
         let ring = self.collect_epochs(history);
         let entropy = runtime::OsEntropy;
-        // The thief wraps each data key under a KEK of its own, because a key ring opens a value only with a wrap of the value's domain.
+        // The thief wraps each data key under a KEK of its own, because a key ring opens a value only with a wrap of
+        // the value's domain.
         let forged = KekEpoch::new(u32::MAX);
         for domain in history.last().unwrap().domains() {
             let kek = Kek::generate(&entropy);
-            let commitment = seal::commitment(&KekName { cluster: ring.cluster(), domain: &domain, epoch: forged }, &kek).unwrap();
+            let commitment =
+                seal::commitment(&KekName { cluster: ring.cluster(), domain: &domain, epoch: forged }, &kek).unwrap();
             ring.install_kek(&domain, forged, &commitment, kek).unwrap();
         }
         let mut opened = BTreeSet::new();
@@ -63,10 +72,17 @@ impl Thief {
                     let dek = value.dek;
                     let domain = &value.domain;
                     let context = ValueContext { account, store, secret, name, value_id, dek, domain };
-                    for wrap in history.iter().filter_map(|state| state.dek(account, dek).unwrap()).flat_map(|dek| dek.wraps) {
+                    for wrap in
+                        history.iter().filter_map(|state| state.dek(account, dek).unwrap()).flat_map(|dek| dek.wraps)
+                    {
                         let from = (&wrap.domain, DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes });
-                        let Ok(own) = ring.rewrap_dek(&entropy, DekName { account, dek }, from, (domain, forged)) else { continue };
-                        let plaintext = ring.open_value(&context, DekWrap { epoch: forged, bytes: own.as_bytes() }, &value.sealed).unwrap();
+                        let Ok(own) = ring.rewrap_dek(&entropy, DekName { account, dek }, from, (domain, forged))
+                        else {
+                            continue;
+                        };
+                        let plaintext = ring
+                            .open_value(&context, DekWrap { epoch: forged, bytes: own.as_bytes() }, &value.sealed)
+                            .unwrap();
                         opened.insert(String::from_utf8_lossy(plaintext.expose()).into_owned());
                     }
                 }
@@ -88,7 +104,12 @@ async fn write(fleet: &Fleet, verb: &str, secret: &str, value: &str) -> String {
 }
 
 async fn read(fleet: &Fleet, edge: &str, binding: &str) -> Result<String, ErrorKind> {
-    fleet.reader(edge).get(binding).await.map(|found| String::from_utf8(found.value.clone()).unwrap()).map_err(|error| error.kind())
+    fleet
+        .reader(edge)
+        .get(binding)
+        .await
+        .map(|found| String::from_utf8(found.value.clone()).unwrap())
+        .map_err(|error| error.kind())
 }
 
 async fn until_read(fleet: &Fleet, edge: &str, binding: &str, wanted: Result<&str, ErrorKind>) {
@@ -106,7 +127,11 @@ async fn edge_opens_no_value_that_was_never_in_its_domain_through_moves_revocati
     for (edge, domains) in [("edge-eu", "eu"), ("edge-both", "global,eu"), ("edge-gone", "eu")] {
         fleet.add_edge_for_domains(edge, domains).await;
     }
-    let thieves = [Thief::rob(&fleet, "edge-1").await, Thief::rob(&fleet, "edge-eu").await, Thief::rob(&fleet, "edge-gone").await];
+    let thieves = [
+        Thief::rob(&fleet, "edge-1").await,
+        Thief::rob(&fleet, "edge-eu").await,
+        Thief::rob(&fleet, "edge-gone").await,
+    ];
     run(&fleet, "store create vault --domain eu").await;
     run(&fleet, "store create moving").await;
     let global = format!("{STORE}/GLOBAL");
@@ -160,7 +185,10 @@ async fn foreign_lookups_are_rejected(fleet: &Fleet) {
     let rejected = fleet.cli.expect(4, &["get", "worker/web", "EU", "--edge", &text(&fleet.socket("edge-1"))]).await;
     assert!(rejected.stderr.contains("key domain eu, which this edge does not hold"), "{rejected:?}");
     let domains = run(fleet, "--format json key domain list").await.json();
-    assert_eq!([&domains[0]["name"], &domains[0]["stores"], &domains[0]["edges"]], [&json!("eu"), &json!(1), &json!(3)]);
+    assert_eq!(
+        [&domains[0]["name"], &domains[0]["stores"], &domains[0]["edges"]],
+        [&json!("eu"), &json!(1), &json!(3)]
+    );
 }
 
 async fn store_is_moved(fleet: &Fleet) {
@@ -190,7 +218,10 @@ async fn restore(fleet: &mut Fleet) {
     fleet.cli.ok(&["snapshot", "save", &backup]).await;
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
-    fleet.cli.ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())]).await;
+    fleet
+        .cli
+        .ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())])
+        .await;
     fleet.start_node("control-1").await;
 }
 
@@ -200,7 +231,12 @@ async fn heavy_revocations_in_a_row_wait_for_room_and_an_edge_that_missed_an_epo
     // With so many domains, the epochs are crowded, and old ones are destroyed within seconds.
     let domains: Vec<_> = (1..state::limits::DOMAINS_MAX).map(|number| format!("d{number}")).collect();
     for name in &domains {
-        fleet.operator().client.create_domain(v1::CreateDomainRequest { name: name.clone(), ..Default::default() }).await.unwrap();
+        fleet
+            .operator()
+            .client
+            .create_domain(v1::CreateDomainRequest { name: name.clone(), ..Default::default() })
+            .await
+            .unwrap();
     }
     let lost = ["lost-1", "lost-2", "lost-3", "lost-4"];
     for edge in lost {
@@ -222,7 +258,8 @@ async fn heavy_revocations_in_a_row_wait_for_room_and_an_edge_that_missed_an_epo
         if oldest > Some(2) { Ok(()) } else { Err(format!("the oldest is {oldest:?}")) }
     })
     .await;
-    let count_sent = |fleet: &Fleet| metric(fleet, "control-1", "cinnabar_feed_snapshot_sent_bytes_total").unwrap_or(0.0);
+    let count_sent =
+        |fleet: &Fleet| metric(fleet, "control-1", "cinnabar_feed_snapshot_sent_bytes_total").unwrap_or(0.0);
     let sent_before = count_sent(&fleet);
     fleet.start_node("away").await;
     until_read(&fleet, "away", "DB", Ok("lost-4")).await;

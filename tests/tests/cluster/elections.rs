@@ -1,12 +1,12 @@
-//! Conditions that are hard on a cluster, but in which no other leader would do better. Each test prints how many elections it saw.
-//! `CINNABAR_SOAK_SECONDS` sets their length.
+//! Conditions that are hard on a cluster, but in which no other leader would do better. Each test prints how many
+//! elections it saw. `CINNABAR_SOAK_SECONDS` sets their length.
 
 use std::{process::Command, time::Duration};
 
 use bench::launcher::Process;
 use runtime::RealClock;
 use seams::Clock;
-use tests::process::{Disks, Extra, Fleet, Role, LinkConditions};
+use tests::process::{Disks, Extra, Fleet, LinkConditions, Role};
 
 use super::support::{read_term, text, write_import_file};
 
@@ -51,8 +51,15 @@ async fn heavy_long_and_lossy_links_cause_no_election() {
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_busy_cores_cause_no_election() {
     let fleet = start_cluster(Extra { direct: true, ..Extra::default() }).await;
-    let spin = |_| Process::start(Command::new("sh").args(["-c", "while kill -0 $PPID; do :; done"]), &fleet.logs().join("spin.log"), None);
-    let _spinners: Vec<_> = (0..4 * std::thread::available_parallelism().unwrap().get()).map(spin).map(Result::unwrap).collect();
+    let spin = |_| {
+        Process::start(
+            Command::new("sh").args(["-c", "while kill -0 $PPID; do :; done"]),
+            &fleet.logs().join("spin.log"),
+            None,
+        )
+    };
+    let _spinners: Vec<_> =
+        (0..4 * std::thread::available_parallelism().unwrap().get()).map(spin).map(Result::unwrap).collect();
     assert_no_election(&fleet, "four busy loops per core", write_now_and_then(&fleet)).await;
 }
 

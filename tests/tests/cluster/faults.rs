@@ -1,4 +1,5 @@
-//! P1, P3 and P5 while processes are killed, frozen or cut off. Writers and readers remember what they saw, and are asked afterwards.
+//! P1, P3 and P5 while processes are killed, frozen or cut off. Writers and readers remember what they saw, and are
+//! asked afterwards.
 
 use std::time::Duration;
 
@@ -13,7 +14,10 @@ use wire::{ErrorKind, v1};
 
 use super::{
     corruption::seed,
-    support::{AFTER_EXIT, AFTER_SILENCE, clients, fail_over, go_on, judge, log, once, others, until_all_unreachable, until_silent},
+    support::{
+        AFTER_EXIT, AFTER_SILENCE, clients, fail_over, go_on, judge, log, once, others, until_all_unreachable,
+        until_silent,
+    },
 };
 
 /// Number of kills in a row.
@@ -29,7 +33,10 @@ async fn every_node_takes_part(fleet: &Fleet) {
         let position = operator.create_bound(&secret, control.as_bytes()).await;
         operator.live(position).await;
         for (edge, reader) in fleet.readers() {
-            let found = reader.get_at(&secret, position).await.unwrap_or_else(|error| panic!("{edge}: {error}: {}", error.error));
+            let found = reader
+                .get_at(&secret, position)
+                .await
+                .unwrap_or_else(|error| panic!("{edge}: {error}: {}", error.error));
             assert_eq!(found.value, control.as_bytes());
         }
     }
@@ -62,7 +69,8 @@ async fn followers_start_an_election_for_a_killed_leader_but_not_for_a_frozen_on
     const REJECTION: &str = "the leader refuses connections";
     // The test network's proxies would accept connections for a dead node.
     let mut fleet = Fleet::start_with(3, 0, Extra { direct: true, ..Default::default() }).await;
-    let has_noticed = |fleet: &Fleet| fleet.names(Role::Control).iter().any(|name| log(fleet, name).contains(REJECTION));
+    let has_noticed =
+        |fleet: &Fleet| fleet.names(Role::Control).iter().any(|name| log(fleet, name).contains(REJECTION));
     fleet.operator().create_bound("AFTERWARDS", b"value").await;
     let frozen = fleet.leader().await;
     fleet.freeze(&frozen);
@@ -80,8 +88,8 @@ async fn followers_start_an_election_for_a_killed_leader_but_not_for_a_frozen_on
     assert!(has_noticed(&fleet));
 }
 
-/// The nodes to kill. The leader, an edge and a follower come first. Then come all nodes again and again, each time in another order that
-/// is drawn from the seed.
+/// The nodes to kill. The leader, an edge and a follower come first. Then come all nodes again and again, each time in
+/// another order that is drawn from the seed.
 fn order(fleet: &Fleet, leader: &str) -> Vec<String> {
     let first = [leader.to_owned(), "edge-1".to_owned(), others(fleet, leader).remove(0)];
     let entropy = SimEntropy::new(seed());
@@ -123,14 +131,19 @@ async fn takes_over(fleet: &Fleet, survivor: &str, lost: &str) {
     let client = once(fleet, survivor, None);
     let what = format!("{survivor} to name another leader than {lost}");
     let names = until(&what, async || {
-        let members = client.cluster_members(v1::ClusterMembersRequest {}).await.map_err(|error| error.error.to_string())?.members;
+        let members = client
+            .cluster_members(v1::ClusterMembersRequest {})
+            .await
+            .map_err(|error| error.error.to_string())?
+            .members;
         let leads = members.iter().find(|member| member.leader).map(|member| member.name.clone());
         leads.filter(|leader| leader != lost).ok_or_else(|| format!("{members:?}"))
     });
     tokio::join!(writes, names);
 }
 
-/// Asks without pause until the token is rejected as revoked. Until then a node may say that it cannot tell. It must never accept the token.
+/// Asks without pause until the token is rejected as revoked. Until then a node may say that it cannot tell. It must
+/// never accept the token.
 async fn until_rejected(thief: &Client) {
     let thief = thief.timeout(Duration::from_secs(1));
     until("a revoked token to be refused", async || match thief.who_am_i(v1::WhoAmIRequest {}).await {
@@ -161,8 +174,8 @@ async fn heavy_leader_frozen_or_cut_off_under_writers_is_followed_by_another_and
         tokio::join!(takes_over(&fleet, &survivors[0], &leader), takes_over(&fleet, &survivors[1], &leader));
         fail_over(&mut writers, &format!("{leader} {fault}"), AFTER_SILENCE).await;
         until_silent(&fleet, &leader).await;
-        // The token is revoked while the old leader is away. No node may accept it, not even the old leader when it returns and has not
-        // heard of this.
+        // The token is revoked while the old leader is away. No node may accept it, not even the old leader when it
+        // returns and has not heard of this.
         let revoke = v1::RevokeTokenRequest { token_id: made.token_id, ..Default::default() };
         fleet.operator_at(&[&survivors[0]]).client.revoke_token(revoke).await.unwrap();
         let rejected = until_rejected(&thief);
@@ -174,8 +187,8 @@ async fn heavy_leader_frozen_or_cut_off_under_writers_is_followed_by_another_and
     judge(&fleet, writers, readers).await;
 }
 
-/// A secret is deleted and created again under the same name while one node is frozen. A write that waits at this node must find the new
-/// secret, whether the node handles it before or after the log that it has missed.
+/// A secret is deleted and created again under the same name while one node is frozen. A write that waits at this node
+/// must find the new secret, whether the node handles it before or after the log that it has missed.
 async fn name_made_anew_is_found_by_a_sleeper(fleet: &mut Fleet) {
     let leader = fleet.leader().await;
     let sleeper = others(fleet, &leader).remove(0);

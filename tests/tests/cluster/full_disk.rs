@@ -1,12 +1,13 @@
-//! Nodes with a disk that is full or read-only. They must say so, the others must go on, and they must recover when there is room again.
+//! Nodes with a disk that is full or read-only. They must say so, the others must go on, and they must recover when
+//! there is room again.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tests::process::{Extra, Fleet, Operator, Readers, until};
 
 use super::{
-    support::{AFTER_EXIT, clients, fail_over, find_seen, judge, log, metric, others, text, until_diagnosed},
     manual::Drill,
+    support::{AFTER_EXIT, clients, fail_over, find_seen, judge, log, metric, others, text, until_diagnosed},
 };
 
 /// The data of a node fits several times, as long as the segments of its logs are small.
@@ -84,8 +85,8 @@ async fn heavy_disk_that_is_full_or_breaks_stops_a_voter_and_leaves_an_edge_serv
     fleet.cli.ok(&["cluster", "transfer", &voter]).await;
     let drill = Drill::begin("Disk full", &fleet, &writers);
 
-    // The leader's disk is full. Its last log line must name the file, the problem and the remedy. Either log may need space first, the
-    // audit log or the Raft log.
+    // The leader's disk is full. Its last log line must name the file, the problem and the remedy. Either log may need
+    // space first, the audit log or the Raft log.
     fleet.fill_disk(&voter);
     let last = until_it_ends(&mut fleet, &voter, &operator).await;
     assert!(last.contains("/raft/log/") || last.contains("/audit/"), "no file is named: {last}");
@@ -134,7 +135,10 @@ async fn heavy_disk_that_is_full_or_breaks_stops_a_voter_and_leaves_an_edge_serv
     let readers = Readers::start(fleet.readers());
     fleet.break_disk(&node);
     let last = until_it_ends(&mut fleet, &node, &operator).await;
-    assert!(last.contains(&text(&fleet.data(&node))) && last.contains("fix the cause, then restart the node"), "{last}");
+    assert!(
+        last.contains(&text(&fleet.data(&node))) && last.contains("fix the cause, then restart the node"),
+        "{last}"
+    );
     operator.live(operator.set("SHOWN", b"without the leader").await.1).await;
     fleet.break_disk("edge-2");
     until_it_keeps_nothing(&mut fleet, "edge-2", &operator).await;

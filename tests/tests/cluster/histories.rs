@@ -1,10 +1,11 @@
-//! Histories of concurrent clients against whole processes, while the leader is killed and another one is cut off. Control nodes must be
-//! linearizable, and each edge must show a prefix of their history.
+//! Histories of concurrent clients against whole processes, while the leader is killed and another one is cut off.
+//! Control nodes must be linearizable, and each edge must show a prefix of their history.
 //!
-//! Eight clients set, check and set, delete and read metadata of the same few secrets through all control nodes. Readers look the secrets
-//! up at both edges, with and without a demanded position. Each phase of the load starts only when the fault before it is in place, so
-//! every fault meets running operations. [`tests::linear`] then judges what was seen. It must also reject the same history with a lie in
-//! it: a stale read, an old value at an edge, or exchanged writes.
+//! Eight clients set, check and set, delete and read metadata of the same few secrets through all control nodes.
+//! Readers look the secrets up at both edges, with and without a demanded position. Each phase of the load starts only
+//! when the fault before it is in place, so every fault meets running operations. [`tests::linear`] then judges what
+//! was seen. It must also reject the same history with a lie in it: a stale read, an old value at an edge, or exchanged
+//! writes.
 
 use std::{
     collections::BTreeMap,
@@ -150,16 +151,24 @@ impl Caller {
         let operator = &self.operator;
         let client = &self.operator.client;
         Ok(match op {
-            Op::Create { value } => Outcome::Written { version: 1, position: operator.try_create(&name(key), &text(value)).await? },
+            Op::Create { value } => {
+                Outcome::Written { version: 1, position: operator.try_create(&name(key), &text(value)).await? }
+            }
             Op::Set { value, expect } => {
                 let secret = Some(operator.secret(&name(key)));
-                let request = v1::SetValueRequest { secret, value: text(value), expect_version: expect, ..Default::default() };
+                let request =
+                    v1::SetValueRequest { secret, value: text(value), expect_version: expect, ..Default::default() };
                 let reply = client.set_value(request).await?;
                 Outcome::Written { version: reply.version, position: position(reply.receipt) }
             }
             Op::Delete => {
                 let secrets = vec![name(key)];
-                let request = v1::DeleteSecretsRequest { store: Some(operator.store()), secrets, force: true, ..Default::default() };
+                let request = v1::DeleteSecretsRequest {
+                    store: Some(operator.store()),
+                    secrets,
+                    force: true,
+                    ..Default::default()
+                };
                 Outcome::Deleted { position: position(client.delete_secrets(request).await?.receipt) }
             }
             Op::Read => {
@@ -170,7 +179,8 @@ impl Caller {
     }
 }
 
-/// Converts an error into an outcome for the key. When a client gave up waiting, its request may or may not have been done.
+/// Converts an error into an outcome for the key. When a client gave up waiting, its request may or may not have been
+/// done.
 fn rejected(error: &ClientError) -> Outcome {
     match error.kind() {
         ErrorKind::NotFound => Outcome::Missing,
@@ -199,7 +209,13 @@ async fn look(stage: Stage, edge: u32, reader: Reader, seed: u64) {
 }
 
 /// Runs one lookup and returns the position that it showed. It is recorded unless the error says nothing about the key.
-async fn look_once(stage: &Stage, edge: u32, reader: &Reader, key: u32, demanded: Option<Position>) -> Option<Position> {
+async fn look_once(
+    stage: &Stage,
+    edge: u32,
+    reader: &Reader,
+    key: u32,
+    demanded: Option<Position>,
+) -> Option<Position> {
     let began = stage.recorder.begin();
     let found = match demanded {
         Some(position) => reader.get_at(&name(key), position).await,
@@ -207,12 +223,18 @@ async fn look_once(stage: &Stage, edge: u32, reader: &Reader, key: u32, demanded
     };
     let shown = match found {
         Ok(found) => Shown::Value {
-            value: String::from_utf8(found.value).ok().and_then(|text| text.parse().ok()).expect("a value as it was written"),
+            value: String::from_utf8(found.value)
+                .ok()
+                .and_then(|text| text.parse().ok())
+                .expect("a value as it was written"),
             version: found.version,
             position: Position::from(found.position.expect("a position")),
         },
         Err(error) if matches!(error.kind(), ErrorKind::NotBound | ErrorKind::Absent) => Shown::Absent,
-        Err(error) if error.kind().retryable() || matches!(error.kind(), ErrorKind::NotSynced | ErrorKind::DeadlineExceeded) => {
+        Err(error)
+            if error.kind().retryable()
+                || matches!(error.kind(), ErrorKind::NotSynced | ErrorKind::DeadlineExceeded) =>
+        {
             return None;
         }
         Err(error) => panic!("edge {edge} refused: {error}: {}", error.error),
@@ -294,7 +316,8 @@ fn count(history: &History, which: impl Fn(&Outcome) -> bool) -> usize {
     history.calls.iter().filter(|call| which(&call.outcome)).count()
 }
 
-/// Returns the history with one lie: a read that is one version too old. The true version was acknowledged before this read began.
+/// Returns the history with one lie: a read that is one version too old. The true version was acknowledged before this
+/// read began.
 fn with_a_stale_read(history: &History) -> History {
     let mut lying = history.clone();
     let settled = |key: u32, seen: u64, began: u64| {
@@ -316,7 +339,9 @@ fn with_an_old_value(history: &History) -> History {
     let mut lying = history.clone();
     let written = |key: u32, wanted: u64| {
         history.calls.iter().find_map(|call| match (call.op, call.outcome) {
-            (Op::Create { value } | Op::Set { value, .. }, Outcome::Written { version, .. }) if call.key == key && version == wanted => {
+            (Op::Create { value } | Op::Set { value, .. }, Outcome::Written { version, .. })
+                if call.key == key && version == wanted =>
+            {
                 Some(value)
             }
             _ => None,
@@ -334,7 +359,8 @@ fn with_an_old_value(history: &History) -> History {
     lying
 }
 
-/// Returns the history with one lie: two writes with exchanged positions, although one was answered before the other began.
+/// Returns the history with one lie: two writes with exchanged positions, although one was answered before the other
+/// began.
 fn with_writes_out_of_order(history: &History) -> History {
     let mut lying = history.clone();
     let written: Vec<usize> =
@@ -343,7 +369,9 @@ fn with_writes_out_of_order(history: &History) -> History {
     let last = *written.iter().max_by_key(|place| lying.calls[**place].began).expect("something was written");
     let one = lying.calls[first].outcome;
     let other = lying.calls[last].outcome;
-    let (Outcome::Written { position: low, version: old }, Outcome::Written { position: high, version: new }) = (one, other) else {
+    let (Outcome::Written { position: low, version: old }, Outcome::Written { position: high, version: new }) =
+        (one, other)
+    else {
         unreachable!("found by their outcomes")
     };
     lying.calls[first].outcome = Outcome::Written { position: high, version: old };
@@ -359,7 +387,10 @@ async fn history_of_clients_while_the_leader_is_killed_and_cut_off_is_linearizab
     let seen = count(&history, |outcome| matches!(outcome, Outcome::Seen(_)));
     let mismatches = count(&history, |outcome| *outcome == Outcome::Mismatch);
     let unknown = history.calls.iter().filter(|call| call.ended == NEVER).count();
-    println!("{} calls: {written} written, {seen} read, {mismatches} expectations not met, {unknown} unknown", history.calls.len());
+    println!(
+        "{} calls: {written} written, {seen} read, {mismatches} expectations not met, {unknown} unknown",
+        history.calls.len()
+    );
     println!("{} lookups", history.lookups.len());
     let judged = history.judge();
     assert_eq!(judged, Ok(()), "{}", judged.as_ref().map_or_else(Violation::to_string, |()| String::new()));
@@ -370,7 +401,10 @@ async fn history_of_clients_while_the_leader_is_killed_and_cut_off_is_linearizab
 
     // The same history with a lie in it must be rejected.
     let stale = with_a_stale_read(&history);
-    assert!(stale.ordered().is_ok() && stale.linearizable().is_err(), "a read that is older than a write answered before it");
+    assert!(
+        stale.ordered().is_ok() && stale.linearizable().is_err(),
+        "a read that is older than a write answered before it"
+    );
     assert!(with_an_old_value(&history).ordered().is_err(), "an edge that shows an older value at its position");
     assert!(with_writes_out_of_order(&history).ordered().is_err(), "writes whose positions contradict real time");
 }

@@ -1,4 +1,5 @@
-//! A stolen disk opens nothing, and a dead keeper loses nothing. The control nodes here have real PKCS#11 tokens, and the edge has a TPM.
+//! A stolen disk opens nothing, and a dead keeper loses nothing. The control nodes here have real PKCS#11 tokens, and
+//! the edge has a TPM.
 
 use std::{
     fs,
@@ -25,7 +26,8 @@ fn files_below(dir: &Path) -> Vec<PathBuf> {
 
 /// Lists a node's files that have the name of a private key, or contain one of `keys`.
 fn clear_keys(fleet: &Fleet, node: &str, keys: &[Vec<u8>]) -> Vec<PathBuf> {
-    let is_named = |file: &Path| KEY_FILES.iter().any(|name| file.file_name().unwrap().to_str().unwrap().starts_with(name));
+    let is_named =
+        |file: &Path| KEY_FILES.iter().any(|name| file.file_name().unwrap().to_str().unwrap().starts_with(name));
     // The reserve has only zeros, and is too large to search quickly.
     let has_key = |file: &Path| {
         let bytes = if file.ends_with("reserve") { Vec::new() } else { fs::read(file).unwrap_or_default() };
@@ -39,12 +41,16 @@ fn clear_keys(fleet: &Fleet, node: &str, keys: &[Vec<u8>]) -> Vec<PathBuf> {
 async fn open_keys(fleet: &Fleet, node: &str) -> Vec<Vec<u8>> {
     let recovery = seal::RecoveryKey::parse(fs::read_to_string(fleet.recovery_key()).unwrap().trim()).unwrap();
     let store = match fleet.role(node) {
-        Role::Control => KeyStore::control(&config::load::<ControlConfig>(&fleet.config(node)).unwrap()).with_recovery_key(Some(recovery)),
+        Role::Control => KeyStore::control(&config::load::<ControlConfig>(&fleet.config(node)).unwrap())
+            .with_recovery_key(Some(recovery)),
         Role::Edge => KeyStore::edge(&config::load::<EdgeConfig>(&fleet.config(node)).unwrap()),
     };
     let keys = store.read().await.unwrap();
     assert!(keys.get(KeyName::Bootstrap).is_none(), "{node} still has the CA's key");
-    [KeyName::Identity, KeyName::Envelope, KeyName::Signing].iter().filter_map(|name| Some(keys.get(*name)?.expose().to_vec())).collect()
+    [KeyName::Identity, KeyName::Envelope, KeyName::Signing]
+        .iter()
+        .filter_map(|name| Some(keys.get(*name)?.expose().to_vec()))
+        .collect()
 }
 
 /// Replaces the keepers at the end of a node's configuration.
@@ -79,7 +85,11 @@ async fn stolen_directories_open_nothing_and_a_lost_root_leaves_the_recovery_key
     let at = |name: &str| devices.path().join(name);
     let hsms = CONTROLS.map(|node| SoftHsm::new(&at(node)));
     let tpm = SoftTpm::start(&at("tpm")).await;
-    let extra = Extra { control: SoftHsm::section(&at("{node}"), "root-1"), edge: SoftTpm::section(&at("tpm")), ..Extra::default() };
+    let extra = Extra {
+        control: SoftHsm::section(&at("{node}"), "root-1"),
+        edge: SoftTpm::section(&at("tpm")),
+        ..Extra::default()
+    };
     let mut fleet = Fleet::start_with(3, 1, extra).await;
     let position = fleet.operator().create_bound("DB", b"kept").await;
     fleet.operator().live(position).await;
@@ -89,10 +99,25 @@ async fn stolen_directories_open_nothing_and_a_lost_root_leaves_the_recovery_key
     hsms[0].make_key("open", "--extractable");
     assert_eq!((hsms[0].read_key("root-1"), hsms[0].read_key("open").map(|key| key.len())), (None, Some(32)));
     (0..2).for_each(|_| hsms[0].make_key("twice", "--sensitive"));
-    for (key, reason) in [("open", "is extractable"), ("twice", "2 AES keys have the label"), ("typo", "no AES key has the label")] {
-        let file = format!("[node]\nname = 'new'\ndata_dir = '{}'\n{}", text(&at("new")), SoftHsm::section(&at("control-1"), key));
+    for (key, reason) in
+        [("open", "is extractable"), ("twice", "2 AES keys have the label"), ("typo", "no AES key has the label")]
+    {
+        let file = format!(
+            "[node]\nname = 'new'\ndata_dir = '{}'\n{}",
+            text(&at("new")),
+            SoftHsm::section(&at("control-1"), key)
+        );
         fs::write(at("new.toml"), file).unwrap();
-        let init = ["cluster", "init", "--config", &text(&at("new.toml")), "-c", "new", "--recovery-key-file", &text(&at("new.key"))];
+        let init = [
+            "cluster",
+            "init",
+            "--config",
+            &text(&at("new.toml")),
+            "-c",
+            "new",
+            "--recovery-key-file",
+            &text(&at("new.key")),
+        ];
         let rejected = fleet.cli.expect(1, &init).await;
         assert!(rejected.stderr.contains(reason) && !at("new").exists(), "{rejected:?}");
     }
@@ -100,7 +125,10 @@ async fn stolen_directories_open_nothing_and_a_lost_root_leaves_the_recovery_key
     // A keeper opens a backup.
     let backup = text(&fleet.dir().join("all.cbsnap"));
     fleet.cli.ok(&["snapshot", "save", &backup]).await;
-    let verified = fleet.cli.ok(&["--format", "json", "snapshot", "verify", &backup, "--config", &text(&fleet.config("control-2"))]).await;
+    let verified = fleet
+        .cli
+        .ok(&["--format", "json", "snapshot", "verify", &backup, "--config", &text(&fleet.config("control-2"))])
+        .await;
     assert_eq!(verified.json()["contents"]["key_epochs_opened"], 1);
 
     // A thief has each directory as a power cut left it, and devices of the same kind with the same labels and PIN.
@@ -113,7 +141,8 @@ async fn stolen_directories_open_nothing_and_a_lost_root_leaves_the_recovery_key
         let own = fs::read(fleet.config(node)).unwrap();
         set_keepers(&fleet, node, "");
         assert!(fails_to_start(&mut fleet, node).await.contains("has no [[keeper]]"));
-        let thiefs = if node == "edge-1" { SoftTpm::section(&at("tpm2")) } else { SoftHsm::section(&at("thief"), "root-1") };
+        let thiefs =
+            if node == "edge-1" { SoftTpm::section(&at("tpm2")) } else { SoftHsm::section(&at("thief"), "root-1") };
         set_keepers(&fleet, node, &thiefs);
         starts_waiting(&mut fleet, node, "no keeper can decrypt").await;
         assert!(fleet.reader("edge-1").get("DB").await.is_err());
@@ -126,9 +155,13 @@ async fn stolen_directories_open_nothing_and_a_lost_root_leaves_the_recovery_key
     starts_waiting(&mut fleet, "edge-1", "keeper tpm: unwrap failed").await;
     let _tpm = SoftTpm::start(&at("tpm")).await;
     let reader = fleet.reader("edge-1");
-    assert_eq!(until("the edge to serve", async || reader.get("DB").await.map_err(|error| format!("{error:?}"))).await.value, b"kept");
+    assert_eq!(
+        until("the edge to serve", async || reader.get("DB").await.map_err(|error| format!("{error:?}"))).await.value,
+        b"kept"
+    );
 
-    // A node waits for the right PIN. Another has lost its root, and the recovery key opens it. Together they are a quorum.
+    // A node waits for the right PIN. Another has lost its root, and the recovery key opens it. Together they are a
+    // quorum.
     hsms[0].write_pin(Some("000000"));
     starts_waiting(&mut fleet, "control-1", "not retrying until the PIN file changes").await;
     until_all_unreachable(&fleet).await;
@@ -138,13 +171,17 @@ async fn stolen_directories_open_nothing_and_a_lost_root_leaves_the_recovery_key
     fleet.stop("control-2").await;
     let config = text(&fleet.config("control-2"));
     let health = configured(&fleet, "control-2", "health").parse().unwrap();
-    assert!(fleet.cli.expect(1, &["keeper", "test", "--config", &config]).await.stderr.contains("next startup would block"));
+    assert!(
+        fleet.cli.expect(1, &["keeper", "test", "--config", &config]).await.stderr.contains("next startup would block")
+    );
     hsms[1].make_key("root-2", "--sensitive");
     set_keepers(&fleet, "control-2", &SoftHsm::section(&at("control-2"), "root-2"));
     let arguments = ["control", "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())];
     let recovered = Server::start("control-2", &arguments, &[], &fleet.logs().join("control-2.log"), Some(health));
-    until("control-2 to be ready", async || http(health, "/readyz").ok().filter(|(status, _)| *status == 200).ok_or_else(String::new))
-        .await;
+    until("control-2 to be ready", async || {
+        http(health, "/readyz").ok().filter(|(status, _)| *status == 200).ok_or_else(String::new)
+    })
+    .await;
     let (_, position) = fleet.operator_at(&["control-2"]).set("DB", b"written after the recovery").await;
     assert_eq!(reader.get_at("DB", position).await.unwrap().value, b"written after the recovery");
     recovered.kill();
@@ -168,9 +205,13 @@ async fn heavy_cluster_takes_keepers_through_kills_and_is_restored_and_unlocked(
     // This keeper hides nothing. It kills its node at the call that a file names.
     let script = fleet.dir().join("keeper.sh");
     let deadly = fleet.dir().join("deadly");
-    let lines = format!("[ $1 != \"$(cat {})\" ] || kill -9 $PPID\nif [ $1 = wrap ]; then base64; else base64 -d; fi\n", text(&deadly));
+    let lines = format!(
+        "[ $1 != \"$(cat {})\" ] || kill -9 $PPID\nif [ $1 = wrap ]; then base64; else base64 -d; fi\n",
+        text(&deadly)
+    );
     fs::write(&script, lines).unwrap();
-    let keeper = format!("\n[[keeper]]\nname = 'script'\nkind = 'command'\ncommand = ['/bin/sh', '{}']\n", text(&script));
+    let keeper =
+        format!("\n[[keeper]]\nname = 'script'\nkind = 'command'\ncommand = ['/bin/sh', '{}']\n", text(&script));
     for node in ["control-1", "edge-1"] {
         fleet.kill(node);
         set_keepers(&fleet, node, &keeper);
@@ -184,20 +225,31 @@ async fn heavy_cluster_takes_keepers_through_kills_and_is_restored_and_unlocked(
         fleet.cli.ok(&["keeper", "test", "--config", &text(&fleet.config(node))]).await;
     }
     assert_eq!(fleet.reader("edge-1").get("DB").await.unwrap().value, b"kept");
-    assert_eq!(clear_keys(&fleet, "control-1", &open_keys(&fleet, "control-1").await), [fleet.data("control-1").join("identity/root.key")]);
+    assert_eq!(
+        clear_keys(&fleet, "control-1", &open_keys(&fleet, "control-1").await),
+        [fleet.data("control-1").join("identity/root.key")]
+    );
     assert!(log(&fleet, "control-1").contains("the root key file can decrypt values"));
 
-    // A restore writes only locked keys. It replaces the CA, so both nodes renew their certificates with keys from memory.
+    // A restore writes only locked keys. It replaces the CA, so both nodes renew their certificates with keys from
+    // memory.
     let backup = text(&fleet.dir().join("all.cbsnap"));
     let config = text(&fleet.config("control-1"));
     fleet.cli.ok(&["snapshot", "save", &backup]).await;
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
-    fleet.cli.ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())]).await;
+    fleet
+        .cli
+        .ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())])
+        .await;
     fleet.start_node("control-1").await;
     until("another authority to issue, to all nodes", async || {
         let shown = fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json();
-        if shown["authorities"][0]["number"] == 2 && shown["behind"] == serde_json::json!([]) { Ok(()) } else { Err(shown.to_string()) }
+        if shown["authorities"][0]["number"] == 2 && shown["behind"] == serde_json::json!([]) {
+            Ok(())
+        } else {
+            Err(shown.to_string())
+        }
     })
     .await;
     for node in ["control-1", "edge-1"] {

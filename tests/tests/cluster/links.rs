@@ -1,10 +1,13 @@
-//! Connections between nodes that are cut for some of them or in one direction only, that are slow, or that lose packets.
+//! Connections between nodes that are cut for some of them or in one direction only, that are slow, or that lose
+//! packets.
 
 use std::time::Duration;
 
 use tests::process::{Fleet, LinkConditions, until};
 
-use super::support::{clients, followed_by, go_on, judge, log, metric, others, until_diagnosed, until_no_fault, until_silent};
+use super::support::{
+    clients, followed_by, go_on, judge, log, metric, others, until_diagnosed, until_no_fault, until_silent,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_cluster_with_cut_long_and_lossy_cables_loses_nothing() {
@@ -47,19 +50,20 @@ async fn long_cables_keep_an_idle_cluster_together(fleet: &Fleet, long: LinkCond
     let leader = fleet.leader().await;
     let applied = || metric(fleet, &leader, "cinnabar_consensus_applied_index").unwrap_or_default();
     let before = applied();
-    until(
-        "some idle seconds",
-        async || if applied() >= before + TICKS { Ok(()) } else { Err(format!("{} of {TICKS} ticks", applied() - before)) },
-    )
+    until("some idle seconds", async || {
+        if applied() >= before + TICKS { Ok(()) } else { Err(format!("{} of {TICKS} ticks", applied() - before)) }
+    })
     .await;
     assert_eq!(fleet.leader().await, leader, "nobody had a reason to elect another");
     until_no_fault(fleet).await;
     fleet.operator_at(&[&leader]).try_create("IDLE", b"v").await.unwrap();
 }
 
-/// An edge does not hear the control node that it follows, or is not heard by it. It must find another one, and say why.
+/// An edge does not hear the control node that it follows, or is not heard by it. It must find another one, and say
+/// why.
 async fn edge_goes_elsewhere(fleet: &Fleet, heard: bool) {
-    let upstream = until("the edge to follow somebody", async || followed_by(fleet, "edge-1").await.ok_or_else(String::new)).await;
+    let upstream =
+        until("the edge to follow somebody", async || followed_by(fleet, "edge-1").await.ok_or_else(String::new)).await;
     let (from, to) = if heard { (upstream.as_str(), "edge-1") } else { ("edge-1", upstream.as_str()) };
     let logged = log(fleet, "edge-1").len();
     fleet.net.part_one_way(from, to);

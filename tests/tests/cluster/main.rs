@@ -1,7 +1,7 @@
-//! Clusters of whole processes under faults, built as an operator builds them. They are judged by what their clients saw.
+//! Clusters of whole processes under faults, built as an operator builds them. They are judged by what their clients
+//! saw.
 
 mod authority;
-mod links;
 mod clocks;
 mod contexts;
 mod corruption;
@@ -11,10 +11,10 @@ mod domains;
 mod elections;
 mod faults;
 mod full_disk;
-pub(crate) mod support;
 mod growth;
 mod histories;
 mod keepers;
+mod links;
 mod manual;
 mod network;
 mod node_keys;
@@ -28,5 +28,6 @@ mod rolling;
 mod rollouts;
 mod rotation;
 mod stalls;
+pub(crate) mod support;
 mod survivor;
 mod tree_receipts;

@@ -1,7 +1,7 @@
 //! The procedures of `docs/operations`, step by step, while a writer and two readers work.
 //!
-//! Each procedure prints a row, and `scripts/drill manual` makes a table of them. The rows for an upgrade and for a full disk come from
-//! the tests `rolling` and `full_disk`.
+//! Each procedure prints a row, and `scripts/drill manual` makes a table of them. The rows for an upgrade and for a
+//! full disk come from the tests `rolling` and `full_disk`.
 
 mod operating;
 mod troubleshooting;
@@ -122,7 +122,11 @@ async fn log_in_as_new(fleet: &Fleet, name: &str) {
 async fn until_certified(fleet: &Fleet) {
     until("all nodes to have new certificates", async || {
         let shown = json(fleet, &["cluster", "ca", "show"]).await;
-        if shown["exposed"] == false && shown["behind"] == serde_json::json!([]) { Ok(()) } else { Err(shown.to_string()) }
+        if shown["exposed"] == false && shown["behind"] == serde_json::json!([]) {
+            Ok(())
+        } else {
+            Err(shown.to_string())
+        }
     })
     .await;
 }

@@ -1,17 +1,19 @@
-//! Lost packets and slow links between network namespaces. Here no relay stands in between, so nobody accepts a connection or acknowledges a
-//! packet that is lost on the way.
+//! Lost packets and slow links between network namespaces. Here no relay stands in between, so nobody accepts a
+//! connection or acknowledges a packet that is lost on the way.
 
 use tests::process::{Extra, Fleet, LinkFault, Role, in_own_network, until};
 
 use super::support::{
-    AFTER_ONE_WAY_LOSS, AFTER_SILENCE, clients, fail_over, go_on, judge, log, others, read_term, text, until_diagnosed, until_no_fault,
-    until_ready_page_says, until_silent, write_import_file,
+    AFTER_ONE_WAY_LOSS, AFTER_SILENCE, clients, fail_over, go_on, judge, log, others, read_term, text, until_diagnosed,
+    until_no_fault, until_ready_page_says, until_silent, write_import_file,
 };
 
 #[test]
 #[ignore = "needs root: it gives each node its own network"]
 fn heavy_leader_whose_packets_are_lost_one_way_is_followed_by_another_and_nothing_is_lost() {
-    if in_own_network("cluster::network::heavy_leader_whose_packets_are_lost_one_way_is_followed_by_another_and_nothing_is_lost") {
+    if in_own_network(
+        "cluster::network::heavy_leader_whose_packets_are_lost_one_way_is_followed_by_another_and_nothing_is_lost",
+    ) {
         tokio::runtime::Runtime::new().unwrap().block_on(lost_one_way());
     }
 }
@@ -21,10 +23,13 @@ async fn lost_one_way() {
     let (mut writers, readers) = clients(&fleet).await;
     for heard in [false, true] {
         let leader = fleet.leader().await;
-        let ways = others(&fleet, &leader).into_iter().map(|other| if heard { (other, leader.clone()) } else { (leader.clone(), other) });
+        let ways = others(&fleet, &leader)
+            .into_iter()
+            .map(|other| if heard { (other, leader.clone()) } else { (leader.clone(), other) });
         let ways: Vec<_> = ways.collect();
         ways.iter().for_each(|(from, to)| fleet.namespaces.cut(from, to).unwrap());
-        let (fault, bound) = if heard { ("receives nothing", AFTER_ONE_WAY_LOSS) } else { ("reaches nobody", AFTER_SILENCE) };
+        let (fault, bound) =
+            if heard { ("receives nothing", AFTER_ONE_WAY_LOSS) } else { ("reaches nobody", AFTER_SILENCE) };
         fail_over(&mut writers, &format!("{leader} {fault}"), bound).await;
         assert_ne!(fleet.leader().await, leader, "it is not reached, and leads");
         until_silent(&fleet, &leader).await;
@@ -68,7 +73,9 @@ async fn import_over_slow_links() {
 #[test]
 #[ignore = "needs root: it gives each node its own network"]
 fn heavy_leader_that_loses_large_packets_is_replaced_once_the_others_have_a_quorum() {
-    if in_own_network("cluster::network::heavy_leader_that_loses_large_packets_is_replaced_once_the_others_have_a_quorum") {
+    if in_own_network(
+        "cluster::network::heavy_leader_that_loses_large_packets_is_replaced_once_the_others_have_a_quorum",
+    ) {
         tokio::runtime::Runtime::new().unwrap().block_on(lose_large_packets());
     }
 }
@@ -108,9 +115,13 @@ async fn lose_forwarded_writes() {
     fleet.operator().create_bound("DB", b"one").await;
     let leader = fleet.leader().await;
     let followers = others(&fleet, &leader);
-    fleet.namespaces.impair(&[&followers[0], &followers[1]], &leader, LinkFault::DropLargerThan { bytes: 1400 }).unwrap();
+    fleet
+        .namespaces
+        .impair(&[&followers[0], &followers[1]], &leader, LinkFault::DropLargerThan { bytes: 1400 })
+        .unwrap();
 
     let follower = fleet.operator_at(&[&followers[0]]);
-    until("a large write", async || follower.try_set("DB", &[b'a'; 7000]).await.map_err(|error| error.to_string())).await;
+    until("a large write", async || follower.try_set("DB", &[b'a'; 7000]).await.map_err(|error| error.to_string()))
+        .await;
     assert!(log(&fleet, &leader).contains("large packets from a follower did not reach it"));
 }

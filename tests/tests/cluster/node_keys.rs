@@ -1,5 +1,5 @@
-//! Nodes replace their private keys while they stay in the cluster. A copy of an `identity` directory stands for everything that a raw
-//! disk image could yield.
+//! Nodes replace their private keys while they stay in the cluster. A copy of an `identity` directory stands for
+//! everything that a raw disk image could yield.
 
 use std::{fs, path::PathBuf};
 
@@ -17,7 +17,8 @@ async fn add_keeper(fleet: &mut Fleet, node: &str) -> Files {
     let key = fleet.dir().join("keeper.key");
     runtime::write_secret_file(&key, &(0..32).collect::<Vec<u8>>()).unwrap();
     let config = fs::read_to_string(fleet.config(node)).unwrap();
-    fs::write(fleet.config(node), format!("{config}\n[[keeper]]\nname = 'file'\nkind = 'file'\npath = {key:?}\n")).unwrap();
+    fs::write(fleet.config(node), format!("{config}\n[[keeper]]\nname = 'file'\nkind = 'file'\npath = {key:?}\n"))
+        .unwrap();
     fleet.start_node(node).await;
     stolen
 }
@@ -36,7 +37,11 @@ async fn until_replaced(fleet: &Fleet, count: usize) {
         let done = fleet.cli.quiet(&["audit", "list", "--action", "replace-node-keys", "--outcome", "done"]).await;
         let status = fleet.cli.quiet(&["--format", "json", "key", "status"]).await;
         let is_due = status.code != 0 || ["\"node_keys\"", "\"keks\""].iter().any(|step| status.stdout.contains(step));
-        if done.stdout.matches("replace-node-keys").count() == count && !is_due { Ok(()) } else { Err(format!("{done:?} {status:?}")) }
+        if done.stdout.matches("replace-node-keys").count() == count && !is_due {
+            Ok(())
+        } else {
+            Err(format!("{done:?} {status:?}"))
+        }
     })
     .await;
 }
@@ -60,10 +65,15 @@ async fn keys_from_before_the_first_keeper_decrypt_no_new_value_and_raise_an_ale
     launch_thief(&mut fleet, "edge-1", &edge);
     launch_thief(&mut fleet, "control-3", &control);
     until_diagnosed(&fleet, &[("old_key_used", "edge-1"), ("old_key_used", "control-3")]).await;
-    assert!(fleet.reader("edge-1").get("DB").await.is_err() && log(&fleet, "edge-1").contains("rejected a wrapped KEK"));
+    assert!(
+        fleet.reader("edge-1").get("DB").await.is_err() && log(&fleet, "edge-1").contains("rejected a wrapped KEK")
+    );
     fleet.cli.expect(1, &["snapshot", "verify", &backup, "--key-file", &old_key]).await;
     fleet.kill("control-3");
-    let signed = fleet.cli.expect(1, &["snapshot", "save", &format!("{backup}2"), "--from-data", &text(&fleet.data("control-3"))]).await;
+    let signed = fleet
+        .cli
+        .expect(1, &["snapshot", "save", &format!("{backup}2"), "--from-data", &text(&fleet.data("control-3"))])
+        .await;
     assert!(signed.stderr.contains("signer set"), "{signed:?}");
 }
 
@@ -79,9 +89,11 @@ async fn heavy_replacement_disturbs_no_client_and_nodes_that_were_down_catch_up(
     fleet.stop("control-3").await;
     fleet.cli.ok(&["key", "rotate", "node", "control-1", "control-2", "--timeout", "50s"]).await;
     fleet.cli.ok(&["cluster", "ca", "rotate", "--yes"]).await;
-    until("the running nodes to renew", async || match fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json() {
-        shown if shown["behind"].as_array().unwrap().len() == 2 => Ok(()),
-        shown => Err(shown.to_string()),
+    until("the running nodes to renew", async || {
+        match fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json() {
+            shown if shown["behind"].as_array().unwrap().len() == 2 => Ok(()),
+            shown => Err(shown.to_string()),
+        }
     })
     .await;
     fleet.cli.ok(&["cluster", "ca", "finish", "--force", "--yes"]).await;
@@ -89,7 +101,10 @@ async fn heavy_replacement_disturbs_no_client_and_nodes_that_were_down_catch_up(
     fleet.start_node("control-3").await;
     fleet.start_node("edge-2").await;
     until_served_fresh(&fleet, "edge-2", b"new").await;
-    until_reported(&fleet, "nothing to be due", |report| report["safe"] == true && !report.to_string().contains("old_key")).await;
+    until_reported(&fleet, "nothing to be due", |report| {
+        report["safe"] == true && !report.to_string().contains("old_key")
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,7 +133,10 @@ async fn heavy_replacement_survives_a_kill_after_each_step_and_a_restore_from_be
 
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
-    fleet.cli.ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())]).await;
+    fleet
+        .cli
+        .ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())])
+        .await;
     fleet.start_node("control-1").await;
     until_replaced(&fleet, 2).await;
     until_served_fresh(&fleet, "edge-1", b"before").await;
@@ -170,7 +188,8 @@ async fn restore_with_an_audit_export_keeps_replaced_keys_invalid() {
 
     let config = text(&fleet.config("control-1"));
     let key = text(&fleet.recovery_key());
-    let restore = ["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &key, "--audit", &export];
+    let restore =
+        ["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &key, "--audit", &export];
     assert!(fleet.cli.expect(1, &restore).await.stderr.contains("add --audit-signer"));
     fleet.cli.ok(&[&restore[..], &["--audit-signer", verified["signed_by"].as_str().unwrap()]].concat()).await;
     fleet.start_node("control-1").await;

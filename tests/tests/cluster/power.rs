@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use tests::process::{Disks, Extra, Fleet, Operator, TIMEOUT, Readers, Role, until};
+use tests::process::{Disks, Extra, Fleet, Operator, Readers, Role, TIMEOUT, until};
 use types::Position;
 use wire::{ErrorKind, v1};
 
@@ -17,7 +17,9 @@ const CUTS: usize = 2;
 async fn receipts(operator: Operator, durable: Arc<Mutex<Position>>) {
     while let Ok((_, position)) = operator.try_set("RECEIPTS", b"a value").await {
         match operator.client.wait_live(position, TIMEOUT).await {
-            Ok(receipt) if receipt.is_everywhere() => *durable.lock().unwrap_or_else(PoisonError::into_inner) = position,
+            Ok(receipt) if receipt.is_everywhere() => {
+                *durable.lock().unwrap_or_else(PoisonError::into_inner) = position
+            }
             _ => return,
         }
     }
@@ -48,9 +50,13 @@ async fn power_cut_of_all_nodes_takes_nothing_that_was_acknowledged() {
         // Everything that an edge has acknowledged must be there before any control node is up to send it again.
         for edge in fleet.names(Role::Edge) {
             fleet.start_node(&edge).await;
-            let found = fleet.reader(&edge).get("COUNTER_0").await.unwrap_or_else(|error| panic!("{edge}: {}", error.error));
+            let found =
+                fleet.reader(&edge).get("COUNTER_0").await.unwrap_or_else(|error| panic!("{edge}: {}", error.error));
             let shown = Position::from(found.position.unwrap());
-            assert!(shown >= durable, "cut {cut}: {edge} went back to {shown} from {durable}, which it had acknowledged");
+            assert!(
+                shown >= durable,
+                "cut {cut}: {edge} went back to {shown} from {durable}, which it had acknowledged"
+            );
         }
         until_all_unreachable(&fleet).await;
         let readers = Readers::start(fleet.readers());

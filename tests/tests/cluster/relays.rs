@@ -24,9 +24,11 @@ async fn restart_control_node(fleet: &mut Fleet, change: impl FnOnce(String) -> 
 }
 
 async fn until_read(fleet: &Fleet, edge: &str, binding: &str, value: &[u8]) {
-    until(&format!("{edge} to have the new value of {binding}"), async || match fleet.reader(edge).get(binding).await {
-        Ok(found) if found.value == value => Ok(()),
-        other => Err(format!("{other:?}")),
+    until(&format!("{edge} to have the new value of {binding}"), async || {
+        match fleet.reader(edge).get(binding).await {
+            Ok(found) if found.value == value => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
     })
     .await;
 }
@@ -41,7 +43,8 @@ async fn until_following(fleet: &Fleet, edge: &str, relay: &str) {
 
 /// Deploys a worker with this script, and returns the hash of its module.
 async fn deploy(fleet: &Fleet, content: &'static str) -> String {
-    let module = v1::WorkerModule { name: "index.js".into(), kind: "esm".into(), content: content.into(), ..Default::default() };
+    let module =
+        v1::WorkerModule { name: "index.js".into(), kind: "esm".into(), content: content.into(), ..Default::default() };
     let main_module = module.name.clone();
     let compatibility_date = "2025-09-01".into();
     let script = v1::WorkerScript { main_module, modules: vec![module], compatibility_date, ..Default::default() };
@@ -64,8 +67,10 @@ async fn edge_two_relays_away_from_the_control_plane_lacks_nothing() {
     fleet.stop("edge-1").await;
     restart_control_node(&mut fleet, |file| file.replace(SHORT_CERTIFICATES, "")).await;
     let certificate = PeerCertificate::read_pem(&fleet.data("edge-1").join("identity/node.pem")).unwrap();
-    until("the certificate to expire", async || certificate.is_expired(RealClock::new().wall()).then_some(()).ok_or_else(String::new))
-        .await;
+    until("the certificate to expire", async || {
+        certificate.is_expired(RealClock::new().wall()).then_some(()).ok_or_else(String::new)
+    })
+    .await;
     fleet.start_node("edge-1").await;
     until_following(&fleet, "edge-1", "middle").await;
 
@@ -89,7 +94,9 @@ async fn edge_two_relays_away_from_the_control_plane_lacks_nothing() {
     // The node at the top has passed everything on, and can open nothing.
     assert_eq!(fs::read_dir(fleet.data("top").join("keks")).unwrap().count(), 0);
     let (_, token) = operator.consumer_token().await;
-    let config = client::Config::unix(fleet.socket("top")).token(client::Token::new(token).unwrap()).retries(client::Retries::NONE);
+    let config = client::Config::unix(fleet.socket("top"))
+        .token(client::Token::new(token).unwrap())
+        .retries(client::Retries::NONE);
     let rejected = client::Client::new(config).unwrap().get(fleet.reader("top").request("DB")).await.unwrap_err();
     assert!(rejected.error.to_string().contains("this node is a relay"), "{rejected}");
 

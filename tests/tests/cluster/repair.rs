@@ -1,5 +1,5 @@
-//! Voters whose Raft files are deleted, corrupt or rolled back. With a quorum of intact voters they repair themselves, and without one
-//! they change nothing.
+//! Voters whose Raft files are deleted, corrupt or rolled back. With a quorum of intact voters they repair themselves,
+//! and without one they change nothing.
 
 use std::{
     fs,
@@ -11,8 +11,8 @@ use tests::process::{Extra, Fleet, Role, until};
 use wire::v1;
 
 use super::support::{
-    hash_files, log, metric, others, restore_disk_image, save_disk_image, text, until_diagnosed, until_no_fault, until_ready_page_says,
-    until_served_fresh,
+    hash_files, log, metric, others, restore_disk_image, save_disk_image, text, until_diagnosed, until_no_fault,
+    until_ready_page_says, until_served_fresh,
 };
 
 const SHORT_LOG: &str = "\n[limits]\nsnapshot_entries = 100\n";
@@ -56,7 +56,8 @@ async fn until_logged(fleet: &Fleet, node: &str, words: &str) {
 /// Lists the segments or the snapshot files of a node, oldest first.
 fn list_files(fleet: &Fleet, node: &str, dir: &str) -> Vec<PathBuf> {
     let paths = fs::read_dir(fleet.data(node).join("raft").join(dir)).unwrap().map(|entry| entry.unwrap().path());
-    let mut files: Vec<_> = paths.filter(|path| path.extension().is_some_and(|end| end == "seg" || end == "snap")).collect();
+    let mut files: Vec<_> =
+        paths.filter(|path| path.extension().is_some_and(|end| end == "seg" || end == "snap")).collect();
     files.sort();
     files
 }
@@ -79,14 +80,28 @@ async fn stop_and_corrupt_log(fleet: &mut Fleet, node: &str, percent: usize) {
 /// Saves a backup from a stopped node's directory, and returns its path.
 async fn save_from_data(fleet: &Fleet, node: &str) -> String {
     let backup = text(&fleet.dir().join(format!("{node}.cbsnap")));
-    fleet.cli.ok(&["snapshot", "save", &backup, "--from-data", &text(&fleet.data(node)), "--config", &text(&fleet.config(node))]).await;
+    fleet
+        .cli
+        .ok(&[
+            "snapshot",
+            "save",
+            &backup,
+            "--from-data",
+            &text(&fleet.data(node)),
+            "--config",
+            &text(&fleet.config(node)),
+        ])
+        .await;
     backup
 }
 
 async fn restore_in_place(fleet: &mut Fleet, node: &str, backup: &str) {
     fleet.lose_disk(node);
     let config = text(&fleet.config(node));
-    fleet.cli.ok(&["snapshot", "restore", backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())]).await;
+    fleet
+        .cli
+        .ok(&["snapshot", "restore", backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())])
+        .await;
     fleet.start_node(node).await;
 }
 
@@ -105,7 +120,10 @@ async fn voter_with_a_deleted_log_costs_no_acknowledged_write() {
 
     // These two are a quorum, but neither has the write.
     until("the repair to wait for a leader", async || {
-        assert!(!matches!(fleet.server(&lagging).health("/readyz"), Ok((200, _))), "a leader without the write was elected");
+        assert!(
+            !matches!(fleet.server(&lagging).health("/readyz"), Ok((200, _))),
+            "a leader without the write was elected"
+        );
         let log = log(&fleet, &wiped);
         if log.contains(CANNOT_REPAIR) { Ok(()) } else { Err(log) }
     })
@@ -179,7 +197,10 @@ async fn corruption_below_the_snapshot_on_all_voters_costs_nothing() {
         flip_bit(&list_files(&fleet, node, "log")[0], percent);
     }
     let backup = save_from_data(&fleet, &leader).await;
-    assert_eq!(fleet.cli.ok(&["--format", "json", "snapshot", "verify", &backup]).await.json()["position"], position.to_string());
+    assert_eq!(
+        fleet.cli.ok(&["--format", "json", "snapshot", "verify", &backup]).await.json()["position"],
+        position.to_string()
+    );
 
     for node in &nodes {
         fleet.launch(node);
@@ -195,7 +216,8 @@ async fn scrub_saves_a_sole_voter_whose_log_is_corrupted_while_it_runs() {
     flip_bit(&segment, 50);
 
     until_diagnosed(&fleet, &[("corruption_found", "control-1")]).await;
-    until("the segment to be purged", async || if segment.exists() { Err("it exists".to_owned()) } else { Ok(()) }).await;
+    until("the segment to be purged", async || if segment.exists() { Err("it exists".to_owned()) } else { Ok(()) })
+        .await;
 
     fleet.kill("control-1");
     fleet.start_node("control-1").await;
@@ -276,7 +298,8 @@ async fn recover_from_the_only_intact_voter(voters: usize) {
     let mut fleet = start_cluster(voters, 1, "").await;
     let intact = fleet.leader().await;
     let corrupt = others(&fleet, &intact);
-    let hash_corrupt = |fleet: &Fleet| corrupt.iter().map(|node| hash_files(&fleet.data(node).join("raft"))).collect::<Vec<_>>();
+    let hash_corrupt =
+        |fleet: &Fleet| corrupt.iter().map(|node| hash_files(&fleet.data(node).join("raft"))).collect::<Vec<_>>();
     for node in &corrupt {
         stop_and_corrupt_log(&mut fleet, node, 50).await;
     }
@@ -338,10 +361,17 @@ async fn unseen_rollback_stops_the_node_that_holds_the_only_copy() {
     assert!(waited.code != 0 && waited.stderr.contains("edge-1"), "{waited:?}");
 
     let backup = save_from_data(&fleet, &holder).await;
-    assert_eq!(fleet.cli.ok(&["--format", "json", "snapshot", "verify", &backup]).await.json()["position"], lost_position.to_string());
+    assert_eq!(
+        fleet.cli.ok(&["--format", "json", "snapshot", "verify", &backup]).await.json()["position"],
+        lost_position.to_string()
+    );
 
     fleet.stop("edge-1").await;
-    for dir in ["feed", "table", "values", "keks"].map(|name| fleet.data("edge-1").join(name)).iter().filter(|dir| dir.exists()) {
+    for dir in ["feed", "table", "values", "keks"]
+        .map(|name| fleet.data("edge-1").join(name))
+        .iter()
+        .filter(|dir| dir.exists())
+    {
         fs::remove_dir_all(dir).unwrap();
     }
     fleet.start_node("edge-1").await;

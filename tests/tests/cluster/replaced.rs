@@ -1,5 +1,5 @@
-//! Nodes lose their disks and are replaced, one after the other, while clients write. Each revocation of a control node replaces the CA,
-//! and programs that run for a long time must follow from one CA to the next.
+//! Nodes lose their disks and are replaced, one after the other, while clients write. Each revocation of a control node
+//! replaces the CA, and programs that run for a long time must follow from one CA to the next.
 
 use client::{Client, Config, Tls, Token};
 use tests::process::{Fleet, Readers, Role, until};
@@ -68,7 +68,10 @@ async fn heavy_cluster_whose_disks_are_all_lost_one_by_one_loses_nothing_and_cli
     let told = fleet.cli.ok(&["node", "revoke", "control-3", "--keep-authority", "--yes"]).await;
     assert!(told.stderr.contains("the CA was not rotated"), "{told:?}");
     let after = authorities(&fleet).await;
-    assert_eq!((&after["version"], &after["authorities"], &after["exposed"]), (&before["version"], &before["authorities"], &false.into()));
+    assert_eq!(
+        (&after["version"], &after["authorities"], &after["exposed"]),
+        (&before["version"], &before["authorities"], &false.into())
+    );
     let rejected = fleet.cli.pipe(b"", &["node", "revoke", "control-3", "--yes"]).await;
     assert!(rejected.code != 0 && rejected.stderr.contains("already revoked"), "{rejected:?}");
     called(&client).await.unwrap();

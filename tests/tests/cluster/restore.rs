@@ -1,5 +1,6 @@
-//! Backups of a whole cluster. They are saved by hand at any control node, and by schedule at the leader. The control plane is then lost
-//! and restored from a backup. Edges follow a restored control plane only if the recovery key has signed it.
+//! Backups of a whole cluster. They are saved by hand at any control node, and by schedule at the leader. The control
+//! plane is then lost and restored from a backup. Edges follow a restored control plane only if the recovery key has
+//! signed it.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
@@ -21,11 +22,13 @@ fn backups(dir: &Path) -> Vec<String> {
     names
 }
 
-/// The report of `snapshot verify` with the recovery key. It is `None` if the backup was deleted meanwhile, as happens to the oldest ones.
+/// The report of `snapshot verify` with the recovery key. It is `None` if the backup was deleted meanwhile, as happens
+/// to the oldest ones.
 async fn verified(fleet: &Fleet, file: &Path) -> Option<serde_json::Value> {
     let file = text(file);
     let recovery = text(&fleet.recovery_key());
-    let run = fleet.cli.quiet(&["--format", "json", "snapshot", "verify", &file, "--recovery-key-file", &recovery]).await;
+    let run =
+        fleet.cli.quiet(&["--format", "json", "snapshot", "verify", &file, "--recovery-key-file", &recovery]).await;
     if run.stderr.contains("cannot open") { None } else { Some(run.json()) }
 }
 
@@ -33,7 +36,8 @@ async fn verified(fleet: &Fleet, file: &Path) -> Option<serde_json::Value> {
 async fn saved_by_leader(fleet: &Fleet, dir: &Path, before: &str) -> String {
     let leader = fleet.leader().await;
     let nodes = fleet.cli.ok(&["--format", "json", "fleet"]).await.json();
-    let number = nodes.as_array().unwrap().iter().find(|node| node["node"] == leader.as_str()).unwrap()["node_id"].clone();
+    let number =
+        nodes.as_array().unwrap().iter().find(|node| node["node"] == leader.as_str()).unwrap()["node_id"].clone();
     until(&format!("{leader} to save by schedule"), async || {
         for name in backups(dir).into_iter().rev().take_while(|name| name.as_str() > before) {
             let Some(report) = verified(fleet, &dir.join(&name)).await else { continue };
@@ -88,7 +92,10 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     let (_, acknowledged) = operator.set("KEPT", b"as it was saved").await;
     fleet.cli.ok(&["-c", "follower", "snapshot", "save", &text(&there)]).await;
     let report = verified(&fleet, &there).await.unwrap();
-    assert!(report["position"].as_str().unwrap().parse::<Position>().unwrap() >= acknowledged, "{acknowledged} was acknowledged: {report}");
+    assert!(
+        report["position"].as_str().unwrap().parse::<Position>().unwrap() >= acknowledged,
+        "{acknowledged} was acknowledged: {report}"
+    );
 
     // A backup can be verified without a cluster: with no key, with the recovery key, or with a node's own key.
     let backup = fleet.dir().join("yesterday.cbsnap");
@@ -110,13 +117,20 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
         assert_eq!(report["contents"]["secrets"], 3, "{report}");
         assert_eq!(report["contents"]["key_epochs_opened"], report["contents"]["key_epochs"], "{report}");
         let proven = report["origin"] == "proven by the recovery key";
-        assert!(proven == (key[0] == "--recovery-key-file") && (proven || report["origin"].as_str().unwrap().starts_with("NOT proven")));
+        assert!(
+            proven == (key[0] == "--recovery-key-file")
+                && (proven || report["origin"].as_str().unwrap().starts_with("NOT proven"))
+        );
     }
     let signers = saved.json()["signers"].as_str().unwrap().to_owned();
-    let told = fleet.cli.ok(&["--format", "json", "snapshot", "verify", &file, "--key-file", &node_key, "--signers", &signers]).await;
+    let told = fleet
+        .cli
+        .ok(&["--format", "json", "snapshot", "verify", &file, "--key-file", &node_key, "--signers", &signers])
+        .await;
     assert_eq!(told.json()["origin"], "proven by --signers");
     let other = "0".repeat(64);
-    let rejected = fleet.cli.expect(1, &["snapshot", "verify", &file, "--key-file", &node_key, "--signers", &other]).await;
+    let rejected =
+        fleet.cli.expect(1, &["snapshot", "verify", &file, "--key-file", &node_key, "--signers", &other]).await;
     assert!(rejected.stderr.contains("not signed by the cluster's control nodes"), "{rejected:?}");
     let corrupt = fleet.dir().join("damaged.cbsnap");
     let mut bytes = fs::read(&backup).unwrap();
@@ -126,8 +140,8 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     let rejected = fleet.cli.expect(1, &["snapshot", "verify", &text(&corrupt)]).await;
     assert!(rejected.stderr.contains("is corrupt: "), "{rejected:?}");
 
-    // Changes after the save are lost with the control plane, but the edges still hold them. One of them is the key epoch that begins when
-    // a node is revoked.
+    // Changes after the save are lost with the control plane, but the edges still hold them. One of them is the key
+    // epoch that begins when a node is revoked.
     fleet.add_edge("edge-gone").await;
     fleet.cli.ok(&["node", "revoke", "edge-gone", "--yes"]).await;
     fleet.kill("edge-gone");
@@ -144,7 +158,8 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     }
 
     let other = fleet.dir().join("other.key");
-    runtime::write_secret_file(&other, RecoveryKey::generate(&runtime::OsEntropy).unwrap().text().expose().as_bytes()).unwrap();
+    runtime::write_secret_file(&other, RecoveryKey::generate(&runtime::OsEntropy).unwrap().text().expose().as_bytes())
+        .unwrap();
     let wrong = ["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &text(&other)];
     let rejected = fleet.cli.expect(1, &wrong).await;
     assert!(rejected.stderr.contains("matches none of the backup's"), "{rejected:?}");
@@ -161,20 +176,23 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     assert_eq!(join_tokens(&fleet).await, 0);
     let second = Generation::new(saved_at.generation.get() + 1);
     for (name, reader) in readers(&fleet) {
-        let found = until(&format!("{name} to follow the new generation"), async || match reader.get("CHANGED").await {
-            Ok(found) if shown(&found).generation == second => Ok(found),
-            other => Err(format!("{other:?}")),
-        })
-        .await;
+        let found =
+            until(&format!("{name} to follow the new generation"), async || match reader.get("CHANGED").await {
+                Ok(found) if shown(&found).generation == second => Ok(found),
+                other => Err(format!("{other:?}")),
+            })
+            .await;
         assert_eq!(found.value, b"before", "{name} shows what was restored");
         assert_eq!(reader.get("KEPT").await.unwrap().value, b"as it was saved");
     }
 
-    // The old control node could open the CA's key, and its disk may be anywhere. So another CA must take over, and every node must get a
-    // certificate from it.
+    // The old control node could open the CA's key, and its disk may be anywhere. So another CA must take over, and
+    // every node must get a certificate from it.
     until("another authority to issue, to all nodes", async || {
         let shown = fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json();
-        let done = shown["exposed"] == false && shown["authorities"][0]["number"] == 2 && shown["behind"] == serde_json::json!([]);
+        let done = shown["exposed"] == false
+            && shown["authorities"][0]["number"] == 2
+            && shown["behind"] == serde_json::json!([]);
         if done { Ok(()) } else { Err(shown.to_string()) }
     })
     .await;
@@ -182,8 +200,16 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     // The old control node could open the key epoch too, so new values are sealed under another one.
     let later = text(&fleet.dir().join("begun.cbsnap"));
     fleet.cli.ok(&["snapshot", "save", &later]).await;
-    let report = fleet.cli.ok(&["--format", "json", "snapshot", "verify", &later, "--recovery-key-file", &recovery]).await.json();
-    assert_eq!((&report["contents"]["key_epochs"], &report["contents"]["key_epochs_opened"]), (&2.into(), &2.into()), "{report}");
+    let report = fleet
+        .cli
+        .ok(&["--format", "json", "snapshot", "verify", &later, "--recovery-key-file", &recovery])
+        .await
+        .json();
+    assert_eq!(
+        (&report["contents"]["key_epochs"], &report["contents"]["key_epochs_opened"]),
+        (&2.into(), &2.into()),
+        "{report}"
+    );
 
     // The restored cluster takes writes, gives receipts and accepts new nodes.
     let operator = fleet.operator();
@@ -221,7 +247,10 @@ async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge(
     operator.live(position).await;
     let file = text(&fleet.dir().join("a.cbsnap"));
     let recovery = text(&fleet.recovery_key());
-    let token = fleet.cli.ok(&["--format", "json", "node", "token", "list"]).await.json()[0]["token_id"].as_str().unwrap().to_owned();
+    let token = fleet.cli.ok(&["--format", "json", "node", "token", "list"]).await.json()[0]["token_id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     fleet.cli.ok(&["snapshot", "save", &file]).await;
     // The control node is thought lost, and the backup is restored onto an empty disk.
     fleet.kill("control-1");
@@ -264,8 +293,10 @@ async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge(
     // The same backup is restored as a new cluster. It keeps the secrets, but none of the edges.
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
-    let restored =
-        fleet.cli.ok(&["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &recovery, "--new-cluster"]).await;
+    let restored = fleet
+        .cli
+        .ok(&["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &recovery, "--new-cluster"])
+        .await;
     assert!(!restored.stderr.contains("is not verified"), "the recovery key proves it: {restored:?}");
     fleet.start_node("control-1").await;
 
@@ -280,8 +311,8 @@ async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge(
     fleet.cli.ok(&["status"]).await;
     assert_eq!(join_tokens(&fleet).await, 0);
     fleet.cli.expect(3, &["node", "token", "revoke", &token]).await;
-    // The old edge cannot trust this cluster. It must say why it does not follow, and go on serving what it has. An edge that joins the new
-    // cluster must show the restored secrets.
+    // The old edge cannot trust this cluster. It must say why it does not follow, and go on serving what it has. An
+    // edge that joins the new cluster must show the restored secrets.
     until("the edge to say why it does not follow", async || {
         let log = fs::read_to_string(fleet.logs().join("edge-1.log")).unwrap();
         // The reason depends on whether the old cluster had a node with this number.

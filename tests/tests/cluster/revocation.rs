@@ -1,11 +1,11 @@
-//! P7 and P2 for stolen nodes. A revoked edge must serve nothing more, and the keys that it kept must open nothing that is written later.
-//! The CA's key of a stolen control node must be worth nothing once the cluster has replaced the CA.
+//! P7 and P2 for stolen nodes. A revoked edge must serve nothing more, and the keys that it kept must open nothing that
+//! is written later. The CA's key of a stolen control node must be worth nothing once the cluster has replaced the CA.
 
 use std::{collections::BTreeMap, fs};
 
 use seal::{DekWrap, KeyRing, NodeKeyPair, Plaintext, RecoveryKey, SealError, ValueContext};
 use state::State;
-use tests::process::{Fleet, TIMEOUT, Role, until};
+use tests::process::{Fleet, Role, TIMEOUT, until};
 use types::{Hash, NodeId};
 use wire::{ErrorKind, v1};
 
@@ -33,12 +33,20 @@ impl Loot {
         Self { node: NodeId::new(node), pair, envelopes }
     }
 
-    /// Tries to open all versions of a secret with these keys. It may use everything that the control plane knows, except other keys.
+    /// Tries to open all versions of a secret with these keys. It may use everything that the control plane knows,
+    /// except other keys.
     fn open(&self, state: &State, name: &str) -> Vec<Result<Plaintext, SealError>> {
         let ring = KeyRing::new(state.settings().unwrap().unwrap().cluster);
         for epoch in state.all_kek_epochs(None, 64).unwrap().items {
             for envelope in self.envelopes.values() {
-                let _ = ring.open_envelope(self.node, &self.pair, &epoch.domain, epoch.n, &Hash::from_bytes(epoch.commitment), envelope);
+                let _ = ring.open_envelope(
+                    self.node,
+                    &self.pair,
+                    &epoch.domain,
+                    epoch.n,
+                    &Hash::from_bytes(epoch.commitment),
+                    envelope,
+                );
             }
         }
         let named = |_, secret: &state::record::SecretRecord| Ok((secret.name.as_str() == name).then_some(()));
@@ -67,7 +75,13 @@ pub(super) async fn state(fleet: &Fleet) -> State {
     let file = fleet.dir().join("look.cbsnap");
     fleet.cli.ok(&["snapshot", "save", &text(&file), "--force"]).await;
     let recovery = RecoveryKey::parse(fs::read_to_string(fleet.recovery_key()).unwrap().trim()).unwrap();
-    backup::open(fs::File::open(file).unwrap(), recovery.opening(), backup::Origin::RecoveryKey(recovery.public().signing)).unwrap().state
+    backup::open(
+        fs::File::open(file).unwrap(),
+        recovery.opening(),
+        backup::Origin::RecoveryKey(recovery.public().signing),
+    )
+    .unwrap()
+    .state
 }
 
 /// Waits until an edge rejects a lookup because it is revoked.
@@ -100,7 +114,8 @@ async fn edge_is_stolen(fleet: &mut Fleet) {
     let (_, after) = operator.set("A", b"after").await;
     operator.live(after).await;
 
-    // The edge cannot know that it is revoked. Like any edge that is cut off, it serves its old data for `edge_offline_max`.
+    // The edge cannot know that it is revoked. Like any edge that is cut off, it serves its old data for
+    // `edge_offline_max`.
     let cut_off = fleet.reader("edge-1");
     let well = fleet.reader("edge-2");
     assert_eq!(well.get_at("A", after).await.unwrap().value, b"after");
@@ -145,7 +160,11 @@ async fn edge_is_stolen(fleet: &mut Fleet) {
     );
     let exposed = fleet.cli.ok(&["--format", "json", "node", "exposure", "edge-1"]).await.json();
     let exposed = exposed.as_array().unwrap().iter().find(|row| row["secret"] == "A").unwrap();
-    assert_eq!((&exposed["versions"], &exposed["current"]), (&serde_json::json!([1]), &serde_json::json!(false)), "{exposed}");
+    assert_eq!(
+        (&exposed["versions"], &exposed["current"]),
+        (&serde_json::json!([1]), &serde_json::json!(false)),
+        "{exposed}"
+    );
 
     // The edge stays revoked after a restart without a network, because of a mark on its disk.
     fleet.stop("edge-1").await;

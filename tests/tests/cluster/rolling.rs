@@ -1,4 +1,5 @@
-//! A rolling upgrade under load, from the binary of the last release to this build. At the end the feature level is raised.
+//! A rolling upgrade under load, from the binary of the last release to this build. At the end the feature level is
+//! raised.
 
 use std::sync::{
     Arc,
@@ -11,8 +12,8 @@ use tokio::task::JoinHandle;
 use wire::v1;
 
 use super::{
-    support::{judge, log, once, others, text, until_diagnosed, until_no_fault},
     manual::Drill,
+    support::{judge, log, once, others, text, until_diagnosed, until_no_fault},
 };
 
 /// The newest feature level, and the one before it. The release is held at the older one, even if it knows the newest.
@@ -64,7 +65,9 @@ async fn known(fleet: &Fleet, name: &str) -> Option<u64> {
 }
 
 fn find_release() -> std::path::PathBuf {
-    std::env::var_os("CINNABAR_RELEASE_BINARY").expect("CINNABAR_RELEASE_BINARY is set, as by `scripts/test --full upgrade`").into()
+    std::env::var_os("CINNABAR_RELEASE_BINARY")
+        .expect("CINNABAR_RELEASE_BINARY is set, as by `scripts/test --full upgrade`")
+        .into()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,7 +107,11 @@ async fn heavy_every_node_is_updated_in_turn_under_load_and_the_level_is_raised_
     until("every node to be known as one of the older level", async || {
         let nodes = fleet.cli.ok(&["--format", "json", "fleet"]).await.json();
         let all = nodes.as_array().unwrap();
-        if all.len() == 5 && all.iter().all(|node| node["feature_level"] == OLDER) { Ok(()) } else { Err(nodes.to_string()) }
+        if all.len() == 5 && all.iter().all(|node| node["feature_level"] == OLDER) {
+            Ok(())
+        } else {
+            Err(nodes.to_string())
+        }
     })
     .await;
 
@@ -141,7 +148,10 @@ async fn heavy_every_node_is_updated_in_turn_under_load_and_the_level_is_raised_
     fleet.cli.ok(&["cluster", "level", "raise", "--to", &NEWEST.to_string(), "--yes"]).await;
     for control in fleet.names(Role::Control) {
         until(&format!("the newest level at {control}"), async || {
-            let status = once(&fleet, &control, None).status(v1::ShowStatusRequest {}).await.map_err(|error| error.error.to_string())?;
+            let status = once(&fleet, &control, None)
+                .status(v1::ShowStatusRequest {})
+                .await
+                .map_err(|error| error.error.to_string())?;
             if status.feature_level == NEWEST { Ok(()) } else { Err(format!("{status:?}")) }
         })
         .await;

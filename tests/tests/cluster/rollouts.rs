@@ -18,7 +18,8 @@ async fn start(controls: usize) -> Fleet {
 }
 
 async fn roll_out(fleet: &Fleet, value: &str, stages: &str, soak: &str) {
-    let run = fleet.cli.pipe(value.as_bytes(), &["secret", "set", "default/DB", "--stages", stages, "--soak", soak]).await;
+    let run =
+        fleet.cli.pipe(value.as_bytes(), &["secret", "set", "default/DB", "--stages", stages, "--soak", soak]).await;
     assert_eq!(run.code, 0, "{run:?}");
 }
 
@@ -34,7 +35,10 @@ async fn until_read(fleet: &Fleet, edge: &str, value: &str) {
 async fn until_inspected(fleet: &Fleet, value: &str) {
     let config = client::Config::unix(fleet.socket("edge-1")).reader(client::ReaderKind::Inspection, "");
     let reader = tests::process::Reader::new(client::Client::new(config).unwrap(), Fleet::ACCOUNT);
-    until(value, async || reader.get("DB").await.ok().filter(|found| found.value == value.as_bytes()).ok_or_else(String::new)).await;
+    until(value, async || {
+        reader.get("DB").await.ok().filter(|found| found.value == value.as_bytes()).ok_or_else(String::new)
+    })
+    .await;
 }
 
 async fn until_rollout(fleet: &Fleet, state: RolloutState, stage: u32, reason: &str) {
@@ -42,7 +46,9 @@ async fn until_rollout(fleet: &Fleet, state: RolloutState, stage: u32, reason: &
     let request = v1::ShowRolloutRequest { secret: Some(operator.secret("DB")), id: None };
     until(&format!("the rollout to be {state:?} at stage {stage}: {reason}"), async || {
         match operator.client.show_rollout(request.clone()).await {
-            Ok(rollout) if (rollout.state(), rollout.stage) == (state, stage) && rollout.reason.contains(reason) => Ok(()),
+            Ok(rollout) if (rollout.state(), rollout.stage) == (state, stage) && rollout.reason.contains(reason) => {
+                Ok(())
+            }
             other => Err(format!("{other:?}")),
         }
     })
@@ -91,9 +97,21 @@ async fn heavy_rollout_survives_a_new_leader_an_outage_a_restore_and_an_edge_tha
 
 /// Returns the status of the response.
 fn post_failure(fleet: &Fleet, consumer: &str) -> String {
-    let url = format!("http://edge/v1/accounts/{}/consumers/worker/{consumer}/secrets/DB?failure=login+refused", Fleet::ACCOUNT);
+    let url = format!(
+        "http://edge/v1/accounts/{}/consumers/worker/{consumer}/secrets/DB?failure=login+refused",
+        Fleet::ACCOUNT
+    );
     let mut curl = Command::new("curl");
-    curl.args(["--silent", "--request", "POST", "--output", "/dev/null", "--write-out", "%{http_code}", "--unix-socket"]);
+    curl.args([
+        "--silent",
+        "--request",
+        "POST",
+        "--output",
+        "/dev/null",
+        "--write-out",
+        "%{http_code}",
+        "--unix-socket",
+    ]);
     String::from_utf8(curl.arg(fleet.socket("edge-1")).arg(url).output().unwrap().stdout).unwrap()
 }
 
@@ -101,7 +119,9 @@ fn post_failure(fleet: &Fleet, consumer: &str) -> String {
 async fn failures_of_exec_render_and_other_programs_take_the_value_back() {
     let mut fleet = start(1).await;
     let socket = text(&fleet.socket("edge-1"));
-    let exec = |script| ["exec", "worker/web", "--edge", socket.as_str(), "--on-change", "restart", "--", "/bin/sh", "-c", script];
+    let exec = |script| {
+        ["exec", "worker/web", "--edge", socket.as_str(), "--on-change", "restart", "--", "/bin/sh", "-c", script]
+    };
     fleet.cli.ok(&["consumer", "create", "worker/idle"]).await;
     fleet.cli.ok(&["bind", "worker/idle", "DB=default/DB"]).await;
 
@@ -137,7 +157,10 @@ async fn restore_repeats_the_abort_and_the_pause_that_came_after_its_backup() {
     let recovery = text(&fleet.recovery_key());
     for name in ["DB", "API"] {
         fleet.operator().create_bound(name, b"old").await;
-        let run = fleet.cli.pipe(b"wrong", &["secret", "set", &format!("default/{name}"), "--stages", "50%", "--soak", "1h"]).await;
+        let run = fleet
+            .cli
+            .pipe(b"wrong", &["secret", "set", &format!("default/{name}"), "--stages", "50%", "--soak", "1h"])
+            .await;
         assert_eq!(run.code, 0, "{run:?}");
     }
     fleet.cli.ok(&["snapshot", "save", &backup]).await;
@@ -147,11 +170,28 @@ async fn restore_repeats_the_abort_and_the_pause_that_came_after_its_backup() {
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
 
-    fleet.cli.ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export]).await;
+    fleet
+        .cli
+        .ok(&[
+            "snapshot",
+            "restore",
+            &backup,
+            "--config",
+            &config,
+            "--recovery-key-file",
+            &recovery,
+            "--audit",
+            &export,
+        ])
+        .await;
     fleet.start_node("control-1").await;
     until_rollout(&fleet, RolloutState::Aborted, 1, "repeated by a restore").await;
     let operator = fleet.operator();
-    let other = operator.client.show_rollout(v1::ShowRolloutRequest { secret: Some(operator.secret("API")), id: None }).await.unwrap();
+    let other = operator
+        .client
+        .show_rollout(v1::ShowRolloutRequest { secret: Some(operator.secret("API")), id: None })
+        .await
+        .unwrap();
     assert_eq!(other.state(), RolloutState::Paused);
 }
 
@@ -163,8 +203,10 @@ async fn render_still_counts_as_a_reader_after_its_edge_has_restarted() {
     fleet.cli.ok(&["rollout", "pause", "default/DB"]).await;
     let [plan, file] = ["render.toml", "db"].map(|name| fleet.dir().join(name));
     let socket = fleet.socket("edge-1");
-    fs::write(&plan, format!("consumer = 'worker/web'\nedge = {socket:?}\n[[file]]\npath = {file:?}\nsecret = 'DB'\n")).unwrap();
-    let _render = Server::start("render", &["render", &text(&plan), "--watch"], &[], &fleet.logs().join("render.log"), None);
+    fs::write(&plan, format!("consumer = 'worker/web'\nedge = {socket:?}\n[[file]]\npath = {file:?}\nsecret = 'DB'\n"))
+        .unwrap();
+    let _render =
+        Server::start("render", &["render", &text(&plan), "--watch"], &[], &fleet.logs().join("render.log"), None);
     until("the file to hold the candidate", async || match fs::read_to_string(&file) {
         Ok(content) if content == "new" => Ok(()),
         other => Err(format!("{other:?}")),
@@ -184,7 +226,8 @@ async fn candidate_that_never_reaches_a_program_is_no_healthy_one() {
 
     roll_out(&fleet, "bin\0ary", "canary=true", "1h").await;
     until_read(&fleet, "edge-1", "bin\0ary").await;
-    let run = fleet.cli.ok(&["exec", "worker/web", "--edge", &socket, "--", "/bin/sh", "-c", "printf %s \"$DB\""]).await;
+    let run =
+        fleet.cli.ok(&["exec", "worker/web", "--edge", &socket, "--", "/bin/sh", "-c", "printf %s \"$DB\""]).await;
     assert!(run.stdout == "old" && run.stderr.contains("DB keeps its old value"), "{run:?}");
     until_rollout(&fleet, RolloutState::Failed, 1, "cannot pass the value").await;
 
@@ -200,8 +243,9 @@ async fn candidate_that_never_reaches_a_program_is_no_healthy_one() {
     roll_out(&fleet, "cannot update", "canary=true", "1h").await;
     until_read(&fleet, "edge-1", "cannot update").await;
     let plan = fleet.dir().join("render.toml");
-    let files = ["DB", "UNBOUND"]
-        .map(|name| format!("[[file]]\npath = {:?}\nsecret = '{name}'\non_change = ['/bin/true']\n", fleet.dir().join(name)));
+    let files = ["DB", "UNBOUND"].map(|name| {
+        format!("[[file]]\npath = {:?}\nsecret = '{name}'\non_change = ['/bin/true']\n", fleet.dir().join(name))
+    });
     fs::write(&plan, format!("consumer = 'worker/web'\nedge = {socket:?}\n{}", files.concat())).unwrap();
     assert_ne!(fleet.cli.pipe(b"", &["render", &text(&plan)]).await.code, 0);
     until_rollout(&fleet, RolloutState::Failed, 1, "cannot write the files").await;
@@ -214,8 +258,10 @@ async fn crash_is_no_evidence_while_a_process_of_the_command_lingers() {
     until_inspected(&fleet, "wrong").await;
     let socket = text(&fleet.socket("edge-1"));
     let gate = text(&fleet.dir().join("gate"));
-    let script = r#"[ "$DB" != old ] || exit 0; trap '' TERM; (until [ -e "$0" ]; do sleep 0.1; done; echo lingered) & exit 3"#;
-    let command = ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--", "/bin/sh", "-c", script, &gate];
+    let script =
+        r#"[ "$DB" != old ] || exit 0; trap '' TERM; (until [ -e "$0" ]; do sleep 0.1; done; echo lingered) & exit 3"#;
+    let command =
+        ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--", "/bin/sh", "-c", script, &gate];
     let open_gate = async {
         until_rollout(&fleet, RolloutState::Waiting, 1, "is not running with the new value").await;
         fs::write(&gate, "").unwrap();
@@ -233,9 +279,13 @@ async fn exec_ends_if_its_command_dies_of_a_candidate_and_has_no_value_to_go_bac
     let running = fleet.dir().join("running");
     let script = r#": >"$0"; while [ -e "$0" ]; do sleep 0.1; done; exit 3"#;
     let file = text(&running);
-    let command = ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--", "/bin/sh", "-c", script, &file];
+    let command =
+        ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--", "/bin/sh", "-c", script, &file];
     let unbind = async {
-        until("the command to run", async || running.exists().then_some(()).ok_or_else(|| "it has not started".to_owned())).await;
+        until("the command to run", async || {
+            running.exists().then_some(()).ok_or_else(|| "it has not started".to_owned())
+        })
+        .await;
         fleet.cli.ok(&["unbind", "worker/web", "DB", "--wait"]).await;
         fs::remove_file(&running).unwrap();
     };
@@ -248,7 +298,8 @@ async fn import_succeeds_after_the_promotion_if_its_plan_allows_the_dead_edge() 
     fleet.add_to_tree("edge-2", Tier::Edge, &[]).await;
     until_read(&fleet, "edge-2", "old").await;
     fleet.kill("edge-2");
-    let import = "secret import default - --update --stages canary=true --soak 500ms --silent-edges 1 --wait --timeout 3s";
+    let import =
+        "secret import default - --update --stages canary=true --soak 500ms --silent-edges 1 --wait --timeout 3s";
     let import: Vec<_> = import.split(' ').collect();
     let (run, ()) = tokio::join!(fleet.cli.pipe(b"DB=new\nOTHER=new\n", &import), until_read(&fleet, "edge-1", "new"));
     assert!(run.code == 0 && run.stderr.contains("promoted"), "{run:?}");
@@ -257,16 +308,20 @@ async fn import_succeeds_after_the_promotion_if_its_plan_allows_the_dead_edge() 
 #[tokio::test(flavor = "multi_thread")]
 async fn failure_with_both_values_neither_promotes_nor_rolls_back() {
     let fleet = start(1).await;
-    let [socket, plan, file, outage, runs] = [fleet.socket("edge-1"), "render.toml".into(), "db".into(), "outage".into(), "runs".into()]
-        .map(|path| text(&fleet.dir().join(path)));
+    let [socket, plan, file, outage, runs] =
+        [fleet.socket("edge-1"), "render.toml".into(), "db".into(), "outage".into(), "runs".into()]
+            .map(|path| text(&fleet.dir().join(path)));
     roll_out(&fleet, "new", "canary=true", "2s").await;
     until_inspected(&fleet, "new").await;
-    let exec = ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--", "/bin/sh", "-c", "echo $DB; exit 3"];
+    let exec =
+        ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--", "/bin/sh", "-c", "echo $DB; exit 3"];
     assert_eq!(fleet.cli.expect(3, &exec).await.stdout, "new\nold\n");
     until_rollout(&fleet, RolloutState::Waiting, 1, "has exited").await;
 
     // The outage ends after the command has failed with the old value.
-    let check = format!("read V <{file}; echo $V >>{runs}; [ -e {outage} ] || exit 0; [ $V = new ] || /bin/rm {outage}; exit 1");
+    let check = format!(
+        "read V <{file}; echo $V >>{runs}; [ -e {outage} ] || exit 0; [ $V = new ] || /bin/rm {outage}; exit 1"
+    );
     let target = format!("path = {file:?}\nsecret = 'DB'\non_change = ['/bin/sh', '-c', '{check}']");
     fs::write(&outage, "")
         .and_then(|()| fs::write(&plan, format!("consumer = 'worker/web'\nedge = {socket:?}\n[[file]]\n{target}")))
@@ -288,13 +343,16 @@ async fn cancelled_candidate_is_visible_unreadable_resealed_and_can_be_retried()
         assert!(printed.contains(text), "{command}: {printed}");
     };
     fleet.operator().create_bound("OTHER", b"old").await;
-    expect("DB=new\nOTHER=new", "secret import default - --update --stages canary=true --soak 500ms", "rollout show").await;
+    expect("DB=new\nOTHER=new", "secret import default - --update --stages canary=true --soak 500ms", "rollout show")
+        .await;
     expect("", "secret list default", "pending,rollout-running").await;
     expect("", "rollout show default/DB", "OTHER (no known reader)").await;
     expect("third", "secret set default/OTHER --wait", "also ends the rollout of default/DB").await;
     expect("", "secret list default", "active,rollout-dropped").await;
-    until("the finding", async || Some(run("", "doctor --all").await).filter(|it| it.contains("rollout_dropped")).ok_or_else(String::new))
-        .await;
+    until("the finding", async || {
+        Some(run("", "doctor --all").await).filter(|it| it.contains("rollout_dropped")).ok_or_else(String::new)
+    })
+    .await;
     fleet.cli.expect(3, &["get", "worker/web", "DB", "--exact", "2", "--edge", &text(&fleet.socket("edge-1"))]).await;
     let exposed = fleet.cli.ok(&["--format", "json", "node", "exposure", "edge-1"]).await.json();
     assert!(exposed.to_string().contains(r#""versions":[1,2]"#), "{exposed}");
@@ -308,7 +366,21 @@ async fn immediate_retry_makes_the_supervisor_try_the_value_again() {
     let socket = text(&fleet.socket("edge-1"));
     let fixed = text(&fleet.dir().join("fixed"));
     let script = r#"[ $DB = old ] || [ -e "$0" ] || exit 1; exec /bin/sleep 600"#;
-    let exec = ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--spread", "0s", "--", "/bin/sh", "-c", script, &fixed];
+    let exec = [
+        "exec",
+        "worker/web",
+        "--edge",
+        &socket,
+        "--on-change",
+        "restart",
+        "--spread",
+        "0s",
+        "--",
+        "/bin/sh",
+        "-c",
+        script,
+        &fixed,
+    ];
     let _service = Server::start("service", &exec, &[], &fleet.logs().join("service.log"), None);
     roll_out(&fleet, "new", "canary=true", "2s").await;
     until_rollout(&fleet, RolloutState::Failed, 1, "").await;

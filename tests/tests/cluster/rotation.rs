@@ -15,7 +15,7 @@ use runtime::RealClock;
 use seams::Clock;
 use tests::{
     drill_number,
-    process::{Extra, Fleet, Operator, TIMEOUT, Role, until},
+    process::{Extra, Fleet, Operator, Role, TIMEOUT, until},
 };
 use wire::v1;
 
@@ -31,7 +31,11 @@ fn value_of(number: usize) -> Vec<u8> {
 
 /// Creates the secrets `S0`, `S1` and so on, and binds their store as `ALL`.
 async fn fill_store(operator: &Operator, count: usize) {
-    let quota = v1::SetQuotaRequest { account: Fleet::ACCOUNT.into(), secrets_max: Some(count as u64 + 100), ..Default::default() };
+    let quota = v1::SetQuotaRequest {
+        account: Fleet::ACCOUNT.into(),
+        secrets_max: Some(count as u64 + 100),
+        ..Default::default()
+    };
     operator.client.set_quota(quota).await.unwrap();
     for first in (0..count).step_by(500) {
         let item = |number| v1::NewSecret { name: format!("S{number}"), value: value_of(number), ..Default::default() };
@@ -59,13 +63,17 @@ impl Http {
 
     /// Returns the status, the `ETag` and the body.
     fn get(&mut self, number: usize, known: &str) -> (u16, String, Vec<u8>) {
-        let request =
-            format!("GET /v1/consumers/worker/web/secrets/ALL/S{number} HTTP/1.1\r\nHost: edge\r\nIf-None-Match: {known}\r\n\r\n");
+        let request = format!(
+            "GET /v1/consumers/worker/web/secrets/ALL/S{number} HTTP/1.1\r\nHost: edge\r\nIf-None-Match: \
+             {known}\r\n\r\n"
+        );
         self.0.get_mut().write_all(request.as_bytes()).unwrap();
         let head: Vec<_> = self.0.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
-        let header = |name: &str| head.iter().find_map(|line| line.to_ascii_lowercase().strip_prefix(name).map(str::to_owned));
+        let header =
+            |name: &str| head.iter().find_map(|line| line.to_ascii_lowercase().strip_prefix(name).map(str::to_owned));
         let status = head[0][9..12].parse().unwrap();
-        let mut body = vec![0; header("content-length: ").filter(|_| status != 304).map_or(0, |length| length.parse().unwrap())];
+        let mut body =
+            vec![0; header("content-length: ").filter(|_| status != 304).map_or(0, |length| length.parse().unwrap())];
         self.0.read_exact(&mut body).unwrap();
         (status, header("etag: ").unwrap_or_default(), body)
     }
@@ -73,16 +81,21 @@ impl Http {
     /// Checks a value, and returns its tag.
     fn read(&mut self, number: usize) -> String {
         let (status, tag, body) = self.get(number, "\"0\"");
-        assert_eq!((status, String::from_utf8_lossy(&body)), (200, String::from_utf8_lossy(&value_of(number))), "S{number}");
+        assert_eq!(
+            (status, String::from_utf8_lossy(&body)),
+            (200, String::from_utf8_lossy(&value_of(number))),
+            "S{number}"
+        );
         tag
     }
 }
 
-/// Reads the sample once. Then a thread asks for it again and again, with and without its tags, until `ending` is set. The thread returns
-/// the number of its lookups.
+/// Reads the sample once. Then a thread asks for it again and again, with and without its tags, until `ending` is set.
+/// The thread returns the number of its lookups.
 fn read_on(socket: &Path, count: usize, ending: Arc<AtomicBool>) -> std::thread::JoinHandle<usize> {
     let mut http = Http::connect(socket);
-    let tags: Vec<_> = (0..count).step_by(count.div_ceil(SAMPLE) | 1).map(|number| (number, http.read(number))).collect();
+    let tags: Vec<_> =
+        (0..count).step_by(count.div_ceil(SAMPLE) | 1).map(|number| (number, http.read(number))).collect();
     std::thread::spawn(move || {
         let mut lookups = 0;
         loop {
@@ -104,7 +117,10 @@ fn read_on(socket: &Path, count: usize, ending: Arc<AtomicBool>) -> std::thread:
 async fn read_keys(operator: &Operator) -> Result<(Vec<(v1::EpochState, u64)>, v1::RotationStatus), String> {
     let request = v1::KeyStatusRequest { newest: true, ..Default::default() };
     let status = operator.client.key_status(request).await.map_err(|error| error.error.to_string())?;
-    Ok((status.domains[0].epochs.iter().map(|epoch| (epoch.state(), epoch.data_keys)).collect(), status.rotation.unwrap()))
+    Ok((
+        status.domains[0].epochs.iter().map(|epoch| (epoch.state(), epoch.data_keys)).collect(),
+        status.rotation.unwrap(),
+    ))
 }
 
 fn has_ended(jobs: &v1::RotationStatus) -> bool {
@@ -127,14 +143,19 @@ async fn heavy_root_and_kek_rotate_and_values_are_resealed_under_load_and_reader
     let outside = tempfile::tempdir().unwrap();
     runtime::write_secret_file(&outside.path().join("root"), &[7; 32]).unwrap();
     let keeper = format!("\n[[keeper]]\nname = 'root'\nkind = 'file'\npath = {:?}\n", outside.path().join("root"));
-    let fleet = Fleet::start_with(3, 2, Extra { control: keeper.clone(), edge: keeper, direct: true, ..Extra::default() }).await;
+    let fleet =
+        Fleet::start_with(3, 2, Extra { control: keeper.clone(), edge: keeper, direct: true, ..Extra::default() })
+            .await;
     let operator = fleet.operator();
     let ending = Arc::new(AtomicBool::new(false));
     fill_store(&operator, count).await;
-    let show = async || operator.client.show_secret(v1::ShowSecretRequest { secret: Some(operator.secret("S1")) }).await.unwrap();
+    let show = async || {
+        operator.client.show_secret(v1::ShowSecretRequest { secret: Some(operator.secret("S1")) }).await.unwrap()
+    };
     let shown = show().await;
     let (writers, readers) = clients(&fleet).await;
-    let callers: Vec<_> = fleet.names(Role::Edge).iter().map(|edge| read_on(&fleet.socket(edge), count, ending.clone())).collect();
+    let callers: Vec<_> =
+        fleet.names(Role::Edge).iter().map(|edge| read_on(&fleet.socket(edge), count, ending.clone())).collect();
 
     fleet.cli.ok(&["key", "rotate", "root"]).await;
     fleet.cli.ok(&["key", "rotate", "kek"]).await;
@@ -153,8 +174,13 @@ async fn heavy_root_and_kek_rotate_and_values_are_resealed_under_load_and_reader
     let writes = writers.acknowledged();
     let silence = writers.longest_silence();
     judge(&fleet, writers, readers).await;
-    // Edges get the resealed value as a change, so its position moves, and it is pending until they have caught up, as they now have.
-    assert_eq!(v1::Secret { changed: shown.changed, ..show().await }, shown, "the version, the times and the tag stay the same");
+    // Edges get the resealed value as a change, so its position moves, and it is pending until they have caught up, as
+    // they now have.
+    assert_eq!(
+        v1::Secret { changed: shown.changed, ..show().await },
+        shown,
+        "the version, the times and the tag stay the same"
+    );
     ending.store(true, Ordering::Relaxed);
     let lookups: usize = callers.into_iter().map(|caller| caller.join().unwrap()).sum();
     let values = job.values_resealed;
@@ -176,7 +202,11 @@ async fn heavy_rotation_and_reseal_end_although_the_leader_is_killed_after_each_
     operator.client.rotate_kek(v1::RotateKekRequest { reseal: true, ..Default::default() }).await.unwrap();
     let mut seen = read_keys(&operator).await.unwrap();
     while !has_ended(&seen.1) {
-        println!("kill -9 at {:?}, with {:?} secrets resealed", seen.0, seen.1.reseals.first().map(|job| job.secrets_done));
+        println!(
+            "kill -9 at {:?}, with {:?} secrets resealed",
+            seen.0,
+            seen.1.reseals.first().map(|job| job.secrets_done)
+        );
         fleet.kill(&leader);
         fleet.launch(&leader);
         seen = until("the next step", async || {

@@ -1,16 +1,20 @@
-//! Disks that hang, and edges that were cloned. Every process runs and responds, so only progress tells that something is wrong.
+//! Disks that hang, and edges that were cloned. Every process runs and responds, so only progress tells that something
+//! is wrong.
 
 use std::{fs, process::Command, time::Duration};
 
 use tests::process::{Disks, Extra, Fleet, Ports, Role, Server, Tier, until};
 use wire::ErrorKind;
 
-use super::support::{configured, find_seen, log, once, others, text, until_diagnosed, until_no_fault, until_ready_page_says};
+use super::support::{
+    configured, find_seen, log, once, others, text, until_diagnosed, until_no_fault, until_ready_page_says,
+};
 
 const HUNG: Duration = Duration::from_secs(3600);
 
 async fn start_cluster(voters: usize, edges: usize) -> Fleet {
-    let fleet = Fleet::start_with(voters, edges, Extra { disks: Disks::Delayable, direct: true, ..Extra::default() }).await;
+    let fleet =
+        Fleet::start_with(voters, edges, Extra { disks: Disks::Delayable, direct: true, ..Extra::default() }).await;
     fleet.operator().create_bound("DB", b"one").await;
     fleet
 }
@@ -59,8 +63,11 @@ async fn leader_whose_disk_hangs_is_replaced_and_turns_clients_away() {
 async fn heavy_control_node_whose_disk_hangs_suspends_lookups() {
     let uid = rustix::process::getuid().as_raw();
     let account = Fleet::ACCOUNT;
-    let control = format!("[lookups.unix]\npath = '{{socket}}'\n[[peer]]\nuid = {uid}\naccount = '{account}'\nconsumers = ['worker/*']\n");
-    let fleet = Fleet::start_with(3, 0, Extra { control, disks: Disks::Delayable, direct: true, ..Extra::default() }).await;
+    let control = format!(
+        "[lookups.unix]\npath = '{{socket}}'\n[[peer]]\nuid = {uid}\naccount = '{account}'\nconsumers = ['worker/*']\n"
+    );
+    let fleet =
+        Fleet::start_with(3, 0, Extra { control, disks: Disks::Delayable, direct: true, ..Extra::default() }).await;
     fleet.operator().create_bound("DB", b"one").await;
     let hung = fleet.leader().await;
     let look_up = async || fleet.reader(&hung).get("DB").await.map_err(|error| error.to_string());
@@ -151,12 +158,19 @@ async fn clone_edge(fleet: &mut Fleet, edge: &str, ports: &mut Ports) -> Server 
     assert!(Command::new("cp").arg("-a").args([fleet.data(edge), fleet.data(&name)]).status().unwrap().success());
     fleet.start_node(edge).await;
 
-    let mut config = fs::read_to_string(fleet.config(edge)).unwrap().replace(&text(&fleet.data(edge)), &text(&fleet.data(&name)));
+    let mut config =
+        fs::read_to_string(fleet.config(edge)).unwrap().replace(&text(&fleet.data(edge)), &text(&fleet.data(&name)));
     for listener in ["grpc", "health"] {
         config = config.replace(&configured(fleet, edge, listener), &ports.claim().unwrap().to_string());
     }
     fs::write(fleet.config(&name), config).unwrap();
-    Server::start(&name, &["edge", "--config", &text(&fleet.config(&name))], &[], &fleet.logs().join(format!("{name}.log")), None)
+    Server::start(
+        &name,
+        &["edge", "--config", &text(&fleet.config(&name))],
+        &[],
+        &fleet.logs().join(format!("{name}.log")),
+        None,
+    )
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -39,8 +39,8 @@ pub(crate) fn contexts(fleet: &Fleet) -> PathBuf {
     fleet.dir().join("cli/contexts.toml")
 }
 
-/// A client that reaches one control node directly, without its relay, and sends every request once. It uses the first operator's token
-/// unless `token` is another.
+/// A client that reaches one control node directly, without its relay, and sends every request once. It uses the first
+/// operator's token unless `token` is another.
 pub(crate) fn once(fleet: &Fleet, node: &str, token: Option<&str>) -> Client {
     let context = context(fleet);
     let tls = Tls { ca_pem: context.ca.clone(), identity: None, server_name: None };
@@ -98,7 +98,8 @@ pub(crate) async fn until_diagnosed(fleet: &Fleet, findings: &[(&str, &str)]) ->
 
 /// Waits until `doctor` finds no fault, and all edges are up to date.
 pub(crate) async fn until_no_fault(fleet: &Fleet) {
-    let is_well = |report: &Value| report["safe"] == true && report["summary"]["edges"] == report["summary"]["edges_up_to_date"];
+    let is_well =
+        |report: &Value| report["safe"] == true && report["summary"]["edges"] == report["summary"]["edges_up_to_date"];
     until_reported(fleet, "doctor to find no fault", is_well).await;
 }
 
@@ -113,10 +114,15 @@ pub(crate) async fn until_silent(fleet: &Fleet, node: &str) {
 /// Waits until `doctor` says that it reaches no control node.
 pub(crate) async fn until_all_unreachable(fleet: &Fleet) {
     let addresses = fleet.endpoints();
-    until_diagnosed(fleet, &addresses.iter().map(|address| ("control_unreachable", address.as_str())).collect::<Vec<_>>()).await;
+    until_diagnosed(
+        fleet,
+        &addresses.iter().map(|address| ("control_unreachable", address.as_str())).collect::<Vec<_>>(),
+    )
+    .await;
 }
 
-/// Starts writers, and readers at every edge that notice each rejection. The writers' secrets are live everywhere when it returns.
+/// Starts writers, and readers at every edge that notice each rejection. The writers' secrets are live everywhere when
+/// it returns.
 pub(crate) async fn clients(fleet: &Fleet) -> (Writers, Readers) {
     let writers = Writers::start((0..WRITERS).map(|_| fleet.operator()).collect()).await;
     fleet.operator().live(writers.bound()).await;
@@ -132,7 +138,8 @@ pub(crate) async fn go_on(writers: &mut Writers, fault: &str) -> Duration {
     pause
 }
 
-/// The longest pauses in writes that `docs/reference/failure-modes.md` allows: when a node exits, when the leader falls silent, and when it hears nobody.
+/// The longest pauses in writes that `docs/reference/failure-modes.md` allows: when a node exits, when the leader falls
+/// silent, and when it hears nobody.
 pub(crate) const AFTER_EXIT: Duration = Duration::from_secs(3);
 pub(crate) const AFTER_SILENCE: Duration = Duration::from_secs(4);
 pub(crate) const AFTER_ONE_WAY_LOSS: Duration = Duration::from_secs(6);
@@ -140,17 +147,22 @@ pub(crate) const AFTER_ONE_WAY_LOSS: Duration = Duration::from_secs(6);
 /// Like [`go_on`], with a limit for the pause. Only tests of the part `failover` may call this, because they run alone.
 pub(crate) async fn fail_over(writers: &mut Writers, fault: &str, bound: Duration) {
     let pause = go_on(writers, fault).await;
-    assert!(pause <= bound, "{fault}: writes paused for {pause:?}, and docs/reference/failure-modes.md allows {bound:?}");
+    assert!(
+        pause <= bound,
+        "{fault}: writes paused for {pause:?}, and docs/reference/failure-modes.md allows {bound:?}"
+    );
 }
 
-/// Checks that every acknowledged write is at every edge exactly once, that no read was rejected, and that all control nodes agree.
+/// Checks that every acknowledged write is at every edge exactly once, that no read was rejected, and that all control
+/// nodes agree.
 pub(crate) async fn judge(fleet: &Fleet, writers: Writers, readers: Readers) {
     let written = writers.end().await;
     assert!(readers.end().await > 0);
     let operator = fleet.operator();
     let last = operator.set("COUNTER_0", b"the last").await.1;
     operator.live(last).await;
-    let controls: Vec<_> = fleet.names(Role::Control).into_iter().map(|name| (name.clone(), fleet.operator_at(&[&name]))).collect();
+    let controls: Vec<_> =
+        fleet.names(Role::Control).into_iter().map(|name| (name.clone(), fleet.operator_at(&[&name]))).collect();
     agree(&controls, last).await;
     let everywhere: Vec<_> = fleet.readers().into_iter().map(|(_, reader)| reader).collect();
     written.judge(&operator, &everywhere, last, &[(0, b"the last")]).await;
@@ -158,9 +170,11 @@ pub(crate) async fn judge(fleet: &Fleet, writers: Writers, readers: Readers) {
 
 /// Waits until an edge serves this value as `DB`, from a copy whose age is known to be low.
 pub(crate) async fn until_served_fresh(fleet: &Fleet, edge: &str, value: &[u8]) {
-    until(&format!("{edge} to serve a fresh value"), async || match fleet.reader(edge).get_within("DB", Duration::from_secs(10)).await {
-        Ok(found) if found.value == value => Ok(()),
-        other => Err(format!("{other:?}")),
+    until(&format!("{edge} to serve a fresh value"), async || {
+        match fleet.reader(edge).get_within("DB", Duration::from_secs(10)).await {
+            Ok(found) if found.value == value => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
     })
     .await;
 }
@@ -176,8 +190,13 @@ pub(crate) async fn until_ready_page_says(fleet: &mut Fleet, node: &str, words: 
 /// Returns the content of each file below a directory, as a hash.
 pub(crate) fn hash_files(dir: &Path) -> BTreeMap<PathBuf, u32> {
     let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let hash =
-        |path: PathBuf| if path.is_dir() { hash_files(&path) } else { [(path.clone(), crc32c::crc32c(&fs::read(path).unwrap()))].into() };
+    let hash = |path: PathBuf| {
+        if path.is_dir() {
+            hash_files(&path)
+        } else {
+            [(path.clone(), crc32c::crc32c(&fs::read(path).unwrap()))].into()
+        }
+    };
     entries.flat_map(hash).collect()
 }
 

@@ -27,7 +27,8 @@ async fn heavy_edges_behind_relays_report_on_demand_at_any_control_node_and_a_de
         assert_eq!(fleet.reader("leaf").get("DB").await.unwrap().value, control.as_bytes());
     }
 
-    let count_questions = || CONTROLS.iter().filter_map(|node| metric(&fleet, node, "cinnabar_feed_reports_asked_total")).sum::<f64>();
+    let count_questions =
+        || CONTROLS.iter().filter_map(|node| metric(&fleet, node, "cinnabar_feed_reports_asked_total")).sum::<f64>();
     let before = count_questions();
     for number in 0..20 {
         operator.set("DB", &[b'a' + number]).await;

@@ -1,4 +1,5 @@
-//! Generates `docs/reference/configuration.md` and the servers' samples in `deploy` from the code, so that a key is described in one place.
+//! Generates `docs/reference/configuration.md` and the servers' samples in `deploy` from the code, so that a key is
+//! described in one place.
 //!
 //! Each sample must load. The tests of `runtime::config` also show that the defaults found here are the real ones.
 
@@ -63,7 +64,9 @@ fn write_page(files: &[File]) -> String {
             }
             let has_same_keys = |other: &Section| other.path == section.path && other.keys == section.keys;
             match files[..number].iter().find(|earlier| earlier.sections.iter().any(has_same_keys)) {
-                Some(File { name, .. }) => writeln!(page, "\nSame keys as in [`{name}.toml`](#{name}-{}).", section.path).unwrap(),
+                Some(File { name, .. }) => {
+                    writeln!(page, "\nSame keys as in [`{name}.toml`](#{name}-{}).", section.path).unwrap()
+                }
                 None => page += &write_table(section),
             }
         }
@@ -80,12 +83,21 @@ fn write_table(section: &Section) -> String {
     let mut table = String::from("\n| key | type | default | meaning |\n|---|---|---|---|\n");
     for key in &section.keys {
         let (default, example) = match &key.default {
-            Some(sample) if key.required && section.presence == Presence::Required => ("required".to_owned(), Some(sample)),
+            Some(sample) if key.required && section.presence == Presence::Required => {
+                ("required".to_owned(), Some(sample))
+            }
             Some(default) => (format!("`{default}`"), None),
             None => (if key.required { "required" } else { "-" }.to_owned(), key.example.as_ref()),
         };
         let example = example.map(|example| format!(" Example: `{example}`.")).unwrap_or_default();
-        writeln!(table, "| `{}` | {} | {default} | {}{example} |", section.qualify(&key.name), key.kind, explain(key, section)).unwrap();
+        writeln!(
+            table,
+            "| `{}` | {} | {default} | {}{example} |",
+            section.qualify(&key.name),
+            key.kind,
+            explain(key, section)
+        )
+        .unwrap();
     }
     table
 }
@@ -95,9 +107,9 @@ fn write_sample(file: &File) -> String {
     let mut sample = write_comment(&top.meaning);
     writeln!(
         sample,
-        "# This sample is generated from the code. It lists every key with its default value.\n\
-         # Lines that begin with \"#\" and no space are optional keys and sections, with examples. You can repeat a section in [[ ]].\n\
-         # Check your file with: cinnabar config check --role {0} {0}.toml",
+        "# This sample is generated from the code. It lists every key with its default value.\n# Lines that begin \
+         with \"#\" and no space are optional keys and sections, with examples. You can repeat a section in [[ \
+         ]].\n# Check your file with: cinnabar config check --role {0} {0}.toml",
         file.name
     )
     .unwrap();
@@ -113,7 +125,12 @@ fn write_sample(file: &File) -> String {
 fn write_key(key: &Key, section: &Section) -> String {
     let is_set = section.is_in_force() && key.default.is_some();
     let comment = write_comment(&explain(key, section));
-    format!("{comment}{}{} = {}\n", if is_set { "" } else { "#" }, key.name, key.default.as_deref().unwrap_or_else(|| key.example()))
+    format!(
+        "{comment}{}{} = {}\n",
+        if is_set { "" } else { "#" },
+        key.name,
+        key.default.as_deref().unwrap_or_else(|| key.example())
+    )
 }
 
 fn write_comment(text: &str) -> String {

@@ -1,4 +1,5 @@
-//! Every link, path and configuration key that a page names must exist. The pages are all Markdown files of the repository.
+//! Every link, path and configuration key that a page names must exist. The pages are all Markdown files of the
+//! repository.
 
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
@@ -15,9 +16,18 @@ const FILE_ENDINGS: &[&str] = &[".toml", ".rs", ".md", ".pem", ".key", ".sock", 
 
 /// Lists the files of the checkout, including new ones that git does not ignore.
 fn list_files() -> Vec<String> {
-    let output = Command::new("git").args(["ls-files", "--cached", "--others", "--exclude-standard"]).current_dir(root()).output().unwrap();
+    let output = Command::new("git")
+        .args(["ls-files", "--cached", "--others", "--exclude-standard"])
+        .current_dir(root())
+        .output()
+        .unwrap();
     assert!(output.status.success(), "git ls-files: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap().lines().filter(|path| root().join(path).is_file()).map(str::to_owned).collect()
+    String::from_utf8(output.stdout)
+        .unwrap()
+        .lines()
+        .filter(|path| root().join(path).is_file())
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Lists the manual's pages, relative to `docs`.
@@ -50,7 +60,9 @@ fn read_page(path: &str) -> Page {
     let mut collected = String::new();
     for event in Parser::new_ext(&text, Options::ENABLE_TABLES) {
         match event {
-            Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => page.links.push(dest_url.into_string()),
+            Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => {
+                page.links.push(dest_url.into_string())
+            }
             Event::Start(Tag::Heading { .. } | Tag::CodeBlock(_)) => collected.clear(),
             Event::Text(text) => collected += &text,
             Event::Code(span) => {
@@ -58,8 +70,12 @@ fn read_page(path: &str) -> Page {
                 page.spans.push(span.into_string());
             }
             Event::End(TagEnd::Heading(_)) => {
-                page.anchors
-                    .push(collected.to_lowercase().replace(' ', "-").replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), ""));
+                page.anchors.push(
+                    collected
+                        .to_lowercase()
+                        .replace(' ', "-")
+                        .replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), ""),
+                );
             }
             Event::End(TagEnd::CodeBlock) => page.blocks += &collected,
             _ => {}
@@ -77,7 +93,8 @@ fn check_pages(find: impl Fn(&Page) -> Vec<(String, bool)>) {
     let pages = read_pages();
     let found: Vec<_> = pages.iter().flat_map(|page| find(page).into_iter().map(|found| (&page.path, found))).collect();
     assert!(found.len() > 50, "only {} references were found", found.len());
-    let wrong: Vec<_> = found.iter().filter(|(_, (_, exists))| !exists).map(|(page, (name, _))| format!("{page}: {name}")).collect();
+    let wrong: Vec<_> =
+        found.iter().filter(|(_, (_, exists))| !exists).map(|(page, (name, _))| format!("{page}: {name}")).collect();
     assert!(wrong.is_empty(), "these do not exist:\n{}", wrong.join("\n"));
 }
 
@@ -88,9 +105,12 @@ fn links_lead_to_a_file_and_a_heading() {
         let exists = |link: &str| {
             let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
             let own = root().join(&page.path);
-            let Ok(target) = if path.is_empty() { own } else { own.with_file_name(path) }.canonicalize() else { return false };
+            let Ok(target) = if path.is_empty() { own } else { own.with_file_name(path) }.canonicalize() else {
+                return false;
+            };
             let is_target = |page: &&Page| root().join(&page.path).canonicalize().unwrap() == target;
-            anchor.is_empty() || pages.iter().find(is_target).is_some_and(|page| page.anchors.iter().any(|known| known == anchor))
+            anchor.is_empty()
+                || pages.iter().find(is_target).is_some_and(|page| page.anchors.iter().any(|known| known == anchor))
         };
         page.links.iter().filter(|link| !link.contains("://")).map(|link| (link.clone(), exists(link))).collect()
     });
@@ -101,7 +121,8 @@ fn table_of_contents_lists_every_page() {
     assert_eq!(BTreeSet::from_iter(read_page("docs/SUMMARY.md").links), BTreeSet::from_iter(list_manual_pages()));
 }
 
-/// A path counts if it begins with a directory of the top level or names a source file. It may leave out its beginning, as `api/run.rs` does.
+/// A path counts if it begins with a directory of the top level or names a source file. It may leave out its beginning,
+/// as `api/run.rs` does.
 #[test]
 fn paths_in_pages_exist() {
     let files = list_files();
@@ -109,12 +130,19 @@ fn paths_in_pages_exist() {
     let is_path = |word: &&str| {
         let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
         is_plain
-            && (word.ends_with(".rs") || word.ends_with(".proto") || word.split_once('/').is_some_and(|(top, _)| dirs.contains(top)))
+            && (word.ends_with(".rs")
+                || word.ends_with(".proto")
+                || word.split_once('/').is_some_and(|(top, _)| dirs.contains(top)))
     };
-    let exists = |path: &str| files.iter().flat_map(|file| Path::new(file).ancestors()).any(|known| known.ends_with(path));
+    let exists =
+        |path: &str| files.iter().flat_map(|file| Path::new(file).ancestors()).any(|known| known.ends_with(path));
     check_pages(|page| {
         let words = page.spans.iter().chain([&page.blocks]).flat_map(|text| text.split_whitespace());
-        words.map(|word| word.trim_start_matches("./")).filter(is_path).map(|path| (path.to_owned(), exists(path))).collect()
+        words
+            .map(|word| word.trim_start_matches("./"))
+            .filter(is_path)
+            .map(|path| (path.to_owned(), exists(path)))
+            .collect()
     });
 }
 
@@ -124,14 +152,20 @@ fn configuration_keys_in_pages_exist() {
     let sections: Vec<Section> = read_files().into_iter().flat_map(|file| file.sections).collect();
     let keys = sections.iter().flat_map(|section| section.keys.iter().map(|key| section.qualify(&key.name)));
     let known: BTreeSet<String> = keys.chain(sections.iter().map(|section| section.path.clone())).collect();
-    let is_name = |name: &str| name.split('.').all(|part| !part.is_empty() && part.chars().all(|c| c.is_ascii_lowercase() || c == '_'));
+    let is_name = |name: &str| {
+        name.split('.').all(|part| !part.is_empty() && part.chars().all(|c| c.is_ascii_lowercase() || c == '_'))
+    };
     let read_key = |span: &String| {
         let name = span.split(" = ").next()?.replace("] ", ".").replace(['[', ']'], "");
-        let is_in_section = name.split_once('.').is_some_and(|(first, _)| sections.iter().any(|section| section.path == first));
+        let is_in_section =
+            name.split_once('.').is_some_and(|(first, _)| sections.iter().any(|section| section.path == first));
         let is_file = FILE_ENDINGS.iter().any(|ending| name.ends_with(ending));
-        (is_name(&name) && !is_file && name != types::CONTROL_SERVER_NAME && (span.starts_with('[') || is_in_section)).then_some(name)
+        (is_name(&name) && !is_file && name != types::CONTROL_SERVER_NAME && (span.starts_with('[') || is_in_section))
+            .then_some(name)
     };
-    check_pages(|page| page.spans.iter().filter_map(read_key).map(|name| (name.clone(), known.contains(&name))).collect());
+    check_pages(|page| {
+        page.spans.iter().filter_map(read_key).map(|name| (name.clone(), known.contains(&name))).collect()
+    });
 }
 
 /// Messages, comments, scripts and alarms send people to pages, too.
@@ -148,7 +182,9 @@ fn pages_that_other_files_name_exist() {
         let named = words(&text, "docs/", |c| c.is_ascii_lowercase() || c.is_ascii_digit() || "/-.#".contains(c))
             .map(|(_, name)| name.trim_end_matches('.'));
         wrong.extend(
-            named.filter(|name| (name.ends_with(".md") || name.contains(".md#")) && !exists(name)).map(|name| format!("{path}: {name}")),
+            named
+                .filter(|name| (name.ends_with(".md") || name.contains(".md#")) && !exists(name))
+                .map(|name| format!("{path}: {name}")),
         );
     }
     assert!(wrong.is_empty(), "these do not exist:\n{}", wrong.join("\n"));
@@ -156,8 +192,9 @@ fn pages_that_other_files_name_exist() {
 
 /// Lists the names of tests in a text. Few other identifiers in the manual have as many words.
 fn list_named_tests(text: &str) -> impl Iterator<Item = &str> {
-    let is_name =
-        |span: &&str| span.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_') && !span.starts_with("cinnabar_");
+    let is_name = |span: &&str| {
+        span.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_') && !span.starts_with("cinnabar_")
+    };
     text.split('`').filter(is_name).filter(|name| name.matches('_').count() >= 4)
 }
 
@@ -176,7 +213,10 @@ fn tests_that_pages_name_exist() {
     .map(super::page)
     .concat();
     let is_json_key = |name: &str| sources.contains(&format!("\"{name}\":"));
-    assert_eq!(list_named_tests(&pages).filter(|name| !functions.contains(name) && !is_json_key(name)).collect::<Vec<_>>(), [""; 0]);
+    assert_eq!(
+        list_named_tests(&pages).filter(|name| !functions.contains(name) && !is_json_key(name)).collect::<Vec<_>>(),
+        [""; 0]
+    );
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! Reads the sections and keys of every configuration file from the code.
 //!
-//! The source of the structs gives names, types and meanings, because doc comments do not exist at run time. The compiled structs give the
-//! defaults. A key without a doc comment, or with a type that this file cannot name, fails the tests.
+//! The source of the structs gives names, types and meanings, because doc comments do not exist at run time. The
+//! compiled structs give the defaults. A key without a doc comment, or with a type that this file cannot name, fails
+//! the tests.
 
 use std::collections::BTreeMap;
 
@@ -72,7 +73,9 @@ impl Section {
 
 impl Key {
     pub(crate) fn example(&self) -> &str {
-        self.example.as_deref().unwrap_or_else(|| panic!("the key {} has no default: end its doc comment with Example: `…`", self.name))
+        self.example
+            .as_deref()
+            .unwrap_or_else(|| panic!("the key {} has no default: end its doc comment with Example: `…`", self.name))
     }
 }
 
@@ -127,17 +130,24 @@ impl Types {
         let mut text = String::new();
         for section in sections.iter().filter(|section| !section.is_in_force()) {
             text += &(section.header() + "\n");
-            text.extend(section.keys.iter().filter(|key| key.required).map(|key| format!("{} = {}\n", key.name, key.example())));
+            text.extend(
+                section.keys.iter().filter(|key| key.required).map(|key| format!("{} = {}\n", key.name, key.example())),
+            );
         }
         let defaults = Value::try_from(toml::from_str::<C>(&text).unwrap()).unwrap();
         for section in &mut sections {
-            let table = section.path.split_terminator('.').fold(&defaults, |table, name| table[name].get(0).unwrap_or(&table[name]));
+            let table = section
+                .path
+                .split_terminator('.')
+                .fold(&defaults, |table, name| table[name].get(0).unwrap_or(&table[name]));
             if C::NEEDED.is_some_and(|(needed, _)| needed == section.path) {
                 section.presence = Presence::Required;
             }
             // The file may need a key at its top level instead of a section.
-            if let Some(key) =
-                section.keys.iter_mut().find(|key| section.path.is_empty() && C::NEEDED.is_some_and(|(name, _)| name == key.name))
+            if let Some(key) = section
+                .keys
+                .iter_mut()
+                .find(|key| section.path.is_empty() && C::NEEDED.is_some_and(|(name, _)| name == key.name))
             {
                 (key.required, section.presence) = (true, Presence::Required);
             }
@@ -147,11 +157,13 @@ impl Types {
                 key.default = table.get(&key.name).map(Value::to_string);
             }
         }
-        let load: LoadSample = |text| config::parse::<C>("sample".as_ref(), text).map(drop).map_err(|error| error.to_string());
+        let load: LoadSample =
+            |text| config::parse::<C>("sample".as_ref(), text).map(drop).map_err(|error| error.to_string());
         File { name, sections, load_sample: Some(load) }
     }
 
-    /// Reads a struct as a section, followed by the sections below it. `remark` is the doc comment of the field that holds the struct.
+    /// Reads a struct as a section, followed by the sections below it. `remark` is the doc comment of the field that
+    /// holds the struct.
     fn read_sections(&self, name: &str, path: String, presence: Presence, remark: &str) -> Vec<Section> {
         let item = &self.structs[name];
         let meaning = format!("{} {remark}", read_doc(&item.attrs)).trim().to_owned();
@@ -174,7 +186,8 @@ impl Types {
                 below.extend(sections);
                 continue;
             }
-            let (meaning, example) = doc.split_once(" Example: ").map_or((doc.as_str(), None), |(before, rest)| (before, Some(rest)));
+            let (meaning, example) =
+                doc.split_once(" Example: ").map_or((doc.as_str(), None), |(before, rest)| (before, Some(rest)));
             assert!(!meaning.is_empty(), "the key {path} of {} has no doc comment", item.ident);
             let has_default = has_serde_option(&item.attrs, "default") || has_serde_option(&field.attrs, "default");
             section.keys.push(Key {
@@ -244,6 +257,9 @@ fn read_doc(attributes: &[Attribute]) -> String {
 fn has_serde_option(attributes: &[Attribute], wanted: &str) -> bool {
     let lists = attributes.iter().filter(|attribute| attribute.path().is_ident("serde"));
     lists.map(|list| list.meta.require_list().unwrap().tokens.to_string()).any(|options| {
-        options.split(',').filter_map(|option| option.trim().strip_prefix(wanted)).any(|rest| rest.is_empty() || rest.starts_with(" ="))
+        options
+            .split(',')
+            .filter_map(|option| option.trim().strip_prefix(wanted))
+            .any(|rest| rest.is_empty() || rest.starts_with(" ="))
     })
 }

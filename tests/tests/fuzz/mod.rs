@@ -1,8 +1,8 @@
-//! Fuzzes every decoder (see `tests::fuzz`). The suite gives each target its corpus and a fixed number of changed inputs, the same ones in
-//! every run. `scripts/fuzz` runs for as long as you like, from any seed.
+//! Fuzzes every decoder (see `tests::fuzz`). The suite gives each target its corpus and a fixed number of changed
+//! inputs, the same ones in every run. `scripts/fuzz` runs for as long as you like, from any seed.
 //!
-//! `scripts/fuzz` sets `CINNABAR_FUZZ_SECONDS` (the time for each target) and `CINNABAR_FUZZ_SEED`. With `CINNABAR_FUZZ_KEEP=1`, short
-//! inputs that showed new behaviour are added to the corpus.
+//! `scripts/fuzz` sets `CINNABAR_FUZZ_SECONDS` (the time for each target) and `CINNABAR_FUZZ_SEED`. With
+//! `CINNABAR_FUZZ_KEEP=1`, short inputs that showed new behaviour are added to the corpus.
 #![allow(clippy::print_stdout, reason = "a run's report is what it is run for")]
 
 use std::{
@@ -31,7 +31,9 @@ const KEEP_BYTES: usize = 256;
 const KEEP_LONG_INPUTS: usize = 3;
 
 fn variable(name: &str, otherwise: u64) -> u64 {
-    std::env::var(name).ok().map_or(otherwise, |text| text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text}")))
+    std::env::var(name)
+        .ok()
+        .map_or(otherwise, |text| text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text}")))
 }
 
 fn allocated() -> usize {
@@ -77,7 +79,8 @@ fn keep(name: &str, report: &Report) {
     let before = fs::read_to_string(&path).unwrap_or_default();
     let mut lines: Vec<String> = before.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect();
     lines.extend(short.into_iter().take(KEEP_INPUTS).map(|input| fuzz::hex(input)));
-    // If every changed input was rejected in the same way, the corpus is still empty. It then gets the inputs that the run began with.
+    // If every changed input was rejected in the same way, the corpus is still empty. It then gets the inputs that the
+    // run began with.
     if lines.is_empty() {
         let seeds = fuzz::target(name).map(|target| (target.seeds)()).unwrap_or_default();
         lines.extend(seeds.iter().take(KEEP_LONG_INPUTS).map(|input| fuzz::hex(input)));
@@ -114,7 +117,10 @@ targets! {
 #[test]
 fn target_has_inputs_that_are_kept() {
     let without: Vec<_> = RUN.iter().filter(|name| fuzz::committed(name).is_empty()).collect();
-    assert!(without.is_empty(), "tests/corpus has no inputs for {without:?}: scripts/fuzz --keep --target NAME finds some");
+    assert!(
+        without.is_empty(),
+        "tests/corpus has no inputs for {without:?}: scripts/fuzz --keep --target NAME finds some"
+    );
 }
 
 #[test]
@@ -140,8 +146,8 @@ fn sources(dir: &Path, into: &mut Vec<PathBuf>) {
     }
 }
 
-/// Code that reads bytes or text of unknown origin contains one of these. A file with such code needs a fuzz target that names it, or a
-/// line in `HARMLESS`.
+/// Code that reads bytes or text of unknown origin contains one of these. A file with such code needs a fuzz target
+/// that names it, or a line in `HARMLESS`.
 const READERS: &[&str] = &[
     "fn decode",
     "fn parse(",
@@ -152,11 +158,14 @@ const READERS: &[&str] = &[
     "toml::from_",
 ];
 
-/// Files whose readers need no target, because they get nothing that a stranger or a disk wrote, or because other targets cover them. Each
-/// has its reason.
+/// Files whose readers need no target, because they get nothing that a stranger or a disk wrote, or because other
+/// targets cover them. Each has its reason.
 const HARMLESS: &[(&str, &str)] = &[
     ("runtime/src/telemetry.rs", "a filter that the operator gives, read by the library of traces"),
-    ("runtime/src/config/dashboard.rs", "an address in the operator's own configuration, cut only by the standard library's searches"),
+    (
+        "runtime/src/config/dashboard.rs",
+        "an address in the operator's own configuration, cut only by the standard library's searches",
+    ),
     (
         "gateway/src/upstream/allow.rs",
         "rules in the operator's own configuration; the paths of callers have a property test in their module",
@@ -171,13 +180,20 @@ const HARMLESS: &[(&str, &str)] = &[
     ("state/src/refusal/template.rs", "sentences that `apply` wrote, cut only by the standard library's searches"),
     (
         "wire/src/codec.rs",
-        "fields are passed over by the library's own function and counted; what it may do wrong, the targets of messages show",
+        "fields are passed over by the library's own function and counted; what it may do wrong, the targets of \
+         messages show",
     ),
     ("control/src/audit/filter.rs", "one word out of a list"),
     ("control/src/audit/reads.rs", "ids of one length, numbers and names, each checked by its type"),
     ("cli/src/commands/apps/local_edge.rs", "a response from this machine's own edge, into a type that serde derives"),
-    ("cli/src/import/api.rs", "what an API answers that the operator named, of bounded length, into types that serde derives"),
-    ("cli/src/job_identity.rs", "what the job's own CI system answers, of bounded length, into a type that serde derives"),
+    (
+        "cli/src/import/api.rs",
+        "what an API answers that the operator named, of bounded length, into types that serde derives",
+    ),
+    (
+        "cli/src/job_identity.rs",
+        "what the job's own CI system answers, of bounded length, into a type that serde derives",
+    ),
     ("edge/src/workers.rs", "JSON of the signed state, by the library's own function"),
     ("control/src/api/rest/workers/bindings.rs", "JSON of the state, by the library's own function"),
     ("control/src/operations/workers/upload.rs", "JSON that the library's own function only passes over"),
@@ -218,7 +234,8 @@ fn message_of_every_call_has_a_target() {
     for file in &fuzz::descriptors().file {
         for method in file.service.iter().flat_map(|service| &service.method) {
             for name in [method.input_type(), method.output_type()] {
-                let short = name.trim_start_matches(".cinnabar.").trim_start_matches("internal.v1.").trim_start_matches("v1.");
+                let short =
+                    name.trim_start_matches(".cinnabar.").trim_start_matches("internal.v1.").trim_start_matches("v1.");
                 let package = if name.starts_with(".cinnabar.v1.") { "v1" } else { "internal" };
                 let own = name.starts_with(".cinnabar.").then(|| format!("{package}.{short}"));
                 missing.extend(own.filter(|name| !known.contains(name.as_str())));
@@ -237,8 +254,8 @@ fn run_of_a_seed_repeats_itself() {
     assert_ne!(twice[0], twice[2]);
 }
 
-/// Tests the engine itself with two decoders that have a deliberate bug. It must find each bug, and print the input in a form that can be
-/// added to the corpus.
+/// Tests the engine itself with two decoders that have a deliberate bug. It must find each bug, and print the input in
+/// a form that can be added to the corpus.
 #[test]
 fn engine_finds_a_panic_and_a_claimed_length_and_prints_the_input() {
     static PANICS: Target = Target::for_tests("panics", |bytes| {

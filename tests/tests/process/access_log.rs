@@ -42,7 +42,10 @@ fn read_lines(directory: &Path) -> Vec<Value> {
     let mut files: Vec<_> = fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path()).collect();
     files.sort();
     let text: String = files.iter().map(|file| fs::read_to_string(file).unwrap()).collect();
-    text.split_inclusive('\n').filter(|line| line.ends_with('\n')).map(|line| serde_json::from_str(line).unwrap()).collect()
+    text.split_inclusive('\n')
+        .filter(|line| line.ends_with('\n'))
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
 }
 
 fn count(lines: &[Value], event: &str) -> u64 {
@@ -51,7 +54,10 @@ fn count(lines: &[Value], event: &str) -> u64 {
 
 fn read_metric(cluster: &Cluster, name: &str) -> u64 {
     let (_, text) = http(cluster.edge_config(1).listen.health, "/metrics").unwrap();
-    text.lines().filter(|line| line.starts_with(name)).map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+    text.lines()
+        .filter(|line| line.starts_with(name))
+        .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
+        .sum()
 }
 
 async fn read_until_lost(cluster: &Cluster) {
@@ -66,7 +72,12 @@ async fn read_until_lost(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread")]
 async fn log_has_every_lookup_of_every_protocol_and_no_value_or_token() {
     let (mut cluster, path) = start().await;
-    let made = cluster.cli().await.ok(&["--format", "json", "consumer", "token", "create", "worker/web", "--wait"]).await.json();
+    let made = cluster
+        .cli()
+        .await
+        .ok(&["--format", "json", "consumer", "token", "create", "worker/web", "--wait"])
+        .await
+        .json();
     let token = made["token"].as_str().unwrap();
     let socket = cluster.edge_config(1).listen.unix.path;
     for name in ["DB", "DB", VALUE] {
@@ -74,8 +85,11 @@ async fn log_has_every_lookup_of_every_protocol_and_no_value_or_token() {
         for config in [cluster.socket_client(1, None), cluster.edge_client(1, Some(token), None)] {
             let client = Client::new(config).unwrap();
             assert_eq!(client.get(request.clone()).await.is_ok(), name == "DB");
-            let many =
-                v1::GetManyRequest { consumer: request.consumer.clone(), wanted: Vec::from_iter(request.wanted.clone()), freshness: None };
+            let many = v1::GetManyRequest {
+                consumer: request.consumer.clone(),
+                wanted: Vec::from_iter(request.wanted.clone()),
+                freshness: None,
+            };
             client.get_many(many).await.unwrap();
             drop(client.watch(request.clone()).next().await.unwrap());
             let (requests, mut replies) = client.stream(1).await.unwrap();
@@ -84,13 +98,18 @@ async fn log_has_every_lookup_of_every_protocol_and_no_value_or_token() {
         }
         Frames::open(&socket, None, Duration::from_secs(30)).await.unwrap().get_each(vec![request; 2]).await.unwrap();
         // The first request takes the short path, and the second goes through the HTTP server.
-        let get =
-            format!("GET /v1/secrets/{name} HTTP/1.1\r\nhost: edge\r\nauthorization: Bearer {token}\r\ncinnabar-instance: {token}\r\n");
+        let get = format!(
+            "GET /v1/secrets/{name} HTTP/1.1\r\nhost: edge\r\nauthorization: Bearer {token}\r\ncinnabar-instance: \
+             {token}\r\n"
+        );
         let mut stream = UnixStream::connect(&socket).await.unwrap();
         stream.write_all(format!("{get}\r\n{get}connection: close\r\n\r\n").as_bytes()).await.unwrap();
         stream.read_to_end(&mut Vec::new()).await.unwrap();
     }
-    Reader::new(Client::new(cluster.edge_client(1, Some(VALUE), None)).unwrap(), cluster.account()).get("DB").await.unwrap_err();
+    Reader::new(Client::new(cluster.edge_client(1, Some(VALUE), None)).unwrap(), cluster.account())
+        .get("DB")
+        .await
+        .unwrap_err();
     let lookups = read_metric(&cluster, "cinnabar_lookups_total");
     assert!(cluster.take_edge(1).stop().await.success());
 
@@ -98,10 +117,16 @@ async fn log_has_every_lookup_of_every_protocol_and_no_value_or_token() {
     assert_eq!((count(&lines, "read"), count(&lines, "denied"), lookups), (24, 13, 37), "{lines:#?}");
     assert_eq!([&lines[0]["event"], &lines[lines.len() - 1]["event"]], ["start", "stop"]);
     assert!(
-        lines.iter().zip(1..).all(|(line, number)| line["seq"] == number && ![VALUE, token].iter().any(|it| line.to_string().contains(it)))
+        lines
+            .iter()
+            .zip(1..)
+            .all(|(line, number)| line["seq"] == number
+                && ![VALUE, token].iter().any(|it| line.to_string().contains(it)))
     );
-    let reads: Vec<_> =
-        lines.iter().filter(|it| it["secret"] == "default/DB" && it["version"] == 1 && it["consumer"] == "worker/web").collect();
+    let reads: Vec<_> = lines
+        .iter()
+        .filter(|it| it["secret"] == "default/DB" && it["version"] == 1 && it["consumer"] == "worker/web")
+        .collect();
     assert!(reads.iter().any(|line| line["pid"] == std::process::id()));
     assert!(reads.iter().any(|line| line["token"] == made["token_id"] && line["address"] == "127.0.0.1"));
 }
@@ -127,7 +152,8 @@ async fn blocked_pipe_stops_no_lookup() {
     cluster.configure_edge(1, |config| config.access_log.path = Some("-".into()));
     let (output, mut pipe) = io::pipe().unwrap();
     pipe.write_all(&vec![b'\n'; rustix::pipe::fcntl_getpipe_size(&pipe).unwrap()]).unwrap();
-    let mut run = tokio::process::Command::from(command(&["edge", "--config", cluster.edge_file(1).to_str().unwrap()], &[]));
+    let mut run =
+        tokio::process::Command::from(command(&["edge", "--config", cluster.edge_file(1).to_str().unwrap()], &[]));
     let _edge = run.stdout(pipe).stderr(Stdio::null()).kill_on_drop(true).spawn().unwrap();
     until("the edge", async || cluster.reader(1).get("DB").await.map_err(|error| error.to_string())).await;
     read_until_lost(&cluster).await;
@@ -141,18 +167,28 @@ async fn rsyslog_sample_forwards_each_line() {
     let collector = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let logs = cluster.logs().display().to_string();
     let port = collector.local_addr().unwrap().port().to_string();
-    let sample = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/monitoring/rsyslog-access-log.conf")).unwrap();
+    let sample =
+        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/monitoring/rsyslog-access-log.conf"))
+            .unwrap();
     let sample = sample.replace("siem.example", "127.0.0.1").replace("5140", &port).replace("/var/log", &logs);
     let config = format!("{logs}/rsyslog.conf");
     let top = installed("rsyslog");
     fs::write(
         &config,
-        format!("global(workDirectory=\"{logs}\" net.enableDNS=\"off\")\n{sample}action(type=\"omfile\" file=\"/dev/null\")\n"),
+        format!(
+            "global(workDirectory=\"{logs}\" net.enableDNS=\"off\")\n{sample}action(type=\"omfile\" \
+             file=\"/dev/null\")\n"
+        ),
     )
     .unwrap();
     let modules = top.join(format!("files/usr/lib/{}-linux-gnu/rsyslog/", std::env::consts::ARCH));
     let mut rsyslog = tokio::process::Command::new(top.join("bin/rsyslogd"));
-    let _running = rsyslog.args(["-n", "-iNONE", "-f", &config]).env("RSYSLOG_MODDIR", modules).kill_on_drop(true).spawn().unwrap();
+    let _running = rsyslog
+        .args(["-n", "-iNONE", "-f", &config])
+        .env("RSYSLOG_MODDIR", modules)
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
     let receiving = async {
         let mut lines = tokio::io::BufReader::new(collector.accept().await.unwrap().0).lines();
         let mut received = Vec::new();
@@ -215,7 +251,9 @@ async fn usage_shows_an_old_holder_across_a_restart_and_names_an_edge_that_canno
     let grant = format!("reporter@{}", cluster.account());
     let token = cli.ok(&["--format", "json", "token", "create", "viewer", "--grant", &grant]).await.json();
     let viewer = Client::new(cluster.control_client(token["token"].as_str(), None)).unwrap();
-    let list = async |denied| viewer.list_holders(v1::ListHoldersRequest { secret: Some(operator.secret("DB")), version: 1, denied }).await;
+    let list = async |denied| {
+        viewer.list_holders(v1::ListHoldersRequest { secret: Some(operator.secret("DB")), version: 1, denied }).await
+    };
     assert!(list(true).await.is_err() && list(false).await.unwrap().holders[0].instance.is_empty());
 
     service.kill();

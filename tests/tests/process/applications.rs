@@ -1,4 +1,5 @@
-//! The last metre. Programs that know nothing of Cinnabar get their secrets, and keep working whatever happens to the nodes.
+//! The last metre. Programs that know nothing of Cinnabar get their secrets, and keep working whatever happens to the
+//! nodes.
 
 use std::{
     fs,
@@ -89,7 +90,11 @@ async fn service_under_exec_waits_for_its_edge_and_goes_on_through_restarts_outa
     until("the service to keep what was taken away", || said("API_KEY can no longer be read")).await;
     assert_eq!(seen(), both);
     rustix::process::kill_process(rustix::process::Pid::from_child(&service.0), rustix::process::Signal::TERM).unwrap();
-    assert_eq!(service.0.wait().unwrap().code(), Some(9), "the signal reaches the service, and its exit code comes back");
+    assert_eq!(
+        service.0.wait().unwrap().code(),
+        Some(9),
+        "the signal reaches the service, and its exit code comes back"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -129,20 +134,27 @@ async fn programs_on_the_page_for_developers_read_a_secret_as_they_stand() {
     operator.live(operator.create_bound("DB", b"hunter2").await).await;
     let socket = cluster.edge_config(1).listen.unix.path.display().to_string();
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/service-access.md")).unwrap();
-    for (language, program, then_print, printed) in
-        [("python", "python3", "print(password)", "hunter2\n"), ("js", "node", "", "7\n"), ("sh", "sh", "echo \"$DB\"", "hunter2\n")]
-    {
+    for (language, program, then_print, printed) in [
+        ("python", "python3", "print(password)", "hunter2\n"),
+        ("js", "node", "", "7\n"),
+        ("sh", "sh", "echo \"$DB\"", "hunter2\n"),
+    ] {
         let (_, block) = page.split_once(&format!("```{language}\n")).unwrap();
         let (source, _) = block.split_once("```").unwrap();
         let source = format!("{}{then_print}\n", source.replace("/run/cinnabar/edge.sock", &socket));
         let given = if program == "node" { "--eval" } else { "-c" };
         let output = Command::new(program).arg(given).arg(&source).output().unwrap();
-        assert_eq!(String::from_utf8_lossy(&output.stdout), printed, "{program}: {}", String::from_utf8_lossy(&output.stderr));
+        assert_eq!(
+            String::from_utf8_lossy(&output.stdout),
+            printed,
+            "{program}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
     }
 }
 
-/// Does what systemd does for `LoadCredential=`. It binds its socket to an address that names unit and credential, connects to the edge,
-/// and reads to the end. It accepts 1 MiB at most.
+/// Does what systemd does for `LoadCredential=`. It binds its socket to an address that names unit and credential,
+/// connects to the edge, and reads to the end. It accepts 1 MiB at most.
 const LOAD_CREDENTIAL: &str = r#"
 import socket, sys
 at, unit, credential = sys.argv[1:]
@@ -175,14 +187,21 @@ async fn unit_of_systemd_gets_its_credentials_and_never_an_empty_one() {
     assert!(!socket.exists(), "there is no rule yet");
     cluster.configure_edge(1, |config| config.unit.push(unit));
     cluster.edge(1).reload();
-    until("the first rule to bring the socket", async || fs::metadata(&socket).map_err(|error| error.to_string())).await;
+    until("the first rule to bring the socket", async || fs::metadata(&socket).map_err(|error| error.to_string()))
+        .await;
     let load = |unit: &str, credential: &str| {
-        let output = Command::new("python3").args(["-c", LOAD_CREDENTIAL]).arg(&socket).args([unit, credential]).output().unwrap();
+        let output = Command::new("python3")
+            .args(["-c", LOAD_CREDENTIAL])
+            .arg(&socket)
+            .args([unit, credential])
+            .output()
+            .unwrap();
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     };
     assert_eq!(load("shop@1.service", "DB"), value);
-    for (unit, credential) in [("shop@1.service", "NOPE"), ("other.service", "DB"), ("shop@1.service", "not-a-binding")] {
+    for (unit, credential) in [("shop@1.service", "NOPE"), ("other.service", "DB"), ("shop@1.service", "not-a-binding")]
+    {
         assert_eq!(load(unit, credential), "too large", "{unit} {credential}: systemd has to refuse the start");
     }
 }
@@ -200,9 +219,9 @@ async fn secrets_in_files_are_replaced_whole_and_their_service_is_told() {
     let socket = cluster.edge_config(1).listen.unix.path;
     fs::write(dir.path().join("shop.template"), "password = {{ secret(\"DB\") | tojson }}\n").unwrap();
     let text = format!(
-        "consumer = \"worker/{CONSUMER}\"\nedge = {socket:?}\nfolder = \"{out}\"\n\
-         [[file]]\npath = \"password\"\nsecret = \"DB\"\n\
-         [[file]]\npath = \"shop.conf\"\ntemplate = \"shop.template\"\nmode = \"0640\"\non_change = [\"touch\", \"{out}/told\"]\n",
+        "consumer = \"worker/{CONSUMER}\"\nedge = {socket:?}\nfolder = \"{out}\"\n[[file]]\npath = \"password\"\n\
+         secret = \"DB\"\n[[file]]\npath = \"shop.conf\"\ntemplate = \"shop.template\"\nmode = \"0640\"\non_change \
+         = [\"touch\", \"{out}/told\"]\n",
         out = dir.path().join("out").display()
     );
     fs::write(&plan, &text).unwrap();
@@ -230,12 +249,18 @@ async fn secrets_in_files_are_replaced_whole_and_their_service_is_told() {
     assert_eq!(read("password"), "two");
     rustix::process::kill_process(rustix::process::Pid::from_child(&service.0), rustix::process::Signal::HUP).unwrap();
     operator.set("DB", b"three").await;
-    until("the service to go on after SIGHUP", async || if read("password") == "three" { Ok(()) } else { Err(read("password")) }).await;
+    until("the service to go on after SIGHUP", async || {
+        if read("password") == "three" { Ok(()) } else { Err(read("password")) }
+    })
+    .await;
 
     // When one file cannot be filled, all files stay as they are.
     fs::write(&plan, text.replace("secret = \"DB\"", "secret = \"NOPE\"")).unwrap();
     let rejected = render(&[]).output().unwrap();
-    assert!(rejected.status.code() == Some(4) && String::from_utf8_lossy(&rejected.stderr).contains("NOPE"), "{rejected:?}");
+    assert!(
+        rejected.status.code() == Some(4) && String::from_utf8_lossy(&rejected.stderr).contains("NOPE"),
+        "{rejected:?}"
+    );
     assert_eq!(read("password"), "three");
 }
 

@@ -29,7 +29,11 @@ pub(super) fn files_dirs_and_sockets_belong_to_their_owner_alone(cluster: &Clust
                 continue;
             }
             sockets += usize::from(kind.is_socket());
-            assert!(mode == 0o600 || PUBLIC.contains(&name.as_str()) && mode & 0o022 == 0, "{mode:o} {}", path.display());
+            assert!(
+                mode == 0o600 || PUBLIC.contains(&name.as_str()) && mode & 0o022 == 0,
+                "{mode:o} {}",
+                path.display()
+            );
             files.push(name);
         }
     }

@@ -15,8 +15,12 @@ fn judge(cases: Vec<Case>) {
     for (what, result, kind, says) in cases {
         match result {
             Ok(()) => wrong.push(format!("{what} was taken")),
-            Err(error) if error.kind() != kind => wrong.push(format!("{what} is {:?}, not {kind:?}: {}", error.kind(), error.error)),
-            Err(error) if !error.error.message.contains(says) => wrong.push(format!("{what} does not say {says:?}: {}", error.error)),
+            Err(error) if error.kind() != kind => {
+                wrong.push(format!("{what} is {:?}, not {kind:?}: {}", error.kind(), error.error))
+            }
+            Err(error) if !error.error.message.contains(says) => {
+                wrong.push(format!("{what} does not say {says:?}: {}", error.error))
+            }
             Err(error) if error.request_id().is_empty() => wrong.push(format!("{what} names no request")),
             Err(_) => {}
         }
@@ -57,7 +61,12 @@ async fn control_node_names_the_field_that_is_wrong(cluster: &Cluster) {
     judge(vec![
         ("an empty name", create(&operator, one(item(""))).await, InvalidArgument, "secrets[0].name"),
         ("a name with a blank", create(&operator, one(item("a b"))).await, InvalidArgument, "' ' at position 2"),
-        ("a name with a letter that only looks right", create(&operator, one(item("кey"))).await, InvalidArgument, "position 1"),
+        (
+            "a name with a letter that only looks right",
+            create(&operator, one(item("кey"))).await,
+            InvalidArgument,
+            "position 1",
+        ),
         ("a name that is too long", create(&operator, one(item(&long))).await, InvalidArgument, "at most 255"),
         ("a name with a line break", create(&operator, one(item("a\nb"))).await, InvalidArgument, "secrets[0].name"),
         (
@@ -78,7 +87,12 @@ async fn control_node_names_the_field_that_is_wrong(cluster: &Cluster) {
             TooLarge,
             "at most 65536",
         ),
-        ("the second of two", create(&operator, vec![item("A"), item("a b")]).await, InvalidArgument, "secrets[1].name"),
+        (
+            "the second of two",
+            create(&operator, vec![item("A"), item("a b")]).await,
+            InvalidArgument,
+            "secrets[1].name",
+        ),
         ("the same name twice", create(&operator, vec![item("A"), item("A")]).await, ErrorKind::AlreadyExists, "A"),
         ("no secrets at all", create(&operator, vec![]).await, InvalidArgument, "secrets"),
         (
@@ -95,8 +109,13 @@ async fn control_node_names_the_field_that_is_wrong(cluster: &Cluster) {
         ),
         (
             "more bytes than one message takes",
-            create(&operator, (0..160).map(|number| v1::NewSecret { value: vec![b'v'; 65_000], ..item(&format!("N{number}")) }).collect())
-                .await,
+            create(
+                &operator,
+                (0..160)
+                    .map(|number| v1::NewSecret { value: vec![b'v'; 65_000], ..item(&format!("N{number}")) })
+                    .collect(),
+            )
+            .await,
             TooLarge,
             "",
         ),
@@ -104,8 +123,11 @@ async fn control_node_names_the_field_that_is_wrong(cluster: &Cluster) {
     judge(others(&operator, &long).await);
 
     // The wrong requests have changed nothing, and the server still takes writes.
-    let list =
-        client.list_secrets(v1::ListSecretsRequest { store: Some(operator.store()), page: None, filter: None }).await.unwrap().secrets;
+    let list = client
+        .list_secrets(v1::ListSecretsRequest { store: Some(operator.store()), page: None, filter: None })
+        .await
+        .unwrap()
+        .secrets;
     assert_eq!(list.iter().map(|secret| secret.name.as_str()).collect::<Vec<_>>(), ["API_KEY"]);
     assert_eq!(operator.set("API_KEY", b"another").await.0, 2);
 }
@@ -129,7 +151,8 @@ async fn others(operator: &Operator, long: &str) -> Vec<Case> {
         async { client.create_consumer(request).await.map(drop) }
     };
     let bind = |name: &str, target| {
-        let request = v1::BindRequest { consumer: Some(operator.web()), name: name.into(), target, ..Default::default() };
+        let request =
+            v1::BindRequest { consumer: Some(operator.web()), name: name.into(), target, ..Default::default() };
         async { client.bind(request).await.map(drop) }
     };
     let to = |name| Some(v1::bind_request::Target::Secret(operator.secret(name)));
@@ -151,9 +174,19 @@ async fn others(operator: &Operator, long: &str) -> Vec<Case> {
     vec![
         ("no secret named", set(|request| request.secret = None).await, InvalidArgument, "secret"),
         ("an unknown stage", set(|request| request.stage = 99).await, InvalidArgument, "stage"),
-        ("a request id of another form", set(|request| request.request_id = "x".into()).await, InvalidArgument, "request_id"),
+        (
+            "a request id of another form",
+            set(|request| request.request_id = "x".into()).await,
+            InvalidArgument,
+            "request_id",
+        ),
         ("a value that is too long", set(|request| request.value = vec![0; 65_537]).await, TooLarge, "at most 65536"),
-        ("another version than expected", set(|request| request.expect_version = Some(9)).await, ErrorKind::Precondition, ""),
+        (
+            "another version than expected",
+            set(|request| request.expect_version = Some(9)).await,
+            ErrorKind::Precondition,
+            "",
+        ),
         ("no move", point(0, 1).await, InvalidArgument, "move"),
         ("an unknown move", point(77, 1).await, InvalidArgument, "move"),
         ("a rollback to nothing", point(1, 0).await, NotFound, "version 0"),
@@ -201,17 +234,54 @@ async fn edge_names_the_field_that_is_wrong(cluster: &Cluster) {
     };
     use v1::wanted::Which;
     judge(vec![
-        ("nothing wanted", get(&reader, v1::GetRequest { wanted: None, ..reader.request("A") }).await, InvalidArgument, "wanted"),
+        (
+            "nothing wanted",
+            get(&reader, v1::GetRequest { wanted: None, ..reader.request("A") }).await,
+            InvalidArgument,
+            "wanted",
+        ),
         ("no binding", wanted(|wanted| wanted.binding.clear()).await, InvalidArgument, "binding"),
-        ("a binding's name that cannot be", wanted(|wanted| wanted.binding = "a-b".into()).await, InvalidArgument, "binding"),
-        ("a secret's name that cannot be", wanted(|wanted| wanted.secret = "a b".into()).await, InvalidArgument, "secret"),
+        (
+            "a binding's name that cannot be",
+            wanted(|wanted| wanted.binding = "a-b".into()).await,
+            InvalidArgument,
+            "binding",
+        ),
+        (
+            "a secret's name that cannot be",
+            wanted(|wanted| wanted.secret = "a b".into()).await,
+            InvalidArgument,
+            "secret",
+        ),
         ("version 0", wanted(|wanted| wanted.which = Some(Which::Version(0))).await, InvalidArgument, "version"),
-        ("a version that is not there", wanted(|wanted| wanted.which = Some(Which::Version(9))).await, ErrorKind::Absent, "version 9"),
-        ("an unknown pointer", wanted(|wanted| wanted.which = Some(Which::Pointer(7))).await, InvalidArgument, "pointer"),
-        ("no previous value", wanted(|wanted| wanted.which = Some(Which::Pointer(2))).await, ErrorKind::Absent, "previous"),
+        (
+            "a version that is not there",
+            wanted(|wanted| wanted.which = Some(Which::Version(9))).await,
+            ErrorKind::Absent,
+            "version 9",
+        ),
+        (
+            "an unknown pointer",
+            wanted(|wanted| wanted.which = Some(Which::Pointer(7))).await,
+            InvalidArgument,
+            "pointer",
+        ),
+        (
+            "no previous value",
+            wanted(|wanted| wanted.which = Some(Which::Pointer(2))).await,
+            ErrorKind::Absent,
+            "previous",
+        ),
         (
             "an unknown kind of consumer",
-            get(&reader, v1::GetRequest { consumer: Some(v1::ConsumerRef { kind: 99, ..operator.web() }), ..reader.request("A") }).await,
+            get(
+                &reader,
+                v1::GetRequest {
+                    consumer: Some(v1::ConsumerRef { kind: 99, ..operator.web() }),
+                    ..reader.request("A")
+                },
+            )
+            .await,
             InvalidArgument,
             "99",
         ),
@@ -225,8 +295,8 @@ async fn get(reader: &Reader, request: v1::GetRequest) -> Result<(), ClientError
     reader.client.get(request).await.map(drop)
 }
 
-/// Sends bytes that no client of ours would send. gRPC defines the codes of the responses. This test only demands that each is answered, and
-/// that the same connection then answers a good message.
+/// Sends bytes that no client of ours would send. gRPC defines the codes of the responses. This test only demands that
+/// each is answered, and that the same connection then answers a good message.
 async fn broken_messages_are_answered_and_the_connection_serves_on(cluster: &Cluster) {
     let operator = cluster.operator();
     let (_, consumer_token) = operator.consumer_token().await;
@@ -234,7 +304,8 @@ async fn broken_messages_are_answered_and_the_connection_serves_on(cluster: &Clu
     let operator_token = cluster.operator_token();
 
     let set =
-        v1::SetValueRequest { secret: Some(operator.secret("API_KEY")), value: b"lost".to_vec(), ..Default::default() }.encode_to_vec();
+        v1::SetValueRequest { secret: Some(operator.secret("API_KEY")), value: b"lost".to_vec(), ..Default::default() }
+            .encode_to_vec();
     let get = v1::GetRequest { consumer: None, ..cluster.reader(1).request("API_KEY") }.encode_to_vec();
     let ca = cluster.ca_pem();
     for (address, path, token, message) in [
@@ -245,7 +316,9 @@ async fn broken_messages_are_answered_and_the_connection_serves_on(cluster: &Clu
         let whole = raw::framed(message);
         let mut cases: Vec<(String, Vec<u8>)> =
             (0..whole.len()).map(|end| (format!("cut after {end} bytes"), whole[..end].to_vec())).collect();
-        cases.extend((0..message.len()).map(|end| (format!("a message cut after {end} bytes"), raw::framed(&message[..end]))));
+        cases.extend(
+            (0..message.len()).map(|end| (format!("a message cut after {end} bytes"), raw::framed(&message[..end]))),
+        );
         cases.push(("compressed, but not said how".into(), [&[1], &whole[1..]].concat()));
         cases.push(("a flag that nobody knows".into(), [&[9], &whole[1..]].concat()));
         cases.push(("a length of 4 GiB".into(), [&[0, 255, 255, 255, 255], &whole[5..]].concat()));

@@ -9,13 +9,32 @@ async fn heavy_bench_of_trees_measures_every_row_and_leaves_nothing_behind() {
     let dir = tempfile::tempdir().unwrap();
     let data = tempfile::tempdir().unwrap();
     let mut bench = std::process::Command::new(binary());
-    bench.args(["bench", "propagate", "--rows", "all", "--tiny", "--rounds", "1", "--secrets", "10", "--format", "json", "--data"]);
+    bench.args([
+        "bench",
+        "propagate",
+        "--rows",
+        "all",
+        "--tiny",
+        "--rounds",
+        "1",
+        "--secrets",
+        "10",
+        "--format",
+        "json",
+        "--data",
+    ]);
     bench.arg(data.path());
     let report = run_within(Duration::from_secs(180), &mut bench, "bench propagate", b"", dir.path()).await.json();
     for row in ["control", "feeder", "edge", "bootstrap", "regions", "storm"] {
         let rows = report["rows"].as_array().unwrap();
-        assert!(rows.iter().any(|measured| measured["what"].as_str().unwrap().starts_with(row)), "no figure for {row}: {report}");
-        assert!(report["setup"].as_array().unwrap().iter().any(|fact| fact["name"] == row), "no set-up for {row}: {report}");
+        assert!(
+            rows.iter().any(|measured| measured["what"].as_str().unwrap().starts_with(row)),
+            "no figure for {row}: {report}"
+        );
+        assert!(
+            report["setup"].as_array().unwrap().iter().any(|fact| fact["name"] == row),
+            "no set-up for {row}: {report}"
+        );
     }
     assert_eq!(std::fs::read_dir(data.path()).unwrap().count(), 0);
 }

@@ -1,8 +1,9 @@
-//! P2 on whole processes. Marked values are written in every possible way. Afterwards they must not be found in any file, log, metric,
-//! error, argument or environment, nor in the memory of any node once all callers have hung up. The same holds for tokens, except in the
-//! files that are meant to hold them.
+//! P2 on whole processes. Marked values are written in every possible way. Afterwards they must not be found in any
+//! file, log, metric, error, argument or environment, nor in the memory of any node once all callers have hung up. The
+//! same holds for tokens, except in the files that are meant to hold them.
 //!
-//! Every other test of whole processes carries one canary ([`tests::canary::Canary`]). This one has several, and sends them everywhere.
+//! Every other test of whole processes carries one canary ([`tests::canary::Canary`]). This one has several, and sends
+//! them everywhere.
 
 use std::{collections::BTreeSet, fs, os::unix::fs::OpenOptionsExt, path::PathBuf, time::Duration};
 
@@ -11,7 +12,7 @@ use runtime::{OsEntropy, RealClock, config::LogFormat, test_pki::TestPki};
 use seams::{Clock, Entropy};
 use tests::{
     canary::{Memory, NEEDED, Needle, Search, hear, letters, places},
-    process::{Cli, Cluster, Operator, TIMEOUT, Reader, Run, Server, raw, until},
+    process::{Cli, Cluster, Operator, Reader, Run, Server, TIMEOUT, raw, until},
 };
 use types::ConsumerRef;
 use wire::{ErrorKind, v1};
@@ -21,7 +22,8 @@ use super::at_rest::files_dirs_and_sockets_belong_to_their_owner_alone;
 /// Entries between two snapshot files of the voter. This is the lowest number that the configuration allows.
 const SNAPSHOT_ENTRIES: u64 = 100;
 
-/// The marked values: a text that every kind of escaping changes, a word that can stand in a header, and bytes that are not UTF-8.
+/// The marked values: a text that every kind of escaping changes, a word that can stand in a header, and bytes that are
+/// not UTF-8.
 struct Canaries {
     text: String,
     word: String,
@@ -121,12 +123,22 @@ async fn marked_values_and_tokens_are_in_no_file_output_or_argument() {
     let Used { cluster, operator, needles, said, shown, token_file } = use_values_everywhere().await;
     drop(operator);
     let search = Search::new(&needles.each_ref());
-    let meant: [PathBuf; 3] = [cluster.data().join("keys/operator.token"), cluster.cli_dir().join("contexts.toml"), token_file];
+    let meant: [PathBuf; 3] =
+        [cluster.data().join("keys/operator.token"), cluster.cli_dir().join("contexts.toml"), token_file];
     for file in &meant {
-        assert!(!search.bytes("", &fs::read(file).unwrap()).is_empty(), "{} holds a token, and the search finds it", file.display());
+        assert!(
+            !search.bytes("", &fs::read(file).unwrap()).is_empty(),
+            "{} holds a token, and the search finds it",
+            file.display()
+        );
     }
     let mut found = BTreeSet::new();
-    for (what, text) in said.0.iter().map(|text| ("an error or output", text)).chain(shown.iter().map(|text| ("metrics or /proc", text))) {
+    for (what, text) in said
+        .0
+        .iter()
+        .map(|text| ("an error or output", text))
+        .chain(shown.iter().map(|text| ("metrics or /proc", text)))
+    {
         found.extend(search.bytes(what, text.as_bytes()));
     }
     for dir in [cluster.data(), cluster.logs(), cluster.cli_dir()] {
@@ -148,7 +160,8 @@ async fn heavy_marked_values_are_in_no_memory_or_environment() {
     let Used { cluster, operator, needles, .. } = use_values_everywhere().await;
     let search = Search::new(&needles.each_ref());
     for server in cluster.servers() {
-        let environment = fs::read(format!("/proc/{}/environ", server.pid())).unwrap_or_else(|error| panic!("{error}: {NEEDED}"));
+        let environment =
+            fs::read(format!("/proc/{}/environ", server.pid())).unwrap_or_else(|error| panic!("{error}: {NEEDED}"));
         assert!(String::from_utf8_lossy(&environment).contains("CINNABAR_ANY_PORT"), "the environment was looked at");
         assert_eq!(search.bytes(server.name(), &environment), BTreeSet::new());
     }
@@ -158,8 +171,8 @@ async fn heavy_marked_values_are_in_no_memory_or_environment() {
     remembered(&cluster, &needles[..3], &name).await;
 }
 
-/// No value may be in memory once all clients that sent or read one have hung up. A name is no secret and must be found, which proves that
-/// the search works.
+/// No value may be in memory once all clients that sent or read one have hung up. A name is no secret and must be
+/// found, which proves that the search works.
 async fn remembered(cluster: &Cluster, values: &[Needle], name: &str) {
     let values = Search::new(&values.iter().collect::<Vec<_>>());
     let known = Search::new(&[&Needle::of("a name", name.as_bytes())]);
@@ -169,7 +182,11 @@ async fn remembered(cluster: &Cluster, values: &[Needle], name: &str) {
         assert_eq!(core.split_whitespace().next(), Some("0"), "{} may leave a core dump", server.name());
         let mut memory = Memory::of(server.pid()).unwrap_or_else(|error| panic!("{error}"));
         let (bytes, found) = memory.search(&known, server.name());
-        assert!(bytes > 8 << 20 && !found.is_empty(), "the search of {bytes} bytes finds what {} remembers", server.name());
+        assert!(
+            bytes > 8 << 20 && !found.is_empty(),
+            "the search of {bytes} bytes finds what {} remembers",
+            server.name()
+        );
         until(&format!("{} to have freed all values", server.name()), async || {
             let (_, found) = memory.search(&values, server.name());
             if found.is_empty() { Ok(()) } else { Err(places(&found)) }
@@ -178,8 +195,8 @@ async fn remembered(cluster: &Cluster, values: &[Needle], name: &str) {
     }
 }
 
-/// Plants each form of each needle in a file of an edge, and expects the search to find it. A search that always finds nothing would
-/// otherwise pass as well.
+/// Plants each form of each needle in a file of an edge, and expects the search to find it. A search that always finds
+/// nothing would otherwise pass as well.
 fn planted(cluster: &Cluster, search: &Search, needles: &[Needle], meant: &[PathBuf]) {
     // The file gets a new directory, because everything else there was searched before.
     let dir = cluster.edge_data(1).join("planted");
@@ -190,7 +207,9 @@ fn planted(cluster: &Cluster, search: &Search, needles: &[Needle], meant: &[Path
             fs::write(&plant, [&[0; 5000][..], bytes, &[0; 5000]].concat()).unwrap();
             let (_, found) = search.dir(&dir, meant);
             assert!(
-                found.iter().any(|sighting| sighting.form == form && sighting.place.starts_with(&plant.display().to_string())),
+                found
+                    .iter()
+                    .any(|sighting| sighting.form == form && sighting.place.starts_with(&plant.display().to_string())),
                 "{form} was not found"
             );
         }
@@ -200,25 +219,40 @@ fn planted(cluster: &Cluster, search: &Search, needles: &[Needle], meant: &[Path
 /// Keeps whole responses, because these operations are close to returning values.
 async fn use_environments_as_every_role(operator: &Operator, canaries: &Canaries, said: &mut Said) {
     fn show(response: Result<impl prost::Message, ClientError>) -> String {
-        response.map_or_else(|error| format!("{error:?}"), |reply| String::from_utf8_lossy(&reply.encode_to_vec()).into_owned())
+        response.map_or_else(
+            |error| format!("{error:?}"),
+            |reply| String::from_utf8_lossy(&reply.encode_to_vec()).into_owned(),
+        )
     }
     let root = &operator.client;
     let source = operator.store();
     let word = canaries.word.as_bytes();
     let account = source.account.clone();
     let named = |store: &str| Some(v1::StoreRef { store: store.into(), ..source.clone() });
-    root.create_store(v1::CreateStoreRequest { account: account.clone(), name: "other".into(), ..Default::default() }).await.unwrap();
-    let create = vec![item("HIDDEN", word), item("PORT", b"port-8080")];
-    root.set_variables(v1::SetValuesRequest { store: Some(source.clone()), create, ..Default::default() }.with_plain(vec!["PORT".into()]))
+    root.create_store(v1::CreateStoreRequest { account: account.clone(), name: "other".into(), ..Default::default() })
         .await
         .unwrap();
+    let create = vec![item("HIDDEN", word), item("PORT", b"port-8080")];
+    root.set_variables(
+        v1::SetValuesRequest { store: Some(source.clone()), create, ..Default::default() }
+            .with_plain(vec!["PORT".into()]),
+    )
+    .await
+    .unwrap();
     for role in state::Role::ALL {
         let grants = vec![v1::TokenGrant { role: role.name().into(), ..Default::default() }];
-        let token =
-            root.create_token(v1::CreateTokenRequest { name: role.name().into(), grants, ..Default::default() }).await.unwrap().token;
+        let token = root
+            .create_token(v1::CreateTokenRequest { name: role.name().into(), grants, ..Default::default() })
+            .await
+            .unwrap()
+            .token;
         let client = root.token(client::Token::new(token).unwrap());
         let names = || vec!["HIDDEN".to_owned(), "PORT".to_owned()];
-        let set = |name| v1::SetValueRequest { secret: Some(operator.secret(name)), value: word.to_vec(), ..Default::default() };
+        let set = |name| v1::SetValueRequest {
+            secret: Some(operator.secret(name)),
+            value: word.to_vec(),
+            ..Default::default()
+        };
         said.0.push(show(client.set_value(set("PORT")).await));
         said.0.push(show(client.set_variables(set("HIDDEN").with_plain("HIDDEN".into())).await));
         said.0.push(show(
@@ -233,20 +267,34 @@ async fn use_environments_as_every_role(operator: &Operator, canaries: &Canaries
         ));
         let stores = vec![source.store.clone(), "other".to_owned()];
         for store in &stores {
-            let read = show(client.read_variables(v1::ReadVariablesRequest { store: named(store), variables: names() }).await);
+            let read =
+                show(client.read_variables(v1::ReadVariablesRequest { store: named(store), variables: names() }).await);
             assert_eq!(read.contains("port-8080"), role != state::Role::Backup, "{role:?}");
             said.0.push(read);
         }
         said.0.push(show(
             client
-                .compare_many_stores(v1::CompareManyStoresRequest { account: account.clone(), stores, take: 100, ..Default::default() })
+                .compare_many_stores(v1::CompareManyStoresRequest {
+                    account: account.clone(),
+                    stores,
+                    take: 100,
+                    ..Default::default()
+                })
                 .await,
         ));
-        said.0.push(show(client.browse_secrets(v1::BrowseSecretsRequest { store: named(""), take: 100, ..Default::default() }).await));
-        said.0.push(show(client.list_versions(v1::ListVersionsRequest { secret: Some(operator.secret("HIDDEN")) }).await));
+        said.0.push(show(
+            client.browse_secrets(v1::BrowseSecretsRequest { store: named(""), take: 100, ..Default::default() }).await,
+        ));
+        said.0.push(show(
+            client.list_versions(v1::ListVersionsRequest { secret: Some(operator.secret("HIDDEN")) }).await,
+        ));
         said.0.push(show(
             client
-                .edit_issuer(v1::EditIssuerRequest { name: "none".into(), client_secret: canaries.word.clone(), ..Default::default() })
+                .edit_issuer(v1::EditIssuerRequest {
+                    name: "none".into(),
+                    client_secret: canaries.word.clone(),
+                    ..Default::default()
+                })
                 .await,
         ));
         said.0.push(show(client.list_audit(v1::ListAuditRequest::default()).await));
@@ -260,12 +308,19 @@ fn write_private(path: &PathBuf, text: &str) {
 }
 
 fn item(name: &str, value: &[u8]) -> v1::NewSecret {
-    v1::NewSecret { name: name.into(), value: value.into(), scopes: vec!["workers".into()], comment: "a comment".into() }
+    v1::NewSecret {
+        name: name.into(),
+        value: value.into(),
+        scopes: vec!["workers".into()],
+        comment: "a comment".into(),
+    }
 }
 
 /// Sends the marked values through every kind of write: create, set, stage, promote, revert, duplicate and delete.
 async fn written(cluster: &Cluster, operator: &Operator, canaries: &Canaries) {
-    for (name, value) in [("TEXT", canaries.text.as_bytes()), ("WORD", canaries.word.as_bytes()), ("BYTES", &canaries.bytes)] {
+    for (name, value) in
+        [("TEXT", canaries.text.as_bytes()), ("WORD", canaries.word.as_bytes()), ("BYTES", &canaries.bytes)]
+    {
         operator.create_bound(name, value).await;
         operator.set(name, b"something else").await;
         let candidate = v1::SetValueRequest {
@@ -276,7 +331,11 @@ async fn written(cluster: &Cluster, operator: &Operator, canaries: &Canaries) {
         };
         operator.client.set_value(candidate).await.unwrap();
         for r#move in [v1::PointerMove::Promote, v1::PointerMove::Revert, v1::PointerMove::Revert] {
-            let request = v1::MovePointerRequest { secret: Some(operator.secret(name)), r#move: r#move.into(), ..Default::default() };
+            let request = v1::MovePointerRequest {
+                secret: Some(operator.secret(name)),
+                r#move: r#move.into(),
+                ..Default::default()
+            };
             operator.client.move_pointer(request).await.unwrap();
         }
         let copy = v1::DuplicateSecretRequest {
@@ -289,7 +348,8 @@ async fn written(cluster: &Cluster, operator: &Operator, canaries: &Canaries) {
         operator.try_create(&format!("{name}_GONE"), value).await.unwrap();
         operator.delete(&format!("{name}_GONE")).await;
     }
-    // Large values lie on the edge's disk, so they are searched there too. The loop makes enough entries for a snapshot file of the voter.
+    // Large values lie on the edge's disk, so they are searched there too. The loop makes enough entries for a snapshot
+    // file of the voter.
     let large = canaries.word.repeat(65_536 / canaries.word.len());
     operator.create_bound("LARGE", large.as_bytes()).await;
     for _ in 0..SNAPSHOT_ENTRIES {
@@ -302,17 +362,26 @@ async fn written(cluster: &Cluster, operator: &Operator, canaries: &Canaries) {
 /// Sends requests that carry the needles and are rejected for many different reasons.
 async fn rejected(cluster: &Cluster, operator: &Operator, canaries: &Canaries, said: &mut Said) {
     let value = canaries.text.as_bytes();
-    let client = Client::new(cluster.control_client(Some(&cluster.operator_token()), None).retries(Retries::NONE)).unwrap();
+    let client =
+        Client::new(cluster.control_client(Some(&cluster.operator_token()), None).retries(Retries::NONE)).unwrap();
     let create = |store: v1::StoreRef, items: Vec<v1::NewSecret>| {
         let request = v1::CreateSecretsRequest { store: Some(store), secrets: items, ..Default::default() };
         client.create_secrets(request)
     };
     let nowhere = v1::StoreRef { store: "nowhere".into(), ..operator.store() };
     said.error("a taken name", create(operator.store(), vec![item("TEXT", value)]).await, &[ErrorKind::AlreadyExists]);
-    said.error("a wrong name", create(operator.store(), vec![item("no dots.", value)]).await, &[ErrorKind::InvalidArgument]);
+    said.error(
+        "a wrong name",
+        create(operator.store(), vec![item("no dots.", value)]).await,
+        &[ErrorKind::InvalidArgument],
+    );
     said.error("no such store", create(nowhere, vec![item("X", value)]).await, &[ErrorKind::NotFound]);
     let oversize = canaries.word.repeat(65_536 / canaries.word.len() + 1);
-    said.error("a value too large", create(operator.store(), vec![item("X", oversize.as_bytes())]).await, &[ErrorKind::TooLarge]);
+    said.error(
+        "a value too large",
+        create(operator.store(), vec![item("X", oversize.as_bytes())]).await,
+        &[ErrorKind::TooLarge],
+    );
     let giant = vec![item("X", canaries.word.repeat(10 << 20 >> 5).as_bytes())];
     said.error(
         "a message too large",
@@ -324,15 +393,28 @@ async fn rejected(cluster: &Cluster, operator: &Operator, canaries: &Canaries, s
     let set = |request_id: &str, value: &[u8], expect_version| {
         let secret = Some(operator.secret("TEXT"));
         let request_id = request_id.to_owned();
-        client.set_value(v1::SetValueRequest { secret, value: value.into(), expect_version, request_id, ..Default::default() })
+        client.set_value(v1::SetValueRequest {
+            secret,
+            value: value.into(),
+            expect_version,
+            request_id,
+            ..Default::default()
+        })
     };
     said.error("another version", set("", value, Some(1)).await, &[ErrorKind::Precondition]);
     let id = "00112233445566778899aabbccddeeff";
     set(id, value, None).await.unwrap();
-    said.error("a request id with other content", set(id, canaries.word.as_bytes(), None).await, &[ErrorKind::RequestReused]);
+    said.error(
+        "a request id with other content",
+        set(id, canaries.word.as_bytes(), None).await,
+        &[ErrorKind::RequestReused],
+    );
 
-    // Here the needle stands in place of a token, in a name, in text that is not UTF-8, and in a message that is cut off.
-    for config in [cluster.control_client(Some(&canaries.word), None), cluster.edge_client(1, Some(&canaries.word), None)] {
+    // Here the needle stands in place of a token, in a name, in text that is not UTF-8, and in a message that is cut
+    // off.
+    for config in
+        [cluster.control_client(Some(&canaries.word), None), cluster.edge_client(1, Some(&canaries.word), None)]
+    {
         let client = Client::new(config.retries(Retries::NONE)).unwrap();
         said.error("a mark for a token", client.who_am_i(v1::WhoAmIRequest {}).await, &[ErrorKind::Unauthenticated]);
         let lookup = client.get(cluster.reader(1).request("TEXT")).await;
@@ -347,11 +429,13 @@ async fn rejected(cluster: &Cluster, operator: &Operator, canaries: &Canaries, s
         [raw::field(2, value), vec![5 << 3 | 2, 32], canaries.word.as_bytes()[..16].to_vec()].concat(),
         [raw::field(2, value), vec![0xff; 12]].concat(),
     ] {
-        let response = raw::call(&mut channel, "/cinnabar.v1.Secrets/SetValue", Some(&token), raw::framed(&message)).await;
+        let response =
+            raw::call(&mut channel, "/cinnabar.v1.Secrets/SetValue", Some(&token), raw::framed(&message)).await;
         said.raw("a broken message", &response);
     }
     let cut = raw::framed(&raw::field(2, value));
-    let response = raw::call(&mut channel, "/cinnabar.v1.Secrets/SetValue", Some(&token), cut[..cut.len() - 9].to_vec()).await;
+    let response =
+        raw::call(&mut channel, "/cinnabar.v1.Secrets/SetValue", Some(&token), cut[..cut.len() - 9].to_vec()).await;
     said.raw("a cut frame", &response);
 }
 
@@ -372,8 +456,18 @@ async fn commands(cli: &Cli, canaries: &Canaries, token_file: &std::path::Path, 
     said.run(cli.ok(&["status"]).await, 0);
     let token_file = token_file.display().to_string();
     // The context names no edge, and nothing listens at the usual socket.
-    said.run(cli.pipe(b"", &["get", "worker/web", "NOT_BOUND", "--token-file", &token_file, "--timeout", "1s"]).await, 6);
-    said.run(cli.pipe(canaries.word.as_bytes(), &["context", "add", "bad", "--control", "127.0.0.1:1", "--ca", "/nonexistent"]).await, 2);
+    said.run(
+        cli.pipe(b"", &["get", "worker/web", "NOT_BOUND", "--token-file", &token_file, "--timeout", "1s"]).await,
+        6,
+    );
+    said.run(
+        cli.pipe(
+            canaries.word.as_bytes(),
+            &["context", "add", "bad", "--control", "127.0.0.1:1", "--ca", "/nonexistent"],
+        )
+        .await,
+        2,
+    );
 }
 
 /// Looks the values up at both edges, with every kind of connection and call.
@@ -381,8 +475,12 @@ async fn read(cluster: &Cluster, operator: &Operator, canaries: &Canaries, token
     let position = operator.set("TEXT", canaries.text.as_bytes()).await.1;
     operator.live(position).await;
     let consumer = ConsumerRef::parse(cluster.account().parse().unwrap(), "worker/web").unwrap();
-    let pki =
-        TestPki::ensure(&cluster.data().join("tls"), cluster.control_config().node.cluster.unwrap(), RealClock::new().wall()).unwrap();
+    let pki = TestPki::ensure(
+        &cluster.data().join("tls"),
+        cluster.control_config().node.cluster.unwrap(),
+        RealClock::new().wall(),
+    )
+    .unwrap();
     let certificate = pki.consumer(&consumer).unwrap();
     for number in 1..=2 {
         for config in [
@@ -395,7 +493,8 @@ async fn read(cluster: &Cluster, operator: &Operator, canaries: &Canaries, token
             assert_eq!(reader.get_at("TEXT", position).await.unwrap().value, canaries.text.as_bytes());
             assert_eq!(reader.get("WORD").await.unwrap().value, canaries.word.as_bytes());
             assert_eq!(reader.get("BYTES").await.unwrap().value, canaries.bytes);
-            let wanted = ["TEXT", "WORD", "NOPE"].map(|binding| v1::Wanted { binding: binding.into(), ..Default::default() });
+            let wanted =
+                ["TEXT", "WORD", "NOPE"].map(|binding| v1::Wanted { binding: binding.into(), ..Default::default() });
             let many = v1::GetManyRequest { consumer: None, wanted: wanted.into(), freshness: None };
             let many = v1::GetManyRequest { consumer: reader.request("").consumer, ..many };
             assert_eq!(reader.client.get_many(many).await.unwrap().iter().filter(|outcome| outcome.is_ok()).count(), 2);
@@ -410,7 +509,8 @@ async fn read(cluster: &Cluster, operator: &Operator, canaries: &Canaries, token
     }
 }
 
-/// Restarts all nodes. The control node and one edge are killed and keep their disks. The other edge starts with an empty disk.
+/// Restarts all nodes. The control node and one edge are killed and keep their disks. The other edge starts with an
+/// empty disk.
 async fn restarted(cluster: &mut Cluster, operator: &Operator, canaries: &Canaries) {
     cluster.take_control().kill();
     cluster.take_edge(1).kill();
@@ -448,8 +548,8 @@ async fn canary_that_was_left_in_memory_or_environment_is_found() {
     leave_canary_everywhere(&["environ of leaky", "the memory of leaky"]).await;
 }
 
-/// Leaves the canary of a cluster in every kind of place. The search must find it in a file and at the places in `expected`, and the end of
-/// the test must fail.
+/// Leaves the canary of a cluster in every kind of place. The search must find it in a file and at the places in
+/// `expected`, and the end of the test must fail.
 async fn leave_canary_everywhere(expected: &[&str]) {
     let mut cluster = Cluster::prepare(1);
     cluster.start_control().await;
@@ -460,7 +560,13 @@ async fn leave_canary_everywhere(expected: &[&str]) {
     fs::copy(cluster.edge_file(1), &file).unwrap();
     let log = leaves.join("log");
     let health = cluster.edge_config(1).listen.health;
-    let leaky = Server::start("leaky", &["edge", "--config", &file.display().to_string()], &[("LEAK", &value)], &log, Some(health));
+    let leaky = Server::start(
+        "leaky",
+        &["edge", "--config", &file.display().to_string()],
+        &[("LEAK", &value)],
+        &log,
+        Some(health),
+    );
     until("the node to answer", async || leaky.health("/livez").map_err(|error| error.to_string())).await;
     let left = leaves.join("left");
     fs::write(&left, value.bytes().map(|byte| format!("{byte:02x}")).collect::<String>()).unwrap();
@@ -469,7 +575,11 @@ async fn leave_canary_everywhere(expected: &[&str]) {
     let found = cluster.canary().finds(vec![leaky], &leaves, Duration::ZERO);
     let left = left.display().to_string();
     for place in expected.iter().copied().chain([left.as_str()]) {
-        assert!(found.iter().any(|sighting| sighting.place.starts_with(place)), "not found: {place}; found:{}", places(&found));
+        assert!(
+            found.iter().any(|sighting| sighting.place.starts_with(place)),
+            "not found: {place}; found:{}",
+            places(&found)
+        );
     }
     let said = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(cluster))).unwrap_err();
     let said = said.downcast_ref::<String>().unwrap();

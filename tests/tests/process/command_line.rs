@@ -1,5 +1,5 @@
-//! The command line against a live `dev` cluster: importing secrets, finding who reads them, logging in with another token, wrangler's
-//! commands, and REST.
+//! The command line against a live `dev` cluster: importing secrets, finding who reads them, logging in with another
+//! token, wrangler's commands, and REST.
 
 use std::{fs, path::Path};
 
@@ -41,11 +41,17 @@ async fn wranglers_commands_imports_and_logins_keep_to_their_place() {
 
 async fn import_writes_all_or_none_and_usage_tells_who_reads(dev: &Dev, cli: &Cli) {
     let vars = dev.path(".dev.vars");
-    fs::write(&vars, format!("# ours\nAPI_KEY={VALUE}\nexport PEM=\"-----BEGIN-----\n{VALUE}\n-----END-----\"\n")).unwrap();
+    fs::write(&vars, format!("# ours\nAPI_KEY={VALUE}\nexport PEM=\"-----BEGIN-----\n{VALUE}\n-----END-----\"\n"))
+        .unwrap();
     let plan = cli.ok(&["secret", "import", "default", &vars, "--dry-run", "--scope", "workers,ai-gateway"]).await;
-    assert!(plan.stdout.contains("API_KEY") && plan.stdout.contains("create") && !format!("{plan:?}").contains(VALUE), "{plan:?}");
+    assert!(
+        plan.stdout.contains("API_KEY") && plan.stdout.contains("create") && !format!("{plan:?}").contains(VALUE),
+        "{plan:?}"
+    );
     cli.expect(3, &["secret", "show", "default/API_KEY"]).await;
-    let done = cli.ok(&["--format", "json", "secret", "import", "default", &vars, "--scope", "workers,ai-gateway", "--wait"]).await;
+    let done = cli
+        .ok(&["--format", "json", "secret", "import", "default", &vars, "--scope", "workers,ai-gateway", "--wait"])
+        .await;
     assert!(!format!("{done:?}").contains(VALUE), "{done:?}");
     let rows = done.json();
     assert_eq!(
@@ -55,7 +61,11 @@ async fn import_writes_all_or_none_and_usage_tells_who_reads(dev: &Dev, cli: &Cl
     assert_eq!(rows[1]["scopes"].to_string(), r#"["ai_gateway","workers"]"#);
     cli.ok(&["bind", "worker/web", "PEM=default/PEM", "--wait"]).await;
     let found = cli.ok(&["get", "worker/web", "PEM", "--raw"]).await.stdout;
-    assert_eq!(found, format!("-----BEGIN-----\n{VALUE}\n-----END-----"), "a value over several lines arrives as it was written");
+    assert_eq!(
+        found,
+        format!("-----BEGIN-----\n{VALUE}\n-----END-----"),
+        "a value over several lines arrives as it was written"
+    );
 
     none_when_one_is_rejected(dev, cli).await;
     update(cli).await;
@@ -85,10 +95,16 @@ async fn update(cli: &Cli) {
     let array = format!(
         r#"[{{"name": "FRESH", "value": "{VALUE}", "scopes": ["containers"], "comment": "of a file"}}, {{"name": "API_KEY", "value": "{VALUE}2"}}]"#
     );
-    let run = cli.pipe(array.as_bytes(), &["--format", "json", "secret", "import", "default", "-", "--update", "--wait"]).await;
+    let run = cli
+        .pipe(array.as_bytes(), &["--format", "json", "secret", "import", "default", "-", "--update", "--wait"])
+        .await;
     assert!(!format!("{run:?}").contains(VALUE), "{run:?}");
     let rows = run.json();
-    assert_eq!((rows[0]["action"].as_str(), rows[0]["comment"].as_str()), (Some("create"), Some("of a file")), "{rows}");
+    assert_eq!(
+        (rows[0]["action"].as_str(), rows[0]["comment"].as_str()),
+        (Some("create"), Some("of a file")),
+        "{rows}"
+    );
     assert_eq!((rows[1]["action"].as_str(), rows[1]["version"].as_u64()), (Some("set"), Some(2)), "{rows}");
     assert_eq!(rows[1]["scopes"].to_string(), r#"["ai_gateway","workers"]"#);
     cli.ok(&["bind", "worker/web", "API_KEY", "--wait"]).await;
@@ -105,10 +121,17 @@ async fn usage(cli: &Cli) {
     assert_eq!(rows, expected);
     let table = cli.ok(&["secret", "usage", "default/API_KEY"]).await.stdout;
     assert!(table.contains("store binding") && table.contains("default with --secret API_KEY"), "{table}");
-    assert_eq!(cli.ok(&["--format", "json", "secret", "usage", "default/API_KEY"]).await.json().as_array().map(Vec::len), Some(2));
+    assert_eq!(
+        cli.ok(&["--format", "json", "secret", "usage", "default/API_KEY"]).await.json().as_array().map(Vec::len),
+        Some(2)
+    );
     let narrower = br#"[{"name": "API_KEY", "value": "v", "scopes": ["access"]}]"#;
-    let plan = cli.pipe(narrower, &["--format", "json", "secret", "import", "default", "-", "--update", "--dry-run"]).await;
-    assert!(plan.json()[0]["scopes"] == serde_json::json!(["access"]) && plan.stderr.contains("worker/web reads API_KEY"), "{plan:?}");
+    let plan =
+        cli.pipe(narrower, &["--format", "json", "secret", "import", "default", "-", "--update", "--dry-run"]).await;
+    assert!(
+        plan.json()[0]["scopes"] == serde_json::json!(["access"]) && plan.stderr.contains("worker/web reads API_KEY"),
+        "{plan:?}"
+    );
     for (secret, reason) in [("default/NONE", "\"no_secret\""), ("none/API_KEY", "\"no_store\"")] {
         let missing = cli.expect(3, &["--format", "json", "secret", "show", secret]).await;
         assert!(missing.stderr.contains(reason), "{missing:?}");
@@ -125,11 +148,15 @@ async fn usage(cli: &Cli) {
 }
 
 async fn secrets_are_generated_found_and_bound_anew(cli: &Cli) {
-    let made = cli.ok(&["secret", "create", "default/RANDOM", "--generate", "40", "--comment", "for the Shop", "--wait"]).await;
+    let made = cli
+        .ok(&["secret", "create", "default/RANDOM", "--generate", "40", "--comment", "for the Shop", "--wait"])
+        .await;
     cli.ok(&["bind", "worker/other-app", "KEY=default/RANDOM", "--wait"]).await;
     let value = cli.ok(&["get", "worker/other-app", "KEY", "--raw"]).await.stdout;
     assert!(
-        value.len() == 40 && value.bytes().all(|byte| byte.is_ascii_alphanumeric()) && !format!("{made:?}").contains(&value),
+        value.len() == 40
+            && value.bytes().all(|byte| byte.is_ascii_alphanumeric())
+            && !format!("{made:?}").contains(&value),
         "{value}"
     );
 
@@ -137,7 +164,10 @@ async fn secrets_are_generated_found_and_bound_anew(cli: &Cli) {
         let rows = cli.ok(&["--format", "json", "secret", "list", "--search", search]).await.json();
         assert_eq!(rows.as_array().map(Vec::len), Some(found), "{search}: {rows}");
     }
-    assert!(cli.ok(&["secret", "list"]).await.stdout.contains("default/RANDOM"), "without a store, each name has its own");
+    assert!(
+        cli.ok(&["secret", "list"]).await.stdout.contains("default/RANDOM"),
+        "without a store, each name has its own"
+    );
 
     let other = ["bind", "worker/other-app", "KEY=default/GREETING", "--wait"];
     cli.expect(5, &other).await;
@@ -175,23 +205,51 @@ async fn login(dev: &Dev, cli: &Cli) {
 async fn wranglers_commands_keep_local_and_remote_apart(dev: &Dev, cli: &Cli) {
     let create = ["secrets-store", "secret", "create", "default", "--name", "A", "--scopes", "workers, ai-gateway"];
     let made = cli.pipe(format!("{VALUE} \n\n").as_bytes(), &create).await;
-    assert!(made.code == 0 && made.stdout.contains("✅ Created secret! (ID: ") && !format!("{made:?}").contains(VALUE), "{made:?}");
+    assert!(
+        made.code == 0 && made.stdout.contains("✅ Created secret! (ID: ") && !format!("{made:?}").contains(VALUE),
+        "{made:?}"
+    );
     cli.ok(&["bind", "worker/web", "A", "--wait"]).await;
-    assert_eq!(cli.ok(&["get", "worker/web", "A", "--raw"]).await.stdout, VALUE, "what ends the value is trimmed, as wrangler does");
+    assert_eq!(
+        cli.ok(&["get", "worker/web", "A", "--raw"]).await.stdout,
+        VALUE,
+        "what ends the value is trimmed, as wrangler does"
+    );
     let row = cli.ok(&["--format", "json", "secrets-store", "secret", "get", "default", "--name", "A"]).await.json();
     let id = row["id"].as_str().unwrap();
-    let comment = cli.pipe(b"not a value", &["secrets-store", "secret", "update", "default", "--secret-id", id, "--comment", "mine"]).await;
+    let comment = cli
+        .pipe(b"not a value", &["secrets-store", "secret", "update", "default", "--secret-id", id, "--comment", "mine"])
+        .await;
     assert!(comment.code == 0 && comment.stdout.contains("mine"), "{comment:?}");
     assert_eq!(cli.ok(&["get", "worker/web", "A", "--raw"]).await.stdout, VALUE, "a comment leaves the value alone");
-    let shown = cli.ok(&["secrets-store", "secret", "update", "default", "--name", "A", "--new-value", "two", "--scopes", "workers"]).await;
+    let shown = cli
+        .ok(&[
+            "secrets-store",
+            "secret",
+            "update",
+            "default",
+            "--name",
+            "A",
+            "--new-value",
+            "two",
+            "--scopes",
+            "workers",
+        ])
+        .await;
     assert!(shown.stderr.contains("warning") && shown.stderr.contains("printf %s"), "{shown:?}");
     let row = cli.ok(&["--format", "json", "secret", "show", "default/A"]).await.json();
     assert_eq!((row["version"].as_u64(), row["scopes"].to_string()), (Some(2), r#"["workers"]"#.to_owned()), "{row}");
     cli.ok(&["secrets-store", "secret", "duplicate", "default", "--name", "A", "--new-name", "B"]).await;
-    let copy = cli.ok(&["secrets-store", "secret", "duplicate", "default", "--secret-id", id, "--name", "C", "--scopes", "dex"]).await;
-    let header = copy.stdout.lines().find(|line| line.starts_with("NAME")).unwrap().split_whitespace().collect::<Vec<_>>();
+    let copy = cli
+        .ok(&["secrets-store", "secret", "duplicate", "default", "--secret-id", id, "--name", "C", "--scopes", "dex"])
+        .await;
+    let header =
+        copy.stdout.lines().find(|line| line.starts_with("NAME")).unwrap().split_whitespace().collect::<Vec<_>>();
     assert_eq!(header, ["NAME", "ID", "STOREID", "COMMENT", "SCOPES", "STATUS", "CREATED", "MODIFIED"]);
-    let list = cli.ok(&["--format", "json", "secrets-store", "secret", "list", "default", "--per-page", "2", "--page", "2"]).await.json();
+    let list = cli
+        .ok(&["--format", "json", "secrets-store", "secret", "list", "default", "--per-page", "2", "--page", "2"])
+        .await
+        .json();
     let names: Vec<_> = list.as_array().unwrap().iter().map(|row| row["name"].as_str().unwrap().to_owned()).collect();
     assert_eq!(names, ["C", "GREETING"]);
     let bound = cli.expect(5, &["secrets-store", "secret", "delete", "default", "--name", "A"]).await;
@@ -209,7 +267,11 @@ async fn wranglers_commands_keep_local_and_remote_apart(dev: &Dev, cli: &Cli) {
     // In a context with another name, the same cluster does not count as the local one.
     let file = dev.path("contexts.toml");
     let contexts = fs::read_to_string(&file).unwrap();
-    fs::write(&file, contexts.replace("[contexts.dev", "[contexts.prod").replace("current = \"dev\"", "current = \"prod\"")).unwrap();
+    fs::write(
+        &file,
+        contexts.replace("[contexts.dev", "[contexts.prod").replace("current = \"dev\"", "current = \"prod\""),
+    )
+    .unwrap();
     let rejected = cli.expect(6, &["secrets-store", "secret", "list", "default"]).await;
     assert!(rejected.stderr.contains("cinnabar dev") && rejected.stderr.contains("--remote"), "{rejected:?}");
     cli.expect(2, &["-c", "prod", "secrets-store", "quota"]).await;
@@ -222,29 +284,35 @@ async fn wranglers_commands_keep_local_and_remote_apart(dev: &Dev, cli: &Cli) {
 async fn lines_for_rest_work_as_they_are_pasted(dev: &Dev) {
     let log = dev.log();
     let (_, lines) = log.split_once("no token is shown:\n").unwrap_or_else(|| panic!("{log}"));
-    let lines: String = lines.lines().take_while(|line| line.starts_with("  ")).map(|line| format!("{line}\n")).collect();
-    // `dev` prints the command as users have it installed, not the path of a checkout. This test has it nowhere in its PATH.
+    let lines: String =
+        lines.lines().take_while(|line| line.starts_with("  ")).map(|line| format!("{line}\n")).collect();
+    // `dev` prints the command as users have it installed, not the path of a checkout. This test has it nowhere in its
+    // PATH.
     let call = "cinnabar context";
     assert!(lines.matches(call).count() == 2 && !lines.contains("scripts/"), "{lines}");
     let script = lines.replace(call, &format!("{} context", binary().display()));
     let file = dev.path("contexts.toml");
     let home = dev.path("home");
-    let programs = Programs::new(Path::new(&home), "").without("NODE_EXTRA_CA_CERTS").with(&[("CINNABAR_CONFIG", &file)]);
+    let programs =
+        Programs::new(Path::new(&home), "").without("NODE_EXTRA_CA_CERTS").with(&[("CINNABAR_CONFIG", &file)]);
     let run = programs.shell(&Wrangler::Old.call(), b"", &script).await;
     assert_eq!(run.code, 0, "{script}\n{run:?}");
     assert!(run.stdout.contains("GREETING") && run.stdout.contains(r#""name":"default""#), "{run:?}");
     let token = cli::Contexts::load(Path::new(&file)).unwrap().contexts["dev"].token.clone();
     assert!(!format!("{run:?}{log}").contains(&token));
     // Programs in other languages must trust the cluster as well, and must start with the user's own umask.
-    let script =
-        "import os, urllib.request as u; print(u.urlopen(os.environ['CLOUDFLARE_BASE_URL'] + '/openapi.json').status, oct(os.umask(0)))";
+    let script = "import os, urllib.request as u; print(u.urlopen(os.environ['CLOUDFLARE_BASE_URL'] + \
+         '/openapi.json').status, oct(os.umask(0)))";
     let mut cli = dev.cli();
     let path = std::env::var("PATH").unwrap();
     cli.set_environment(&[("PATH", &path), ("HTTPS_PROXY", "http://127.0.0.1:1"), ("NO_PROXY", "elsewhere.example")]);
     let shown = cli.ok(&["context", "exec", "--", "python3", "-c", script]).await.stdout;
     assert_eq!(shown, format!("200 0o{:o}\n", umask()));
     let shown = dev.cli().ok(&["context", "env"]).await.stdout;
-    assert!(shown.contains(&format!("export CLOUDFLARE_API_TOKEN='{token}'\n")) && shown.contains("/client/v4'\n"), "{shown}");
+    assert!(
+        shown.contains(&format!("export CLOUDFLARE_API_TOKEN='{token}'\n")) && shown.contains("/client/v4'\n"),
+        "{shown}"
+    );
 }
 
 /// The umask of this process. The programs that it starts inherit it.
@@ -273,7 +341,10 @@ async fn member_gets_and_loses_roles_and_tokens(dev: &Dev, cli: &Cli) {
     let alice = cli.ok(&["--format", "json", "role", "grant", "alice@example.com", "reporter"]).await;
     assert!(alice.stderr.contains("a new member"), "{alice:?}");
     assert_eq!(alice.json()["roles"].to_string(), r#"["reporter"]"#);
-    let made = cli.ok(&["--format", "json", "token", "create", "--member", "alice@example.com", "--expires-in", "1h"]).await.json();
+    let made = cli
+        .ok(&["--format", "json", "token", "create", "--member", "alice@example.com", "--expires-in", "1h"])
+        .await
+        .json();
     let hers = with_token(dev, "alice", token(&made));
     hers.ok(&["secret", "list", "default"]).await;
     assert_eq!(hers.pipe(b"v", &["secret", "create", "default/HERS"]).await.code, 4);
@@ -284,7 +355,10 @@ async fn member_gets_and_loses_roles_and_tokens(dev: &Dev, cli: &Cli) {
     cli.ok(&["role", "revoke", "alice@example.com", "admin"]).await;
     assert_eq!(hers.pipe(b"v", &["secret", "create", "default/HERS2"]).await.code, 4);
 
-    let read = cli.ok(&["--format", "json", "token", "create", "watcher", "--grant", "admin", "--permission", "read"]).await.json();
+    let read = cli
+        .ok(&["--format", "json", "token", "create", "watcher", "--grant", "admin", "--permission", "read"])
+        .await
+        .json();
     let watcher = with_token(dev, "watcher", token(&read));
     watcher.ok(&["secret", "list", "default"]).await;
     assert_eq!(watcher.pipe(b"v", &["secret", "create", "default/W"]).await.code, 4);
@@ -305,8 +379,8 @@ async fn member_gets_and_loses_roles_and_tokens(dev: &Dev, cli: &Cli) {
     cli.expect(3, &["role", "list", "alice@example.com"]).await;
 }
 
-/// A list without rows says "none" on stderr. An error names the id that was not found, but never repeats an argument that could be a
-/// token: it would end up in a log.
+/// A list without rows says "none" on stderr. An error names the id that was not found, but never repeats an argument
+/// that could be a token: it would end up in a log.
 async fn lists_that_are_empty_say_so(cli: &Cli) {
     cli.ok(&["store", "create", "empty"]).await;
     cli.ok(&["consumer", "create", "worker/alone"]).await;
@@ -338,7 +412,8 @@ async fn lists_that_are_empty_say_so(cli: &Cli) {
     }
 }
 
-/// A deleted secret can be brought back as it was, until it is destroyed. Its expiry date is only a reminder, and never blocks a lookup.
+/// A deleted secret can be brought back as it was, until it is destroyed. Its expiry date is only a reminder, and never
+/// blocks a lookup.
 async fn deleted_secret_comes_back_with_its_bindings_until_it_is_destroyed(cli: &Cli) {
     let rejected = cli.pipe(VALUE.as_bytes(), &["secret", "create", "default/A", "--rotate-every", "0s"]).await;
     assert!(rejected.code == 2 && rejected.stderr.contains("--rotate-every is 0"), "{rejected:?}");
@@ -351,7 +426,10 @@ async fn deleted_secret_comes_back_with_its_bindings_until_it_is_destroyed(cli: 
     assert!(past.stderr.contains("in the past") && past.stdout.contains("(overdue)"), "{past:?}");
     cli.ok(&["bind", "worker/web", "A", "--wait"]).await;
     assert_eq!(cli.ok(&["get", "worker/web", "A", "--raw"]).await.stdout, VALUE);
-    let edited = cli.ok(&["--format", "json", "secret", "edit", "default/A", "--expires", "never", "--rotate-every", "1h"]).await.json();
+    let edited = cli
+        .ok(&["--format", "json", "secret", "edit", "default/A", "--expires", "never", "--rotate-every", "1h"])
+        .await
+        .json();
     assert_eq!(
         (edited["expires"].is_null(), edited["rotate_every_ms"].as_u64(), edited["overdue"].as_bool()),
         (true, Some(3_600_000), Some(false))
@@ -362,11 +440,18 @@ async fn deleted_secret_comes_back_with_its_bindings_until_it_is_destroyed(cli: 
     cli.ok(&["secret", "delete", "default/A", "--force", "--yes", "--wait"]).await;
     cli.expect(3, &["get", "worker/web", "A"]).await;
     let deleted = cli.ok(&["--format", "json", "secret", "list", "default", "--deleted"]).await.json();
-    assert_eq!((deleted[0]["name"].as_str(), deleted[0]["id"].as_str()), (Some("A"), edited["id"].as_str()), "{deleted}");
+    assert_eq!(
+        (deleted[0]["name"].as_str(), deleted[0]["id"].as_str()),
+        (Some("A"), edited["id"].as_str()),
+        "{deleted}"
+    );
     assert!(deleted[0]["undelete_until"].is_string(), "{deleted}");
     let exposed = cli.ok(&["--format", "json", "node", "exposure", "edge-1"]).await.json();
     let table = cli.ok(&["node", "exposure", "edge-1"]).await.stdout;
-    assert!(table.contains("default/A") && !table.contains(exposed[0]["account"].as_str().unwrap()), "people see names: {table}");
+    assert!(
+        table.contains("default/A") && !table.contains(exposed[0]["account"].as_str().unwrap()),
+        "people see names: {table}"
+    );
     // The edge also holds the canary of this test.
     let exposed = exposed.as_array().unwrap().iter().filter(|row| row["secret"] != "CANARY");
     let exposed: Vec<_> = exposed.map(|row| (row["secret"].as_str().unwrap(), row["deleted"].is_string())).collect();
@@ -390,11 +475,15 @@ async fn deleted_secret_comes_back_with_its_bindings_until_it_is_destroyed(cli: 
     cli.ok(&["secret", "destroy", "default/A", "--yes"]).await;
     cli.expect(3, &["secret", "undelete", "default/A"]).await;
     let quota = cli.ok(&["--format", "json", "quota", "set", "--undelete-window", "1h", "--tokens", "70"]).await.json();
-    assert_eq!((quota["undelete_window_ms"].as_u64(), quota["tokens_max"].as_u64()), (Some(3_600_000), Some(70)), "{quota}");
+    assert_eq!(
+        (quota["undelete_window_ms"].as_u64(), quota["tokens_max"].as_u64()),
+        (Some(3_600_000), Some(70)),
+        "{quota}"
+    );
 }
 
-/// Cloudflare's API never gives values back. So an import takes the names from a store there, the values from a file, and the token from
-/// the environment or stdin.
+/// Cloudflare's API never gives values back. So an import takes the names from a store there, the values from a file,
+/// and the token from the environment or stdin.
 async fn import_over_an_api_takes_names_there_and_values_from_a_file(dev: &Dev) {
     let mut cli = dev.cli();
     cli.ok(&["store", "create", "first"]).await;
@@ -409,13 +498,27 @@ async fn import_over_an_api_takes_names_there_and_values_from_a_file(dev: &Dev) 
     let url = known("CLOUDFLARE_API_BASE_URL");
     let account = known("CLOUDFLARE_ACCOUNT_ID");
     let ca = known("NODE_EXTRA_CA_CERTS");
-    let import =
-        ["--format", "json", "secret", "import", "second", "--from-api", &url, "--from-account", &account, "--from-store", "first"];
+    let import = [
+        "--format",
+        "json",
+        "secret",
+        "import",
+        "second",
+        "--from-api",
+        &url,
+        "--from-account",
+        &account,
+        "--from-store",
+        "first",
+    ];
     let import = [&import[..], &["--ca", &ca]].concat();
     let listed = cli.pipe(token.as_bytes(), &import).await;
     assert!(listed.stderr.contains("nothing was written") && !format!("{listed:?}").contains(&token), "{listed:?}");
     let mut values = listed.json();
-    assert_eq!(values[0], serde_json::json!({"name": "A", "value": "", "scopes": ["dex", "workers"], "comment": "of the first"}));
+    assert_eq!(
+        values[0],
+        serde_json::json!({"name": "A", "value": "", "scopes": ["dex", "workers"], "comment": "of the first"})
+    );
     fs::write(&file, values.to_string()).unwrap();
     let empty = cli.expect(2, &["secret", "import", "second", &file]).await;
     assert!(empty.stderr.contains("no value for A (line 1)"), "{empty:?}");
@@ -455,7 +558,11 @@ async fn value_scopes_and_comment_are_set_in_one_step(cli: &Cli) {
     assert_eq!((&changed["version"], &changed["comment"]), (&serde_json::json!(2), &serde_json::json!("second")));
     assert_eq!(changed["scopes"], serde_json::json!(["access", "dex", "workers"]));
     let unchanged = cli.pipe(b"three", &set).await.json();
-    assert_eq!((&unchanged["comment"], &unchanged["scopes"]), (&changed["comment"], &changed["scopes"]), "what is left out stays");
+    assert_eq!(
+        (&unchanged["comment"], &unchanged["scopes"]),
+        (&changed["comment"], &changed["scopes"]),
+        "what is left out stays"
+    );
 
     // A rejected check-and-set leaves the comment unchanged as well.
     let late = [&set[..], &["--cas", "2", "--comment", "late"]].concat();

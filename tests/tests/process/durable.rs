@@ -1,5 +1,5 @@
-//! P1 with `kill -9`. Every acknowledged write must be there exactly once after a restart. A client that waits for an edge that is down
-//! must be told.
+//! P1 with `kill -9`. Every acknowledged write must be there exactly once after a restart. A client that waits for an
+//! edge that is down must be told.
 
 use client::{Client, ClientError, Retries};
 use tests::process::{Cluster, Writers};

@@ -1,4 +1,5 @@
-//! The first five minutes of a new user. `cinnabar dev` proves that it works, and the command line does what its help says.
+//! The first five minutes of a new user. `cinnabar dev` proves that it works, and the command line does what its help
+//! says.
 
 use std::{
     fs,
@@ -76,15 +77,16 @@ impl Dev {
         config.node.cluster.unwrap().to_string()
     }
 
-    /// Starts `dev --serve`, and returns when it has proved itself and the canary was written and read. It then runs until `stop`, or until
-    /// this value is dropped.
+    /// Starts `dev --serve`, and returns when it has proved itself and the canary was written and read. It then runs
+    /// until `stop`, or until this value is dropped.
     pub(crate) async fn serve(&mut self) {
         let data = self.path("data");
         let context = self.path("contexts.toml");
         let log = self.path("dev.log");
         let environment = [("CINNABAR_CONFIG", context.as_str())];
         let serving = self.anew(async || {
-            let mut server = Server::start("dev", &["dev", "--serve", "--data", &data], &environment, Path::new(&log), None);
+            let mut server =
+                Server::start("dev", &["dev", "--serve", "--data", &data], &environment, Path::new(&log), None);
             let up = until("`dev --serve` to invite", async || match (server.exited(), server.log()) {
                 (_, log) if log.contains("Your turn") => Ok(true),
                 (Some(_), log) if log.contains("in use") => Ok(false),
@@ -184,7 +186,8 @@ fn expire_certificate(dev: &Dev, node: &str) -> Vec<u8> {
     let long_ago = UnixMillis::new(1_600_000_000_000);
     let (ca, key) = TestPki::ensure(&tls, dev.cluster().parse().unwrap(), long_ago).unwrap().authority().unwrap();
     let validity = Validity::lease(long_ago, Duration::from_secs(86_400));
-    let leaf = Leaf { identity: &held.identity, role: held.role, public_key: &held.public_key, names: &held.names, validity };
+    let leaf =
+        Leaf { identity: &held.identity, role: held.role, public_key: &held.public_key, names: &held.names, validity };
     let expired = enrol::Issuer::open(&ca, &key).unwrap().issue(&leaf).unwrap();
     fs::write(tls.join(format!("{node}.pem")), certificates_pem([expired.as_slice()])).unwrap();
     assert!(certificate(dev, node).is_expired(RealClock::new().wall()));
@@ -208,11 +211,17 @@ async fn command_line_writes_binds_and_reads_at_both_edges(dev: &mut Dev) {
     let position = cli.ok(&["status", "--format", "json"]).await.json()["position"].as_str().unwrap().to_owned();
     for edge in ["edge-1", "edge-2"] {
         let found = cli.ok(&["get", "worker/web", "API_KEY", "--edge", edge, "--min-position", &position]).await;
-        assert_eq!(found.stdout, "s3cret\n", "the line break that was piped in is stripped, the one of the output is the terminal's");
+        assert_eq!(
+            found.stdout, "s3cret\n",
+            "the line break that was piped in is stripped, the one of the output is the terminal's"
+        );
         assert!(found.stderr.contains("version 1") && found.stderr.contains(edge), "{found:?}");
         assert_eq!(cli.ok(&["get", "worker/web", "API_KEY", "--raw", "--edge", edge]).await.stdout, "s3cret");
         let found = cli.ok(&["--format", "json", "get", "worker/web", "API_KEY", "--edge", edge]).await.json();
-        assert_eq!((found["value"].as_str(), found["version"].as_u64(), found["edge"].as_str()), (Some("s3cret"), Some(1), Some(edge)));
+        assert_eq!(
+            (found["value"].as_str(), found["version"].as_u64(), found["edge"].as_str()),
+            (Some("s3cret"), Some(1), Some(edge))
+        );
         assert!(found["age_ms"].as_u64().is_some_and(|age| age < 60_000), "{found}");
     }
 
@@ -240,7 +249,12 @@ async fn versions(dev: &Dev, cli: &Cli) {
     assert_eq!(newest(cli, "edge-1").await, "from a file\n", "byte for byte");
     cli.expect(5, &["secret", "set", "default/API_KEY", "--file", &file, "--cas", "1"]).await;
     let rows = cli.ok(&["secret", "versions", "default/API_KEY", "--format", "json"]).await.json();
-    let rows: Vec<_> = rows.as_array().unwrap().iter().map(|row| (row["version"].as_u64().unwrap(), row["pointers"].to_string())).collect();
+    let rows: Vec<_> = rows
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|row| (row["version"].as_u64().unwrap(), row["pointers"].to_string()))
+        .collect();
     assert_eq!(rows, [(2, r#"["current"]"#.to_owned()), (1, r#"["previous"]"#.to_owned())]);
 
     let back = cli.ok(&["secret", "rollback", "default/API_KEY", "1", "--format", "json"]).await.json();
@@ -249,12 +263,20 @@ async fn versions(dev: &Dev, cli: &Cli) {
     cli.expect(3, &["secret", "rollback", "default/API_KEY", "7"]).await;
 
     let copy = cli.ok(&["secret", "copy", "default/API_KEY", "default/COPY", "--format", "json"]).await.json();
-    assert_eq!((copy["version"].as_u64(), copy["scopes"].to_string()), (Some(1), r#"["workers"]"#.to_owned()), "{copy}");
+    assert_eq!(
+        (copy["version"].as_u64(), copy["scopes"].to_string()),
+        (Some(1), r#"["workers"]"#.to_owned()),
+        "{copy}"
+    );
     cli.expect(5, &["secret", "copy", "default/API_KEY", "default/COPY"]).await;
     let edited = cli.ok(&["secret", "edit", "default/COPY", "--comment", "two words", "--format", "json"]).await.json();
     assert_eq!((edited["comment"].as_str(), edited["version"].as_u64()), (Some("two words"), Some(1)));
     let id = edited["id"].as_str().unwrap();
-    assert_eq!(cli.ok(&["secret", "show", id, "--format", "json"]).await.json()["name"], "COPY", "an id stands where a name does");
+    assert_eq!(
+        cli.ok(&["secret", "show", id, "--format", "json"]).await.json()["name"],
+        "COPY",
+        "an id stands where a name does"
+    );
 
     cli.expect(2, &["secret", "delete", "default/COPY"]).await;
     cli.ok(&["secret", "delete", "default/COPY", "--yes"]).await;
@@ -276,7 +298,10 @@ async fn shown(cli: &Cli) {
     let me = cli.ok(&["whoami", "--format", "json"]).await.json();
     assert_eq!(me["roles"].to_string(), r#"["super-administrator"]"#);
     let quota = cli.ok(&["quota", "show", "--format", "json"]).await.json();
-    assert_eq!((quota["secrets"].as_u64(), quota["secrets_max"].as_u64(), quota["stores_max"].as_u64()), (Some(2), Some(100), Some(10)));
+    assert_eq!(
+        (quota["secrets"].as_u64(), quota["secrets_max"].as_u64(), quota["stores_max"].as_u64()),
+        (Some(2), Some(100), Some(10))
+    );
     let list = cli.ok(&["secret", "list", "default", "--format", "json"]).await.json();
     assert_eq!(list.as_array().unwrap().len(), 2, "{list}");
     let bindings = cli.ok(&["binding", "list", "worker/web", "--format", "json"]).await.json();
@@ -304,7 +329,8 @@ async fn rejections(dev: &Dev, cli: &Cli) {
     assert!(full.stderr.contains("so nothing was deleted"), "{full:?}");
     let named = cli.pipe(b"v", &["secret", "create", "default/no.dots"]).await;
     assert!(named.code == 2 && named.stderr.contains("cannot use the secret's name"), "{named:?}");
-    // Exit code 3 means not found, 4 rejected and 5 conflict. The error also names its kind, and the request id that finds it in the log.
+    // Exit code 3 means not found, 4 rejected and 5 conflict. The error also names its kind, and the request id that
+    // finds it in the log.
     let missing = cli.expect(3, &["secret", "show", "default/NOPE"]).await;
     assert!(missing.stderr.contains("[not_found, ") && missing.stderr.contains("request "), "{missing:?}");
     assert_eq!(cli.pipe(b"v", &["secret", "create", "nostore/X"]).await.code, 3);
@@ -317,5 +343,8 @@ async fn rejections(dev: &Dev, cli: &Cli) {
     assert!(ahead.stderr.contains("[not_synced, "), "{ahead:?}");
     let context = dev.path("contexts.toml");
     let data = dev.path("data");
-    assert!(fs::read_to_string(context).unwrap().contains(&format!("{data}/edge-1.sock")), "the context names the sockets");
+    assert!(
+        fs::read_to_string(context).unwrap().contains(&format!("{data}/edge-1.sock")),
+        "the context names the sockets"
+    );
 }

@@ -57,7 +57,10 @@ impl Fixture {
     /// Stores the first key, and returns the token of `container/shop`.
     async fn set_up(&self) -> String {
         self.cluster.operator().found().await;
-        assert_eq!(self.cli.pipe(FIRST.as_bytes(), &["secret", "create", SECRET, "--scope", "ai_gateway"]).await.code, 0);
+        assert_eq!(
+            self.cli.pipe(FIRST.as_bytes(), &["secret", "create", SECRET, "--scope", "ai_gateway"]).await.code,
+            0
+        );
         self.cli.ok(&["consumer", "create", "gateway/main"]).await;
         self.cli.ok(&["bind", "gateway/main", "--store", "default"]).await;
         self.cli.ok(&["consumer", "create", "container/shop"]).await;
@@ -67,8 +70,11 @@ impl Fixture {
     }
 
     async fn create_token(&self, more: &[&str]) -> (String, String) {
-        let json =
-            self.cli.ok(&[&["--format", "json", "consumer", "token", "create", "container/shop", "--wait"], more].concat()).await.json();
+        let json = self
+            .cli
+            .ok(&[&["--format", "json", "consumer", "token", "create", "container/shop", "--wait"], more].concat())
+            .await
+            .json();
         (json["token_id"].as_str().unwrap().to_owned(), json["token"].as_str().unwrap().to_owned())
     }
 
@@ -81,7 +87,11 @@ impl Fixture {
     }
 
     async fn until_logs(&self, words: &str) {
-        until(words, async || if self.gateway.log().contains(words) { Ok(()) } else { Err("it is not in the log".into()) }).await;
+        until(
+            words,
+            async || if self.gateway.log().contains(words) { Ok(()) } else { Err("it is not in the log".into()) },
+        )
+        .await;
     }
 
     /// Sends a request in the background. The task returns the status and the body.
@@ -162,7 +172,11 @@ async fn gateway_follows_rotation_and_revocation_at_the_next_request_and_logs_no
 
     until("the gateway to be shown as a reader", async || {
         let rows = fixture.cli.ok(&["--format", "json", "secret", "usage", SECRET]).await.json();
-        if rows[0]["consumer"] == "gateway/main" && rows[0]["last_read"].is_string() { Ok(()) } else { Err(rows.to_string()) }
+        if rows[0]["consumer"] == "gateway/main" && rows[0]["last_read"].is_string() {
+            Ok(())
+        } else {
+            Err(rows.to_string())
+        }
     })
     .await;
     fixture.cli.ok(&["unbind", "gateway/main", "--store", "default", "--wait"]).await;
@@ -178,7 +192,10 @@ async fn gateway_follows_rotation_and_revocation_at_the_next_request_and_logs_no
     ] {
         assert!(metrics.contains(line), "{line}\n{metrics}");
     }
-    assert!(log.lines().any(|line| line.contains(r#""caller":"container/shop""#) && line.contains(r#""key_version":2"#)), "{log}");
+    assert!(
+        log.lines().any(|line| line.contains(r#""caller":"container/shop""#) && line.contains(r#""key_version":2"#)),
+        "{log}"
+    );
     for hidden in [FIRST, SECOND, &token, &revoked, "in-the-query"] {
         assert!(!log.contains(hidden) && !metrics.contains(hidden), "{hidden}");
     }
@@ -212,13 +229,17 @@ async fn gateway_reloads_its_upstreams_and_finishes_open_requests_before_it_stop
     let open = fixture.call(&token);
     let held = fixture.arrivals.recv().await.unwrap();
 
-    fs::write(&fixture.file, fs::read_to_string(&fixture.file).unwrap().replace("container/shop", "container/blog")).unwrap();
+    fs::write(&fixture.file, fs::read_to_string(&fixture.file).unwrap().replace("container/shop", "container/blog"))
+        .unwrap();
     fixture.gateway.reload();
     fixture.until_logs("reloaded the rules").await;
     fixture.expect_rejection(&token, 403, "caller_not_allowed").await;
 
     fixture.gateway.terminate();
-    until("the port to close", async || TcpStream::connect(fixture.listen).await.err().ok_or_else(|| "it is open".to_owned())).await;
+    until("the port to close", async || {
+        TcpStream::connect(fixture.listen).await.err().ok_or_else(|| "it is open".to_owned())
+    })
+    .await;
     drop(held);
     assert_eq!(open.await.unwrap().0, 200);
     assert!(fixture.gateway.ended().await.success());

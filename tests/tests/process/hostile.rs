@@ -1,6 +1,6 @@
-//! Strangers who mean harm. They open thousands of connections, stop in the middle of handshakes, send one byte at a time, never read their
-//! replies, and use up a server's file descriptors. All this time honest clients must be served, the memory of the servers must stay
-//! bounded, and nothing may panic.
+//! Strangers who mean harm. They open thousands of connections, stop in the middle of handshakes, send one byte at a
+//! time, never read their replies, and use up a server's file descriptors. All this time honest clients must be served,
+//! the memory of the servers must stay bounded, and nothing may panic.
 
 use std::{
     fs,
@@ -22,14 +22,15 @@ use wire::v1;
 
 use crate::cluster::support::{clients, go_on, judge, until_diagnosed};
 
-/// Memory that a process may gain under attack. 4,096 connections cost about 50 KiB each when all of them have finished their handshakes.
+/// Memory that a process may gain under attack. 4,096 connections cost about 50 KiB each when all of them have finished
+/// their handshakes.
 const GROWTH_MAX: u64 = 512 << 20;
 
 /// The beginning of a TLS record that is never completed. It announces a handshake of 512 bytes and sends one of them.
 const HALF_HELLO: &[u8] = &[0x16, 0x03, 0x01, 0x02, 0x00, 0x01];
 
-/// Memory that a process may gain from thousands of connections that send nothing or almost nothing. It holds 4,096 of them at most. About
-/// 30 MiB were measured.
+/// Memory that a process may gain from thousands of connections that send nothing or almost nothing. It holds 4,096 of
+/// them at most. About 30 MiB were measured.
 const IDLE_GROWTH_MAX: u64 = 128 << 20;
 
 /// The memory that a process uses now, in bytes.
@@ -93,7 +94,10 @@ const IDLE: usize = 10_000;
 async fn heavy_strangers_who_flood_stall_and_send_garbage_hold_up_no_honest_client() {
     // Raise the limit of open files as far as this process may. The servers inherit it.
     let files = getrlimit(Resource::Nofile).maximum;
-    assert!(files.is_none_or(|files| files >= 12_000), "10,000 connections need a hard limit of 12,000 open files or more, not {files:?}");
+    assert!(
+        files.is_none_or(|files| files >= 12_000),
+        "10,000 connections need a hard limit of 12,000 open files or more, not {files:?}"
+    );
     setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files }).unwrap();
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
@@ -123,7 +127,10 @@ async fn idle_connections_displace_each_other(cluster: &Cluster, before: (u64, u
         let fresh = cluster.operator();
         let value = format!("s3cret {}", held.len());
         let (_, position) = fresh.set("API_KEY", value.as_bytes()).await;
-        assert_eq!(cluster.reader(1).get_at("API_KEY", position).await.expect("the edge serves").value, value.as_bytes());
+        assert_eq!(
+            cluster.reader(1).get_at("API_KEY", position).await.expect("the edge serves").value,
+            value.as_bytes()
+        );
     }
     assert!(held.len() >= IDLE - 100, "{} connections were opened", held.len());
     for server in cluster.servers() {
@@ -186,7 +193,8 @@ async fn floods_and_slow_writers_are_survived(cluster: &Cluster) {
     assert!(done > 100, "the attack did hardly anything: {done}");
 }
 
-/// Asks for replies of 16 MiB and never reads them. The server must limit what it holds for one caller, and must still answer others.
+/// Asks for replies of 16 MiB and never reads them. The server must limit what it holds for one caller, and must still
+/// answer others.
 async fn readers_that_never_read_are_held_to_their_share(cluster: &Cluster) {
     let operator = cluster.operator();
     operator.live(operator.set("API_KEY", &[b'v'; 65_000]).await.1).await;
@@ -224,21 +232,19 @@ async fn readers_that_never_read_are_held_to_their_share(cluster: &Cluster) {
     drop(unread);
 }
 
-/// Lowers a server's limit of file descriptors until strangers take the last ones. Returns their open connections, and the limit that the
-/// test must set again afterwards.
+/// Lowers a server's limit of file descriptors until strangers take the last ones. Returns their open connections, and
+/// the limit that the test must set again afterwards.
 async fn without_descriptors(server: &Server, address: SocketAddr) -> (Vec<TcpStream>, Rlimit) {
     let pid = Pid::from_raw(i32::try_from(server.pid()).unwrap());
-    // Only root may list the descriptors of a hardened process, so ask the server. It has inherited this process's hard limit.
+    // Only root may list the descriptors of a hardened process, so ask the server. It has inherited this process's hard
+    // limit.
     let open_files = read_metric(server, "process_open_fds").expect("it counts its descriptors");
     let few = Rlimit { current: Some(open_files + 6), ..getrlimit(Resource::Nofile) };
     let old = prlimit(pid, Resource::Nofile, few).unwrap();
     let held = open(address, 100, b"").await;
-    until(
-        "the server to notice",
-        async || {
-            if server.log().contains("cannot accept a connection") { Ok(()) } else { Err("nothing yet".to_owned()) }
-        },
-    )
+    until("the server to notice", async || {
+        if server.log().contains("cannot accept a connection") { Ok(()) } else { Err("nothing yet".to_owned()) }
+    })
     .await;
     (held, old)
 }
@@ -247,8 +253,8 @@ fn with_descriptors_again(server: &Server, limit: Rlimit) {
     prlimit(Pid::from_raw(i32::try_from(server.pid()).unwrap()), Resource::Nofile, limit).unwrap();
 }
 
-/// An edge and then the leader have only a handful of file descriptors left, and strangers take them. Clients that are already connected
-/// must be served, and new ones as soon as there is room.
+/// An edge and then the leader have only a handful of file descriptors left, and strangers take them. Clients that are
+/// already connected must be served, and new ones as soon as there is room.
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_edge_and_leader_without_descriptors_serve_who_is_connected_lose_nothing_and_recover() {
     let mut fleet = Fleet::start(3, 1).await;
@@ -284,15 +290,20 @@ async fn heavy_edge_and_leader_without_descriptors_serve_who_is_connected_lose_n
     drop(held);
     with_descriptors_again(fleet.server(&leader), limit);
     until("a fresh client to be served there", async || {
-        fleet.operator_at(&[&leader]).client.who_am_i(v1::WhoAmIRequest {}).await.map_err(|error| error.error.to_string())
+        fleet
+            .operator_at(&[&leader])
+            .client
+            .who_am_i(v1::WhoAmIRequest {})
+            .await
+            .map_err(|error| error.error.to_string())
     })
     .await;
     assert_unharmed(fleet.server(&leader), before);
     judge(&fleet, writers, readers).await;
 }
 
-/// Strangers announce the largest message that is allowed, and send nothing of it. They must be rejected at once, so that no memory is
-/// reserved for it.
+/// Strangers announce the largest message that is allowed, and send nothing of it. They must be rejected at once, so
+/// that no memory is reserved for it.
 async fn announced_messages_take_no_room(cluster: &Cluster) {
     const HEALTH: &str = "/grpc.health.v1.Health/Check";
     let control = cluster.control_config().listen.grpc;
@@ -317,14 +328,18 @@ async fn announced_messages_take_no_room(cluster: &Cluster) {
     }
 }
 
-/// Sends bytes that are no message, and messages that are far too large. The callers show no token, so the server must keep nothing of it.
+/// Sends bytes that are no message, and messages that are far too large. The callers show no token, so the server must
+/// keep nothing of it.
 async fn garbage_and_oversize_are_answered_or_closed(cluster: &Cluster) {
     let control = cluster.control_config().listen.grpc;
     let edge = cluster.edge_config(1).listen.grpc;
     for address in [control, edge] {
-        for bytes in
-            [&b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"[..], b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &[0xff; 4096], &[0x16, 3, 1, 0xff, 0xff]]
-        {
+        for bytes in [
+            &b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"[..],
+            b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
+            &[0xff; 4096],
+            &[0x16, 3, 1, 0xff, 0xff],
+        ] {
             let mut stream = TcpStream::connect(address).await.unwrap();
             stream.write_all(bytes).await.unwrap();
             stream.shutdown().await.unwrap();
@@ -363,7 +378,8 @@ async fn garbage_and_oversize_are_answered_or_closed(cluster: &Cluster) {
     assert_eq!(cluster.reader(1).get_at("API_KEY", position).await.unwrap().value, b"after");
 }
 
-/// Encodes messages inside each other: field 1 holds a message, whose field 1 holds a message, and so on. It stops at 60,000 bytes.
+/// Encodes messages inside each other: field 1 holds a message, whose field 1 holds a message, and so on. It stops at
+/// 60,000 bytes.
 fn nested(depth: usize) -> Vec<u8> {
     let mut message = Vec::new();
     for _ in 0..depth {

@@ -19,12 +19,27 @@ async fn one_https_connection_gets_values_before_and_after_an_error() {
 
     let fetch = async |version: &str, header: &str, names: &[&str]| {
         let mut curl = Command::new("curl");
-        curl.args(["-s", version, "--fail", "--noproxy", "*", "-H", "@-", "-w", " %{http_code} %{num_connects},", "--cacert"]).arg(&ca);
+        curl.args([
+            "-s",
+            version,
+            "--fail",
+            "--noproxy",
+            "*",
+            "-H",
+            "@-",
+            "-w",
+            " %{http_code} %{num_connects},",
+            "--cacert",
+        ])
+        .arg(&ca);
         curl.args(names.iter().map(|name| format!("https://{address}/v1/secrets/{name}")));
         run(&mut curl, "curl", header.as_bytes(), &cluster.logs()).await.stdout
     };
     let header = format!("Authorization: Bearer {token}");
-    assert_eq!(fetch("--http1.1", &header, &["DB", "DB", "DB?max_age=1h", "DB"]).await, "one 200 1,one 200 0,one 200 0,one 200 0,");
+    assert_eq!(
+        fetch("--http1.1", &header, &["DB", "DB", "DB?max_age=1h", "DB"]).await,
+        "one 200 1,one 200 0,one 200 0,one 200 0,"
+    );
     assert_eq!(fetch("--http1.0", &header, &["DB"]).await, "one 200 1,");
     assert!(fetch("--http1.1", &header, &["DB", "OTHER", "DB"]).await.starts_with("one 200 1, 403 0,one 200 "));
     assert_eq!(fetch("--http1.1", "Accept: */*", &["DB"]).await, " 401 1,");

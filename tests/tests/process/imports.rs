@@ -47,7 +47,9 @@ async fn certificate_and_key_change_together_or_not_at_all() {
     let locked = cli.pipe(reference, &["secret", "import", "default", "-", "--update"]).await;
     assert!(locked.code == 2 && locked.stderr.contains("op inject"), "{locked:?}");
     assert_eq!(
-        cli.pipe(reference, &["secret", "import", "default", "-", "--update", "--yes", "--format", "json"]).await.json()[0]["version"],
+        cli.pipe(reference, &["secret", "import", "default", "-", "--update", "--yes", "--format", "json"])
+            .await
+            .json()[0]["version"],
         3
     );
 
@@ -65,14 +67,22 @@ async fn certificate_and_key_change_together_or_not_at_all() {
 #[tokio::test]
 async fn cluster_below_level_8_takes_the_values_one_by_one_and_the_import_says_so() {
     let dir = tempfile::tempdir().unwrap();
-    let [data, context, log] = ["data", "contexts.toml", "dev.log"].map(|name| dir.path().join(name).display().to_string());
+    let [data, context, log] =
+        ["data", "contexts.toml", "dev.log"].map(|name| dir.path().join(name).display().to_string());
     let environment = [("CINNABAR_CONFIG", context.as_str()), ("CINNABAR_LEVEL_MAX", "7")];
-    let server = Server::start("dev", &["dev", "--serve", "--edges", "1", "--data", &data], &environment, Path::new(&log), None);
-    until("`dev --serve` to invite", async || if server.log().contains("Your turn") { Ok(()) } else { Err(server.log()) }).await;
+    let server =
+        Server::start("dev", &["dev", "--serve", "--edges", "1", "--data", &data], &environment, Path::new(&log), None);
+    until(
+        "`dev --serve` to invite",
+        async || if server.log().contains("Your turn") { Ok(()) } else { Err(server.log()) },
+    )
+    .await;
     let cli = Cli::new(dir.path(), Path::new(&context));
     cli.ok(&["bind", "worker/web", "--store", "default"]).await;
 
-    let run = cli.pipe(b"GREETING=hello\nFRESH=new\n", &["--quiet", "secret", "import", "default", "-", "--update", "--wait"]).await;
+    let run = cli
+        .pipe(b"GREETING=hello\nFRESH=new\n", &["--quiet", "secret", "import", "default", "-", "--update", "--wait"])
+        .await;
     assert!(run.code == 0 && run.stderr.contains("the values are updated one by one"), "{run:?}");
     assert_eq!([read_value(&cli, "GREETING").await, read_value(&cli, "FRESH").await], ["hello", "new"]);
     assert_eq!(count_entries(&cli, "set-values").await, 0, "an older node would stop at this command");

@@ -1,4 +1,5 @@
-//! A cluster made in the way of an operator: bootstrapped by `cluster init` and joined with tokens. Its certificates are renewed while it runs.
+//! A cluster made in the way of an operator: bootstrapped by `cluster init` and joined with tokens. Its certificates
+//! are renewed while it runs.
 
 use std::{
     fs,
@@ -17,8 +18,8 @@ use types::UnixMillis;
 
 const ACCOUNT: &str = "acme";
 
-/// One control node, and the files and command line of an operator. Dropping it searches all files, and everything that commands printed,
-/// for the [`Canary`].
+/// One control node, and the files and command line of an operator. Dropping it searches all files, and everything that
+/// commands printed, for the [`Canary`].
 struct Fixture {
     canary: Canary,
     ports: Ports,
@@ -53,7 +54,8 @@ impl Fixture {
         fs::write(
             fixture.at("control.toml"),
             format!(
-                "[node]\nname = \"control-1\"\ndata_dir = {data:?}\n[listen]\ngrpc = \"{control}\"\nhealth = \"{health}\"\n[log]\nformat = \"pretty\"\n{extra}\n",
+                "[node]\nname = \"control-1\"\ndata_dir = {data:?}\n[listen]\ngrpc = \"{control}\"\nhealth = \
+                 \"{health}\"\n[log]\nformat = \"pretty\"\n{extra}\n",
                 extra = fixture.extra
             ),
         )
@@ -71,7 +73,14 @@ impl Fixture {
 
     async fn init(&self) -> Run {
         self.cli
-            .quiet(&["cluster", "init", "--config", &self.text("control.toml"), "--recovery-key-file", &self.text("recovery.key")])
+            .quiet(&[
+                "cluster",
+                "init",
+                "--config",
+                &self.text("control.toml"),
+                "--recovery-key-file",
+                &self.text("recovery.key"),
+            ])
             .await
     }
 
@@ -130,7 +139,8 @@ impl Fixture {
         let first = self.control;
         let extra = self.extra;
         let text = format!(
-            "[node]\nname = \"{name}\"\ndata_dir = {data:?}\n[listen]\ngrpc = \"{grpc}\"\nhealth = \"{health}\"\n[log]\nformat = \"pretty\"\n[join]\ntoken_file = {token:?}\nendpoints = [\"{first}\"]\n{extra}\n"
+            "[node]\nname = \"{name}\"\ndata_dir = {data:?}\n[listen]\ngrpc = \"{grpc}\"\nhealth = \"{health}\"\n\
+             [log]\nformat = \"pretty\"\n[join]\ntoken_file = {token:?}\nendpoints = [\"{first}\"]\n{extra}\n"
         );
         fs::write(self.at(&format!("{name}.toml")), text).unwrap();
         health
@@ -145,7 +155,10 @@ impl Fixture {
         let socket = self.socket(name);
         let control = self.control;
         let text = format!(
-            "[node]\nname = \"{name}\"\ndata_dir = {data:?}\n[control]\nendpoints = [\"{control}\"]\nreconnect_max = \"500ms\"\n[listen]\ngrpc = \"{grpc}\"\nhealth = \"{health}\"\nunix = {{ path = {socket:?}, mode = \"0600\" }}\n[log]\nformat = \"pretty\"\n[[peer]]\nuid = {uid}\naccount = \"{account}\"\nconsumers = [\"*\"]\n{join}\n"
+            "[node]\nname = \"{name}\"\ndata_dir = {data:?}\n[control]\nendpoints = [\"{control}\"]\n\
+             reconnect_max = \"500ms\"\n[listen]\ngrpc = \"{grpc}\"\nhealth = \"{health}\"\nunix = {{ path = \
+             {socket:?}, mode = \"0600\" }}\n[log]\nformat = \"pretty\"\n[[peer]]\nuid = {uid}\naccount = \
+             \"{account}\"\nconsumers = [\"*\"]\n{join}\n"
         );
         fs::write(self.at(&format!("{name}.toml")), text).unwrap();
         health
@@ -177,8 +190,13 @@ impl Fixture {
         let ca = self.text("control-1/identity/ca.pem");
         let key = self.text("recovery.key");
         let at = ["--control", &control, "--ca", &ca];
-        let made = cli.ok(&[&["--format", "json", "token", "recover", "--recovery-key-file", &key], &at[..]].concat()).await.json();
-        let added = cli.pipe(made["token"].as_str().unwrap().as_bytes(), &[&["context", "add", "back"], &at[..]].concat()).await;
+        let made = cli
+            .ok(&[&["--format", "json", "token", "recover", "--recovery-key-file", &key], &at[..]].concat())
+            .await
+            .json();
+        let added = cli
+            .pipe(made["token"].as_str().unwrap().as_bytes(), &[&["context", "add", "back"], &at[..]].concat())
+            .await;
         assert_eq!(added.code, 0, "{added:?}");
         assert!(cli.ok(&["whoami"]).await.stdout.contains("super-administrator"));
     }
@@ -186,7 +204,8 @@ impl Fixture {
     /// Writes a value, waits until it is live everywhere, and reads it at an edge.
     async fn written_is_read(&self, account: &str, edge: &str, name: &str, value: &str) {
         let secret = format!("default/{name}");
-        let written = self.cli.pipe(value.as_bytes(), &["-a", ACCOUNT, "secret", "create", &secret, "--scope", "workers"]).await;
+        let written =
+            self.cli.pipe(value.as_bytes(), &["-a", ACCOUNT, "secret", "create", &secret, "--scope", "workers"]).await;
         assert_eq!(written.code, 0, "{written:?}");
         self.cli.ok(&["-a", ACCOUNT, "bind", "worker/web", &format!("{name}={secret}"), "--wait"]).await;
         let reader = Reader::new(Client::new(Config::unix(self.socket(edge))).unwrap(), account);
@@ -218,7 +237,11 @@ async fn cluster_bootstrapped_by_init_takes_an_edge_in_by_token_which_stays_with
     // The edge starts before its join token exists, and must wait for it.
     let health = fixture.edge("edge-1", &account, &join_section(&fixture.at("edge-1.token")));
     let mut edge = fixture.launch("edge-1", "edge", health);
-    until("the edge to wait", async || if edge.log().contains("waiting for the join token") { Ok(()) } else { Err(edge.log()) }).await;
+    until(
+        "the edge to wait",
+        async || if edge.log().contains("waiting for the join token") { Ok(()) } else { Err(edge.log()) },
+    )
+    .await;
     let token = fixture.token("edge", "edge-1").await;
     Fixture::until_ready("edge-1", &mut edge).await;
     fixture.written_is_read(&account, "edge-1", "FIRST", "one").await;
@@ -227,10 +250,14 @@ async fn cluster_bootstrapped_by_init_takes_an_edge_in_by_token_which_stays_with
     let other = fixture.edge("edge-2", &account, &join_section(&token));
     let mut rejected = fixture.launch("edge-2", "edge", other);
     assert_eq!(rejected.ended().await.code(), Some(1));
-    assert!(rejected.log().contains("the join token is not valid") && rejected.log().contains("node token"), "{}", rejected.log());
+    assert!(
+        rejected.log().contains("the join token is not valid") && rejected.log().contains("node token"),
+        "{}",
+        rejected.log()
+    );
 
-    // This is the state after a crash before the certificate was written. The same key with the same token gets a certificate again, and
-    // this does not count as another use.
+    // This is the state after a crash before the certificate was written. The same key with the same token gets a
+    // certificate again, and this does not count as another use.
     let first = fixture.certificate("edge-1");
     assert!(edge.stop().await.success());
     fs::remove_file(fixture.at("edge-1/identity/node.pem")).unwrap();
@@ -258,7 +285,11 @@ async fn edge_that_cannot_join_says_why() {
     let health = fixture.edge("without", account, "");
     let mut edge = fixture.launch("without", "edge", health);
     assert_eq!(edge.ended().await.code(), Some(1));
-    assert!(edge.log().contains("no certificate yet") && edge.log().contains("cinnabar node token create edge"), "{}", edge.log());
+    assert!(
+        edge.log().contains("no certificate yet") && edge.log().contains("cinnabar node token create edge"),
+        "{}",
+        edge.log()
+    );
 
     // A token of another cluster. The CA that this cluster shows does not match the fingerprint in the token.
     let mut elsewhere = Fixture::new("");
@@ -276,10 +307,14 @@ async fn edge_that_cannot_join_says_why() {
     let tokens = fixture.cli.ok(&["--format", "json", "node", "token", "list"]).await.json();
     fixture.cli.ok(&["node", "token", "revoke", tokens[0]["token_id"].as_str().unwrap()]).await;
     let expired = fixture.at("expired.token");
-    fixture.cli.ok(&["node", "token", "create", "edge", "--expires-in", "300ms", "--out", &expired.display().to_string()]).await;
+    fixture
+        .cli
+        .ok(&["node", "token", "create", "edge", "--expires-in", "300ms", "--out", &expired.display().to_string()])
+        .await;
     until("the token to expire", async || {
         let tokens = fixture.cli.ok(&["--format", "json", "node", "token", "list"]).await.json();
-        let states: Vec<_> = tokens.as_array().unwrap().iter().map(|token| token["state"].as_str().unwrap().to_owned()).collect();
+        let states: Vec<_> =
+            tokens.as_array().unwrap().iter().map(|token| token["state"].as_str().unwrap().to_owned()).collect();
         if states.iter().any(|state| state == "expired") { Ok(()) } else { Err(format!("{states:?}")) }
     })
     .await;
@@ -289,7 +324,8 @@ async fn edge_that_cannot_join_says_why() {
         assert_eq!(edge.ended().await.code(), Some(1), "{name}");
         let log = edge.log();
         assert!(
-            log.contains("the join token is not valid") && log.contains("Create another with `cinnabar node token create`"),
+            log.contains("the join token is not valid")
+                && log.contains("Create another with `cinnabar node token create`"),
             "{name}: {log}"
         );
         assert!(!log.contains("cbj_") && !fixture.at(name).join("identity/node.pem").exists(), "{name}: {log}");
@@ -307,7 +343,11 @@ async fn edge_that_cannot_join_says_why() {
     let health = fixture.edge("no-control", account, &join_section(&for_control));
     let mut edge = fixture.launch("no-control", "edge", health);
     assert_eq!(edge.ended().await.code(), Some(1));
-    assert!(edge.log().contains("for the role `control`") && edge.log().contains("`cinnabar node token create edge`"), "{}", edge.log());
+    assert!(
+        edge.log().contains("for the role `control`") && edge.log().contains("`cinnabar node token create edge`"),
+        "{}",
+        edge.log()
+    );
     assert_eq!(fixture.nodes().await, before);
     let tokens = fixture.cli.ok(&["--format", "json", "node", "token", "list"]).await.json();
     assert_eq!(tokens.as_array().unwrap().iter().filter(|token| token["state"] == "usable").count(), 2, "{tokens}");
@@ -320,7 +360,11 @@ async fn edge_that_cannot_join_says_why() {
     let health = fixture.edge("mistyped", account, &join_section(&mistyped));
     let mut edge = fixture.launch("mistyped", "edge", health);
     assert_eq!(edge.ended().await.code(), Some(1));
-    assert!(edge.log().contains("mistyped.token has no usable join token") && !edge.log().contains("nonsense"), "{}", edge.log());
+    assert!(
+        edge.log().contains("mistyped.token has no usable join token") && !edge.log().contains("nonsense"),
+        "{}",
+        edge.log()
+    );
     fixture.ends([first, joined]);
 }
 

@@ -51,7 +51,11 @@ async fn sigterm_drains_acknowledged_writes_are_kept_and_the_rest_is_rejected() 
     assert_eq!(status.code(), Some(0), "{}", control.log());
     while let Some(rejected) = writers.join_next().await {
         let rejected = rejected.unwrap();
-        assert!(rejected.kind().retryable(), "a write on its way is acknowledged, or the caller may try again: {}", rejected.error);
+        assert!(
+            rejected.kind().retryable(),
+            "a write on its way is acknowledged, or the caller may try again: {}",
+            rejected.error
+        );
     }
     assert!(control.health("/readyz").is_err(), "nobody answers any more");
 
@@ -96,12 +100,18 @@ async fn sigterm_ends_an_edge_with_open_watches_and_streams_at_once() {
     assert_eq!(rejected.kind(), ErrorKind::Unavailable);
 }
 
-/// Mistakes in a configuration: the file, a line in it, the wrong line that replaces it, and words that the error must contain.
+/// Mistakes in a configuration: the file, a line in it, the wrong line that replaces it, and words that the error must
+/// contain.
 const WRONG: &[(&str, &str, &str, &[&str])] = &[
     ("control", "[limits]", "[limits]\nwindow_byte = 1", &["control.toml:", "limits.window_byte: unknown field"]),
     ("control", "[limits]", "[limit]", &["control.toml:", "limit"]),
     ("control", "window_bytes = \"64MiB\"", "window_bytes = \"1MiB\"", &["limits.window_bytes:", "16MiB"]),
-    ("control", "window_bytes = \"64MiB\"", "window_bytes = \"lots\"", &["control.toml:", "limits.window_bytes:", "lots"]),
+    (
+        "control",
+        "window_bytes = \"64MiB\"",
+        "window_bytes = \"lots\"",
+        &["control.toml:", "limits.window_bytes:", "lots"],
+    ),
     ("control", "lease = \"1m\"", "lease = 60", &["control.toml:", "cluster.lease:"]),
     ("control", "[log]", "[log", &["control.toml:"]),
     ("control", "filter = \"warn\"", "filter = \"==\"", &["log.filter:"]),
@@ -127,19 +137,26 @@ async fn config_check_names_file_line_and_key_and_servers_reject_the_same() {
         let rejected = cli.expect(2, &check).await;
         assert!(says.iter().all(|words| rejected.stderr.contains(words)), "{to}: {says:?} is missing in {rejected:?}");
         if says.len() > 1 && says[0].ends_with(".toml:") {
-            let line = 1 + good.lines().position(|line| line == from.lines().next().unwrap()).unwrap() + to.matches('\n').count();
-            assert!(rejected.stderr.contains(&format!(".toml:{line}:")), "{to}: line {line} is missing in {rejected:?}");
+            let line = 1
+                + good.lines().position(|line| line == from.lines().next().unwrap()).unwrap()
+                + to.matches('\n').count();
+            assert!(
+                rejected.stderr.contains(&format!(".toml:{line}:")),
+                "{to}: line {line} is missing in {rejected:?}"
+            );
         }
         let server = cli.expect(2, &[role, "--config", &name]).await;
         assert_eq!(server.stderr, rejected.stderr, "the server says the same, and has opened nothing");
         fs::write(&path, good).unwrap();
     }
-    let other = cli.expect(2, &["config", "check", &cluster.edge_file(1).display().to_string(), "--role", "control"]).await;
+    let other =
+        cli.expect(2, &["config", "check", &cluster.edge_file(1).display().to_string(), "--role", "control"]).await;
     assert!(other.stderr.contains("edge-1.toml:"), "{other:?}");
     let missing = cli.expect(2, &["config", "check", "/nonexistent.toml", "--role", "edge"]).await;
     assert!(missing.stderr.contains("/nonexistent.toml"), "{missing:?}");
     // The output of `config show` must be a valid configuration with which the server starts.
-    let shown = cli.ok(&["config", "show", &cluster.control_file().display().to_string(), "--role", "control"]).await.stdout;
+    let shown =
+        cli.ok(&["config", "show", &cluster.control_file().display().to_string(), "--role", "control"]).await.stdout;
     fs::write(cluster.control_file(), shown).unwrap();
     cluster.start_control().await;
 }
@@ -167,8 +184,10 @@ async fn server_rejects_a_newer_format_other_peoples_data_and_open_keys_by_name(
     let log = cluster.control_config().node.data_dir.join("raft/log");
     let edge_log = cluster.edge_data(1).join("feed/log");
     for (dir, role, file) in [(&log, "control", cluster.control_file()), (&edge_log, "edge", cluster.edge_file(1))] {
-        let segment =
-            fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.extension().is_some_and(|e| e == "seg"));
+        let segment = fs::read_dir(dir)
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+            .find(|path| path.extension().is_some_and(|e| e == "seg"));
         let segment = segment.unwrap();
         let good = fs::read(&segment).unwrap();
         let mut newer = good.clone();
@@ -177,7 +196,11 @@ async fn server_rejects_a_newer_format_other_peoples_data_and_open_keys_by_name(
         newer[508..512].copy_from_slice(&checksum);
         fs::write(&segment, newer).unwrap();
         let said = fails_to_start(&cluster, role, &file).await;
-        assert!(said.contains("has format 9, but this version reads only up to 1") && said.contains("run the newer Cinnabar"), "{said}");
+        assert!(
+            said.contains("has format 9, but this version reads only up to 1")
+                && said.contains("run the newer Cinnabar"),
+            "{said}"
+        );
         fs::write(&segment, good).unwrap();
     }
 
@@ -207,9 +230,10 @@ async fn server_rejects_a_disk_that_takes_no_writes_by_name() {
     let mut cluster = Cluster::start(1).await;
     assert_eq!(cluster.take_control().stop().await.code(), Some(0));
     assert_eq!(cluster.take_edge(1).stop().await.code(), Some(0));
-    for (role, file, data) in
-        [("control", cluster.control_file(), cluster.control_config().node.data_dir), ("edge", cluster.edge_file(1), cluster.edge_data(1))]
-    {
+    for (role, file, data) in [
+        ("control", cluster.control_file(), cluster.control_config().node.data_dir),
+        ("edge", cluster.edge_file(1), cluster.edge_data(1)),
+    ] {
         let said = on_a_disk_that_takes_no_writes(role, &file, &data);
         let last = said.lines().last().unwrap_or_default();
         assert!(last.contains(&data.display().to_string()) && last.contains("Read-only file system"), "{said}");
@@ -219,7 +243,8 @@ async fn server_rejects_a_disk_that_takes_no_writes_by_name() {
     cluster.start_edge(1).await;
 }
 
-/// Starts a server in its own mount namespace, where its data directory is mounted read-only. Returns what the server said.
+/// Starts a server in its own mount namespace, where its data directory is mounted read-only. Returns what the server
+/// said.
 fn on_a_disk_that_takes_no_writes(role: &str, file: &Path, data: &Path) -> String {
     let script = "mount --bind \"$3\" \"$3\" && mount -o remount,bind,ro \"$3\" && exec \"$0\" \"$1\" --config \"$2\"";
     let command = ["--mount", "/bin/sh", "-c", script];

@@ -26,24 +26,31 @@ async fn own_listeners_and_clients_reject_tls_1_2() {
     let old = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS12]).unwrap();
     let old = TlsConnector::from(Arc::new(old.with_root_certificates(roots).with_no_client_auth()));
     for address in [control.listen.grpc, cluster.edge_config(1).listen.grpc] {
-        let error = old.connect(ServerName::from(address.ip()), TcpStream::connect(address).await.unwrap()).await.unwrap_err();
+        let error =
+            old.connect(ServerName::from(address.ip()), TcpStream::connect(address).await.unwrap()).await.unwrap_err();
         assert_eq!(read_tls_error(&error), &rustls::Error::AlertReceived(rustls::AlertDescription::ProtocolVersion));
     }
 
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
     let old = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS12]).unwrap();
-    let old = TlsAcceptor::from(Arc::new(old.with_no_client_auth().with_single_cert(vec![made.cert.der().clone()], key).unwrap()));
+    let old = TlsAcceptor::from(Arc::new(
+        old.with_no_client_auth().with_single_cert(vec![made.cert.der().clone()], key).unwrap(),
+    ));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let expect_no_offer = async || {
         let error = old.accept(listener.accept().await.unwrap().0).await.unwrap_err();
-        assert_eq!(read_tls_error(&error), &rustls::Error::PeerIncompatible(rustls::PeerIncompatible::Tls12NotOfferedOrEnabled));
+        assert_eq!(
+            read_tls_error(&error),
+            &rustls::Error::PeerIncompatible(rustls::PeerIncompatible::Tls12NotOfferedOrEnabled)
+        );
     };
     let of_node = ClientTls::without_certificate(&control.tls.ca, Expect::Host { cluster: None }).unwrap();
     let host = address.into();
     assert!(tokio::join!(of_node.connect(&host), expect_no_offer()).0.is_err());
-    let config = Config::tls([address.to_string()], Tls { ca_pem: made.cert.pem(), ..Default::default() }).retries(Retries::NONE);
+    let config = Config::tls([address.to_string()], Tls { ca_pem: made.cert.pem(), ..Default::default() })
+        .retries(Retries::NONE);
     let reader = Reader::new(Client::new(config).unwrap(), cluster.account());
     tokio::spawn(async move { reader.get("DB").await });
     expect_no_offer().await;

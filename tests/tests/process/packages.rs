@@ -1,7 +1,7 @@
 //! The packages of `scripts/package`, used by somebody who has no checkout.
 //!
-//! They are installed on a [`Machine`], where `dpkg` and the package's own scripts work as on any Debian or Ubuntu. Only systemd does not
-//! run there. A stand-in for `systemctl` writes down its arguments.
+//! They are installed on a [`Machine`], where `dpkg` and the package's own scripts work as on any Debian or Ubuntu.
+//! Only systemd does not run there. A stand-in for `systemctl` writes down its arguments.
 
 use std::{
     fs,
@@ -24,25 +24,30 @@ async fn pack(dir: &Path, umask: &str) {
     command.arg("--fast").arg("--binary").arg(binary()).arg("--to").arg(dir);
     let run = run(&mut command, "scripts/package", b"", dir).await;
     assert_eq!(run.code, 0, "{run:?}");
-    assert!(run.stdout.contains("sudo apt install") && run.stdout.contains("bin/cinnabar dev"), "it says what to type next: {run:?}");
+    assert!(
+        run.stdout.contains("sudo apt install") && run.stdout.contains("bin/cinnabar dev"),
+        "it says what to type next: {run:?}"
+    );
 }
 
 /// The names and contents of the packages in `dir`.
 fn read_packages(dir: &Path) -> Vec<(String, Vec<u8>)> {
     let files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap());
-    let mut files: Vec<_> = files.map(|file| (file.file_name().into_string().unwrap(), fs::read(file.path()).unwrap())).collect();
+    let mut files: Vec<_> =
+        files.map(|file| (file.file_name().into_string().unwrap(), fs::read(file.path()).unwrap())).collect();
     files.sort();
     files
 }
 
-/// This machine, seen through an overlay that takes every change. It has its own network and no checkout. The packages lie in `/mnt`.
+/// This machine, seen through an overlay that takes every change. It has its own network and no checkout. The packages
+/// lie in `/mnt`.
 struct Machine {
     keeper: Child,
     dir: TempDir,
 }
 
-/// Takes an empty directory, the directory of the packages, and the checkout. The overlay goes away when this process ends, and it ends when its
-/// input is closed.
+/// Takes an empty directory, the directory of the packages, and the checkout. The overlay goes away when this process
+/// ends, and it ends when its input is closed.
 const MACHINE: &str = r#"set -e
 mount -t tmpfs none "$1"
 mkdir "$1/changes" "$1/work" "$1/machine"
@@ -90,7 +95,9 @@ impl Machine {
         let keeper = self.keeper.id().to_string();
         let root = self.dir.path().join("machine");
         let mut command = Command::new("nsenter");
-        command.args(["--target", &keeper, "--mount", "--net", "--", "chroot", &format!("--userspec={user}")]).arg(root);
+        command
+            .args(["--target", &keeper, "--mount", "--net", "--", "chroot", &format!("--userspec={user}")])
+            .arg(root);
         command.args(["env", "--ignore-environment", "--chdir=/srv/ana", "HOME=/srv/ana"]);
         command.args(["PATH=/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin", "sh", "-ec", script]);
         let run = run(&mut command, script, b"", self.dir.path()).await;
@@ -141,7 +148,8 @@ async fn heavy_packages_run_without_a_checkout_and_leave_configuration_services_
     upgrade_and_purge(&machine).await;
 }
 
-/// Prints each link target and file of `deploy` that the docs name and a package lacks. The container's recipe needs the sources.
+/// Prints each link target and file of `deploy` that the docs name and a package lacks. The container's recipe needs
+/// the sources.
 const LIST_MISSING: &str = r"mkdir tar deb
 tar xzf $0/*.tar.gz --strip-components 1 -C tar
 dpkg-deb --extract $0/*.deb deb
@@ -188,7 +196,9 @@ async fn run_clusters(machine: &Machine) {
 }
 
 async fn upgrade_and_purge(machine: &Machine) {
-    machine.as_root("for role in control edge; do cinnabar config check --role $role /etc/cinnabar/$role.toml; done").await;
+    machine
+        .as_root("for role in control edge; do cinnabar config check --role $role /etc/cinnabar/$role.toml; done")
+        .await;
     machine
         .as_root(r#"printf '[node]\nname = "ours"\ndata_dir = "/srv/data"\n' > /etc/cinnabar/control.toml; rm /etc/cinnabar/edge.toml"#)
         .await;

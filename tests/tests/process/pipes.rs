@@ -10,7 +10,9 @@ use crate::first_minutes::Dev;
 async fn run_shell(dev: &Dev, line: &str) -> Run {
     let dir = dev.path("");
     let mut shell = Command::new("bash");
-    shell.args(["-e", "-o", "pipefail", "-c", &format!("cinnabar() {{ \"$BINARY\" \"$@\"; }}; {line}")]).current_dir(&dir);
+    shell
+        .args(["-e", "-o", "pipefail", "-c", &format!("cinnabar() {{ \"$BINARY\" \"$@\"; }}; {line}")])
+        .current_dir(&dir);
     shell.env("BINARY", binary()).env("CINNABAR_CONFIG", dev.path("contexts.toml"));
     run(&mut shell, line, b"", Path::new(&dir)).await
 }
@@ -21,7 +23,8 @@ async fn backups_exports_tokens_and_keys_pass_through_pipes_and_replace_no_link(
     dev.serve().await;
     for line in [
         "cinnabar snapshot save - | cinnabar snapshot verify - --recovery-key-file <(cat data/keys/recovery.key)",
-        "ln -s /proc/self/fd/1 out; cinnabar snapshot save out --force >a.cbsnap; test -L out; cinnabar snapshot verify a.cbsnap",
+        "ln -s /proc/self/fd/1 out; cinnabar snapshot save out --force >a.cbsnap; test -L out; cinnabar snapshot \
+         verify a.cbsnap",
         "cinnabar audit export out | cinnabar audit verify -",
         "test $(cinnabar node token create edge --out - | wc -l) = 1",
         "cinnabar config check --role control - <data/control.toml",

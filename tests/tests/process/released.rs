@@ -1,10 +1,11 @@
-//! Everything that was released must go on working. This build opens the data of every release, and still has every name that programs may
-//! have learnt from it.
+//! Everything that was released must go on working. This build opens the data of every release, and still has every
+//! name that programs may have learnt from it.
 //!
-//! `tests/released` has a directory for each release. The README there says what the files are, and how the next release adds its own.
+//! `tests/released` has a directory for each release. The README there says what the files are, and how the next
+//! release adds its own.
 
-mod responses;
 mod cluster;
+mod responses;
 mod surface;
 pub(crate) mod workers;
 
@@ -20,8 +21,8 @@ use serde_json::{Value, json};
 use tests::process::{Ports, until};
 
 use self::{
-    responses::parse_responses,
     cluster::{Cluster, RELEASED_KEEPER},
+    responses::parse_responses,
     workers::check_workers,
 };
 use crate::first_minutes::Dev;
@@ -36,7 +37,8 @@ fn is_oldest(release: &Release) -> bool {
     release.dir.ends_with("fc36c43")
 }
 
-/// All releases, oldest names first. Each prints its directory when its turn comes, so a failed test shows which release it was about.
+/// All releases, oldest names first. Each prints its directory when its turn comes, so a failed test shows which
+/// release it was about.
 #[allow(clippy::print_stdout, reason = "it is shown when a test fails")]
 fn releases() -> impl Iterator<Item = Release> {
     let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("released")).unwrap();
@@ -45,8 +47,8 @@ fn releases() -> impl Iterator<Item = Release> {
     assert!(!dirs.is_empty(), "tests/released has no release");
     dirs.into_iter().map(|dir| Release { dir }).inspect(|release| {
         println!(
-            "What was released in {} has to go on working.\n\
-             If it does not, an upgrade breaks what users have (docs/operations/upgrade.md): fix the product, and leave that folder as it is.",
+            "What was released in {} has to go on working.\nIf it does not, an upgrade breaks what users have \
+             (docs/operations/upgrade.md): fix the product, and leave that folder as it is.",
             release.dir.display()
         );
     })
@@ -55,7 +57,8 @@ fn releases() -> impl Iterator<Item = Release> {
 impl Release {
     fn read(&self, file: &str) -> String {
         let path = self.dir.join(file);
-        fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}; `tests/released/make` writes it", path.display()))
+        fs::read_to_string(&path)
+            .unwrap_or_else(|error| panic!("{}: {error}; `tests/released/make` writes it", path.display()))
     }
 
     /// The first release could not run workers.
@@ -65,7 +68,8 @@ impl Release {
 
     fn unpack_data(&self, to: &Path) {
         let backup = self.dir.join("data.tar.gz");
-        let output = Command::new("tar").arg("-xzf").arg(&backup).arg("-C").arg(to).arg("--no-same-owner").output().unwrap();
+        let output =
+            Command::new("tar").arg("-xzf").arg(&backup).arg("-C").arg(to).arg("--no-same-owner").output().unwrap();
         assert!(output.status.success(), "{}: {}", backup.display(), String::from_utf8_lossy(&output.stderr));
     }
 }
@@ -79,7 +83,8 @@ async fn data_of_every_release_is_opened_and_clients_see_the_same() {
         compare_responses(&release, &cluster).await;
         write_and_undelete(&cluster).await;
 
-        // The backup is older than this write. The edge must follow the restored control node, and show the older value.
+        // The backup is older than this write. The edge must follow the restored control node, and show the older
+        // value.
         control.kill();
         cluster.restore_backup("state.cbsnap").await;
         let _restored = cluster.start_control().await;

@@ -73,7 +73,8 @@ async fn reload_changes_the_rules_for_open_connections_and_a_bad_file_changes_no
     assert_eq!(at_control.get("DB").await.unwrap_err().kind(), ErrorKind::Denied);
     cluster.configure_control(|config| config.peer = rules);
     reload(cluster.control(), "reloaded the rules").await;
-    until("the control node to answer", async || at_control.get("DB").await.map_err(|error| format!("{error:?}"))).await;
+    until("the control node to answer", async || at_control.get("DB").await.map_err(|error| format!("{error:?}")))
+        .await;
 
     // A directory in its place keeps the edge from making its socket again.
     let lost = cluster.edge_config(1).listen.unix.path;

@@ -54,11 +54,19 @@ impl Machine {
         let notify = self.path("notify");
         let path = std::env::var("PATH").unwrap();
         let environment = [("PATH", path.as_str()), ("NOTIFY_SOCKET", notify.to_str().unwrap())];
-        Server::start("render", &[&["render", plan.to_str().unwrap()], more].concat(), &environment, &self.path(log), None)
+        Server::start(
+            "render",
+            &[&["render", plan.to_str().unwrap()], more].concat(),
+            &environment,
+            &self.path(log),
+            None,
+        )
     }
 
     async fn until_has(&self, name: &str, part: &str) {
-        let look = async || Some(self.read(name)).filter(|text| text.contains(part)).ok_or_else(|| self.read(name) + &self.read("log"));
+        let look = async || {
+            Some(self.read(name)).filter(|text| text.contains(part)).ok_or_else(|| self.read(name) + &self.read("log"))
+        };
         until(&format!("{part:?} in {name}"), look).await;
     }
 }
@@ -89,7 +97,11 @@ async fn render_and_watch_say_once_that_their_token_is_rejected_and_go_on_with_t
     machine.until_has("db", "second").await;
     machine.until_has("watched", "version 3").await;
     for log in ["log", "watched"].map(|log| machine.read(log)) {
-        assert_eq!(["cannot watch", "[revoked", "resumed watching for new values"].map(|part| log.matches(part).count()), [1; 3], "{log}");
+        assert_eq!(
+            ["cannot watch", "[revoked", "resumed watching for new values"].map(|part| log.matches(part).count()),
+            [1; 3],
+            "{log}"
+        );
     }
 }
 
@@ -114,7 +126,12 @@ async fn problem_holds_back_its_own_set_and_a_mistake_all_files() {
         assert_eq!(["other", "crt", "reloaded"].map(|name| machine.read(name)), [other, "", ""], "{key}");
     }
     let _render = machine.render("log", &["--watch"]);
-    machine.until_has("log", &format!("cannot update {}, {}: KEY: ", machine.path("crt").display(), machine.path("key").display())).await;
+    machine
+        .until_has(
+            "log",
+            &format!("cannot update {}, {}: KEY: ", machine.path("crt").display(), machine.path("key").display()),
+        )
+        .await;
     machine.operator.create_bound("KEY", b"key").await;
     machine.until_has("reloaded", "key").await;
     machine.until_has("log", "resumed updating").await;
@@ -131,7 +148,10 @@ async fn command_that_failed_is_repeated_until_it_succeeds_and_the_next_one_runs
     machine.until_has("runs", "12").await;
     machine.write("service", "");
     machine.until_has("log", " succeeded").await;
-    assert_eq!((machine.read("runs").matches('2').count(), machine.read("log").matches("is still pending").count()), (1, 1));
+    assert_eq!(
+        (machine.read("runs").matches('2').count(), machine.read("log").matches("is still pending").count()),
+        (1, 1)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -161,8 +181,8 @@ async fn command_that_hangs_stops_only_its_own_files_and_stays_due_until_it_succ
     let machine = Machine::start(&[("A", "a1"), ("B", "b1")]).await;
     let plan = |limit: &str| {
         machine.plan(&format!(
-            "[[file]]\npath = 'a'\nsecret = 'A'\non_change = ['sh', 'HERE/reload', 'HERE']\non_change_timeout = '{limit}'\n\
-             [[file]]\npath = 'b'\nsecret = 'B'"
+            "[[file]]\npath = 'a'\nsecret = 'A'\non_change = ['sh', 'HERE/reload', 'HERE']\non_change_timeout = \
+             '{limit}'\n[[file]]\npath = 'b'\nsecret = 'B'"
         ));
     };
     machine.write("reload", "cd $1; (trap 'echo ended >ended; exit' TERM; echo hangs >hangs; sleep 600 & wait) & wait");
@@ -172,7 +192,10 @@ async fn command_that_hangs_stops_only_its_own_files_and_stays_due_until_it_succ
     let mut render = machine.render("log", &["--watch"]);
     machine.until_has("hangs", "hangs").await;
     let mut message = [0; 100];
-    until("readiness, although a command hangs", async || systemd.recv(&mut message).map_err(|error| error.to_string())).await;
+    until("readiness, although a command hangs", async || {
+        systemd.recv(&mut message).map_err(|error| error.to_string())
+    })
+    .await;
     assert!(message.starts_with(b"READY=1"));
     machine.operator.set("A", b"a2").await;
     machine.operator.set("B", b"b2").await;
@@ -199,7 +222,8 @@ async fn command_that_is_running_is_not_run_again_by_a_second_render() {
     machine.plan("[[file]]\npath = 'a'\nsecret = 'A'\non_change = ['sh', 'HERE/reload', 'HERE']");
     machine.write(
         "reload",
-        "cd $1; if test -e runs; then printf again >>runs; exit; fi; printf run >runs; until test -e done; do sleep 0.1; done",
+        "cd $1; if test -e runs; then printf again >>runs; exit; fi; printf run >runs; until test -e done; do \
+         sleep 0.1; done",
     );
     let mut first = machine.render("log", &[]);
     machine.until_has("runs", "run").await;
@@ -225,8 +249,9 @@ async fn rotate_pair(pairs: usize) {
     let machine = Machine::start(&[("CERT", "0"), ("KEY", "0")]).await;
     let reload = "on_change = ['sh', '-c', 'cd HERE; crt=$(cat crt); sleep 0.2; echo $crt $(cat key) >>pairs']";
     machine.write("key.template", "{{ secret('KEY') }}");
-    machine
-        .plan(&format!("[[file]]\npath = 'crt'\nsecret = 'CERT'\n{reload}\n[[file]]\npath = 'key'\ntemplate = 'key.template'\n{reload}"));
+    machine.plan(&format!(
+        "[[file]]\npath = 'crt'\nsecret = 'CERT'\n{reload}\n[[file]]\npath = 'key'\ntemplate = 'key.template'\n{reload}"
+    ));
     let _render = machine.render("log", &["--watch"]);
     machine.until_has("pairs", "0 0\n").await;
     let cli = machine.cluster.cli().await;
@@ -254,8 +279,8 @@ async fn rotate_pair(pairs: usize) {
 async fn value_that_arrives_during_a_failing_command_is_written_before_its_retry() {
     let machine = Machine::start(&[("A", "bad")]).await;
     machine.plan(
-        "[[file]]\npath = 'witness'\nsecret = 'A'\n[[file]]\npath = 'a'\nsecret = 'A'\n\
-         on_change = ['sh', '-c', 'cd HERE; cat a >>runs; until grep -q good witness; do sleep 0.05; done; grep -q good a']",
+        "[[file]]\npath = 'witness'\nsecret = 'A'\n[[file]]\npath = 'a'\nsecret = 'A'\non_change = ['sh', '-c', \
+         'cd HERE; cat a >>runs; until grep -q good witness; do sleep 0.05; done; grep -q good a']",
     );
     let _render = machine.render("log", &["--watch"]);
     machine.until_has("runs", "bad").await;

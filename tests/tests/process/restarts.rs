@@ -1,5 +1,5 @@
-//! An edge behind sockets that outlive it. The test holds them, as systemd would. `scripts/drill restarts::` runs the first test at full
-//! size.
+//! An edge behind sockets that outlive it. The test holds them, as systemd would. `scripts/drill restarts::` runs the
+//! first test at full size.
 
 use std::{fs, net::TcpListener, os::unix::net::UnixListener, path::Path, sync::Mutex, time::Duration};
 
@@ -13,7 +13,7 @@ use runtime::RealClock;
 use seams::Clock;
 use tests::{
     drill_number,
-    process::{Cluster, TIMEOUT, Reader, Server, until},
+    process::{Cluster, Reader, Server, TIMEOUT, until},
 };
 use tokio::net::UnixStream;
 use tokio_stream::wrappers::IntervalStream;
@@ -83,7 +83,11 @@ async fn count(tally: &Mutex<Tally>, lookup: impl Future<Output = Result<Vec<u8>
     }
 }
 
-async fn repeat(stop: &CancellationToken, tally: &Mutex<Tally>, mut lookup: impl AsyncFnMut() -> Result<Vec<u8>, String>) {
+async fn repeat(
+    stop: &CancellationToken,
+    tally: &Mutex<Tally>,
+    mut lookup: impl AsyncFnMut() -> Result<Vec<u8>, String>,
+) {
     while !stop.is_cancelled() {
         count(tally, lookup()).await;
         RealClock::new().sleep(KEPT_INTERVAL).await;
@@ -97,7 +101,8 @@ async fn edge_behind_held_sockets_restarts_without_a_failed_lookup() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_edge_restarts_20_times_without_a_failed_lookup() {
-    restart_under_lookups(drill_number("CINNABAR_DRILL_RESTARTS", 20), drill_number("CINNABAR_DRILL_LOOKUPS", 1000)).await;
+    restart_under_lookups(drill_number("CINNABAR_DRILL_RESTARTS", 20), drill_number("CINNABAR_DRILL_LOOKUPS", 1000))
+        .await;
 }
 
 #[expect(clippy::print_stdout, reason = "`scripts/drill` shows the figures")]
@@ -114,14 +119,18 @@ async fn restart_under_lookups(restarts: u32, rate: u32) {
     let (_, token) = operator.consumer_token().await;
     let on_socket = Reader::new(Client::new(cluster.socket_client(1, None)).unwrap(), cluster.account());
     let over_tls = Reader::new(Client::new(cluster.edge_client(1, Some(&token), None)).unwrap(), cluster.account());
-    until("the edge to have the secret", async || over_tls.get_at("DB", position).await.map_err(|error| format!("{error:?}"))).await;
+    until("the edge to have the secret", async || {
+        over_tls.get_at("DB", position).await.map_err(|error| format!("{error:?}"))
+    })
+    .await;
 
     let kinds = ["HTTP, a connection each", "HTTP, kept alive", "frames", "gRPC", "gRPC over TLS"];
     let stop = CancellationToken::new();
     let tallies = kinds.map(|_| Mutex::new(Tally::default()));
     // These callers come at a steady rate, however long the earlier ones wait. They never try again.
     let ticks = IntervalStream::new(tokio::time::interval(Duration::from_secs(1) / rate)).take_until(stop.cancelled());
-    let once = ticks.for_each_concurrent(WAITING_MAX, |_| count(&tallies[0], async { ask(&mut connect(&socket).await?).await }));
+    let once = ticks
+        .for_each_concurrent(WAITING_MAX, |_| count(&tallies[0], async { ask(&mut connect(&socket).await?).await }));
     let mut http = connect(&socket).await.unwrap();
     let kept = repeat(&stop, &tallies[1], async || {
         if http.ready().await.is_err() {
@@ -130,7 +139,9 @@ async fn restart_under_lookups(restarts: u32, rate: u32) {
         ask(&mut http).await
     });
     let mut frames = Frames::open(&socket, None, TIMEOUT).await.unwrap();
-    let show = |found: Result<wire::v1::Found, client::ClientError>| found.map(|found| found.value).map_err(|error| format!("{error:?}"));
+    let show = |found: Result<wire::v1::Found, client::ClientError>| {
+        found.map(|found| found.value).map_err(|error| format!("{error:?}"))
+    };
     let framed = repeat(&stop, &tallies[2], async || show(frames.get(on_socket.request("DB")).await));
     let grpc = repeat(&stop, &tallies[3], async || show(on_socket.get("DB").await));
     let tls = repeat(&stop, &tallies[4], async || show(over_tls.get("DB").await));

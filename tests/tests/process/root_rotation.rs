@@ -27,7 +27,9 @@ async fn heavy_root_rotation_ends_after_the_leader_was_killed_in_it_and_an_edge_
     runtime::write_secret_file(&old_key, &[7; 32]).unwrap();
     fs::write(&script, NEW_KEEPER).unwrap();
     let old = format!("\n[[keeper]]\nname = 'old'\nkind = 'file'\npath = {old_key:?}\n");
-    let mut fleet = Fleet::start_with(3, 1, Extra { control: old.clone(), edge: old.clone(), direct: true, ..Extra::default() }).await;
+    let mut fleet =
+        Fleet::start_with(3, 1, Extra { control: old.clone(), edge: old.clone(), direct: true, ..Extra::default() })
+            .await;
     assert!(!fleet.data("control-1").join("identity/root.key").exists(), "a root key file would defeat the keeper");
     let nodes = [fleet.names(Role::Control), fleet.names(Role::Edge)].concat();
     let written = fleet.operator().create_bound("KEPT", b"kept").await;
@@ -39,13 +41,19 @@ async fn heavy_root_rotation_ends_after_the_leader_was_killed_in_it_and_an_edge_
     fleet.kill("edge-1");
     for node in &nodes {
         let hold = outside.path().join(node);
-        let new = format!("\n[[keeper]]\nname = 'new'\nkind = 'command'\ncommand = ['/bin/sh', {script:?}]\nenv = {{ HOLD = {hold:?} }}\n");
+        let new = format!(
+            "\n[[keeper]]\nname = 'new'\nkind = 'command'\ncommand = ['/bin/sh', {script:?}]\nenv = {{ HOLD = \
+             {hold:?} }}\n"
+        );
         edit(&fleet.config(node), |text| text + &new);
     }
     let hold = outside.path().join(&leader);
     fs::write(&hold, "").unwrap();
     fleet.cli.ok(&["key", "rotate", "root", "--no-wait"]).await;
-    until("the leader to ask its new keeper", async || fs::metadata(hold.with_extension("asked")).map_err(|error| error.to_string())).await;
+    until("the leader to ask its new keeper", async || {
+        fs::metadata(hold.with_extension("asked")).map_err(|error| error.to_string())
+    })
+    .await;
     fleet.kill(&leader);
     fs::remove_file(&hold).unwrap();
 
@@ -66,8 +74,10 @@ async fn heavy_root_rotation_ends_after_the_leader_was_killed_in_it_and_an_edge_
     runtime::write_secret_file(&other_key, &[8; 32]).unwrap();
     let other = old.replace(&format!("{old_key:?}"), &format!("{other_key:?}"));
     edit(&fleet.config("edge-1"), |text| text.replace(&old, &other));
-    let tested =
-        fleet.cli.expect(1, &["keeper", "test", "--format", "json", "--config", &fleet.config("edge-1").display().to_string()]).await;
+    let tested = fleet
+        .cli
+        .expect(1, &["keeper", "test", "--format", "json", "--config", &fleet.config("edge-1").display().to_string()])
+        .await;
     let rows: Value = serde_json::from_str(&tested.stdout).unwrap();
     assert_eq!((&rows[0]["works"], &rows[0]["opens_file"]), (&json!(true), &json!(false)));
     assert!(tested.stderr.contains("key rotate root"), "{tested:?}");

@@ -51,7 +51,8 @@ impl Site {
     }
 
     async fn set_up(&mut self, code: i32, machine: &str, line: &str) -> String {
-        let port = self.addresses.entry(machine.to_owned()).or_insert_with(|| self.ports.claim_consecutive(6).unwrap()).port();
+        let port =
+            self.addresses.entry(machine.to_owned()).or_insert_with(|| self.ports.claim_consecutive(6).unwrap()).port();
         let name = if line.contains("--name") { String::new() } else { format!("--name {machine}") };
         self.run(code, &format!("{line} --dir ~/{machine} --port {port} {name}")).await
     }
@@ -68,7 +69,8 @@ impl Site {
             let name = format!("{machine}.{role}");
             let config = self.at(&format!("{machine}/{role}.toml"));
             if config.exists() {
-                let server = Server::start(&name, &[command, "--config", config.to_str().unwrap()], &[], &self.at(&name), None);
+                let server =
+                    Server::start(&name, &[command, "--config", config.to_str().unwrap()], &[], &self.at(&name), None);
                 self.servers.insert(name, server);
             }
         }
@@ -90,7 +92,9 @@ impl Site {
     async fn until_reads(&self, machine: &str, value: &str) {
         let line = format!("exec shop --edge ~/{machine}/edge.sock -- printenv DB");
         until(value, async || {
-            Some(self.try_run(&line).await).filter(|run| run.stdout.trim() != value).map_or(Ok(()), |run| Err(format!("{run:?}")))
+            Some(self.try_run(&line).await)
+                .filter(|run| run.stdout.trim() != value)
+                .map_or(Ok(()), |run| Err(format!("{run:?}")))
         })
         .await;
     }
@@ -98,7 +102,10 @@ impl Site {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn production_guide_takes_at_most_13_commands_and_survives_the_loss_of_the_first_node() {
-    let page = include_str!("../../../docs/getting-started/production-cluster.md").split("## Production checklist").next().unwrap();
+    let page = include_str!("../../../docs/getting-started/production-cluster.md")
+        .split("## Production checklist")
+        .next()
+        .unwrap();
     let commands: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
     assert!(commands.len() <= 13, "{commands:#?}");
     let mut site = Site::new();
@@ -110,7 +117,12 @@ async fn production_guide_takes_at_most_13_commands_and_survives_the_loss_of_the
             _ if word.contains('.') => format!("~/{word}"),
             _ => word.to_owned(),
         };
-        let line = command.split(' ').map(localise).collect::<Vec<_>>().join(" ").replace("--user shop", "--user $USER --dir ~/web");
+        let line = command
+            .split(' ')
+            .map(localise)
+            .collect::<Vec<_>>()
+            .join(" ")
+            .replace("--user shop", "--user $USER --dir ~/web");
         if line.starts_with("init") || line.starts_with("join") {
             let machine = machines.next().unwrap();
             site.set_up(0, machine, &line).await;
@@ -119,13 +131,19 @@ async fn production_guide_takes_at_most_13_commands_and_survives_the_loss_of_the
                 site.until_health_says(machine, "[+] voter").await;
             }
         } else if line.starts_with("exec") {
-            assert_eq!(site.run(0, &line.replace("-- npm start", "--edge ~/web/edge.sock -- printenv DB")).await, "one\n");
+            assert_eq!(
+                site.run(0, &line.replace("-- npm start", "--edge ~/web/edge.sock -- printenv DB")).await,
+                "one\n"
+            );
         } else {
             site.run(0, &line).await;
         }
     }
     let inherited = site.read("three/control.toml");
-    assert!(["every = \"1h\"", "keep = 168", "three/backups", "[dashboard]"].iter().all(|text| inherited.contains(text)), "{inherited}");
+    assert!(
+        ["every = \"1h\"", "keep = 168", "three/backups", "[dashboard]"].iter().all(|text| inherited.contains(text)),
+        "{inherited}"
+    );
     site.stop("one");
     fs::remove_dir_all(site.at("one")).unwrap();
     site.run(0, "secret set shop/DB").await;
@@ -170,7 +188,11 @@ async fn control_node_votes_once_its_address_is_corrected_and_not_again_after_it
     site.join("two", "control", &format!("--advertise {wrong}")).await;
     site.until_health_says("two", "check listen.advertise").await;
     assert!(site.run(0, "cluster members").await.contains("learner"));
-    fs::write(site.at("two/control.toml"), site.read("two/control.toml").replace(&wrong, &site.addresses["two"].to_string())).unwrap();
+    fs::write(
+        site.at("two/control.toml"),
+        site.read("two/control.toml").replace(&wrong, &site.addresses["two"].to_string()),
+    )
+    .unwrap();
     site.start("two");
     site.until_health_says("two", "[+] voter").await;
     site.run(0, "cluster remove two --yes").await;
@@ -188,7 +210,14 @@ async fn control_node_votes_once_its_address_is_corrected_and_not_again_after_it
 async fn init_continues_after_a_failure_at_every_keeper_call() {
     for call in 1.. {
         let mut site = Site::new();
-        fs::write(site.at("keeper"), format!("#!/bin/sh\necho >>\"$0.calls\"\n[ $(wc -l <\"$0.calls\") != {call} ] || kill -KILL $PPID\ncase $1 in wrap) base64;; *) base64 -d; esac\n")).unwrap();
+        fs::write(
+            site.at("keeper"),
+            format!(
+                "#!/bin/sh\necho >>\"$0.calls\"\n[ $(wc -l <\"$0.calls\") != {call} ] || kill -KILL $PPID\ncase $1 in \
+             wrap) base64;; *) base64 -d; esac\n"
+            ),
+        )
+        .unwrap();
         fs::set_permissions(site.at("keeper"), fs::Permissions::from_mode(0o755)).unwrap();
         let port = site.ports.claim_consecutive(6).unwrap();
         let line = format!("init --advertise {port} --dir ~/one --keeper command,path=~/keeper");
@@ -295,7 +324,9 @@ async fn join_rejects_a_control_node_from_before_a_restore_and_keeps_its_keeper_
     site.set_up(0, "two", "join ~/token").await;
     assert!(site.at("two/control/identity/keys.locked").exists());
     until("the finding", async || {
-        Some(site.try_run("doctor --all").await.stdout).filter(|text| !text.contains("recovery.key")).map_or(Ok(()), Err)
+        Some(site.try_run("doctor --all").await.stdout)
+            .filter(|text| !text.contains("recovery.key"))
+            .map_or(Ok(()), Err)
     })
     .await;
 }
@@ -309,10 +340,16 @@ async fn new_cluster_serves_remote_readers_at_the_printed_addresses() {
     site.run(0, "node token create edge --out ~/web.token").await;
     let second = site.set_up(0, "web", "join ~/web.token --advertise 127.0.0.3").await;
     site.start("web");
-    fs::write(site.at("token"), site.try_run("--format json consumer token create shop --wait").await.json()["token"].as_str().unwrap())
-        .unwrap();
+    fs::write(
+        site.at("token"),
+        site.try_run("--format json consumer token create shop --wait").await.json()["token"].as_str().unwrap(),
+    )
+    .unwrap();
     for output in [first, second] {
         let url = output.lines().find_map(|line| line.strip_prefix("lookups")).unwrap();
-        assert_eq!(site.run(0, &format!("-q exec shop --edge {url} --token-file ~/token -- printenv DB")).await, "one\n");
+        assert_eq!(
+            site.run(0, &format!("-q exec shop --edge {url} --token-file ~/token -- printenv DB")).await,
+            "one\n"
+        );
     }
 }

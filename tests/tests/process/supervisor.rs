@@ -32,7 +32,8 @@ for line in sys.stdin:
     note(line.strip())
 "#;
 
-/// Starts two processes that outlive their parents, one in a session of its own. They hold a lock, so a start notices earlier survivors.
+/// Starts two processes that outlive their parents, one in a session of its own. They hold a lock, so a start notices
+/// earlier survivors.
 const TREE: &str = r#"
 exec 9>lock
 flock -n 9 || KEY=overlap
@@ -90,7 +91,11 @@ impl Bench {
     }
 
     fn read(&self, name: &str) -> String {
-        fs::read_to_string(self.dir.path().join(name)).unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ")
+        fs::read_to_string(self.dir.path().join(name))
+            .unwrap_or_default()
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     async fn until_logged(&self, expected: &str) {
@@ -100,12 +105,17 @@ impl Bench {
     /// Returns the ids of the supervisor and the command.
     async fn read_ids(&self) -> (Pid, Pid) {
         let parse = |id: &str| Pid::from_raw(id.parse().unwrap()).unwrap();
-        until("the ids", async || self.read("ids").split_once(' ').map(|(a, b)| (parse(a), parse(b))).ok_or_else(String::new)).await
+        until("the ids", async || {
+            self.read("ids").split_once(' ').map(|(a, b)| (parse(a), parse(b))).ok_or_else(String::new)
+        })
+        .await
     }
 
     /// Returns the exit code, or the negated number of the fatal signal.
     async fn until_exit(&mut self) -> i32 {
-        let status = until("the exit", async || self.running.as_mut().unwrap().try_wait().unwrap().ok_or_else(String::new)).await;
+        let status =
+            until("the exit", async || self.running.as_mut().unwrap().try_wait().unwrap().ok_or_else(String::new))
+                .await;
         status.code().unwrap_or_else(|| -status.signal().unwrap())
     }
 
@@ -143,7 +153,8 @@ async fn supervisor_ends_every_process_of_the_command_at_a_restart_and_at_its_ow
         let (supervisor, command) = bench.read_ids().await;
         kill_process([front, supervisor, command][victim], Signal::KILL).unwrap();
         assert_eq!(bench.until_exit().await, -9);
-        until("the tree to end", async || bench.is_tree_gone().then_some(()).ok_or_else(|| format!("victim {victim}"))).await;
+        until("the tree to end", async || bench.is_tree_gone().then_some(()).ok_or_else(|| format!("victim {victim}")))
+            .await;
     }
 }
 
@@ -176,7 +187,9 @@ async fn command_gets_each_signal_once_and_ignores_what_was_ignored() {
             bench.until_logged(&expected).await;
         }
     }
-    assert!(Command::new("bash").args(["-c", &format!("kill -RTMIN {}", front.as_raw_pid())]).status().unwrap().success());
+    assert!(
+        Command::new("bash").args(["-c", &format!("kill -RTMIN {}", front.as_raw_pid())]).status().unwrap().success()
+    );
     bench.until_logged(&format!("{expected} SIGRTMIN")).await;
     // A signal to the supervisor takes the slowest way, so a second copy of an earlier one would come before it.
     kill_process(supervisor, Signal::TERM).unwrap();
@@ -200,7 +213,10 @@ async fn command_at_a_terminal_gets_keys_and_is_suspended_and_resumed() {
     let (supervisor, command) = bench.read_ids().await;
     bench.type_keys("\x1a");
     let status = format!("/proc/{}/status", command.as_raw_pid());
-    until("the command to stop", async || Some(bench.read(&status)).filter(|text| !text.contains("State: T")).map_or(Ok(()), Err)).await;
+    until("the command to stop", async || {
+        Some(bench.read(&status)).filter(|text| !text.contains("State: T")).map_or(Ok(()), Err)
+    })
+    .await;
     bench.type_keys("echo shell $? >>log; fg; echo $? >>log; exit\n");
     bench.until_logged(&format!("{expected} shell 148")).await;
     bench.type_keys("again\n");
@@ -217,20 +233,27 @@ async fn supervisor_waits_for_orphans_and_keeps_a_command_that_could_not_start_a
     bench.run(&format!("chmod +x start; exec {} 2>said", bench.supervise("./start")));
     bench.until_logged("one").await;
     let status = format!("/proc/{}/status", bench.read("orphan"));
-    until("the orphan to go", async || Some(bench.read(&status)).filter(|text| !text.is_empty()).map_or(Ok(()), Err)).await;
+    until("the orphan to go", async || Some(bench.read(&status)).filter(|text| !text.is_empty()).map_or(Ok(()), Err))
+        .await;
 
     let start = bench.dir.path().join("start");
     let away = bench.dir.path().join("away");
     fs::rename(&start, &away).unwrap();
     bench.cluster.operator().set("KEY", b"two").await;
-    until("the reason", async || Some(bench.read("said")).filter(|said| !said.contains("cannot run ./start")).map_or(Ok(()), Err)).await;
+    until("the reason", async || {
+        Some(bench.read("said")).filter(|said| !said.contains("cannot run ./start")).map_or(Ok(()), Err)
+    })
+    .await;
     assert_eq!(bench.read("log"), "one");
     fs::rename(&away, &start).unwrap();
     bench.until_logged("one two").await;
 
     // A value that is taken back before the restart causes none.
     let until_said = async |text: &str, times: usize| {
-        until(text, async || Some(bench.read("said")).filter(|said| said.matches(text).count() < times).map_or(Ok(()), Err)).await;
+        until(text, async || {
+            Some(bench.read("said")).filter(|said| said.matches(text).count() < times).map_or(Ok(()), Err)
+        })
+        .await;
     };
     fs::rename(&start, &away).unwrap();
     bench.cluster.operator().set("KEY", b"three").await;
@@ -252,8 +275,10 @@ signal.pause()
 "#;
     fs::write(bench.dir.path().join("program.py"), program).unwrap();
     let systemd = tokio::net::UnixDatagram::bind(bench.dir.path().join("notify")).unwrap();
-    let front = bench
-        .run(&format!("export LISTEN_PID=$$ WATCHDOG_PID=1 NOTIFY_SOCKET=$PWD/notify; exec {}", bench.supervise("python3 program.py")));
+    let front = bench.run(&format!(
+        "export LISTEN_PID=$$ WATCHDOG_PID=1 NOTIFY_SOCKET=$PWD/notify; exec {}",
+        bench.supervise("python3 program.py")
+    ));
     let mut message = [0; 64];
     let length = until("a notification", async || Ok(systemd.recv(&mut message).await.unwrap())).await;
     assert_eq!(&message[..length], b"READY=1");

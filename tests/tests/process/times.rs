@@ -52,7 +52,9 @@ async fn times_mean_the_same_in_rest_and_on_the_command_line() {
     for &(text, meaning) in TIMES {
         let patched = rest.ask("PATCH", &secret, &json!({"expires": text})).await;
         // People paste a time into a URL without escaping its `+`.
-        let searched = rest.get(&format!("{account}/logs/audit?since={}&before=9999-12-31T23:59:59.999Z", text.replace(' ', "%20"))).await;
+        let searched = rest
+            .get(&format!("{account}/logs/audit?since={}&before=9999-12-31T23:59:59.999Z", text.replace(' ', "%20")))
+            .await;
         let edit = ["--format", "json", "secret", "edit", "default/GREETING", "--expires", text];
         match meaning {
             Some(meaning) => {

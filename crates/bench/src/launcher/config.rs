@@ -32,22 +32,26 @@ impl NodeConfig<'_> {
     pub fn render(&self) -> String {
         let Self { directory, name, grpc, health, join } = self;
         let mut text = format!("[node]\nname = {name:?}\ndata_dir = {:?}\n", directory.join(name));
-        text.extend(join.map(|(token, at)| format!("\n[join]\ntoken_file = {token:?}\n{}", list_addresses("endpoints", at))));
+        text.extend(
+            join.map(|(token, at)| format!("\n[join]\ntoken_file = {token:?}\n{}", list_addresses("endpoints", at))),
+        );
         text + &format!("\n[listen]\ngrpc = \"{grpc}\"\nhealth = \"{health}\"\n")
     }
 
-    /// This user may read as `reader`: an account and a pattern of consumers. Without it, the node only relays. The text ends within
-    /// `[control]`.
+    /// This user may read as `reader`: an account and a pattern of consumers. Without it, the node only relays. The
+    /// text ends within `[control]`.
     pub fn render_edge(&self, edge: &Place, reader: Option<(&str, &str)>) -> String {
         let socket = self.directory.join(format!("{}.sock", self.name));
         let uid = rustix::process::getuid().as_raw();
         let mut text = Self { grpc: edge.tls.unwrap_or(self.grpc), ..*self }.render();
         text += &format!("unix = {{ path = {socket:?}, mode = \"0600\" }}\n");
         text.extend(edge.vault.map(|address| format!("vault = \"{address}\"\n")));
-        text.extend(edge.listen.map(|listen| format!("\n[relay]\nlisten = \"{listen}\"\nonly = {}\n", reader.is_none())));
         text.extend(
-            reader.map(|(account, pattern)| format!("\n[[peer]]\nuid = {uid}\naccount = {account:?}\nconsumers = [{pattern:?}]\n")),
+            edge.listen.map(|listen| format!("\n[relay]\nlisten = \"{listen}\"\nonly = {}\n", reader.is_none())),
         );
+        text.extend(reader.map(|(account, pattern)| {
+            format!("\n[[peer]]\nuid = {uid}\naccount = {account:?}\nconsumers = [{pattern:?}]\n")
+        }));
         text + "\n[control]\n" + &list_addresses("endpoints", &edge.controls) + &list_addresses("relays", &edge.relays)
     }
 }

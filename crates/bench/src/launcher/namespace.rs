@@ -1,6 +1,7 @@
 //! A Linux namespace in which one node has its own mounts or its own network.
 //!
-//! An idle process holds the namespace open. It exits with this process, even after a crash, and the namespace goes with it.
+//! An idle process holds the namespace open. It exits with this process, even after a crash, and the namespace goes
+//! with it.
 
 use std::{
     io::{BufRead, BufReader, Read},
@@ -9,7 +10,8 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 
-const PRIVILEGES: &str = "namespaces need root, and in a container CAP_SYS_ADMIN and CAP_NET_ADMIN (docker run --privileged)";
+const PRIVILEGES: &str =
+    "namespaces need root, and in a container CAP_SYS_ADMIN and CAP_NET_ADMIN (docker run --privileged)";
 
 #[derive(Debug)]
 pub struct Namespace {
@@ -76,6 +78,11 @@ pub(super) fn run_command<'a>(words: impl Iterator<Item = &'a str>) -> Result<()
     let words: Vec<_> = words.collect();
     let (program, arguments) = words.split_first().context("the command is empty")?;
     let output = Command::new(program).args(arguments).output().with_context(|| format!("cannot run `{program}`"))?;
-    ensure!(output.status.success(), "`{}`: {}\n{PRIVILEGES}", words.join(" "), String::from_utf8_lossy(&output.stderr));
+    ensure!(
+        output.status.success(),
+        "`{}`: {}\n{PRIVILEGES}",
+        words.join(" "),
+        String::from_utf8_lossy(&output.stderr)
+    );
     Ok(())
 }

@@ -1,5 +1,6 @@
-//! A network that drops or throttles real packets. Each node has a network namespace, like a machine, and this process's namespace routes
-//! between them. So this process must run under `unshare --net`, which keeps the machine's own network untouched.
+//! A network that drops or throttles real packets. Each node has a network namespace, like a machine, and this
+//! process's namespace routes between them. So this process must run under `unshare --net`, which keeps the machine's
+//! own network untouched.
 
 use std::{collections::BTreeMap, fs, net::Ipv4Addr, path::Path, process::Command};
 
@@ -105,7 +106,9 @@ impl Namespaces {
         run_line(&format!("tc qdisc add dev {device} parent 1:1 tbf {bucket} latency 50ms"))?;
         for sender in senders {
             let source = self.find_host(sender)?.address;
-            run_line(&format!("tc filter add dev {device} parent 1: protocol ip u32 match ip src {source} flowid 1:1"))?;
+            run_line(&format!(
+                "tc filter add dev {device} parent 1: protocol ip u32 match ip src {source} flowid 1:1"
+            ))?;
         }
         Ok(())
     }
@@ -116,7 +119,11 @@ impl Namespaces {
     }
 
     fn change_rule(&self, verb: &str, from: &str, to: &str) -> Result<()> {
-        run_line(&format!("ip rule {verb} iif {} to {} priority 100 blackhole", self.find_host(from)?.device, self.find_host(to)?.address))
+        run_line(&format!(
+            "ip rule {verb} iif {} to {} priority 100 blackhole",
+            self.find_host(from)?.device,
+            self.find_host(to)?.address
+        ))
     }
 
     fn find_host(&self, name: &str) -> Result<&Host> {

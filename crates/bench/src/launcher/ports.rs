@@ -9,7 +9,8 @@ use runtime::OsEntropy;
 const PORTS: std::ops::Range<u16> = 10_081..30_000;
 /// Try at most this many ports.
 const TRIES: u32 = 1000;
-/// A port is claimed by listening on it at this other address. So no other bench or test takes it while its server is down.
+/// A port is claimed by listening on it at this other address. So no other bench or test takes it while its server is
+/// down.
 const CLAIMS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
 /// Ports of 127.0.0.1, which stay claimed as long as this lives.
@@ -25,7 +26,11 @@ impl Ports {
     pub fn claim_consecutive(&mut self, count: u16) -> Result<SocketAddr> {
         for _ in 0..TRIES {
             let first = PORTS.start + u16::from_be_bytes(OsEntropy::bytes()) % (PORTS.end - PORTS.start - count);
-            let claim = |port| TcpListener::bind((CLAIMS, port)).ok().filter(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok());
+            let claim = |port| {
+                TcpListener::bind((CLAIMS, port))
+                    .ok()
+                    .filter(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok())
+            };
             if let Some(claims) = (first..first + count).map(claim).collect::<Option<Vec<_>>>() {
                 self.0.extend(claims);
                 return Ok((Ipv4Addr::LOCALHOST, first).into());

@@ -57,6 +57,10 @@ pub fn fetch_page(address: SocketAddr, path: &str, timeout: Duration) -> io::Res
     stream.set_read_timeout(Some(timeout))?;
     stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n").as_bytes())?;
     stream.read_to_string(&mut response)?;
-    let status = response.split(' ').nth(1).and_then(|status| status.parse().ok()).ok_or(io::Error::other("no HTTP response"))?;
+    let status = response
+        .split(' ')
+        .nth(1)
+        .and_then(|status| status.parse().ok())
+        .ok_or(io::Error::other("no HTTP response"))?;
     Ok((status, response.split_once("\r\n\r\n").map_or_else(String::new, |(_, body)| body.to_owned())))
 }

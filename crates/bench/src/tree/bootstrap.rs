@@ -55,7 +55,8 @@ async fn start_empty_edge(run: &Run<'_>, program: &Path) -> Result<Start> {
     fleet.wipe_data(&edge)?;
     let mut fleet = run.fill(fleet, secrets).await?.fleet;
     let bar = run.environment.bar("starting an empty edge", 2);
-    // A voter keeps recent changes in memory, and those could be all changes. After a restart it has none, and must send a snapshot.
+    // A voter keeps recent changes in memory, and those could be all changes. After a restart it has none, and must
+    // send a snapshot.
     for voter in fleet.leader_first().await? {
         fleet.stop_node(&voter).await?;
         fleet.start_node(&voter).await?;

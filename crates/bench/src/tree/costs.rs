@@ -14,11 +14,13 @@ use crate::{
     usage::{self, Usage},
 };
 
-/// The row `control` makes this many changes a second. More would fill two cores with the 1,000 followers and their relays.
+/// The row `control` makes this many changes a second. More would fill two cores with the 1,000 followers and their
+/// relays.
 const CONTROL_RATE: u32 = 10;
 /// The other rows make this many. Each change is then alone, and no node can batch it with the next.
 const LONE_RATE: u32 = 20;
-/// A control node keeps its questions this far apart for each edge. Without the same pause, a receipt would wait for the one before.
+/// A control node keeps its questions this far apart for each edge. Without the same pause, a receipt would wait for
+/// the one before.
 const RECEIPT_PAUSE_PER_EDGE: Duration = Duration::from_micros(200);
 /// The cost of a report of readers is the mean of this many.
 const READER_REPORTS: usize = 200;
@@ -45,8 +47,10 @@ pub(super) async fn measure_control(run: &Run<'_>, report: &mut Report) -> Resul
     identities.grow(run, &stage.fleet, edges).await?;
     let join_us = to_us(usage.spent_since()) / (edges - relays) as f64;
     let voters = stage.fleet.voter_addresses();
-    let addresses = run.add_relays(&mut stage.fleet, (0..relays).map(|number| rotate(&voters, number)).collect()).await?;
-    // Only the first follower fetches the state. The others begin where it stands, because 1,000 copies would take long and show nothing.
+    let addresses =
+        run.add_relays(&mut stage.fleet, (0..relays).map(|number| rotate(&voters, number)).collect()).await?;
+    // Only the first follower fetches the state. The others begin where it stands, because 1,000 copies would take long
+    // and show nothing.
     let mut followers = Followers::new(run.environment.clock);
     for (number, identity) in identities.iter().enumerate() {
         followers.add(identity, Upstream::Relay(addresses[number % relays]), followers.first_position())?;
@@ -80,7 +84,9 @@ pub(super) async fn measure_control(run: &Run<'_>, report: &mut Report) -> Resul
     report.fact(
         "control",
         format!(
-            "total for {} voters at {CONTROL_RATE} changes per second; measured behind relays for {:?} to include a report from each edge. Voters and relays are full nodes. The edges are light followers in this process: real identities, sockets, TLS and signed reports, but no verification, disk or readers",
+            "total for {} voters at {CONTROL_RATE} changes per second; measured behind relays for {:?} to include \
+             a report from each edge. Voters and relays are full nodes. The edges are light followers in this \
+             process: real identities, sockets, TLS and signed reports, but no verification, disk or readers",
             run.sizes.voters, run.sizes.report_period
         ),
     );
@@ -100,10 +106,16 @@ async fn measure_direct_edges(run: &Run<'_>, program: &Path) -> Result<(Stage, I
     Ok((stage, identities, cost))
 }
 
-async fn measure_voters(run: &Run<'_>, stage: &mut Stage, followers: &Followers, length: Duration) -> Result<ControlCost> {
+async fn measure_voters(
+    run: &Run<'_>,
+    stage: &mut Stage,
+    followers: &Followers,
+    length: Duration,
+) -> Result<ControlCost> {
     let clock = run.environment.clock;
     let bar = run.environment.bar("writing", 2);
-    // A question about the cluster's status can make all edges report, so it comes before the receipt that ends the preparation.
+    // A question about the cluster's status can make all edges report, so it comes before the receipt that ends the
+    // preparation.
     let pids = stage.voter_pids().await?;
     let first = stage.change_secret().await?;
     followers.wait_for(first).await?;
@@ -153,7 +165,9 @@ pub(super) async fn measure_feeders(run: &Run<'_>, report: &mut Report) -> Resul
     report.fact(
         "feeder",
         format!(
-            "a node with {} streams minus a node with none, at {LONE_RATE} changes per second; memory after each has synced {} secrets. The node is a full node, and the edges are light followers. The baseline for both is the other binary's control node",
+            "a node with {} streams minus a node with none, at {LONE_RATE} changes per second; memory after each \
+             has synced {} secrets. The node is a full node, and the edges are light followers. The baseline for \
+             both is the other binary's control node",
             run.sizes.streams, run.sizes.caught_up_secrets
         ),
     );
@@ -170,7 +184,13 @@ async fn measure_control_feeder(run: &Run<'_>, program: &Path) -> Result<(Stage,
     Ok((stage, identities, cost))
 }
 
-async fn measure_streams(run: &Run<'_>, stage: &mut Stage, identities: &Identities, feeder: Upstream, pid: u32) -> Result<StreamCost> {
+async fn measure_streams(
+    run: &Run<'_>,
+    stage: &mut Stage,
+    identities: &Identities,
+    feeder: Upstream,
+    pid: u32,
+) -> Result<StreamCost> {
     let alone_us = run.measure_rounds(stage, &[pid], LONE_RATE).await?;
     let (before, _) = usage::memory(pid);
     let mut followers = Followers::new(run.environment.clock);
@@ -183,7 +203,11 @@ async fn measure_streams(run: &Run<'_>, stage: &mut Stage, identities: &Identiti
     followers.wait_for(stage.change_secret().await?).await?;
     followers.check_unbroken(streams)?;
     let edges = run.sizes.streams as f64;
-    Ok(StreamCost { change_us: (feeding_us - alone_us) / edges, alone_us, memory_kib: (after as f64 - before as f64) / 1024.0 / edges })
+    Ok(StreamCost {
+        change_us: (feeding_us - alone_us) / edges,
+        alone_us,
+        memory_kib: (after as f64 - before as f64) / 1024.0 / edges,
+    })
 }
 
 pub(super) async fn measure_edge(run: &Run<'_>, report: &mut Report) -> Result<()> {
@@ -196,7 +220,11 @@ pub(super) async fn measure_edge(run: &Run<'_>, report: &mut Report) -> Result<(
     report.rows.push(compare("edge: a second without changes", "cpu us", idle, beside.map(|(_, idle)| idle))?);
     report.fact(
         "edge",
-        format!("one full edge with {} secrets and one voter, at {LONE_RATE} changes per second; idle CPU time is subtracted", run.secrets),
+        format!(
+            "one full edge with {} secrets and one voter, at {LONE_RATE} changes per second; idle CPU time is \
+             subtracted",
+            run.secrets
+        ),
     );
     Ok(())
 }

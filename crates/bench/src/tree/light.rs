@@ -1,5 +1,6 @@
-//! Light followers: many edges in this process, as their upstream sees them. Each has its own identity and its own TLS connection, and
-//! acknowledges or reports as a whole edge does. But it believes every seal, keeps no record, and writes nothing to a disk.
+//! Light followers: many edges in this process, as their upstream sees them. Each has its own identity and its own TLS
+//! connection, and acknowledges or reports as a whole edge does. But it believes every seal, keeps no record, and
+//! writes nothing to a disk.
 
 use std::{
     net::SocketAddr,
@@ -27,7 +28,10 @@ use state::{BatchStatement, FEATURE_LEVEL_MAX, Signed};
 use tokio::task::JoinSet;
 use types::{ClusterId, Hash, NodeId, Position};
 use wire::{
-    internal::{Hello, ReadsReport, SubscribeUp, reads_client::ReadsClient, subscribe_down::Message, subscribe_up::Message as Up},
+    internal::{
+        Hello, ReadsReport, SubscribeUp, reads_client::ReadsClient, subscribe_down::Message,
+        subscribe_up::Message as Up,
+    },
     v1,
 };
 
@@ -52,7 +56,8 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// Makes the call with which an edge reports its readers, on a new connection as an edge does. The report names no reader.
+    /// Makes the call with which an edge reports its readers, on a new connection as an edge does. The report names no
+    /// reader.
     pub(super) async fn report_readers(&self, upstream: SocketAddr) -> Result<()> {
         let mut client = ReadsClient::new(self.load_tls()?.channel(&upstream.to_string().parse()?));
         client.report(ReadsReport::default()).await.map(drop).context("a read report failed")
@@ -166,7 +171,11 @@ impl Followers {
         let deadline = self.clock.monotonic() + TIMEOUT;
         for held in &self.held {
             while held.lock().is_none_or(|(held, _)| held < position) {
-                ensure!(self.clock.monotonic() < deadline, "a light follower did not reach {position}: {}", self.log.last_error.lock());
+                ensure!(
+                    self.clock.monotonic() < deadline,
+                    "a light follower did not reach {position}: {}",
+                    self.log.last_error.lock()
+                );
                 self.clock.sleep(PAUSE).await;
             }
         }
@@ -178,7 +187,11 @@ impl Followers {
         let deadline = self.clock.monotonic() + TIMEOUT;
         // A receipt leaves out edges whose first report is still on its way.
         while records.wait_live(position).await? < self.count() {
-            ensure!(self.clock.monotonic() < deadline, "not all {} light followers are known to the control plane", self.count());
+            ensure!(
+                self.clock.monotonic() < deadline,
+                "not all {} light followers are known to the control plane",
+                self.count()
+            );
             self.clock.sleep(PAUSE).await;
         }
         Ok(())
@@ -189,7 +202,8 @@ impl Followers {
         self.log.dialled.load(Ordering::Relaxed)
     }
 
-    /// Fails if a stream was dialled since [`Followers::streams`] returned `streams`. Handshakes would spoil a measurement.
+    /// Fails if a stream was dialled since [`Followers::streams`] returned `streams`. Handshakes would spoil a
+    /// measurement.
     pub(super) fn check_unbroken(&self, streams: u64) -> Result<()> {
         ensure!(self.streams() == streams, "a stream closed during the measurement: {}", self.log.last_error.lock());
         Ok(())
@@ -215,7 +229,9 @@ impl Follower {
             let down = link.receiver.recv().await?;
             self.reporter.observe(&down);
             match down.message {
-                Some(Message::Batch(batch)) if !batch.seal_encoded.is_empty() => self.accept_seal(&batch.seal_encoded)?,
+                Some(Message::Batch(batch)) if !batch.seal_encoded.is_empty() => {
+                    self.accept_seal(&batch.seal_encoded)?
+                }
                 Some(Message::SnapshotBegin(begin)) => snapshot_seal = begin.seal_encoded,
                 Some(Message::SnapshotEnd(_)) => self.accept_seal(&snapshot_seal)?,
                 Some(Message::Checkpoint(_)) => self.show_held(),
@@ -245,7 +261,8 @@ impl Follower {
     }
 
     fn accept_seal(&mut self, encoded: &[u8]) -> Result<()> {
-        let BatchStatement { position, chain_hash, .. } = Signed::decode(encoded).context("cannot read a batch signature")?.statement;
+        let BatchStatement { position, chain_hash, .. } =
+            Signed::decode(encoded).context("cannot read a batch signature")?.statement;
         *self.held.lock() = Some((position, chain_hash));
         self.show_held();
         Ok(())

@@ -1,8 +1,8 @@
 //! Measures the time from a commit until the change is readable at the last edge of several distant regions.
 //!
-//! Each region has two relays, which reach the voters through delaying proxies. Its edges reach only these relays, without a delay. The
-//! edges of the other program follow the voters through the proxies themselves. At each edge, a watch takes the time when a change is
-//! readable, and a reader checks that the positions of its answers never go back.
+//! Each region has two relays, which reach the voters through delaying proxies. Its edges reach only these relays,
+//! without a delay. The edges of the other program follow the voters through the proxies themselves. At each edge, a
+//! watch takes the time when a change is readable, and a reader checks that the positions of its answers never go back.
 
 use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
 
@@ -79,7 +79,9 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
     report.fact(
         "regions",
         format!(
-            "from the write response until a watch on the last of {edges} edges has the value; all reads were monotonic. Full nodes only: {} voters, and {RELAYS_IN_REGION} relays per region. Proxies delay each direction by {delays:?} ms, without packet loss",
+            "from the write response until a watch on the last of {edges} edges has the value; all reads were \
+             monotonic. Full nodes only: {} voters, and {RELAYS_IN_REGION} relays per region. Proxies delay each \
+             direction by {delays:?} ms, without packet loss",
             run.sizes.voters
         ),
     );
@@ -101,15 +103,19 @@ async fn measure_program(run: &Run<'_>, program: &Path, troubles: &[Trouble]) ->
     }
     let has_relays = troubles.contains(&Trouble::Relays);
     if has_relays {
-        let upstreams = (0..regions.len() * RELAYS_IN_REGION).map(|number| rotate(&regions[number / RELAYS_IN_REGION], number));
+        let upstreams =
+            (0..regions.len() * RELAYS_IN_REGION).map(|number| rotate(&regions[number / RELAYS_IN_REGION], number));
         let relays = run.add_relays(&mut fleet, upstreams.collect()).await?;
         regions = relays.chunks(RELAYS_IN_REGION).map(<[_]>::to_vec).collect();
     }
     let edges = regions.len() * run.sizes.edges_in_region;
     let places = (0..edges).map(|number| {
         let upstreams = rotate(&regions[number / run.sizes.edges_in_region], number);
-        let place =
-            if has_relays { Place { relays: upstreams, ..Place::default() } } else { Place { controls: upstreams, ..Place::default() } };
+        let place = if has_relays {
+            Place { relays: upstreams, ..Place::default() }
+        } else {
+            Place { controls: upstreams, ..Place::default() }
+        };
         (edge_name(number), place)
     });
     fleet.add_edges(places.collect(), &run.environment.bar("starting edges", edges as u64)).await?;
@@ -120,7 +126,10 @@ async fn measure_program(run: &Run<'_>, program: &Path, troubles: &[Trouble]) ->
     for &trouble in troubles {
         readers.wait_for(records.set(0).await?).await?;
         let end = run.environment.clock.monotonic() + run.sizes.phase;
-        let (written, troubled) = tokio::join!(write_until(run.environment.clock, &records, end), make_trouble(run, &mut fleet, trouble, end));
+        let (written, troubled) = tokio::join!(
+            write_until(run.environment.clock, &records, end),
+            make_trouble(run, &mut fleet, trouble, end)
+        );
         troubled?;
         measured.push((trouble, readers.measure(written?).await?));
         bar.inc(1);

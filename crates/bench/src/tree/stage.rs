@@ -8,8 +8,8 @@ use seams::Clock;
 use types::Position;
 
 use crate::{
-    fleet::Fleet,
     environment::Environment,
+    fleet::Fleet,
     launcher::Place,
     records::Records,
     report::{Measurement, median},
@@ -103,9 +103,17 @@ impl Run<'_> {
     }
 
     /// Starts a relay for each list of control nodes. They are named by [`relay_name`]. Returns their addresses.
-    pub(super) async fn add_relays(&self, fleet: &mut Fleet, upstreams: Vec<Vec<SocketAddr>>) -> Result<Vec<SocketAddr>> {
+    pub(super) async fn add_relays(
+        &self,
+        fleet: &mut Fleet,
+        upstreams: Vec<Vec<SocketAddr>>,
+    ) -> Result<Vec<SocketAddr>> {
         let addresses = upstreams.iter().map(|_| fleet.claim_port()).collect::<Result<Vec<_>>>()?;
-        let places = upstreams.into_iter().zip(&addresses).map(|(controls, at)| Place { controls, listen: Some(*at), ..Place::default() });
+        let places = upstreams.into_iter().zip(&addresses).map(|(controls, at)| Place {
+            controls,
+            listen: Some(*at),
+            ..Place::default()
+        });
         let relays = places.enumerate().map(|(number, place)| (relay_name(number), place)).collect();
         fleet.add_edges(relays, &self.environment.bar("starting relays", addresses.len() as u64)).await?;
         Ok(addresses)
@@ -139,7 +147,8 @@ impl Stage {
         self.records.set(self.changes % self.secrets).await
     }
 
-    /// Makes `rate` changes a second for a time. Returns the microseconds that these processes spent meanwhile, for each change.
+    /// Makes `rate` changes a second for a time. Returns the microseconds that these processes spent meanwhile, for
+    /// each change.
     pub(super) async fn measure_change(&mut self, pids: &[u32], rate: u32, length: Duration) -> Result<f64> {
         let pause = Duration::from_secs(1) / rate;
         let changes = (length.div_duration_f64(pause).round() as u32).max(1);
@@ -175,7 +184,8 @@ pub(super) fn edge_name(number: usize) -> String {
     format!("edge-{}", number + 1)
 }
 
-/// Returns the list with the entry at `first` in front, so that nodes with different numbers prefer different upstreams.
+/// Returns the list with the entry at `first` in front, so that nodes with different numbers prefer different
+/// upstreams.
 pub(super) fn rotate(addresses: &[SocketAddr], first: usize) -> Vec<SocketAddr> {
     addresses.iter().cycle().skip(first % addresses.len().max(1)).take(addresses.len()).copied().collect()
 }
@@ -185,7 +195,12 @@ pub(super) fn to_us(time: Duration) -> f64 {
 }
 
 /// Makes a row with one figure. If the other program has that figure too, the row also gets it, and the ratio.
-pub(super) fn compare(what: impl Into<String>, unit: &'static str, own: f64, beside: Option<f64>) -> Result<Measurement> {
+pub(super) fn compare(
+    what: impl Into<String>,
+    unit: &'static str,
+    own: f64,
+    beside: Option<f64>,
+) -> Result<Measurement> {
     let row = Measurement::state(what)?.with_figure(unit, own);
     Ok(match beside {
         Some(beside) => row.with_figure("beside", beside).with_figure("ratio", own / beside),

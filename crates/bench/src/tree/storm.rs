@@ -1,4 +1,5 @@
-//! Starts many empty edges at once behind relays, and measures how long they wait, and how much of it the control plane feels.
+//! Starts many empty edges at once behind relays, and measures how long they wait, and how much of it the control plane
+//! feels.
 
 use std::time::Duration;
 
@@ -33,7 +34,9 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
         proxies.push(Proxy::open(voter, Duration::ZERO).await?);
     }
     let voters: Vec<_> = proxies.iter().map(Proxy::address).collect();
-    let relays = run.add_relays(&mut stage.fleet, (0..sizes.storm_relays).map(|number| rotate(&voters, number)).collect()).await?;
+    let relays = run
+        .add_relays(&mut stage.fleet, (0..sizes.storm_relays).map(|number| rotate(&voters, number)).collect())
+        .await?;
     let places = (0..sizes.storm_edges).map(|number| Place { relays: rotate(&relays, number), ..Place::default() });
     let edges = enrol_edges(run, &mut stage.fleet, places.collect()).await?;
 
@@ -60,18 +63,23 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
     let first = took.iter().min().context("there is no edge")?;
     let row = Measurement::new("storm: an empty edge to ready", edges.len() as u32, &latencies, None);
     report.rows.push(row.with_figure("s for the first", first.as_secs_f64()).with_figure("s for all", storm.seconds));
-    for (what, storm_total, idle_total) in [("cpu ms", storm.processor_ms, idle.processor_ms), ("KiB", storm.kib, idle.kib)] {
+    for (what, storm_total, idle_total) in
+        [("cpu ms", storm.processor_ms, idle.processor_ms), ("KiB", storm.kib, idle.kib)]
+    {
         let busy = storm_total / storm.seconds;
         let calm = idle_total / idle.seconds;
-        let row =
-            Measurement::state(format!("storm: control plane, {what} a second"))?.with_figure("storm", busy).with_figure("idle", calm);
+        let row = Measurement::state(format!("storm: control plane, {what} a second"))?
+            .with_figure("storm", busy)
+            .with_figure("idle", calm);
         let extra = (busy - calm) * storm.seconds / edges.len() as f64;
         report.rows.push(row.with_figure("ratio", busy / calm).with_figure("more in all, for each edge", extra));
     }
     report.fact(
         "storm",
         format!(
-            "{} full edges, already enrolled, receive {} secrets from {} relays. They run at low priority, because real edges would not compete with relays and voters for CPU. Bytes are measured between the relays and the {} voters",
+            "{} full edges, already enrolled, receive {} secrets from {} relays. They run at low priority, \
+             because real edges would not compete with relays and voters for CPU. Bytes are measured between the \
+             relays and the {} voters",
             sizes.storm_edges, run.secrets, sizes.storm_relays, sizes.voters
         ),
     );

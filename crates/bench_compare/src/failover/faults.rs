@@ -76,7 +76,9 @@ impl Target<'_> {
     async fn impair_links<T>(&self, fault: LinkFault, measure: impl Future<Output = T>) -> T {
         let followers = &self.hosts[1..];
 
-        followers.iter().for_each(|follower| self.namespaces.impair(&[&self.hosts[0]], follower, fault).expect("the link can be impaired"));
+        followers.iter().for_each(|follower| {
+            self.namespaces.impair(&[&self.hosts[0]], follower, fault).expect("the link can be impaired")
+        });
         let measured = measure.await;
         followers.iter().for_each(|follower| self.namespaces.repair(follower).expect("the link can be restored"));
         measured
@@ -84,7 +86,8 @@ impl Target<'_> {
 
     /// Go makes its own system calls, so a preloaded library would not reach etcd.
     async fn delay_syncs<T>(&self, delay: &str, measure: impl Future<Output = T>) -> T {
-        let arguments = format!("-f -p {} -e trace=fsync,fdatasync -e inject=fsync,fdatasync:delay_enter={delay}", self.leader_pid);
+        let arguments =
+            format!("-f -p {} -e trace=fsync,fdatasync -e inject=fsync,fdatasync:delay_enter={delay}", self.leader_pid);
         let arguments: Vec<_> = arguments.split(' ').map(str::to_owned).collect();
         let log = self.scratch.join("strace.log");
 

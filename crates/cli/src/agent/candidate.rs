@@ -1,4 +1,5 @@
-//! A candidate is a new value that a rollout tries at this edge. `exec` and `render` tell the edge when one makes their command fail.
+//! A candidate is a new value that a rollout tries at this edge. `exec` and `render` tell the edge when one makes their
+//! command fail.
 
 use wire::{ErrorKind, v1};
 use zeroize::Zeroize;
@@ -58,11 +59,26 @@ impl Candidate {
     }
 
     /// Reports a failure that counts only once the old value is known to work.
-    pub(super) async fn report_suspicion(&self, edge: &EdgeReader, reason: &str, does_old_value_work: bool) -> Result<Standing, Failure> {
-        self.report(edge, if does_old_value_work { v1::UseResult::Unspecified } else { v1::UseResult::Suspect }, Some(reason)).await
+    pub(super) async fn report_suspicion(
+        &self,
+        edge: &EdgeReader,
+        reason: &str,
+        does_old_value_work: bool,
+    ) -> Result<Standing, Failure> {
+        self.report(
+            edge,
+            if does_old_value_work { v1::UseResult::Unspecified } else { v1::UseResult::Suspect },
+            Some(reason),
+        )
+        .await
     }
 
-    pub(super) async fn report(&self, edge: &EdgeReader, result: v1::UseResult, reason: Option<&str>) -> Result<Standing, Failure> {
+    pub(super) async fn report(
+        &self,
+        edge: &EdgeReader,
+        result: v1::UseResult,
+        reason: Option<&str>,
+    ) -> Result<Standing, Failure> {
         let standing = self.ask_standing(edge).await?;
         if standing == Standing::RollingOut {
             edge.report_result(self.select_version(self.version), result, reason).await?;

@@ -24,31 +24,42 @@ pub(super) enum Credential {
 
 impl Credential {
     /// Only a login fills in more than the token.
-    pub(super) async fn fetch(&self, consumer: &v1::ConsumerRef, timeout: Duration) -> Result<v1::ReadTokenReply, Failure> {
+    pub(super) async fn fetch(
+        &self,
+        consumer: &v1::ConsumerRef,
+        timeout: Duration,
+    ) -> Result<v1::ReadTokenReply, Failure> {
         let token = match self {
             Self::File(path) => {
-                let is_from_variable = runtime::variable(TOKEN_FILE_VARIABLE).is_some_and(|named| Path::new(&named) == path);
+                let is_from_variable =
+                    runtime::variable(TOKEN_FILE_VARIABLE).is_some_and(|named| Path::new(&named) == path);
                 let origin = if is_from_variable { format!(" ({TOKEN_FILE_VARIABLE})") } else { String::new() };
                 let text = value::read_text(&format!("consumer token{origin}"), path, timeout)?;
-                client::Token::new(text.clone()).map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
+                client::Token::new(text.clone())
+                    .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
                 text.to_string()
             }
             Self::Variable => runtime::text_variable(TOKEN_VARIABLE).unwrap_or_default(),
             Self::GitHub(github, audience) => github.fetch_token(audience, timeout).await?,
             Self::Login(session) => {
-                let reply = session.control()?.create_read_token(v1::CreateReadTokenRequest { consumer: Some(consumer.clone()) }).await?;
+                let reply = session
+                    .control()?
+                    .create_read_token(v1::CreateReadTokenRequest { consumer: Some(consumer.clone()) })
+                    .await?;
                 trust::refresh(session).await;
                 return Ok(reply);
             }
         };
         if token.trim().starts_with(types::prefixes::OPERATOR_TOKEN) {
-            let message = "an operator token is never sent to an edge: create a consumer token with `cinnabar consumer token create`";
+            let message = "an operator token is never sent to an edge: create a consumer token with `cinnabar consumer \
+                 token create`";
             return Err(Failure::with_kind(ErrorKind::Unauthenticated, message));
         }
         Ok(v1::ReadTokenReply { token, ..Default::default() })
     }
 
-    /// Returns the least time between two renewals, or none if the token cannot change. Stdin and pipes can be read only once.
+    /// Returns the least time between two renewals, or none if the token cannot change. Stdin and pipes can be read
+    /// only once.
     pub(super) fn find_renewal_pause(&self) -> Option<Duration> {
         match self {
             Self::File(path) => (path != Path::new("-") && path.is_file()).then_some(Duration::ZERO),

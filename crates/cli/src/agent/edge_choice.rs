@@ -1,4 +1,5 @@
-//! Decides which edges a reader uses and how it authenticates. Options come first, then environment variables, then the context.
+//! Decides which edges a reader uses and how it authenticates. Options come first, then environment variables, then the
+//! context.
 
 use std::{
     io,
@@ -36,7 +37,9 @@ pub(super) fn choose_edge(session: &Session, arguments: &EdgeArgs) -> Result<Edg
         (Some(edge), _) => Ok(EdgeChoice::Socket(edge.socket.clone())),
         (None, Some(path)) if Path::new(&path).exists() => Ok(EdgeChoice::Socket(path.into())),
         (None, None)
-            if signs_in && arguments.token_file.is_none() && !(is_local && Path::new(USUAL_SOCKET).with_file_name("").exists()) =>
+            if signs_in
+                && arguments.token_file.is_none()
+                && !(is_local && Path::new(USUAL_SOCKET).with_file_name("").exists()) =>
         {
             Ok(EdgeChoice::Remote(Vec::new()))
         }
@@ -45,7 +48,8 @@ pub(super) fn choose_edge(session: &Session, arguments: &EdgeArgs) -> Result<Edg
             let known = context.edges.iter().map(|edge| edge.name.as_str()).collect::<Vec<_>>().join(", ");
             let known = if known.is_empty() { "no edges" } else { &known };
             Err(Failure::usage(format!(
-                "no such edge: the context has {known}. You can also pass `--edge {USUAL_SOCKET}` or `--edge https://HOST:PORT`"
+                "no such edge: the context has {known}. You can also pass `--edge {USUAL_SOCKET}` or `--edge \
+                 https://HOST:PORT`"
             )))
         }
     }
@@ -64,8 +68,9 @@ fn pin_context(session: &Session) -> Result<Session, Failure> {
 
 pub(super) fn choose_ca(session: &Session, arguments: &EdgeArgs) -> Result<ReadCa, Failure> {
     let Some(path) = arguments.ca.clone().or_else(|| variable("CINNABAR_CA_FILE").map(Into::into)) else {
-        find_context(session)?
-            .ok_or_else(|| Failure::usage("HTTPS needs the cluster's CA certificate: pass --ca or set CINNABAR_CA_FILE"))?;
+        find_context(session)?.ok_or_else(|| {
+            Failure::usage("HTTPS needs the cluster's CA certificate: pass --ca or set CINNABAR_CA_FILE")
+        })?;
         let session = pin_context(session)?;
         return Ok(Box::new(move || Ok(session.context().map_err(io::Error::other)?.ca)));
     };
@@ -84,16 +89,19 @@ pub(super) fn choose_credential(session: &Session, arguments: &EdgeArgs, ca: &st
     if variable(TOKEN_VARIABLE).is_some() {
         return Ok(Credential::Variable);
     }
-    let cluster =
-        client::find_cluster(ca).ok_or_else(|| Failure::usage("the CA certificate is empty, or not that of a Cinnabar cluster"))?;
+    let cluster = client::find_cluster(ca)
+        .ok_or_else(|| Failure::usage("the CA certificate is empty, or not that of a Cinnabar cluster"))?;
     let audience = format!("{}{cluster}:lookup", types::prefixes::AUDIENCE);
-    let context = find_context(session)?.filter(|context| client::find_cluster(&context.ca) == Some(cluster)).unwrap_or_default();
+    let context =
+        find_context(session)?.filter(|context| client::find_cluster(&context.ca) == Some(cluster)).unwrap_or_default();
     let advice = match (context.consumer_token_file, GitHub::find()) {
         (Some(path), _) => return Ok(Credential::File(path)),
         (None, Some(github)) => return Ok(Credential::GitHub(github, audience)),
         _ if context.oidc => return Ok(Credential::Login(Box::new(pin_context(session)?))),
         _ if variable("GITHUB_ACTIONS").is_some() => "add `permissions: id-token: write` to the job".to_owned(),
-        _ if variable("CI").is_some() => format!("set {TOKEN_VARIABLE} to a JWT with the audience {audience}. In GitLab, use `id_tokens`"),
+        _ if variable("CI").is_some() => {
+            format!("set {TOKEN_VARIABLE} to a JWT with the audience {audience}. In GitLab, use `id_tokens`")
+        }
         _ => "sign in with `cinnabar login --oidc`, or pass a consumer token with --token-file".to_owned(),
     };
     Err(Failure::with_kind(wire::ErrorKind::Unauthenticated, format!("no credential for a remote edge: {advice}")))

@@ -1,7 +1,7 @@
 //! Runs `exec`, which starts a command with secrets in its environment.
 //!
-//! The process reads the values and then becomes the command, so signals and the exit code are the command's own. With `--on-change
-//! restart`, it [supervises](super::supervise) the command instead.
+//! The process reads the values and then becomes the command, so signals and the exit code are the command's own. With
+//! `--on-change restart`, it [supervises](super::supervise) the command instead.
 
 use super::{
     Session, in_use,
@@ -14,15 +14,21 @@ pub(crate) async fn run(session: &Session, arguments: ExecArgs) -> Result<(), Fa
     if arguments.on_change == OnChange::Restart {
         return supervise::run(session, &arguments).await;
     }
-    let (edge, launch) =
-        Launch::connect_and_read(session, &arguments, (wire::ReaderKind::Exec, in_use::name_unit().unwrap_or_default())).await?;
+    let (edge, launch) = Launch::connect_and_read(
+        session,
+        &arguments,
+        (wire::ReaderKind::Exec, in_use::name_unit().unwrap_or_default()),
+    )
+    .await?;
     in_use::report_once(&edge, launch.describe_use()).await;
     launch.report_left_out(session.out);
     if !launch.list_candidates().is_empty() {
         session.out.warn(
-            "a rollout is testing a new value on this edge. Without `--on-change restart`, a failure of the command does not roll it back",
+            "a rollout is testing a new value on this edge. Without `--on-change restart`, a failure of the \
+             command does not roll it back",
         );
     }
-    runtime::process::restore_inherited().map_err(|error| Failure::failed(format!("cannot restore the umask and limits: {error}")))?;
+    runtime::process::restore_inherited()
+        .map_err(|error| Failure::failed(format!("cannot restore the umask and limits: {error}")))?;
     Err(launch::become_command(&arguments.command, launch.environment()))
 }

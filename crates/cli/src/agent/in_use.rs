@@ -1,5 +1,5 @@
-//! Tells the edge which values a service has in use. That is not always what `exec` or `render` fetched last: a restart may be pending,
-//! or a reload may have failed. A lost report delays no service.
+//! Tells the edge which values a service has in use. That is not always what `exec` or `render` fetched last: a restart
+//! may be pending, or a reload may have failed. A lost report delays no service.
 
 use std::{
     convert::Infallible,
@@ -43,8 +43,10 @@ impl InUse {
             if let Some(report) = report {
                 let reply = edge.report_use(v1::ReportUseRequest { following: true, ..report }).await;
                 // The reads already tell of an edge that is down, and an edge of an earlier release takes no reports.
-                let rejection =
-                    reply.as_ref().err().filter(|failure| !failure.may_pass() && failure.kind() != Some(wire::ErrorKind::Unsupported));
+                let rejection = reply
+                    .as_ref()
+                    .err()
+                    .filter(|failure| !failure.may_pass() && failure.kind() != Some(wire::ErrorKind::Unsupported));
                 if !std::mem::replace(&mut was_rejected, rejection.is_some())
                     && let Some(failure) = rejection
                 {
@@ -70,11 +72,17 @@ pub(crate) fn name_supervisor() -> String {
 
 /// Rendered files outlive the process, and the next run with the same configuration replaces them.
 pub(super) fn name_rendered_files(config: &Path) -> String {
-    let path = std::path::absolute(config).unwrap_or_else(|_| config.into()).as_os_str().as_encoded_bytes().escape_ascii().to_string();
+    let path = std::path::absolute(config)
+        .unwrap_or_else(|_| config.into())
+        .as_os_str()
+        .as_encoded_bytes()
+        .escape_ascii()
+        .to_string();
     format!("{}:{}", name_host(), &path[path.len().saturating_sub(PATH_BYTES_MAX)..])
 }
 
-/// Returns the name of the systemd service whose main process this is. Its next start replaces all processes that got the old values.
+/// Returns the name of the systemd service whose main process this is. Its next start replaces all processes that got
+/// the old values.
 pub(super) fn name_unit() -> Option<String> {
     runtime::text_variable("SYSTEMD_EXEC_PID").filter(|pid| *pid == std::process::id().to_string())?;
     let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;

@@ -1,7 +1,8 @@
 //! Gathers all that the command of `exec` needs for a start, and starts it.
 //!
-//! Whoever may add a secret to a bound store must not be able to stop the command. So a secret that no variable can hold, or for which the
-//! environment has no room, is left out. That is an error only for a secret that the user has named, or that the running command has.
+//! Whoever may add a secret to a bound store must not be able to stop the command. So a secret that no variable can
+//! hold, or for which the environment has no room, is left out. That is an error only for a secret that the user has
+//! named, or that the running command has.
 
 use std::{
     collections::BTreeMap,
@@ -28,7 +29,8 @@ use super::{
 };
 use crate::{ExecArgs, Failure, Output};
 
-/// A supervisor sets this variable for the processes that it starts on the way to the command. The command must not get it.
+/// A supervisor sets this variable for the processes that it starts on the way to the command. The command must not get
+/// it.
 pub(super) const HANDOVER: &str = "CINNABAR_EXEC_BELOW_SUPERVISOR";
 
 /// At most this many secrets are named that the command does not get.
@@ -64,15 +66,16 @@ impl Launch {
         launch.fill_with_usable(&edge, arguments, &[], &[]).await?;
         if launch.values.is_empty() && launch.left_out.is_empty() {
             session.out.say(&format!(
-                "{0} has no readable secrets, so none are passed to the command. Bind one with `cinnabar bind {0} VAR=STORE/NAME`",
+                "{0} has no readable secrets, so none are passed to the command. Bind one with `cinnabar bind {0} \
+                 VAR=STORE/NAME`",
                 arguments.consumer
             ));
         }
         Ok((edge, launch))
     }
 
-    /// Prepares the next start of a supervised command. It fails unless there is a value for each variable in `held`, and the program can
-    /// still be started. In place of the candidates in `failed`, it reads the versions before them.
+    /// Prepares the next start of a supervised command. It fails unless there is a value for each variable in `held`,
+    /// and the program can still be started. In place of the candidates in `failed`, it reads the versions before them.
     pub(super) async fn read_again(
         edge: &EdgeReader,
         arguments: &ExecArgs,
@@ -108,21 +111,35 @@ impl Launch {
         *self = Self::default();
         let outcome = self.fill(edge, arguments, held, &avoided).await;
         for (name, candidate) in unfit {
-            // If the old value does not fit either, the candidate is not to blame. The secret may be meant for another reader.
+            // If the old value does not fit either, the candidate is not to blame. The secret may be meant for another
+            // reader.
             if self.has_variable(&name) {
                 candidate.report_failure(edge, "exec cannot pass the value in an environment variable").await?;
-                self.left_out
-                    .push(format!("{name} keeps its old value because the value being rolled out cannot be passed to the command"));
+                self.left_out.push(format!(
+                    "{name} keeps its old value because the value being rolled out cannot be passed to the command"
+                ));
             }
         }
         outcome
     }
 
     /// Reads the values from one state. Even after a failure, `values` has all that the command could get.
-    async fn fill(&mut self, edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable], failed: &[Candidate]) -> Result<(), Failure> {
+    async fn fill(
+        &mut self,
+        edge: &EdgeReader,
+        arguments: &ExecArgs,
+        held: &[Variable],
+        failed: &[Candidate],
+    ) -> Result<(), Failure> {
         let VariableChoice { variables, left_out, .. } = choose_variables(edge, arguments, held).await?;
-        let wanted = variables.iter().map(|one| v1::Wanted { binding: one.binding.clone(), secret: one.secret.clone(), which: None });
-        let wanted: Vec<_> = wanted.map(|wanted| failed.iter().find_map(|candidate| candidate.avoid(&wanted)).unwrap_or(wanted)).collect();
+        let wanted = variables.iter().map(|one| v1::Wanted {
+            binding: one.binding.clone(),
+            secret: one.secret.clone(),
+            which: None,
+        });
+        let wanted: Vec<_> = wanted
+            .map(|wanted| failed.iter().find_map(|candidate| candidate.avoid(&wanted)).unwrap_or(wanted))
+            .collect();
         let outcomes = edge.get_many(wanted.clone()).await?;
         self.left_out = left_out;
         let mut first_failure = None;
@@ -131,7 +148,9 @@ impl Launch {
             let found = match outcome {
                 Ok(found) => found,
                 // The secret was deleted or unbound since it was listed.
-                Err(error) if !variable.is_wanted && matches!(error.kind, ErrorKind::Absent | ErrorKind::NotBound) => continue,
+                Err(error) if !variable.is_wanted && matches!(error.kind, ErrorKind::Absent | ErrorKind::NotBound) => {
+                    continue;
+                }
                 Err(error) => {
                     first_failure.get_or_insert(Failure::for_value(&name, &error));
                     continue;
@@ -145,7 +164,8 @@ impl Launch {
                 continue;
             }
             let reason = format!(
-                "{name} is binary, so it cannot be an environment variable: read it with `cinnabar get --raw`, or write it to a file with `cinnabar render`"
+                "{name} is binary, so it cannot be an environment variable: read it with `cinnabar get --raw`, or \
+                 write it to a file with `cinnabar render`"
             );
             if variable.is_wanted {
                 first_failure.get_or_insert(Failure::usage(reason));
@@ -177,12 +197,16 @@ impl Launch {
         if self.values[first].0.is_wanted {
             self.values.retain(|(variable, _)| variable.is_wanted);
             let largest = self.name_largest_from(0);
-            let message = format!("the secrets exceed the environment size limit ({limit} KiB). The largest are {largest}. {advice}");
+            let message = format!(
+                "the secrets exceed the environment size limit ({limit} KiB). The largest are {largest}. {advice}"
+            );
             return Err(Failure::with_code(NOT_RUNNABLE, message));
         }
         let count = self.values.len() - first;
         let largest = self.name_largest_from(first);
-        let message = format!("environment size limit reached ({limit} KiB): skipped {count} of the secrets, such as {largest}. {advice}");
+        let message = format!(
+            "environment size limit reached ({limit} KiB): skipped {count} of the secrets, such as {largest}. {advice}"
+        );
         self.left_out.insert(0, message);
         self.values.truncate(first);
         Ok(())
@@ -191,7 +215,10 @@ impl Launch {
     /// Names the last values from `first` on. They are the largest, because the values are sorted.
     fn name_largest_from(&self, first: usize) -> String {
         let largest = self.values[first..].iter().rev().take(LARGEST_SHOWN);
-        largest.map(|(variable, value)| format!("{} ({} KiB)", variable.name, value.len().div_ceil(1024))).collect::<Vec<_>>().join(", ")
+        largest
+            .map(|(variable, value)| format!("{} ({} KiB)", variable.name, value.len().div_ceil(1024)))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     /// Checks that the program is still there and may be run, and also the interpreter of a script.
@@ -205,7 +232,8 @@ impl Launch {
         check_runnable(&interpreter).map_err(|error| explain_failed_start(interpreter.as_os_str(), &error))
     }
 
-    /// Says which secrets the command does not get. `--quiet` does not hide this, because the command may need one of them.
+    /// Says which secrets the command does not get. `--quiet` does not hide this, because the command may need one of
+    /// them.
     pub(super) fn report_left_out(&self, out: Output) {
         for reason in self.left_out.iter().take(LEFT_OUT_SHOWN) {
             out.warn(reason);
@@ -220,12 +248,19 @@ impl Launch {
     }
 
     pub(super) fn describe_use(&self) -> v1::ReportUseRequest {
-        v1::ReportUseRequest { tags: self.values.iter().map(|(variable, _)| variable.tag).collect(), ..Default::default() }
+        v1::ReportUseRequest {
+            tags: self.values.iter().map(|(variable, _)| variable.tag).collect(),
+            ..Default::default()
+        }
     }
 
     /// Lists the candidates that the command gets.
     pub(super) fn list_candidates(&self) -> Vec<Candidate> {
-        self.candidates.iter().filter(|(name, _)| self.has_variable(name)).map(|(_, candidate)| candidate.clone()).collect()
+        self.candidates
+            .iter()
+            .filter(|(name, _)| self.has_variable(name))
+            .map(|(_, candidate)| candidate.clone())
+            .collect()
     }
 
     pub(super) fn environment(&self) -> impl Iterator<Item = (&OsStr, &OsStr)> {
@@ -234,9 +269,17 @@ impl Launch {
 }
 
 /// Chooses the command's variables from what is bound now. It fails if one of those in `held` is missing.
-pub(super) async fn choose_variables(edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable]) -> Result<VariableChoice, Failure> {
+pub(super) async fn choose_variables(
+    edge: &EdgeReader,
+    arguments: &ExecArgs,
+    held: &[Variable],
+) -> Result<VariableChoice, Failure> {
     let listed = edge.list_bound().await?;
-    let asked = arguments.only.iter().map(|name| name.trim()).chain(arguments.map.iter().filter_map(|text| Some(text.split_once('=')?.1)));
+    let asked = arguments
+        .only
+        .iter()
+        .map(|name| name.trim())
+        .chain(arguments.map.iter().filter_map(|text| Some(text.split_once('=')?.1)));
     if let Some(missing) = asked.into_iter().find_map(|name| listed.unreadable.iter().find(|one| one.binding == name)) {
         return Err(Failure::with_kind(ErrorKind::Absent, format!("{}: {}", missing.binding, missing.reason)));
     }
@@ -246,7 +289,9 @@ pub(super) async fn choose_variables(edge: &EdgeReader, arguments: &ExecArgs, he
     let mut chosen = variables::choose(&listed.bound, &arguments.only, &arguments.map, held).map_err(explain)?;
     if arguments.only.is_empty() {
         chosen.left_out.splice(0..0, excluded);
-        chosen.left_out.extend(listed.unreadable.iter().map(|one| format!("{} was skipped: {}", one.binding, one.reason)));
+        chosen
+            .left_out
+            .extend(listed.unreadable.iter().map(|one| format!("{} was skipped: {}", one.binding, one.reason)));
     }
     Ok(chosen)
 }
@@ -263,11 +308,14 @@ struct Room {
 impl Room {
     fn measure(command: &[OsString]) -> Self {
         // See "Limits on size of arguments and environment" in execve(2).
-        let stack = getrlimit(Resource::Stack).current.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
+        let stack =
+            getrlimit(Resource::Stack).current.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
         let limit = (stack / 4).clamp(128 << 10, 6 << 20);
         let sizes = std::env::vars_os().map(|(name, value)| (count_bytes(name.len() + 1 + value.len()), name));
         let inherited: BTreeMap<_, _> = sizes.map(|(bytes, name)| (name, bytes)).collect();
-        let used = PATHS_BYTES + inherited.values().sum::<usize>() + command.iter().map(|word| count_bytes(word.len())).sum::<usize>();
+        let used = PATHS_BYTES
+            + inherited.values().sum::<usize>()
+            + command.iter().map(|word| count_bytes(word.len())).sum::<usize>();
         Self { limit, used, inherited }
     }
 }
@@ -295,15 +343,25 @@ fn read_interpreter(script: &Path) -> Option<PathBuf> {
     let mut start = Vec::new();
     File::open(script).ok()?.take(256).read_to_end(&mut start).ok()?;
     let line = start.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
-    line.split(|byte| matches!(byte, b' ' | b'\t')).find(|word| !word.is_empty()).map(|word| OsStr::from_bytes(word).into())
+    line.split(|byte| matches!(byte, b' ' | b'\t'))
+        .find(|word| !word.is_empty())
+        .map(|word| OsStr::from_bytes(word).into())
 }
 
 /// Makes this process the command. It returns only if that fails.
-pub(super) fn become_command<'a>(command: &[OsString], environment: impl Iterator<Item = (&'a OsStr, &'a OsStr)>) -> Failure {
+pub(super) fn become_command<'a>(
+    command: &[OsString],
+    environment: impl Iterator<Item = (&'a OsStr, &'a OsStr)>,
+) -> Failure {
     let Some((program, rest)) = command.split_first() else { return Failure::usage("specify a command after `--`") };
     explain_failed_start(
         program,
-        &Command::new(program).args(rest).env_remove(HANDOVER).env_remove(super::credential::TOKEN_VARIABLE).envs(environment).exec(),
+        &Command::new(program)
+            .args(rest)
+            .env_remove(HANDOVER)
+            .env_remove(super::credential::TOKEN_VARIABLE)
+            .envs(environment)
+            .exec(),
     )
 }
 
@@ -313,7 +371,8 @@ fn explain_failed_start(program: &OsStr, error: &io::Error) -> Failure {
     // A shell would take NAME=VALUE before a command as a variable. The value may be a secret.
     let message = match program.split_once('=') {
         Some((name, _)) if !name.contains('/') => {
-            "to set a variable for the command, use `env`, as in `-- env NAME=VALUE COMMAND`. Nothing was started".to_owned()
+            "to set a variable for the command, use `env`, as in `-- env NAME=VALUE COMMAND`. Nothing was started"
+                .to_owned()
         }
         _ => format!("cannot run {program}: {error}"),
     };
@@ -329,7 +388,8 @@ mod tests {
     /// Makes a launch from names, sizes in KiB, and whether each secret is wanted.
     fn make_launch(secrets: &[(&str, usize, bool)]) -> Launch {
         let make_value = |&(name, size, is_wanted): &(&str, usize, bool)| {
-            let variable = Variable { name: name.into(), binding: name.into(), secret: String::new(), tag: 0, is_wanted };
+            let variable =
+                Variable { name: name.into(), binding: name.into(), secret: String::new(), tag: 0, is_wanted };
             (variable, Zeroizing::new(vec![b'x'; size << 10]))
         };
         Launch { values: secrets.iter().map(make_value).collect(), left_out: Vec::new(), candidates: Vec::new() }
@@ -343,8 +403,13 @@ mod tests {
         assert_eq!(launch.environment().map(|(name, _)| name).collect::<Vec<_>>(), ["C", "B", "D"]);
         assert!(launch.left_out[0].contains("such as A (50 KiB). Choose fewer with `--only`"), "{:?}", launch.left_out);
 
-        let rejection = make_launch(&[("A", 64, true), ("B", 1, true), ("C", 63, true), ("D", 64, false)]).fit_into(&room).unwrap_err();
-        assert!(rejection.to_string().contains("A (64 KiB), C (63 KiB), B (1 KiB). Choose fewer with `--only`"), "{rejection}");
+        let rejection = make_launch(&[("A", 64, true), ("B", 1, true), ("C", 63, true), ("D", 64, false)])
+            .fit_into(&room)
+            .unwrap_err();
+        assert!(
+            rejection.to_string().contains("A (64 KiB), C (63 KiB), B (1 KiB). Choose fewer with `--only`"),
+            "{rejection}"
+        );
     }
 
     #[test]
@@ -359,7 +424,8 @@ mod tests {
     #[test]
     fn program_that_cannot_start_is_noticed_without_starting_it() {
         let dir = tempfile::tempdir().unwrap();
-        let check = |program: &OsStr| make_launch(&[]).check_program(&[program.into()]).map_err(|failure| failure.code());
+        let check =
+            |program: &OsStr| make_launch(&[]).check_program(&[program.into()]).map_err(|failure| failure.code());
         assert_eq!((check("sh".as_ref()), check("no-such-program".as_ref())), (Ok(()), Err(NOT_FOUND)));
         assert_eq!(check(dir.path().as_ref()), Err(NOT_RUNNABLE));
         let script = dir.path().join("script");

@@ -1,8 +1,9 @@
 //! Runs `render`, which writes secrets into files, as they are or within a template.
 //!
-//! Files that belong together, such as a certificate and its key, form a set. A pass makes the content of all files from one state of the
-//! edge (`contents`), prepares them beside their places, and only then renames them (`files`). The commands of a set run afterwards
-//! (`sets`). With `--watch`, a new pass follows each change of a value, a template or a file.
+//! Files that belong together, such as a certificate and its key, form a set. A pass makes the content of all files
+//! from one state of the edge (`contents`), prepares them beside their places, and only then renames them (`files`).
+//! The commands of a set run afterwards (`sets`). With `--watch`, a new pass follows each change of a value, a template
+//! or a file.
 //!
 //! **Invariants**
 //! 1. The files of a set change together or not at all. A problem holds back its own set and no other.
@@ -35,15 +36,16 @@ use crate::{EdgeArgs, Failure, RenderArgs};
 
 /// Look for changes this often.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The pauses before a failed write or command is tried again. They grow, because a command may restart a service even if it fails.
+/// The pauses before a failed write or command is tried again. They grow, because a command may restart a service even
+/// if it fails.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 
 const FIRST_COMMANDS_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(session: &Session, arguments: RenderArgs) -> Result<(), Failure> {
     // A signal takes effect only at an await, so it never comes between two renames.
-    let stopped =
-        cancelled_by_signals(Hangup::Ignored).map_err(|error| Failure::failed(format!("cannot install signal handlers: {error}")))?;
+    let stopped = cancelled_by_signals(Hangup::Ignored)
+        .map_err(|error| Failure::failed(format!("cannot install signal handlers: {error}")))?;
     match stopped.run_until_cancelled(Box::pin(render_files(session, &arguments))).await {
         Some(ended) => ended,
         None if arguments.watch => Ok(()),
@@ -52,7 +54,8 @@ pub(crate) async fn run(session: &Session, arguments: RenderArgs) -> Result<(), 
 }
 
 async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), Failure> {
-    let plan: Plan = runtime::config::load(&arguments.file).map_err(|error| Failure::usage(types::with_causes(&error)))?;
+    let plan: Plan =
+        runtime::config::load(&arguments.file).map_err(|error| Failure::usage(types::with_causes(&error)))?;
     let plan = plan.resolve_paths(&arguments.file);
     let mut consumer = session.consumer_at_edge(&plan.consumer)?;
     if let Some(account) = &plan.account {
@@ -75,7 +78,8 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
     let templates = read_templates(&plan);
     let (contents, basis) = contents::make_all(&edge, &plan, listed, &suspects).await?;
 
-    // At the start a mistake ends the command before it writes. It would otherwise only reach the log of a service that seems to run.
+    // At the start a mistake ends the command before it writes. It would otherwise only reach the log of a service that
+    // seems to run.
     contents::reject_mistakes(&contents)?;
     plan.file.iter().try_for_each(|target| files::find_owners(target).map(drop))?;
 
@@ -84,8 +88,8 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
     if !arguments.watch || sets.are_all_held_back() {
         return sets.finish().await;
     }
-    // Services that are ordered after this unit have not started yet, so `try-restart` leaves them alone. But a command that starts
-    // one waits for this unit, so the wait is limited.
+    // Services that are ordered after this unit have not started yet, so `try-restart` leaves them alone. But a command
+    // that starts one waits for this unit, so the wait is limited.
     if is_systemd_service() {
         sets.run_commands_until(Instant::now() + FIRST_COMMANDS_TIMEOUT).await;
     }

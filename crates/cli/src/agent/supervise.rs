@@ -6,18 +6,21 @@
 //!    └─ the command    in the same process group, so a terminal treats it as it would without a supervisor
 //! ```
 //!
-//! There are two processes above the command for two reasons. If one is killed, the other ends all that is left. And by comparing their
-//! [signals], they learn whether a signal went to the whole group, so that the command has it already.
+//! There are two processes above the command for two reasons. If one is killed, the other ends all that is left. And by
+//! comparing their [signals], they learn whether a signal went to the whole group, so that the command has it already.
 //!
 //! **Invariants**
 //! 1. The command starts again only after every process that it started has ended. The supervisor ends only then, too.
-//! 2. The command is ended for a restart only when the next start is prepared, with a value for each variable that it has.
-//! 3. The command is not started again after it ended by itself, or after somebody told it to end. The one exception is a command
-//!    that fails while it has the candidate of a rollout: it comes back with the old value ([`rollout_health`]).
-//! 4. The front never has a value or a token. The supervisor has values only from reading them until the next start, and for a
-//!    moment whenever it asks how a candidate stands.
+//! 2. The command is ended for a restart only when the next start is prepared, with a value for each variable that it
+//!    has.
+//! 3. The command is not started again after it ended by itself, or after somebody told it to end. The one exception is
+//!    a command that fails while it has the candidate of a rollout: it comes back with the old value
+//!    ([`rollout_health`]).
+//! 4. The front never has a value or a token. The supervisor has values only from reading them until the next start,
+//!    and for a moment whenever it asks how a candidate stands.
 //!
-//! **Failure**: While no edge answers, or a secret is no longer bound, the command keeps running with the values that it has.
+//! **Failure**: While no edge answers, or a secret is no longer bound, the command keeps running with the values that
+//! it has.
 
 mod front;
 mod handover;
@@ -52,14 +55,15 @@ use crate::{ExecArgs, Failure, Output};
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(session: &Session, arguments: &ExecArgs) -> Result<(), Failure> {
-    // The command must start as the user would have started it. This process stays closed to debuggers, and still leaves no core dump.
+    // The command must start as the user would have started it. This process stays closed to debuggers, and still
+    // leaves no core dump.
     runtime::process::restore_inherited().map_err(explain)?;
     let status = match Handover::find() {
         None => front::run(session.out).await.map_err(explain)?,
         Some(handover) => supervise(session, arguments, handover).await?,
     };
-    // systemd tells death by SIGTERM from exit code 143. A container's first process cannot signal itself, and real-time signals cannot
-    // be raised this way: both fall back to the shell's convention.
+    // systemd tells death by SIGTERM from exit code 143. A container's first process cannot signal itself, and
+    // real-time signals cannot be raised this way: both fall back to the shell's convention.
     if let Some(signal) = status.terminating_signal().filter(|_| std::process::id() != 1) {
         let _ = signal_hook::low_level::emulate_default_handler(signal);
     }
@@ -105,7 +109,8 @@ async fn run_and_restart(
         supervisor.start_command(arguments, launch).map_err(explain)?;
         let (tell_of_end, child_ended) = oneshot::channel();
         let early_report = Box::pin(report_early(edge, in_use, health.clone(), child_ended));
-        let next_start = Box::pin(restart::prepare_next(session.out, edge, &mut following, arguments, &held, &mut health));
+        let next_start =
+            Box::pin(restart::prepare_next(session.out, edge, &mut following, arguments, &held, &mut health));
         let ended = tokio::select! {
             biased;
             ended = supervisor.attend_command(next_start, tell_of_end) => ended,
@@ -126,7 +131,9 @@ async fn run_and_restart(
                     failure = supervisor.wait_for_fatal_signal() => return Err(failure),
                     next = Box::pin(restart::prepare_fallback(session.out, edge, &mut following, arguments, &held, &mut health)) => next,
                 };
-                let Ok(next) = fallback.inspect_err(|failure| session.out.warn(&format!("cannot restart the command: {failure}"))) else {
+                let Ok(next) =
+                    fallback.inspect_err(|failure| session.out.warn(&format!("cannot restart the command: {failure}")))
+                else {
                     return Ok(status);
                 };
                 next
@@ -161,7 +168,8 @@ struct Supervisor {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wish {
     Run,
-    /// SIGINT or SIGQUIT came. Some programs only cancel a query or print their threads, so this lapses if the command lives on.
+    /// SIGINT or SIGQUIT came. Some programs only cancel a query or print their threads, so this lapses if the command
+    /// lives on.
     Interrupted {
         until: Instant,
     },
@@ -170,12 +178,20 @@ enum Wish {
 
 impl Supervisor {
     fn new(handover: Handover, out: Output) -> io::Result<Self> {
-        Ok(Self { tree: ProcessTree::new(out)?, signals: SignalSorter::new(handover.into_relay()?)?, wish: Wish::Run, out })
+        Ok(Self {
+            tree: ProcessTree::new(out)?,
+            signals: SignalSorter::new(handover.into_relay()?)?,
+            wish: Wish::Run,
+            out,
+        })
     }
 
     /// A signal to the whole group may end the command before it is sorted here.
     fn is_told_to_end(&self) -> bool {
-        self.wish != Wish::Run || [Signal::TERM, Signal::INT, Signal::QUIT, Signal::HUP].into_iter().any(|one| self.signals.is_sorting(one))
+        self.wish != Wish::Run
+            || [Signal::TERM, Signal::INT, Signal::QUIT, Signal::HUP]
+                .into_iter()
+                .any(|one| self.signals.is_sorting(one))
     }
 
     /// Waits for a signal that would end a program without handlers, while there is no command to pass it to.
@@ -201,8 +217,9 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Passes signals on, and ends the command's processes once `next_start` is prepared. When none is left, it returns the next start, or
-    /// how the command ended if there is to be none. If the command ends by itself and leaves processes, `tell_of_end` learns of that at once.
+    /// Passes signals on, and ends the command's processes once `next_start` is prepared. When none is left, it returns
+    /// the next start, or how the command ended if there is to be none. If the command ends by itself and leaves
+    /// processes, `tell_of_end` learns of that at once.
     async fn attend_command(
         &mut self,
         mut next_start: impl Future<Output = Launch> + Unpin,
@@ -221,7 +238,8 @@ impl Supervisor {
                 Wish::Interrupted { until } if !self.tree.is_ending() => Some(until),
                 _ => None,
             };
-            // A SIGTERM that is not sorted yet may have reached the group. Until that is known, nobody may get another one.
+            // A SIGTERM that is not sorted yet may have reached the group. Until that is known, nobody may get another
+            // one.
             let may_sweep = !self.signals.is_sorting(Signal::TERM);
             tokio::select! {
                 biased;
@@ -250,7 +268,9 @@ impl Supervisor {
                 self.wish = Wish::End;
                 self.tree.spread_termination(reached_group);
             }
-            Signal::INT | Signal::QUIT if self.wish != Wish::End => self.wish = Wish::Interrupted { until: Instant::now() + END_TIMEOUT },
+            Signal::INT | Signal::QUIT if self.wish != Wish::End => {
+                self.wish = Wish::Interrupted { until: Instant::now() + END_TIMEOUT }
+            }
             _ => {}
         }
     }

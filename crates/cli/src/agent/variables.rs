@@ -6,8 +6,9 @@ use wire::v1;
 
 use crate::Failure;
 
-/// These variables can make a program run other code, read other files or talk to other hosts. Only `--map` passes them. No list can be
-/// complete, so this only takes the well-known ways from whoever may write to a bound store. A `*` stands for any ending.
+/// These variables can make a program run other code, read other files or talk to other hosts. Only `--map` passes
+/// them. No list can be complete, so this only takes the well-known ways from whoever may write to a bound store. A `*`
+/// stands for any ending.
 const HARMFUL: [&str; 39] = [
     "PATH",
     "HOME",
@@ -49,7 +50,8 @@ const HARMFUL: [&str; 39] = [
     "ALL_PROXY",
     "CINNABAR*",
 ];
-/// These variables can steer a program, too, but people also keep ordinary settings under such names. So `--only` passes them as well.
+/// These variables can steer a program, too, but people also keep ordinary settings under such names. So `--only`
+/// passes them as well.
 const RISKY: &[&str] = &[
     "ENV",
     "ZDOTDIR",
@@ -120,16 +122,23 @@ pub(super) struct Variable {
 pub(super) struct VariableChoice {
     pub(super) variables: Vec<Variable>,
     pub(super) left_out: Vec<String>,
-    /// These variables are chosen only because the running command has them. Without that, their names would occur twice.
+    /// These variables are chosen only because the running command has them. Without that, their names would occur
+    /// twice.
     pub(super) contested: Vec<String>,
 }
 
-/// Chooses the variables: all secrets that the consumer may read, or only those in `only`. Those in `map` are added under the names that it
-/// gives them. `held` has the variables of the running command, and each of them must be found again. The result is sorted by name.
+/// Chooses the variables: all secrets that the consumer may read, or only those in `only`. Those in `map` are added
+/// under the names that it gives them. `held` has the variables of the running command, and each of them must be found
+/// again. The result is sorted by name.
 ///
-/// Whoever may add a secret to a bound store must not be able to stop the command. So a secret that cannot be passed is left out, unless
-/// the user has named it.
-pub(super) fn choose(bound: &[v1::Bound], only: &[String], map: &[String], held: &[Variable]) -> Result<VariableChoice, Failure> {
+/// Whoever may add a secret to a bound store must not be able to stop the command. So a secret that cannot be passed is
+/// left out, unless the user has named it.
+pub(super) fn choose(
+    bound: &[v1::Bound],
+    only: &[String],
+    map: &[String],
+    held: &[Variable],
+) -> Result<VariableChoice, Failure> {
     let mut chosen = VariableChoice {
         variables: map.iter().map(|text| parse_mapping(bound, text)).collect::<Result<_, _>>()?,
         left_out: Vec::new(),
@@ -160,14 +169,18 @@ pub(super) fn choose(bound: &[v1::Bound], only: &[String], map: &[String], held:
         }
         let by_path = find_by_path(bound, wanted).filter(|one| !one.secret.is_empty());
         let name = by_path.map_or_else(|| sanitize_name(wanted), derive_name);
-        let candidates =
-            by_path.map(|one| vec![one]).or_else(|| by_name.get(&name).cloned()).ok_or_else(|| reject_unbound(wanted, bound))?;
+        let candidates = by_path
+            .map(|one| vec![one])
+            .or_else(|| by_name.get(&name).cloned())
+            .ok_or_else(|| reject_unbound(wanted, bound))?;
         reject_steering(&name, candidates[0], &[&HARMFUL]).map_err(Failure::usage)?;
-        let one = choose_source(&name, &candidates, held.get(name.as_str()).copied(), &mut chosen.contested).map_err(Failure::usage)?;
+        let one = choose_source(&name, &candidates, held.get(name.as_str()).copied(), &mut chosen.contested)
+            .map_err(Failure::usage)?;
         chosen.variables.push(make_variable(name, one, true));
     }
     // If two variables have one name, the command gets the later one.
-    let unique: BTreeMap<String, Variable> = chosen.variables.into_iter().map(|variable| (variable.name.clone(), variable)).collect();
+    let unique: BTreeMap<String, Variable> =
+        chosen.variables.into_iter().map(|variable| (variable.name.clone(), variable)).collect();
     let gone: Vec<&str> = held.into_keys().filter(|name| !unique.contains_key(*name)).collect();
     if !gone.is_empty() {
         return Err(Failure::failed(format!(
@@ -178,10 +191,13 @@ pub(super) fn choose(bound: &[v1::Bound], only: &[String], map: &[String], held:
     Ok(VariableChoice { variables: unique.into_values().collect(), ..chosen })
 }
 
-/// Parses the name by which a program or a template refers to a secret: `DB`, or `STORE/NAME` for a secret of a bound store.
+/// Parses the name by which a program or a template refers to a secret: `DB`, or `STORE/NAME` for a secret of a bound
+/// store.
 pub(crate) fn parse_path(path: &str) -> v1::Wanted {
     match path.split_once('/') {
-        Some((store, secret)) => v1::Wanted { binding: types::name_store_binding(store), secret: secret.to_owned(), which: None },
+        Some((store, secret)) => {
+            v1::Wanted { binding: types::name_store_binding(store), secret: secret.to_owned(), which: None }
+        }
         None => v1::Wanted { binding: path.to_owned(), secret: String::new(), which: None },
     }
 }
@@ -192,9 +208,9 @@ fn make_variable(name: String, one: &v1::Bound, is_wanted: bool) -> Variable {
 
 /// Chooses among the secrets that have one name, or says why it cannot.
 ///
-/// A binding goes before the secrets of bound stores: hiding a secret that exists there takes rights in its store. No store goes before another,
-/// because the writer of one could then replace a value of the other. But a running command keeps the secret that it has, and the same
-/// value under two paths is no conflict.
+/// A binding goes before the secrets of bound stores: hiding a secret that exists there takes rights in its store. No
+/// store goes before another, because the writer of one could then replace a value of the other. But a running command
+/// keeps the secret that it has, and the same value under two paths is no conflict.
 fn choose_source<'a>(
     name: &str,
     candidates: &[&'a v1::Bound],
@@ -204,7 +220,8 @@ fn choose_source<'a>(
     if let [binding] = candidates.iter().filter(|one| one.secret.is_empty()).collect::<Vec<_>>()[..] {
         return Ok(binding);
     }
-    let kept = candidates.iter().find(|one| held.is_some_and(|held| held.binding == one.binding && held.secret == one.secret));
+    let kept =
+        candidates.iter().find(|one| held.is_some_and(|held| held.binding == one.binding && held.secret == one.secret));
     if candidates.iter().all(|one| one.tag == candidates[0].tag) {
         return Ok(kept.unwrap_or(&candidates[0]));
     }
@@ -220,7 +237,10 @@ fn reject_steering(name: &str, source: &v1::Bound, lists: &[&[&str]]) -> Result<
     if !lists.iter().any(|list| is_listed(name, list)) {
         return Ok(());
     }
-    Err(format!("{name} was skipped because it changes how programs run; use `--map {name}={}` to pass it anyway", format_path(source)))
+    Err(format!(
+        "{name} was skipped because it changes how programs run; use `--map {name}={}` to pass it anyway",
+        format_path(source)
+    ))
 }
 
 fn find_by_path<'a>(bound: &'a [v1::Bound], path: &str) -> Option<&'a v1::Bound> {
@@ -230,10 +250,13 @@ fn find_by_path<'a>(bound: &'a [v1::Bound], path: &str) -> Option<&'a v1::Bound>
 
 /// Reads `NAME=BINDING` or `NAME=STORE/SECRET`.
 fn parse_mapping(bound: &[v1::Bound], text: &str) -> Result<Variable, Failure> {
-    let (name, path) = text.split_once('=').ok_or_else(|| Failure::usage("--map takes NAME=BINDING, or NAME=STORE/SECRET"))?;
+    let (name, path) =
+        text.split_once('=').ok_or_else(|| Failure::usage("--map takes NAME=BINDING, or NAME=STORE/SECRET"))?;
     let usable = !name.is_empty() && !name.starts_with(|c: char| c.is_ascii_digit()) && sanitize_name(name) == name;
     if !usable {
-        return Err(Failure::usage("--map: a variable's name may contain only letters, digits and `_`, and must not begin with a digit"));
+        return Err(Failure::usage(
+            "--map: a variable's name may contain only letters, digits and `_`, and must not begin with a digit",
+        ));
     }
     let found = find_by_path(bound, path).ok_or_else(|| reject_unbound(path, bound))?;
     Ok(make_variable(name.to_owned(), found, true))
@@ -267,7 +290,10 @@ fn reject_unbound(missing: &str, bound: &[v1::Bound]) -> Failure {
     let more = if bound.len() > SHOWN_MAX { " and more" } else { "" };
     Failure::with_kind(
         wire::ErrorKind::NotBound,
-        format!("the consumer cannot read {missing}; it can read {known}{more}. Bind it first: `cinnabar bind KIND/NAME VAR=STORE/NAME`"),
+        format!(
+            "the consumer cannot read {missing}; it can read {known}{more}. Bind it first: `cinnabar bind \
+             KIND/NAME VAR=STORE/NAME`"
+        ),
     )
 }
 
@@ -279,13 +305,20 @@ mod tests {
         names
             .iter()
             .zip(0..)
-            .map(|((binding, secret), tag)| v1::Bound { binding: (*binding).into(), secret: (*secret).into(), version: 1, tag })
+            .map(|((binding, secret), tag)| v1::Bound {
+                binding: (*binding).into(),
+                secret: (*secret).into(),
+                version: 1,
+                tag,
+            })
             .collect()
     }
 
     fn names(bound: &[v1::Bound], only: &[&str], map: &[&str]) -> Vec<String> {
         let text = |list: &[&str]| list.iter().map(|one| (*one).to_owned()).collect::<Vec<_>>();
-        let path = |one: &Variable| if one.secret.is_empty() { one.binding.clone() } else { format!("{}/{}", one.binding, one.secret) };
+        let path = |one: &Variable| {
+            if one.secret.is_empty() { one.binding.clone() } else { format!("{}/{}", one.binding, one.secret) }
+        };
         let chosen = choose(bound, &text(only), &text(map), &[]).unwrap();
         chosen.variables.iter().map(|one| format!("{}={}", one.name, path(one))).collect()
     }
@@ -302,7 +335,10 @@ mod tests {
         assert_eq!(names(&all, &[], &[]), ["DB=DB", "TOKEN=my_store/TOKEN", "api_key=my_store/api-key"]);
         assert_eq!(names(&all, &["DB"], &["KEY=my-store/api-key"]), ["DB=DB", "KEY=my_store/api-key"]);
         assert_eq!(names(&all, &["KEY"], &["KEY=my_store/api-key"]), ["KEY=my_store/api-key"]);
-        assert_eq!(names(&all, &["my_store/TOKEN", " api-key"], &[]), ["TOKEN=my_store/TOKEN", "api_key=my_store/api-key"]);
+        assert_eq!(
+            names(&all, &["my_store/TOKEN", " api-key"], &[]),
+            ["TOKEN=my_store/TOKEN", "api_key=my_store/api-key"]
+        );
         for (only, map) in [("NOTHING", "A=DB"), ("DB", "A=NOTHING")] {
             let rejection = rejection(&all, only, &[map]);
             assert!(rejection.contains("cannot read NOTHING") && rejection.contains("my_store/TOKEN"), "{rejection}");
@@ -321,7 +357,12 @@ mod tests {
             let next = next.variables;
             assert!(next.len() == 1 && next[0].binding == "one" && next[0].is_wanted, "{next:?}");
         }
-        assert!(choose(&bound(&[("one", "KEY")]), &[], &[], &held).unwrap_err().to_string().starts_with("DB can no longer be read"));
+        assert!(
+            choose(&bound(&[("one", "KEY")]), &[], &[], &held)
+                .unwrap_err()
+                .to_string()
+                .starts_with("DB can no longer be read")
+        );
     }
 
     #[test]
@@ -338,7 +379,8 @@ mod tests {
 
     #[test]
     fn secret_that_would_change_how_programs_run_is_left_out_unless_it_was_asked_for() {
-        let all = bound(&[("shared", "LD_PRELOAD"), ("shared", "path"), ("shared", "NODE_OPTIONS"), ("shared", "PATHOLOGY")]);
+        let all =
+            bound(&[("shared", "LD_PRELOAD"), ("shared", "path"), ("shared", "NODE_OPTIONS"), ("shared", "PATHOLOGY")]);
         assert_eq!(names(&all, &[], &[]), ["PATHOLOGY=shared/PATHOLOGY"]);
         assert!(choose(&all, &[], &[], &[]).unwrap().left_out[0].contains("--map LD_PRELOAD=shared/LD_PRELOAD"));
         for ordinary in ["NODE_ENV", "NPM_TOKEN", "LD_SDK_KEY", "JAVA_KEYSTORE_PASSWORD"] {

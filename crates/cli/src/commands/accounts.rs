@@ -50,9 +50,13 @@ pub(super) async fn run(session: &Session, command: AccountCommand) -> Result<()
                 Ok((reply.accounts, reply.next_page))
             });
             let rows: Vec<AccountRow> = accounts.await?.into_iter().map(AccountRow::from).collect();
-            domains::print_rows(session, ("default domain", AccountRow::domains), &["id", "name", "created"], &rows, |row| {
-                vec![row.id.clone(), row.name.clone(), row.created.clone()]
-            })
+            domains::print_rows(
+                session,
+                ("default domain", AccountRow::domains),
+                &["id", "name", "created"],
+                &rows,
+                |row| vec![row.id.clone(), row.name.clone(), row.created.clone()],
+            )
         }
         AccountCommand::Show { account } => {
             let account = account.map_or_else(|| session.account(), Ok)?;
@@ -60,10 +64,12 @@ pub(super) async fn run(session: &Session, command: AccountCommand) -> Result<()
         }
         AccountCommand::Edit { account, domain } => {
             let account = account.map_or_else(|| session.account(), Ok)?;
-            let request = v1::EditAccountRequest { account, default_domain: Some(domain.clone()), ..Default::default() };
+            let request =
+                v1::EditAccountRequest { account, default_domain: Some(domain.clone()), ..Default::default() };
             AccountRow::from(client.edit_account(request).await?.account.unwrap_or_default()).print(session)?;
             session.out.say(&format!(
-                "new stores will be created in {domain}. To move an existing store, run `cinnabar store move STORE --domain {domain}`"
+                "new stores will be created in {domain}. To move an existing store, run `cinnabar store move \
+                 STORE --domain {domain}`"
             ));
             Ok(())
         }
@@ -90,7 +96,16 @@ pub(super) async fn run_quota(session: &Session, command: QuotaCommand) -> Resul
     let client = session.control()?;
     let quota = match command {
         QuotaCommand::Show => client.show_quota(v1::ShowQuotaRequest { account: session.account()? }).await?,
-        QuotaCommand::Set { secrets, stores, value_bytes, tokens, undelete_window, undelete_secrets, undelete_bytes, all_accounts } => {
+        QuotaCommand::Set {
+            secrets,
+            stores,
+            value_bytes,
+            tokens,
+            undelete_window,
+            undelete_secrets,
+            undelete_bytes,
+            all_accounts,
+        } => {
             let account = if all_accounts { String::new() } else { session.account()? };
             let request = v1::SetQuotaRequest {
                 account,
@@ -131,8 +146,11 @@ fn print_quota(session: &Session, quota: &v1::Quota) -> Result<(), Failure> {
         deleted_bytes: quota.deleted_bytes,
         undelete_bytes_max: quota.undelete_bytes_max,
     };
-    let window =
-        if row.undelete_window_ms == 0 { "disabled".to_owned() } else { format!("for {}", format_duration(row.undelete_window_ms)) };
+    let window = if row.undelete_window_ms == 0 {
+        "disabled".to_owned()
+    } else {
+        format!("for {}", format_duration(row.undelete_window_ms))
+    };
     let fields = [
         ("secrets", format!("{} of {}", row.secrets, row.secrets_max)),
         ("stores", format!("{} of {}", row.stores, row.stores_max)),
@@ -149,12 +167,16 @@ fn warn_about_undelete(session: &Session, quota: &v1::Quota) {
     if quota.undelete_window_ms == 0 || quota.undelete_secrets_max == 0 || quota.undelete_bytes_max == 0 {
         session.out.say("deleted secrets are not retained, so deletion is permanent");
     } else if quota.undelete_bytes_max < quota.value_bytes_max {
-        session.out.say("--undelete-bytes is below the maximum value size; a deleted secret is retained only if all its versions fit");
+        session.out.say(
+            "--undelete-bytes is below the maximum value size; a deleted secret is retained only if all its \
+             versions fit",
+        );
     } else if quota.secrets_max > quota.undelete_secrets_max {
         let kept = quota.undelete_secrets_max;
         let wanted = quota.secrets_max;
         session.out.say(&format!(
-            "only the newest {kept} deleted secrets are retained. To match the account's secret limit, use `--undelete-secrets {wanted}`"
+            "only the newest {kept} deleted secrets are retained. To match the account's secret limit, use \
+             `--undelete-secrets {wanted}`"
         ));
     }
     if let Some(warning) = deletion::describe_excess(quota) {

@@ -15,7 +15,8 @@ pub(super) async fn run(session: &Session, command: AppCommand) -> Result<(), Fa
     match command {
         AppCommand::Create(arguments) => create(session, &arguments).await,
         AppCommand::Allow(access) => {
-            let edge = LocalEdge::find(session, &access)?.ok_or_else(|| Failure::usage("specify --user USER or --unit UNIT"))?;
+            let edge = LocalEdge::find(session, &access)?
+                .ok_or_else(|| Failure::usage("specify --user USER or --unit UNIT"))?;
             edge.allow(edge.find_account_of_app().await?, types::Position::default()).await
         }
     }
@@ -29,21 +30,42 @@ async fn create(session: &Session, arguments: &AppCreate) -> Result<(), Failure>
     let name = name.as_str().parse::<StoreName>().map_err(misused)?.to_string();
     let reading = ReadOptions { form: form.map(Into::into), skip_empty: *skip_empty };
     let import = ImportArgs { store: name.clone(), yes: *yes, plain: plain.clone(), ..Default::default() };
-    let entries = from.as_deref().map(|file| import::read(file, reading, session.global.timeout)).transpose()?.unwrap_or_default();
+    let entries = from
+        .as_deref()
+        .map(|file| import::read(file, reading, session.global.timeout))
+        .transpose()?
+        .unwrap_or_default();
     imports::review_file(session, &import, &entries)?;
 
     let edge = LocalEdge::find(session, access)?;
     let client = session.control()?;
-    let account = client.show_account(v1::ShowAccountRequest { account: session.account()? }).await?.id.parse().map_err(misused)?;
+    let account = client
+        .show_account(v1::ShowAccountRequest { account: session.account()? })
+        .await?
+        .id
+        .parse()
+        .map_err(misused)?;
     if let Some(edge) = &edge {
         edge.check_can_allow(account).await?;
     }
-    let request = v1::CreateAppRequest { consumer: Some(session.consumer(&format!("{kind}/{name}"))?), dry_run: true, reuse: false };
+    let request = v1::CreateAppRequest {
+        consumer: Some(session.consumer(&format!("{kind}/{name}"))?),
+        dry_run: true,
+        reuse: false,
+    };
     let store = session.store(&name)?;
-    let app = client.create_app(request.clone()).await.map_err(|error| fetch::explain_old_node(error, "create apps"))?;
+    let app =
+        client.create_app(request.clone()).await.map_err(|error| fetch::explain_old_node(error, "create apps"))?;
     let secrets = if app.has_store { fetch::secrets(&client, &store).await? } else { Vec::new() };
-    let (kept, new): (Vec<Entry>, Vec<_>) = entries.into_iter().partition(|entry| secrets.iter().any(|known| known.name == entry.name));
-    imports::check_quota(&client, &store.account, new.len(), new.iter().map(|entry| entry.value.len()).max().unwrap_or(0)).await?;
+    let (kept, new): (Vec<Entry>, Vec<_>) =
+        entries.into_iter().partition(|entry| secrets.iter().any(|known| known.name == entry.name));
+    imports::check_quota(
+        &client,
+        &store.account,
+        new.len(),
+        new.iter().map(|entry| entry.value.len()).max().unwrap_or(0),
+    )
+    .await?;
     session.ask(
         &format!("a store or consumer named {name} is already in use, and the app would share its secrets"),
         *yes || !app.name_in_use,
@@ -51,7 +73,10 @@ async fn create(session: &Session, arguments: &AppCreate) -> Result<(), Failure>
 
     let mut receipt = None;
     if !access.dry_run {
-        receipt = client.create_app(v1::CreateAppRequest { dry_run: false, reuse: app.name_in_use, ..request }).await?.receipt;
+        receipt = client
+            .create_app(v1::CreateAppRequest { dry_run: false, reuse: app.name_in_use, ..request })
+            .await?
+            .receipt;
     }
     let verb = if access.dry_run { "would be" } else { "is" };
     session.out.say(&format!("store {name} {verb} bound to {kind}/{name}; secrets to import: {}", new.len()));
@@ -59,7 +84,10 @@ async fn create(session: &Session, arguments: &AppCreate) -> Result<(), Failure>
         receipt = imports::import_entries(session, &client, &import, new).await.map_err(|failure| {
             let is_race = failure.kind() == Some(ErrorKind::AlreadyExists);
             if is_race {
-                Failure::with_kind(ErrorKind::AlreadyExists, "another command created some of these secrets: run this again")
+                Failure::with_kind(
+                    ErrorKind::AlreadyExists,
+                    "another command created some of these secrets: run this again",
+                )
             } else {
                 failure
             }
@@ -69,13 +97,18 @@ async fn create(session: &Session, arguments: &AppCreate) -> Result<(), Failure>
     }
     if !kept.is_empty() {
         let variables: Vec<_> = secrets.iter().filter(|known| known.plain).map(|known| known.name.as_str()).collect();
-        let kept_variables: Vec<_> = kept.iter().map(|entry| entry.name.as_str()).filter(|name| variables.contains(name)).collect();
-        if let Some(entry) = kept.iter().find(|entry| plain.contains(&entry.name) && !variables.contains(&entry.name.as_str())) {
+        let kept_variables: Vec<_> =
+            kept.iter().map(|entry| entry.name.as_str()).filter(|name| variables.contains(name)).collect();
+        if let Some(entry) =
+            kept.iter().find(|entry| plain.contains(&entry.name) && !variables.contains(&entry.name.as_str()))
+        {
             session.out.warn(&format!("{} exists as a secret, and --plain cannot change that", entry.name));
         }
-        let option = if kept_variables.is_empty() { String::new() } else { format!(" --plain {}", kept_variables.join(",")) };
+        let option =
+            if kept_variables.is_empty() { String::new() } else { format!(" --plain {}", kept_variables.join(",")) };
         session.out.warn(&format!(
-            "existing secrets left unchanged: {}. To overwrite them: `cinnabar secret import {name} FILE --update{option}`",
+            "existing secrets left unchanged: {}. To overwrite them: `cinnabar secret import {name} FILE \
+             --update{option}`",
             kept.len()
         ));
     }

@@ -1,4 +1,5 @@
-//! Runs `audit list` and `audit export`. The binary runs `audit verify`, because that needs the code that encodes the entries.
+//! Runs `audit list` and `audit export`. The binary runs `audit verify`, because that needs the code that encodes the
+//! entries.
 
 use std::path::Path;
 
@@ -24,7 +25,8 @@ fn parse_past_time(option: &str, text: &str) -> Result<u64, Failure> {
 impl AuditFilters {
     /// Returns the times that `--since` and `--before` leave, in milliseconds.
     pub fn read_times(&self) -> Result<std::ops::Range<u64>, Failure> {
-        let read = |option, text: &Option<String>, open| text.as_ref().map_or(Ok(open), |text| parse_past_time(option, text));
+        let read =
+            |option, text: &Option<String>, open| text.as_ref().map_or(Ok(open), |text| parse_past_time(option, text));
         Ok(read("--since", &self.since, 0)?..read("--before", &self.before, u64::MAX)?)
     }
 }
@@ -38,8 +40,8 @@ fn build_filter(session: &Session, filters: AuditFilters) -> Result<v1::AuditFil
         },
         None => (filters.store.unwrap_or_default(), String::new()),
     };
-    // Names of stores and secrets have a meaning only within an account. Without such a name, search the whole log, unless `--account`
-    // limits it.
+    // Names of stores and secrets have a meaning only within an account. Without such a name, search the whole log,
+    // unless `--account` limits it.
     let named = !store.is_empty();
     let account = match &session.global.account {
         Some(account) => account.clone(),
@@ -81,7 +83,13 @@ pub(super) async fn list(session: &Session, arguments: AuditList) -> Result<(), 
     let AuditList { filters, limit, oldest_first, cursor } = arguments;
     let filter = build_filter(session, filters)?;
     let client = session.control()?;
-    let mut listed = AuditPage { entries: Vec::new(), next_cursor: cursor, held_from: 0, missing: Vec::new(), head: LogHead::default() };
+    let mut listed = AuditPage {
+        entries: Vec::new(),
+        next_cursor: cursor,
+        held_from: 0,
+        missing: Vec::new(),
+        head: LogHead::default(),
+    };
     loop {
         let left = limit.saturating_sub(u32::try_from(listed.entries.len()).unwrap_or(u32::MAX));
         let cursor = listed.next_cursor.take().unwrap_or_default();
@@ -102,22 +110,29 @@ pub(super) async fn list(session: &Session, arguments: AuditList) -> Result<(), 
         return session.out.json(&listed);
     }
     let shared = find_shared_names(&listed.entries);
-    session.out.rows(&["entry", "time", "principal", "action", "target", "outcome", "from"], &listed.entries, |entry| {
-        vec![
-            entry.sequence.to_string(),
-            entry.time.clone(),
-            describe_caller(&entry.principal, &shared),
-            entry.action.clone(),
-            describe_target(entry, &shared),
-            entry.refusal.clone().unwrap_or_else(|| entry.outcome.clone()),
-            or_dash(&entry.peer),
-        ]
-    })?;
+    session.out.rows(
+        &["entry", "time", "principal", "action", "target", "outcome", "from"],
+        &listed.entries,
+        |entry| {
+            vec![
+                entry.sequence.to_string(),
+                entry.time.clone(),
+                describe_caller(&entry.principal, &shared),
+                entry.action.clone(),
+                describe_target(entry, &shared),
+                entry.refusal.clone().unwrap_or_else(|| entry.outcome.clone()),
+                or_dash(&entry.peer),
+            ]
+        },
+    )?;
     for (first, last) in &listed.missing {
         session.out.say(&format!("this node is missing entries {first} to {last}: query another control node"));
     }
     if listed.next_cursor.is_none() && !oldest_first && listed.held_from > 1 {
-        session.out.say(&format!("this node has no entries before {}. A control node that joined earlier may have them", listed.held_from));
+        session.out.say(&format!(
+            "this node has no entries before {}. A control node that joined earlier may have them",
+            listed.held_from
+        ));
     }
     if let Some(cursor) = &listed.next_cursor {
         session.out.say(&format!("more entries available: --cursor {cursor}"));
@@ -132,7 +147,8 @@ pub(super) async fn export(session: &Session, arguments: AuditExport) -> Result<
     let client = session.control()?;
     let mut file = destination.open()?;
     let mut parts = client.export_audit(v1::ExportAuditRequest { filter: Some(filter) }).await?;
-    let bar = if destination.is_stdout() { ProgressBar::hidden() } else { session.out.show_spinner("exporting".to_owned()) };
+    let bar =
+        if destination.is_stdout() { ProgressBar::hidden() } else { session.out.show_spinner("exporting".to_owned()) };
     let mut whole = false;
     let mut end = None;
     while let Some(part) = parts.next().await? {
@@ -149,7 +165,8 @@ pub(super) async fn export(session: &Session, arguments: AuditExport) -> Result<
             }
         };
         bar.inc(1);
-        let text = serde_json::to_string(&line).map_err(|error| Failure::failed(format!("cannot write an entry as JSON: {error}")))?;
+        let text = serde_json::to_string(&line)
+            .map_err(|error| Failure::failed(format!("cannot write an entry as JSON: {error}")))?;
         file.write((text + "\n").as_bytes())?;
     }
     bar.finish_and_clear();
@@ -158,9 +175,13 @@ pub(super) async fn export(session: &Session, arguments: AuditExport) -> Result<
     session.out.say(&format!("{} entries up to {}, {}", end.entries, end.sequence, end.hash));
     if whole {
         let to = destination.name_for_advice();
-        session.out.say(&format!("verify the stored copy: cinnabar audit verify {to} --head {}:{}", end.sequence, end.hash));
+        session
+            .out
+            .say(&format!("verify the stored copy: cinnabar audit verify {to} --head {}:{}", end.sequence, end.hash));
     } else {
-        session.out.say("this file cannot be verified because a filter or your token's permissions excluded some entries");
+        session
+            .out
+            .say("this file cannot be verified because a filter or your token's permissions excluded some entries");
     }
     Ok(())
 }

@@ -57,8 +57,12 @@ pub(super) async fn run(session: &Session, command: CaCommand) -> Result<(), Fai
             store_authorities(session, &reply)?;
             session.out.say("rotated the CA; every node gets a new certificate within seconds");
             ask_to_reissue(session);
-            session.out.say("unused join tokens no longer work: create new ones. `cinnabar cluster ca show` lists the nodes that still need a new certificate, and how long the old CA stays trusted");
-            snapshots::ask_for_backup(session, &client, "edges will not follow a cluster restored from an older one").await;
+            session.out.say(
+                "unused join tokens no longer work: create new ones. `cinnabar cluster ca show` lists the nodes \
+                 that still need a new certificate, and how long the old CA stays trusted",
+            );
+            snapshots::ask_for_backup(session, &client, "edges will not follow a cluster restored from an older one")
+                .await;
             print_authorities(session, reply)
         }
         CaCommand::Finish { force, yes } => {
@@ -71,11 +75,13 @@ pub(super) async fn run(session: &Session, command: CaCommand) -> Result<(), Fai
     }
 }
 
-/// Asks the operator to reissue the certificates of consumers. The cluster cannot do that, because it does not know who holds them.
+/// Asks the operator to reissue the certificates of consumers. The cluster cannot do that, because it does not know who
+/// holds them.
 fn ask_to_reissue(session: &Session) {
     session.out.say(
-        "consumer certificates issued by an old CA will be rejected once it is no longer trusted. Reissue them now, and distribute the new \
-         CA file (identity/ca.pem on any node). The cluster does not track these certificates",
+        "consumer certificates issued by an old CA will be rejected once it is no longer trusted. Reissue them \
+         now, and distribute the new CA file (identity/ca.pem on any node). The cluster does not track these \
+         certificates",
     );
 }
 
@@ -109,7 +115,9 @@ fn print_authorities(session: &Session, reply: v1::ShowAuthorityReply) -> Result
     } else if !report.behind.is_empty() {
         let count = report.behind.len();
         let names = join_first(&report.behind, NAMED_MAX);
-        session.out.say(&format!("{count} of {} nodes still need a certificate from the new CA: {names}", report.nodes));
+        session
+            .out
+            .say(&format!("{count} of {} nodes still need a certificate from the new CA: {names}", report.nodes));
     }
     Ok(())
 }

@@ -30,7 +30,11 @@ struct BindingRow {
 impl From<v1::Binding> for BindingRow {
     fn from(binding: v1::Binding) -> Self {
         let is_store = binding.secret_id.is_empty();
-        let target = if is_store { format!("{}/*", binding.store_name) } else { format!("{}/{}", binding.store_name, binding.secret_name) };
+        let target = if is_store {
+            format!("{}/*", binding.store_name)
+        } else {
+            format!("{}/{}", binding.store_name, binding.secret_name)
+        };
         Self {
             consumer: format_consumer(binding.consumer_kind, &binding.consumer_name),
             name: binding.name,
@@ -112,17 +116,23 @@ pub(super) async fn unbind(session: &Session, consumer: &str, name: Option<Strin
     session.wait_if(wait, &client, reply.receipt).await
 }
 
-/// Returns the last day on which the consumer read the secret behind this binding, if the cluster knows it, and another binding through which
-/// it reads the same secret.
-async fn find_read_and_other_binding(client: &Client, consumer: &v1::ConsumerRef, name: &str) -> Option<(Option<String>, Option<String>)> {
+/// Returns the last day on which the consumer read the secret behind this binding, if the cluster knows it, and another
+/// binding through which it reads the same secret.
+async fn find_read_and_other_binding(
+    client: &Client,
+    consumer: &v1::ConsumerRef,
+    name: &str,
+) -> Option<(Option<String>, Option<String>)> {
     let bindings = fetch::bindings(client, &consumer.account, Some(consumer)).await.ok()?;
     let binding = bindings.iter().find(|binding| binding.name == name)?.clone();
     let reads_it = |other: &&v1::Binding| {
-        let is_same = other.secret_id == binding.secret_id || other.secret_id.is_empty() && !binding.secret_id.is_empty();
+        let is_same =
+            other.secret_id == binding.secret_id || other.secret_id.is_empty() && !binding.secret_id.is_empty();
         other.name != name && other.store_id == binding.store_id && is_same
     };
     let rest = bindings.iter().find(reads_it).map(|other| other.name.clone());
-    let secret = v1::SecretRef { account: consumer.account.clone(), store: binding.store_id, secret: binding.secret_id };
+    let secret =
+        v1::SecretRef { account: consumer.account.clone(), store: binding.store_id, secret: binding.secret_id };
     let reads = readers::fetch_reads(client, &secret).await.readers;
     let read = reads.iter().find(|read| (read.consumer_kind, &read.consumer_name) == (consumer.kind, &consumer.name));
     Some((read.map(|read| readers::format_day(read.last_read_ms)), rest))
@@ -132,8 +142,11 @@ pub(super) async fn run(session: &Session, command: BindingCommand) -> Result<()
     let client = session.control()?;
     let BindingCommand::List { consumer } = command;
     let consumer = consumer.map(|consumer| session.consumer(&consumer)).transpose()?;
-    let rows: Vec<BindingRow> =
-        fetch::bindings(&client, &session.account()?, consumer.as_ref()).await?.into_iter().map(BindingRow::from).collect();
+    let rows: Vec<BindingRow> = fetch::bindings(&client, &session.account()?, consumer.as_ref())
+        .await?
+        .into_iter()
+        .map(BindingRow::from)
+        .collect();
     session.out.rows(&["consumer", "name", "reads", "created", "note"], &rows, |row| {
         let note = match row.excluded_secrets {
             0 => or_dash(if row.dangling { "target deleted" } else { "" }),

@@ -101,10 +101,13 @@ struct TimeResetReport {
 
 async fn reset_time(session: &Session) -> Result<(), Failure> {
     let v1::ResetTimeReply { from_ms, to_ms } = session.control()?.reset_time(v1::ResetTimeRequest::default()).await?;
-    let report = TimeResetReport { from: format_time(from_ms), to: format_time(to_ms), moved_ms: from_ms.saturating_sub(to_ms) };
+    let report =
+        TimeResetReport { from: format_time(from_ms), to: format_time(to_ms), moved_ms: from_ms.saturating_sub(to_ms) };
     match report.moved_ms {
         _ if session.out.is_json() => session.out.json(&report),
-        0 => session.out.line(&format!("nothing changed: cluster time ({}) is not ahead of the control nodes' clocks", report.to)),
+        0 => session
+            .out
+            .line(&format!("nothing changed: cluster time ({}) is not ahead of the control nodes' clocks", report.to)),
         _ => session.out.line(&format!("moved cluster time back from {} to {}", report.from, report.to)),
     }
 }
@@ -128,7 +131,9 @@ async fn print_members(session: &Session) -> Result<(), Failure> {
 
 async fn print_status(session: &Session) -> Result<(), Failure> {
     let reply = session.control()?.cluster_status(v1::ClusterStatusRequest {}).await?;
-    session.remember_members(reply.members.iter().filter_map(|row| row.member.as_ref()).map(|member| member.address.clone()));
+    session.remember_members(
+        reply.members.iter().filter_map(|row| row.member.as_ref()).map(|member| member.address.clone()),
+    );
     let row = |status: v1::MemberStatus| {
         let progress = status.progress.unwrap_or_default();
         StatusRow {
@@ -154,7 +159,8 @@ async fn print_status(session: &Session) -> Result<(), Failure> {
     }
     if let Some(ms) = report.no_leader_ms {
         session.out.line(&format!(
-            "this node has had no leader for {} s. If the other nodes have none either, writes are unavailable until quorum is restored",
+            "this node has had no leader for {} s. If the other nodes have none either, writes are unavailable \
+             until quorum is restored",
             ms / 1000
         ))?;
     }
@@ -192,8 +198,12 @@ fn format_clock_offset(ahead_ms: i64) -> String {
 /// Prints the member that a change was about.
 fn print_member(session: &Session, reply: v1::ClusterChangeReply) -> Result<(), Failure> {
     let row = MemberRow::from(reply.member.unwrap_or_default());
-    let fields =
-        [("node", or_dash(&row.node)), ("id", row.node_id.to_string()), ("role", row.role.to_owned()), ("address", or_dash(&row.address))];
+    let fields = [
+        ("node", or_dash(&row.node)),
+        ("id", row.node_id.to_string()),
+        ("role", row.role.to_owned()),
+        ("address", or_dash(&row.address)),
+    ];
     session.out.record(&row, &fields)
 }
 
@@ -201,7 +211,9 @@ async fn add(session: &Session, node: String, address: Option<String>) -> Result
     let request = v1::ClusterAddRequest { node: node.clone(), address: address.unwrap_or_default() };
     let reply = session.control()?.cluster_add(request).await?;
     if reply.member.as_ref().is_some_and(|member| member.role() == v1::MemberRole::Learner) {
-        session.out.say(&format!("{node} is now replicating the log; make it a voter with `cinnabar cluster promote {node}`"));
+        session
+            .out
+            .say(&format!("{node} is now replicating the log; make it a voter with `cinnabar cluster promote {node}`"));
     }
     print_member(session, reply)
 }
@@ -237,10 +249,14 @@ async fn say_progress(session: &Session, client: &Client, node: &str, error: &Cl
 }
 
 async fn remove(session: &Session, node: String, force: bool, yes: bool) -> Result<(), Failure> {
-    let what = format!("this removes {node} from the cluster's membership; undo it with `cluster add` and `cluster promote`");
+    let what =
+        format!("this removes {node} from the cluster's membership; undo it with `cluster add` and `cluster promote`");
     session.ask(&what, yes)?;
     let reply = session.control()?.cluster_remove(v1::ClusterRemoveRequest { node, force }).await?;
-    session.out.say("the node is no longer a member and should be stopped. To prevent it from rejoining, run `cinnabar node revoke`");
+    session.out.say(
+        "the node is no longer a member and should be stopped. To prevent it from rejoining, run `cinnabar node \
+         revoke`",
+    );
     print_member(session, reply)
 }
 

@@ -38,17 +38,21 @@ pub(super) async fn run(session: &Session, command: ConsumerCommand) -> Result<(
     let client = session.control()?;
     match command {
         ConsumerCommand::Create { consumer } => {
-            let request = v1::CreateConsumerRequest { consumer: Some(session.consumer(&consumer)?), ..Default::default() };
+            let request =
+                v1::CreateConsumerRequest { consumer: Some(session.consumer(&consumer)?), ..Default::default() };
             let row = ConsumerRow::from(client.create_consumer(request).await?.consumer.unwrap_or_default());
             session.out.record(&row, &[("consumer", row.consumer.clone()), ("created", row.created.clone())])
         }
         ConsumerCommand::List => {
-            let rows: Vec<ConsumerRow> = fetch_consumers(session, &client).await?.into_iter().map(ConsumerRow::from).collect();
+            let rows: Vec<ConsumerRow> =
+                fetch_consumers(session, &client).await?.into_iter().map(ConsumerRow::from).collect();
             session.out.rows(&["consumer", "created"], &rows, |row| vec![row.consumer.clone(), row.created.clone()])
         }
         ConsumerCommand::Delete { consumer, yes, wait } => {
-            session.confirm(&format!("deleting consumer {consumer} with its bindings, tokens and issuer rules"), yes)?;
-            let request = v1::DeleteConsumerRequest { consumer: Some(session.consumer(&consumer)?), ..Default::default() };
+            session
+                .confirm(&format!("deleting consumer {consumer} with its bindings, tokens and issuer rules"), yes)?;
+            let request =
+                v1::DeleteConsumerRequest { consumer: Some(session.consumer(&consumer)?), ..Default::default() };
             let reply = client.delete_consumer(request).await?;
             session.out.say(&format!("deleted {consumer}"));
             session.wait_if(wait, &client, reply.receipt).await
@@ -70,21 +74,33 @@ async fn run_grant(session: &Session, client: &client::Client, command: Consumer
     match command {
         ConsumerGrantCommand::Create { consumer, member, expires_in } => {
             let lifetime_ms = expires_in.map_or(0, |lifetime| to_millis(lifetime).max(1));
-            let request =
-                v1::CreateReadGrantRequest { consumer: Some(session.consumer(&consumer)?), member, lifetime_ms, ..Default::default() };
+            let request = v1::CreateReadGrantRequest {
+                consumer: Some(session.consumer(&consumer)?),
+                member,
+                lifetime_ms,
+                ..Default::default()
+            };
             let v1::MemberRef { account, name } = client.create_read_grant(request).await?.member.unwrap_or_default();
             let home = if account.is_empty() { "cluster" } else { "account" };
-            session.out.say(&format!("everyone who signs in as the {home} member {name} can now read the secrets of {consumer}"));
+            session.out.say(&format!(
+                "everyone who signs in as the {home} member {name} can now read the secrets of {consumer}"
+            ));
             Ok(())
         }
         ConsumerGrantCommand::Revoke { consumer, member, wait } => {
-            let request = v1::RevokeReadGrantRequest { consumer: Some(session.consumer(&consumer)?), member, ..Default::default() };
+            let request = v1::RevokeReadGrantRequest {
+                consumer: Some(session.consumer(&consumer)?),
+                member,
+                ..Default::default()
+            };
             let reply = client.revoke_read_grant(request).await?;
             session.out.say("revoked the grant. Rotate any secret that its holders must no longer know");
             session.wait_if(wait, client, reply.receipt).await
         }
         ConsumerGrantCommand::List { consumer } => {
-            let reply = client.list_read_grants(v1::ListReadGrantsRequest { consumer: Some(session.consumer(&consumer)?) }).await?;
+            let reply = client
+                .list_read_grants(v1::ListReadGrantsRequest { consumer: Some(session.consumer(&consumer)?) })
+                .await?;
             let make_row = |v1::ReadGrant { member, created_ms, expires_ms }| {
                 let v1::MemberRef { account, name } = member.unwrap_or_default();
                 GrantRow {
@@ -96,7 +112,12 @@ async fn run_grant(session: &Session, client: &client::Client, command: Consumer
             };
             let rows: Vec<_> = reply.grants.into_iter().map(make_row).collect();
             session.out.rows(&["member", "account", "created", "expires"], &rows, |row| {
-                vec![row.member.clone(), some_or_dash(row.account.as_ref()), row.created.clone(), some_or_dash(row.expires.as_ref())]
+                vec![
+                    row.member.clone(),
+                    some_or_dash(row.account.as_ref()),
+                    row.created.clone(),
+                    some_or_dash(row.expires.as_ref()),
+                ]
             })
         }
     }
@@ -106,8 +127,11 @@ async fn run_token(session: &Session, client: &client::Client, command: Consumer
     match command {
         ConsumerTokenCommand::Create { consumer, expires_in, wait } => {
             let lifetime_ms = expires_in.map_or(0, to_millis);
-            let request =
-                v1::CreateConsumerTokenRequest { consumer: Some(session.consumer(&consumer)?), lifetime_ms, ..Default::default() };
+            let request = v1::CreateConsumerTokenRequest {
+                consumer: Some(session.consumer(&consumer)?),
+                lifetime_ms,
+                ..Default::default()
+            };
             print_token_and_wait(session, client, client.create_consumer_token(request).await?, wait).await
         }
         ConsumerTokenCommand::Roll { consumer, token, grace, expires_in, wait } => {
@@ -144,7 +168,8 @@ async fn fetch_consumers(session: &Session, client: &client::Client) -> Result<V
 }
 
 async fn list_tokens(session: &Session, client: &client::Client, only: Option<String>) -> Result<(), Failure> {
-    let refer_to = |found: v1::Consumer| v1::ConsumerRef { account: found.account_id, kind: found.kind, name: found.name };
+    let refer_to =
+        |found: v1::Consumer| v1::ConsumerRef { account: found.account_id, kind: found.kind, name: found.name };
     let consumers = match &only {
         Some(consumer) => vec![session.consumer(consumer)?],
         None => fetch_consumers(session, client).await?.into_iter().map(refer_to).collect(),
@@ -152,7 +177,8 @@ async fn list_tokens(session: &Session, client: &client::Client, only: Option<St
     let mut rows = Vec::new();
     for consumer in consumers {
         let name = format_consumer(consumer.kind, &consumer.name);
-        let tokens = match client.list_consumer_tokens(v1::ListConsumerTokensRequest { consumer: Some(consumer) }).await {
+        let tokens = match client.list_consumer_tokens(v1::ListConsumerTokensRequest { consumer: Some(consumer) }).await
+        {
             // The consumer was deleted after it was listed.
             Err(error) if only.is_none() && error.kind() == wire::ErrorKind::NotFound => continue,
             reply => reply?.tokens,
@@ -175,6 +201,9 @@ async fn print_token_and_wait(
     reply: v1::ConsumerTokenReply,
     wait: bool,
 ) -> Result<(), Failure> {
-    tokens::print_new_token(session, v1::TokenReply { token_id: reply.token_id, token: reply.token, expires_ms: reply.expires_ms })?;
+    tokens::print_new_token(
+        session,
+        v1::TokenReply { token_id: reply.token_id, token: reply.token, expires_ms: reply.expires_ms },
+    )?;
     session.wait_if(wait, client, reply.receipt).await
 }

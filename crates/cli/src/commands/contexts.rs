@@ -33,7 +33,13 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
             let rows: Vec<ContextRow> = contexts.contexts.into_iter().map(row).collect();
             session.out.rows(&["", "name", "control", "account", "edges"], &rows, |row| {
                 let mark = if row.current { "*" } else { "" };
-                vec![mark.into(), row.name.clone(), row.control.clone(), or_dash(&row.account), or_dash(&row.edges.join(","))]
+                vec![
+                    mark.into(),
+                    row.name.clone(),
+                    row.control.clone(),
+                    or_dash(&row.account),
+                    or_dash(&row.edges.join(",")),
+                ]
             })
         }
         ContextCommand::Use { name } => {
@@ -47,27 +53,33 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
         }
         ContextCommand::Add { name, control, ca, no_token, edge: edge_urls, consumer_token_file } => {
             edge_urls.iter().try_for_each(|url| client::parse_edge_urls(url).map(drop)).map_err(Failure::usage)?;
-            let consumer_token_file = consumer_token_file.map(std::path::absolute).transpose().map_err(crate::misused)?;
+            let consumer_token_file =
+                consumer_token_file.map(std::path::absolute).transpose().map_err(crate::misused)?;
             let ca = value::read_text("CA certificate", &ca, session.global.timeout)?.to_string();
-            let token =
-                if no_token { String::new() } else { value::read_token(false, "operator token", session.global.timeout)?.to_string() };
+            let token = if no_token {
+                String::new()
+            } else {
+                value::read_token(false, "operator token", session.global.timeout)?.to_string()
+            };
             let account = session.global.account.clone();
             let mut addresses = control.into_iter();
             let control = addresses.next().unwrap_or_default();
             let members = addresses.collect();
-            let mut context = Context { control, ca, token, account, members, edge_urls, consumer_token_file, ..Context::default() };
+            let mut context =
+                Context { control, ca, token, account, members, edge_urls, consumer_token_file, ..Context::default() };
             let client = make_quick_client(&context, context.addresses())?;
             let (done, in_force) = Contexts::change(&path, |contexts| {
                 let replaced = contexts.contexts.remove(&name);
                 let done = if replaced.is_some() { "replaced" } else { "added" };
-                // People add the edges to the file by hand, so a replaced context keeps them. Its account is one of the same cluster.
+                // People add the edges to the file by hand, so a replaced context keeps them. Its account is one of the
+                // same cluster.
                 if let Some(replaced) = replaced {
                     // The old token may be the only copy, but must not be sent to another cluster.
                     if no_token && !replaced.token.is_empty() {
                         if !share_authority(&replaced.ca, &context.ca) {
                             return Err(Failure::usage(format!(
-                                "context {name} already has a token and a different CA. Choose another name, or run `cinnabar context \
-                                 remove {name}` first"
+                                "context {name} already has a token and a different CA. Choose another name, or \
+                                 run `cinnabar context remove {name}` first"
                             )));
                         }
                         (context.token, context.oidc) = (replaced.token, replaced.oidc);

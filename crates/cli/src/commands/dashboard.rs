@@ -45,8 +45,9 @@ async fn find_link(session: &Session) -> Result<v1::SignInCode, Failure> {
     }
     let except = if silent.is_empty() { String::new() } else { format!(" (no response from {})", silent.join(", ")) };
     let message = format!(
-        "no control node in this context serves the dashboard{except}. To enable it, add [dashboard] with `listen`, `url`, `cert` and \
-         `key` to a control node's configuration (see the sample control.toml) and restart the node"
+        "no control node in this context serves the dashboard{except}. To enable it, add [dashboard] with \
+         `listen`, `url`, `cert` and `key` to a control node's configuration (see the sample control.toml) and \
+         restart the node"
     );
     Err(Failure::with_kind(ErrorKind::Precondition, message))
 }

@@ -1,7 +1,8 @@
 //! Runs `doctor`. A control node makes the findings, and this adds the commands that mend them.
 //!
-//! All control nodes of the context are asked at once, because the first one may be the one that is cut off. If none gives a diagnosis,
-//! their rejections and their silence are the findings. That happens after the lease, when a node without a quorum accepts no token.
+//! All control nodes of the context are asked at once, because the first one may be the one that is cut off. If none
+//! gives a diagnosis, their rejections and their silence are the findings. That happens after the lease, when a node
+//! without a quorum accepts no token.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -68,7 +69,8 @@ impl From<v1::Finding> for FindingRow {
     fn from(finding: v1::Finding) -> Self {
         let only_node = if let [case] = &finding.cases[..] { case.node.as_str() } else { "NODE" };
         let remedy = find_remedy(finding.kind()).replace("NODE", only_node);
-        let cases = finding.cases.into_iter().map(|case| CaseRow { node: non_empty(case.node), seen: case.seen }).collect();
+        let cases =
+            finding.cases.into_iter().map(|case| CaseRow { node: non_empty(case.node), seen: case.seen }).collect();
         Self { kind: finding.name, fault: finding.fault, count: finding.count, cases, causes: finding.causes, remedy }
     }
 }
@@ -115,20 +117,24 @@ pub(super) async fn run(session: &Session, all: bool) -> Result<(), Failure> {
 
 /// Prefers the diagnosis of a node that has a leader, and then that of a node that is still a member.
 async fn fetch_diagnosis(session: &Session) -> Result<Diagnosis, Failure> {
-    let ask = async |(address, client): (String, client::Client)| (address, client.diagnose(v1::DiagnoseRequest {}).await);
+    let ask =
+        async |(address, client): (String, client::Client)| (address, client.diagnose(v1::DiagnoseRequest {}).await);
     let mut responses: FuturesUnordered<_> = session.each_control(RESPONSE_TIMEOUT)?.into_iter().map(ask).collect();
     let mut leaderless = Vec::new();
     let mut errors = BTreeMap::new();
-    let is_removed = |reply: &v1::DiagnoseReply| reply.findings.iter().any(|finding| finding.kind() == v1::FindingKind::Removed);
+    let is_removed =
+        |reply: &v1::DiagnoseReply| reply.findings.iter().any(|finding| finding.kind() == v1::FindingKind::Removed);
     while let Some((address, response)) = responses.next().await {
         match response {
-            Ok(reply) => match reply.summary.as_ref().filter(|summary| !summary.leader.is_empty() && !is_removed(&reply)) {
-                Some(summary) => {
-                    session.remember_members(summary.member_addresses.iter().cloned());
-                    return Ok(reply.into());
+            Ok(reply) => {
+                match reply.summary.as_ref().filter(|summary| !summary.leader.is_empty() && !is_removed(&reply)) {
+                    Some(summary) => {
+                        session.remember_members(summary.member_addresses.iter().cloned());
+                        return Ok(reply.into());
+                    }
+                    None => leaderless.push(reply),
                 }
-                None => leaderless.push(reply),
-            },
+            }
             Err(error) => drop(errors.insert(address, error)),
         }
     }
@@ -138,7 +144,8 @@ async fn fetch_diagnosis(session: &Session) -> Result<Diagnosis, Failure> {
     }
 }
 
-/// Makes findings of the failed calls. An error that is about the caller, such as a wrong token, says nothing about the cluster.
+/// Makes findings of the failed calls. An error that is about the caller, such as a wrong token, says nothing about the
+/// cluster.
 fn diagnose_from_here(errors: BTreeMap<String, ClientError>) -> Result<Diagnosis, Failure> {
     let mut rejecting = Vec::new();
     let mut unreachable = Vec::new();
@@ -146,11 +153,16 @@ fn diagnose_from_here(errors: BTreeMap<String, ClientError>) -> Result<Diagnosis
         let public = &error.error;
         let case = |seen: String| CaseRow { node: Some(address), seen };
         match public.kind {
-            ErrorKind::Unavailable if [reason::CERTIFICATE_INVALID, reason::ISSUER_UNKNOWN].contains(&public.reason.as_str()) => {
+            ErrorKind::Unavailable
+                if [reason::CERTIFICATE_INVALID, reason::ISSUER_UNKNOWN].contains(&public.reason.as_str()) =>
+            {
                 return Err(error.into());
             }
-            ErrorKind::Unavailable if [reason::CONNECTION_FAILED, reason::CONNECTION_FORBIDDEN].contains(&public.reason.as_str()) => {
-                unreachable.push(case(format!("is unreachable: {}", public.argument("cause").unwrap_or(&public.message))));
+            ErrorKind::Unavailable
+                if [reason::CONNECTION_FAILED, reason::CONNECTION_FORBIDDEN].contains(&public.reason.as_str()) =>
+            {
+                unreachable
+                    .push(case(format!("is unreachable: {}", public.argument("cause").unwrap_or(&public.message))));
             }
             ErrorKind::DeadlineExceeded => unreachable.push(case("did not respond in time".to_owned())),
             ErrorKind::Unavailable => rejecting.push(case(format!("is running but returned: {}", public.message))),
@@ -172,7 +184,8 @@ fn diagnose_from_here(errors: BTreeMap<String, ClientError>) -> Result<Diagnosis
     Ok(Diagnosis { safe: false, node: None, summary: None, findings: findings.into_iter().flatten().collect() })
 }
 
-/// Returns the lines for people. While there is a fault, warnings share one line, so that the faults stay on the screen.
+/// Returns the lines for people. While there is a fault, warnings share one line, so that the faults stay on the
+/// screen.
 fn describe(diagnosis: &Diagnosis, all: bool) -> Vec<String> {
     let (faults, warnings): (Vec<_>, Vec<_>) = diagnosis.findings.iter().partition(|finding| finding.fault);
     let mut lines = diagnosis.summary.as_ref().map(describe_summary).unwrap_or_default();
@@ -195,22 +208,39 @@ fn describe(diagnosis: &Diagnosis, all: bool) -> Vec<String> {
 }
 
 fn describe_summary(summary: &Summary) -> Vec<String> {
-    let Summary { voters, voters_up_to_date, voters_to_spare, edges, edges_up_to_date, feature_level, nodes_with_keeper, .. } = summary;
+    let Summary {
+        voters,
+        voters_up_to_date,
+        voters_to_spare,
+        edges,
+        edges_up_to_date,
+        feature_level,
+        nodes_with_keeper,
+        ..
+    } = summary;
     let time = |ms: Option<u64>| ms.map(|ms| roughly(Duration::from_millis(ms)));
     let leader = summary.leader.as_ref().map_or_else(|| "no leader".to_owned(), |leader| format!("leader {leader}"));
-    let versions: Vec<_> = summary.versions.iter().map(|(version, nodes)| format!("{} on {nodes}", escape_invisible(version))).collect();
+    let versions: Vec<_> =
+        summary.versions.iter().map(|(version, nodes)| format!("{} on {nodes}", escape_invisible(version))).collect();
     let machines = [
         time(summary.clock_error_ms).map(|error| format!("clocks within {error}")),
-        summary.least_disk_free_bytes.map(|bytes| format!("at least {:.1} GiB free", bytes as f64 / f64::from(1 << 30))),
+        summary
+            .least_disk_free_bytes
+            .map(|bytes| format!("at least {:.1} GiB free", bytes as f64 / f64::from(1 << 30))),
         time(summary.first_certificate_ends_in_ms).map(|left| format!("certificates valid for {left}")),
         Some(format!("nodes with keepers: {nodes_with_keeper}")),
     ];
     vec![
-        format!("voters   {voters_up_to_date} of {voters} up to date; {leader}; the cluster can lose {voters_to_spare}"),
+        format!(
+            "voters   {voters_up_to_date} of {voters} up to date; {leader}; the cluster can lose {voters_to_spare}"
+        ),
         format!("edges    {edges_up_to_date} of {edges} up to date"),
         format!("versions {}; feature level {feature_level}", join_first(&versions, CASES_SHOWN)),
         format!("nodes    {}", machines.into_iter().flatten().collect::<Vec<_>>().join("; ")),
-        format!("backup   {}", time(summary.archive_age_ms).map_or_else(|| "none recorded".to_owned(), |age| format!("saved {age} ago"))),
+        format!(
+            "backup   {}",
+            time(summary.archive_age_ms).map_or_else(|| "none recorded".to_owned(), |age| format!("saved {age} ago"))
+        ),
     ]
 }
 
@@ -228,7 +258,8 @@ fn describe_finding(finding: &FindingRow, all: bool, lines: &mut Vec<String>) {
     wrap("  fix    ", &finding.remedy, lines);
 }
 
-/// Adds `text` after `label`, in lines that fit the screen. A command between backticks is never split, so that it can be copied.
+/// Adds `text` after `label`, in lines that fit the screen. A command between backticks is never split, so that it can
+/// be copied.
 fn wrap(label: &str, text: &str, lines: &mut Vec<String>) {
     let mut is_in_command = false;
     let words = text.split(|letter| {
@@ -257,14 +288,24 @@ mod tests {
             name: "some_kind".into(),
             fault,
             count: 1000,
-            cases: (0..1000).map(|n| v1::FindingCase { node: format!("edge-{n}"), seen: "has been silent for 5 min".into() }).collect(),
+            cases: (0..1000)
+                .map(|n| v1::FindingCase { node: format!("edge-{n}"), seen: "has been silent for 5 min".into() })
+                .collect(),
             causes: "It may have one of several causes. ".repeat(4),
         };
-        let findings = vec![make_finding(v1::FindingKind::EdgeSilent, true), make_finding(v1::FindingKind::KeysInTheClear, false)];
-        let diagnosis = Diagnosis::from(v1::DiagnoseReply { node: "control-1".into(), summary: Some(Default::default()), findings });
+        let findings =
+            vec![make_finding(v1::FindingKind::EdgeSilent, true), make_finding(v1::FindingKind::KeysInTheClear, false)];
+        let diagnosis = Diagnosis::from(v1::DiagnoseReply {
+            node: "control-1".into(),
+            summary: Some(Default::default()),
+            findings,
+        });
         let lines = describe(&diagnosis, false);
         assert!(lines.len() <= 24 && lines.iter().all(|line| line.len() <= COLUMNS), "{lines:#?}");
-        assert!(!diagnosis.safe && lines.concat().contains("997") && lines.concat().contains("`cinnabar node remove NODE`"), "{lines:#?}");
+        assert!(
+            !diagnosis.safe && lines.concat().contains("997") && lines.concat().contains("`cinnabar node remove NODE`"),
+            "{lines:#?}"
+        );
         assert!(describe(&diagnosis, true).concat().contains("edge-999"));
     }
 }

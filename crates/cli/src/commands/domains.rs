@@ -28,19 +28,26 @@ pub(super) async fn run(session: &Session, command: DomainCommand) -> Result<(),
                 session.out.record(&row, &[("name", row.name.clone()), ("created", row.created.clone())])?;
             }
             session.out.say(&format!(
-                "the domain has no edges yet. Add one with `cinnabar node token create edge --domain {name}`, and create a store with \
-                 `cinnabar store create STORE --domain {name}`"
+                "the domain has no edges yet. Add one with `cinnabar node token create edge --domain {name}`, and \
+                 create a store with `cinnabar store create STORE --domain {name}`"
             ));
             Ok(())
         }
-        DomainCommand::List => session.out.rows(&["name", "stores", "edges", "created"], &fetch_rows(&client).await?, |row| {
-            vec![row.name.clone(), row.stores.to_string(), row.edges.to_string(), row.created.clone()]
-        }),
+        DomainCommand::List => {
+            session.out.rows(&["name", "stores", "edges", "created"], &fetch_rows(&client).await?, |row| {
+                vec![row.name.clone(), row.stores.to_string(), row.edges.to_string(), row.created.clone()]
+            })
+        }
     }
 }
 
 async fn fetch_rows(client: &Client) -> Result<Vec<DomainRow>, Failure> {
-    let to_row = |v1::Domain { name, created_ms, stores, edges }| DomainRow { name, stores, edges, created: format_time(created_ms) };
+    let to_row = |v1::Domain { name, created_ms, stores, edges }| DomainRow {
+        name,
+        stores,
+        edges,
+        created: format_time(created_ms),
+    };
     Ok(client.list_domains(v1::ListDomainsRequest {}).await?.domains.into_iter().map(to_row).collect())
 }
 
@@ -75,6 +82,7 @@ pub(super) async fn list_losing_edges(client: &Client, from: &String, to: &Strin
     let nodes = nodes.await?;
     // Control nodes hold every domain. If nobody holds `to`, it does not exist, and the move says so.
     let exists = nodes.iter().any(|node| node.domains.contains(to));
-    let loses = |node: &v1::Node| exists && node.revoked_ms == 0 && node.domains.contains(from) && !node.domains.contains(to);
+    let loses =
+        |node: &v1::Node| exists && node.revoked_ms == 0 && node.domains.contains(from) && !node.domains.contains(to);
     Ok(nodes.into_iter().filter(loses).map(|node| node.name).collect())
 }

@@ -1,8 +1,8 @@
-//! Runs `context exec` and `context env`, which put the context into the environment, where wrangler, Cloudflare's SDKs and Terraform look
-//! for it.
+//! Runs `context exec` and `context env`, which put the context into the environment, where wrangler, Cloudflare's SDKs
+//! and Terraform look for it.
 //!
-//! **Invariant**: The token appears on no terminal and in no argument. `exec` gives it to a single command, and `env` writes it into a pipe
-//! for a shell that asks for it.
+//! **Invariant**: The token appears on no terminal and in no argument. `exec` gives it to a single command, and `env`
+//! writes it into a pipe for a shell that asks for it.
 
 use std::{
     env,
@@ -35,11 +35,16 @@ pub(super) async fn exec(session: &Session, command: Vec<OsString>) -> Result<()
     let file = Contexts::path()?;
     let name = session.context_name()?;
     let mut command = Command::new(program);
-    command.args(arguments).envs(build_variables(session).await?).env("CINNABAR_CONFIG", file).env("CINNABAR_CONTEXT", name);
+    command
+        .args(arguments)
+        .envs(build_variables(session).await?)
+        .env("CINNABAR_CONFIG", file)
+        .env("CINNABAR_CONTEXT", name);
     for key in OTHER_KEYS {
         command.env_remove(key);
     }
-    runtime::process::restore_inherited().map_err(|error| Failure::failed(format!("cannot restore the umask and limits: {error}")))?;
+    runtime::process::restore_inherited()
+        .map_err(|error| Failure::failed(format!("cannot restore the umask and limits: {error}")))?;
     let error = command.exec();
     Err(Failure::failed(format!("cannot run {}: {error}", Path::new(program).display())))
 }
@@ -57,7 +62,8 @@ pub(super) async fn print(session: &Session) -> Result<(), Failure> {
     }
     if hidden {
         session.out.say(&format!(
-            "{TOKEN} is not printed to a terminal: use eval \"$(cinnabar context env)\", or `cinnabar context exec -- COMMAND`"
+            "{TOKEN} is not printed to a terminal: use eval \"$(cinnabar context env)\", or `cinnabar context \
+             exec -- COMMAND`"
         ));
     }
     Ok(())
@@ -69,13 +75,13 @@ async fn build_variables(session: &Session) -> Result<Vec<(&'static str, String)
     let account = find_account_id(session).await?;
     let control = session.find_live_address().await?;
     let base = format!("https://{control}{API_PATH}");
-    // Another shell may trust other authorities, and use its file right now. So the file's name depends on its content, and the content
-    // never changes.
+    // Another shell may trust other authorities, and use its file right now. So the file's name depends on its content,
+    // and the content never changes.
     let file = |ending: &str, pem: &str| {
         write_for_others(&list_dirs()?, &format!("{}.{ending}-{:016x}.pem", make_file_name(name), checksum(pem)), pem)
     };
-    // Node adds this file to its built-in authorities. Other programs trust only what is in their file, so that one also needs the system's
-    // authorities.
+    // Node adds this file to its built-in authorities. Other programs trust only what is in their file, so that one
+    // also needs the system's authorities.
     let for_node = file("ca", &join_authorities(read_path_variable(NODE_AUTHORITIES), &context.ca))?;
     let for_all = file("all-ca", &join_authorities(find_authority_files(), &context.ca))?;
     let mut variables = vec![
@@ -90,7 +96,8 @@ async fn build_variables(session: &Session) -> Result<Vec<(&'static str, String)
         ("WRANGLER_SEND_METRICS", "false".to_owned()),
     ];
     variables.extend(AUTHORITIES.map(|variable| (variable, for_all.display().to_string())));
-    let direct = exempt_from_proxy(&control, &NO_PROXY.into_iter().filter_map(runtime::text_variable).collect::<Vec<_>>());
+    let direct =
+        exempt_from_proxy(&control, &NO_PROXY.into_iter().filter_map(runtime::text_variable).collect::<Vec<_>>());
     variables.extend(NO_PROXY.map(|variable| (variable, direct.clone())));
     variables.push((TOKEN, context.token.clone()));
     Ok(variables)
@@ -116,15 +123,19 @@ fn read_path_variable(variable: &str) -> Option<PathBuf> {
     runtime::variable(variable).map(PathBuf::from)
 }
 
-/// Finds the files of the authorities that are trusted now. They are those that the user's variables name, or else the system's file. So
-/// the command trusts nobody new but the cluster.
+/// Finds the files of the authorities that are trusted now. They are those that the user's variables name, or else the
+/// system's file. So the command trusts nobody new but the cluster.
 fn find_authority_files() -> Vec<PathBuf> {
     let named: Vec<_> = AUTHORITIES.into_iter().filter_map(read_path_variable).collect();
-    if named.is_empty() { SYSTEM_AUTHORITIES.into_iter().map(PathBuf::from).filter(|path| path.exists()).take(1).collect() } else { named }
+    if named.is_empty() {
+        SYSTEM_AUTHORITIES.into_iter().map(PathBuf::from).filter(|path| path.exists()).take(1).collect()
+    } else {
+        named
+    }
 }
 
-/// Joins the authorities in these files with the cluster's own. A text that is already there is not added again, for example under a second
-/// `context exec`.
+/// Joins the authorities in these files with the cluster's own. A text that is already there is not added again, for
+/// example under a second `context exec`.
 fn join_authorities(files: impl IntoIterator<Item = PathBuf>, own: &str) -> String {
     let mut texts: Vec<String> = Vec::new();
     for text in files.into_iter().filter_map(|file| fs::read_to_string(file).ok()).chain([own.to_owned()]) {
@@ -164,7 +175,10 @@ async fn find_account_id(session: &Session) -> Result<String, Failure> {
     let seen = client.list_accounts(v1::ListAccountsRequest { page: None }).await?.accounts;
     match &seen[..] {
         [only] => Ok(only.id.clone()),
-        _ => Err(Failure::usage(format!("this token has access to {} accounts: select one with `-a ACCOUNT`", seen.len()))),
+        _ => Err(Failure::usage(format!(
+            "this token has access to {} accounts: select one with `-a ACCOUNT`",
+            seen.len()
+        ))),
     }
 }
 
@@ -180,8 +194,8 @@ fn make_file_name(name: &str) -> String {
     name.chars().map(|c| if c.is_ascii_alphanumeric() || matches!(c, '-' | '_') { c } else { '_' }).collect()
 }
 
-/// Returns the directories to try for files that other programs read. The first is beside the contexts. It may be read-only, so the user's
-/// runtime, cache and temporary directories follow.
+/// Returns the directories to try for files that other programs read. The first is beside the contexts. It may be
+/// read-only, so the user's runtime, cache and temporary directories follow.
 fn list_dirs() -> Result<Vec<PathBuf>, Failure> {
     let contexts = Contexts::path()?;
     let dir = contexts.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -192,7 +206,8 @@ fn list_dirs() -> Result<Vec<PathBuf>, Failure> {
         .collect())
 }
 
-/// Makes a directory for this user alone among the temporary files. Others could put their own authorities into a shared one.
+/// Makes a directory for this user alone among the temporary files. Others could put their own authorities into a
+/// shared one.
 fn make_private_dir() -> Option<PathBuf> {
     let user = rustix::process::geteuid().as_raw();
     let dir = env::temp_dir().join(format!("cinnabar-{user}"));
@@ -224,7 +239,8 @@ mod tests {
     #[test]
     fn shell_reads_back_what_was_quoted() {
         for value in ["plain", "it's", "$HOME `id` \\ \"x\"", "a\nb"] {
-            let run = Command::new("sh").arg("-c").arg(format!("printf %s {}", quote_for_shell(value))).output().unwrap();
+            let run =
+                Command::new("sh").arg("-c").arg(format!("printf %s {}", quote_for_shell(value))).output().unwrap();
             assert_eq!(String::from_utf8(run.stdout).unwrap(), value);
         }
     }

@@ -38,9 +38,14 @@ pub(super) async fn secrets(client: &Client, store: &v1::StoreRef) -> Result<Vec
     .await
 }
 
-pub(super) async fn bindings(client: &Client, account: &str, consumer: Option<&v1::ConsumerRef>) -> Result<Vec<v1::Binding>, ClientError> {
+pub(super) async fn bindings(
+    client: &Client,
+    account: &str,
+    consumer: Option<&v1::ConsumerRef>,
+) -> Result<Vec<v1::Binding>, ClientError> {
     all_pages(|page| {
-        let request = v1::ListBindingsRequest { account: account.to_owned(), consumer: consumer.cloned(), page: Some(page) };
+        let request =
+            v1::ListBindingsRequest { account: account.to_owned(), consumer: consumer.cloned(), page: Some(page) };
         async { client.list_bindings(request).await.map(|reply| (reply.bindings, reply.next_page)) }
     })
     .await

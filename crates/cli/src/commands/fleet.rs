@@ -56,7 +56,14 @@ impl From<v1::UnregisteredNode> for FleetRow {
     fn from(node: v1::UnregisteredNode) -> Self {
         let seen = time_or_none(node.seen_ms);
         let durable = format_position(None);
-        Self { role: "unregistered", node_id: node.node_id, durable, seen, address: Some(node.address), ..Self::default() }
+        Self {
+            role: "unregistered",
+            node_id: node.node_id,
+            durable,
+            seen,
+            address: Some(node.address),
+            ..Self::default()
+        }
     }
 }
 
@@ -82,7 +89,10 @@ async fn fetch_nodes(session: &Session) -> Result<(Vec<v1::FleetNode>, Vec<v1::U
 
     let nodes = nodes.concat();
     for node in nodes.iter().filter(|node| node.cloned) {
-        session.out.warn(&format!("{} runs on several machines, so it confirms no write. Run `cinnabar doctor` for a fix", node.node_name));
+        session.out.warn(&format!(
+            "{} runs on several machines, so it confirms no write. Run `cinnabar doctor` for a fix",
+            node.node_name
+        ));
     }
     Ok((nodes, unregistered))
 }
@@ -91,8 +101,11 @@ pub(super) async fn run_tree(session: &Session, all: bool) -> Result<(), Failure
     let (nodes, _) = fetch_nodes(session).await?;
     let branches = display::tree::arrange(&nodes);
     if session.out.is_json() {
-        let rows =
-            branches.iter().map(|branch| TreeRow { row: branch.node.clone().into(), depth: branch.depth, nodes_below: branch.below.nodes });
+        let rows = branches.iter().map(|branch| TreeRow {
+            row: branch.node.clone().into(),
+            depth: branch.depth,
+            nodes_below: branch.below.nodes,
+        });
         return session.out.json(&rows.collect::<Vec<_>>());
     }
     session.out.rows(&tree::HEADERS, &tree::draw(&branches, all), |line| line.to_vec())
@@ -125,7 +138,7 @@ fn warn_of_unregistered(session: &Session, node: &v1::UnregisteredNode) {
     let address = &node.address;
     let seen = format_time(node.seen_ms);
     session.out.warn(&format!(
-        "node {number} at {address} is not registered, but connected at {seen}. It may be serving values from before a restore: empty its \
-         data directory and rejoin it"
+        "node {number} at {address} is not registered, but connected at {seen}. It may be serving values from \
+         before a restore: empty its data directory and rejoin it"
     ));
 }

@@ -63,7 +63,8 @@ pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArg
         return vault::import_mount(session, client, &arguments, directory.trim_matches('/')).await;
     }
     if !arguments.from_file.is_empty() {
-        let entries = import::read_value_files(&arguments.from_file, session.global.timeout, |said| session.out.say(said))?;
+        let entries =
+            import::read_value_files(&arguments.from_file, session.global.timeout, |said| session.out.say(said))?;
         check_import(&arguments, &entries)?;
         return import_entries(session, client, &arguments, entries).await.map(drop);
     }
@@ -72,7 +73,8 @@ pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArg
         None => None,
     };
     let reading = ReadOptions { form: arguments.form.map(Into::into), skip_empty: arguments.skip_empty };
-    let entries = arguments.file.as_deref().map(|file| import::read(file, reading, session.global.timeout)).transpose()?;
+    let entries =
+        arguments.file.as_deref().map(|file| import::read(file, reading, session.global.timeout)).transpose()?;
     let entries = match (source, entries) {
         (Some(source), None) => return show_names(session, source),
         (Some(source), Some(values)) => match_values(session, source, values)?,
@@ -92,12 +94,15 @@ pub(super) fn review_file(session: &Session, arguments: &ImportArgs, entries: &[
         }
     }
     if !arguments.plain.is_empty() {
-        session.out.say(&format!("marked as plain, for anyone with a role in the store to read: {}", arguments.plain.join(", ")));
+        session.out.say(&format!(
+            "marked as plain, for anyone with a role in the store to read: {}",
+            arguments.plain.join(", ")
+        ));
     }
     if import_file::is_one_credential(entries) {
         let what = format!(
-            "this file looks like a single credential; to store it whole, use `cinnabar secret create STORE/NAME --file FILE`. Importing \
-             it splits it into {} secrets",
+            "this file looks like a single credential; to store it whole, use `cinnabar secret create STORE/NAME \
+             --file FILE`. Importing it splits it into {} secrets",
             entries.len()
         );
         if arguments.dry_run { session.out.say(&what) } else { session.ask(&what, arguments.yes)? }
@@ -105,33 +110,48 @@ pub(super) fn review_file(session: &Session, arguments: &ImportArgs, entries: &[
     Ok(())
 }
 
-/// Checks the scopes and the comment of the command line, and the values and scopes of the secrets. So a dry run finds their faults too.
+/// Checks the scopes and the comment of the command line, and the values and scopes of the secrets. So a dry run finds
+/// their faults too.
 fn check_import(arguments: &ImportArgs, entries: &[Entry]) -> Result<(), Failure> {
     if !arguments.yes
         && let Some(cause) = locked::explain_locked_values(entries)
     {
-        return Err(Failure::usage(format!("nothing was done, because {cause}. To store these values literally, add --yes")));
+        return Err(Failure::usage(format!(
+            "nothing was done, because {cause}. To store these values literally, add --yes"
+        )));
     }
     if let Some(place) = arguments.plain.iter().position(|name| entries.iter().all(|entry| entry.name != *name)) {
-        return Err(Failure::usage(format!("--plain: name number {} has no value in the file, so nothing was done", place + 1)));
+        return Err(Failure::usage(format!(
+            "--plain: name number {} has no value in the file, so nothing was done",
+            place + 1
+        )));
     }
-    wire::parse::new_scopes("scopes", &arguments.scopes).map_err(|error| Failure::usage(format!("--scope: {}", error.reason)))?;
+    wire::parse::new_scopes("scopes", &arguments.scopes)
+        .map_err(|error| Failure::usage(format!("--scope: {}", error.reason)))?;
     types::Comment::new(arguments.comment.as_str()).map_err(|error| Failure::usage(format!("--comment: {error}")))?;
     for entry in entries {
         let scopes = entry.scopes.clone().map(to_request_scopes).unwrap_or_default();
         wire::parse::new_scopes("scopes", &scopes).map_err(|error| {
-            Failure::usage(format!("{}: {}. Change its scopes in the file, or omit this secret", entry.name, error.reason))
+            Failure::usage(format!(
+                "{}: {}. Change its scopes in the file, or omit this secret",
+                entry.name, error.reason
+            ))
         })?;
     }
     Ok(())
 }
 
 /// Lists the secrets of a store behind an API.
-async fn list_remote_secrets(session: &Session, arguments: &ImportArgs, url: &str) -> Result<Vec<RemoteSecret>, Failure> {
+async fn list_remote_secrets(
+    session: &Session,
+    arguments: &ImportArgs,
+    url: &str,
+) -> Result<Vec<RemoteSecret>, Failure> {
     let token = read_api_token(session, arguments, url)?;
     let api = Api::new(url, arguments.ca.as_deref(), token)?;
     let text = |part: &Option<String>| part.clone().unwrap_or_default();
-    let found = api.secrets(&text(&arguments.from_account), &text(&arguments.from_store), session.global.timeout).await?;
+    let found =
+        api.secrets(&text(&arguments.from_account), &text(&arguments.from_store), session.global.timeout).await?;
     if found.is_empty() {
         return Err(Failure::failed("the source store has no secrets: nothing was done"));
     }
@@ -149,15 +169,16 @@ fn read_api_token(session: &Session, arguments: &ImportArgs, url: &str) -> Resul
         let token = Zeroizing::new(token.trim().to_owned());
         if is_for_another_server(&token, &session.contexts()?, url) {
             return Err(Failure::usage(format!(
-                "{API_TOKEN} contains a Cinnabar token, which is never sent to another server: pass the source API's token with \
-                 --api-token-file FILE"
+                "{API_TOKEN} contains a Cinnabar token, which is never sent to another server: pass the source \
+                 API's token with --api-token-file FILE"
             )));
         }
         return Ok(token);
     }
     if values_from_stdin && named.is_none_or(|named| named == stdin) {
         return Err(Failure::usage(format!(
-            "stdin is already used for the values: pass the API token in a file (--api-token-file FILE) or in {API_TOKEN}"
+            "stdin is already used for the values: pass the API token in a file (--api-token-file FILE) or in \
+             {API_TOKEN}"
         )));
     }
     let bytes = value::read(named, "API token", session.global.timeout)?;
@@ -165,18 +186,22 @@ fn read_api_token(session: &Session, arguments: &ImportArgs, url: &str) -> Resul
     Ok(Zeroizing::new(text.trim().to_owned()))
 }
 
-/// Says if the token from the environment must not be sent to this API. `context env` puts the token of a cluster into the same variable
-/// where people keep their token for Cloudflare. So an operator's token goes only to the cluster whose context has it.
+/// Says if the token from the environment must not be sent to this API. `context env` puts the token of a cluster into
+/// the same variable where people keep their token for Cloudflare. So an operator's token goes only to the cluster
+/// whose context has it.
 fn is_for_another_server(token: &str, contexts: &Contexts, url: &str) -> bool {
     let server = api::host_and_port(url);
-    let is_of_server = |context: &Context| context.token == token && context.addresses().iter().any(|one| Some(one) == server.as_ref());
+    let is_of_server = |context: &Context| {
+        context.token == token && context.addresses().iter().any(|one| Some(one) == server.as_ref())
+    };
     token.starts_with(types::prefixes::OPERATOR_TOKEN) && !contexts.contexts.values().any(is_of_server)
 }
 
 /// Takes the values for the secrets of another store from a file. Every secret needs one.
 fn match_values(session: &Session, source: Vec<RemoteSecret>, values: Vec<Entry>) -> Result<Vec<Entry>, Failure> {
     let mut values: BTreeMap<String, Entry> = values.into_iter().map(|entry| (entry.name.clone(), entry)).collect();
-    let missing: Vec<_> = source.iter().map(|found| found.name.as_str()).filter(|name| !values.contains_key(*name)).collect();
+    let missing: Vec<_> =
+        source.iter().map(|found| found.name.as_str()).filter(|name| !values.contains_key(*name)).collect();
     if !missing.is_empty() {
         return Err(Failure::usage(format!("the file has no value for {}: nothing was done", missing.join(", "))));
     }
@@ -205,16 +230,21 @@ struct BlankSecret {
 }
 
 fn show_names(session: &Session, source: Vec<RemoteSecret>) -> Result<(), Failure> {
-    let blank =
-        |found: RemoteSecret| BlankSecret { name: found.name, value: "", scopes: found.scopes, comment: found.comment.unwrap_or_default() };
+    let blank = |found: RemoteSecret| BlankSecret {
+        name: found.name,
+        value: "",
+        scopes: found.scopes,
+        comment: found.comment.unwrap_or_default(),
+    };
     let rows: Vec<_> = source.into_iter().map(blank).collect();
     session.out.rows(&["name", "scopes", "comment"], &rows, |row| {
-        let scopes = row.scopes.as_ref().map_or_else(|| "(inherited)".to_owned(), |scopes| format_scopes(scopes, false));
+        let scopes =
+            row.scopes.as_ref().map_or_else(|| "(inherited)".to_owned(), |scopes| format_scopes(scopes, false));
         vec![row.name.clone(), scopes, or_dash(&row.comment)]
     })?;
     session.out.say(
-        "nothing was written because the API does not return values. Put the values in a file and pass it after the store name. Use \
-         --format json to print a template for that file",
+        "nothing was written because the API does not return values. Put the values in a file and pass it after \
+         the store name. Use --format json to print a template for that file",
     );
     Ok(())
 }
@@ -226,7 +256,8 @@ pub(super) async fn import_entries(
     entries: Vec<Entry>,
 ) -> Result<Option<v1::Receipt>, Failure> {
     let store = session.store(&arguments.store)?;
-    let present: BTreeMap<_, _> = fetch::secrets(client, &store).await?.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
+    let present: BTreeMap<_, _> =
+        fetch::secrets(client, &store).await?.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
     let longest = entries.iter().map(|entry| entry.value.len()).max().unwrap_or_default();
     let (known, fresh): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| present.contains_key(&entry.name));
     let total = known.len() + fresh.len();
@@ -238,13 +269,24 @@ pub(super) async fn import_entries(
         check_quota(client, &store.account, fresh.len(), longest).await?;
     }
     if arguments.update {
-        if let Some(Entry { name, .. }) = known.iter().find(|entry| present[&entry.name].plain != arguments.plain.contains(&entry.name)) {
-            let advice =
-                if present[name].plain { "a plain variable: if its value is not secret, add it to" } else { "a secret: remove it from" };
-            return Err(Failure::with_kind(ErrorKind::Precondition, format!("nothing was written, because {name} is {advice} --plain")));
+        if let Some(Entry { name, .. }) =
+            known.iter().find(|entry| present[&entry.name].plain != arguments.plain.contains(&entry.name))
+        {
+            let advice = if present[name].plain {
+                "a plain variable: if its value is not secret, add it to"
+            } else {
+                "a secret: remove it from"
+            };
+            return Err(Failure::with_kind(
+                ErrorKind::Precondition,
+                format!("nothing was written, because {name} is {advice} --plain"),
+            ));
         }
-        let written: Vec<&str> =
-            known.iter().filter(|entry| present[&entry.name].staged_version != 0).map(|entry| entry.name.as_str()).collect();
+        let written: Vec<&str> = known
+            .iter()
+            .filter(|entry| present[&entry.name].staged_version != 0)
+            .map(|entry| entry.name.as_str())
+            .collect();
         if !written.is_empty() {
             super::rollouts::warn_of_cancellations(session, client, &store.store, Some(&written)).await;
         }
@@ -266,7 +308,9 @@ pub(super) async fn import_entries(
         return Err(Failure::with_kind(ErrorKind::AlreadyExists, message));
     }
     if !known.is_empty() && !arguments.scopes.is_empty() {
-        session.out.say("--scope applies only to new secrets. Existing secrets keep their scopes unless the file sets others");
+        session
+            .out
+            .say("--scope applies only to new secrets. Existing secrets keep their scopes unless the file sets others");
     }
     write::warn_if_split(session, &calls);
     let receipt = write::send_calls(session, client, calls, &arguments.plain, arguments.wait).await?;
@@ -285,18 +329,31 @@ async fn warn_of_lost_scopes(
     let mut warnings = Vec::new();
     for entry in known {
         let seen = &present[&entry.name];
-        let Some(scopes) = entry.scopes.clone().filter(|new| seen.scopes.iter().any(|old| !new.contains(old))) else { continue };
-        let secret = v1::SecretRef { account: store.account.clone(), store: store.store.clone(), secret: seen.id.clone() };
-        warnings.extend(usage::describe_import_loss(session, client, secret, v1::ScopeList { scopes: to_request_scopes(scopes) }).await);
+        let Some(scopes) = entry.scopes.clone().filter(|new| seen.scopes.iter().any(|old| !new.contains(old))) else {
+            continue;
+        };
+        let secret =
+            v1::SecretRef { account: store.account.clone(), store: store.store.clone(), secret: seen.id.clone() };
+        warnings.extend(
+            usage::describe_import_loss(session, client, secret, v1::ScopeList { scopes: to_request_scopes(scopes) })
+                .await,
+        );
     }
-    if warnings.is_empty() { Ok(()) } else { usage::confirm_loss(session, &warnings.join(". "), arguments.yes || arguments.dry_run) }
+    if warnings.is_empty() {
+        Ok(())
+    } else {
+        usage::confirm_loss(session, &warnings.join(". "), arguments.yes || arguments.dry_run)
+    }
 }
 
-/// Rejects more secrets or longer values than the account may have, before anything is written. Whoever may not see the limits learns of them
-/// from the import itself.
+/// Rejects more secrets or longer values than the account may have, before anything is written. Whoever may not see the
+/// limits learns of them from the import itself.
 pub(super) async fn check_quota(client: &Client, account: &str, fresh: usize, longest: usize) -> Result<(), Failure> {
-    let Ok(quota) = client.show_quota(v1::ShowQuotaRequest { account: account.to_owned() }).await else { return Ok(()) };
-    display::describe_excess(&quota, fresh, longest).map_or(Ok(()), |excess| Err(Failure::with_kind(ErrorKind::QuotaExceeded, excess)))
+    let Ok(quota) = client.show_quota(v1::ShowQuotaRequest { account: account.to_owned() }).await else {
+        return Ok(());
+    };
+    display::describe_excess(&quota, fresh, longest)
+        .map_or(Ok(()), |excess| Err(Failure::with_kind(ErrorKind::QuotaExceeded, excess)))
 }
 
 /// A message names at most so many secrets.
@@ -323,13 +380,15 @@ fn new_secret(entry: Entry, arguments: &ImportArgs) -> v1::NewSecret {
     }
 }
 
-/// The value is set only over the version that was seen. So a value that somebody else has set meanwhile is not overwritten.
+/// The value is set only over the version that was seen. So a value that somebody else has set meanwhile is not
+/// overwritten.
 fn new_value(entry: &Entry, seen: &v1::Secret) -> v1::NewValue {
     v1::NewValue {
         secret: seen.id.clone(),
         value: entry.value.to_vec(),
         expect_version: Some(seen.version_to_replace()),
-        // The new value gets the scopes that the file gives it. With the old ones, more consumers could read it than the file allows.
+        // The new value gets the scopes that the file gives it. With the old ones, more consumers could read it than
+        // the file allows.
         scopes: entry.scopes.clone().map(|scopes| v1::ScopeList { scopes: to_request_scopes(scopes) }),
         comment: entry.comment.clone(),
     }
@@ -338,7 +397,14 @@ fn new_value(entry: &Entry, seen: &v1::Secret) -> v1::NewValue {
 fn make_row(secret: v1::Secret, action: Action) -> ImportRow {
     // During a rollout, this is the version that was written, or that a write would end.
     let version = Some(secret.version_to_replace()).filter(|version| *version != 0);
-    ImportRow { name: secret.name, action, scopes: secret.scopes, comment: secret.comment, id: non_empty(secret.id), version }
+    ImportRow {
+        name: secret.name,
+        action,
+        scopes: secret.scopes,
+        comment: secret.comment,
+        id: non_empty(secret.id),
+        version,
+    }
 }
 
 fn show_plan(
@@ -378,7 +444,10 @@ fn show_plan(
     }
     Err(Failure::with_kind(
         ErrorKind::AlreadyExists,
-        format!("{}, so nothing would be written. Use --update to overwrite them", describe_existing(known, rows.len())),
+        format!(
+            "{}, so nothing would be written. Use --update to overwrite them",
+            describe_existing(known, rows.len())
+        ),
     ))
 }
 
@@ -401,8 +470,10 @@ mod tests {
 
     #[test]
     fn token_of_a_cluster_from_the_environment_is_sent_to_that_cluster_alone() {
-        let context = |control: &str, token: &str| Context { control: control.into(), token: token.into(), ..Context::default() };
-        let contexts = [("one".to_owned(), context("one:443", "cbo_1")), ("two".to_owned(), context("[::1]:7400", "cbo_2"))];
+        let context =
+            |control: &str, token: &str| Context { control: control.into(), token: token.into(), ..Context::default() };
+        let contexts =
+            [("one".to_owned(), context("one:443", "cbo_1")), ("two".to_owned(), context("[::1]:7400", "cbo_2"))];
         let mut all = Contexts::default();
         all.contexts.extend(contexts);
         let contexts = all;

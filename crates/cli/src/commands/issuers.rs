@@ -107,17 +107,27 @@ pub(super) async fn run(session: &Session, command: IssuerCommand) -> Result<(),
     match command {
         IssuerCommand::Create(arguments) => create_issuer(session, &client, arguments).await,
         IssuerCommand::Edit { name, options, no_client_secret } => {
-            let request = v1::EditIssuerRequest { remove_client_secret: no_client_secret, ..read_options(session, name, options)? };
+            let request = v1::EditIssuerRequest {
+                remove_client_secret: no_client_secret,
+                ..read_options(session, name, options)?
+            };
             if !request.has_options() {
                 return Err(Failure::usage("specify an option to change: see `cinnabar issuer edit --help`"));
             }
             print_issuer(session, client.edit_issuer(request).await?.issuer.unwrap_or_default())
         }
         IssuerCommand::Show { name } => {
-            let found = client.list_issuers(v1::ListIssuersRequest {}).await?.issuers.into_iter().find(|issuer| issuer.name == name);
+            let found = client
+                .list_issuers(v1::ListIssuersRequest {})
+                .await?
+                .issuers
+                .into_iter()
+                .find(|issuer| issuer.name == name);
             print_issuer(
                 session,
-                found.ok_or_else(|| Failure::with_kind(ErrorKind::NotFound, "no such issuer: see `cinnabar issuer list`"))?,
+                found.ok_or_else(|| {
+                    Failure::with_kind(ErrorKind::NotFound, "no such issuer: see `cinnabar issuer list`")
+                })?,
             )
         }
         IssuerCommand::List => {
@@ -130,7 +140,8 @@ pub(super) async fn run(session: &Session, command: IssuerCommand) -> Result<(),
         }
         IssuerCommand::Delete { name, yes, wait } => {
             session.confirm(&format!("deleting issuer {name} with its rules and logins"), yes)?;
-            let reply = client.delete_issuer(v1::DeleteIssuerRequest { name: name.clone(), ..Default::default() }).await?;
+            let reply =
+                client.delete_issuer(v1::DeleteIssuerRequest { name: name.clone(), ..Default::default() }).await?;
             session.out.say(&format!("deleted {name}"));
             session.wait_if(wait, &client, reply.receipt).await
         }
@@ -143,7 +154,8 @@ pub(super) async fn run(session: &Session, command: IssuerCommand) -> Result<(),
                 admission: reply.admission_audience,
                 pin: reply.join_pin,
             };
-            let fields = [("login", &all.login), ("lookup", &all.lookup), ("admission", &all.admission), ("pin", &all.pin)];
+            let fields =
+                [("login", &all.login), ("lookup", &all.lookup), ("admission", &all.admission), ("pin", &all.pin)];
             session.out.record(&all, &fields.map(|(name, text)| (name, text.clone())))
         }
         IssuerCommand::Test { file } => test_token(session, &client, file.as_deref()).await,
@@ -180,7 +192,8 @@ async fn create_issuer(session: &Session, client: &Client, arguments: IssuerCrea
     print_issuer(session, reply.issuer.unwrap_or_default())?;
     for scope in reply.unlisted_scopes {
         session.out.warn(&format!(
-            "warning: the provider does not list the scope {scope}. If sign-in fails, repeat this with --replace and without it"
+            "warning: the provider does not list the scope {scope}. If sign-in fails, repeat this with --replace \
+             and without it"
         ));
     }
     session.wait_if(wait, client, reply.receipt).await
@@ -190,7 +203,9 @@ fn read_options(session: &Session, name: String, options: IssuerOptions) -> Resu
     let read_secret = |file: PathBuf| {
         let text = value::read_text("client secret", &file, session.global.timeout)?;
         let is_secret = |text: &String| !text.starts_with("{\"") && !text.contains('\n');
-        non_empty(text.trim().to_owned()).filter(is_secret).ok_or_else(|| Failure::usage("the file must contain only the client secret"))
+        non_empty(text.trim().to_owned())
+            .filter(is_secret)
+            .ok_or_else(|| Failure::usage("the file must contain only the client secret"))
     };
     Ok(v1::EditIssuerRequest {
         name,
@@ -220,7 +235,10 @@ fn print_issuer(session: &Session, issuer: v1::Issuer) -> Result<(), Failure> {
     fields.extend(non_empty(row.identifying_claims.join(" ")).map(|claims| ("identifying claims", claims)));
     session.out.record(&row, &fields)?;
     if row.rules == 0 {
-        session.out.say(&format!("its tokens grant no access yet: add a rule with `cinnabar issuer rule create {}/NAME`", row.name));
+        session.out.say(&format!(
+            "its tokens grant no access yet: add a rule with `cinnabar issuer rule create {}/NAME`",
+            row.name
+        ));
     }
     Ok(())
 }
@@ -232,7 +250,10 @@ async fn run_rule(session: &Session, client: &Client, command: RuleCommand) -> R
             let request = v1::CreateRuleRequest { rule: Some(build_rule(session, arguments)?), ..Default::default() };
             let reply = client.create_rule(request).await?;
             let row = RuleRow::from(reply.rule.unwrap_or_default());
-            session.out.record(&row, &[("rule", row.rule.clone()), ("claims", row.claims.join(" ")), ("gives", row.gives.clone())])?;
+            session.out.record(
+                &row,
+                &[("rule", row.rule.clone()), ("claims", row.claims.join(" ")), ("gives", row.gives.clone())],
+            )?;
             session.wait_if(wait, client, reply.receipt).await
         }
         RuleCommand::List { issuer } => {
@@ -255,7 +276,8 @@ async fn run_rule(session: &Session, client: &Client, command: RuleCommand) -> R
 }
 
 fn split_rule_name(text: &str) -> Result<(String, String), Failure> {
-    let (issuer, name) = text.split_once('/').ok_or_else(|| Failure::usage("specify the rule as ISSUER/NAME, such as github/deploy"))?;
+    let (issuer, name) =
+        text.split_once('/').ok_or_else(|| Failure::usage("specify the rule as ISSUER/NAME, such as github/deploy"))?;
     Ok((issuer.to_owned(), name.to_owned()))
 }
 
@@ -266,7 +288,8 @@ fn build_rule(session: &Session, arguments: RuleCreate) -> Result<v1::Rule, Fail
         let parts = text.split_once('/').filter(|(namespace, account)| !namespace.is_empty() && !account.is_empty());
         let (namespace, account) =
             parts.ok_or_else(|| Failure::usage("specify the service account as NAMESPACE/NAME, such as shop/web"))?;
-        claims.push(v1::Claim { name: "sub".to_owned(), value: format!("system:serviceaccount:{namespace}:{account}") });
+        claims
+            .push(v1::Claim { name: "sub".to_owned(), value: format!("system:serviceaccount:{namespace}:{account}") });
     }
     let gives = match (arguments.member, arguments.consumer) {
         (Some(member), _) => Gives::Login(v1::LoginRule {

@@ -42,7 +42,11 @@ async fn show(session: &Session) -> Result<(), Failure> {
         counts: node.counts,
         version: non_empty(node.version),
     };
-    let report = LevelReport { in_force: reply.in_force, nodes: reply.nodes.into_iter().map(row).collect(), blockers: reply.blockers };
+    let report = LevelReport {
+        in_force: reply.in_force,
+        nodes: reply.nodes.into_iter().map(row).collect(),
+        blockers: reply.blockers,
+    };
     if session.out.is_json() {
         return session.out.json(&report);
     }
@@ -52,7 +56,11 @@ async fn show(session: &Session) -> Result<(), Failure> {
             format!("feature level {} is active; no node supports a higher one", report.in_force)
         }
         blockers => {
-            format!("feature level {} is active. It cannot be raised to the next level yet: {}", report.in_force, blockers.join("; "))
+            format!(
+                "feature level {} is active. It cannot be raised to the next level yet: {}",
+                report.in_force,
+                blockers.join("; ")
+            )
         }
     })?;
     let cells = |row: &LevelRow| {

@@ -1,4 +1,5 @@
-//! Runs `login`, which replaces the token of the current context. With `--oidc`, the cluster makes that token for a signed identity.
+//! Runs `login`, which replaces the token of the current context. With `--oidc`, the cluster makes that token for a
+//! signed identity.
 
 mod browser;
 
@@ -13,7 +14,8 @@ use crate::{Contexts, Failure, LoginArgs, agent::edge_reader::rejects_caller, va
 
 /// A login lasts a day at most. One more hour allows for clocks that differ.
 const LOGIN_MS_MAX: u64 = 25 * 60 * 60 * 1000;
-/// A job waits this long and this often for its rule's rate. That reaches into the next two minutes, and a job's token lasts five.
+/// A job waits this long and this often for its rule's rate. That reaches into the next two minutes, and a job's token
+/// lasts five.
 const TURN_PAUSE: Duration = Duration::from_secs(10);
 const TURN_PAUSES_MAX: u32 = 13;
 
@@ -24,7 +26,8 @@ pub(super) async fn run(session: &Session, arguments: LoginArgs) -> Result<(), F
         protect_lasting_token(session, &name).await?;
         exchange_identity(session, &arguments).await?
     } else {
-        value::read_token(arguments.token_stdin, &format!("token for context {name}"), session.global.timeout)?.to_string()
+        value::read_token(arguments.token_stdin, &format!("token for context {name}"), session.global.timeout)?
+            .to_string()
     };
     let token = Token::new(text.clone()).map_err(|error| Failure::usage(error.to_string()))?;
     let reply = session.control_as(Some(token))?.who_am_i(v1::WhoAmIRequest {}).await?;
@@ -40,8 +43,11 @@ pub(super) async fn run(session: &Session, arguments: LoginArgs) -> Result<(), F
 /// If the cluster cannot revoke the token, the context keeps it, so that this can be repeated.
 pub(super) async fn log_out(session: &Session, user: Option<String>) -> Result<(), Failure> {
     if let Some(user) = user {
-        let count = session.control()?.revoke_logins(v1::RevokeLoginsRequest { user, ..Default::default() }).await?.count;
-        session.out.say(&format!("logins revoked: {count}. The person can sign in again unless they are disabled at the provider"));
+        let count =
+            session.control()?.revoke_logins(v1::RevokeLoginsRequest { user, ..Default::default() }).await?.count;
+        session.out.say(&format!(
+            "logins revoked: {count}. The person can sign in again unless they are disabled at the provider"
+        ));
         return Ok(());
     }
     let name = session.context_name()?;
@@ -70,8 +76,9 @@ async fn protect_lasting_token(session: &Session, name: &str) -> Result<(), Fail
     match client.who_am_i(v1::WhoAmIRequest {}).await {
         Ok(caller) if caller.expires_ms == 0 || caller.expires_ms > RealClock::wall_millis() + LOGIN_MS_MAX => {
             let message = format!(
-                "context {name} has a long-lived token, which signing in would overwrite. Add a separate context with `cinnabar context \
-                 add NAME --control HOST:PORT --ca FILE --no-token`, then run `cinnabar -c NAME login --oidc`"
+                "context {name} has a long-lived token, which signing in would overwrite. Add a separate context \
+                 with `cinnabar context add NAME --control HOST:PORT --ca FILE --no-token`, then run `cinnabar -c \
+                 NAME login --oidc`"
             );
             Err(Failure::with_kind(ErrorKind::Precondition, message))
         }
@@ -100,7 +107,8 @@ async fn exchange_identity(session: &Session, arguments: &LoginArgs) -> Result<S
     let log_in = async || client.login(request.clone()).await;
     let announce = || session.out.say("the rule's login rate limit was reached; waiting for the next minute");
     // A person's code works only once.
-    let login = if request.code.is_empty() { wait_for_turn(TURN_PAUSE, announce, log_in).await } else { log_in().await }?;
+    let login =
+        if request.code.is_empty() { wait_for_turn(TURN_PAUSE, announce, log_in).await } else { log_in().await }?;
     session.out.say(&format!("signed in with rule {}/{}", login.issuer, login.rule));
     if arguments.rule.is_none() && !login.other_rules.is_empty() {
         let others = if login.all_rules { "and with" } else { "other matching rules (select one with --rule)" };
@@ -145,7 +153,8 @@ mod tests {
             let calls = Cell::new(0);
             let log_in = async || {
                 let error = PublicError::new(ErrorKind::QuotaExceeded, "no").with_reason(reason);
-                let rejection = ClientError { call: "logins.create", server: String::new(), error, attempts: 1, is_change: true };
+                let rejection =
+                    ClientError { call: "logins.create", server: String::new(), error, attempts: 1, is_change: true };
                 if calls.replace(calls.get() + 1) < rejections { Err(rejection) } else { Ok(()) }
             };
             (wait_for_turn(Duration::ZERO, || {}, log_in).await.is_ok(), calls.get())

@@ -67,13 +67,21 @@ async fn print_new_values(session: &Session, arguments: &LookupArgs) -> Result<(
 }
 
 /// Waits for the next answer of the watch in `open`. If there is none, or it has ended, this opens a new one.
-async fn receive_value(edge: &EdgeReader, request: &v1::GetRequest, open: &mut Option<Watch>) -> Result<v1::Found, Failure> {
+async fn receive_value(
+    edge: &EdgeReader,
+    request: &v1::GetRequest,
+    open: &mut Option<Watch>,
+) -> Result<v1::Found, Failure> {
     let explain = |error: PublicError| Failure::for_watch(&error);
     if let Some(watch) = open {
         match watch.next().await {
             Ok(Ok(found)) => return Ok(found),
             // A new watch finds another edge, or rereads the token.
-            Ok(Err(error)) if edge.is_remote && error.kind.retryable() || error.reason == wire::reason::SIGNING_KEY_UNKNOWN => *open = None,
+            Ok(Err(error))
+                if edge.is_remote && error.kind.retryable() || error.reason == wire::reason::SIGNING_KEY_UNKNOWN =>
+            {
+                *open = None
+            }
             Ok(Err(error)) if !rejects_caller(error.kind) => return Err(explain(error)),
             _ => *open = None,
         }
@@ -84,7 +92,10 @@ async fn receive_value(edge: &EdgeReader, request: &v1::GetRequest, open: &mut O
 }
 
 /// Returns a new watch and its first answer.
-async fn open_watch(edge: &EdgeReader, request: &v1::GetRequest) -> Result<(Watch, Result<v1::Found, PublicError>), Failure> {
+async fn open_watch(
+    edge: &EdgeReader,
+    request: &v1::GetRequest,
+) -> Result<(Watch, Result<v1::Found, PublicError>), Failure> {
     edge.call(async |client| {
         let mut watch = client.watch(request.clone());
         let first = watch.next().await?;
@@ -101,9 +112,14 @@ async fn make_reader(session: &Session, arguments: &LookupArgs, instance: String
 }
 
 fn build_request(session: &Session, arguments: &LookupArgs) -> Result<v1::GetRequest, Failure> {
-    let min_position =
-        arguments.min_position.as_deref().map(str::parse::<Position>).transpose().map_err(|error| Failure::usage(error.to_string()))?;
-    let freshness = v1::Freshness { min_position: min_position.map(Into::into), max_age_ms: arguments.max_age.map(to_millis) };
+    let min_position = arguments
+        .min_position
+        .as_deref()
+        .map(str::parse::<Position>)
+        .transpose()
+        .map_err(|error| Failure::usage(error.to_string()))?;
+    let freshness =
+        v1::Freshness { min_position: min_position.map(Into::into), max_age_ms: arguments.max_age.map(to_millis) };
     let which = match (arguments.previous, arguments.exact) {
         (true, _) => Some(v1::wanted::Which::Pointer(v1::Pointer::Previous.into())),
         (false, Some(version)) => Some(v1::wanted::Which::Version(version)),
@@ -113,17 +129,29 @@ fn build_request(session: &Session, arguments: &LookupArgs) -> Result<v1::GetReq
         Some(secret) => v1::Wanted { binding: arguments.binding.clone(), secret: secret.clone(), which },
         None => v1::Wanted { which, ..variables::parse_path(&arguments.binding) },
     };
-    Ok(v1::GetRequest { consumer: Some(session.consumer_at_edge(&arguments.consumer)?), wanted: Some(wanted), freshness: Some(freshness) })
+    Ok(v1::GetRequest {
+        consumer: Some(session.consumer_at_edge(&arguments.consumer)?),
+        wanted: Some(wanted),
+        freshness: Some(freshness),
+    })
 }
 
 fn print_value(session: &Session, found: v1::Found, raw: bool) -> Result<(), Failure> {
     let position = found.position.map(Position::from).unwrap_or_default().to_string();
     let value = Zeroizing::new(found.value);
     if session.out.is_json() {
-        let text = std::str::from_utf8(&value)
-            .map_err(|_| Failure::failed("the value is not text and cannot be printed as JSON: use --raw without --format json"))?;
+        let text = std::str::from_utf8(&value).map_err(|_| {
+            Failure::failed("the value is not text and cannot be printed as JSON: use --raw without --format json")
+        })?;
         let tag = format!("{:016x}", found.tag);
-        return session.out.json(&ValueRow { value: text, version: found.version, position, tag, age_ms: found.age_ms, edge: &found.edge });
+        return session.out.json(&ValueRow {
+            value: text,
+            version: found.version,
+            position,
+            tag,
+            age_ms: found.age_ms,
+            edge: &found.edge,
+        });
     }
     session.out.bytes(&value, !raw)?;
     let age = found.age_ms.map_or_else(|| "unknown".to_owned(), |age| format!("{age} ms"));

@@ -98,12 +98,15 @@ fn parse_labels(option: &str, labels: &[String]) -> Result<HashMap<String, Strin
 pub(super) async fn run(session: &Session, command: NodeCommand) -> Result<(), Failure> {
     match command {
         NodeCommand::List { former } => list(session, former).await,
-        NodeCommand::Remove { unseen_for: Some(unseen_for), dry_run, yes, .. } => remove_unseen(session, unseen_for, dry_run, yes).await,
+        NodeCommand::Remove { unseen_for: Some(unseen_for), dry_run, yes, .. } => {
+            remove_unseen(session, unseen_for, dry_run, yes).await
+        }
         NodeCommand::Remove { node, yes, .. } => remove(session, node.unwrap_or_default(), yes).await,
         NodeCommand::Leave { .. } => Err(Failure::failed("this is not an operator command")),
         NodeCommand::Label { node, labels, remove } => {
             let set = parse_labels("`node label`", &labels)?;
-            let labelled = session.control()?.label_node(v1::LabelNodeRequest { node, set, remove, ..Default::default() }).await;
+            let labelled =
+                session.control()?.label_node(v1::LabelNodeRequest { node, set, remove, ..Default::default() }).await;
             let labelled = labelled.map_err(|error| fetch::explain_old_node(error, "change labels"))?;
             print_nodes(session, labelled.node.into_iter().collect())
         }
@@ -148,7 +151,8 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
         JoinTokenCommand::Create { role, name, label, domains, uses, expires_in, out } => {
             let labels = parse_labels("--label", &label)?;
             if !domains::are_global(&domains) {
-                // An older control node would ignore the domains, and hand out the keys of `global`. It rejects this call.
+                // An older control node would ignore the domains, and hand out the keys of `global`. It rejects this
+                // call.
                 client.list_domains(v1::ListDomainsRequest {}).await?;
             }
             let request = v1::CreateJoinTokenRequest {
@@ -178,7 +182,11 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
             } else {
                 "use it as the new node's `[join] token_file`"
             };
-            let mut made = NewJoinToken { token_id: reply.token_id, token: Some(reply.token), expires: format_time(reply.expires_ms) };
+            let mut made = NewJoinToken {
+                token_id: reply.token_id,
+                token: Some(reply.token),
+                expires: format_time(reply.expires_ms),
+            };
             let mut fields = vec![("token id", made.token_id.clone()), ("expires", made.expires.clone())];
             if let Some((destination, mut file)) = destination.as_ref().zip(file) {
                 let token = zeroize::Zeroizing::new(format!("{}\n", made.token.take().unwrap_or_default()));
@@ -189,7 +197,9 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
             } else {
                 fields.insert(1, ("token", made.token.clone().unwrap_or_default()));
                 session.out.record(&made, &fields)?;
-                session.out.say(&format!("save it now: it is not shown again. Store it in a file with mode 0600, and {advice}"));
+                session.out.say(&format!(
+                    "save it now: it is not shown again. Store it in a file with mode 0600, and {advice}"
+                ));
             }
             Ok(())
         }
@@ -217,7 +227,9 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
             })
         }
         JoinTokenCommand::Revoke { token } => {
-            client.revoke_join_token(v1::RevokeJoinTokenRequest { token_id: token.clone(), ..Default::default() }).await?;
+            client
+                .revoke_join_token(v1::RevokeJoinTokenRequest { token_id: token.clone(), ..Default::default() })
+                .await?;
             session.out.say(&format!("revoked {token}; nodes that already joined with it are unaffected"));
             Ok(())
         }
@@ -259,7 +271,10 @@ async fn remove(session: &Session, node: String, yes: bool) -> Result<(), Failur
         session.out.say(&format!("{} (id {}) is already revoked", row.node, row.node_id));
         return Ok(());
     }
-    session.out.say(&format!("removed {} (id {}): it can no longer connect, and its name can be reused", row.node, row.node_id));
+    session.out.say(&format!(
+        "removed {} (id {}): it can no longer connect, and its name can be reused",
+        row.node, row.node_id
+    ));
     // An autoscaler removes edges all day, so these do not cost a list of the fleet.
     if is_relay {
         warn_of_followers(session, &client, &row).await;
@@ -267,7 +282,9 @@ async fn remove(session: &Session, node: String, yes: bool) -> Result<(), Failur
     if reply.new_keys_ms != 0 {
         let at = format_time(reply.new_keys_ms);
         let node = row.node_id;
-        session.out.say(&format!("key rotation starts at {at}. If the node may be compromised, run `cinnabar node revoke {node}`"));
+        session.out.say(&format!(
+            "key rotation starts at {at}. If the node may be compromised, run `cinnabar node revoke {node}`"
+        ));
     }
     Ok(())
 }
@@ -299,11 +316,14 @@ async fn remove_unseen(session: &Session, unseen_for: Duration, dry_run: bool, y
 async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool) -> Result<(), Failure> {
     if keep_authority {
         session.out.say(&format!(
-            "{node} had access to the CA's key. With --keep-authority, anyone with its disk can impersonate any node or consumer \
-             indefinitely. Continue only if the disk is destroyed, wiped or under your control"
+            "{node} had access to the CA's key. With --keep-authority, anyone with its disk can impersonate any \
+             node or consumer indefinitely. Continue only if the disk is destroyed, wiped or under your control"
         ));
     }
-    session.confirm(&if keep_authority { format!("revoking {node} without rotating the CA") } else { format!("revoking {node}") }, yes)?;
+    session.confirm(
+        &if keep_authority { format!("revoking {node} without rotating the CA") } else { format!("revoking {node}") },
+        yes,
+    )?;
     let client = session.control()?;
     let request = v1::RevokeNodeRequest { node: node.clone(), keep_authority, ..Default::default() };
     let reply = client.revoke_node(request).await?;
@@ -320,32 +340,40 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
     if !reply.join_tokens.is_empty() {
         let tokens = reply.join_tokens.join(", ");
         session.out.say(&format!(
-            "this node's join token no longer works: {tokens}. If other nodes need it, create a new one with `cinnabar node token create`"
+            "this node's join token no longer works: {tokens}. If other nodes need it, create a new one with \
+             `cinnabar node token create`"
         ));
     }
     if let successor @ 1.. = reply.successor_id {
         session.out.warn(&format!(
-            "its machine had rejoined as node {successor}, which is also revoked: see `cinnabar node exposure {successor}`"
+            "its machine had rejoined as node {successor}, which is also revoked: see `cinnabar node exposure \
+             {successor}`"
         ));
     }
     if !reply.open_rules.is_empty() {
         let rules = reply.open_rules.join(", ");
-        session.out.warn(&format!("this edge did not join with a pod's token, so its machine is not blocked. If the machine is in a Kubernetes cluster, revoke its access there, or it can rejoin through {rules}"));
+        session.out.warn(&format!(
+            "this edge did not join with a pod's token, so its machine is not blocked. If the machine is in a \
+             Kubernetes cluster, revoke its access there, or it can rejoin through {rules}"
+        ));
     }
     if had_keys {
         let node = row.node_id;
-        session.out.say(&format!("rotate the secrets that this node could decrypt: `cinnabar node exposure {node}` lists them"));
+        session.out.say(&format!(
+            "rotate the secrets that this node could decrypt: `cinnabar node exposure {node}` lists them"
+        ));
     }
     if keep_authority {
-        session
-            .out
-            .say("the CA was not rotated, and the audit log records this decision. To rotate it later, run `cinnabar cluster ca rotate`");
+        session.out.say(
+            "the CA was not rotated, and the audit log records this decision. To rotate it later, run \
+                 `cinnabar cluster ca rotate`",
+        );
     }
     if issued {
         session.out.say(
-            "the CA is being rotated because the node had access to its key. The old CA stays trusted until all nodes have new \
-             certificates, for at most 10 minutes (`cinnabar cluster ca show`). Create new join tokens and consumer certificates. Contexts \
-             on other machines may need `cinnabar context ca`",
+            "the CA is being rotated because the node had access to its key. The old CA stays trusted until all \
+             nodes have new certificates, for at most 10 minutes (`cinnabar cluster ca show`). Create new join \
+             tokens and consumer certificates. Contexts on other machines may need `cinnabar context ca`",
         );
     }
     if row.node_id == FIRST_NODE {
@@ -355,7 +383,8 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
     Ok(())
 }
 
-/// Says how many nodes have lost their upstream. The node is gone in any case, so a failure here does not fail the command.
+/// Says how many nodes have lost their upstream. The node is gone in any case, so a failure here does not fail the
+/// command.
 async fn warn_of_followers(session: &Session, client: &client::Client, gone: &NodeRow) {
     let nodes = fetch::all_pages(|page| async {
         let reply = client.list_fleet(v1::ListFleetRequest { page: Some(page) }).await?;
@@ -364,7 +393,8 @@ async fn warn_of_followers(session: &Session, client: &client::Client, gone: &No
     let count = nodes.await.unwrap_or_default().iter().filter(|node| node.upstream_id == gone.node_id).count();
     if count > 0 {
         session.out.warn(&format!(
-            "nodes that replicated from {}: {count}. They are disconnected unless they have another upstream: see `cinnabar fleet --tree`",
+            "nodes that replicated from {}: {count}. They are disconnected unless they have another upstream: see \
+             `cinnabar fleet --tree`",
             gone.node
         ));
     }
@@ -373,22 +403,24 @@ async fn warn_of_followers(session: &Session, client: &client::Client, gone: &No
 /// `cluster init` gives its node this number.
 const FIRST_NODE: u64 = 1;
 
-/// `cluster init` leaves the first operator's token on the founding node's machine. Whoever has that machine may have the token.
+/// `cluster init` leaves the first operator's token on the founding node's machine. Whoever has that machine may have
+/// the token.
 async fn warn_of_first_token(session: &Session, client: &client::Client) {
     let tokens = fetch::all_pages(|page| async {
         let reply = client.list_tokens(v1::ListTokensRequest { page: Some(page) }).await?;
         Ok((reply.tokens, reply.next_page))
     });
     let Ok(tokens) = tokens.await else {
-        return session
-            .out
-            .warn("the token first-operator was created on this node's machine. If `cinnabar token list` still shows it, replace it");
+        return session.out.warn(
+            "the token first-operator was created on this node's machine. If `cinnabar token list` still \
+                 shows it, replace it",
+        );
     };
     let is_valid = |expires_ms: u64| expires_ms == 0 || expires_ms > runtime::RealClock::wall_millis();
     for token in tokens.iter().filter(|token| token.name == "first-operator" && is_valid(token.expires_ms)) {
         session.out.warn(&format!(
-            "the token first-operator was created on this node's machine and still has full access. Replace it: `cinnabar token create ops \
-             --grant super-administrator`, `cinnabar login`, `cinnabar token revoke {}`",
+            "the token first-operator was created on this node's machine and still has full access. Replace it: \
+             `cinnabar token create ops --grant super-administrator`, `cinnabar login`, `cinnabar token revoke {}`",
             token.token_id
         ));
     }
@@ -403,14 +435,14 @@ async fn print_exposure(session: &Session, node: String) -> Result<(), Failure> 
             if reply.new_keys_ms != 0 {
                 let at = format_time(reply.new_keys_ms);
                 session.out.warn(&format!(
-                    "this node has left, but its keys can decrypt new values until {at}. To rotate them now, run `cinnabar node revoke \
-                     {shown}`"
+                    "this node has left, but its keys can decrypt new values until {at}. To rotate them now, run \
+                     `cinnabar node revoke {shown}`"
                 ));
             }
             for other in &reply.revoked_namesakes {
-                session
-                    .out
-                    .warn(&format!("this is node {shown}. The former node {other} had the same name: `cinnabar node exposure {other}`"));
+                session.out.warn(&format!(
+                    "this is node {shown}. The former node {other} had the same name: `cinnabar node exposure {other}`"
+                ));
             }
         }
         Ok((reply.secrets, reply.next_page))

@@ -1,4 +1,5 @@
-//! Follows a job that the cluster runs in the background. A terminal gets a progress bar, and a log file gets plain lines.
+//! Follows a job that the cluster runs in the background. A terminal gets a progress bar, and a log file gets plain
+//! lines.
 
 use std::time::Duration;
 
@@ -26,7 +27,9 @@ pub(super) async fn follow_job<T>(
 ) -> Result<(Progress, T), Failure> {
     let bar = out.show_progress(|| {
         let style = ProgressStyle::with_template("{human_pos} of {human_len} {msg} {wide_bar} {elapsed}");
-        ProgressBar::no_length().with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar())).with_message(what.to_owned())
+        ProgressBar::no_length()
+            .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+            .with_message(what.to_owned())
     });
     let started = Instant::now();
     let mut last_line = None::<(Instant, u64)>;
@@ -38,7 +41,8 @@ pub(super) async fn follow_job<T>(
         }
         bar.set_length(progress.total);
         bar.set_position(progress.done);
-        if bar.is_hidden() && last_line.is_none_or(|(at, done)| done != progress.done && at.elapsed() >= LINE_INTERVAL) {
+        if bar.is_hidden() && last_line.is_none_or(|(at, done)| done != progress.done && at.elapsed() >= LINE_INTERVAL)
+        {
             out.say(&format!("{} of {} {what}", progress.done, progress.total));
             last_line = Some((Instant::now(), progress.done));
         }

@@ -4,7 +4,8 @@ use client::Client;
 use display::{format_consumer, format_time};
 use wire::v1;
 
-/// Asks who has read a secret, for a warning. There is none if the caller may change the secret, but may not see its readers.
+/// Asks who has read a secret, for a warning. There is none if the caller may change the secret, but may not see its
+/// readers.
 pub(super) async fn fetch_reads(client: &Client, secret: &v1::SecretRef) -> v1::ListReadersReply {
     client.list_readers(v1::ListReadersRequest { secret: Some(secret.clone()) }).await.unwrap_or_default()
 }
@@ -12,11 +13,13 @@ pub(super) async fn fetch_reads(client: &Client, secret: &v1::SecretRef) -> v1::
 /// Names the edges that are not connected, whose latest reads are unknown. Returns `None` if all are connected.
 pub(super) async fn describe_absent_edges(client: &Client) -> Option<String> {
     let status = client.status(v1::ShowStatusRequest {}).await.ok()?;
-    let away: Vec<&str> = status.edges.iter().filter(|edge| !edge.connected).map(|edge| edge.node_name.as_str()).collect();
+    let away: Vec<&str> =
+        status.edges.iter().filter(|edge| !edge.connected).map(|edge| edge.node_name.as_str()).collect();
     (!away.is_empty()).then(|| format!("Disconnected edges may have unreported reads: {}", away.join(", ")))
 }
 
-/// Describes who read the secret last, for somebody who is about to remove it. Returns `None` if the cluster does not record reads.
+/// Describes who read the secret last, for somebody who is about to remove it. Returns `None` if the cluster does not
+/// record reads.
 pub(super) fn describe_last_read(reply: &v1::ListReadersReply) -> Option<String> {
     match &reply.readers[..] {
         _ if reply.since_ms == 0 => None,
@@ -54,11 +57,18 @@ mod tests {
             last_read_ms: day * DAY_MS,
             nodes: Vec::new(),
         };
-        let reply = |readers: Vec<v1::SecretReader>, since_ms| describe_last_read(&v1::ListReadersReply { readers, since_ms });
+        let reply =
+            |readers: Vec<v1::SecretReader>, since_ms| describe_last_read(&v1::ListReadersReply { readers, since_ms });
         assert_eq!(reply(Vec::new(), 0), None);
-        assert_eq!(reply(Vec::new(), DAY_MS).unwrap(), "No reads reported since 1970-01-02. The latest reads may be missing");
+        assert_eq!(
+            reply(Vec::new(), DAY_MS).unwrap(),
+            "No reads reported since 1970-01-02. The latest reads may be missing"
+        );
         assert_eq!(reply(vec![reader("web", 3)], DAY_MS).unwrap(), "worker/web last read it on 1970-01-04");
         let many = vec![reader("web", 3), reader("jobs", 2), reader("old", 1)];
-        assert_eq!(reply(many, DAY_MS).unwrap(), "worker/web last read it on 1970-01-04, and 2 other consumers read it recently");
+        assert_eq!(
+            reply(many, DAY_MS).unwrap(),
+            "worker/web last read it on 1970-01-04, and 2 other consumers read it recently"
+        );
     }
 }

@@ -63,8 +63,8 @@ pub(super) fn describe_grant(out: Output, grant: &v1::TokenGrant) -> String {
     }
 }
 
-/// Refers to a member. It belongs to the account that `--account` names, or else to the cluster. The context's account does not count,
-/// because it only says where a person works.
+/// Refers to a member. It belongs to the account that `--account` names, or else to the cluster. The context's account
+/// does not count, because it only says where a person works.
 pub(super) fn make_member_ref(session: &Session, name: String) -> v1::MemberRef {
     v1::MemberRef { account: session.global.account.clone().unwrap_or_default(), name }
 }
@@ -82,12 +82,21 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
                 let request = v1::ListMembersRequest { account: account.clone(), page: Some(page) };
                 async { client.list_members(request).await.map(|reply| (reply.members, reply.next_page)) }
             });
-            let rows: Vec<MemberRow> = members.await?.into_iter().map(|member| MemberRow::new(session.out, member)).collect();
+            let rows: Vec<MemberRow> =
+                members.await?.into_iter().map(|member| MemberRow::new(session.out, member)).collect();
             session.out.rows(&["member", "home", "roles", "tokens", "modified"], &rows, |row| {
-                vec![row.member.clone(), row.home(), or_dash(&row.roles.join(",")), row.token_ids.len().to_string(), row.modified.clone()]
+                vec![
+                    row.member.clone(),
+                    row.home(),
+                    or_dash(&row.roles.join(",")),
+                    row.token_ids.len().to_string(),
+                    row.modified.clone(),
+                ]
             })
         }
-        RoleCommand::Grant { member: name, role } => grant_role(session, &client, make_member_ref(session, name), parse_grant(&role)).await,
+        RoleCommand::Grant { member: name, role } => {
+            grant_role(session, &client, make_member_ref(session, name), parse_grant(&role)).await
+        }
         RoleCommand::Revoke { member: name, role: Some(role), .. } => {
             let request = v1::RevokeRoleRequest {
                 member: Some(make_member_ref(session, name)),
@@ -99,7 +108,8 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
         }
         RoleCommand::Revoke { member: name, role: None, yes, .. } => {
             session.confirm(&format!("deleting member {name} with its tokens and issuer rules"), yes)?;
-            let request = v1::DeleteMemberRequest { member: Some(make_member_ref(session, name.clone())), ..Default::default() };
+            let request =
+                v1::DeleteMemberRequest { member: Some(make_member_ref(session, name.clone())), ..Default::default() };
             let reply = client.delete_member(request).await?;
             session.out.say(&format!("deleted {name} and revoked its tokens: {}", reply.tokens));
             Ok(())
@@ -108,11 +118,17 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
 }
 
 /// Gives a role to a member. A member that does not exist yet is created with this role.
-async fn grant_role(session: &Session, client: &Client, member: v1::MemberRef, role: v1::TokenGrant) -> Result<(), Failure> {
+async fn grant_role(
+    session: &Session,
+    client: &Client,
+    member: v1::MemberRef,
+    role: v1::TokenGrant,
+) -> Result<(), Failure> {
     let request = v1::GrantRoleRequest { member: Some(member.clone()), role: Some(role.clone()), ..Default::default() };
     let reply = match client.grant_role(request).await {
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            // The missing object may also be the role's account or store. Then this request is rejected for the same reason.
+            // The missing object may also be the role's account or store. Then this request is rejected for the same
+            // reason.
             let request = v1::CreateMemberRequest { member: Some(member), roles: vec![role], ..Default::default() };
             let reply = client.create_member(request).await?;
             session.out.say("created a new member: issue it a token with `cinnabar token create --member`");

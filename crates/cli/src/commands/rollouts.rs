@@ -5,7 +5,9 @@ use std::time::Duration;
 use client::{Client, ClientError};
 use display::{
     format_time, non_empty, or_dash,
-    rollouts::{describe_edges, describe_plan, describe_stage, describe_untried, list_stages, name_secrets, name_state},
+    rollouts::{
+        describe_edges, describe_plan, describe_stage, describe_untried, list_stages, name_secrets, name_state,
+    },
     time_or_none,
 };
 use indicatif::{ProgressBar, ProgressStyle};
@@ -72,13 +74,24 @@ pub(super) struct PlanRow {
 impl From<v1::RolloutPlan> for PlanRow {
     fn from(plan: v1::RolloutPlan) -> Self {
         let text = describe_plan(&plan);
-        Self { stages: plan.stages, soak_ms: plan.soak_ms, failures: plan.failures, silent_edges: plan.silent_edges, text }
+        Self {
+            stages: plan.stages,
+            soak_ms: plan.soak_ms,
+            failures: plan.failures,
+            silent_edges: plan.silent_edges,
+            text,
+        }
     }
 }
 
 impl From<v1::Rollout> for RolloutRow {
     fn from(rollout: v1::Rollout) -> Self {
-        let make_row = |v1::RolloutSecret { name, version, untried, untried_by, .. }| VersionRow { name, version, untried, untried_by };
+        let make_row = |v1::RolloutSecret { name, version, untried, untried_by, .. }| VersionRow {
+            name,
+            version,
+            untried,
+            untried_by,
+        };
         Self {
             id: display::format_position(rollout.id),
             store: rollout.store_name.clone(),
@@ -89,7 +102,11 @@ impl From<v1::Rollout> for RolloutRow {
             stage: rollout.stage,
             plan: rollout.plan.clone().unwrap_or_default().into(),
             edges: rollout.edges,
-            reached: rollout.stages.iter().map(|one| StageRow { edges: one.edges, healthy: one.healthy, failed: one.failed }).collect(),
+            reached: rollout
+                .stages
+                .iter()
+                .map(|one| StageRow { edges: one.edges, healthy: one.healthy, failed: one.failed })
+                .collect(),
             began: format_time(rollout.began_ms),
             ended: time_or_none(rollout.ended_ms),
             message: rollout,
@@ -102,11 +119,15 @@ pub(super) async fn run(session: &Session, command: RolloutCommand) -> Result<()
     match command {
         RolloutCommand::List { running } => {
             let request = v1::ListRolloutsRequest { account: session.account()?, only_running: running };
-            let listed = client.list_rollouts(request).await.map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
+            let listed = client
+                .list_rollouts(request)
+                .await
+                .map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
             if listed.left_out > 0 {
-                session
-                    .out
-                    .warn(&format!("{} older rollouts are not shown: use `cinnabar rollout show STORE/NAME` to see one", listed.left_out));
+                session.out.warn(&format!(
+                    "{} older rollouts are not shown: use `cinnabar rollout show STORE/NAME` to see one",
+                    listed.left_out
+                ));
             }
             let rows: Vec<RolloutRow> = listed.rollouts.into_iter().map(RolloutRow::from).collect();
             session.out.rows(&["secret", "state", "stage", "began"], &rows, |row| {
@@ -115,9 +136,15 @@ pub(super) async fn run(session: &Session, command: RolloutCommand) -> Result<()
         }
         RolloutCommand::Show { secret, wait } => {
             let request = v1::ShowRolloutRequest { secret: Some(session.secret(&secret)?), id: None };
-            let rollout = client.show_rollout(request.clone()).await.map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
-            let rollout =
-                if wait { follow(session, &client, v1::ShowRolloutRequest { id: rollout.id, ..request }).await? } else { rollout };
+            let rollout = client
+                .show_rollout(request.clone())
+                .await
+                .map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
+            let rollout = if wait {
+                follow(session, &client, v1::ShowRolloutRequest { id: rollout.id, ..request }).await?
+            } else {
+                rollout
+            };
             print_rollout(session, rollout.clone())?;
             if wait { confirm_promotion(session, &client, &rollout).await } else { Ok(()) }
         }
@@ -132,23 +159,50 @@ pub(super) async fn run(session: &Session, command: RolloutCommand) -> Result<()
             if found.staged_version != 0 && exact.is_some() {
                 warn_of_siblings(session, &client, &secret).await;
             }
-            let request = v1::RetryRolloutRequest { secret: Some(secret), version: exact.unwrap_or(0), plan, ..Default::default() };
-            let reply = client.retry_rollout(request).await.map_err(|error| fetch::explain_old_node(error, "retry rollouts"))?;
+            let request = v1::RetryRolloutRequest {
+                secret: Some(secret),
+                version: exact.unwrap_or(0),
+                plan,
+                ..Default::default()
+            };
+            let reply = client
+                .retry_rollout(request)
+                .await
+                .map_err(|error| fetch::explain_old_node(error, "retry rollouts"))?;
             let rollout = reply.rollout.unwrap_or_default();
             print_rollout(session, rollout.clone())?;
             attend(session, &client, (rollout.id.unwrap_or_default(), &found), wait).await
         }
         RolloutCommand::Exempt { secret, remove } => {
             let edits = vec![v1::secret_edit::Edit::PlanExempt(!remove).into()];
-            client.change_secret(v1::ChangeSecretRequest { secret: Some(session.secret(&secret)?), edits, ..Default::default() }).await?;
-            session.out.say(&format!("new values of {secret} {} the store's default plan", if remove { "follow" } else { "skip" }));
+            client
+                .change_secret(v1::ChangeSecretRequest {
+                    secret: Some(session.secret(&secret)?),
+                    edits,
+                    ..Default::default()
+                })
+                .await?;
+            session.out.say(&format!(
+                "new values of {secret} {} the store's default plan",
+                if remove { "follow" } else { "skip" }
+            ));
             Ok(())
         }
         RolloutCommand::Default { store, plan, none } => {
-            let request =
-                v1::SetDefaultPlanRequest { store: Some(session.store(&store)?), plan: Some(build_plan(&plan)), ..Default::default() };
-            client.set_default_plan(request).await.map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
-            let how = if none { "take effect everywhere immediately" } else { "are rolled out in stages; `--now` skips them" };
+            let request = v1::SetDefaultPlanRequest {
+                store: Some(session.store(&store)?),
+                plan: Some(build_plan(&plan)),
+                ..Default::default()
+            };
+            client
+                .set_default_plan(request)
+                .await
+                .map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
+            let how = if none {
+                "take effect everywhere immediately"
+            } else {
+                "are rolled out in stages; `--now` skips them"
+            };
             session.out.say(&format!("new values in {store} {how}"));
             Ok(())
         }
@@ -157,8 +211,10 @@ pub(super) async fn run(session: &Session, command: RolloutCommand) -> Result<()
 
 async fn steer(session: &Session, client: &Client, action: RolloutAction, arguments: SteerArgs) -> Result<(), Failure> {
     let secret = Some(session.secret(&arguments.secret)?);
-    let request = v1::SteerRolloutRequest { secret, action: action.into(), reason: arguments.reason, ..Default::default() };
-    let reply = client.steer_rollout(request).await.map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
+    let request =
+        v1::SteerRolloutRequest { secret, action: action.into(), reason: arguments.reason, ..Default::default() };
+    let reply =
+        client.steer_rollout(request).await.map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
     // The response to a repeated request has only the receipt.
     let Some(rollout) = reply.rollout else { return session.wait_if(arguments.wait, client, reply.receipt).await };
     let store = Some(session.store(&rollout.store_id)?);
@@ -168,7 +224,8 @@ async fn steer(session: &Session, client: &Client, action: RolloutAction, argume
 
 fn print_rollout(session: &Session, rollout: v1::Rollout) -> Result<(), Failure> {
     let row = RolloutRow::from(rollout);
-    let secrets: Vec<_> = row.secrets.iter().map(|secret| format!("{}/{} v{}", row.store, secret.name, secret.version)).collect();
+    let secrets: Vec<_> =
+        row.secrets.iter().map(|secret| format!("{}/{} v{}", row.store, secret.name, secret.version)).collect();
     let mut fields = vec![
         ("secrets", secrets.join(", ")),
         ("state", row.state.to_owned()),
@@ -201,12 +258,14 @@ pub(super) fn has_stages(plan: Option<&v1::RolloutPlan>) -> bool {
     plan.is_some_and(|plan| !plan.stages.is_empty())
 }
 
-/// Returns the field `stage` for a write with this plan. It makes an older control node reject a plan that it would otherwise ignore.
+/// Returns the field `stage` for a write with this plan. It makes an older control node reject a plan that it would
+/// otherwise ignore.
 pub(super) fn choose_stage(plan: Option<&v1::RolloutPlan>) -> i32 {
     if has_stages(plan) { v1::Stage::Planned } else { v1::Stage::Unspecified }.into()
 }
 
-/// Says that a write to `secret` has started the rollout `id`. With `wait`, it follows that until the value is live everywhere, or fails.
+/// Says that a write to `secret` has started the rollout `id`. With `wait`, it follows that until the value is live
+/// everywhere, or fails.
 pub(super) async fn attend(
     session: &Session,
     client: &Client,
@@ -217,7 +276,9 @@ pub(super) async fn attend(
     let _ = tokio::time::timeout(WARNING_TIMEOUT, warn_if_blocked(session, client, &request)).await;
     if !wait {
         let name = format!("{}/{}", secret.store_name, secret.name);
-        session.out.say(&format!("the new value is being rolled out in stages: watch it with `cinnabar rollout show {name} --wait`"));
+        session.out.say(&format!(
+            "the new value is being rolled out in stages: watch it with `cinnabar rollout show {name} --wait`"
+        ));
         return Ok(());
     }
     let ended = follow(session, client, request).await?;
@@ -227,7 +288,10 @@ pub(super) async fn attend(
 async fn warn_if_blocked(session: &Session, client: &Client, request: &v1::ShowRolloutRequest) {
     while let Ok(rollout) = client.show_rollout(request.clone()).await {
         if !rollout.warning.is_empty() {
-            session.out.warn(&format!("warning: the rollout may not finish by itself: {}", escape_invisible(&rollout.warning)));
+            session.out.warn(&format!(
+                "warning: the rollout may not finish by itself: {}",
+                escape_invisible(&rollout.warning)
+            ));
         }
         if !rollout.gathering {
             return;
@@ -240,36 +304,49 @@ pub(super) async fn warn_of_siblings(session: &Session, client: &Client, secret:
     warn_of_cancellations(session, client, &secret.store, Some(&[&secret.secret])).await;
 }
 
-/// Names the other secrets whose rollouts end if these secrets change, or the whole store. All are given by name or id. An error here
-/// must not hold up the change, which loses no value.
+/// Names the other secrets whose rollouts end if these secrets change, or the whole store. All are given by name or id.
+/// An error here must not hold up the change, which loses no value.
 pub(super) async fn warn_of_cancellations(session: &Session, client: &Client, store: &str, changed: Option<&[&str]>) {
-    let is_changed = |secret: &v1::RolloutSecret| changed.into_iter().flatten().any(|name| *name == secret.name || *name == secret.id);
+    let is_changed = |secret: &v1::RolloutSecret| {
+        changed.into_iter().flatten().any(|name| *name == secret.name || *name == secret.id)
+    };
     let preview = async {
-        let running = client.list_rollouts(v1::ListRolloutsRequest { account: session.account()?, only_running: true }).await?.rollouts;
-        for mut rollout in running.into_iter().filter(|rollout| ["", &rollout.store_id, &rollout.store_name].contains(&store)) {
+        let running = client
+            .list_rollouts(v1::ListRolloutsRequest { account: session.account()?, only_running: true })
+            .await?
+            .rollouts;
+        for mut rollout in
+            running.into_iter().filter(|rollout| ["", &rollout.store_id, &rollout.store_name].contains(&store))
+        {
             // The list has only the first secrets of each rollout.
             if let Some(listed) = rollout.secrets.get(SECRETS_NAMED - 1) {
-                rollout = client.show_rollout(v1::ShowRolloutRequest { secret: Some(session.secret(&listed.id)?), id: rollout.id }).await?;
+                rollout = client
+                    .show_rollout(v1::ShowRolloutRequest { secret: Some(session.secret(&listed.id)?), id: rollout.id })
+                    .await?;
             }
             let others = rollout.secrets.iter().filter(|secret| !is_changed(secret));
             let others: Vec<_> = others.map(|secret| format!("{}/{}", rollout.store_name, secret.name)).collect();
             if let Some(first) = others.first().filter(|_| changed.is_none() || others.len() < rollout.secrets.len()) {
                 let names = join_first(&others, SECRETS_NAMED);
-                session
-                    .out
-                    .warn(&format!("warning: this change also ends the rollout of {names}. `cinnabar rollout retry {first}` restarts it"));
+                session.out.warn(&format!(
+                    "warning: this change also ends the rollout of {names}. `cinnabar rollout retry {first}` \
+                         restarts it"
+                ));
             }
         }
         Ok::<(), Failure>(())
     };
     // A caller who may not list rollouts, or an older cluster, would get this warning at every write.
-    if tokio::time::timeout(PREVIEW_TIMEOUT, Box::pin(preview)).await.map_or(true, |result| result.is_err_and(|failure| failure.may_pass()))
+    if tokio::time::timeout(PREVIEW_TIMEOUT, Box::pin(preview))
+        .await
+        .map_or(true, |result| result.is_err_and(|failure| failure.may_pass()))
     {
         session.out.say("cannot check whether this change ends a rollout: see `cinnabar rollout list`");
     }
 }
 
-/// Returns the rollout once it has ended. `--timeout` limits each call and not the whole, because a rollout may take days.
+/// Returns the rollout once it has ended. `--timeout` limits each call and not the whole, because a rollout may take
+/// days.
 async fn follow(session: &Session, client: &Client, request: v1::ShowRolloutRequest) -> Result<v1::Rollout, Failure> {
     let bar = session.out.show_progress(|| {
         let style = ProgressStyle::with_template("{bar:20} {elapsed} {prefix}\n{msg}");
@@ -278,12 +355,17 @@ async fn follow(session: &Session, client: &Client, request: v1::ShowRolloutRequ
     let mut said = String::new();
     loop {
         let shown = ask_through_outages(session, client, &request, &bar).await.inspect_err(|_| bar.finish_and_clear());
-        let rollout = shown.map_err(|error| Failure::from(error).prefixed("cannot watch the rollout, which may still be running: "))?;
+        let rollout = shown
+            .map_err(|error| Failure::from(error).prefixed("cannot watch the rollout, which may still be running: "))?;
         if rollout.ended_ms != 0 {
             bar.finish_and_clear();
             return Ok(rollout);
         }
-        let state = if rollout.state() == RolloutState::Waiting { rollout.reason.as_str() } else { name_state(rollout.state()) };
+        let state = if rollout.state() == RolloutState::Waiting {
+            rollout.reason.as_str()
+        } else {
+            name_state(rollout.state())
+        };
         let progress = format!("stage {}, {}", describe_stage(&rollout), describe_edges(&rollout));
         let state = escape_invisible(state);
         let line = format!("{progress}: {state}");
@@ -333,14 +415,21 @@ async fn confirm_promotion(session: &Session, client: &Client, rollout: &v1::Rol
     if rollout.state() != RolloutState::Promoted {
         let stage = describe_stage(rollout);
         let reason = escape_invisible(&rollout.reason);
-        return Err(Failure::failed(format!("the new value of {name} was rolled back after {took}, at stage {stage}: {reason}")));
+        return Err(Failure::failed(format!(
+            "the new value of {name} was rolled back after {took}, at stage {stage}: {reason}"
+        )));
     }
     session.out.say(&format!("the new value of {name} was promoted after {took}"));
     let store = session.store(&rollout.store_id)?;
     let secret = rollout.secrets.first().map(|secret| secret.id.clone()).unwrap_or_default();
-    let promoted = fetch::secret(client, v1::SecretRef { account: store.account.clone(), store: store.store.clone(), secret }).await?;
+    let promoted =
+        fetch::secret(client, v1::SecretRef { account: store.account.clone(), store: store.store.clone(), secret })
+            .await?;
     let allows_silence = rollout.plan.as_ref().is_some_and(|plan| plan.silent_edges > 0);
-    match session.wait_live(client, Some(store), Some(Position::from(promoted.changed.unwrap_or_default()).into())).await {
+    match session
+        .wait_live(client, Some(store), Some(Position::from(promoted.changed.unwrap_or_default()).into()))
+        .await
+    {
         // Such a plan expects that some edges are away.
         Err(failure) if allows_silence && failure.code() == ErrorKind::DeadlineExceeded.exit_code() => {
             session.out.warn(&failure.to_string());

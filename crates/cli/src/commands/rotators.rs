@@ -44,7 +44,12 @@ impl From<v1::Rotator> for GroupRow {
         let users = group
             .users
             .into_iter()
-            .map(|user| UserRow { state: name_user_state(&user), name: user.name, missing: user.missing, waiting_for: user.waiting_for })
+            .map(|user| UserRow {
+                state: name_user_state(&user),
+                name: user.name,
+                missing: user.missing,
+                waiting_for: user.waiting_for,
+            })
             .collect();
         Self {
             store: group.store_name,
@@ -63,7 +68,10 @@ pub(super) async fn run(session: &Session, command: RotatorCommand) -> Result<()
     match command {
         RotatorCommand::Run(arguments) => rotator::run(session.out, arguments).await,
         RotatorCommand::List => {
-            let listed = session.control()?.list_rotators(v1::ListRotatorsRequest { account: session.account()?, secret: None }).await;
+            let listed = session
+                .control()?
+                .list_rotators(v1::ListRotatorsRequest { account: session.account()?, secret: None })
+                .await;
             print_groups(session, listed.map_err(|error| explain_old_node(error, "rotate secrets"))?.rotators)
         }
         RotatorCommand::Enable { secrets, every, overlap, deadline } => {
@@ -81,7 +89,10 @@ pub(super) async fn run(session: &Session, command: RotatorCommand) -> Result<()
             change(
                 &client,
                 first,
-                Change::Enable(v1::EnableRotator { others: others.iter().map(|other| other.secret.clone()).collect(), schedule }),
+                Change::Enable(v1::EnableRotator {
+                    others: others.iter().map(|other| other.secret.clone()).collect(),
+                    schedule,
+                }),
             )
             .await?;
             print_groups(session, vec![fetch_group(&client, first).await?.0])
@@ -102,29 +113,46 @@ pub(super) async fn run(session: &Session, command: RotatorCommand) -> Result<()
 async fn retire(session: &Session, secret: &v1::SecretRef, name: String, yes: bool) -> Result<(), Failure> {
     let client = session.control()?;
     let users = fetch_group(&client, secret).await?.0.users;
-    if let Some(user) = users.iter().find(|user| user.name == name && matches!(user.state(), UserState::Old | UserState::Unmanaged)) {
-        let tracked = if user.state() == UserState::Old { Some(user) } else { users.iter().find(|user| user.name == ORIGINAL_USER) };
+    if let Some(user) =
+        users.iter().find(|user| user.name == name && matches!(user.state(), UserState::Old | UserState::Unmanaged))
+    {
+        let tracked = if user.state() == UserState::Old {
+            Some(user)
+        } else {
+            users.iter().find(|user| user.name == ORIGINAL_USER)
+        };
         let waits = tracked
             .filter(|user| !user.waiting_for.is_empty())
             .map(|user| format!(", and {} is waiting for {}", user.name, user.waiting_for.join("; ")));
         session.ask(&format!("whoever still uses {name} loses access{}", waits.unwrap_or_default()), yes)?;
     }
-    let next =
-        if name == ORIGINAL_USER { "its versions are destroyed, but its user is not revoked" } else { "the rotator revokes it next" };
+    let next = if name == ORIGINAL_USER {
+        "its versions are destroyed, but its user is not revoked"
+    } else {
+        "the rotator revokes it next"
+    };
     change(&client, secret, Change::Retire(name.clone())).await?;
     session.out.say(&format!("retired {name}: {next}"));
     Ok(())
 }
 
-pub(super) async fn rotate(session: &Session, client: &Client, secret: &str, leaked: bool, wait: bool) -> Result<(), Failure> {
+pub(super) async fn rotate(
+    session: &Session,
+    client: &Client,
+    secret: &str,
+    leaked: bool,
+    wait: bool,
+) -> Result<(), Failure> {
     let secret = session.secret(secret)?;
     let (before, _) = fetch_group(client, &secret).await?;
     change(client, &secret, Change::Rotate(v1::RequestRotation { leaked })).await?;
     session.out.say("rotation requested; `cinnabar rotator list` shows its progress");
-    let is_foreign = |user: &&v1::RotatedUser| leaked && (user.name == ORIGINAL_USER || user.state() == UserState::Unmanaged);
+    let is_foreign =
+        |user: &&v1::RotatedUser| leaked && (user.name == ORIGINAL_USER || user.state() == UserState::Unmanaged);
     for user in before.users.iter().filter(is_foreign) {
         session.out.warn(&format!(
-            "warning: this does not revoke {}, which no rotator created. Revoke it yourself, or retire it if it is listed as unmanaged",
+            "warning: this does not revoke {}, which no rotator created. Revoke it yourself, or retire it if it \
+             is listed as unmanaged",
             user.name
         ));
     }
@@ -151,7 +179,9 @@ async fn wait_for_rotation(
     before: &v1::Rotator,
     leaked: bool,
 ) -> Result<(v1::Rotator, Option<v1::Receipt>), Failure> {
-    let is_new = |user: &v1::RotatedUser| user.state() == UserState::Current && before.users.iter().all(|old| old.name != user.name);
+    let is_new = |user: &v1::RotatedUser| {
+        user.state() == UserState::Current && before.users.iter().all(|old| old.name != user.name)
+    };
     let mut waited = Duration::ZERO;
     let mut limit = session.global.timeout;
     while waited < limit {
@@ -179,7 +209,8 @@ async fn wait_for_rotation(
 
 /// Returns an empty group if the secret is not rotated. A change then explains that.
 async fn fetch_group(client: &Client, secret: &v1::SecretRef) -> Result<(v1::Rotator, Option<v1::Receipt>), Failure> {
-    let listed = client.list_rotators(v1::ListRotatorsRequest { secret: Some(secret.clone()), ..Default::default() }).await;
+    let listed =
+        client.list_rotators(v1::ListRotatorsRequest { secret: Some(secret.clone()), ..Default::default() }).await;
     listed
         .map(|mut reply| (reply.rotators.pop().unwrap_or_default(), reply.receipt))
         .map_err(|error| explain_old_node(error, "rotate secrets"))
@@ -198,9 +229,10 @@ fn warn_of_other_users(session: &Session, group: &v1::Rotator) {
         .map(|user| user.name.as_str())
         .collect();
     if !others.is_empty() {
-        session
-            .out
-            .warn(&format!("these old users may still log in: {}. Revoke them in the database once they are unused", others.join(", ")));
+        session.out.warn(&format!(
+            "these old users may still log in: {}. Revoke them in the database once they are unused",
+            others.join(", ")
+        ));
     }
 }
 
@@ -227,7 +259,12 @@ fn print_groups(session: &Session, groups: Vec<v1::Rotator>) -> Result<(), Failu
         row.problem.iter().try_for_each(|problem| out.line(&format!("  problem: {problem}")))?;
         let width = row.users.iter().map(|user| user.name.len()).max().unwrap_or(0);
         for user in &row.users {
-            out.line(&format!("  {:width$}  {}{}", user.name, user.state, if user.missing { ", not in the database" } else { "" }))?;
+            out.line(&format!(
+                "  {:width$}  {}{}",
+                user.name,
+                user.state,
+                if user.missing { ", not in the database" } else { "" }
+            ))?;
             user.waiting_for.iter().try_for_each(|reason| out.line(&format!("    waiting for {reason}")))?;
         }
     }

@@ -90,7 +90,10 @@ impl SecretRow {
         // Few secrets have these fields, so the others get no empty lines for them.
         fields.extend(self.plain.then(|| ("type", "plain variable".to_owned())));
         fields.extend(self.value.clone().map(|value| ("value", value)));
-        fields.extend(self.candidate.map(|version| ("candidate", format!("version {version}, which is not current everywhere yet"))));
+        fields.extend(
+            self.candidate
+                .map(|version| ("candidate", format!("version {version}, which is not current everywhere yet"))),
+        );
         fields.extend(self.rollout.clone().map(|state| ("rollout", state)));
         fields.extend(self.plan_exempt.then(|| ("default plan", "exempt".to_owned())));
         fields.extend(self.last_read.clone().map(|day| ("last read", day)));
@@ -132,9 +135,9 @@ pub(super) async fn list(
     if plain {
         rows.retain(|row| row.plain);
         add_values(session, client, &mut rows).await?;
-        return session
-            .out
-            .rows(&["name", "version", "value"], &rows, |row| vec![name(row), row.version.to_string(), some_or_dash(row.value.as_ref())]);
+        return session.out.rows(&["name", "version", "value"], &rows, |row| {
+            vec![name(row), row.version.to_string(), some_or_dash(row.value.as_ref())]
+        });
     }
     if deleted {
         return session.out.rows(&["name", "id", "deleted", "undelete until", "comment"], &rows, |row| {
@@ -147,7 +150,10 @@ pub(super) async fn list(
         let scopes = or_dash(&row.scopes.join(","));
         let version = row.version.to_string();
         // The status stays one word, for scripts that split the columns.
-        let status = row.rollout.as_ref().map_or_else(|| row.status.to_owned(), |state| format!("{},rollout-{state}", row.status));
+        let status = row
+            .rollout
+            .as_ref()
+            .map_or_else(|| row.status.to_owned(), |state| format!("{},rollout-{state}", row.status));
         let status = if row.plain { status + ",plain" } else { status };
         vec![name(row), row.id.clone(), version, status, scopes, row.modified.clone(), row.due(), or_dash(&row.comment)]
     })

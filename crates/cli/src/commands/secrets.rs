@@ -22,7 +22,9 @@ struct VersionRow {
 pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(), Failure> {
     let client = session.control()?;
     match command {
-        SecretCommand::Rotate { secret, leaked, wait } => super::rotators::rotate(session, &client, &secret, leaked, wait).await,
+        SecretCommand::Rotate { secret, leaked, wait } => {
+            super::rotators::rotate(session, &client, &secret, leaked, wait).await
+        }
         SecretCommand::Create { secret, scopes, comment, expires, rotate_every, plain, value, wait } => {
             let v1::SecretRef { account, store, secret: name } = session.secret(&secret)?;
             if store.is_empty() {
@@ -33,15 +35,20 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             let reminder = v1::Reminder { expires_ms, rotate_every_ms };
             let reminder = (reminder != v1::Reminder::default()).then_some(reminder);
             let value =
-                value::read_or_generate(&value, &format!("value of {secret}"), session.global.timeout, |said| session.out.say(said))?;
+                value::read_or_generate(&value, &format!("value of {secret}"), session.global.timeout, |said| {
+                    session.out.say(said)
+                })?;
             let item = v1::NewSecret { name, value: value.to_vec(), scopes, comment };
             let store = Some(v1::StoreRef { account, store });
             if plain {
                 let names = vec![item.name.clone()];
                 let mut reply = client
-                    .set_variables(v1::SetValuesRequest { store, create: vec![item], ..Default::default() }.with_plain(names))
+                    .set_variables(
+                        v1::SetValuesRequest { store, create: vec![item], ..Default::default() }.with_plain(names),
+                    )
                     .await?;
-                return print_when_live(session, &client, reply.created.pop().unwrap_or_default(), wait, reply.receipt).await;
+                return print_when_live(session, &client, reply.created.pop().unwrap_or_default(), wait, reply.receipt)
+                    .await;
             }
             let request = v1::CreateSecretsRequest { store, secrets: vec![item], reminder, ..Default::default() };
             let reply = client.create_secrets(request).await?;
@@ -55,35 +62,60 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 usage::warn_of_secret(session, &client, &reference, &list.scopes).await?;
             }
             let value =
-                value::read_or_generate(&value, &format!("new value of {secret}"), session.global.timeout, |said| session.out.say(said))?;
+                value::read_or_generate(&value, &format!("new value of {secret}"), session.global.timeout, |said| {
+                    session.out.say(said)
+                })?;
             rollouts::warn_of_siblings(session, &client, &reference).await;
             let secret = Some(reference);
             let value = value.to_vec();
             let plan = rollouts::choose_plan(&staging);
             let stage = rollouts::choose_stage(plan.as_ref());
-            let request = v1::SetValueRequest { secret, value, expect_version: cas, scopes, comment, stage, plan, ..Default::default() };
-            let reply = if plain { set_variable(session, &client, request).await? } else { client.set_value(request).await? };
+            let request = v1::SetValueRequest {
+                secret,
+                value,
+                expect_version: cas,
+                scopes,
+                comment,
+                stage,
+                plan,
+                ..Default::default()
+            };
+            let reply =
+                if plain { set_variable(session, &client, request).await? } else { client.set_value(request).await? };
             let written = reply.secret.unwrap_or_default();
-            let Some(rollout) = reply.rollout else { return print_when_live(session, &client, written, wait, reply.receipt).await };
+            let Some(rollout) = reply.rollout else {
+                return print_when_live(session, &client, written, wait, reply.receipt).await;
+            };
             let attended = rollouts::attend(session, &client, (rollout, &written), wait).await;
-            let now = if wait { fetch::secret(&client, session.secret_by_id(&written)?).await.unwrap_or(written) } else { written };
+            let now = if wait {
+                fetch::secret(&client, session.secret_by_id(&written)?).await.unwrap_or(written)
+            } else {
+                written
+            };
             SecretRow::from(now).print(session)?;
             attended
         }
         SecretCommand::Edit { secret, scopes, add_scopes, remove_scopes, comment, expires, rotate_every, wait } => {
             let list = |scopes: Vec<String>| (!scopes.is_empty()).then_some(v1::ScopeList { scopes });
-            let expires_ms = expires.as_deref().map(|text| if text == NEVER { Ok(0) } else { parse_expiry(session, text) }).transpose()?;
-            let rotate_every_ms =
-                rotate_every.as_deref().map(|text| if text == NEVER { Ok(0) } else { parse_rotation(text) }).transpose()?;
+            let expires_ms = expires
+                .as_deref()
+                .map(|text| if text == NEVER { Ok(0) } else { parse_expiry(session, text) })
+                .transpose()?;
+            let rotate_every_ms = rotate_every
+                .as_deref()
+                .map(|text| if text == NEVER { Ok(0) } else { parse_rotation(text) })
+                .transpose()?;
             let secret = Some(session.secret(&secret)?);
             let scopes = list(scopes);
-            let request = v1::EditSecretRequest { secret, scopes, comment, expires_ms, rotate_every_ms, ..Default::default() };
+            let request =
+                v1::EditSecretRequest { secret, scopes, comment, expires_ms, rotate_every_ms, ..Default::default() };
             let steps = [list(remove_scopes).map(Edit::RemoveScopes), list(add_scopes).map(Edit::AddScopes)];
             let reply = edit_secret(session, &client, request, steps.into_iter().flatten().collect()).await?;
             print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
         SecretCommand::List { store, search, unused_for, deleted, plain } => {
-            let filter = v1::SecretFilter { search: search.unwrap_or_default(), unused_for_ms: unused_for.map(to_millis) };
+            let filter =
+                v1::SecretFilter { search: search.unwrap_or_default(), unused_for_ms: unused_for.map(to_millis) };
             secret_rows::list(session, &client, store.as_deref(), filter, deleted, plain).await
         }
         SecretCommand::Show { secret } => {
@@ -96,7 +128,12 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             let versions = client.list_versions(request).await?.versions;
             let rows: Vec<VersionRow> = versions.iter().map(version_row).collect();
             session.out.rows(&["version", "created", "pointers", "author"], &rows, |row| {
-                vec![row.version.to_string(), row.created.clone(), or_dash(&row.pointers.join(", ")), some_or_dash(row.author.as_ref())]
+                vec![
+                    row.version.to_string(),
+                    row.created.clone(),
+                    or_dash(&row.pointers.join(", ")),
+                    some_or_dash(row.author.as_ref()),
+                ]
             })
         }
         SecretCommand::Usage(arguments) => usage::run(session, &client, &arguments).await,
@@ -108,7 +145,8 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 return Err(Failure::usage("a copy needs a store and a name: STORE/NEW-NAME"));
             }
             if copy.store != reference.store {
-                // The source may be named by its id alone, and a store by its name or its id. So ask the cluster which store this is.
+                // The source may be named by its id alone, and a store by its name or its id. So ask the cluster which
+                // store this is.
                 let found = fetch::secret(&client, reference.clone()).await?;
                 if copy.store != found.store_id && copy.store != found.store_name {
                     let source = Some(session.store(&found.store_id)?);
@@ -122,10 +160,18 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                         ..Default::default()
                     };
                     let mut reply = client.copy_secrets(request).await?;
-                    return print_when_live(session, &client, reply.secrets.pop().unwrap_or_default(), wait, reply.receipt).await;
+                    return print_when_live(
+                        session,
+                        &client,
+                        reply.secrets.pop().unwrap_or_default(),
+                        wait,
+                        reply.receipt,
+                    )
+                    .await;
                 }
             }
-            let request = v1::DuplicateSecretRequest { source: Some(reference), name: copy.secret, scopes, ..Default::default() };
+            let request =
+                v1::DuplicateSecretRequest { source: Some(reference), name: copy.secret, scopes, ..Default::default() };
             let reply = client.duplicate_secret(request).await?;
             print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
@@ -140,7 +186,9 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             let reply = client.move_pointer(request).await?;
             print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
-        SecretCommand::Delete { secret, force, yes, wait } => delete_secret(session, &client, &secret, force, yes, wait).await,
+        SecretCommand::Delete { secret, force, yes, wait } => {
+            delete_secret(session, &client, &secret, force, yes, wait).await
+        }
         SecretCommand::Undelete { secret, wait } => {
             let request = v1::UndeleteSecretRequest { secret: Some(session.secret(&secret)?), ..Default::default() };
             let reply = client.undelete_secret(request).await?;
@@ -152,14 +200,22 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 None => format!("the deleted secret {secret}"),
             };
             if version.is_some()
-                && fetch::secret(&client, session.secret(&secret)?).await.is_ok_and(|found| version == Some(found.staged_version))
+                && fetch::secret(&client, session.secret(&secret)?)
+                    .await
+                    .is_ok_and(|found| version == Some(found.staged_version))
             {
                 rollouts::warn_of_siblings(session, &client, &session.secret(&secret)?).await;
             }
             session.confirm(&format!("destroying {what}"), yes)?;
             let secret = session.secret(&secret)?;
-            let store = (!secret.store.is_empty()).then(|| v1::StoreRef { account: secret.account.clone(), store: secret.store.clone() });
-            let request = v1::DestroySecretRequest { secret: Some(secret), version: version.unwrap_or(0), force, ..Default::default() };
+            let store = (!secret.store.is_empty())
+                .then(|| v1::StoreRef { account: secret.account.clone(), store: secret.store.clone() });
+            let request = v1::DestroySecretRequest {
+                secret: Some(secret),
+                version: version.unwrap_or(0),
+                force,
+                ..Default::default()
+            };
             let reply = client.destroy_secret(request).await?;
             session.out.say(&format!("destroyed {what}"));
             session.wait_for_store_if(wait, &client, store, reply.receipt).await
@@ -167,11 +223,20 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
     }
 }
 
-async fn set_variable(session: &Session, client: &Client, request: v1::SetValueRequest) -> Result<v1::SetValueReply, Failure> {
+async fn set_variable(
+    session: &Session,
+    client: &Client,
+    request: v1::SetValueRequest,
+) -> Result<v1::SetValueReply, Failure> {
     let found = fetch::secret(client, request.secret.clone().unwrap_or_default()).await?;
     let secret = Some(v1::SecretRef { account: session.account()?, store: found.store_id, secret: found.id });
     let mut reply = client.set_variables(v1::SetValueRequest { secret, ..request }.with_plain(found.name)).await?;
-    Ok(v1::SetValueReply { secret: reply.secrets.pop(), receipt: reply.receipt, rollout: reply.rollout, ..Default::default() })
+    Ok(v1::SetValueReply {
+        secret: reply.secrets.pop(),
+        receipt: reply.receipt,
+        rollout: reply.rollout,
+        ..Default::default()
+    })
 }
 
 /// This word removes a reminder.
@@ -184,8 +249,9 @@ fn parse_expiry(session: &Session, text: &str) -> Result<u64, Failure> {
     {
         return Ok(RealClock::wall_millis().saturating_add(after));
     }
-    let time = runtime::parse_time(text)
-        .map_err(|error| Failure::usage(format!("--expires {error}. It also accepts a duration from now, such as 90d")))?;
+    let time = runtime::parse_time(text).map_err(|error| {
+        Failure::usage(format!("--expires {error}. It also accepts a duration from now, such as 90d"))
+    })?;
     if time.get() <= RealClock::wall_millis() {
         session.out.say("warning: --expires is in the past, so the secret is already overdue");
     }
@@ -195,7 +261,9 @@ fn parse_expiry(session: &Session, text: &str) -> Result<u64, Failure> {
 
 fn parse_rotation(text: &str) -> Result<u64, Failure> {
     match arguments::parse_duration(text).map(to_millis) {
-        Ok(0) => Err(Failure::usage("--rotate-every is 0: specify an interval such as 90d, or `never` with `secret edit`")),
+        Ok(0) => {
+            Err(Failure::usage("--rotate-every is 0: specify an interval such as 90d, or `never` with `secret edit`"))
+        }
         every => every.map_err(|error| Failure::usage(format!("--rotate-every is {error}"))),
     }
 }
@@ -216,7 +284,10 @@ async fn edit_secret(
         // Control nodes of every release know this call.
         return Ok(client.edit_secret(request).await?);
     }
-    client.change_secret(change).await.map_err(|error| fetch::explain_old_node(error, "add or remove individual scopes"))
+    client
+        .change_secret(change)
+        .await
+        .map_err(|error| fetch::explain_old_node(error, "add or remove individual scopes"))
 }
 
 /// Prints a secret after a write. With `wait`, it first waits until the change is live at every edge, so that the
@@ -255,14 +326,22 @@ fn version_row(version: &v1::SecretVersion) -> VersionRow {
     }
 }
 
-async fn delete_secret(session: &Session, client: &Client, secret: &str, force: bool, yes: bool, wait: bool) -> Result<(), Failure> {
+async fn delete_secret(
+    session: &Session,
+    client: &Client,
+    secret: &str,
+    force: bool,
+    yes: bool,
+    wait: bool,
+) -> Result<(), Failure> {
     let found = fetch::secret(client, session.secret(secret)?).await?;
     let store = v1::StoreRef { account: session.account()?, store: found.store_id.clone() };
     let preview = deletion::preview(client, &store, vec![found.id.clone()]).await;
     let last_read = readers::describe_last_read(&readers::fetch_reads(client, &session.secret_by_id(&found)?).await);
     let missing = if last_read.is_some() { readers::describe_absent_edges(client).await } else { None };
     let who = usage::name_dependents(session, preview.as_ref());
-    let is_bound = preview.as_ref().and_then(|preview| preview.dependents.as_ref()).is_some_and(|dependents| dependents.bound);
+    let is_bound =
+        preview.as_ref().and_then(|preview| preview.dependents.as_ref()).is_some_and(|dependents| dependents.bound);
     let readers = [who, last_read, missing].into_iter().flatten().collect::<Vec<_>>().join(". ");
     if yes && !readers.is_empty() {
         session.out.say(&readers);
@@ -276,12 +355,14 @@ async fn delete_secret(session: &Session, client: &Client, secret: &str, force: 
     }
     let what = deletion::describe_secret(secret, preview.as_ref());
     session.ask(&if readers.is_empty() { what } else { format!("{what}. {readers}") }, yes)?;
-    let request = v1::DeleteSecretsRequest { store: Some(store.clone()), secrets: vec![found.id], force, ..Default::default() };
+    let request =
+        v1::DeleteSecretsRequest { store: Some(store.clone()), secrets: vec![found.id], force, ..Default::default() };
     let reply = client.delete_secrets(request).await?;
     session.out.say(&match &preview {
         Some(preview) if preview.kept == 0 => format!("permanently deleted {secret}"),
         _ => format!(
-            "deleted {secret}; recover it with `cinnabar secret undelete {secret}` within the retention period (see `cinnabar quota show`)"
+            "deleted {secret}; recover it with `cinnabar secret undelete {secret}` within the retention period \
+             (see `cinnabar quota show`)"
         ),
     });
     if let Some(losses) = preview.as_ref().and_then(deletion::describe_losses) {

@@ -1,7 +1,7 @@
 //! Runs `secrets-store`, which has wrangler's commands and makes the same calls as `store` and `secret`.
 //!
-//! Without `--remote`, a command goes only to the cluster of `cinnabar dev` on this machine. So a local trial never reaches a cluster that
-//! people depend on.
+//! Without `--remote`, a command goes only to the cluster of `cinnabar dev` on this machine. So a local trial never
+//! reaches a cluster that people depend on.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -12,7 +12,9 @@ use zeroize::Zeroizing;
 use super::{Session, accounts, fetch, secret_rows::SecretRow, stores, usage};
 use crate::{
     Failure, Global, QuotaCommand,
-    grammar::{AliasSecretCommand, AliasStoreCommand, PageArgs, RemoteArgs, SecretArgs, SecretsStoreCommand, ValueArgs},
+    grammar::{
+        AliasSecretCommand, AliasStoreCommand, PageArgs, RemoteArgs, SecretArgs, SecretsStoreCommand, ValueArgs,
+    },
     value,
 };
 
@@ -23,7 +25,9 @@ const LOCAL_CONNECT: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(session: &Session, command: SecretsStoreCommand) -> Result<(), Failure> {
     match command {
-        SecretsStoreCommand::Quota { place } => accounts::run_quota(&open_session(session, place).await?, QuotaCommand::Show).await,
+        SecretsStoreCommand::Quota { place } => {
+            accounts::run_quota(&open_session(session, place).await?, QuotaCommand::Show).await
+        }
         SecretsStoreCommand::Store(command) => run_store(session, command).await,
         SecretsStoreCommand::Secret(command) => run_secret(session, command).await,
     }
@@ -43,20 +47,26 @@ async fn open_session(session: &Session, place: RemoteArgs) -> Result<Session, F
         return Ok(here);
     }
     if let Some(other) = session.global.context.as_deref().filter(|name| *name != LOCAL) {
-        let message =
-            format!("without --remote, this command uses only `cinnabar dev` on this machine. To use context {other:?}, add --remote");
+        let message = format!(
+            "without --remote, this command uses only `cinnabar dev` on this machine. To use context {other:?}, \
+             add --remote"
+        );
         return Err(Failure::usage(message));
     }
     let here = Session::new(&Global { context: Some(LOCAL.into()), ..session.global.clone() });
     let has_others = here.contexts().is_ok_and(|contexts| contexts.contexts.keys().any(|name| name != LOCAL));
     let remote = if has_others { ", or add --remote" } else { "" };
     let reject = |why: &str| {
-        let message = format!("without --remote, this command uses `cinnabar dev` on this machine, but {why}: start it{remote}");
+        let message =
+            format!("without --remote, this command uses `cinnabar dev` on this machine, but {why}: start it{remote}");
         Failure::with_kind(ErrorKind::Unavailable, message)
     };
     let Ok(context) = here.context() else { return Err(reject("it was never started here")) };
     let Some(address) = context.control.parse::<SocketAddr>().ok().filter(|address| address.ip().is_loopback()) else {
-        return Err(Failure::usage(format!("context {LOCAL:?} is at {}, which is not this machine: add --remote", context.control)));
+        return Err(Failure::usage(format!(
+            "context {LOCAL:?} is at {}, which is not this machine: add --remote",
+            context.control
+        )));
     };
     match tokio::time::timeout(LOCAL_CONNECT, tokio::net::TcpStream::connect(address)).await {
         Ok(Ok(_)) => Ok(here),
@@ -79,7 +89,13 @@ async fn run_store(session: &Session, command: AliasStoreCommand) -> Result<(), 
             let mut rows: Vec<_> = stores.into_iter().map(stores::StoreRow::from).collect();
             rows.sort_by(|a, b| a.name.cmp(&b.name));
             session.out.rows(&["name", "id", "accountid", "created", "modified"], select_page(&rows, page), |row| {
-                vec![row.name.clone(), row.id.clone(), row.account_id.clone(), row.created.clone(), row.modified.clone()]
+                vec![
+                    row.name.clone(),
+                    row.id.clone(),
+                    row.account_id.clone(),
+                    row.created.clone(),
+                    row.modified.clone(),
+                ]
             })
         }
         AliasStoreCommand::Delete { store, place } => {
@@ -98,7 +114,11 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
             let session = open_session(session, place).await?;
             let value = read_value(&session, &value, &name)?;
             let item = v1::NewSecret { name, value: value.to_vec(), scopes: trim_scopes(scopes), comment };
-            let request = v1::CreateSecretsRequest { store: Some(session.store(&store)?), secrets: vec![item], ..Default::default() };
+            let request = v1::CreateSecretsRequest {
+                store: Some(session.store(&store)?),
+                secrets: vec![item],
+                ..Default::default()
+            };
             let reply = session.control()?.create_secrets(request).await?;
             print_written(&session, "Created", reply.secrets.into_iter().next().unwrap_or_default())
         }
@@ -108,13 +128,18 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
             let store = session.store(&store)?;
             let mut rows: Vec<_> = fetch::secrets(&client, &store).await?.into_iter().map(SecretRow::from).collect();
             rows.sort_by(|a, b| a.name.cmp(&b.name));
-            session.out.rows(&["name", "id", "comment", "scopes", "status", "created", "modified"], select_page(&rows, page), |row| {
-                cells(row, false)
-            })
+            session.out.rows(
+                &["name", "id", "comment", "scopes", "status", "created", "modified"],
+                select_page(&rows, page),
+                |row| cells(row, false),
+            )
         }
         AliasSecretCommand::Get { store, which, place } => {
             let session = open_session(session, place).await?;
-            print_secret(&session, fetch::secret(&session.control()?, make_secret_ref(&session, &store, &which)?).await?)
+            print_secret(
+                &session,
+                fetch::secret(&session.control()?, make_secret_ref(&session, &store, &which)?).await?,
+            )
         }
         AliasSecretCommand::Update { store, which, scopes, comment, value, place } => {
             let session = open_session(session, place).await?;
@@ -143,7 +168,8 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
             let (which, name) = parse_copy_names(secret_id, name, new_name)?;
             let session = open_session(session, place).await?;
             let source = Some(make_secret_ref(&session, &store, &which)?);
-            let request = v1::DuplicateSecretRequest { source, name, scopes: trim_scopes(scopes), comment, ..Default::default() };
+            let request =
+                v1::DuplicateSecretRequest { source, name, scopes: trim_scopes(scopes), comment, ..Default::default() };
             let reply = session.control()?.duplicate_secret(request).await?;
             print_written(&session, "Duplicated", reply.secret.unwrap_or_default())
         }
@@ -155,18 +181,28 @@ fn explain_rejected_delete(session: &Session, error: ClientError, command: &str)
     if error.kind() != ErrorKind::Precondition {
         return error.into();
     }
-    let option = |flag: &str, value: &Option<String>| value.as_ref().map(|value| format!(" {flag} {value}")).unwrap_or_default();
+    let option =
+        |flag: &str, value: &Option<String>| value.as_ref().map(|value| format!(" {flag} {value}")).unwrap_or_default();
     let context = option("-c", &session.global.context);
     let account = option("-a", &session.global.account);
     Failure::with_advice(&error, &format!("To delete it anyway: `cinnabar {command} --force{context}{account}`"))
 }
 
-/// Returns the source of a copy, and the copy's name. wrangler has `--secret-id ID --name NEW`, and `--name OLD --new-name NEW` works too.
-fn parse_copy_names(secret_id: Option<String>, name: Option<String>, new_name: Option<String>) -> Result<(SecretArgs, String), Failure> {
+/// Returns the source of a copy, and the copy's name. wrangler has `--secret-id ID --name NEW`, and
+/// `--name OLD --new-name NEW` works too.
+fn parse_copy_names(
+    secret_id: Option<String>,
+    name: Option<String>,
+    new_name: Option<String>,
+) -> Result<(SecretArgs, String), Failure> {
     match (secret_id, name, new_name) {
-        (Some(id), Some(new), None) | (Some(id), None, Some(new)) => Ok((SecretArgs { secret_id: Some(id), name: None }, new)),
+        (Some(id), Some(new), None) | (Some(id), None, Some(new)) => {
+            Ok((SecretArgs { secret_id: Some(id), name: None }, new))
+        }
         (None, Some(old), Some(new)) => Ok((SecretArgs { secret_id: None, name: Some(old) }, new)),
-        _ => Err(Failure::usage("specify the source and the new name: `--secret-id ID --name NEW`, or `--name OLD --new-name NEW`")),
+        _ => Err(Failure::usage(
+            "specify the source and the new name: `--secret-id ID --name NEW`, or `--name OLD --new-name NEW`",
+        )),
     }
 }
 
@@ -190,8 +226,8 @@ async fn update(
     Ok(client.set_value(request).await?.secret.unwrap_or_default())
 }
 
-/// Reads a value from the argument, with a warning, or from a file, stdin or a prompt. Like wrangler, it removes blanks and line breaks at
-/// the end of a text that does not come from the argument.
+/// Reads a value from the argument, with a warning, or from a file, stdin or a prompt. Like wrangler, it removes blanks
+/// and line breaks at the end of a text that does not come from the argument.
 fn read_value(session: &Session, arguments: &ValueArgs, name: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let warn_of_mistake = |value: &[u8]| {
         if let Some(warning) = value::find_hidden_part(value).or_else(|| import_file::locked::describe_locked(value)) {
@@ -200,8 +236,8 @@ fn read_value(session: &Session, arguments: &ValueArgs, name: &str) -> Result<Ze
     };
     if let Some(value) = &arguments.value {
         session.out.say(
-            "warning: the value is visible in the shell history and the process list; pipe it in instead: `printf %s \"$VALUE\" | cinnabar \
-             secrets-store …`",
+            "warning: the value is visible in the shell history and the process list; pipe it in instead: `printf \
+             %s \"$VALUE\" | cinnabar secrets-store …`",
         );
         if value.is_empty() {
             return Err(Failure::usage("the value is empty"));
@@ -218,7 +254,11 @@ fn read_value(session: &Session, arguments: &ValueArgs, name: &str) -> Result<Ze
         }
     }
     warn_of_mistake(&value);
-    if value.is_empty() { Err(Failure::usage("the value is empty: the input had only spaces and line breaks")) } else { Ok(value) }
+    if value.is_empty() {
+        Err(Failure::usage("the value is empty: the input had only spaces and line breaks"))
+    } else {
+        Ok(value)
+    }
 }
 
 fn make_secret_ref(session: &Session, store: &str, which: &SecretArgs) -> Result<v1::SecretRef, Failure> {
@@ -251,7 +291,9 @@ fn print_secret(session: &Session, secret: v1::Secret) -> Result<(), Failure> {
     if session.out.is_json() {
         return session.out.json(&row);
     }
-    session.out.rows(&["name", "id", "storeid", "comment", "scopes", "status", "created", "modified"], &[row], |row| cells(row, true))
+    session.out.rows(&["name", "id", "storeid", "comment", "scopes", "status", "created", "modified"], &[row], |row| {
+        cells(row, true)
+    })
 }
 
 fn cells(row: &SecretRow, with_store: bool) -> Vec<String> {
@@ -259,7 +301,13 @@ fn cells(row: &SecretRow, with_store: bool) -> Vec<String> {
     if with_store {
         cells.push(row.store_id.clone());
     }
-    cells.extend([row.comment.clone(), row.scopes.join(", "), row.status.into(), row.created.clone(), row.modified.clone()]);
+    cells.extend([
+        row.comment.clone(),
+        row.scopes.join(", "),
+        row.status.into(),
+        row.created.clone(),
+        row.modified.clone(),
+    ]);
     cells
 }
 
@@ -276,9 +324,12 @@ mod tests {
         assert_eq!((which.name.as_deref(), name.as_str()), (Some("OLD"), "NEW"));
         let (which, name) = parse_copy_names(some("id"), None, some("NEW")).unwrap();
         assert_eq!((which.secret_id.as_deref(), name.as_str()), (Some("id"), "NEW"));
-        for (id, name, new) in
-            [(some("id"), None, None), (None, some("A"), None), (None, None, some("A")), (some("i"), some("A"), some("B"))]
-        {
+        for (id, name, new) in [
+            (some("id"), None, None),
+            (None, some("A"), None),
+            (None, None, some("A")),
+            (some("i"), some("A"), some("B")),
+        ] {
             assert!(parse_copy_names(id, name, new).is_err());
         }
     }

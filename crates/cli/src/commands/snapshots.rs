@@ -1,4 +1,5 @@
-//! Runs `snapshot save`, and says when it is time for that. A file gets its final name only when the backup is complete.
+//! Runs `snapshot save`, and says when it is time for that. A file gets its final name only when the backup is
+//! complete.
 
 use std::{
     io::{self, IsTerminal},
@@ -66,7 +67,8 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
     let mut file = destination.open()?;
     let mut parts = client.save_snapshot_to_confirm().await?;
     let bar = session.out.show_progress(|| {
-        let style = indicatif::ProgressStyle::with_template("{msg} {bar:30} {bytes} of about {total_bytes}, {bytes_per_sec}");
+        let style =
+            indicatif::ProgressStyle::with_template("{msg} {bar:30} {bytes} of about {total_bytes}, {bytes_per_sec}");
         let bar = indicatif::ProgressBar::no_length().with_message("saving");
         style.map_or(bar.clone(), |style| bar.with_style(style))
     });
@@ -125,7 +127,12 @@ pub(super) struct BackupsReport {
 
 impl From<v1::ArchiveStatus> for BackupsReport {
     fn from(status: v1::ArchiveStatus) -> Self {
-        Self { saved: time_or_none(status.saved_ms), scheduled: status.every_ms != 0, overdue: status.overdue, outdated: status.outdated }
+        Self {
+            saved: time_or_none(status.saved_ms),
+            scheduled: status.every_ms != 0,
+            overdue: status.overdue,
+            outdated: status.outdated,
+        }
     }
 }
 
@@ -136,7 +143,9 @@ impl BackupsReport {
             None if self.scheduled => format!("NONE recorded on this node: {advice}"),
             None => format!("NONE: set `snapshots.every`, or {advice}"),
             Some(saved) if self.overdue => format!("{saved}, TOO OLD: {advice}"),
-            Some(saved) if self.outdated && self.scheduled => format!("{saved}, OUTDATED: the leader is saving a new one"),
+            Some(saved) if self.outdated && self.scheduled => {
+                format!("{saved}, OUTDATED: the leader is saving a new one")
+            }
             Some(saved) if self.outdated => format!("{saved}, OUTDATED: {advice}"),
             Some(saved) => saved.clone(),
         }

@@ -85,7 +85,13 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
     session.out.line("")?;
     session.out.rows(&["edge", "connected", "holds", "behind", "seen"], &report.edges, |edge| {
         let seen = edge.seen.as_deref().unwrap_or(NEVER).to_owned();
-        vec![edge.node.clone(), yes_or_no(edge.connected), edge.watermark.clone(), some_or_dash(edge.lag_revisions), seen]
+        vec![
+            edge.node.clone(),
+            yes_or_no(edge.connected),
+            edge.watermark.clone(),
+            some_or_dash(edge.lag_revisions),
+            seen,
+        ]
     })
 }
 

@@ -80,7 +80,9 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
     let client = session.control()?;
     match command {
         StoreCommand::Create { name, domain } => create_store(session, &client, name, domain).await,
-        StoreCommand::Move { store, domain, yes, wait } => move_store(session, &client, &store, domain, yes, wait).await,
+        StoreCommand::Move { store, domain, yes, wait } => {
+            move_store(session, &client, &store, domain, yes, wait).await
+        }
         StoreCommand::List { deleted: true } => {
             let account = session.account()?;
             let stores = fetch::all_pages(|page| {
@@ -97,16 +99,25 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
             })
         }
         StoreCommand::List { deleted: false } => {
-            let rows: Vec<StoreRow> = fetch::stores(&client, &session.account()?).await?.into_iter().map(StoreRow::from).collect();
-            domains::print_rows(session, ("domain", StoreRow::domains), &["name", "id", "created", "modified"], &rows, |row| {
-                vec![row.name.clone(), row.id.clone(), row.created.clone(), row.modified.clone()]
-            })
+            let rows: Vec<StoreRow> =
+                fetch::stores(&client, &session.account()?).await?.into_iter().map(StoreRow::from).collect();
+            domains::print_rows(
+                session,
+                ("domain", StoreRow::domains),
+                &["name", "id", "created", "modified"],
+                &rows,
+                |row| vec![row.name.clone(), row.id.clone(), row.created.clone(), row.modified.clone()],
+            )
         }
-        StoreCommand::Show { store } => StoreRow::from(fetch::store(&client, session.store(&store)?).await?).print(session),
+        StoreCommand::Show { store } => {
+            StoreRow::from(fetch::store(&client, session.store(&store)?).await?).print(session)
+        }
         StoreCommand::Compare { left, right, more, missing } if !more.is_empty() => {
             compare_many(session, &client, [vec![left, right], more].concat(), missing).await
         }
-        StoreCommand::Compare { left, right, missing, .. } => compare_stores(session, &client, &left, &right, missing).await,
+        StoreCommand::Compare { left, right, missing, .. } => {
+            compare_stores(session, &client, &left, &right, missing).await
+        }
         StoreCommand::Edit { store, scopes, wait } => {
             let store = session.store(&store)?;
             usage::warn_of_store(session, &client, &store, &scopes).await?;
@@ -115,7 +126,9 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
             StoreRow::from(reply.store.unwrap_or_default()).print(session)?;
             session.wait_for_store_if(wait, &client, Some(store), reply.receipt).await
         }
-        StoreCommand::Delete { store, force, yes, wait } => delete_store(session, &client, &store, force, yes, wait).await,
+        StoreCommand::Delete { store, force, yes, wait } => {
+            delete_store(session, &client, &store, force, yes, wait).await
+        }
         StoreCommand::Undelete { store, name, wait } => {
             let name = name.unwrap_or_default();
             let request = v1::UndeleteStoreRequest { store: Some(session.store(&store)?), name, ..Default::default() };
@@ -124,20 +137,28 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
             back.print(session)?;
             let name = &back.name;
             session.out.say(&format!(
-                "its secrets are still deleted: `cinnabar secret list {name} --deleted`, `cinnabar secret undelete {name}/SECRET`"
+                "its secrets are still deleted: `cinnabar secret list {name} --deleted`, `cinnabar secret \
+                 undelete {name}/SECRET`"
             ));
             session.wait_if(wait, &client, reply.receipt).await
         }
     }
 }
 
-async fn compare_stores(session: &Session, client: &Client, left: &str, right: &str, only_missing: bool) -> Result<(), Failure> {
+async fn compare_stores(
+    session: &Session,
+    client: &Client,
+    left: &str,
+    right: &str,
+    only_missing: bool,
+) -> Result<(), Failure> {
     let one = Some(session.store(left)?);
     let other = Some(session.store(right)?);
     let request = v1::CompareStoresRequest { left: one, right: other, only_missing, skip: 0, take: COMPARED_AT_ONCE };
     let mut rows = Vec::new();
     let last = loop {
-        let mut page = client.compare_stores(v1::CompareStoresRequest { skip: rows.len() as u64, ..request.clone() }).await?;
+        let mut page =
+            client.compare_stores(v1::CompareStoresRequest { skip: rows.len() as u64, ..request.clone() }).await?;
         let is_full = page.names.len() == COMPARED_AT_ONCE as usize;
         let present = |version| (version > 0).then_some(version);
         rows.extend(page.names.drain(..).map(|pair| ComparedRow {
@@ -150,28 +171,44 @@ async fn compare_stores(session: &Session, client: &Client, left: &str, right: &
         }
     };
     let cell = |version: Option<u64>| version.map_or_else(|| "missing".to_owned(), |version| format!("v{version}"));
-    session.out.rows(&["name", left, right], &rows, |row| vec![row.name.clone(), cell(row.left_version), cell(row.right_version)])?;
-    session.out.say(&format!("{} in both, {} only in {left}, {} only in {right}", last.both, last.only_left, last.only_right));
+    session.out.rows(&["name", left, right], &rows, |row| {
+        vec![row.name.clone(), cell(row.left_version), cell(row.right_version)]
+    })?;
+    session
+        .out
+        .say(&format!("{} in both, {} only in {left}, {} only in {right}", last.both, last.only_left, last.only_right));
     Ok(())
 }
 
-async fn compare_many(session: &Session, client: &Client, stores: Vec<String>, only_missing: bool) -> Result<(), Failure> {
+async fn compare_many(
+    session: &Session,
+    client: &Client,
+    stores: Vec<String>,
+    only_missing: bool,
+) -> Result<(), Failure> {
     #[derive(Serialize)]
     struct PresenceRow {
         name: String,
         present: Vec<bool>,
     }
-    let request = v1::CompareManyStoresRequest { account: session.account()?, stores, only_missing, skip: 0, take: COMPARED_AT_ONCE };
+    let request = v1::CompareManyStoresRequest {
+        account: session.account()?,
+        stores,
+        only_missing,
+        skip: 0,
+        take: COMPARED_AT_ONCE,
+    };
     let mut rows = Vec::new();
     let mut total = 1;
     while (rows.len() as u64) < total {
-        let page = client.compare_many_stores(v1::CompareManyStoresRequest { skip: rows.len() as u64, ..request.clone() }).await?;
+        let page = client
+            .compare_many_stores(v1::CompareManyStoresRequest { skip: rows.len() as u64, ..request.clone() })
+            .await?;
         total = page.total;
-        rows.extend(
-            page.names
-                .into_iter()
-                .map(|row| PresenceRow { name: row.name, present: row.versions.iter().map(|version| *version > 0).collect() }),
-        );
+        rows.extend(page.names.into_iter().map(|row| PresenceRow {
+            name: row.name,
+            present: row.versions.iter().map(|version| *version > 0).collect(),
+        }));
     }
     let headers: Vec<_> = ["name"].into_iter().chain(request.stores.iter().map(String::as_str)).collect();
     session.out.rows(&headers, &rows, |row| {
@@ -188,20 +225,32 @@ async fn create_store(session: &Session, client: &Client, name: String, domain: 
     if domain.as_deref() == Some("") {
         return Err(Failure::usage("--domain needs the name of a key domain"));
     }
-    let request =
-        v1::CreateStoreRequest { account: session.account()?, name, domain: domain.clone().unwrap_or_default(), ..Default::default() };
+    let request = v1::CreateStoreRequest {
+        account: session.account()?,
+        name,
+        domain: domain.clone().unwrap_or_default(),
+        ..Default::default()
+    };
     let made = StoreRow::from(client.create_store(request).await?.store.unwrap_or_default());
     made.print(session)?;
     match domain {
         // An older control node ignores the field.
-        Some(domain) if domain != made.domain => {
-            Err(Failure::failed(format!("the store was created in key domain {} instead of {domain}: delete or move it", made.domain)))
-        }
+        Some(domain) if domain != made.domain => Err(Failure::failed(format!(
+            "the store was created in key domain {} instead of {domain}: delete or move it",
+            made.domain
+        ))),
         _ => Ok(()),
     }
 }
 
-async fn move_store(session: &Session, client: &Client, store: &str, domain: String, yes: bool, wait: bool) -> Result<(), Failure> {
+async fn move_store(
+    session: &Session,
+    client: &Client,
+    store: &str,
+    domain: String,
+    yes: bool,
+    wait: bool,
+) -> Result<(), Failure> {
     let before = StoreRow::from(fetch::store(client, session.store(store)?).await?);
     if before.domain != domain {
         super::rollouts::warn_of_cancellations(session, client, &before.id, None).await;
@@ -217,7 +266,8 @@ async fn move_store(session: &Session, client: &Client, store: &str, domain: Str
     moved.print(session)?;
     if let Some(edge) = losing.first() {
         session.out.say(&format!(
-            "the values remain exposed to edges in {} until you rotate them: `cinnabar node exposure {edge}` lists them",
+            "the values remain exposed to edges in {} until you rotate them: `cinnabar node exposure {edge}` \
+             lists them",
             before.domain
         ));
     }
@@ -228,7 +278,14 @@ async fn move_store(session: &Session, client: &Client, store: &str, domain: Str
     Ok(())
 }
 
-async fn delete_store(session: &Session, client: &Client, store: &str, force: bool, yes: bool, wait: bool) -> Result<(), Failure> {
+async fn delete_store(
+    session: &Session,
+    client: &Client,
+    store: &str,
+    force: bool,
+    yes: bool,
+    wait: bool,
+) -> Result<(), Failure> {
     let reference = session.store(store)?;
     let preview = deletion::preview(client, &reference, Vec::new()).await;
     let who = usage::name_dependents(session, preview.as_ref());
@@ -249,8 +306,8 @@ async fn delete_store(session: &Session, client: &Client, store: &str, force: bo
     let reply = client.delete_store(request).await?;
     session.out.say(&match reply.kept {
         Some(kept) if preview.as_ref().is_some_and(|preview| preview.kept == 0 && preview.secrets > 0) => format!(
-            "deleted {store} and permanently destroyed its secrets. `cinnabar store undelete {}` recovers the store, but only secrets that \
-             were deleted earlier are recoverable",
+            "deleted {store} and permanently destroyed its secrets. `cinnabar store undelete {}` recovers the \
+             store, but only secrets that were deleted earlier are recoverable",
             kept.id
         ),
         Some(kept) => {

@@ -82,18 +82,23 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
                 let reply = client.list_tokens(v1::ListTokensRequest { page: Some(page) }).await?;
                 Ok((reply.tokens, reply.next_page))
             });
-            let rows: Vec<TokenRow> = tokens.await?.into_iter().map(|token| TokenRow::new(session.out, token)).collect();
-            session.out.rows(&["token id", "name", "grants", "permission", "within", "created", "expires"], &rows, |row| {
-                vec![
-                    row.token_id.clone(),
-                    row.name.clone(),
-                    row.grants.join(","),
-                    row.permission.clone(),
-                    or_dash(&row.reach.join(",")),
-                    row.created.clone(),
-                    some_or_dash(row.expires.as_ref()),
-                ]
-            })
+            let rows: Vec<TokenRow> =
+                tokens.await?.into_iter().map(|token| TokenRow::new(session.out, token)).collect();
+            session.out.rows(
+                &["token id", "name", "grants", "permission", "within", "created", "expires"],
+                &rows,
+                |row| {
+                    vec![
+                        row.token_id.clone(),
+                        row.name.clone(),
+                        row.grants.join(","),
+                        row.permission.clone(),
+                        or_dash(&row.reach.join(",")),
+                        row.created.clone(),
+                        some_or_dash(row.expires.as_ref()),
+                    ]
+                },
+            )
         }
         TokenCommand::Roll { token, keep_id, grace, expires_in } => {
             let request = v1::RollTokenRequest {
@@ -114,8 +119,8 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
     }
 }
 
-/// Registers a token that the recovery key has signed for, and shows it. Without a context, `at` names a control node and the file with its
-/// CA certificate.
+/// Registers a token that the recovery key has signed for, and shows it. Without a context, `at` names a control node
+/// and the file with its CA certificate.
 pub async fn recover(
     global: &Global,
     at: Option<(String, PathBuf)>,
@@ -127,9 +132,11 @@ pub async fn recover(
         None => session.control()?,
         Some((control, ca)) => {
             let ca_pem = value::read_text("CA certificate", &ca, global.timeout)?.to_string();
-            let config = Config::tls([control], Tls { ca_pem, ..Tls::default() }).timeout(global.timeout).control_only();
-            Client::new(config)
-                .map_err(|error| Failure::usage(format!("--control or --ca cannot be used: {}", types::with_causes(&error))))?
+            let config =
+                Config::tls([control], Tls { ca_pem, ..Tls::default() }).timeout(global.timeout).control_only();
+            Client::new(config).map_err(|error| {
+                Failure::usage(format!("--control or --ca cannot be used: {}", types::with_causes(&error)))
+            })?
         }
     };
     client.recover_access(request).await?;
@@ -139,7 +146,9 @@ pub async fn recover(
 pub(super) fn print_new_token(session: &Session, reply: v1::TokenReply) -> Result<(), Failure> {
     let made = NewToken { token_id: reply.token_id, token: reply.token, expires: time_or_none(reply.expires_ms) };
     let expires = some_or_dash(made.expires.as_ref());
-    session.out.record(&made, &[("token id", made.token_id.clone()), ("token", made.token.clone()), ("expires", expires)])?;
+    session
+        .out
+        .record(&made, &[("token id", made.token_id.clone()), ("token", made.token.clone()), ("expires", expires)])?;
     session.out.say("save it now: it is not shown again");
     Ok(())
 }

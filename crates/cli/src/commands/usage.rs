@@ -1,4 +1,5 @@
-//! Runs `secret usage`, which lists the consumers that read a secret. It also words the cluster's previews of whom a change would cut off.
+//! Runs `secret usage`, which lists the consumers that read a secret. It also words the cluster's previews of whom a
+//! change would cut off.
 
 mod holders;
 
@@ -101,7 +102,8 @@ pub(super) fn name_dependents(session: &Session, preview: Option<&v1::PreviewDel
         session.out.say(NO_PREVIEW);
         return None;
     };
-    let named: Vec<_> = first.iter().take(NAMED_MAX).map(|consumer| format_consumer(consumer.kind, &consumer.name)).collect();
+    let named: Vec<_> =
+        first.iter().take(NAMED_MAX).map(|consumer| format_consumer(consumer.kind, &consumer.name)).collect();
     match count.saturating_sub(named.len() as u64) {
         0 if named.is_empty() => None,
         0 => Some(format!("{} can read it", named.join(", "))),
@@ -110,8 +112,19 @@ pub(super) fn name_dependents(session: &Session, preview: Option<&v1::PreviewDel
 }
 
 /// Warns before a secret gets other scopes, if a consumer that reads it now would be rejected.
-pub(super) async fn warn_of_secret(session: &Session, client: &Client, secret: &v1::SecretRef, scopes: &[String]) -> Result<(), Failure> {
-    warn_of_edits(session, client, Some(secret.clone()), vec![Edit::Scopes(v1::ScopeList { scopes: scopes.to_vec() }).into()]).await
+pub(super) async fn warn_of_secret(
+    session: &Session,
+    client: &Client,
+    secret: &v1::SecretRef,
+    scopes: &[String],
+) -> Result<(), Failure> {
+    warn_of_edits(
+        session,
+        client,
+        Some(secret.clone()),
+        vec![Edit::Scopes(v1::ScopeList { scopes: scopes.to_vec() }).into()],
+    )
+    .await
 }
 
 pub(super) async fn warn_of_edits(
@@ -120,11 +133,17 @@ pub(super) async fn warn_of_edits(
     secret: Option<v1::SecretRef>,
     edits: Vec<v1::SecretEdit>,
 ) -> Result<(), Failure> {
-    warn_or_ask(session, client, client.preview_secret_change(v1::PreviewSecretChangeRequest { secret, edits }).await).await
+    warn_or_ask(session, client, client.preview_secret_change(v1::PreviewSecretChangeRequest { secret, edits }).await)
+        .await
 }
 
 /// Warns before a store gets other scopes.
-pub(super) async fn warn_of_store(session: &Session, client: &Client, store: &v1::StoreRef, scopes: &[String]) -> Result<(), Failure> {
+pub(super) async fn warn_of_store(
+    session: &Session,
+    client: &Client,
+    store: &v1::StoreRef,
+    scopes: &[String],
+) -> Result<(), Failure> {
     let request = v1::PreviewStoreEditRequest { store: Some(store.clone()), scopes: scopes.to_vec() };
     warn_or_ask(session, client, client.preview_store_edit(request).await).await
 }
@@ -140,7 +159,11 @@ pub(super) async fn describe_import_loss(
     describe_loss(session, client, client.preview_secret_change(request).await).await
 }
 
-async fn warn_or_ask(session: &Session, client: &Client, preview: Result<v1::LostAccess, ClientError>) -> Result<(), Failure> {
+async fn warn_or_ask(
+    session: &Session,
+    client: &Client,
+    preview: Result<v1::LostAccess, ClientError>,
+) -> Result<(), Failure> {
     describe_loss(session, client, preview).await.map_or(Ok(()), |warning| confirm_loss(session, &warning, false))
 }
 
@@ -154,7 +177,11 @@ pub(super) fn confirm_loss(session: &Session, warning: &str, is_confirmed: bool)
 }
 
 /// Names the first consumer that would be cut off, with its secret, and counts the others.
-async fn describe_loss(session: &Session, client: &Client, preview: Result<v1::LostAccess, ClientError>) -> Option<String> {
+async fn describe_loss(
+    session: &Session,
+    client: &Client,
+    preview: Result<v1::LostAccess, ClientError>,
+) -> Option<String> {
     if preview.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unsupported) {
         session.out.say(NO_PREVIEW);
     }
@@ -163,7 +190,11 @@ async fn describe_loss(session: &Session, client: &Client, preview: Result<v1::L
     let first = first.first()?;
     let consumer = format_consumer(first.consumer_kind, &first.consumer_name);
     let others = if count > 1 { format!(" (and {} more such bindings)", count - 1) } else { String::new() };
-    let last = if first.last_read_ms > 0 { format!(", last on {}", format_day(first.last_read_ms)) } else { String::new() };
+    let last =
+        if first.last_read_ms > 0 { format!(", last on {}", format_day(first.last_read_ms)) } else { String::new() };
     let missing = describe_absent_edges(client).await.map(|missing| format!(". {missing}")).unwrap_or_default();
-    Some(format!("{consumer} reads {}{others}{last}, and will be denied without the scope {}{missing}", first.secret_name, first.scope))
+    Some(format!(
+        "{consumer} reads {}{others}{last}, and will be denied without the scope {}{missing}",
+        first.secret_name, first.scope
+    ))
 }

@@ -81,20 +81,31 @@ pub(super) async fn run(session: &Session, command: WorkerCommand) -> Result<(),
         WorkerCommand::List => list(session, &client).await,
         WorkerCommand::Versions { name } => list_versions(session, &client, name).await,
         WorkerCommand::Deploy { name, versions, message, force, wait } => {
-            let request = v1::DeployWorkerRequest { worker: Some(make_worker_ref(session, name)?), message, force, ..Default::default() };
+            let request = v1::DeployWorkerRequest {
+                worker: Some(make_worker_ref(session, name)?),
+                message,
+                force,
+                ..Default::default()
+            };
             deploy(session, &client, request, &versions, wait).await
         }
         WorkerCommand::Bind { name, binding, release } => {
             let (variable, secret) = bindings::parse_binding(session, binding)?;
-            let bindings = vec![v1::WorkerBinding { name: variable, target: Some(v1::worker_binding::Target::Secret(secret)) }];
-            let request =
-                v1::UploadWorkerRequest { script: Some(v1::WorkerScript { bindings, ..Default::default() }), ..Default::default() };
+            let bindings =
+                vec![v1::WorkerBinding { name: variable, target: Some(v1::worker_binding::Target::Secret(secret)) }];
+            let request = v1::UploadWorkerRequest {
+                script: Some(v1::WorkerScript { bindings, ..Default::default() }),
+                ..Default::default()
+            };
             patch(session, &client, name, request, release).await
         }
         WorkerCommand::Unbind { name, binding, release } => {
             check_bound(session, &client, &name, &binding).await?;
-            let request =
-                v1::UploadWorkerRequest { script: Some(Default::default()), removed_bindings: vec![binding], ..Default::default() };
+            let request = v1::UploadWorkerRequest {
+                script: Some(Default::default()),
+                removed_bindings: vec![binding],
+                ..Default::default()
+            };
             patch(session, &client, name, request, release).await
         }
         WorkerCommand::Wait { name } => {
@@ -114,14 +125,23 @@ pub(super) async fn run(session: &Session, command: WorkerCommand) -> Result<(),
         }
         WorkerCommand::Delete { name, force, yes } => {
             session.confirm(&format!("deleting Worker {name} with all its versions and its own secrets"), yes)?;
-            let request = v1::DeleteWorkerRequest { worker: Some(make_worker_ref(session, name.clone())?), force, ..Default::default() };
+            let request = v1::DeleteWorkerRequest {
+                worker: Some(make_worker_ref(session, name.clone())?),
+                force,
+                ..Default::default()
+            };
             client.delete_worker(request).await?;
             session.out.say(&format!("deleted {name}"));
             Ok(())
         }
         WorkerCommand::Limits { version_bytes, versions, account_bytes } => {
-            let request =
-                v1::EditWorkerLimitsRequest { account: session.account()?, version_bytes, versions, account_bytes, ..Default::default() };
+            let request = v1::EditWorkerLimitsRequest {
+                account: session.account()?,
+                version_bytes,
+                versions,
+                account_bytes,
+                ..Default::default()
+            };
             run_limits(session, &client, request).await
         }
         WorkerCommand::Run(_) | WorkerCommand::Config { .. } => Err(Failure::failed("this is not an operator command")),
@@ -152,9 +172,11 @@ async fn list(session: &Session, client: &Client) -> Result<(), Failure> {
     };
     let rows: Vec<WorkerRow> = reply.workers.iter().map(row).collect();
     session.out.rows(&["worker", "version", "state", "deployed", "by", "reached by"], &rows, |row| {
-        let answers: Vec<_> = row.answers.iter().map(|share| format!("{} {}%", shorten_id(&share.version), share.percent)).collect();
+        let answers: Vec<_> =
+            row.answers.iter().map(|share| format!("{} {}%", shorten_id(&share.version), share.percent)).collect();
         let states: Vec<_> = row.answers.iter().filter_map(|share| share.run.state).collect();
-        let ways: Vec<_> = row.reached_by_name.then_some("name").into_iter().chain(row.routes.iter().map(String::as_str)).collect();
+        let ways: Vec<_> =
+            row.reached_by_name.then_some("name").into_iter().chain(row.routes.iter().map(String::as_str)).collect();
         let ways = if ways.is_empty() { "bindings only".to_owned() } else { ways.join(", ") };
         vec![row.name.clone(), answers.join(", "), states.join(", "), row.deployed.clone(), row.by.clone(), ways]
     })?;
@@ -179,7 +201,15 @@ async fn list_versions(session: &Session, client: &Client, name: String) -> Resu
     session.out.rows(&["version", "no.", "uploaded", "by", "answers", "state", "message"], &rows, |row| {
         let percent = some_or_dash(row.percent.map(|percent| format!("{percent}%")));
         let state = some_or_dash(row.run.state.map(str::to_owned));
-        vec![shorten_id(&row.version), row.number.to_string(), row.uploaded.clone(), row.by.clone(), percent, state, row.message.clone()]
+        vec![
+            shorten_id(&row.version),
+            row.number.to_string(),
+            row.uploaded.clone(),
+            row.by.clone(),
+            percent,
+            state,
+            row.message.clone(),
+        ]
     })?;
     describe_failure(&shown).inspect(|failure| session.out.say(failure));
     Ok(())
@@ -237,10 +267,13 @@ async fn deploy(
     wait: bool,
 ) -> Result<(), Failure> {
     let worker = request.worker.clone().unwrap_or_default();
-    let known = client.list_worker_versions(v1::ListWorkerVersionsRequest { worker: Some(worker.clone()) }).await?.versions;
+    let known =
+        client.list_worker_versions(v1::ListWorkerVersionsRequest { worker: Some(worker.clone()) }).await?.versions;
     let shares = wanted.iter().map(|text| parse_share(text, &known, wanted.len())).collect::<Result<Vec<_>, _>>()?;
-    let shown: Vec<_> =
-        shares.iter().map(|share| format!("{} {}%", shorten_id(&share.version_id), f64::from(share.basis_points) / 100.0)).collect();
+    let shown: Vec<_> = shares
+        .iter()
+        .map(|share| format!("{} {}%", shorten_id(&share.version_id), f64::from(share.basis_points) / 100.0))
+        .collect();
     let reply = client.deploy_worker(v1::DeployWorkerRequest { shares: shares.clone(), ..request }).await?;
     session.out.say(&format!("deployed {}: {}", worker.name, shown.join(", ")));
     if wait {
@@ -253,8 +286,13 @@ async fn deploy(
 /// An upload may remove a binding that is not there, so a typing mistake would pass for a success.
 async fn check_bound(session: &Session, client: &Client, name: &str, binding: &str) -> Result<(), Failure> {
     let worker = Some(make_worker_ref(session, name.to_owned())?);
-    let v1::ListWorkerVersionsReply { versions, newest_id } = client.list_worker_versions(v1::ListWorkerVersionsRequest { worker }).await?;
-    let newest = versions.into_iter().find(|version| version.id == newest_id).and_then(|version| version.script).unwrap_or_default();
+    let v1::ListWorkerVersionsReply { versions, newest_id } =
+        client.list_worker_versions(v1::ListWorkerVersionsRequest { worker }).await?;
+    let newest = versions
+        .into_iter()
+        .find(|version| version.id == newest_id)
+        .and_then(|version| version.script)
+        .unwrap_or_default();
     let bound: Vec<_> = newest.bindings.into_iter().map(|binding| binding.name).collect();
     if bound.iter().any(|known| known == binding) {
         return Ok(());
@@ -263,7 +301,8 @@ async fn check_bound(session: &Session, client: &Client, name: &str, binding: &s
     Err(Failure::failed(format!("the newest version of {name} has no such binding. Its bindings: {known}")))
 }
 
-/// Adds a version that differs from the newest one by the bindings in `request`, and deploys it unless it is only to be saved.
+/// Adds a version that differs from the newest one by the bindings in `request`, and deploys it unless it is only to be
+/// saved.
 async fn patch(
     session: &Session,
     client: &Client,
@@ -273,7 +312,12 @@ async fn patch(
 ) -> Result<(), Failure> {
     let worker = make_worker_ref(session, name.clone())?;
     let reply = client
-        .upload_worker(v1::UploadWorkerRequest { worker: Some(worker.clone()), patch: true, deploy: !save_version, ..request })
+        .upload_worker(v1::UploadWorkerRequest {
+            worker: Some(worker.clone()),
+            patch: true,
+            deploy: !save_version,
+            ..request
+        })
         .await?;
     let v1::WorkerVersion { id, number, .. } = reply.version.unwrap_or_default();
     session.out.say(&match save_version {
@@ -289,7 +333,12 @@ async fn patch(
 
 /// Waits until every runner runs the versions. It fails as soon as one runner cannot start one.
 #[expect(clippy::disallowed_methods, reason = "an operator's command waits in the real world")]
-async fn wait_for_runners(session: &Session, client: &Client, worker: v1::WorkerRef, shares: &[v1::WorkerShare]) -> Result<(), Failure> {
+async fn wait_for_runners(
+    session: &Session,
+    client: &Client,
+    worker: v1::WorkerRef,
+    shares: &[v1::WorkerShare],
+) -> Result<(), Failure> {
     let started = Instant::now();
     let request = v1::ShowWorkerRequest { worker: Some(worker) };
     loop {
@@ -300,7 +349,9 @@ async fn wait_for_runners(session: &Session, client: &Client, worker: v1::Worker
         if let Some(failure) = describe_failure(&shown) {
             return Err(Failure::failed(failure));
         }
-        let count = |share: &v1::WorkerShare| shown.runs.iter().find(|run| run.version_id == share.version_id).map_or(0, |run| run.running);
+        let count = |share: &v1::WorkerShare| {
+            shown.runs.iter().find(|run| run.version_id == share.version_id).map_or(0, |run| run.running)
+        };
         let running = shares.iter().map(count).min().unwrap_or_default();
         if running >= shown.runners {
             session.out.say(&match shown.runners {
@@ -311,7 +362,8 @@ async fn wait_for_runners(session: &Session, client: &Client, worker: v1::Worker
         }
         if started.elapsed() >= session.global.timeout {
             let message = format!(
-                "deployed, but timed out with the version running on {running} of {} runners: see `cinnabar worker list`",
+                "deployed, but timed out with the version running on {running} of {} runners: see `cinnabar \
+                 worker list`",
                 shown.runners
             );
             return Err(Failure::deadline(message));
@@ -349,8 +401,9 @@ mod tests {
     fn version_is_named_by_its_number_or_the_begin_of_its_id() {
         let version = |number: u32, id: &str| v1::WorkerVersion { number, id: id.repeat(16), ..Default::default() };
         let known = [version(1, "ab"), version(2, "ac"), version(1234, "00")];
-        let share =
-            |text: &str, count| parse_share(text, &known, count).map(|share| (share.version_id[..2].to_owned(), share.basis_points)).ok();
+        let share = |text: &str, count| {
+            parse_share(text, &known, count).map(|share| (share.version_id[..2].to_owned(), share.basis_points)).ok()
+        };
         assert_eq!(share("2", 1), Some(("ac".to_owned(), 10_000)));
         assert_eq!(share("ABAB-abab", 1), Some(("ab".to_owned(), 10_000)));
         assert_eq!(share("acac=12.5%", 2), Some(("ac".to_owned(), 1_250)));

@@ -80,9 +80,9 @@ pub enum StoreCommand {
     },
     /// Move a store to another key domain and re-encrypt its values.
     ///
-    /// Edges outside the new domain stop serving the store. They could decrypt its values before the move, so rotate the secrets if you do
-    /// not trust them. Requires a cluster administrator. If the command is interrupted, the move continues; run it again to see the
-    /// progress.
+    /// Edges outside the new domain stop serving the store. They could decrypt its values before the move, so rotate
+    /// the secrets if you do not trust them. Requires a cluster administrator. If the command is interrupted, the move
+    /// continues; run it again to see the progress.
     Move {
         /// The store, by id or name
         store: String,

@@ -8,12 +8,13 @@ use clap::{ArgGroup, Args, Subcommand};
 pub enum AuditCommand {
     /// List audit log entries, newest first.
     ///
-    /// Shows entries for every resource on which your token has the Super Administrator role. Use `-a` to limit the list to one account.
+    /// Shows entries for every resource on which your token has the Super Administrator role. Use `-a` to limit the
+    /// list to one account.
     List(AuditList),
     /// Export the audit log to a file or stdout in a verifiable format.
     ///
-    /// The output has one JSON entry per line. It is verifiable only if your token covers the whole cluster and you use no filters other
-    /// than --since and --before.
+    /// The output has one JSON entry per line. It is verifiable only if your token covers the whole cluster and you use
+    /// no filters other than --since and --before.
     Export(AuditExport),
     /// Verify an exported audit log offline.
     ///
@@ -89,7 +90,8 @@ pub struct AuditExport {
 pub struct AuditVerify {
     /// The exported file; `-` is stdin
     pub file: PathBuf,
-    /// Require the file to contain this entry. Use the head printed by `audit list`, an export or a previous verification
+    /// Require the file to contain this entry. Use the head printed by `audit list`, an export or a previous
+    /// verification
     #[arg(long, value_name = "SEQUENCE:HASH")]
     pub head: Option<String>,
     /// Trust only this node key (64 hex digits), as printed by a previous verification. May be repeated

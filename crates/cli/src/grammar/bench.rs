@@ -16,8 +16,8 @@ pub enum BenchCommand {
     Write(BenchWrite),
     /// Measure replication latency, from commit until the change is readable at every edge.
     ///
-    /// With --rows, benchmarks relay trees instead: the cost of a change per node, remote regions, failover, and many edges starting
-    /// together.
+    /// With --rows, benchmarks relay trees instead: the cost of a change per node, remote regions, failover, and many
+    /// edges starting together.
     Propagate(BenchPropagate),
     /// Measure a cluster with many secrets.
     ///
@@ -118,7 +118,8 @@ pub struct BenchPropagate {
     /// Send this many writes per second. By default each write waits until the previous one reaches every edge
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub rate: Option<u32>,
-    /// Run these scenarios, with each node in a separate process. Running all of them takes several minutes and 6 GiB of disk
+    /// Run these scenarios, with each node in a separate process. Running all of them takes several minutes and 6 GiB
+    /// of disk
     #[arg(long, value_delimiter = ',', value_name = "ROW", conflicts_with_all = ["edges", "writes", "rate"])]
     pub rows: Vec<BenchRow>,
     /// Also run the scenarios with this `cinnabar` binary, and show the ratios. It does not need to support relays

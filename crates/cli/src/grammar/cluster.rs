@@ -11,8 +11,8 @@ use crate::arguments::parse_duration;
 pub enum ClusterCommand {
     /// Bootstrap a cluster by creating the first control node's keys and certificates.
     ///
-    /// Runs offline on that node's machine, and requires an empty data directory. Also creates a context for the first operator, named by
-    /// `-c NAME` or `default`.
+    /// Runs offline on that node's machine, and requires an empty data directory. Also creates a context for the first
+    /// operator, named by `-c NAME` or `default`.
     Init(ClusterInit),
     /// Show or raise the feature level, and list the nodes that block raising it
     Level(LevelArgs),
@@ -26,7 +26,8 @@ pub enum ClusterCommand {
     Members,
     /// Add a control node as a learner (a non-voting member).
     ///
-    /// The node must have joined already. It then starts replicating the log. For an existing member, this updates its address.
+    /// The node must have joined already. It then starts replicating the log. For an existing member, this updates its
+    /// address.
     Add {
         /// The node, by name or id
         node: String,
@@ -56,8 +57,8 @@ pub enum ClusterCommand {
     },
     /// Reset cluster time after the control nodes' clocks ran ahead.
     ///
-    /// Correct the clocks first. No write is lost, and revoked credentials stay revoked. Tokens that expired only because of the wrong
-    /// time work again. Dashboard users must sign in again.
+    /// Correct the clocks first. No write is lost, and revoked credentials stay revoked. Tokens that expired only
+    /// because of the wrong time work again. Dashboard users must sign in again.
     ResetTime,
     /// Inspect and rotate the cluster's certificate authority (CA)
     #[command(subcommand)]
@@ -77,8 +78,8 @@ pub enum CaCommand {
     Show,
     /// Rotate the CA.
     ///
-    /// Nodes renew their certificates automatically. The old CA stays trusted for the --keep period, or longer if a node has not renewed
-    /// yet. All existing join tokens stop working.
+    /// Nodes renew their certificates automatically. The old CA stays trusted for the --keep period, or longer if a
+    /// node has not renewed yet. All existing join tokens stop working.
     Rotate {
         /// Trust the old CA for at least this long. Defaults to 7 days
         #[arg(long, value_name = "DURATION", value_parser = parse_duration)]

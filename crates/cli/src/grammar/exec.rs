@@ -32,14 +32,15 @@ pub struct ExecArgs {
 
 #[derive(Debug, Clone, Args)]
 pub struct EdgeArgs {
-    /// The edge to read from: a socket path, a name in the context, or comma-separated `https://HOST:PORT`. Defaults to CINNABAR_EDGE,
-    /// and then to the context
+    /// The edge to read from: a socket path, a name in the context, or comma-separated `https://HOST:PORT`. Defaults to
+    /// CINNABAR_EDGE, and then to the context
     #[arg(long, value_name = "EDGE")]
     pub edge: Option<String>,
     /// The cluster's CA certificate, for HTTPS. Defaults to CINNABAR_CA_FILE, and then to the context
     #[arg(long, value_name = "FILE")]
     pub ca: Option<PathBuf>,
-    /// Read the consumer token or JWT from this file. Without one, a socket identifies the UNIX user, and HTTPS uses the CI job or login
+    /// Read the consumer token or JWT from this file. Without one, a socket identifies the UNIX user, and HTTPS uses
+    /// the CI job or login
     #[arg(long, value_name = "FILE", env = "CINNABAR_CONSUMER_TOKEN_FILE")]
     pub token_file: Option<PathBuf>,
 }

@@ -11,7 +11,8 @@ pub enum GatewayCommand {
         /// The gateway's configuration file (TOML)
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// The edge's UNIX socket, or comma-separated `https://HOST:PORT`. Overrides the configuration file, which overrides CINNABAR_EDGE
+        /// The edge's UNIX socket, or comma-separated `https://HOST:PORT`. Overrides the configuration file, which
+        /// overrides CINNABAR_EDGE
         #[arg(long, value_name = "PATH")]
         edge: Option<PathBuf>,
     },

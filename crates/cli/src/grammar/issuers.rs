@@ -13,8 +13,8 @@ pub struct LoginArgs {
     /// Read the token from stdin without a hidden prompt, even in a terminal
     #[arg(long, conflicts_with = "oidc")]
     pub token_stdin: bool,
-    /// Sign in through an OIDC issuer to get a short-lived token. Users sign in with a browser (SSO); GitHub and GitLab jobs use their
-    /// workload identity
+    /// Sign in through an OIDC issuer to get a short-lived token. Users sign in with a browser (SSO); GitHub and GitLab
+    /// jobs use their workload identity
     #[arg(long)]
     pub oidc: bool,
     /// Read the OIDC ID token (JWT) from this file; `-` is stdin
@@ -26,7 +26,8 @@ pub struct LoginArgs {
     /// Use only this rule if several match
     #[arg(long, value_name = "NAME", requires = "oidc")]
     pub rule: Option<String>,
-    /// Listen for the browser's callback on this port of 127.0.0.1. Defaults to that of the issuer's redirect URI, or any free port
+    /// Listen for the browser's callback on this port of 127.0.0.1. Defaults to that of the issuer's redirect URI, or
+    /// any free port
     #[arg(long, value_name = "PORT", requires = "oidc")]
     pub port: Option<u16>,
     /// Do not open a browser, and read the address to which it is redirected from stdin, for example over SSH
@@ -90,7 +91,8 @@ pub struct IssuerCreate {
     /// The type of issuer, which determines the claims that its rules must check
     #[arg(long, value_parser = PRESETS)]
     pub preset: Option<String>,
-    /// Read the public keys from this JSON Web Key Set (JWKS); `-` is stdin. By default control nodes fetch and refresh them
+    /// Read the public keys from this JSON Web Key Set (JWKS); `-` is stdin. By default control nodes fetch and refresh
+    /// them
     #[arg(long, value_name = "FILE")]
     pub keys: Option<PathBuf>,
     /// Verify the issuer's server with the CA certificates in this file instead of the system's
@@ -138,14 +140,15 @@ pub struct RuleCreate {
     /// The issuer, and a name for the rule, such as github/deploy
     #[arg(value_name = "ISSUER/NAME")]
     pub rule: String,
-    /// Require a claim to equal this value, or to contain it if the claim is a list. A name that starts with `/` is a JSON pointer.
-    /// A value that ends in `*` is a prefix. May be repeated
+    /// Require a claim to equal this value, or to contain it if the claim is a list. A name that starts with `/` is a
+    /// JSON pointer. A value that ends in `*` is a prefix. May be repeated
     #[arg(long = "claim", value_name = "NAME=VALUE", value_parser = read_claim)]
     pub claims: Vec<v1::Claim>,
     /// Require this Kubernetes service account
     #[arg(long, value_name = "NAMESPACE/NAME")]
     pub service_account: Option<String>,
-    /// Let matching tokens sign in with this member's roles. Refers to a cluster member, or to an account member with `-a`
+    /// Let matching tokens sign in with this member's roles. Refers to a cluster member, or to an account member with
+    /// `-a`
     #[arg(long, value_name = "MEMBER")]
     pub member: Option<String>,
     /// Let matching tokens read secrets from edges as this consumer
@@ -176,7 +179,8 @@ pub struct IssuerOptions {
     /// Read the SSO client secret from this file; `-` is stdin
     #[arg(long, value_name = "FILE")]
     pub client_secret_file: Option<PathBuf>,
-    /// The CLI's redirect URI as registered with the provider, such as http://localhost:8250/callback. An empty string removes it
+    /// The CLI's redirect URI as registered with the provider, such as http://localhost:8250/callback. An empty string
+    /// removes it
     #[arg(long, value_name = "URL")]
     pub redirect_uri: Option<String>,
     /// Give a person the roles of all matching rules, or of the first by name. New issuers use all
@@ -185,8 +189,8 @@ pub struct IssuerOptions {
     /// Read claims that the ID token lacks from the provider's userinfo endpoint. On for new issuers
     #[arg(long, value_parser = ["on", "off"])]
     pub userinfo: Option<String>,
-    /// Require one of these claims in new rules, instead of a subject or group. Callers must not be able to choose their values. May be
-    /// repeated; an empty string restores the default
+    /// Require one of these claims in new rules, instead of a subject or group. Callers must not be able to choose
+    /// their values. May be repeated; an empty string restores the default
     #[arg(long = "identifying-claim", value_name = "CLAIM")]
     pub identifying_claims: Vec<String>,
 }

@@ -8,8 +8,8 @@ use clap::{Args, Subcommand};
 pub enum KeeperCommand {
     /// Test a node's keepers (auto-unseal) without starting the node.
     ///
-    /// Each keeper decrypts the encrypted key file, if there is one, then wraps and unwraps a throwaway key. Nothing is written, so the
-    /// node can be running. Run this as the node's user before restarting with a new keeper.
+    /// Each keeper decrypts the encrypted key file, if there is one, then wraps and unwraps a throwaway key. Nothing is
+    /// written, so the node can be running. Run this as the node's user before restarting with a new keeper.
     Test {
         /// The node's configuration file (control node or edge)
         #[arg(long, value_name = "FILE")]
@@ -17,8 +17,8 @@ pub enum KeeperCommand {
     },
     /// Store a node's keys on disk in plaintext, and remove the encrypted key file.
     ///
-    /// Use this before downgrading to a version without keepers. Stop the node first, and run the command as the node's user. Then remove
-    /// the keepers from the configuration, or the node encrypts its keys again at startup.
+    /// Use this before downgrading to a version without keepers. Stop the node first, and run the command as the node's
+    /// user. Then remove the keepers from the configuration, or the node encrypts its keys again at startup.
     Unlock {
         /// The node's configuration file (control node or edge)
         #[arg(long, value_name = "FILE")]

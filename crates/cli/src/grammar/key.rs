@@ -15,8 +15,9 @@ pub enum KeyCommand {
     Rotate(RotateCommand),
     /// Re-encrypt every value with a new data key, and delete the old keys.
     ///
-    /// Includes old versions and deleted secrets. Consumers are unaffected: versions, timestamps and tags do not change. The job runs on
-    /// the leader and continues if the command is interrupted; run the command again to see the progress.
+    /// Includes old versions and deleted secrets. Consumers are unaffected: versions, timestamps and tags do not
+    /// change. The job runs on the leader and continues if the command is interrupted; run the command again to see the
+    /// progress.
     Reseal {
         /// Start re-encryption and return immediately
         #[arg(long)]
@@ -46,8 +47,8 @@ pub enum DomainCommand {
 pub enum RotateCommand {
     /// Rotate the root key: every node reloads its keepers and re-encrypts its key file.
     ///
-    /// First add the new keeper to each node's configuration, or rotate the key in your KMS. Keep the old root key until every node has
-    /// finished. The command waits up to --timeout; the rotation continues if it exits earlier.
+    /// First add the new keeper to each node's configuration, or rotate the key in your KMS. Keep the old root key
+    /// until every node has finished. The command waits up to --timeout; the rotation continues if it exits earlier.
     Root(RotateRoot),
     /// Rotate the key-encryption key (KEK) and rewrap all data keys.
     ///
@@ -55,8 +56,9 @@ pub enum RotateCommand {
     Kek(RotateKek),
     /// Rotate nodes' private keys, then the KEKs and data keys, without downtime.
     ///
-    /// Use this if a node's disk image or backup may have leaked. A node does it automatically when it gets its first keeper. The command
-    /// waits up to --timeout; a node that is down rotates its keys at its next start. For a control node, rotate the CA afterwards.
+    /// Use this if a node's disk image or backup may have leaked. A node does it automatically when it gets its first
+    /// keeper. The command waits up to --timeout; a node that is down rotates its keys at its next start. For a control
+    /// node, rotate the CA afterwards.
     Node {
         /// The nodes, by name or id
         #[arg(required = true, value_name = "NODE")]

@@ -41,9 +41,9 @@ pub enum NodeCommand {
     Token(JoinTokenCommand),
     /// Decommission an edge or relay, or all edges that have been offline for a given time.
     ///
-    /// The node's identity is invalidated immediately and its name can be reused. Its join token stays valid. Keys are rotated within an
-    /// hour, once for all recent removals. If the machine or its disk may be compromised, use `node revoke`, which also works after
-    /// removal.
+    /// The node's identity is invalidated immediately and its name can be reused. Its join token stays valid. Keys are
+    /// rotated within an hour, once for all recent removals. If the machine or its disk may be compromised, use
+    /// `node revoke`, which also works after removal.
     Remove {
         /// The node, by name or id
         #[arg(required_unless_present = "unseen_for")]
@@ -60,8 +60,8 @@ pub enum NodeCommand {
     },
     /// Permanently remove this machine's edge or relay from its cluster.
     ///
-    /// Works like `node remove`, but authenticates as the node, so a shutdown hook needs no token. Run it as the node's user. The node can
-    /// be running or stopped.
+    /// Works like `node remove`, but authenticates as the node, so a shutdown hook needs no token. Run it as the node's
+    /// user. The node can be running or stopped.
     Leave {
         /// The node's configuration file
         #[arg(long, value_name = "FILE")]
@@ -69,8 +69,8 @@ pub enum NodeCommand {
     },
     /// Permanently revoke a node and rotate the keys it could access.
     ///
-    /// The node is disconnected and its certificate is not renewed. A control node must be removed with `cluster remove` first, and
-    /// revoking it also rotates the CA.
+    /// The node is disconnected and its certificate is not renewed. A control node must be removed with
+    /// `cluster remove` first, and revoking it also rotates the CA.
     Revoke {
         /// The node, by name or id
         node: String,

@@ -19,7 +19,8 @@ pub enum RoleCommand {
     Grant {
         /// The member's name, such as an email address. Refers to a cluster member, or to an account member with `-a`
         member: String,
-        /// The role, for the whole cluster, an account or a store. Roles: super-administrator, admin, deployer, reporter, backup, rotator
+        /// The role, for the whole cluster, an account or a store. Roles: super-administrator, admin, deployer,
+        /// reporter, backup, rotator
         #[arg(value_name = "ROLE[@ACCOUNT[/STORE]]")]
         role: String,
     },
@@ -57,8 +58,8 @@ pub enum TokenCommand {
         /// The token holder's name, as shown in the audit log
         #[arg(required_unless_present = "member", requires = "grants")]
         name: Option<String>,
-        /// Grant this role on the whole cluster, an account or a store. May be repeated. Roles: super-administrator, admin, deployer,
-        /// reporter, backup, rotator
+        /// Grant this role on the whole cluster, an account or a store. May be repeated. Roles: super-administrator,
+        /// admin, deployer, reporter, backup, rotator
         #[arg(long = "grant", value_name = "ROLE[@ACCOUNT[/STORE]]")]
         grants: Vec<String>,
         /// Inherit this member's roles, including later changes
@@ -92,8 +93,8 @@ pub enum TokenCommand {
     },
     /// Regain access with the recovery key when no operator token works.
     ///
-    /// Creates a Super Administrator token that is valid for one day and shown only once. The recovery key is never sent to the cluster.
-    /// The context does not need a valid token.
+    /// Creates a Super Administrator token that is valid for one day and shown only once. The recovery key is never
+    /// sent to the cluster. The context does not need a valid token.
     Recover {
         /// Read the recovery key from this file; `-` is stdin. Defaults to a hidden prompt
         #[arg(long, value_name = "FILE")]
@@ -107,8 +108,8 @@ pub enum TokenCommand {
     },
     /// Revoke a token on all control nodes.
     ///
-    /// A partitioned control node does not receive the revocation. It returns `unavailable` for everything except its local view (`status`,
-    /// `fleet`, `cluster members`).
+    /// A partitioned control node does not receive the revocation. It returns `unavailable` for everything except its
+    /// local view (`status`, `fleet`, `cluster members`).
     Revoke {
         /// The token, by id or unique name
         token: String,

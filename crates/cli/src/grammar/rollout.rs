@@ -33,7 +33,8 @@ pub enum RolloutCommand {
     Abort(SteerArgs),
     /// Roll out a dropped value again, with its previous plan unless you specify another
     Retry {
-        /// The secret, by store and name or by id. Others from the same rollout are included, unless they were written since
+        /// The secret, by store and name or by id. Others from the same rollout are included, unless they were written
+        /// since
         #[arg(value_name = "STORE/NAME")]
         secret: String,
         /// Retry this version instead of the newest one
@@ -82,7 +83,8 @@ pub struct SteerArgs {
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct PlanArgs {
-    /// Roll out the new value in these stages. Each is an edge label or a percentage of the edges that use the secret, as in `canary=true,10%,50%`
+    /// Roll out the new value in these stages. Each is an edge label or a percentage of the edges that use the secret,
+    /// as in `canary=true,10%,50%`
     #[arg(long, value_name = "STAGE", value_delimiter = ',')]
     pub stages: Vec<String>,
     /// How long a stage's consumers must use the value without a failure before the rollout advances. Defaults to 5m

@@ -21,7 +21,8 @@ pub enum RotatorCommand {
         /// Keep an old user at least this long
         #[arg(long, value_name = "D", value_parser = parse_duration, default_value = "1h")]
         overlap: Duration,
-        /// Stop waiting for uncertain holders and silent nodes after this long. By default, they keep an old user indefinitely
+        /// Stop waiting for uncertain holders and silent nodes after this long. By default, they keep an old user
+        /// indefinitely
         #[arg(long, value_name = "D", value_parser = parse_duration)]
         deadline: Option<Duration>,
     },

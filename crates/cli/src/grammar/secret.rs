@@ -14,15 +14,16 @@ pub enum SecretCommand {
         /// The store, and the name of the new secret
         #[arg(value_name = "STORE/NAME")]
         secret: String,
-        /// Allow this kind of consumer to read the secret: workers, ai_gateway, dex, access, containers, websearch. Repeat the option or
-        /// separate scopes with commas. `none` denies all consumers. By default the secret inherits the store's scopes
+        /// Allow this kind of consumer to read the secret: workers, ai_gateway, dex, access, containers, websearch.
+        /// Repeat the option or separate scopes with commas. `none` denies all consumers. By default the secret
+        /// inherits the store's scopes
         #[arg(long = "scope", value_name = "SCOPE", value_delimiter = ',')]
         scopes: Vec<String>,
         /// Add a comment
         #[arg(long, default_value = "", hide_default_value = true, allow_hyphen_values = true)]
         comment: String,
-        /// Set an expiry reminder: 2026-12-31, 2026-12-31T09:30:00Z, or a duration from now, such as 90d. The value is still served after
-        /// it expires
+        /// Set an expiry reminder: 2026-12-31, 2026-12-31T09:30:00Z, or a duration from now, such as 90d. The value is
+        /// still served after it expires
         #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
         expires: Option<String>,
         /// Set a rotation reminder with this interval, such as 90d. Rotation is not enforced
@@ -44,7 +45,8 @@ pub enum SecretCommand {
         /// The secret, by store and name or by id
         #[arg(value_name = "STORE/NAME")]
         secret: String,
-        /// Write only if this is the current version (compare-and-swap). During a rollout, pass the version being rolled out
+        /// Write only if this is the current version (compare-and-swap). During a rollout, pass the version being
+        /// rolled out
         #[arg(long, value_name = "VERSION")]
         cas: Option<u64>,
         /// Replace all scopes in the same write. `none` denies all consumers; `store` inherits the store's scopes
@@ -60,7 +62,8 @@ pub enum SecretCommand {
         value: SourceArgs,
         #[command(flatten)]
         staging: StagingArgs,
-        /// Wait until the value is live at every edge. For a rollout, wait for it to finish and exit with 1 if it is rolled back
+        /// Wait until the value is live at every edge. For a rollout, wait for it to finish and exit with 1 if it is
+        /// rolled back
         #[arg(long)]
         wait: bool,
     },
@@ -70,8 +73,8 @@ pub enum SecretCommand {
         /// The secret, by store and name or by id
         #[arg(value_name = "STORE/NAME")]
         secret: String,
-        /// Replace all scopes. Repeat the option or separate scopes with commas. `none` denies all consumers; `store` inherits the store's
-        /// scopes
+        /// Replace all scopes. Repeat the option or separate scopes with commas. `none` denies all consumers; `store`
+        /// inherits the store's scopes
         #[arg(long = "scope", value_name = "SCOPE", value_delimiter = ',')]
         scopes: Vec<String>,
         /// Add a scope, allowing this kind of consumer to read the secret
@@ -126,7 +129,8 @@ pub enum SecretCommand {
     Usage(UsageArgs),
     /// Copy a secret's current value to a new secret.
     ///
-    /// Within a store, scopes and comment are not copied. A copy to another store keeps them, and requires the right to bind in the source.
+    /// Within a store, scopes and comment are not copied. A copy to another store keeps them, and requires the right to
+    /// bind in the source.
     Copy {
         /// The secret to copy, by store and name or by id
         #[arg(value_name = "STORE/NAME")]
@@ -134,7 +138,8 @@ pub enum SecretCommand {
         /// The store and name of the copy
         #[arg(value_name = "STORE/NEW-NAME")]
         target: String,
-        /// Allow this kind of consumer to read the copy, as in `secret create`. Use `store` to inherit the store's scopes
+        /// Allow this kind of consumer to read the copy, as in `secret create`. Use `store` to inherit the store's
+        /// scopes
         #[arg(long = "scope", value_name = "SCOPE", value_delimiter = ',')]
         scopes: Vec<String>,
         /// Wait until the copy is live at every edge
@@ -201,8 +206,8 @@ pub enum SecretCommand {
     },
     /// Import secrets from a file in one atomic change.
     ///
-    /// With --update, services see either all old values or all new values. An import that is too large for one change is split, with a
-    /// warning. With --from-api, names, scopes and comments come from a remote store.
+    /// With --update, services see either all old values or all new values. An import that is too large for one change
+    /// is split, with a warning. With --from-api, names, scopes and comments come from a remote store.
     Import(ImportArgs),
     /// Ask the rotator for a new value now
     Rotate {
@@ -237,18 +242,19 @@ pub struct ImportArgs {
     /// The store, by id or name
     #[arg(required_unless_present = "from_vault", default_value = "", hide_default_value = true)]
     pub store: String,
-    /// The file to import: JSON, or NAME=VALUE lines as in `.env` and `.dev.vars`; `-` is stdin. With --from-api, it supplies the values
-    /// for the remote store's secrets
+    /// The file to import: JSON, or NAME=VALUE lines as in `.env` and `.dev.vars`; `-` is stdin. With --from-api, it
+    /// supplies the values for the remote store's secrets
     #[arg(value_name = "FILE", required_unless_present_any = ["from_api", "from_file", "from_vault"])]
     pub file: Option<PathBuf>,
-    /// Read the value of NAME from FILE, byte for byte. Repeat the option for related secrets, such as a certificate and its key
+    /// Read the value of NAME from FILE, byte for byte. Repeat the option for related secrets, such as a certificate
+    /// and its key
     #[arg(long, value_name = "NAME=FILE", conflicts_with_all = ["file", "from_api", "form", "skip_empty"])]
     pub from_file: Vec<String>,
     /// The file's format, if it cannot be detected automatically
     #[arg(long = "as", value_name = "FORM", value_enum)]
     pub form: Option<FileForm>,
-    /// Scopes for secrets that have none in the file. Repeat the option or separate scopes with commas. `none` denies all consumers. By
-    /// default secrets inherit the store's scopes
+    /// Scopes for secrets that have none in the file. Repeat the option or separate scopes with commas. `none` denies
+    /// all consumers. By default secrets inherit the store's scopes
     #[arg(long = "scope", value_name = "SCOPE", value_delimiter = ',')]
     pub scopes: Vec<String>,
     /// A comment for secrets that have none in the file
@@ -257,7 +263,8 @@ pub struct ImportArgs {
     /// Also update existing secrets, in the same change. By default the whole import fails if any secret already exists
     #[arg(long)]
     pub update: bool,
-    /// Write these names as plain variables, which anyone with a role in the store can read. Repeat the option or use commas
+    /// Write these names as plain variables, which anyone with a role in the store can read. Repeat the option or use
+    /// commas
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub plain: Vec<String>,
     /// Skip entries with an empty value. By default they make the whole import fail
@@ -266,17 +273,20 @@ pub struct ImportArgs {
     /// Show what would be imported without writing anything
     #[arg(long)]
     pub dry_run: bool,
-    /// Import the file even if it looks like a single credential, or its values look like another tool's ciphertext or references
+    /// Import the file even if it looks like a single credential, or its values look like another tool's ciphertext or
+    /// references
     #[arg(long)]
     pub yes: bool,
-    /// Copy this KV mount, or a directory in it, from the Vault at `VAULT_ADDR`. Its directories become stores, so specify no store or file
+    /// Copy this KV mount, or a directory in it, from the Vault at `VAULT_ADDR`. Its directories become stores, so
+    /// specify no store or file
     #[arg(long, value_name = "MOUNT", requires = "scopes")]
     #[arg(conflicts_with_all = ["store", "file", "from_file", "from_api", "form", "plain", "skip_empty", "comment", "stages"])]
     pub from_vault: Option<String>,
     /// Create a store for each Vault directory this many levels below the mount. The default is 1
     #[arg(long, value_name = "N", conflicts_with = "store")]
     pub depth: Option<u8>,
-    /// Read names, scopes and comments from this Secrets Store API, such as https://HOST/client/v4. The API never returns values
+    /// Read names, scopes and comments from this Secrets Store API, such as https://HOST/client/v4. The API never
+    /// returns values
     #[arg(long, value_name = "URL", requires_all = ["from_account", "from_store"])]
     pub from_api: Option<String>,
     /// The source account's id
@@ -293,7 +303,8 @@ pub struct ImportArgs {
     pub ca: Option<PathBuf>,
     #[command(flatten)]
     pub staging: StagingArgs,
-    /// Wait until all secrets are live at every edge. For a rollout, wait for it to finish and exit with 1 if it is rolled back
+    /// Wait until all secrets are live at every edge. For a rollout, wait for it to finish and exit with 1 if it is
+    /// rolled back
     #[arg(long)]
     pub wait: bool,
 }

@@ -77,7 +77,13 @@ pub struct SecretArgs {
 #[derive(Debug, Clone, Args)]
 pub struct ValueArgs {
     /// The value. Prefer stdin: an argument is visible in the shell history and the process list
-    #[arg(long, visible_alias = "new-value", value_name = "VALUE", conflicts_with = "file", allow_hyphen_values = true)]
+    #[arg(
+        long,
+        visible_alias = "new-value",
+        value_name = "VALUE",
+        conflicts_with = "file",
+        allow_hyphen_values = true
+    )]
     pub value: Option<String>,
     /// Read the value from this file; `-` is stdin
     #[arg(long, value_name = "FILE")]

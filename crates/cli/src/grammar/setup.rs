@@ -28,8 +28,8 @@ pub struct JoinArgs {
 
 #[derive(Debug, Args)]
 pub struct MachineArgs {
-    /// The DNS name or IP address at which other machines reach this node. A joining control node defaults to the local IP address.
-    /// A joining edge serves remote readers only with this option
+    /// The DNS name or IP address at which other machines reach this node. A joining control node defaults to the local
+    /// IP address. A joining edge serves remote readers only with this option
     #[arg(long, value_name = "HOST[:PORT]")]
     pub advertise: Option<String>,
     /// The IP address that the node listens on. Needed behind NAT
@@ -41,7 +41,8 @@ pub struct MachineArgs {
     /// The node's name. Defaults to the host name, followed by `-control` or `-relay` for those roles
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
-    /// Encrypt the node's keys with this auto-unseal provider: tpm, systemd, pkcs11, vault, aws-kms, file or command. May be repeated
+    /// Encrypt the node's keys with this auto-unseal provider: tpm, systemd, pkcs11, vault, aws-kms, file or command.
+    /// May be repeated
     #[arg(long, value_name = "KIND[,KEY=VALUE]")]
     pub keeper: Vec<String>,
     /// Serve the dashboard on all interfaces with a copy of this PEM certificate
@@ -86,7 +87,8 @@ pub struct AppCreate {
     /// Skip entries with an empty value. By default they make the command fail
     #[arg(long, requires = "from")]
     pub skip_empty: bool,
-    /// Write these names as plain variables, which anyone with a role in the store can read. Repeat the option or use commas
+    /// Write these names as plain variables, which anyone with a role in the store can read. Repeat the option or use
+    /// commas
     #[arg(long, value_name = "NAME", value_delimiter = ',', requires = "from")]
     pub plain: Vec<String>,
     /// Reuse an unrelated store or consumer of the same name, and import values that look like ciphertext or references

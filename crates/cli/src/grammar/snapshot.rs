@@ -8,20 +8,21 @@ use clap::{Args, Subcommand};
 pub enum SnapshotCommand {
     /// Back up the cluster to a single encrypted file.
     ///
-    /// A dropped connection or a full disk leaves no partial file. After permanent quorum loss, use --from-data to back up a stopped
-    /// control node.
+    /// A dropped connection or a full disk leaves no partial file. After permanent quorum loss, use --from-data to back
+    /// up a stopped control node.
     Save(SnapshotSave),
     /// Verify a backup offline.
     ///
-    /// Without a key, this only detects corruption. With a key, it also decrypts the backup and verifies its records, signature and key
-    /// epochs. The recovery key additionally proves which cluster the backup came from.
+    /// Without a key, this only detects corruption. With a key, it also decrypts the backup and verifies its records,
+    /// signature and key epochs. The recovery key additionally proves which cluster the backup came from.
     Verify(SnapshotVerify),
     /// Restore a lost control plane from a backup (disaster recovery).
     ///
-    /// Runs offline and creates the data directory for one new control node. Stop all remaining old control nodes first.
+    /// Runs offline and creates the data directory for one new control node. Stop all remaining old control nodes
+    /// first.
     ///
-    /// The restored cluster trusts every edge and token in the backup, including those revoked after it was taken. List them with
-    /// --dry-run, and revoke them with --audit, --revoke and --revoke-token.
+    /// The restored cluster trusts every edge and token in the backup, including those revoked after it was taken. List
+    /// them with --dry-run, and revoke them with --audit, --revoke and --revoke-token.
     Restore(SnapshotRestore),
 }
 
@@ -42,7 +43,8 @@ pub struct FromData {
     /// Read a stopped control node's data directory instead of contacting the cluster. The directory is not modified
     #[arg(long, value_name = "DIR")]
     pub from_data: Option<PathBuf>,
-    /// The stopped node's configuration file. Required if it uses a keeper or stores its keys outside the data directory
+    /// The stopped node's configuration file. Required if it uses a keeper or stores its keys outside the data
+    /// directory
     #[arg(long, value_name = "FILE", requires = "from_data")]
     pub config: Option<PathBuf>,
     /// Decrypt the stopped node's key file with the recovery key in this file instead of its keeper; `-` is stdin
@@ -99,7 +101,8 @@ pub struct SnapshotRestore {
     /// Verify this audit log export and replay the revocations made after the backup. May be repeated
     #[arg(long, value_name = "FILE")]
     pub audit: Vec<PathBuf>,
-    /// Also trust exports signed by a control node key that is not in the backup, as printed by `audit verify`. May be repeated
+    /// Also trust exports signed by a control node key that is not in the backup, as printed by `audit verify`. May be
+    /// repeated
     #[arg(long, value_name = "NODE:KEY", requires = "audit")]
     pub audit_signer: Vec<String>,
     /// Revoke this edge, by name or id, so that it receives no new keys. May be repeated

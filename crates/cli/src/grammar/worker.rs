@@ -16,7 +16,8 @@ pub enum WorkerCommand {
     },
     /// Deploy a Worker version, or split traffic between two versions.
     ///
-    /// `cinnabar worker deploy shop 3f2a1b09` sends all requests to one version, and `… 3f2a1b09=10 77c0de12=90` splits them.
+    /// `cinnabar worker deploy shop 3f2a1b09` sends all requests to one version, and `… 3f2a1b09=10 77c0de12=90` splits
+    /// them.
     Deploy {
         /// The name of the Worker
         #[arg(value_name = "NAME")]
@@ -36,8 +37,8 @@ pub enum WorkerCommand {
     },
     /// Bind a secret to a deployed Worker by creating and deploying a new version.
     ///
-    /// Replaces any binding with the same name. Also add the binding to your wrangler configuration, or the next `wrangler deploy` removes
-    /// it.
+    /// Replaces any binding with the same name. Also add the binding to your wrangler configuration, or the next
+    /// `wrangler deploy` removes it.
     Bind {
         /// The name of the Worker
         #[arg(value_name = "NAME")]
@@ -59,7 +60,8 @@ pub enum WorkerCommand {
         #[command(flatten)]
         release: WorkerRelease,
     },
-    /// Wait until every runner has started the current deployment, and fail if one cannot. Use this after `wrangler deploy`
+    /// Wait until every runner has started the current deployment, and fail if one cannot. Use this after
+    /// `wrangler deploy`
     Wait {
         /// The name of the Worker
         #[arg(value_name = "NAME")]

@@ -1,10 +1,12 @@
-//! Reads the names, scopes and comments of secrets from an API that is shaped like Cloudflare's. No such API returns values.
+//! Reads the names, scopes and comments of secrets from an API that is shaped like Cloudflare's. No such API returns
+//! values.
 //!
 //! A page past the end is an empty list, and clients of that API rely on this.
 //!
 //! **Invariants**
 //! 1. The token goes only to the host that was named, over TLS, and never into an error. Redirections are not followed.
-//! 2. Everything from the server has a limit: the bytes of a page, the number of pages, and the length of a message that is shown.
+//! 2. Everything from the server has a limit: the bytes of a page, the number of pages, and the length of a message
+//!    that is shown.
 //! 3. No text from the server can control a terminal that shows it.
 
 use std::{error::Error, path::Path, time::Duration};
@@ -61,7 +63,8 @@ impl RemoteSecret {
     fn sanitize(self) -> Result<Self, types::NameError> {
         types::SecretName::new(self.name.as_str())?;
         let scopes = self.scopes.map(|scopes| scopes.iter().map(|scope| without_controls(scope)).collect());
-        let comment = self.comment.map(|text| text.chars().filter(|c| !c.is_control() || matches!(c, '\n' | '\t')).collect());
+        let comment =
+            self.comment.map(|text| text.chars().filter(|c| !c.is_control() || matches!(c, '\n' | '\t')).collect());
         Ok(Self { name: self.name, scopes, comment })
     }
 }
@@ -83,14 +86,18 @@ pub(crate) struct Api {
 }
 
 impl Api {
-    /// Prepares calls to the API at `url`, such as `https://HOST/client/v4`. If `ca` is given, only the authorities in that file are
-    /// trusted, not the system's.
+    /// Prepares calls to the API at `url`, such as `https://HOST/client/v4`. If `ca` is given, only the authorities in
+    /// that file are trusted, not the system's.
     ///
     /// # Errors
     /// [`Failure`] with exit code 2 for a URL that is not `https`, and for certificates that cannot be read.
     pub(crate) fn new(url: &str, ca: Option<&Path>, token: Zeroizing<String>) -> Result<Self, Failure> {
-        let reject =
-            || Failure::usage("--from-api is not a valid API URL: expected https://HOST[:PORT]/client/v4, without user, password or query");
+        let reject = || {
+            Failure::usage(
+                "--from-api is not a valid API URL: expected https://HOST[:PORT]/client/v4, without user, \
+                 password or query",
+            )
+        };
         let uri: Uri = url.parse().map_err(|_| reject())?;
         let authority = uri.authority().filter(|authority| !authority.as_str().contains('@')).ok_or_else(reject)?;
         if uri.scheme_str() != Some("https") || uri.query().is_some() {
@@ -105,7 +112,12 @@ impl Api {
     }
 
     /// Lists all secrets of a store.
-    pub(crate) async fn secrets(&self, account: &str, store: &str, timeout: Duration) -> Result<Vec<RemoteSecret>, Failure> {
+    pub(crate) async fn secrets(
+        &self,
+        account: &str,
+        store: &str,
+        timeout: Duration,
+    ) -> Result<Vec<RemoteSecret>, Failure> {
         for (what, id) in [("account", account), ("store", store)] {
             if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_')) {
                 return Err(Failure::usage(format!("--from-{what} takes an id of letters and digits, not a name")));
@@ -113,14 +125,20 @@ impl Api {
         }
         let all = tokio::time::timeout(timeout, self.fetch_pages(account, store)).await;
         all.unwrap_or_else(|_| {
-            Err(Failure::with_kind(ErrorKind::DeadlineExceeded, format!("{} did not respond within {timeout:?}", self.host)))
+            Err(Failure::with_kind(
+                ErrorKind::DeadlineExceeded,
+                format!("{} did not respond within {timeout:?}", self.host),
+            ))
         })
     }
 
     async fn fetch_pages(&self, account: &str, store: &str) -> Result<Vec<RemoteSecret>, Failure> {
         let mut all: Vec<RemoteSecret> = Vec::new();
         for page in 1..=PAGES_MAX {
-            let url = format!("{}/accounts/{account}/secrets_store/stores/{store}/secrets?page={page}&per_page={PAGE_SIZE}", self.base);
+            let url = format!(
+                "{}/accounts/{account}/secrets_store/stores/{store}/secrets?page={page}&per_page={PAGE_SIZE}",
+                self.base
+            );
             let mut found = self.fetch_page(&url).await?;
             // An API that ignores `page` would return the same secrets for ever. Stop at a page with nothing new.
             if found.is_empty() || found.iter().all(|one| all.iter().any(|seen| seen.name == one.name)) {
@@ -142,17 +160,23 @@ impl Api {
         let envelope: Envelope = serde_json::from_slice(&body).map_err(|_| {
             self.make_failure(
                 status,
-                "this is not a Secrets Store API response; the address must end with the version, as in https://HOST/client/v4",
+                "this is not a Secrets Store API response; the address must end with the version, as in \
+                 https://HOST/client/v4",
             )
         })?;
         match envelope.result {
             Some(result) if envelope.success && status.is_success() => {
                 let sanitized = result.into_iter().map(RemoteSecret::sanitize).collect::<Result<_, _>>();
-                sanitized.map_err(|error| Failure::failed(format!("{} has a secret whose name cannot be used here: {error}", self.host)))
+                sanitized.map_err(|error| {
+                    Failure::failed(format!("{} has a secret whose name cannot be used here: {error}", self.host))
+                })
             }
             _ => {
-                let complaints: Vec<_> =
-                    envelope.errors.iter().map(|one| format!("{} [code {}]", sanitize_message(&one.message), one.code)).collect();
+                let complaints: Vec<_> = envelope
+                    .errors
+                    .iter()
+                    .map(|one| format!("{} [code {}]", sanitize_message(&one.message), one.code))
+                    .collect();
                 Err(self.make_failure(status, &complaints.join("; ")))
             }
         }
@@ -160,10 +184,14 @@ impl Api {
 
     async fn send_request(&self, url: &str) -> Result<(StatusCode, Bytes), Failure> {
         let lost = |step: &str, error: &(dyn Error + 'static)| {
-            Failure::with_kind(ErrorKind::Unavailable, format!("{step} at {}: {}", self.host, types::with_causes(error)))
+            Failure::with_kind(
+                ErrorKind::Unavailable,
+                format!("{step} at {}: {}", self.host, types::with_causes(error)),
+            )
         };
-        let mut bearer = header::HeaderValue::try_from(format!("Bearer {}", self.token.as_str()))
-            .map_err(|_| Failure::usage("the API token contains invalid characters; was it copied whole, without line breaks?"))?;
+        let mut bearer = header::HeaderValue::try_from(format!("Bearer {}", self.token.as_str())).map_err(|_| {
+            Failure::usage("the API token contains invalid characters; was it copied whole, without line breaks?")
+        })?;
         bearer.set_sensitive(true);
         let request = Request::get(url)
             .header(header::AUTHORIZATION, bearer)

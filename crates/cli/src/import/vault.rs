@@ -1,4 +1,5 @@
-//! Reads a KV mount from Vault, with the variables of Vault's own CLI. The token goes only to `VAULT_ADDR`: no redirect is followed.
+//! Reads a KV mount from Vault, with the variables of Vault's own CLI. The token goes only to `VAULT_ADDR`: no redirect
+//! is followed.
 
 use std::{path::Path, time::Duration};
 
@@ -47,19 +48,26 @@ pub(crate) struct VaultSecret {
 impl Vault {
     pub(crate) fn from_environment(timeout: Duration) -> Result<Self, Failure> {
         let is_url = |text: &String| {
-            !text.contains(['@', '?', '#']) && text.parse::<Uri>().is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
+            !text.contains(['@', '?', '#'])
+                && text.parse::<Uri>().is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
         };
         let address = text_variable("VAULT_ADDR")
             .filter(is_url)
             .ok_or_else(|| Failure::usage("set VAULT_ADDR to Vault's URL, such as https://vault.example.com:8200"))?;
         let saved = || std::fs::read_to_string(Path::new(&text_variable("HOME")?).join(".vault-token")).ok();
-        let token = text_variable("VAULT_TOKEN").or_else(saved).ok_or_else(|| Failure::usage("set VAULT_TOKEN, or run `vault login`"))?;
+        let token = text_variable("VAULT_TOKEN")
+            .or_else(saved)
+            .ok_or_else(|| Failure::usage("set VAULT_TOKEN, or run `vault login`"))?;
         if [prefixes::OPERATOR_TOKEN, prefixes::CONSUMER_TOKEN].iter().any(|prefix| token.trim().starts_with(prefix)) {
-            return Err(Failure::usage("the Vault token is a Cinnabar token, which is never sent to another server: set VAULT_TOKEN"));
+            return Err(Failure::usage(
+                "the Vault token is a Cinnabar token, which is never sent to another server: set VAULT_TOKEN",
+            ));
         }
         let mut headers = HeaderMap::new();
         let namespace = text_variable("VAULT_NAMESPACE").map(|name| ("x-vault-namespace", name));
-        for (name, text) in [("x-vault-token", token), ("x-vault-request", "true".to_owned())].into_iter().chain(namespace) {
+        for (name, text) in
+            [("x-vault-token", token), ("x-vault-request", "true".to_owned())].into_iter().chain(namespace)
+        {
             let mut value = HeaderValue::try_from(text.trim())
                 .map_err(|_| Failure::usage("VAULT_TOKEN or VAULT_NAMESPACE contains invalid characters"))?;
             value.set_sensitive(true);
@@ -71,25 +79,36 @@ impl Vault {
     }
 
     pub(crate) async fn find_mount(&self, path: &str) -> Result<Mount, Failure> {
-        let mount = self.get(&format!("sys/internal/ui/mounts/{path}"), "").await?.as_deref().and_then(vault::read_mount);
+        let mount =
+            self.get(&format!("sys/internal/ui/mounts/{path}"), "").await?.as_deref().and_then(vault::read_mount);
         mount.filter(|mount| vault_path::strip_directory(path, &mount.path).is_some()).ok_or_else(|| {
-            Failure::usage("--from-vault is not in a KV mount. See `vault secrets list`, and put a namespace in VAULT_NAMESPACE")
+            Failure::usage(
+                "--from-vault is not in a KV mount. See `vault secrets list`, and put a namespace in VAULT_NAMESPACE",
+            )
         })
     }
 
     /// Reads every secret below `directory`, sorted by path.
-    pub(crate) async fn read_all(&self, mount: &Mount, directory: &str, progress: &ProgressBar) -> Result<Vec<VaultSecret>, Failure> {
+    pub(crate) async fn read_all(
+        &self,
+        mount: &Mount,
+        directory: &str,
+        progress: &ProgressBar,
+    ) -> Result<Vec<VaultSecret>, Failure> {
         let mut directories = vec![format!("{directory}/")];
         let mut paths = Vec::new();
         while !directories.is_empty() {
-            let mut lists =
-                stream::iter(std::mem::take(&mut directories)).map(|directory| self.list(mount, directory)).buffered(CONCURRENT_REQUESTS);
+            let mut lists = stream::iter(std::mem::take(&mut directories))
+                .map(|directory| self.list(mount, directory))
+                .buffered(CONCURRENT_REQUESTS);
             while let Some(listed) = lists.try_next().await? {
                 for path in listed {
                     if path.ends_with('/') { directories.push(path) } else { paths.push(path) }
                 }
                 if paths.len() + directories.len() > PATHS_MAX {
-                    return Err(Failure::usage(format!("Vault lists more than {PATHS_MAX} paths: import one directory at a time")));
+                    return Err(Failure::usage(format!(
+                        "Vault lists more than {PATHS_MAX} paths: import one directory at a time"
+                    )));
                 }
                 progress.set_message(format!("found {} secrets in Vault", paths.len()));
             }
@@ -107,9 +126,11 @@ impl Vault {
         if directory.len() > PATH_BYTES_MAX {
             return Err(reject_response(&directory));
         }
-        let Some(response) = self.get(&locate(mount, "metadata", &directory), "?list=true").await? else { return Ok(Vec::new()) };
-        let keys =
-            vault::read_keys(&response).filter(|keys| keys.iter().all(|key| vault_path::is_valid(key.strip_suffix('/').unwrap_or(key))));
+        let Some(response) = self.get(&locate(mount, "metadata", &directory), "?list=true").await? else {
+            return Ok(Vec::new());
+        };
+        let keys = vault::read_keys(&response)
+            .filter(|keys| keys.iter().all(|key| vault_path::is_valid(key.strip_suffix('/').unwrap_or(key))));
         Ok(keys.ok_or_else(|| reject_response(&directory))?.iter().map(|key| format!("{directory}{key}")).collect())
     }
 
@@ -117,7 +138,8 @@ impl Vault {
         let Some(response) = self.get(&locate(mount, "data", &path), "").await? else {
             return Ok(VaultSecret { path, value: None, version: None });
         };
-        let (fields, version) = vault::read_secret(&response, mount.is_versioned).ok_or_else(|| reject_response(&path))?;
+        let (fields, version) =
+            vault::read_secret(&response, mount.is_versioned).ok_or_else(|| reject_response(&path))?;
         Ok(VaultSecret { path, value: Some(Zeroizing::new(fields.into())), version })
     }
 
@@ -131,9 +153,10 @@ impl Vault {
             let (kind, cause) = match sent {
                 Ok(Ok((StatusCode::OK, body))) => return Ok(Some(body)),
                 Ok(Ok((StatusCode::NOT_FOUND, body))) if vault::is_absent(&body) => return Ok(None),
-                Ok(Ok((status, _))) if status.is_redirection() => {
-                    (ErrorKind::Precondition, "redirects are not followed, so set VAULT_ADDR to the active node".to_owned())
-                }
+                Ok(Ok((status, _))) if status.is_redirection() => (
+                    ErrorKind::Precondition,
+                    "redirects are not followed, so set VAULT_ADDR to the active node".to_owned(),
+                ),
                 Ok(Ok((status, body))) => (
                     classify_status(status),
                     format!("{status} {}", sanitize_message(&vault::read_errors(&body).unwrap_or_default().join("; "))),
@@ -157,7 +180,8 @@ impl Vault {
         let mut request = Request::get(url).body(Empty::new()).map_err(|error| error.to_string())?;
         request.headers_mut().clone_from(&self.headers);
         let (head, body) = self.client.request(request).await.map_err(|error| describe_error(&error))?.into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(|error| with_causes(&*error))?.to_bytes();
+        let body =
+            Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(|error| with_causes(&*error))?.to_bytes();
         Ok((head.status, String::from_utf8(body.into()).unwrap_or_default()))
     }
 }
@@ -168,5 +192,7 @@ fn locate(mount: &Mount, section: &str, path: &str) -> String {
 }
 
 fn reject_response(path: &str) -> Failure {
-    Failure::failed(format!("Vault's response for {path:?} is not a KV secret or a list of usable paths, so nothing was written"))
+    Failure::failed(format!(
+        "Vault's response for {path:?} is not a KV secret or a list of usable paths, so nothing was written"
+    ))
 }

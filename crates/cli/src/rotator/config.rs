@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 /// With the random suffix, a name then fits MySQL's 32 characters.
 const PREFIX_BYTES_MAX: usize = 19;
 
-/// Configuration of `cinnabar rotator run`. Relative paths of `ca_file` and `token_file` start at this file's directory.
+/// Configuration of `cinnabar rotator run`. Relative paths of `ca_file` and `token_file` start at this file's
+/// directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RotatorConfig {
@@ -67,7 +68,8 @@ impl Default for RotatorConfig {
 }
 
 impl Checks for RotatorConfig {
-    const NEEDED: Option<(&'static str, &'static str)> = Some(("rotate", "is missing; add a [[rotate]] section for each group of secrets"));
+    const NEEDED: Option<(&'static str, &'static str)> =
+        Some(("rotate", "is missing; add a [[rotate]] section for each group of secrets"));
 
     fn check(&self) -> Result<(), Fault> {
         let require = |holds: bool, key, rule: &str| if holds { Ok(()) } else { Err((key, rule.to_owned())) };
@@ -78,15 +80,32 @@ impl Checks for RotatorConfig {
         for RotateGroup { store, values, prefix, command, .. } in &self.rotate {
             let is_word = prefix.starts_with(|first: char| first.is_ascii_lowercase())
                 && prefix.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'));
-            require(is_word && prefix.len() <= PREFIX_BYTES_MAX, "rotate.prefix", "must be a letter and up to 18 more of a-z, 0-9 and _")?;
+            require(
+                is_word && prefix.len() <= PREFIX_BYTES_MAX,
+                "rotate.prefix",
+                "must be a letter and up to 18 more of a-z, 0-9 and _",
+            )?;
             let uses = |placeholder| values.values().any(|template| template.contains(placeholder));
             require(uses("{password}"), "rotate.values", "must contain {password}")?;
             require(!uses("{username}"), "rotate.values", "contains {username}; write {user}")?;
-            require(!uses("{user}") || !command.is_empty(), "rotate.command", "is empty, so nothing would create {user}")?;
-            let is_database =
-                command.first().is_some_and(|program| ["/postgres", "/mysql", "/redis"].iter().any(|name| program.ends_with(name)));
-            require(uses("{user}") || !is_database, "rotate.values", "must contain {user}, because each password has a new user")?;
-            require(values.keys().all(|name| secrets.insert((store, name))), "rotate.values", "names a secret of another group")?;
+            require(
+                !uses("{user}") || !command.is_empty(),
+                "rotate.command",
+                "is empty, so nothing would create {user}",
+            )?;
+            let is_database = command
+                .first()
+                .is_some_and(|program| ["/postgres", "/mysql", "/redis"].iter().any(|name| program.ends_with(name)));
+            require(
+                uses("{user}") || !is_database,
+                "rotate.values",
+                "must contain {user}, because each password has a new user",
+            )?;
+            require(
+                values.keys().all(|name| secrets.insert((store, name))),
+                "rotate.values",
+                "names a secret of another group",
+            )?;
         }
         Ok(())
     }

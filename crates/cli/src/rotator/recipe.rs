@@ -1,5 +1,5 @@
-//! Runs a group's recipe with the verbs `create`, `test`, `list` and `revoke`. `docs/reference/rotator.md` has the contract.
-//! A password is passed only on stdin, and is masked in errors.
+//! Runs a group's recipe with the verbs `create`, `test`, `list` and `revoke`. `docs/reference/rotator.md` has the
+//! contract. A password is passed only on stdin, and is masked in errors.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -36,7 +36,9 @@ impl Recipe<'_> {
 
     pub(super) fn is_own_name(&self, user: &str) -> bool {
         user.rsplit_once('_').is_some_and(|(prefix, suffix)| {
-            prefix == self.group.prefix && suffix.len() == 2 * SUFFIX_BYTES && suffix.bytes().all(|digit| digit.is_ascii_hexdigit())
+            prefix == self.group.prefix
+                && suffix.len() == 2 * SUFFIX_BYTES
+                && suffix.bytes().all(|digit| digit.is_ascii_hexdigit())
         })
     }
 
@@ -47,7 +49,8 @@ impl Recipe<'_> {
         }
         // The ending satisfies password policies, and needs no escaping in a URL.
         let offered = Zeroizing::new(format!("{}-Aa1", to_hex(&OsEntropy::bytes::<20>())));
-        let password = Some(self.run(&["create", user], &offered).await?).filter(|printed| !printed.is_empty()).unwrap_or(offered);
+        let password =
+            Some(self.run(&["create", user], &offered).await?).filter(|printed| !printed.is_empty()).unwrap_or(offered);
         let mut last_error = "test timed out".to_owned();
         let test_until_ready = async {
             let mut delay = Duration::from_millis(250);
@@ -79,7 +82,8 @@ impl Recipe<'_> {
         for line in self.run(&["list"], "").await?.lines().map(str::trim).filter(|line| !line.is_empty()) {
             let (line, is_partial) = line.strip_suffix(" partial").map_or((line, false), |line| (line, true));
             let (user, sessions) = line.rsplit_once([' ', '\t']).unwrap_or((line, "0"));
-            let sessions: u64 = sessions.parse().map_err(|_| "list printed a line that is not USER or USER SESSIONS")?;
+            let sessions: u64 =
+                sessions.parse().map_err(|_| "list printed a line that is not USER or USER SESSIONS")?;
             let listed = users.entry(user.trim_end().to_owned()).or_default();
             listed.has_sessions |= sessions > 0;
             listed.is_partial |= is_partial;
@@ -92,7 +96,9 @@ impl Recipe<'_> {
     }
 
     async fn run(&self, arguments: &[&str], password: &str) -> Result<Zeroizing<String>, String> {
-        let (Some((program, first)), verb) = (self.group.command.split_first(), arguments[0]) else { return Ok(Zeroizing::default()) };
+        let (Some((program, first)), verb) = (self.group.command.split_first(), arguments[0]) else {
+            return Ok(Zeroizing::default());
+        };
         let mut command = Command::new(program);
         let url = self.group.values.values().find_map(|template| split_url(template)).unwrap_or_default();
         command
@@ -104,14 +110,21 @@ impl Recipe<'_> {
         let ended = timeout(self.time_limit, subprocess::exchange(child, input.as_bytes(), OUTPUT_BYTES_MAX)).await;
         let (status, output, stderr) =
             ended.map_err(|_| format!("{verb} timed out"))?.map_err(|error| format!("{verb} failed: {error}"))?;
-        let output = std::str::from_utf8(&output).map_err(|_| format!("{verb} printed something other than text"))?.trim();
+        let output =
+            std::str::from_utf8(&output).map_err(|_| format!("{verb} printed something other than text"))?.trim();
         if status.success() {
             return Ok(output.to_owned().into());
         }
-        let secrets = password.lines().chain(output.lines().filter(|_| verb == "create")).map(str::trim).filter(|line| line.len() > 3);
-        let stderr = secrets.fold(String::from_utf8_lossy(&stderr).into_owned(), |text, secret| text.replace(secret, "***"));
+        let secrets = password
+            .lines()
+            .chain(output.lines().filter(|_| verb == "create"))
+            .map(str::trim)
+            .filter(|line| line.len() > 3);
+        let stderr =
+            secrets.fold(String::from_utf8_lossy(&stderr).into_owned(), |text, secret| text.replace(secret, "***"));
         // Database clients often end an error with a line of hints.
-        let mut lines: Vec<_> = stderr.lines().rev().filter_map(|line| subprocess::last_line(line.as_bytes())).take(2).collect();
+        let mut lines: Vec<_> =
+            stderr.lines().rev().filter_map(|line| subprocess::last_line(line.as_bytes())).take(2).collect();
         lines.reverse();
         Err(format!("{verb} failed ({status}): {}", lines.join(" ")))
     }
@@ -122,5 +135,8 @@ fn split_url(template: &str) -> Option<[&str; 3]> {
     let target = template.split_once("://{user}:{password}@")?.1.split('?').next()?;
     let (address, database) = target.split_once('/').unwrap_or((target, ""));
     let (host, port) = address.split_once(':').unwrap_or((address, ""));
-    target.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte)).then_some([host, port, database])
+    target
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte))
+        .then_some([host, port, database])
 }

@@ -1,8 +1,8 @@
 //! Decides when a call that is still waiting moves to another control node.
 //!
-//! Silence alone says nothing: the link may be slow, or the whole cluster busy, and a new attempt would only add load. So the client probes
-//! the node with a cheap read that needs a quorum. The call moves only if the node fails two probes in a row, and another node does better
-//! at the same time.
+//! Silence alone says nothing: the link may be slow, or the whole cluster busy, and a new attempt would only add load.
+//! So the client probes the node with a cheap read that needs a quorum. The call moves only if the node fails two
+//! probes in a row, and another node does better at the same time.
 
 use std::time::Duration;
 
@@ -22,7 +22,8 @@ enum Health {
 }
 
 impl Client {
-    /// Waits until another server is healthier than `server`, and returns it. If `server` is frozen, that takes `silence`.
+    /// Waits until another server is healthier than `server`, and returns it. If `server` is frozen, that takes
+    /// `silence`.
     pub(super) async fn wait_for_healthier_server(&self, server: usize, route: &Route, silence: Duration) -> usize {
         let step = silence / 3;
         loop {
@@ -45,7 +46,10 @@ impl Client {
 
     /// Probes on both connections, because a probe waits behind a large request or response.
     async fn probe_route(&self, route: &Route, within: Duration) -> Health {
-        let (one, other) = tokio::join!(self.probe_health(route.channel.clone(), within), self.probe_health(route.uploads.clone(), within));
+        let (one, other) = tokio::join!(
+            self.probe_health(route.channel.clone(), within),
+            self.probe_health(route.uploads.clone(), within)
+        );
         one.max(other)
     }
 

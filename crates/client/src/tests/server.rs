@@ -75,9 +75,13 @@ impl Script {
 
     /// Sets the list of authorities that the server reports from now on.
     pub(super) fn trusts(&self, version: u32, authorities: &[&Authority]) {
-        let authority = |one: &&Authority| v1::Authority { certificate: one.issuer.der().to_vec().into(), ..Default::default() };
-        *self.trust.lock().unwrap() =
-            v1::ShowAuthorityReply { version, authorities: authorities.iter().map(authority).collect(), ..Default::default() };
+        let authority =
+            |one: &&Authority| v1::Authority { certificate: one.issuer.der().to_vec().into(), ..Default::default() };
+        *self.trust.lock().unwrap() = v1::ShowAuthorityReply {
+            version,
+            authorities: authorities.iter().map(authority).collect(),
+            ..Default::default()
+        };
     }
 
     /// Creates a response that names the version of the list.
@@ -104,8 +108,14 @@ impl Script {
     }
 
     /// Records a call, and then does what the script says. Returns the number of calls so far.
-    async fn note<T>(&self, request: &Request<T>, request_id: &str, freshness: Option<&v1::Freshness>) -> Result<u64, Status> {
-        let text = |key: &str| request.metadata().get(key).map(|value| value.to_str().unwrap().to_owned()).unwrap_or_default();
+    async fn note<T>(
+        &self,
+        request: &Request<T>,
+        request_id: &str,
+        freshness: Option<&v1::Freshness>,
+    ) -> Result<u64, Status> {
+        let text =
+            |key: &str| request.metadata().get(key).map(|value| value.to_str().unwrap().to_owned()).unwrap_or_default();
         let seen = Seen {
             authorization: text("authorization"),
             correlation: text(REQUEST_ID_METADATA),
@@ -174,7 +184,15 @@ impl Server {
             }
         });
         let task = tokio::spawn(serve(script.clone(), ReceiverStream::new(accepted)));
-        Self { script, socket: PathBuf::new(), address, dir: None, task, connections: mpsc::channel(1).1, acceptor: Some(present) }
+        Self {
+            script,
+            socket: PathBuf::new(),
+            address,
+            dir: None,
+            task,
+            connections: mpsc::channel(1).1,
+            acceptor: Some(present),
+        }
     }
 
     /// Presents another certificate on new connections.
@@ -225,7 +243,9 @@ where
         .add_service(v1::status_server::StatusServer::new(script.clone()))
         .add_service(v1::cluster_server::ClusterServer::new(script.clone()))
         .add_service(v1::receipts_server::ReceiptsServer::new(script.clone()))
-        .add_service(v1::lookup_server::LookupServer::new(script).max_encoding_message_size(wire::LOOKUP_REPLY_BYTES_MAX));
+        .add_service(
+            v1::lookup_server::LookupServer::new(script).max_encoding_message_size(wire::LOOKUP_REPLY_BYTES_MAX),
+        );
     let _ = router.serve_with_incoming(incoming).await;
 }
 
@@ -288,7 +308,8 @@ impl Authority {
     fn acceptor(&self) -> TlsAcceptor {
         use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
         let key = rcgen::KeyPair::generate().unwrap();
-        let certificate = rcgen::CertificateParams::new(vec!["127.0.0.1".into()]).unwrap().signed_by(&key, &self.issuer).unwrap();
+        let certificate =
+            rcgen::CertificateParams::new(vec!["127.0.0.1".into()]).unwrap().signed_by(&key, &self.issuer).unwrap();
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(self.ca_pem().as_bytes()).unwrap()).unwrap();
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -298,7 +319,10 @@ impl Authority {
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()
             .with_client_cert_verifier(verifier)
-            .with_single_cert(vec![certificate.der().clone()], PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes()).unwrap())
+            .with_single_cert(
+                vec![certificate.der().clone()],
+                PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes()).unwrap(),
+            )
             .unwrap();
         config.alpn_protocols = vec![b"h2".to_vec()];
         TlsAcceptor::from(Arc::new(config))
@@ -356,7 +380,10 @@ impl v1::stores_server::Stores for Script {
 
 #[tonic::async_trait]
 impl v1::consumers_server::Consumers for Script {
-    async fn create_token(&self, request: Request<v1::CreateConsumerTokenRequest>) -> RpcResult<v1::ConsumerTokenReply> {
+    async fn create_token(
+        &self,
+        request: Request<v1::CreateConsumerTokenRequest>,
+    ) -> RpcResult<v1::ConsumerTokenReply> {
         self.note(&request, &request.get_ref().request_id, None).await?;
         let token = if self.has_shown_token { "" } else { "cbc_made" };
         Ok(Response::new(v1::ConsumerTokenReply { token: token.into(), token_id: "70ce".into(), ..Default::default() }))
@@ -373,7 +400,10 @@ impl v1::consumers_server::Consumers for Script {
     async fn roll_token(&self, _: Request<v1::RollConsumerTokenRequest>) -> RpcResult<v1::ConsumerTokenReply> {
         not_here()
     }
-    async fn revoke_token(&self, _: Request<v1::RevokeConsumerTokenRequest>) -> RpcResult<v1::RevokeConsumerTokenReply> {
+    async fn revoke_token(
+        &self,
+        _: Request<v1::RevokeConsumerTokenRequest>,
+    ) -> RpcResult<v1::RevokeConsumerTokenReply> {
         not_here()
     }
     async fn list_tokens(&self, _: Request<v1::ListConsumerTokensRequest>) -> RpcResult<v1::ListConsumerTokensReply> {
@@ -434,7 +464,12 @@ impl v1::receipts_server::Receipts for Script {
     async fn wait_live(&self, request: Request<v1::WaitLiveRequest>) -> RpcResult<v1::WaitLiveReply> {
         let calls = self.note(&request, "", None).await?;
         let position = request.into_inner().position;
-        Ok(Response::new(v1::WaitLiveReply { position, edges_live: if calls == 1 { 1 } else { 2 }, edges_known: 2, ..Default::default() }))
+        Ok(Response::new(v1::WaitLiveReply {
+            position,
+            edges_live: if calls == 1 { 1 } else { 2 },
+            edges_known: 2,
+            ..Default::default()
+        }))
     }
 }
 

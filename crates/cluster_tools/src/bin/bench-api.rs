@@ -1,5 +1,5 @@
-//! Measures the API at three voters, for `scripts/bench-api`: how fast secrets are created over REST and over gRPC, how long lists take
-//! while a store grows, and if response times reveal what the responses hide.
+//! Measures the API at three voters, for `scripts/bench-api`: how fast secrets are created over REST and over gRPC, how
+//! long lists take while a store grows, and if response times reveal what the responses hide.
 #![allow(
     clippy::expect_used,
     clippy::unwrap_used,
@@ -158,7 +158,8 @@ impl Bench {
         for _ in 0..LISTS {
             let page = Some(v1::Page { size: 100, ..Default::default() });
             let begin = self.clock.monotonic();
-            let listed = operator.client.list_secrets(v1::ListSecretsRequest { store: listed(), page, filter: None }).await;
+            let listed =
+                operator.client.list_secrets(v1::ListSecretsRequest { store: listed(), page, filter: None }).await;
             times.push(self.clock.monotonic() - begin);
             assert_eq!(listed.expect("a list").secrets.len(), count.min(100));
         }
@@ -167,12 +168,14 @@ impl Bench {
 }
 
 impl Bench {
-    /// Compares how long a caller waits when it asks for an account of others, and for one that does not exist. The responses are the same,
-    /// so the times must not differ either. The requests take turns, so that both kinds meet the same load on the machine.
+    /// Compares how long a caller waits when it asks for an account of others, and for one that does not exist. The
+    /// responses are the same, so the times must not differ either. The requests take turns, so that both kinds meet
+    /// the same load on the machine.
     async fn unseen(&self, operator: &Operator) {
         let others = v1::CreateAccountRequest { name: "others".into(), ..Default::default() };
         let others = operator.client.create_account(others).await.expect("an account").account.expect("it is shown").id;
-        let grants = vec![v1::TokenGrant { role: "admin".into(), account: Fleet::ACCOUNT.into(), ..Default::default() }];
+        let grants =
+            vec![v1::TokenGrant { role: "admin".into(), account: Fleet::ACCOUNT.into(), ..Default::default() }];
         let token = v1::CreateTokenRequest { name: "curious".into(), grants, ..Default::default() };
         let mut rest = self.rest.token(&operator.client.create_token(token).await.expect("a token").token);
         let mut asked = [("account of others", others, Vec::new()), ("account of nobody", "e".repeat(32), Vec::new())];
@@ -227,5 +230,8 @@ async fn main() {
     println!("\n| what is not seen | p50 | p99 |\n|---|---|---|");
     bench.unseen(&operator).await;
     let nodes = bench.fleet.names(Role::Control).len();
-    println!("\n{nodes} voters on this machine, each a process of its own; values of {VALUE_BYTES} bytes; clients at the leader");
+    println!(
+        "\n{nodes} voters on this machine, each a process of its own; values of {VALUE_BYTES} bytes; clients at \
+         the leader"
+    );
 }

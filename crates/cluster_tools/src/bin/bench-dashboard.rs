@@ -1,5 +1,10 @@
-//! Measures the dashboard's pages in a large cluster, for `scripts/bench-dashboard`. The nodes are registered, but do not run.
-#![allow(clippy::expect_used, clippy::print_stdout, reason = "a bench: it prints what it measured, and fails where it stands")]
+//! Measures the dashboard's pages in a large cluster, for `scripts/bench-dashboard`. The nodes are registered, but do
+//! not run.
+#![allow(
+    clippy::expect_used,
+    clippy::print_stdout,
+    reason = "a bench: it prints what it measured, and fails where it stands"
+)]
 
 use clap::Parser;
 use dev_cluster::prepare::{Admission, Ports as ChosenPorts, prepare};
@@ -37,7 +42,12 @@ fn name_secret(number: usize) -> String {
 async fn fill(operator: &Operator, count: usize) {
     for start in (0..count).step_by(BATCH) {
         let comment = "The key with which this service calls its payment provider";
-        let make = |number| v1::NewSecret { name: name_secret(number), value: vec![b'v'; 64], comment: comment.into(), scopes: Vec::new() };
+        let make = |number| v1::NewSecret {
+            name: name_secret(number),
+            value: vec![b'v'; 64],
+            comment: comment.into(),
+            scopes: Vec::new(),
+        };
         let secrets = (start..count.min(start + BATCH)).map(make).collect();
         let request = v1::CreateSecretsRequest { store: Some(operator.store()), secrets, ..Default::default() };
         operator.client.create_secrets(request).await.expect("secrets");
@@ -65,21 +75,29 @@ async fn main() {
     let Arguments { secrets, nodes, rounds } = Arguments::parse();
     let mut cluster = Cluster::prepare(0);
     let mut ports = Ports::default();
-    prepare(&cluster.data(), nodes, ChosenPorts::EachStart, Admission::Registered).expect("keys and certificates for the edges");
+    prepare(&cluster.data(), nodes, ChosenPorts::EachStart, Admission::Registered)
+        .expect("keys and certificates for the edges");
     let address = ports.claim().expect("a free port");
     cluster.configure_control(|config| config.dashboard = Some(DashboardConfig::plain(address)));
     cluster.start_control().await;
     let operator = cluster.operator();
     let count = secrets as usize;
     operator.found().await;
-    let quota = v1::SetQuotaRequest { account: cluster.account().into(), secrets_max: Some(secrets.into()), ..Default::default() };
+    let quota = v1::SetQuotaRequest {
+        account: cluster.account().into(),
+        secrets_max: Some(secrets.into()),
+        ..Default::default()
+    };
     operator.client.set_quota(quota).await.expect("a quota");
     fill(&operator, count).await;
 
     let pages = Pages::sign_in(address, &format!("http://{address}"), &cluster.operator_token()).await;
     let store = format!("/accounts/{}/stores/{STORE}", cluster.account());
     let middle = name_secret(count / 2);
-    println!("{secrets} secrets, {nodes} registered edges, {rounds} rounds\n\n| page | median | slowest | bytes |\n|---|---|---|---|");
+    println!(
+        "{secrets} secrets, {nodes} registered edges, {rounds} rounds\n\n| page | median | slowest | bytes |\n\
+         |---|---|---|---|"
+    );
     for (what, path, expected) in [
         ("secrets by name, first page", store.clone(), name_secret(0)),
         ("secrets by name, last page", format!("{store}?page={}", count.div_ceil(ROWS)), name_secret(count - 1)),

@@ -1,4 +1,5 @@
-//! Measures how much time secrets cost a worker, and how quickly changes reach it, at two edges. `scripts/bench-workers` runs it.
+//! Measures how much time secrets cost a worker, and how quickly changes reach it, at two edges.
+//! `scripts/bench-workers` runs it.
 #![allow(
     clippy::expect_used,
     clippy::unwrap_used,
@@ -47,9 +48,15 @@ fn worker(name: &str) -> Option<v1::WorkerRef> {
     Some(v1::WorkerRef { account: Fleet::ACCOUNT.into(), name: name.into() })
 }
 
-/// Adds a version of a worker, and returns its id. The worker finds `text` in its `env`, so another text makes another version.
+/// Adds a version of a worker, and returns its id. The worker finds `text` in its `env`, so another text makes another
+/// version.
 async fn upload(operator: &Operator, name: &str, script: &str, text: &str) -> String {
-    let module = v1::WorkerModule { name: "index.js".into(), kind: "esm".into(), content: script.to_owned().into(), ..Default::default() };
+    let module = v1::WorkerModule {
+        name: "index.js".into(),
+        kind: "esm".into(),
+        content: script.to_owned().into(),
+        ..Default::default()
+    };
     let binding = |name: &str, target| v1::WorkerBinding { name: name.into(), target: Some(target) };
     let script = v1::WorkerScript {
         main_module: module.name.clone(),
@@ -148,7 +155,10 @@ impl Bench {
             deployments.push(self.until_everywhere("reader", |response| response.version == *version).await);
         }
         println!("| from an acknowledged new value to its first answer, at the later edge | {} |", shown(&mut values));
-        println!("| from an acknowledged rollback to its first answer, at the later edge | {} |", shown(&mut deployments));
+        println!(
+            "| from an acknowledged rollback to its first answer, at the later edge | {} |",
+            shown(&mut deployments)
+        );
     }
 }
 

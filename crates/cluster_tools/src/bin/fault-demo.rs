@@ -1,8 +1,10 @@
-//! `scripts/cluster`: three control nodes and two edges on this machine, each a process of its own, to watch and to break.
+//! `scripts/cluster`: three control nodes and two edges on this machine, each a process of its own, to watch and to
+//! break.
 //!
-//! The nodes are bootstrapped, joined and added with the commands that an operator types, and each command is shown. Then the program shows the
-//! state of the cluster, and single keys kill, freeze, cut off and repair nodes. A writer and a reader at each edge work all the time, so
-//! that one can see the cost of a fault. With `--once`, or without a terminal, the program breaks nodes by itself and then ends.
+//! The nodes are bootstrapped, joined and added with the commands that an operator types, and each command is shown.
+//! Then the program shows the state of the cluster, and single keys kill, freeze, cut off and repair nodes. A writer
+//! and a reader at each edge work all the time, so that one can see the cost of a fault. With `--once`, or without a
+//! terminal, the program breaks nodes by itself and then ends.
 #![allow(clippy::print_stdout, clippy::expect_used, clippy::panic, reason = "this is a demonstration on a terminal")]
 
 use std::{
@@ -35,7 +37,9 @@ fn main() {
 
 async fn run(once: bool) {
     runtime::tls::install_provider();
-    println!("Three control nodes and two edges, each a process of its own on loopback. What an operator types is shown.\n");
+    println!(
+        "Three control nodes and two edges, each a process of its own on loopback. What an operator types is shown.\n"
+    );
     let mut fleet = Fleet::bootstrapped(Extra::default(), &[], true).await;
     for name in ["control-2", "control-3"] {
         fleet.add_voter(name).await;
@@ -209,7 +213,9 @@ async fn live(fleet: &mut Fleet, view: &View, mut keyboard: Keyboard) {
                 chosen = if number < names.len() { number } else { chosen };
                 println!("  {} is chosen", names[chosen]);
             }
-            Some(key @ ('k' | 'f' | 'x')) if !fleet.is_well(&name) => println!("  {key}: {name} is away already; r repairs it"),
+            Some(key @ ('k' | 'f' | 'x')) if !fleet.is_well(&name) => {
+                println!("  {key}: {name} is away already; r repairs it")
+            }
             Some(key @ ('k' | 'f' | 'x')) => {
                 let fault = match key {
                     'k' => Fault::Kill,
@@ -225,9 +231,12 @@ async fn live(fleet: &mut Fleet, view: &View, mut keyboard: Keyboard) {
             }
             _ => {}
         }
-        // The counters change all the time. So a line is shown when a node leads, leaves or comes back, and otherwise every few seconds.
+        // The counters change all the time. So a line is shown when a node leads, leaves or comes back, and otherwise
+        // every few seconds.
         let line = view.line(fleet).await;
-        let kept = |line: &str| line.split("   ").filter(|part| !part.contains(" at ") && !part.contains("writes")).collect::<String>();
+        let kept = |line: &str| {
+            line.split("   ").filter(|part| !part.contains(" at ") && !part.contains("writes")).collect::<String>()
+        };
         if kept(&line) != kept(&shown) || view.clock.monotonic().subsec_millis() < 100 {
             println!("{line}");
             shown = line;

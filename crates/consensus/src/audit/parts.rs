@@ -1,13 +1,15 @@
-//! Stores the audit log on disk as a row of parts. Each part is a segment log in a directory of its own, and only the newest part is open.
+//! Stores the audit log on disk as a row of parts. Each part is a segment log in a directory of its own, and only the
+//! newest part is open.
 //!
-//! A part is called `from-SEQUENCE-TIME`. SEQUENCE has 20 digits, and is that of the part's first entry, which has index 0 in the part's
-//! log. TIME has 16 hex digits, and is the log time at which the part was begun. No entry of an earlier part is later than that. So the
-//! names alone tell which parts to cut. A part that is full or old is closed, and another one is begun. The same happens after a gap, when
-//! the next entry does not continue the sequence.
+//! A part is called `from-SEQUENCE-TIME`. SEQUENCE has 20 digits, and is that of the part's first entry, which has
+//! index 0 in the part's log. TIME has 16 hex digits, and is the log time at which the part was begun. No entry of an
+//! earlier part is later than that. So the names alone tell which parts to cut. A part that is full or old is closed,
+//! and another one is begun. The same happens after a gap, when the next entry does not continue the sequence.
 //!
-//! The file `cut` describes the last entry that was removed, and who says so. It is a text with lines of the form `name value` (format,
-//! sequence, hash, index, time, node, signature, end). The lines `node` and `signature` are missing if nobody signs. The file is replaced
-//! as a whole, and is durable before the part is removed. If the removal of a part is interrupted, the next start completes it.
+//! The file `cut` describes the last entry that was removed, and who says so. It is a text with lines of the form
+//! `name value` (format, sequence, hash, index, time, node, signature, end). The lines `node` and `signature` are
+//! missing if nobody signs. The file is replaced as a whole, and is durable before the part is removed. If the removal
+//! of a part is interrupted, the next start completes it.
 
 use std::{
     collections::VecDeque,
@@ -27,7 +29,8 @@ use super::{AuditCut, AuditOptions, CutSignature, CutSigner};
 
 /// How many parts the bounds are divided into. One part is cut at a time.
 const PARTS: u32 = 16;
-/// The smallest and the largest size of a part. The smallest holds a few hundred entries. A start reads the largest in a tenth of a second.
+/// The smallest and the largest size of a part. The smallest holds a few hundred entries. A start reads the largest in
+/// a tenth of a second.
 const PART_BYTES: (u64, u64) = (32 << 10, 16 << 20);
 /// How many bytes of entries go into one append.
 const APPEND_BYTES_MAX: usize = 4 << 20;
@@ -67,10 +70,13 @@ impl OpenPart {
         self.from + self.reader.next_index()
     }
 
-    /// Writes and syncs the records. Nobody else uses the queue, so there is room in it, and the call itself does the disk's work.
+    /// Writes and syncs the records. Nobody else uses the queue, so there is room in it, and the call itself does the
+    /// disk's work.
     fn append(&self, sequence: u64, records: Vec<Bytes>) -> Result<(), LogError> {
         let (done, durable) = completion();
-        let at_once = |done: Option<Result<(), Arc<LogError>>>| done.unwrap_or_else(|| Err(Arc::new(LogError::Closed))).map_err(unshared);
+        let at_once = |done: Option<Result<(), Arc<LogError>>>| {
+            done.unwrap_or_else(|| Err(Arc::new(LogError::Closed))).map_err(unshared)
+        };
         at_once(self.writer.append(sequence - self.from, records, done).now_or_never())?;
         at_once(durable.now_or_never())
     }
@@ -85,8 +91,8 @@ pub(super) struct Parts {
     cut: Option<AuditCut>,
     /// The sequence after the last stored entry, or 0 if nothing was ever stored.
     next: u64,
-    /// Readers of closed parts, each with the part's first sequence, the last used at the end. They are kept because opening a part means
-    /// reading all of it.
+    /// Readers of closed parts, each with the part's first sequence, the last used at the end. They are kept because
+    /// opening a part means reading all of it.
     lent: VecDeque<(u64, LogReader)>,
 }
 
@@ -109,11 +115,17 @@ fn part_bytes(options: &AuditOptions) -> u64 {
     (options.bytes_max / u64::from(PARTS)).clamp(PART_BYTES.0, PART_BYTES.1)
 }
 
-/// Returns the options for the log of a part. Its segments have an eighth of the part's size, so that little is preallocated ahead. It has
-/// no cache, because nobody reads a part while it is written.
+/// Returns the options for the log of a part. Its segments have an eighth of the part's size, so that little is
+/// preallocated ahead. It has no cache, because nobody reads a part while it is written.
 fn log_options(options: &AuditOptions, dir: PathBuf) -> LogOptions {
     let segment_bytes = (part_bytes(options) / 8).max(4 << 10);
-    LogOptions { name: "audit", segment_bytes, cache_bytes_max: 0, queue_bytes_max: 4 * APPEND_BYTES_MAX, ..LogOptions::new(dir) }
+    LogOptions {
+        name: "audit",
+        segment_bytes,
+        cache_bytes_max: 0,
+        queue_bytes_max: 4 * APPEND_BYTES_MAX,
+        ..LogOptions::new(dir)
+    }
 }
 
 fn name_of(from: u64, begun: UnixMillis) -> String {
@@ -126,13 +138,18 @@ fn parse_name(name: &str) -> Option<(u64, UnixMillis)> {
 }
 
 impl Parts {
-    pub(super) fn open(disk: Arc<dyn Disk>, options: AuditOptions, signer: Option<Arc<dyn CutSigner>>) -> Result<Self, LogError> {
+    pub(super) fn open(
+        disk: Arc<dyn Disk>,
+        options: AuditOptions,
+        signer: Option<Arc<dyn CutSigner>>,
+    ) -> Result<Self, LogError> {
         let dir = options.dir.clone();
         disk.create_dir_all(&dir).map_err(failed("create", &dir))?;
         let names = disk.list(&dir).map_err(failed("list", &dir))?;
         let cut = match names.iter().any(|name| name == CUT) {
             true => {
-                // A process may have died before it synced the name of this file, and parts are removed below because of it.
+                // A process may have died before it synced the name of this file, and parts are removed below because
+                // of it.
                 disk.sync_dir(&dir).map_err(failed("sync", &dir))?;
                 Some(read_cut(&*disk, &dir.join(CUT))?)
             }
@@ -171,11 +188,15 @@ impl Parts {
         let options = log_options(&self.options, self.options.dir.join(&name));
         let (writer, reader) = LogWriter::open(self.disk.clone(), options, Drive::Inline)?;
         if let Some(cut) = writer.torn_end() {
-            tracing::warn!(file = %cut.file.display(), bytes = cut.bytes, "truncated an incomplete write at the end of the audit log; \
-                rewriting its entries");
+            tracing::warn!(
+                file = %cut.file.display(),
+                bytes = cut.bytes,
+                "truncated an incomplete write at the end of the audit log; rewriting its entries"
+            );
         }
         let bytes = self.bytes_of(&name)?;
-        let newest = reader.next_index().checked_sub(1).map(|at| reader.read(at..at + 1, 1)).transpose().map_err(unshared)?;
+        let newest =
+            reader.next_index().checked_sub(1).map(|at| reader.read(at..at + 1, 1)).transpose().map_err(unshared)?;
         let newest = newest.unwrap_or_default().pop().map(|(_, stored)| self.decode(&name, &stored)).transpose()?;
         let last = newest.map_or(begun, |entry| entry.time);
         Ok(OpenPart { name, from, begun, last, writer, reader, bytes })
@@ -193,7 +214,8 @@ impl Parts {
         self.closed.iter().map(|part| part.bytes).sum::<u64>() + self.open.as_ref().map_or(0, |open| open.bytes)
     }
 
-    /// Returns the log time at which something becomes too old: the oldest closed part, or else the open part, which is closed then.
+    /// Returns the log time at which something becomes too old: the oldest closed part, or else the open part, which is
+    /// closed then.
     pub(super) fn too_old_at(&self) -> Option<UnixMillis> {
         let oldest = self.closed.front().map(|part| part.end).or(self.open.as_ref().map(|open| open.last));
         Some(oldest?.plus(self.options.age_max?))
@@ -259,7 +281,8 @@ impl Parts {
     /// Removes the oldest parts until size and age are within the bounds. The part that is being written stays.
     pub(super) fn keep_bounds(&mut self, now: UnixMillis) -> Result<(), LogError> {
         let age_max = self.options.age_max;
-        let idle = self.open.as_ref().map(|open| open.last).filter(|last| age_max.is_some_and(|age| last.plus(age) <= now));
+        let idle =
+            self.open.as_ref().map(|open| open.last).filter(|last| age_max.is_some_and(|age| last.plus(age) <= now));
         if let Some(last) = idle {
             // Nothing has come for long, so nothing else has closed this part.
             self.close_part(last)?;
@@ -278,8 +301,13 @@ impl Parts {
             self.lent.retain(|(from, _)| *from != oldest.from);
             self.remove(&oldest.name)?;
             metrics::counter!("cinnabar_audit_parts_cut_total", "bound" => bound).increment(1);
-            tracing::info!(sequence = cut.sequence, hash = %cut.hash, bytes = oldest.bytes, bound, "audit log retention limit reached; \
-                removed the oldest segment");
+            tracing::info!(
+                sequence = cut.sequence,
+                hash = %cut.hash,
+                bytes = oldest.bytes,
+                bound,
+                "audit log retention limit reached; removed the oldest segment"
+            );
         }
         self.report();
         Ok(())
@@ -294,15 +322,27 @@ impl Parts {
         match self.read_last(part) {
             Ok(Some(entry)) => entry,
             found => {
-                let cause = found.err().map_or_else(|| "it contains no entries".to_owned(), |error| types::with_causes(&error));
+                let cause =
+                    found.err().map_or_else(|| "it contains no entries".to_owned(), |error| types::with_causes(&error));
                 tracing::error!(
                     part = part.name,
                     cause,
                     "removing a corrupt old audit log segment; cannot record the hash of its last entry"
                 );
                 // The hash is not lost: the entry that follows, or the head in the state, still names it.
-                let next = self.closed.get(1).map(|next| next.from).or(self.open.as_ref().map(|open| open.from)).unwrap_or(self.next);
-                AuditCut { sequence: next - 1, hash: Hash::ZERO, index: LogIndex::default(), time: part.end, signature: None }
+                let next = self
+                    .closed
+                    .get(1)
+                    .map(|next| next.from)
+                    .or(self.open.as_ref().map(|open| open.from))
+                    .unwrap_or(self.next);
+                AuditCut {
+                    sequence: next - 1,
+                    hash: Hash::ZERO,
+                    index: LogIndex::default(),
+                    time: part.end,
+                    signature: None,
+                }
             }
         }
     }
@@ -340,7 +380,8 @@ impl Parts {
     /// Returns the first part with an entry of this sequence or a later one.
     pub(super) fn lend_part_from(&mut self, sequence: u64) -> Result<Option<LentPart>, LogError> {
         let open = self.open.as_ref().map(|open| open.from).unwrap_or(self.next);
-        let ends: Vec<u64> = self.closed.iter().skip(1).map(|part| part.from).chain([open]).take(self.closed.len()).collect();
+        let ends: Vec<u64> =
+            self.closed.iter().skip(1).map(|part| part.from).chain([open]).take(self.closed.len()).collect();
         match ends.iter().position(|end| *end > sequence) {
             Some(place) => self.lend(place, ends[place]),
             None => Ok(self.lend_open().filter(|lent| lent.end > sequence)),
@@ -457,8 +498,9 @@ fn read_cut(disk: &dyn Disk, path: &Path) -> Result<AuditCut, LogError> {
 fn write_cut(disk: &dyn Disk, dir: &Path, cut: &AuditCut) -> Result<(), LogError> {
     let path = dir.join(CUT);
     let AuditCut { sequence, hash, index, time, signature } = cut;
-    let signed =
-        signature.map_or_else(String::new, |CutSignature { node, signature }| format!("node {node}\nsignature {}\n", to_hex(&signature)));
+    let signed = signature.map_or_else(String::new, |CutSignature { node, signature }| {
+        format!("node {node}\nsignature {}\n", to_hex(&signature))
+    });
     let text = format!("format 1\nsequence {sequence}\nhash {hash}\nindex {index}\ntime {}\n{signed}end\n", time.get());
     disk.replace(&path, text.as_bytes()).map_err(failed("write", &path))
 }

@@ -59,7 +59,8 @@ impl AuditCut {
         Self { signature: Some(CutSignature { node, signature }), ..self }
     }
 
-    /// Replaces a signature for which `is_previous` holds. So one key verifies a whole export, also after the node's key replacement.
+    /// Replaces a signature for which `is_previous` holds. So one key verifies a whole export, also after the node's
+    /// key replacement.
     #[must_use]
     pub fn with_current_signature(
         self,
@@ -76,10 +77,15 @@ impl AuditCut {
         }
     }
 
-    /// Checks that a node of the cluster made this record. `verifies` tells whether a signature of some bytes is that node's. The caller
-    /// decides which key to believe: one from the signer sets, or one that the operator was told.
-    pub fn verify(&self, cluster: ClusterId, verifies: impl FnOnce(NodeId, &[u8], &[u8; 64]) -> bool) -> Result<(), AuditFault> {
-        let CutSignature { node, signature } = self.signature.ok_or(AuditFault::Unsigned { sequence: self.sequence })?;
+    /// Checks that a node of the cluster made this record. `verifies` tells whether a signature of some bytes is that
+    /// node's. The caller decides which key to believe: one from the signer sets, or one that the operator was told.
+    pub fn verify(
+        &self,
+        cluster: ClusterId,
+        verifies: impl FnOnce(NodeId, &[u8], &[u8; 64]) -> bool,
+    ) -> Result<(), AuditFault> {
+        let CutSignature { node, signature } =
+            self.signature.ok_or(AuditFault::Unsigned { sequence: self.sequence })?;
         let good = verifies(node, &self.signing_bytes(cluster, node), &signature);
         if good { Ok(()) } else { Err(AuditFault::Signature { sequence: self.sequence, node }) }
     }
@@ -87,7 +93,8 @@ impl AuditCut {
 
 const HEAD_LABEL: &[u8] = b"cinnabar audit head v1\0";
 
-/// Returns the bytes that a node signs for an export of its audit log. They say with which entry the export begins and ends.
+/// Returns the bytes that a node signs for an export of its audit log. They say with which entry the export begins and
+/// ends.
 ///
 /// ```text
 /// offset  bytes  content; numbers are big-endian

@@ -1,18 +1,18 @@
-//! Judges this node's clock by those of the voters, and derives the stamp. This module is pure: readings go in, a verdict and a stamp come
-//! out.
+//! Judges this node's clock by those of the voters, and derives the stamp. This module is pure: readings go in, a
+//! verdict and a stamp come out.
 //!
-//! A clock is held as its *offset*: how far the wall clock is ahead of this node's monotonic time. So a reading of another clock stays
-//! right while time passes, and a step of the own clock shows at once, without another call.
+//! A clock is held as its *offset*: how far the wall clock is ahead of this node's monotonic time. So a reading of
+//! another clock stays right while time passes, and a step of the own clock shows at once, without another call.
 
 use std::time::Duration;
 
 use types::{UnixMillis, to_millis};
 
-/// Two clocks agree if they differ by at most this, plus half of the round trip of a reading. `feed` has the same limit for the ticks that
-/// a voter signs.
+/// Two clocks agree if they differ by at most this, plus half of the round trip of a reading. `feed` has the same limit
+/// for the ticks that a voter signs.
 pub(crate) const TOLERANCE: Duration = Duration::from_secs(1);
-/// When log time is ahead of the quorum, it runs this many times more slowly until they meet. It never stands still, so that a grace
-/// period always ends. They still meet nearly as soon as if it stood still.
+/// When log time is ahead of the quorum, it runs this many times more slowly until they meet. It never stands still, so
+/// that a grace period always ends. They still meet nearly as soon as if it stood still.
 const SLOW: u32 = 10;
 
 /// The milliseconds by which a wall clock is ahead of this node's monotonic time.
@@ -65,13 +65,14 @@ pub(crate) enum Verdict {
     Unknown,
 }
 
-/// Judges this node's clock. `votes` tells whether this node is a voter. `others` has an entry for each other voter, which is none if its
-/// clock could not be read lately.
+/// Judges this node's clock. `votes` tells whether this node is a voter. `others` has an entry for each other voter,
+/// which is none if its clock could not be read lately.
 pub(crate) fn judge_clock(own: Offset, votes: bool, others: &[Option<Reading>]) -> Verdict {
     let voters = others.len() + usize::from(votes);
     let quorum_size = voters / 2 + 1;
     let known = others.iter().flatten();
-    let agreeing = known.clone().filter(|reading| reading.agrees_with(own, Duration::ZERO)).count() + usize::from(votes);
+    let agreeing =
+        known.clone().filter(|reading| reading.agrees_with(own, Duration::ZERO)).count() + usize::from(votes);
     if voters > 0 && agreeing >= quorum_size {
         return Verdict::Agrees;
     }
@@ -99,8 +100,8 @@ pub(crate) fn median_offset(own: Offset, others: &[Option<Reading>]) -> Offset {
     known[(known.len() - 1) / 2]
 }
 
-/// The stamps that this node gives. They go back only with a reset of log time. If they are ahead of the trusted clocks, they slow
-/// down until the clocks catch up.
+/// The stamps that this node gives. They go back only with a reset of log time. If they are ahead of the trusted
+/// clocks, they slow down until the clocks catch up.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Stamps {
     /// The last stamp that was given here or seen in the log.
@@ -182,10 +183,22 @@ mod tests {
             ("two, not read", 0, true, vec![None], Verdict::Unknown),
             ("at the bound", 1_005, true, vec![read(0), read(0)], Verdict::Agrees),
             ("over the bound", 1_006, true, vec![read(0), read(0)], differs(0)),
-            ("five, own and another ahead alike", HOUR, true, vec![read(HOUR), read(0), read(10), read(20)], differs(10)),
+            (
+                "five, own and another ahead alike",
+                HOUR,
+                true,
+                vec![read(HOUR), read(0), read(10), read(20)],
+                differs(10),
+            ),
             ("five, two wrong", 0, true, vec![read(YEAR), read(-HOUR), read(10), read(20)], Verdict::Agrees),
             ("five, two down and own wrong", HOUR, true, vec![None, None, read(10), read(20)], Verdict::Split),
-            ("five, three of four others agree", HOUR, true, vec![read(-YEAR), read(0), read(900), read(1_000)], differs(900)),
+            (
+                "five, three of four others agree",
+                HOUR,
+                true,
+                vec![read(-YEAR), read(0), read(900), read(1_000)],
+                differs(900),
+            ),
             ("five, two known", 0, true, vec![None, None, None, read(20)], Verdict::Unknown),
             ("learner that agrees", 0, false, vec![read(0), read(10), read(HOUR)], Verdict::Agrees),
             ("learner with one voter of three", 0, false, vec![read(0), None, None], Verdict::Unknown),

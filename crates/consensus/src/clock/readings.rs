@@ -14,8 +14,8 @@ pub(crate) struct ClockReadings {
     votes: bool,
     /// The other voters.
     pub(crate) nodes: Vec<NodeId>,
-    /// Their clocks, in the same order. All were read at the same time, because an older reading could agree with a clock that went wrong
-    /// since.
+    /// Their clocks, in the same order. All were read at the same time, because an older reading could agree with a
+    /// clock that went wrong since.
     pub(crate) others: Vec<Option<Reading>>,
     /// This node's own clock, just before the last reading of the others.
     pub(crate) own_then: Option<i64>,
@@ -59,7 +59,9 @@ impl ClockReadings {
     /// Returns the voters whose clocks agree with this offset.
     pub(crate) fn agreeing_voters(&self, with: i64) -> Vec<NodeId> {
         let rows = self.nodes.iter().zip(&self.others);
-        rows.filter(|(_, read)| read.is_some_and(|read| read.agrees_with(with, Duration::ZERO))).map(|(node, _)| *node).collect()
+        rows.filter(|(_, read)| read.is_some_and(|read| read.agrees_with(with, Duration::ZERO)))
+            .map(|(node, _)| *node)
+            .collect()
     }
 }
 
@@ -70,7 +72,10 @@ mod tests {
     const ME: NodeId = NodeId::new(1);
 
     fn members(voters: &[u64]) -> Membership {
-        Membership { voters: voters.iter().map(|node| (NodeId::new(*node), String::new())).collect(), ..Membership::default() }
+        Membership {
+            voters: voters.iter().map(|node| (NodeId::new(*node), String::new())).collect(),
+            ..Membership::default()
+        }
     }
 
     fn read(node: u64, offset: i64) -> (NodeId, Option<Reading>) {

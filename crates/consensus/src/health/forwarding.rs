@@ -1,4 +1,5 @@
-//! Detects a leader that receives only small packets. It keeps committing ticks, so only a follower whose writes get lost can notice.
+//! Detects a leader that receives only small packets. It keeps committing ticks, so only a follower whose writes get
+//! lost can notice.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -42,11 +43,16 @@ impl<R: Runtime> Voter<R> {
     /// Returns the voters that receive large messages from this node.
     async fn probe_voters(&self) -> BTreeSet<u64> {
         let voters = self.members().voters;
-        join_all(voters.iter().map(|(voter, address)| self.probe_voter(*voter, address))).await.into_iter().flatten().collect()
+        join_all(voters.iter().map(|(voter, address)| self.probe_voter(*voter, address)))
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     async fn probe_voter(&self, to: NodeId, address: &str) -> Option<u64> {
-        let uploader = Uploader { transport: &*self.transport, to, address, timing: &self.timing, vitals: &self.core.vitals };
+        let uploader =
+            Uploader { transport: &*self.transport, to, address, timing: &self.timing, vitals: &self.core.vitals };
         (to == self.node || uploader.probe::<R>().await).then_some(to.get())
     }
 }

@@ -42,7 +42,8 @@ impl Symptoms {
         let is_stalled = progress.is_some() && progress == self.progress;
         self.progress = progress;
         self.stalled_for = if is_stalled { self.stalled_for + CHECK_INTERVAL } else { Duration::ZERO };
-        self.slow_disk_for = if disk_latency >= SLOW_DISK { self.slow_disk_for + CHECK_INTERVAL } else { Duration::ZERO };
+        self.slow_disk_for =
+            if disk_latency >= SLOW_DISK { self.slow_disk_for + CHECK_INTERVAL } else { Duration::ZERO };
     }
 }
 
@@ -58,7 +59,8 @@ impl<R: Runtime> Voter<R> {
             metrics::gauge!("cinnabar_consensus_disk_latency_seconds").set(vitals.disk.latency().as_secs_f64());
             symptoms.unreachable_in_term = vitals.activity.lock().unreachable_in_term.take();
 
-            let is_well = symptoms.stalled_for.max(symptoms.slow_disk_for) < self.timing.stall() && symptoms.unreachable_in_term.is_none();
+            let is_well = symptoms.stalled_for.max(symptoms.slow_disk_for) < self.timing.stall()
+                && symptoms.unreachable_in_term.is_none();
             if is_well || mutation::is_on(Mutation::StallIgnored) {
                 self.set_sidelined(false);
             } else if let Some(reason) = self.compare_with_peers(&symptoms).await {
@@ -95,7 +97,8 @@ impl<R: Runtime> Voter<R> {
         // The trouble may have ended during the survey.
         let disk_latency = vitals.disk.latency();
         let has_slow_disk = symptoms.slow_disk_for >= self.timing.stall() && disk_latency >= SLOW_DISK;
-        let is_stalled = symptoms.stalled_for >= self.timing.stall() && self.read_progress_if_entries_wait() == symptoms.progress;
+        let is_stalled =
+            symptoms.stalled_for >= self.timing.stall() && self.read_progress_if_entries_wait() == symptoms.progress;
 
         let has_slowest_disk = has_slow_disk && self.has_healthy_quorum(&peers, disk_latency);
         self.set_sidelined(has_slowest_disk && disk_latency >= STALLED_DISK);
@@ -119,7 +122,9 @@ impl<R: Runtime> Voter<R> {
 
     fn set_sidelined(&self, is_sidelined: bool) {
         match (self.core.vitals.is_sidelined.swap(is_sidelined, Ordering::Relaxed), is_sidelined) {
-            (false, true) => tracing::error!("this node's disk has stalled; directing clients to the other control nodes"),
+            (false, true) => {
+                tracing::error!("this node's disk has stalled; directing clients to the other control nodes")
+            }
             (true, false) => tracing::info!("this node accepts requests again"),
             _ => {}
         }

@@ -65,16 +65,28 @@ impl<R: Runtime> Voter<R> {
             .collect()
     }
 
-    pub(super) async fn fetch_health(&self, voter: NodeId, address: &str, request: HealthRequest) -> Option<(u64, PeerHealth)> {
-        let response =
-            call_within::<R>(&*self.transport, voter, address, PeerRpc::Health, encode_forward(&request), self.timing.election_min);
+    pub(super) async fn fetch_health(
+        &self,
+        voter: NodeId,
+        address: &str,
+        request: HealthRequest,
+    ) -> Option<(u64, PeerHealth)> {
+        let response = call_within::<R>(
+            &*self.transport,
+            voter,
+            address,
+            PeerRpc::Health,
+            encode_forward(&request),
+            self.timing.election_min,
+        );
         Some((voter.get(), decode_forward("health response", response.await.ok()?).ok()?))
     }
 
     /// Tells whether one of the peers reaches a quorum of voters that are all much faster than `own_latency`.
     pub(super) fn has_healthy_quorum(&self, peers: &BTreeMap<u64, PeerHealth>, own_latency: Duration) -> bool {
-        let is_healthy =
-            |node: &u64| peers.get(node).is_some_and(|peer| peer.is_available && peer.peak_latency <= own_latency / SPEEDUP_MIN);
+        let is_healthy = |node: &u64| {
+            peers.get(node).is_some_and(|peer| peer.is_available && peer.peak_latency <= own_latency / SPEEDUP_MIN)
+        };
 
         peers.iter().filter(|(node, _)| is_healthy(node)).any(|(node, peer)| {
             let supporters = peer.reaches.iter().chain([node]).copied().filter(is_healthy).collect();

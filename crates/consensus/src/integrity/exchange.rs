@@ -1,4 +1,5 @@
-//! Exchanges a [`Report`] with every member at startup and once a second, and fences or stops this node if one calls for that.
+//! Exchanges a [`Report`] with every member at startup and once a second, and fences or stops this node if one calls
+//! for that.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,11 +30,19 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Tells the peers why this node does not start. They forget that if all of them restart at once.
 pub(crate) async fn announce_divergence<R: Runtime>(options: &Options, cause: &str) {
-    let report = Report { node: options.node.get(), fault: Some(DataFault::Diverged(cause.to_owned())), ..Report::default() };
+    let report =
+        Report { node: options.node.get(), fault: Some(DataFault::Diverged(cause.to_owned())), ..Report::default() };
     let request = encode_forward(&report);
 
     let calls = options.integrity.peers.iter().map(|(peer, address)| {
-        call_within::<R>(&*options.transport, *peer, address, PeerRpc::Report, request.clone(), options.timing.election_min)
+        call_within::<R>(
+            &*options.transport,
+            *peer,
+            address,
+            PeerRpc::Report,
+            request.clone(),
+            options.timing.election_min,
+        )
     });
     join_all(calls).await;
 }
@@ -67,7 +76,8 @@ impl<R: Runtime> Voter<R> {
 
     pub(crate) async fn exchange_report(&self, peer: NodeId, address: &str) {
         let request = encode_forward(&self.build_report().await);
-        let response = call_within::<R>(&*self.transport, peer, address, PeerRpc::Report, request, self.timing.election_min).await;
+        let response =
+            call_within::<R>(&*self.transport, peer, address, PeerRpc::Report, request, self.timing.election_min).await;
         let report: Report = match response.map(|response| decode_forward("report", response)) {
             Ok(Ok(report)) => report,
             Ok(Err(error)) => return tracing::debug!(%peer, %error, "cannot read a member's report"),
@@ -89,7 +99,8 @@ impl<R: Runtime> Voter<R> {
         Ok(encode_forward(&self.build_report().await))
     }
 
-    /// Returns the other members. A node that has lost its log has lost the membership with it, or is replaying an old one.
+    /// Returns the other members. A node that has lost its log has lost the membership with it, or is replaying an old
+    /// one.
     pub(super) fn list_peers(&self) -> BTreeMap<NodeId, String> {
         let members = self.members();
         let needs_saved_peers = members.is_empty() || !self.core.integrity.is_intact();
@@ -176,7 +187,8 @@ impl<R: Runtime> Voter<R> {
             }
         }
 
-        // A sole voter commits without any message, so fencing would come too late. Its disk image may predate the other voters.
+        // A sole voter commits without any message, so fencing would come too late. Its disk image may predate the
+        // other voters.
         if self.is_quorum(&BTreeSet::from([self.node.get()]))
             && let Some(rollback) = self.describe_rollback(report)
         {
@@ -227,7 +239,11 @@ impl<R: Runtime> Voter<R> {
         if !self.core.integrity.is_intact() || self.log.durable_end() >= known_end {
             return None;
         }
-        Some(format!("its Raft log was rolled back; node {} knows that it had reached entry {}", report.node, known_end - 1))
+        Some(format!(
+            "its Raft log was rolled back; node {} knows that it had reached entry {}",
+            report.node,
+            known_end - 1
+        ))
     }
 
     /// Nothing can be compared across a restore.

@@ -1,7 +1,8 @@
 //! Samples the state at log entries that all voters agree on, and compares the hashes of the samples.
 //!
-//! A sample is due after each command that moves log time into a new interval. That follows from the log alone, so it takes no message
-//! and no new command. The applying task only clones the state, and a background thread hashes the clone.
+//! A sample is due after each command that moves log time into a new interval. That follows from the log alone, so it
+//! takes no message and no new command. The applying task only clones the state, and a background thread hashes the
+//! clone.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,5 @@
-//! The file in which a node remembers, outside its Raft directory, that it has taken part in Raft. With it, an empty directory is a loss,
-//! and without it a first join.
+//! The file in which a node remembers, outside its Raft directory, that it has taken part in Raft. With it, an empty
+//! directory is a loss, and without it a first join.
 //!
 //! The file has one line: `member: LOG_END`, `lost: CAUSE` or `diverged: CAUSE`.
 
@@ -79,7 +79,10 @@ impl MarkerFile {
 
     /// Never overwrites a recorded fault.
     pub(crate) fn raise_log_end(&self, end: u64) -> io::Result<()> {
-        self.store_if(&Marker::Member { log_end: end }, |stored| matches!(stored, Some(Marker::Member { log_end }) if *log_end < end))
+        self.store_if(
+            &Marker::Member { log_end: end },
+            |stored| matches!(stored, Some(Marker::Member { log_end }) if *log_end < end),
+        )
     }
 
     fn store_if(&self, marker: &Marker, is_outdated: impl FnOnce(Option<&Marker>) -> bool) -> io::Result<()> {

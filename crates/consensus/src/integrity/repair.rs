@@ -1,11 +1,12 @@
 //! Repairs a node that has lost data, under its old id.
 //!
-//! While the node is fenced, it waits for a *barrier*: an entry that the leader appends after the loss, and commits without this node.
-//! The node then promises the leader's term, follows it like any lagging member, and votes again once it holds the barrier.
+//! While the node is fenced, it waits for a *barrier*: an entry that the leader appends after the loss, and commits
+//! without this node. The node then promises the leader's term, follows it like any lagging member, and votes again
+//! once it holds the barrier.
 //!
 //! - Whatever the node acknowledged before the loss lies below the barrier, or can never be committed.
-//! - A vote that it cast in a later term elects nobody. That candidate's log is older than the barrier, so the quorum that stored the
-//!   barrier rejects it. The promise keeps the node from voting again in any earlier term.
+//! - A vote that it cast in a later term elects nobody. That candidate's log is older than the barrier, so the quorum
+//!   that stored the barrier rejects it. The promise keeps the node from voting again in any earlier term.
 //!
 //! No step depends on timing, and the leader needs only RPCs that every release has.
 
@@ -87,7 +88,9 @@ impl<R: Runtime> Voter<R> {
         while R::timeout(LOG_END_INTERVAL, self.core.integrity.phase_changed.notified()).await.is_err() {
             let outcome = self.record_log_end().await;
             match &outcome {
-                Err(error) if !is_failing => tracing::warn!(%error, "cannot record the length of the Raft log; retrying"),
+                Err(error) if !is_failing => {
+                    tracing::warn!(%error, "cannot record the length of the Raft log; retrying")
+                }
                 Ok(()) if is_failing => tracing::info!("recording of the Raft log's length resumed"),
                 _ => {}
             }
@@ -138,7 +141,8 @@ impl<R: Runtime> Voter<R> {
             tracing::error!(%error, "cannot record that this node has diverged; do not start it again");
         }
 
-        // A node that started as the only voter can call nobody. It has to stay until it is asked, or it would merely seem to be down.
+        // A node that started as the only voter can call nobody. It has to stay until it is asked, or it would merely
+        // seem to be down.
         self.exchange_reports().await;
         if R::timeout(DIVERGENCE_NOTICE_TIMEOUT, self.core.integrity.is_divergence_known.wait()).await.is_err() {
             tracing::warn!("no other control node has confirmed that it knows of this node's divergence");
@@ -162,7 +166,7 @@ impl<R: Runtime> Voter<R> {
                 Err(reason) if !has_warned && started.elapsed() > WARNING_DELAY => {
                     has_warned = true;
                     tracing::warn!(%reason, "cannot repair this node yet; retrying. Start the other voters. If too many have lost \
-                        data, see \"Recover from quorum loss\" in the manual");
+                         data, see \"Recover from quorum loss\" in the manual");
                 }
                 Err(_) => {}
             }
@@ -186,7 +190,9 @@ impl<R: Runtime> Voter<R> {
         }
 
         let own = after.progress.iter().find(|row| row.node == self.node).ok_or(Blocked::NotMember)?;
-        if own.matched.is_some_and(|matched| matched.get() >= index) || own.contact.is_some_and(|contact| contact < started.elapsed()) {
+        if own.matched.is_some_and(|matched| matched.get() >= index)
+            || own.contact.is_some_and(|contact| contact < started.elapsed())
+        {
             return Err(Blocked::Duplicate);
         }
         if own.matched.is_none() {
@@ -241,7 +247,8 @@ impl<R: Runtime> Voter<R> {
         Err(Blocked::NoCommit)
     }
 
-    /// Asks the leader to hand over to a member that holds the barrier. Returns false if it rejects them all, as it does learners.
+    /// Asks the leader to hand over to a member that holds the barrier. Returns false if it rejects them all, as it
+    /// does learners.
     async fn request_transfer(&self, leader: &Leader, members: &[Progress], barrier: u64) -> bool {
         for member in members {
             if member.node == leader.0 || member.matched.is_none_or(|matched| matched.get() < barrier) {
@@ -249,7 +256,10 @@ impl<R: Runtime> Voter<R> {
             }
 
             let transfer = Change::Transfer { to: Some(member.node.get()) };
-            if !matches!(self.ask_for_change(leader.clone(), &transfer, self.timing.deadline).await, LeaderResponse::Rejected(_)) {
+            if !matches!(
+                self.ask_for_change(leader.clone(), &transfer, self.timing.deadline).await,
+                LeaderResponse::Rejected(_)
+            ) {
                 return true;
             }
         }

@@ -1,10 +1,10 @@
 //! What members tell each other about their data, and what a node concludes from that.
 //!
-//! A committed entry never leaves a member's disk, except into a snapshot. So each node remembers how many committed entries each member
-//! has stored, and passes that on. A member that has fewer was started from an old disk image.
+//! A committed entry never leaves a member's disk, except into a snapshot. So each node remembers how many committed
+//! entries each member has stored, and passes that on. A member that has fewer was started from an old disk image.
 //!
-//! If nobody noticed such a rollback in time, there are two histories. Two nodes *conflict* if they have applied different entries at one
-//! index. They exchange no Raft messages, because openraft would mix the histories.
+//! If nobody noticed such a rollback in time, there are two histories. Two nodes *conflict* if they have applied
+//! different entries at one index. They exchange no Raft messages, because openraft would mix the histories.
 //!
 //! **Invariants**
 //! 1. Silence is no evidence, and neither is a release that sends no reports.
@@ -63,13 +63,19 @@ pub(super) struct StateProgress {
 
 impl StateProgress {
     pub(super) fn read(state: &State) -> Option<Self> {
-        Some(Self { index: state.applied_index().get(), time_resets: state.count_time_resets().ok()?, time: state.last_time() })
+        Some(Self {
+            index: state.applied_index().get(),
+            time_resets: state.count_time_resets().ok()?,
+            time: state.last_time(),
+        })
     }
 
-    /// Within one history, a later index never has an earlier time. This exposes a lost history that is longer than the current one,
-    /// even if its log has been purged.
+    /// Within one history, a later index never has an earlier time. This exposes a lost history that is longer than the
+    /// current one, even if its log has been purged.
     pub(super) fn contradicts(self, other: Self) -> bool {
-        self.time_resets == other.time_resets && self.time != other.time && self.time.cmp(&other.time) != self.index.cmp(&other.index)
+        self.time_resets == other.time_resets
+            && self.time != other.time
+            && self.time.cmp(&other.time) != self.index.cmp(&other.index)
     }
 }
 
@@ -94,7 +100,8 @@ struct LatestReport {
 }
 
 impl PeerReports {
-    /// Tells whether a member whose log ends at `last_index` has lost entries. It may not know that yet, or run a release that ignores it.
+    /// Tells whether a member whose log ends at `last_index` has lost entries. It may not know that yet, or run a
+    /// release that ignores it.
     pub(crate) fn is_rolled_back(&self, node: u64, last_index: Option<u64>) -> bool {
         let end = last_index.map_or(0, |last| last.saturating_add(1));
         self.log_ends.get(&node).is_some_and(|known| end < *known) && !mutation::is_on(Mutation::DataLossIgnored)
@@ -106,7 +113,11 @@ impl PeerReports {
 
     pub(crate) fn record_conflict(&mut self, node: u64, index: u64) {
         if self.conflicts.insert(node, index).is_none() {
-            tracing::error!(node, index, "another control node contradicts a committed log entry; ignoring its Raft messages");
+            tracing::error!(
+                node,
+                index,
+                "another control node contradicts a committed log entry; ignoring its Raft messages"
+            );
         }
     }
 
@@ -129,7 +140,9 @@ impl PeerReports {
         let Some(latest) = self.latest.get(&node) else { return mismatch };
 
         match &latest.report.fault {
-            Some(fault) if mismatch.is_none() && now <= latest.received_at + REPAIR_REPORT_LIFETIME => Some(fault.clone()),
+            Some(fault) if mismatch.is_none() && now <= latest.received_at + REPAIR_REPORT_LIFETIME => {
+                Some(fault.clone())
+            }
             _ => mismatch,
         }
     }
@@ -160,7 +173,11 @@ impl PeerReports {
             Comparison::Different(theirs) => Some(theirs.index),
         };
         if let (None, Some(index)) = (known_mismatch, mismatch) {
-            tracing::error!(node = report.node, index, "another control node has a different state after the same log entry");
+            tracing::error!(
+                node = report.node,
+                index,
+                "another control node has a different state after the same log entry"
+            );
         }
 
         let reported_conflict = report.conflicts.get(&own).copied();

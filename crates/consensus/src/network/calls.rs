@@ -17,8 +17,8 @@
 
 use bytes::{BufMut, Bytes};
 use openraft::raft::{
-    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
 use crate::{
@@ -28,14 +28,16 @@ use crate::{
 };
 
 pub(crate) fn encode_append<R: Runtime>(request: &AppendEntriesRequest<Types<R>>) -> Bytes {
-    let mut out = format::begin(64 + request.entries.iter().map(|entry| 12 + format::record_room(entry)).sum::<usize>());
+    let mut out =
+        format::begin(64 + request.entries.iter().map(|entry| 12 + format::record_room(entry)).sum::<usize>());
     format::put_vote(&mut out, &request.vote);
     format::put_log_id_option(&mut out, request.prev_log_id.as_ref());
     format::put_log_id_option(&mut out, request.leader_commit.as_ref());
     out.put_u32_le(request.entries.len() as u32);
     for entry in &request.entries {
         out.put_u64_le(entry.log_id.index);
-        // Write the entry straight into the message, so that it is copied only once. Its length is known only afterwards.
+        // Write the entry straight into the message, so that it is copied only once. Its length is known only
+        // afterwards.
         let length = out.len();
         out.put_u32_le(0);
         format::put_entry(&mut out, entry);
@@ -89,7 +91,10 @@ impl AppendResponse {
     }
 
     /// Returns `None` for a conflict with a request that has no previous entry, which a correct peer never reports.
-    pub(super) fn into_result<R: Runtime>(self, request: &AppendEntriesRequest<Types<R>>) -> Option<AppendResult<Types<R>>> {
+    pub(super) fn into_result<R: Runtime>(
+        self,
+        request: &AppendEntriesRequest<Types<R>>,
+    ) -> Option<AppendResult<Types<R>>> {
         Some(match self {
             Self::Success => Ok(request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)),
             Self::PartialSuccess(log_id) => Ok(log_id),
@@ -170,7 +175,8 @@ pub(super) fn decode_vote_request<R: Runtime>(bytes: Bytes) -> Result<VoteReques
     let mut reader = Reader::new("vote request", bytes)?;
     let mut request = VoteRequest::new(reader.vote()?, reader.log_id_option()?);
     if reader.flag()? {
-        // The format does not name the leader. The candidate's vote is a placeholder until `Server::resolve_transfer` replaces it.
+        // The format does not name the leader. The candidate's vote is a placeholder until `Server::resolve_transfer`
+        // replaces it.
         request.leadership_transfer_from = Some(request.vote);
     }
     reader.end().map(|()| request)
@@ -274,12 +280,17 @@ pub(super) fn encode_transfer_response<R: Runtime>(response: &TransferLeaderResp
     out.freeze()
 }
 
-pub(super) fn decode_transfer_response<R: Runtime>(bytes: Bytes) -> Result<TransferLeaderResponse<Types<R>>, FormatError> {
+pub(super) fn decode_transfer_response<R: Runtime>(
+    bytes: Bytes,
+) -> Result<TransferLeaderResponse<Types<R>>, FormatError> {
     let mut reader = Reader::new("transfer response", bytes)?;
     let response = match reader.u8()? {
         0 => Ok(()),
         1 => Err(TransferLeaderError::VoteChanged { expected: reader.vote()?, actual: reader.vote()? }),
-        2 => Err(TransferLeaderError::LogNotFlushed { expected: reader.log_id_option()?, actual: reader.log_id_option()? }),
+        2 => Err(TransferLeaderError::LogNotFlushed {
+            expected: reader.log_id_option()?,
+            actual: reader.log_id_option()?,
+        }),
         _ => return Err(reader.malformed("unknown response type")),
     };
     reader.end().map(|()| response)

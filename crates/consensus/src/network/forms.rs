@@ -1,9 +1,11 @@
-//! Lists the forms that only this crate reads, for tests that feed them hostile bytes. Each form is decoded, and the result is encoded
-//! again.
+//! Lists the forms that only this crate reads, for tests that feed them hostile bytes. Each form is decoded, and the
+//! result is encoded again.
 
 use bytes::Bytes;
 
-use super::{AppliedEntry, Change, EncodedOverview, LeaderResponse, ProposeCall, Timed, calls, decode_forward, encode_forward};
+use super::{
+    AppliedEntry, Change, EncodedOverview, LeaderResponse, ProposeCall, Timed, calls, decode_forward, encode_forward,
+};
 use crate::{
     Runtime,
     format::{self, FormatError},

@@ -108,7 +108,8 @@ pub(crate) struct EncodedOverview {
     pub(crate) leader: u64,
     pub(crate) term: u64,
     pub(crate) last_log: Option<u64>,
-    /// For each member: its id, the index up to which its log matches the leader's, and the milliseconds since it last answered.
+    /// For each member: its id, the index up to which its log matches the leader's, and the milliseconds since it last
+    /// answered.
     pub(crate) progress: Vec<(u64, Option<u64>, Option<u64>)>,
 }
 

@@ -1,5 +1,5 @@
-//! Rejects a leader that contradicts what this node knows to be decided. Such a leader was elected by a voter whose loss nobody saw.
-//! openraft assumes that this cannot happen, and would mix the two histories, stall or panic.
+//! Rejects a leader that contradicts what this node knows to be decided. Such a leader was elected by a voter whose
+//! loss nobody saw. openraft assumes that this cannot happen, and would mix the two histories, stall or panic.
 
 use std::sync::Arc;
 
@@ -21,7 +21,10 @@ pub(crate) struct LeaderCheck<R: Runtime> {
 
 impl<R: Runtime> LeaderCheck<R> {
     pub(super) fn check_append(&self, request: &AppendEntriesRequest<Types<R>>) -> Result<(), PeerError> {
-        self.check(&request.vote, request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id)))
+        self.check(
+            &request.vote,
+            request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id)),
+        )
     }
 
     /// Checks that this node may replicate from the leader with this vote, whose log holds the entries `ids`.
@@ -55,7 +58,9 @@ impl<R: Runtime> LeaderCheck<R> {
 
 /// A term has at most one leader.
 fn is_rival_leader(known: &Vote, leader: &Vote) -> bool {
-    known.committed && known.leader_id.term == leader.leader_id.term && known.leader_id.voted_for != leader.leader_id.voted_for
+    known.committed
+        && known.leader_id.term == leader.leader_id.term
+        && known.leader_id.voted_for != leader.leader_id.voted_for
 }
 
 /// Within one log, an index has one term, and terms never decrease.

@@ -14,7 +14,7 @@ use openraft::{
 use parking_lot::Mutex;
 
 use super::{
-    calls::{self, AppendResponse, SnapshotResponse, SnapshotChunk},
+    calls::{self, AppendResponse, SnapshotChunk, SnapshotResponse},
     leader_check::LeaderCheck,
 };
 use crate::{
@@ -39,7 +39,8 @@ pub(crate) struct Server<R: Runtime> {
     pub(crate) leader_check: Arc<LeaderCheck<R>>,
 }
 
-/// A snapshot file that is arriving. There is one leader, so there is one transfer at a time, and a new one replaces it.
+/// A snapshot file that is arriving. There is one leader, so there is one transfer at a time, and a new one replaces
+/// it.
 pub(crate) struct Transfer {
     vote: Vote,
     last_log_id: Option<LogId>,
@@ -60,13 +61,19 @@ impl<R: Runtime> Server<R> {
                 let request = read_append(&self.uploads, request)?;
                 self.leader_check.check_append(&request)?;
 
-                // A heartbeat names the last entry that this node has acknowledged to that leader, so it can conflict only after a loss.
+                // A heartbeat names the last entry that this node has acknowledged to that leader, so it can conflict
+                // only after a loss.
                 let names_acknowledged = rpc == PeerRpc::Heartbeat && request.prev_log_id.is_some();
-                let response = self.raft.append_entries(request).await.map(AppendResponse::from_result).map_err(|_| PeerError::Stopped)?;
+                let response = self
+                    .raft
+                    .append_entries(request)
+                    .await
+                    .map(AppendResponse::from_result)
+                    .map_err(|_| PeerError::Stopped)?;
                 if names_acknowledged && matches!(response, AppendResponse::Conflict) {
-                    self.core
-                        .integrity
-                        .fence("its Raft log was rolled back, and lacks entries that it acknowledged to the leader".to_owned());
+                    self.core.integrity.fence(
+                        "its Raft log was rolled back, and lacks entries that it acknowledged to the leader".to_owned(),
+                    );
                     self.core.integrity.check(rpc)?;
                 }
                 Ok(calls::encode_append_response(&response))
@@ -87,7 +94,8 @@ impl<R: Runtime> Server<R> {
                 Ok(calls::encode_vote_response(&response))
             }
             PeerRpc::Transfer => {
-                let response = self.raft.handle_transfer_leader(calls::decode_transfer(request).map_err(malformed)?).await;
+                let response =
+                    self.raft.handle_transfer_leader(calls::decode_transfer(request).map_err(malformed)?).await;
                 response.map(|response| calls::encode_transfer_response(&response)).map_err(|_| PeerError::Stopped)
             }
             PeerRpc::Snapshot => self.receive_chunk(SnapshotChunk::decode(request).map_err(malformed)?).await,
@@ -111,8 +119,8 @@ impl<R: Runtime> Server<R> {
         self.core.integrity.check_peer(candidate)
     }
 
-    /// Fills in the leader that authorised a leadership transfer, because openraft overrides only that leader's lease. A successor
-    /// campaigns in the next term, and a term has one leader, so the term identifies it.
+    /// Fills in the leader that authorised a leadership transfer, because openraft overrides only that leader's lease.
+    /// A successor campaigns in the next term, and a term has one leader, so the term identifies it.
     async fn resolve_transfer(&self, mut request: VoteRequest<Types<R>>) -> Result<VoteRequest<Types<R>>, PeerError> {
         if request.leadership_transfer_from.is_none() {
             return Ok(request);
@@ -129,8 +137,8 @@ impl<R: Runtime> Server<R> {
         response.map(|response| calls::encode_vote_response::<R>(&response)).map_err(|_| PeerError::Stopped)
     }
 
-    /// Answers a stream of appends, in order. The stream ends after the first answer that is not a success, as openraft's does, and at a
-    /// malformed or rejected request.
+    /// Answers a stream of appends, in order. The stream ends after the first answer that is not a success, as
+    /// openraft's does, and at a malformed or rejected request.
     pub(crate) fn appends(&self, requests: BoxStream<'static, Bytes>) -> BoxStream<'static, Result<Bytes, PeerError>> {
         stream_appends(self.uploads.clone(), self.leader_check.clone(), requests).flatten_stream().boxed()
     }
@@ -138,8 +146,12 @@ impl<R: Runtime> Server<R> {
     /// Takes a chunk. After the last chunk, the file is verified and installed.
     async fn receive_chunk(&self, chunk: SnapshotChunk) -> Result<Bytes, PeerError> {
         let rejected = |detail: String| PeerError::Malformed { rpc: PeerRpc::Snapshot, detail };
-        if chunk.length > SNAPSHOT_BYTES_MAX || chunk.offset.checked_add(chunk.bytes.len() as u64).is_none_or(|end| end > chunk.length) {
-            return Err(rejected("the chunk is outside the bounds of the snapshot file, or the file is too large".to_owned()));
+        if chunk.length > SNAPSHOT_BYTES_MAX
+            || chunk.offset.checked_add(chunk.bytes.len() as u64).is_none_or(|end| end > chunk.length)
+        {
+            return Err(rejected(
+                "the chunk is outside the bounds of the snapshot file, or the file is too large".to_owned(),
+            ));
         }
         self.leader_check.check(&chunk.vote, chunk.meta.last_log_id)?;
         let own = self.own_vote().await?;
@@ -149,7 +161,12 @@ impl<R: Runtime> Server<R> {
         let vote = chunk.vote;
         let Some(mut transfer) = self.transfer_for(&chunk).await else {
             // This is not the next chunk of the running transfer. Tell the leader where to go on.
-            let received = self.incoming.lock().as_ref().filter(|transfer| transfer.is_of(&chunk)).map_or(0, |held| held.file.received);
+            let received = self
+                .incoming
+                .lock()
+                .as_ref()
+                .filter(|transfer| transfer.is_of(&chunk))
+                .map_or(0, |held| held.file.received);
             return Ok(SnapshotResponse { vote, received }.encode());
         };
         let bytes = chunk.bytes;
@@ -178,22 +195,28 @@ impl<R: Runtime> Server<R> {
         let finished = self.offload.run(move || snapshots.finish(transfer.file, &wanted)).await;
         let snapshot = finished.map_err(|error| {
             let leader = vote.leader_id.voted_for;
-            tracing::error!(leader, %error, "rejected a corrupt snapshot file from the leader. If this repeats, run `cinnabar cluster transfer`");
+            tracing::error!(
+                leader,
+                %error,
+                "rejected a corrupt snapshot file from the leader. If this repeats, run `cinnabar cluster transfer`"
+            );
             rejected(format!("the received snapshot file is corrupt: {error}"))
         })?;
         // Verifying a large file takes a while.
         self.leader_check.check(&vote, meta.last_log_id)?;
         let path = snapshot.path.clone();
-        let response = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await.map_err(|_| PeerError::Stopped)?;
-        // An installed file has moved away. The file is still here if Raft had no use for it, because its entries were applied meanwhile or
-        // the vote is old.
+        let response =
+            self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await.map_err(|_| PeerError::Stopped)?;
+        // An installed file has moved away. The file is still here if Raft had no use for it, because its entries were
+        // applied meanwhile or the vote is old.
         let snapshots = self.snapshots.clone();
         let removed = self.offload.run(move || snapshots.remove_if_there(&path)).await;
         removed.map_err(|error| rejected(format!("the received file cannot be removed: {error}")))?;
         Ok(SnapshotResponse { vote: response.vote, received }.encode())
     }
 
-    /// Takes the transfer that `chunk` continues, or starts a new one if this is a first chunk. An empty chunk only asks.
+    /// Takes the transfer that `chunk` continues, or starts a new one if this is a first chunk. An empty chunk only
+    /// asks.
     async fn transfer_for(&self, chunk: &SnapshotChunk) -> Option<Transfer> {
         if chunk.bytes.is_empty() {
             return None;
@@ -202,12 +225,18 @@ impl<R: Runtime> Server<R> {
             let given_up = self.incoming.lock().take();
             self.discard(given_up).await;
             let file = self.snapshots.incoming();
-            return Some(Transfer { vote: chunk.vote, last_log_id: chunk.meta.last_log_id, length: chunk.length, file });
+            return Some(Transfer {
+                vote: chunk.vote,
+                last_log_id: chunk.meta.last_log_id,
+                length: chunk.length,
+                file,
+            });
         }
         self.incoming.lock().take_if(|transfer| transfer.is_of(chunk) && transfer.file.received == chunk.offset)
     }
 
-    /// Removes the file of a transfer that was given up. Large files take a while, so this needs a thread for disk work.
+    /// Removes the file of a transfer that was given up. Large files take a while, so this needs a thread for disk
+    /// work.
     async fn discard(&self, given_up: Option<Transfer>) {
         let Some(transfer) = given_up else { return };
         let snapshots = self.snapshots.clone();
@@ -224,9 +253,13 @@ impl<R: Runtime> Server<R> {
     }
 }
 
-fn read_append<R: Runtime>(uploads: &Mutex<UploadInbox>, request: Bytes) -> Result<AppendEntriesRequest<Types<R>>, PeerError> {
+fn read_append<R: Runtime>(
+    uploads: &Mutex<UploadInbox>,
+    request: Bytes,
+) -> Result<AppendEntriesRequest<Types<R>>, PeerError> {
     let malformed = |detail: String| PeerError::Malformed { rpc: PeerRpc::Append, detail };
-    let request = uploads.lock().restore_request(request).ok_or_else(|| malformed("its upload is missing".to_owned()))?;
+    let request =
+        uploads.lock().restore_request(request).ok_or_else(|| malformed("its upload is missing".to_owned()))?;
     calls::decode_append(request).map_err(|error| malformed(error.to_string()))
 }
 
@@ -240,11 +273,14 @@ async fn stream_appends<R: Runtime>(
     }
 
     let admitted = requests.scan(leader_check.clone(), move |check, bytes| {
-        let request = read_append(&uploads, bytes).inspect_err(|error| tracing::error!(%error, "malformed append request")).ok();
+        let request =
+            read_append(&uploads, bytes).inspect_err(|error| tracing::error!(%error, "malformed append request")).ok();
         ready(request.filter(|request| check.check_append(request).is_ok()))
     });
     let responses = leader_check.raft.stream_append(admitted);
-    responses.map(|response| response.map(|result| calls::encode_streamed_response(&result)).map_err(|_| PeerError::Stopped)).boxed()
+    responses
+        .map(|response| response.map(|result| calls::encode_streamed_response(&result)).map_err(|_| PeerError::Stopped))
+        .boxed()
 }
 
 impl Transfer {

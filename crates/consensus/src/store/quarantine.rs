@@ -1,4 +1,5 @@
-//! Keeps corrupt files for the operator, under numbered names such as `corrupt/1-log`. A voter never reads or deletes them.
+//! Keeps corrupt files for the operator, under numbered names such as `corrupt/1-log`. A voter never reads or deletes
+//! them.
 
 use std::{
     io,

@@ -1,7 +1,8 @@
-//! Replaces a log whose corruption lies below a snapshot with one that holds only the vote and the entries above that snapshot.
+//! Replaces a log whose corruption lies below a snapshot with one that holds only the vote and the entries above that
+//! snapshot.
 //!
-//! The new log is written to `log.new`, and renamed to `log.rebuilt` once it is complete. Then the old one is moved aside. So after a
-//! crash at any step, the next start either begins again or finishes the job.
+//! The new log is written to `log.new`, and renamed to `log.rebuilt` once it is complete. Then the old one is moved
+//! aside. So after a crash at any step, the next start either begins again or finishes the job.
 
 use std::{io, sync::Arc};
 

@@ -1,7 +1,7 @@
 //! Reads a running voter's log and snapshot files in the background, and replaces those that are corrupt or deleted.
 //!
-//! The state in memory holds everything that the applied entries did, so this needs no peer. A corrupt snapshot file is written again.
-//! A corrupt log segment is purged below a new snapshot.
+//! The state in memory holds everything that the applied entries did, so this needs no peer. A corrupt snapshot file is
+//! written again. A corrupt log segment is purged below a new snapshot.
 
 use std::{
     collections::BTreeSet,
@@ -46,7 +46,9 @@ impl<R: Runtime> Voter<R> {
 
             let outcome = self.scrub_files(&mut scrub).await;
             match &outcome {
-                Err(error) if !is_failing => tracing::error!(error = types::with_causes(error), "cannot scrub the Raft files; retrying"),
+                Err(error) if !is_failing => {
+                    tracing::error!(error = types::with_causes(error), "cannot scrub the Raft files; retrying")
+                }
                 Ok(()) if is_failing => tracing::info!("scrubbing of the Raft files resumed"),
                 _ => {}
             }
@@ -66,7 +68,9 @@ impl<R: Runtime> Voter<R> {
 
             // Writes to a deleted file succeed, so this cannot wait for the next regular pass.
             let store = self.store.clone();
-            if watches_files && self.offload.run(move || Ok(store.reader.has_missing_files(&*store.disk))).await.unwrap_or(true) {
+            if watches_files
+                && self.offload.run(move || Ok(store.reader.has_missing_files(&*store.disk))).await.unwrap_or(true)
+            {
                 return true;
             }
 
@@ -141,8 +145,8 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Bypasses openraft, which builds no snapshot unless an entry was applied since its last one. A leader whose only live follower
-    /// waits for the file applies none.
+    /// Bypasses openraft, which builds no snapshot unless an entry was applied since its last one. A leader whose only
+    /// live follower waits for the file applies none.
     async fn rewrite_snapshot(&self) -> io::Result<()> {
         let builder = self.raft.with_state_machine(|machine| Box::pin(machine.get_snapshot_builder())).await;
         builder.map_err(|fatal| io::Error::other(fatal.to_string()))?.build_snapshot().await?;
@@ -171,9 +175,14 @@ impl Store {
     fn discard_snapshot(&self, path: &Path, error: SnapshotError) -> io::Result<()> {
         match &error {
             // Either a newer file has just replaced it, or somebody has deleted it.
-            SnapshotError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound => self.snapshots.discard_own(path, || Ok(())),
+            SnapshotError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound => {
+                self.snapshots.discard_own(path, || Ok(()))
+            }
             SnapshotError::Corrupt { .. } | SnapshotError::Io { operation: "read", .. } => {
-                tracing::error!(error = types::with_causes(&error), "a snapshot file is corrupt; the state in memory is intact");
+                tracing::error!(
+                    error = types::with_causes(&error),
+                    "a snapshot file is corrupt; the state in memory is intact"
+                );
                 self.snapshots.discard_own(path, || self.quarantine.move_in(path))
             }
             _ => Err(io::Error::other(error)),

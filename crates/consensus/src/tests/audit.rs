@@ -41,7 +41,8 @@ fn chain(sequences: std::ops::Range<u64>) -> Vec<AuditEntry> {
 }
 
 fn open(disk: &SimDisk, age_max: Option<Duration>) -> AuditLog {
-    AuditLog::open(Arc::new(disk.clone()), AuditOptions { bytes_max: 4 << 20, age_max, ..AuditOptions::new("audit") }).unwrap()
+    AuditLog::open(Arc::new(disk.clone()), AuditOptions { bytes_max: 4 << 20, age_max, ..AuditOptions::new("audit") })
+        .unwrap()
 }
 
 fn emit(log: &AuditLog, entries: &[AuditEntry]) -> bool {
@@ -131,14 +132,18 @@ fn part_that_was_half_removed_is_gone_at_the_next_start() {
     }
     drop(log);
     let first = disk.files()[0].clone();
-    let text = "format 1\nsequence 1\nhash 0000000000000000000000000000000000000000000000000000000000000000\nindex 101\ntime 1\nend\n";
+    let text = "format 1\nsequence 1\nhash 0000000000000000000000000000000000000000000000000000000000000000\nindex 101\n\
+         time 1\nend\n";
     let cut = disk.open(&PathBuf::from("audit/cut"), OpenMode::CreateNew).unwrap();
     cut.write_all_at(text.as_bytes(), 0).unwrap();
     disk.remove_file(&first).unwrap();
     assert_eq!(sequences(&open(&disk, None)), [2, 3, 4]);
     cut.write_all_at(b"nonsense", 0).unwrap();
     let options = AuditOptions::new("audit");
-    assert!(AuditLog::open(Arc::new(disk), options).is_err(), "a record of a cut that cannot be read is not passed over");
+    assert!(
+        AuditLog::open(Arc::new(disk), options).is_err(),
+        "a record of a cut that cannot be read is not passed over"
+    );
 }
 
 #[test]
@@ -157,7 +162,10 @@ fn entries_are_read_from_either_end_and_found_by_their_time_across_parts_and_gap
         log.read_last(range, count).unwrap().into_iter().map(|(sequence, _)| sequence).collect()
     };
     // Here a part holds the entries of one hour, which is a single entry.
-    assert_eq!((last(0..u64::MAX, 9), last(0..8, 9), last(0..4, 9), last(5..8, 9)), (vec![15], vec![4], vec![3], vec![]));
+    assert_eq!(
+        (last(0..u64::MAX, 9), last(0..8, 9), last(0..4, 9), last(5..8, 9)),
+        (vec![15], vec![4], vec![3], vec![])
+    );
     let times = [(0, 1), (1, 1), (4, 4), (5, 8), (8, 8), (15, 15), (16, 16)];
     for (hour, sequence) in times {
         let found = log.seek(UnixMillis::new(hour * HOUR)).unwrap();
@@ -169,7 +177,10 @@ fn entries_are_read_from_either_end_and_found_by_their_time_across_parts_and_gap
     let log = open(&disk, None);
     emit(&log, &chain(1..40));
     log.store_waiting().unwrap();
-    assert_eq!(log.read_last(0..31, 9).unwrap().iter().map(|(sequence, _)| *sequence).collect::<Vec<_>>(), (22..31).collect::<Vec<_>>());
+    assert_eq!(
+        log.read_last(0..31, 9).unwrap().iter().map(|(sequence, _)| *sequence).collect::<Vec<_>>(),
+        (22..31).collect::<Vec<_>>()
+    );
     assert_eq!((1..50).map(|hour| log.seek(UnixMillis::new(hour * HOUR - 1)).unwrap()).collect::<Vec<_>>(), {
         (1..50).map(|hour| hour.min(40)).collect::<Vec<_>>()
     });
@@ -237,7 +248,11 @@ impl CutSigner for Sums {
 #[test]
 fn log_that_was_cut_continues_from_a_signed_record_that_cannot_be_changed() {
     let disk = SimDisk::new();
-    let options = AuditOptions { bytes_max: 4 << 20, age_max: Some(Duration::from_secs(16 * 3600)), ..AuditOptions::new("audit") };
+    let options = AuditOptions {
+        bytes_max: 4 << 20,
+        age_max: Some(Duration::from_secs(16 * 3600)),
+        ..AuditOptions::new("audit")
+    };
     let open = || AuditLog::open_signing(Arc::new(disk.clone()), options.clone(), Some(Arc::new(Sums))).unwrap();
     let log = open();
     let entries = chain(1..41);

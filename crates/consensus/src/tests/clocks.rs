@@ -1,5 +1,5 @@
-//! Tests clocks that step while a cluster runs. Log time stays with the quorum, a leader with a wrong clock gives up leadership, and
-//! writes go on.
+//! Tests clocks that step while a cluster runs. Log time stays with the quorum, a leader with a wrong clock gives up
+//! leadership, and writes go on.
 
 use std::time::Duration;
 
@@ -22,7 +22,8 @@ const STEPS: [i64; 4] = [HOUR, -HOUR, YEAR, -YEAR];
 /// One step in each direction. The simulation tries out which clock steps, how far, and when.
 const BOTH_WAYS: [i64; 2] = [YEAR, -HOUR];
 
-/// Log time may be ahead of the middle clock of the voters by this much: as far as two clocks may differ, plus half of the longest round trip.
+/// Log time may be ahead of the middle clock of the voters by this much: as far as two clocks may differ, plus half of
+/// the longest round trip.
 const AHEAD_MAX_MS: u64 = 1_003;
 /// It may be behind that clock by this much: an election, plus the second between two ticks.
 const BEHIND_MAX_MS: u64 = 5_000;
@@ -92,7 +93,8 @@ fn leader_steps_down_only_when_no_voter_can_call_it_and_another_can_lead() {
         }
         cluster.net.cut.lock().clear();
         let follower = &cluster.voters[(first + 1) % 3];
-        within(8, "a follower's write is accepted", async || follower.propose(create_account_once(1)).await.is_ok()).await;
+        within(8, "a follower's write is accepted", async || follower.propose(create_account_once(1)).await.is_ok())
+            .await;
         assert_ne!(follower.status().leader, Some(nodes[first]));
     });
 }
@@ -104,18 +106,28 @@ async fn leader_steps(seed: u64, step: i64) {
         let wrong = cluster.leader().await;
         let node = cluster.nodes()[wrong];
         let voter = &cluster.voters[wrong];
-        within(5, "the clocks are known", async || cluster.voters.iter().all(|voter| standing(voter) == ClockStatus::Agrees)).await;
+        within(5, "the clocks are known", async || {
+            cluster.voters.iter().all(|voter| standing(voter) == ClockStatus::Agrees)
+        })
+        .await;
         cluster.rigs[wrong].skew.set(step);
         for number in 1..=20 {
             assert!(cluster.write(number).await, "writes go on");
         }
         within(10, "leadership leaves it", async || !leads(&cluster, wrong).await).await;
-        assert!(matches!(standing(voter), ClockStatus::Differs { ahead_ms } if ahead_ms.abs_diff(step) < 10), "{:?}", standing(voter));
+        assert!(
+            matches!(standing(voter), ClockStatus::Differs { ahead_ms } if ahead_ms.abs_diff(step) < 10),
+            "{:?}",
+            standing(voter)
+        );
         let others = cluster.voters.iter().filter(|other| !std::ptr::eq(*other, voter));
         // If a response is lost, a right clock and the wrong one look like a split for a second.
-        within(5, "the others are right", async || others.clone().all(|other| standing(other) == ClockStatus::Agrees)).await;
+        within(5, "the others are right", async || others.clone().all(|other| standing(other) == ClockStatus::Agrees))
+            .await;
         within(5, "the others know of it", async || {
-            others.clone().all(|other| other.clocks().ahead_ms.iter().any(|row| row.0 == node && row.1.abs_diff(step) < 10))
+            others
+                .clone()
+                .all(|other| other.clocks().ahead_ms.iter().any(|row| row.0 == node && row.1.abs_diff(step) < 10))
         })
         .await;
         // The leader stamps the proposals of this voter.
@@ -140,7 +152,8 @@ pub(super) fn leader_whose_clock_steps_spoils_no_log_time_and_gives_up_leadershi
     }
 }
 
-/// Clocks step one at a time, also while a voter is cut off. The clocks that are right differ by some tenths of a second.
+/// Clocks step one at a time, also while a voter is cut off. The clocks that are right differ by some tenths of a
+/// second.
 #[test]
 fn log_time_stays_with_the_quorum_whichever_clock_steps() {
     let seed = 0;
@@ -148,7 +161,8 @@ fn log_time_stays_with_the_quorum_whichever_clock_steps() {
         let entropy = SimEntropy::new(seed);
         let cluster = Cluster::start(seed, 2).await;
         assert!(cluster.write(0).await);
-        // With one voter cut off and one clock wrong, no two clocks agree. Each new leader then goes on from the log time that it saw last.
+        // With one voter cut off and one clock wrong, no two clocks agree. Each new leader then goes on from the log
+        // time that it saw last.
         watched(&cluster, 4 * BEHIND_MAX_MS, async {
             for round in 0..3 {
                 for fixture in &cluster.rigs {
@@ -170,7 +184,10 @@ fn log_time_stays_with_the_quorum_whichever_clock_steps() {
         cluster.net.cut.lock().clear();
         cluster.rigs.iter().for_each(|fixture| fixture.skew.set(0));
         watched(&cluster, u64::MAX / 2, async {
-            within(20, "all agree again", async || cluster.voters.iter().all(|voter| standing(voter) == ClockStatus::Agrees)).await;
+            within(20, "all agree again", async || {
+                cluster.voters.iter().all(|voter| standing(voter) == ClockStatus::Agrees)
+            })
+            .await;
             assert!(cluster.write(100).await);
         })
         .await;
@@ -215,7 +232,11 @@ fn without_a_quorum_of_clocks_log_time_goes_on_from_the_last_stamp() {
                 assert_eq!(standing(&cluster.voters[leader]), ClockStatus::Split);
                 SimRuntime::sleep(Duration::from_secs(10)).await;
                 assert!(cluster.voters[leader].propose(create_account_once(1)).await.is_ok());
-                assert_eq!(cluster.voters[leader].status().leader, Some(cluster.nodes()[leader]), "nobody is known to be better");
+                assert_eq!(
+                    cluster.voters[leader].status().leader,
+                    Some(cluster.nodes()[leader]),
+                    "nobody is known to be better"
+                );
                 // The clock of the voter that comes back decides.
                 cluster.net.cut.lock().clear();
                 within(15, "leadership leaves it", async || !leads(&cluster, leader).await).await;

@@ -1,4 +1,5 @@
-//! Tests three voters in one thread under a seed: without a quorum, after a power cut, and with a voter that is far behind.
+//! Tests three voters in one thread under a seed: without a quorum, after a power cut, and with a voter that is far
+//! behind.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +21,7 @@ use types::NodeId;
 
 use super::{
     commands::{account_id, create_account_once, init, set_quota},
-    fixture::{Heard, Fixture, SimClock, simulate},
+    fixture::{Fixture, Heard, SimClock, simulate},
 };
 use crate::{Consensus, Limits, PeerError, PeerRpc, PeerTransport, ProposeError, ReadError, Runtime, Timing};
 
@@ -66,7 +67,9 @@ impl PeerTransport for Port {
                 std::future::pending::<()>().await;
             }
             let response = peer.handle(rpc, request).await?;
-            net.travel(to, from).await.map_err(|_| PeerError::Failed { to, reason: "the answer was lost".to_owned() })?;
+            net.travel(to, from)
+                .await
+                .map_err(|_| PeerError::Failed { to, reason: "the answer was lost".to_owned() })?;
             Ok(response)
         })
     }
@@ -89,7 +92,9 @@ impl Net {
     }
 
     pub(super) fn isolate(&self, node: NodeId, others: &[NodeId]) {
-        self.cut.lock().extend(others.iter().filter(|other| **other != node).flat_map(|other| [(node, *other), (*other, node)]));
+        self.cut
+            .lock()
+            .extend(others.iter().filter(|other| **other != node).flat_map(|other| [(node, *other), (*other, node)]));
     }
 }
 
@@ -109,8 +114,8 @@ impl Cluster {
         Self::start_over(VOTERS.map(|node| Fixture::new(node, &VOTERS)).into(), seed, loss_percent).await
     }
 
-    /// Starts voters that write a snapshot file every ten entries, and keep hardly any log below it. After [`LONG_AWAY`] writes, a voter
-    /// that was away needs a snapshot.
+    /// Starts voters that write a snapshot file every ten entries, and keep hardly any log below it. After
+    /// [`LONG_AWAY`] writes, a voter that was away needs a snapshot.
     pub(super) async fn with_short_logs(seed: u64) -> Self {
         let short = |node| {
             let fixture = Fixture::new(node, &VOTERS);
@@ -157,7 +162,8 @@ impl Cluster {
         loop {
             let leaders: Vec<_> = self.voters.iter().filter_map(|voter| voter.status().leader).collect();
             let most = self.voters.len() / 2 + 1;
-            let found = self.nodes().iter().position(|node| leaders.iter().filter(|leader| *leader == node).count() >= most);
+            let found =
+                self.nodes().iter().position(|node| leaders.iter().filter(|leader| *leader == node).count() >= most);
             match found {
                 Some(index) => return index,
                 None => SimRuntime::sleep(Duration::from_millis(20)).await,
@@ -165,7 +171,8 @@ impl Cluster {
         }
     }
 
-    /// Proposes as a client does: tries one voter after the other, and repeats the request id when the outcome is not known.
+    /// Proposes as a client does: tries one voter after the other, and repeats the request id when the outcome is not
+    /// known.
     pub(super) async fn write(&self, number: u64) -> bool {
         let founders: Vec<u64> = self.rigs[0].voters.keys().map(|node| node.get()).collect();
         let command = if number == 0 { init(&founders) } else { create_account_once(number) };
@@ -193,9 +200,8 @@ impl Cluster {
             let states: Vec<_> = counted.map(|(_, voter)| voter.local_state()).collect();
             if states.windows(2).all(|pair| pair[0].position() == pair[1].position()) {
                 assert!(
-                    states
-                        .windows(2)
-                        .all(|pair| pair[0].state_root() == pair[1].state_root() && pair[0].chain_hash() == pair[1].chain_hash())
+                    states.windows(2).all(|pair| pair[0].state_root() == pair[1].state_root()
+                        && pair[0].chain_hash() == pair[1].chain_hash())
                 );
                 return;
             }
@@ -216,8 +222,9 @@ impl Cluster {
     }
 }
 
-/// Cuts the power everywhere as soon as a write is acknowledged, and then asks the voter that led first. This voter knows what is committed
-/// from a hint that no sync of its own makes durable (`crate::log`, invariant 3). So it must not go on leading by that hint.
+/// Cuts the power everywhere as soon as a write is acknowledged, and then asks the voter that led first. This voter
+/// knows what is committed from a hint that no sync of its own makes durable (`crate::log`, invariant 3). So it must
+/// not go on leading by that hint.
 fn power_fails_right_after_an_acknowledgement(seed: u64) {
     let entropy = SimEntropy::new(seed);
     let (rigs, led): (Vec<Fixture>, usize) = simulate(seed, async {
@@ -282,7 +289,8 @@ fn exited_leader_is_replaced_before_any_timeout_even_if_one_survivor_lags() {
             cluster.net.isolate(leader, &cluster.nodes());
             let exited = SimClock.monotonic();
             let write = async { one.propose(create_account_once(2)).await.map(|_| SimClock.monotonic() - exited) };
-            let (pause, (), ()) = futures::join!(write, one.replace_leader(leader, term), other.replace_leader(leader, term));
+            let (pause, (), ()) =
+                futures::join!(write, one.replace_leader(leader, term), other.replace_leader(leader, term));
             assert!(*pause.as_ref().unwrap() < Timing::default().election_min, "seed {seed}: {pause:?}");
             assert!(seed % 2 == 1 || one.linearizable().await.unwrap().account(account_id(1)).unwrap().is_some());
         });
@@ -300,7 +308,8 @@ fn silent_leader_is_replaced_as_soon_as_its_lease_ends() {
             cluster.net.isolate(before.node, &cluster.nodes());
             let timing = Timing::default();
             SimRuntime::sleep(timing.election_max + timing.election_min / 2).await;
-            let is_successor = |status: crate::Status| status.term == before.term + 1 && status.leader == Some(status.node);
+            let is_successor =
+                |status: crate::Status| status.term == before.term + 1 && status.leader == Some(status.node);
             assert!(cluster.voters.iter().any(|voter| is_successor(voter.status())), "seed {seed}");
         });
     }
@@ -363,7 +372,8 @@ fn voters_mistaken_in_turn_cause_no_election_and_still_replace_a_leader_that_exi
             cluster.net.isolate(leader, &cluster.nodes());
             let exited = SimClock.monotonic();
             let write = async { one.propose(create_account_once(1)).await.map(|_| SimClock.monotonic() - exited) };
-            let (pause, (), ()) = futures::join!(write, one.replace_leader(leader, term), other.replace_leader(leader, term));
+            let (pause, (), ()) =
+                futures::join!(write, one.replace_leader(leader, term), other.replace_leader(leader, term));
             assert!(*pause.as_ref().unwrap() < Timing::default().election_min, "seed {seed}: {pause:?}");
         });
     }
@@ -381,7 +391,10 @@ fn voter_far_behind_gets_a_snapshot_and_follows_on() {
             assert!(cluster.write(number).await);
         }
         let leader = &cluster.voters[cluster.leader().await];
-        assert!(leader.status().purged > cluster.voters[behind].status().last_log, "the log that it would need is gone");
+        assert!(
+            leader.status().purged > cluster.voters[behind].status().last_log,
+            "the log that it would need is gone"
+        );
         cluster.net.cut.lock().clear();
         cluster.agree().await;
         // The voter must also start from its own files.
@@ -412,7 +425,10 @@ fn voter_lives_on_while_the_leaders_snapshot_does_not_fit_and_needs_room_for_one
         fixture.disk.set_faults(DiskFaults { capacity: Some(used + snapshot / 2), ..DiskFaults::default() });
         cluster.net.cut.lock().clear();
         SimRuntime::sleep(Duration::from_secs(10)).await;
-        assert!(cluster.voters[behind].status().last_log < cluster.voters[cluster.leader().await].status().purged, "it cannot follow yet");
+        assert!(
+            cluster.voters[behind].status().last_log < cluster.voters[cluster.leader().await].status().purged,
+            "it cannot follow yet"
+        );
         fixture.disk.set_faults(DiskFaults { capacity: Some(used + snapshot * 3 / 2), ..DiskFaults::default() });
         cluster.agree().await;
     });
@@ -434,16 +450,25 @@ pub(super) fn snapshot_that_is_received_takes_the_place_of_all_that_was_there() 
             assert!(cluster.write(number).await);
         }
         let leader = cluster.leader().await;
-        assert!(cluster.voters[leader].status().purged > cluster.voters[behind].status().last_log, "the log that it would need is gone");
+        assert!(
+            cluster.voters[leader].status().purged > cluster.voters[behind].status().last_log,
+            "the log that it would need is gone"
+        );
         cluster.net.cut.lock().clear();
         let newest = cluster.voters[behind].linearizable().await.unwrap();
         assert_eq!(newest.record_count(), State::from_records(newest.records()).unwrap().record_count());
         while cluster.voters.iter().any(|voter| voter.local_state().applied_index() != newest.applied_index()) {
             SimRuntime::sleep(Duration::from_millis(50)).await;
-            assert!(cluster.voters.iter().all(|voter| voter.local_state().applied_index() <= newest.applied_index()), "nobody writes");
+            assert!(
+                cluster.voters.iter().all(|voter| voter.local_state().applied_index() <= newest.applied_index()),
+                "nobody writes"
+            );
         }
         for voter in &cluster.voters {
-            assert!(voter.local_state().records().eq(newest.records()), "each holds the same, what control nodes alone hold included");
+            assert!(
+                voter.local_state().records().eq(newest.records()),
+                "each holds the same, what control nodes alone hold included"
+            );
         }
     });
 }
@@ -509,7 +534,10 @@ fn voters_that_start_again_elect_at_once_but_leave_a_leader_alone() {
     simulate(2, async {
         let mut cluster = Cluster::start_over(rigs, 2, 0).await;
         let recovered = futures::future::try_join_all(cluster.voters.iter().map(|voter| voter.recovered()));
-        SimRuntime::timeout(crate::Timing::default().election_min, recovered).await.expect("no election timeout has to pass").unwrap();
+        SimRuntime::timeout(crate::Timing::default().election_min, recovered)
+            .await
+            .expect("no election timeout has to pass")
+            .unwrap();
 
         let leader = cluster.leader().await;
         let follower = (leader + 1) % 3;

@@ -6,8 +6,8 @@ use state::{
     record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRole, SettingsRecord},
 };
 use types::{
-    AccountId, AccountName, ClusterId, FeatureLevel, KeyDomain, NodeId, NodeName, PrincipalName, RequestId, RootKeyId, StoreId, StoreName,
-    TokenId, UnixMillis,
+    AccountId, AccountName, ClusterId, FeatureLevel, KeyDomain, NodeId, NodeName, PrincipalName, RequestId, RootKeyId,
+    StoreId, StoreName, TokenId, UnixMillis,
 };
 
 /// The hash of the first operator's token.
@@ -68,7 +68,10 @@ pub(super) fn account_id(number: u64) -> AccountId {
 }
 
 pub(super) fn create_account(number: u64) -> Command {
-    let body = CommandBody::CreateAccount { account: account_id(number), name: AccountName::new(format!("account-{number}")).unwrap() };
+    let body = CommandBody::CreateAccount {
+        account: account_id(number),
+        name: AccountName::new(format!("account-{number}")).unwrap(),
+    };
     command(Principal::Operator { token: OPERATOR }, body)
 }
 
@@ -97,7 +100,10 @@ pub(super) fn set_quota(account: u64, quota: Option<Quota>) -> Command {
 /// Reports the feature level that a control node supports.
 pub(super) fn update_level(node: u64, level: u32) -> Command {
     let node = NodeId::new(node);
-    command(Principal::Node { node }, CommandBody::UpdateNode { node, address: None, feature_level: FeatureLevel::new(level) })
+    command(
+        Principal::Node { node },
+        CommandBody::UpdateNode { node, address: None, feature_level: FeatureLevel::new(level) },
+    )
 }
 
 pub(super) fn raise_level(to: u32) -> Command {

@@ -22,7 +22,8 @@ use storage::LogOptions;
 use types::{Hash, NodeId, Position, UnixMillis};
 
 use crate::{
-    Applied, AuditLog, AuditOptions, Bootstrap, Consensus, Drive, Limits, Options, PeerTransport, Runtime, StartError, Timing, Unconnected,
+    Applied, AuditLog, AuditOptions, Bootstrap, Consensus, Drive, Limits, Options, PeerTransport, Runtime, StartError,
+    Timing, Unconnected,
 };
 
 /// Shows the time of the simulated runtime.
@@ -134,7 +135,12 @@ impl Fixture {
             node: NodeId::new(node),
             disk: SimDisk::new(),
             drive: Drive::Manual,
-            limits: Limits { snapshot_entries: 40, keep_entries: 10, segment_bytes: SEGMENT_BYTES, ..Limits::default() },
+            limits: Limits {
+                snapshot_entries: 40,
+                keep_entries: 10,
+                segment_bytes: SEGMENT_BYTES,
+                ..Limits::default()
+            },
             voters: voters.iter().map(|id| (NodeId::new(*id), format!("voter-{id}"))).collect(),
             audit_bytes_max: 128 * SEGMENT_BYTES,
             skew: Skew::default(),
@@ -180,7 +186,12 @@ impl Fixture {
     }
 
     /// Returns the options for a voter on this disk.
-    pub(super) fn options(&self, heard: Arc<dyn Applied>, transport: Arc<dyn PeerTransport>, clock: Arc<dyn Clock>) -> Options {
+    pub(super) fn options(
+        &self,
+        heard: Arc<dyn Applied>,
+        transport: Arc<dyn PeerTransport>,
+        clock: Arc<dyn Clock>,
+    ) -> Options {
         Options {
             node: self.node,
             disk: Arc::new(self.disk.clone()),

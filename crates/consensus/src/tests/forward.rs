@@ -30,7 +30,10 @@ fn write_at_any_node_is_read_there_at_once_and_everywhere_after() {
             for (index, voter) in cluster.voters.iter().enumerate() {
                 let number = 1 + index as u64;
                 voter.propose(create_account(number)).await.unwrap();
-                assert!(voter.local_state().account(account_id(number)).unwrap().is_some(), "who wrote at node {number} reads it there");
+                assert!(
+                    voter.local_state().account(account_id(number)).unwrap().is_some(),
+                    "who wrote at node {number} reads it there"
+                );
                 for other in &cluster.voters {
                     let state = other.linearizable().await.unwrap();
                     assert!(state.account(account_id(number)).unwrap().is_some(), "acknowledged at node {number}");
@@ -67,6 +70,10 @@ fn follower_without_quorum_rejects_to_read_and_to_write() {
         let voter = &cluster.voters[follower];
         let (read, written) = futures::join!(voter.linearizable(), voter.propose(create_account(1)));
         assert!(matches!(read, Err(ReadError::Unavailable { .. })), "{:?}", read.err());
-        assert!(matches!(written, Err(ProposeError::Unavailable { .. })), "it never left this node: {:?}", written.err());
+        assert!(
+            matches!(written, Err(ProposeError::Unavailable { .. })),
+            "it never left this node: {:?}",
+            written.err()
+        );
     });
 }

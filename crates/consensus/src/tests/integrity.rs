@@ -62,7 +62,9 @@ impl Fixture {
         let (position, intact) = snapshots.load_newest().unwrap().unwrap();
 
         let requests = Prefix::keyspace(Keyspace::Request);
-        let state = State::from_records(intact.records().filter(|(key, _)| !key.as_bytes().starts_with(requests.as_bytes()))).unwrap();
+        let state =
+            State::from_records(intact.records().filter(|(key, _)| !key.as_bytes().starts_with(requests.as_bytes())))
+                .unwrap();
         assert!(state.record_count() < intact.record_count());
 
         let label = Label::new(&position, &state).encode();

@@ -49,8 +49,10 @@ fn learner_catches_up_by_a_snapshot_is_promoted_and_votes() {
         // Ask a node that does not lead.
         let asked = (cluster.leader().await + 1) % 3;
         cluster.voters[asked].add_learner(NodeId::new(4), "voter-4").await.unwrap();
-        until("the learner has everything", || cluster.voters[fourth].local_state().account(account_id(LONG_AWAY)).unwrap().is_some())
-            .await;
+        until("the learner has everything", || {
+            cluster.voters[fourth].local_state().account(account_id(LONG_AWAY)).unwrap().is_some()
+        })
+        .await;
         let membership = cluster.voters[fourth].membership();
         assert_eq!((voters(&membership), membership.learners.len()), (vec![1, 2, 3], 1));
         promoted(&cluster.voters[asked], 4).await;
@@ -99,14 +101,19 @@ fn voter_whose_disk_is_lost_is_replaced_under_a_new_identity() {
             let rest: Vec<u64> = [1, 2, 3, 4].into_iter().filter(|node| *node != gone.get()).collect();
             until("all know", || {
                 let known = cluster.voters.iter().enumerate().filter(|(index, _)| *index != lost);
-                known.map(|(_, voter)| voter.membership()).all(|membership| voters(&membership) == rest && !membership.joint)
+                known
+                    .map(|(_, voter)| voter.membership())
+                    .all(|membership| voters(&membership) == rest && !membership.joint)
             })
             .await;
             cluster.voters[new].propose(create_account_once(LONG_AWAY + 2)).await.unwrap();
             cluster.agree_but(&[lost]).await;
             let state = cluster.voters[new].local_state();
             for number in 1..=LONG_AWAY + 2 {
-                assert!(state.account(account_id(number)).unwrap().is_some(), "account {number} was acknowledged and is gone");
+                assert!(
+                    state.account(account_id(number)).unwrap().is_some(),
+                    "account {number} was acknowledged and is gone"
+                );
             }
         });
     }
@@ -122,7 +129,10 @@ fn encode_joint_promotion(leader: &Status) -> Bytes {
     encode_append::<SimRuntime>(&AppendEntriesRequest {
         vote: raft::Vote::new_committed(leader.term, leader.node.get()),
         prev_log_id: Some(raft::log_id(leader.term, last_index)),
-        entries: vec![raft::Entry { log_id: raft::log_id(leader.term, last_index + 1), payload: raft::Payload::Membership(joint) }],
+        entries: vec![raft::Entry {
+            log_id: raft::log_id(leader.term, last_index + 1),
+            payload: raft::Payload::Membership(joint),
+        }],
         leader_commit: None,
     })
 }
@@ -169,9 +179,15 @@ fn change_that_only_the_leader_has_is_not_done_however_often_it_is_asked_for() {
         cluster.net.isolate(cluster.nodes()[leader], &cluster.nodes());
         for _ in 0..2 {
             let response = cluster.voters[leader].add_learner(NodeId::new(4), "voter-4").await;
-            assert!(matches!(response, Err(ChangeError::Unknown { .. } | ChangeError::Unavailable { .. })), "{response:?}");
+            assert!(
+                matches!(response, Err(ChangeError::Unknown { .. } | ChangeError::Unavailable { .. })),
+                "{response:?}"
+            );
         }
-        assert!(cluster.voters[leader].membership().is_member(NodeId::new(4)), "it is in the leader's log, and nowhere else");
+        assert!(
+            cluster.voters[leader].membership().is_member(NodeId::new(4)),
+            "it is in the leader's log, and nowhere else"
+        );
         let other = &cluster.voters[(leader + 1) % 3];
         until("another leader", || other.status().leader.is_some_and(|led| led != cluster.nodes()[leader])).await;
         assert!(!other.membership().is_member(NodeId::new(4)));
@@ -193,7 +209,11 @@ fn removal_of_the_leader_hands_over_first_and_writes_go_on() {
         let started = now();
         other.remove(node, false).await.unwrap();
         other.propose(create_account_once(1)).await.unwrap();
-        assert!(now() - started < Duration::from_millis(500), "no election timeout was waited for: {:?}", now() - started);
+        assert!(
+            now() - started < Duration::from_millis(500),
+            "no election timeout was waited for: {:?}",
+            now() - started
+        );
         assert!(!other.membership().is_member(node));
         assert!(other.status().leader.is_some_and(|leader| leader != node));
     });
@@ -233,7 +253,10 @@ fn removal_that_costs_the_quorum_is_rejected_unless_forced() {
         let voter = &cluster.voters[leader];
         let alive = cluster.nodes()[alive];
         let rejected = voter.remove(alive, false).await.unwrap_err();
-        assert!(matches!(&rejected, ChangeError::Rejected { reason } if reason.contains("would lose quorum")), "{rejected}");
+        assert!(
+            matches!(&rejected, ChangeError::Rejected { reason } if reason.contains("would lose quorum")),
+            "{rejected}"
+        );
         // The dead voter may go. Then the other one may go too, because the last voter is a quorum by itself.
         voter.remove(cluster.nodes()[dead], false).await.unwrap();
         voter.remove(alive, true).await.unwrap();

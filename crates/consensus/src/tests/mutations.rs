@@ -6,8 +6,14 @@ use seams::mutation::{Mutation, with};
 
 use super::{
     clocks::leader_whose_clock_steps_spoils_no_log_time_and_gives_up_leadership,
-    cluster::{leader_without_quorum_neither_acknowledges_nor_reads, snapshot_that_is_received_takes_the_place_of_all_that_was_there},
-    one_voter::{crash_again_and_again, leader_ticks_once_a_second_by_its_clock, proposal_is_applied_and_read_back_by_who_was_answered},
+    cluster::{
+        leader_without_quorum_neither_acknowledges_nor_reads,
+        snapshot_that_is_received_takes_the_place_of_all_that_was_there,
+    },
+    one_voter::{
+        crash_again_and_again, leader_ticks_once_a_second_by_its_clock,
+        proposal_is_applied_and_read_back_by_who_was_answered,
+    },
     suite::storage_suite_of_openraft_passes_on_the_simulated_disk,
 };
 

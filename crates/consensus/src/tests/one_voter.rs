@@ -14,7 +14,7 @@ use types::LogIndex;
 
 use super::{
     commands::{account_id, create_account, create_account_once, create_store, init, raise_level, update_level},
-    fixture::{Heard, Fixture, simulate},
+    fixture::{Fixture, Heard, simulate},
 };
 use crate::{Drive, Limits, ProposeError, ReadError, Runtime, StartError};
 
@@ -42,7 +42,10 @@ pub(super) fn proposal_is_applied_and_read_back_by_who_was_answered() {
         assert!(voter.local_state().position() >= reply.position);
         assert!(voter.linearizable().await.unwrap().account(account_id(1)).unwrap().is_some());
         let rejected = voter.propose(create_account(1)).await.unwrap_err();
-        assert!(matches!(&rejected, ProposeError::Rejected(rejection) if rejection.kind == RejectionKind::AlreadyExists), "{rejected}");
+        assert!(
+            matches!(&rejected, ProposeError::Rejected(rejection) if rejection.kind == RejectionKind::AlreadyExists),
+            "{rejected}"
+        );
         let status = voter.status();
         assert_eq!((status.leader, status.in_flight, status.voters.len()), (Some(fixture.node), 0, 1));
         assert_eq!(heard.sets().keys().last(), Some(&reply.position));
@@ -51,8 +54,8 @@ pub(super) fn proposal_is_applied_and_read_back_by_who_was_answered() {
     });
 }
 
-/// Starts writers, crashes at a random moment and restarts, four times over. Panics if something acknowledged is gone, if a read goes back,
-/// or if the chain or the audit log has changed.
+/// Starts writers, crashes at a random moment and restarts, four times over. Panics if something acknowledged is gone,
+/// if a read goes back, or if the chain or the audit log has changed.
 pub(super) fn crash_again_and_again(seed: u64) {
     let entropy = SimEntropy::new(seed);
     let fixture = Fixture::new(1, &[1]);
@@ -82,7 +85,8 @@ pub(super) fn crash_again_and_again(seed: u64) {
                 drop(SimRuntime::spawn(async move {
                     for step in 0..20_u64 {
                         let number = round * 1000 + writer * 100 + step + 1;
-                        // Spread the writes over the time in which the power may fail, even if nothing waits for the disk.
+                        // Spread the writes over the time in which the power may fail, even if nothing waits for the
+                        // disk.
                         SimRuntime::sleep(Duration::from_micros(number * 701 % 3_000)).await;
                         if let Ok(reply) = voter.propose(create_account_once(number)).await {
                             acknowledged.lock().push((number, reply.position));
@@ -94,7 +98,10 @@ pub(super) fn crash_again_and_again(seed: u64) {
         });
         // The listener hears only of committed change sets. If it hears of one again, the hash must be the same.
         for (position, hash) in heard.sets() {
-            assert!(told.insert(position, hash).is_none_or(|before| before == hash), "seed {seed}: another change set at {position}");
+            assert!(
+                told.insert(position, hash).is_none_or(|before| before == hash),
+                "seed {seed}: another change set at {position}"
+            );
         }
         fixture.crash(entropy.number());
     }
@@ -114,7 +121,11 @@ fn check_audit(fixture: &Fixture, state: &State) {
     let (cut, entries) = fixture.audit_entries();
     let (mut sequence, mut hash) = cut.map_or((0, types::Hash::ZERO), |cut| (cut.sequence, cut.hash));
     for entry in entries {
-        assert_eq!((entry.sequence, entry.previous), (sequence + 1, hash), "the audit log has a gap, or lost its beginning");
+        assert_eq!(
+            (entry.sequence, entry.previous),
+            (sequence + 1, hash),
+            "the audit log has a gap, or lost its beginning"
+        );
         (sequence, hash) = (entry.sequence, state::AuditEntry::hash_of(&entry.encode()));
     }
     assert!(sequence <= head.sequence, "the audit log holds what never was");
@@ -200,12 +211,17 @@ fn voter_goes_on_without_a_snapshot_file_that_does_not_fit_and_writes_it_once_th
     // Run once without an earlier file, and once with one.
     for run in 0..2 {
         simulate(1 + run, async {
-            let voter = if run == 0 { ready(&fixture, &Arc::default()).await } else { fixture.start(Arc::new(())).await.unwrap() };
+            let voter = if run == 0 {
+                ready(&fixture, &Arc::default()).await
+            } else {
+                fixture.start(Arc::new(())).await.unwrap()
+            };
             voter.recovered().await.unwrap();
             let first = 1 + run * 100;
             // The audit log creates its files when the first entries are a second old.
             SimRuntime::sleep(Duration::from_secs(3)).await;
-            let used = fixture.disk.files().iter().map(|file| fixture.disk.read(file).unwrap().len() as u64).sum::<u64>();
+            let used =
+                fixture.disk.files().iter().map(|file| fixture.disk.read(file).unwrap().len() as u64).sum::<u64>();
             fixture.disk.set_faults(DiskFaults { capacity: Some(used + 200), ..DiskFaults::default() });
             let rejected = voter.snapshot().await.unwrap_err();
             let ReadError::Unavailable { reason } = rejected else { panic!("{rejected}") };
@@ -230,7 +246,10 @@ fn proposal_that_waited_too_long_at_the_leader_does_not_say_that_there_is_none()
     simulate(1, async {
         let voter = ready(&fixture, &Arc::default()).await;
         let error = voter.propose_within(create_account(1), Duration::ZERO).await.unwrap_err();
-        assert!(matches!(error, ProposeError::Unavailable { .. }) && error.to_string().contains("overloaded"), "{error}");
+        assert!(
+            matches!(error, ProposeError::Unavailable { .. }) && error.to_string().contains("overloaded"),
+            "{error}"
+        );
     });
 }
 
@@ -354,7 +373,10 @@ fn entry_that_does_not_decode_stops_the_voter_before_it_is_applied() {
 
 #[test]
 fn voter_held_at_level_1_stops_before_the_level_rises_and_does_not_start_above_it() {
-    let held = |fixture: &Fixture| Fixture { limits: Limits { level_max: types::FeatureLevel::new(1), ..fixture.limits }, ..fixture.survivor() };
+    let held = |fixture: &Fixture| Fixture {
+        limits: Limits { level_max: types::FeatureLevel::new(1), ..fixture.limits },
+        ..fixture.survivor()
+    };
     let fixture = Fixture::new(1, &[1]);
     let text = "it needs feature level 2, but this node supports up to 1: upgrade this node";
     simulate(1, async {
@@ -368,8 +390,8 @@ fn voter_held_at_level_1_stops_before_the_level_rises_and_does_not_start_above_i
         assert_eq!(voter.local_state().feature_level().unwrap().get(), 1);
         assert!(voter.local_state().account(account_id(1)).unwrap().is_some());
     });
-    // After an update, the voter applies the command that stopped it. The older build cannot go on from there, neither by the log nor by a
-    // snapshot file.
+    // After an update, the voter applies the command that stopped it. The older build cannot go on from there, neither
+    // by the log nor by a snapshot file.
     for (round, rejected) in [(0, text), (1, "the state needs feature level 2, but this node supports up to 1")] {
         simulate(2 + round, async {
             let voter = ready(&fixture, &Arc::default()).await;
@@ -440,6 +462,9 @@ fn bad_options_are_rejected_before_anything_is_touched() {
     let fixture = Fixture::new(1, &[2, 3]);
     simulate(1, async {
         let error = fixture.start(Arc::new(())).await.err().unwrap();
-        assert_eq!(error.to_string(), "invalid consensus options: the initial membership does not include this node, 1");
+        assert_eq!(
+            error.to_string(),
+            "invalid consensus options: the initial membership does not include this node, 1"
+        );
     });
 }

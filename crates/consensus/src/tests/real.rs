@@ -68,7 +68,10 @@ fn voter_on_real_files_keeps_its_state_through_restarts_and_a_corrupt_snapshot_f
                 voter.propose(init(&[1])).await.unwrap();
             }
             for number in 1..=round * 200 {
-                assert!(voter.local_state().account(account_id(number)).unwrap().is_some(), "round {round}: account {number}");
+                assert!(
+                    voter.local_state().account(account_id(number)).unwrap().is_some(),
+                    "round {round}: account {number}"
+                );
             }
             let writers = (1..=200).map(|number| voter.propose(create_account(round * 200 + number)));
             for result in futures::future::join_all(writers).await {

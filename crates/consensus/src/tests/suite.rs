@@ -30,14 +30,17 @@ type Raft = Types<TokioRuntime>;
 struct OnRealFiles;
 
 impl StoreBuilder<Raft, RaftLog<TokioRuntime>, Machine<TokioRuntime>, tempfile::TempDir> for OnRealFiles {
-    async fn build(&self) -> Result<(tempfile::TempDir, RaftLog<TokioRuntime>, Machine<TokioRuntime>), StorageError<Raft>> {
+    async fn build(
+        &self,
+    ) -> Result<(tempfile::TempDir, RaftLog<TokioRuntime>, Machine<TokioRuntime>), StorageError<Raft>> {
         let dir = tempfile::tempdir().unwrap();
         let (log, machine) = storage(Arc::new(RealDisk), dir.path(), Drive::Thread);
         Ok((dir, log, machine))
     }
 }
 
-/// All voters of the suite share one disk, because the suite hands the snapshot file of one voter to another by its path.
+/// All voters of the suite share one disk, because the suite hands the snapshot file of one voter to another by its
+/// path.
 #[derive(Default)]
 struct OnSimDisk {
     disk: SimDisk,
@@ -68,8 +71,16 @@ fn open_storage(
     assert!(store.open(false).is_ok());
 
     let clock = Arc::new(seams::sim::ManualClock::at(Default::default()));
-    let core = Arc::new(Shared::new(state::State::empty(), Arc::new(()), Arc::new(NoAudit), clock, state::FEATURE_LEVEL_MAX));
-    let log = RaftLog::new(store.writer, store.reader, reach, Arc::new(MarkerFile::new(disk, dir.join("voter"))), core.clone(), offload);
+    let core =
+        Arc::new(Shared::new(state::State::empty(), Arc::new(()), Arc::new(NoAudit), clock, state::FEATURE_LEVEL_MAX));
+    let log = RaftLog::new(
+        store.writer,
+        store.reader,
+        reach,
+        Arc::new(MarkerFile::new(disk, dir.join("voter"))),
+        core.clone(),
+        offload,
+    );
     (log, Machine::new(core, LogPosition::default(), store.snapshots, offload, 1))
 }
 
@@ -91,12 +102,16 @@ async fn log_is_purged_below_two_snapshot_files_and_never_above_the_newest() {
     let snapshot_reach = SnapshotReach::new();
     let (mut log, _) = open_storage(disk, "voter".as_ref(), Drive::Inline, snapshot_reach.clone());
     assert!(log.purge(crate::raft::log_id(1, 3)).await.unwrap_err().to_string().contains("no durable snapshot file"));
-    let entry = |index| crate::raft::Entry { log_id: crate::raft::log_id(1, index), payload: openraft::EntryPayload::Blank };
+    let entry =
+        |index| crate::raft::Entry { log_id: crate::raft::log_id(1, index), payload: openraft::EntryPayload::Blank };
     log.append((0..10).map(entry), openraft::storage::IOFlushed::noop()).await.unwrap();
     for (file, wanted, purged) in [(4, 3, None), (8, 7, Some(4)), (9, 2, Some(4)), (9, 9, Some(9))] {
         snapshot_reach.raise(crate::raft::log_id(1, file));
         log.purge(crate::raft::log_id(1, wanted)).await.unwrap();
-        assert_eq!(log.get_log_state().await.unwrap().last_purged_log_id, purged.map(|index| crate::raft::log_id(1, index)));
+        assert_eq!(
+            log.get_log_state().await.unwrap().last_purged_log_id,
+            purged.map(|index| crate::raft::log_id(1, index))
+        );
         assert!(log.purge(crate::raft::log_id(1, file + 1)).await.is_err());
     }
 }

@@ -1,5 +1,5 @@
-//! The deadline of a proposal. It runs from the last sign of progress, so a large entry can cross a slow link, and the entries behind it can
-//! wait for that.
+//! The deadline of a proposal. It runs from the last sign of progress, so a large entry can cross a slow link, and the
+//! entries behind it can wait for that.
 
 use std::{pin::pin, time::Duration};
 

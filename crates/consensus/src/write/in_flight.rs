@@ -1,5 +1,5 @@
-//! Lets the retry of a large command wait for the first attempt. A second copy would queue behind the first on a slow link, time out too,
-//! and block all other writes for as long again. `apply` would give it the first reply anyway.
+//! Lets the retry of a large command wait for the first attempt. A second copy would queue behind the first on a slow
+//! link, time out too, and block all other writes for as long again. `apply` would give it the first reply anyway.
 
 use bytes::Bytes;
 use futures::{FutureExt, channel::oneshot, future::Shared};
@@ -32,7 +32,9 @@ impl LargeProposals {
 
         let mut proposals = self.0.lock();
         proposals.retain(|proposal| proposal.outcome.clone().now_or_never().is_none());
-        if let Some(earlier) = proposals.iter().find(|proposal| proposal.principal == principal && proposal.request == request) {
+        if let Some(earlier) =
+            proposals.iter().find(|proposal| proposal.principal == principal && proposal.request == request)
+        {
             return Some(earlier.outcome.clone());
         }
         proposals.push(LargeProposal { principal, request, outcome: outcome.clone() });

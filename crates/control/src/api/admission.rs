@@ -34,7 +34,8 @@ use crate::{
 /// These calls may go on sending for as long as they like. They notice a silent caller themselves.
 const STREAMS: [&str; 2] = ["/cinnabar.internal.v1.Feed/Subscribe", "/cinnabar.internal.v1.Raft/Append"];
 /// A browser makes these calls before it has a credential.
-const SIGN_IN: [&str; 3] = ["/cinnabar.v1.Sessions/Start", "/cinnabar.v1.Logins/Describe", "/cinnabar.v1.Logins/Create"];
+const SIGN_IN: [&str; 3] =
+    ["/cinnabar.v1.Sessions/Start", "/cinnabar.v1.Logins/Describe", "/cinnabar.v1.Logins/Create"];
 /// The internal services that edges call. A relay with `nodes_only` exposes nothing else.
 const NODE_SERVICES: [&str; 6] = ["Enrol", "Feed", "Reads", "Runners", "Scripts", "Usage"];
 
@@ -45,7 +46,8 @@ const RESET_TIME: &str = "/cinnabar.v1.Cluster/ResetTime";
 pub(crate) enum Access {
     /// Callers with a valid token or a control node's certificate, once this node is up. The request gets a [`Call`].
     Callers,
-    /// Browsers with a valid session or token, and those that sign in, once this node is up. The request gets a [`Call`].
+    /// Browsers with a valid session or token, and those that sign in, once this node is up. The request gets a
+    /// [`Call`].
     Browsers,
     /// Nodes whose key is in the registry, once this node is up. The request gets a [`CallingNode`].
     Nodes,
@@ -65,7 +67,11 @@ pub(crate) struct CallingNode {
 
 impl CallingNode {
     pub(crate) fn from_request<M>(request: &tonic::Request<M>) -> Result<Self, Status> {
-        request.extensions().get().copied().ok_or_else(|| Status::internal("the caller was not identified, which is a bug in Cinnabar"))
+        request
+            .extensions()
+            .get()
+            .copied()
+            .ok_or_else(|| Status::internal("the caller was not identified, which is a bug in Cinnabar"))
     }
 }
 
@@ -110,20 +116,26 @@ fn read_call_of_known_caller(core: &Core, access: Access, head: &Parts) -> Optio
     if !matches!(access, Access::Callers) || !core.is_open() {
         return None;
     }
-    let call = Call { resets_time: head.uri.path() == RESET_TIME, ..Call::from_grpc(core, &head.headers, head.extensions.get()) };
+    let call = Call {
+        resets_time: head.uri.path() == RESET_TIME,
+        ..Call::from_grpc(core, &head.headers, head.extensions.get())
+    };
     Caller::identify(&core.consensus.local_state(), &call, core.now()).is_ok().then_some(call)
 }
 
 /// An unknown token may have been made at another node a moment ago, and is then just as valid here. The rate limits
 /// bound how often this node catches up for one, and a caller above the limit is told to wait.
 ///
-/// An expired token takes the same path as an unknown one, so that the time until the rejection does not tell them apart.
+/// An expired token takes the same path as an unknown one, so that the time until the rejection does not tell them
+/// apart.
 async fn catch_up_for_unknown_token(core: &Core, access: Access, head: &Parts) -> Result<(), PublicError> {
     let Some(token) = read_token(&head.headers).filter(|_| core.is_open()) else { return Ok(()) };
     let session = if matches!(access, Access::Browsers) { read_session(&head.headers) } else { None };
     let is_unknown = || match (&token, session) {
         (_, Some(session)) => find_session(core, session).is_none(),
-        (Credential::Token(hash), None) => matches!(token_in_force(&core.consensus.local_state(), hash, core.now()), Ok(None)),
+        (Credential::Token(hash), None) => {
+            matches!(token_in_force(&core.consensus.local_state(), hash, core.now()), Ok(None))
+        }
         _ => true,
     };
     if !is_unknown() {
@@ -152,13 +164,18 @@ fn check_access(core: &Core, access: Access, head: &mut Parts) -> Result<(), Pub
         }
         Access::Callers | Access::Browsers => {
             let read_call = if matches!(access, Access::Browsers) { Call::from_dashboard } else { Call::from_grpc };
-            let call = Call { resets_time: head.uri.path() == RESET_TIME, ..read_call(core, &head.headers, head.extensions.get()) };
-            check_caller(core, &call, &head.extensions).map_err(|error| error.with_request_id(call.origin.request.clone()))?;
+            let call = Call {
+                resets_time: head.uri.path() == RESET_TIME,
+                ..read_call(core, &head.headers, head.extensions.get())
+            };
+            check_caller(core, &call, &head.extensions)
+                .map_err(|error| error.with_request_id(call.origin.request.clone()))?;
             head.extensions.insert(call);
         }
         Access::Nodes => {
             check_open(core)?;
-            let unknown = || PublicError::new(ErrorKind::Unauthenticated, "only nodes of this cluster may call this method");
+            let unknown =
+                || PublicError::new(ErrorKind::Unauthenticated, "only nodes of this cluster may call this method");
             let node = identify_node(core, head.extensions.get()).ok_or_else(unknown)?;
             head.extensions.insert(node);
         }
@@ -172,10 +189,14 @@ pub(crate) fn check_open(core: &Core) -> Result<(), PublicError> {
     if core.is_open() {
         return Ok(());
     }
-    Err(PublicError::new(ErrorKind::Unavailable, "this control node is not ready yet: try another node, or check its /readyz"))
+    Err(PublicError::new(
+        ErrorKind::Unavailable,
+        "this control node is not ready yet: try another node, or check its /readyz",
+    ))
 }
 
-/// Rejects a caller whom this node's state does not know. Each operation identifies its caller again, on the state that it works with.
+/// Rejects a caller whom this node's state does not know. Each operation identifies its caller again, on the state that
+/// it works with.
 pub(crate) fn check_caller(core: &Core, call: &Call, extensions: &Extensions) -> Result<(), PublicError> {
     check_open(core)?;
     if let Some(OverLimit(error)) = extensions.get() {
@@ -189,18 +210,19 @@ pub(crate) fn check_caller(core: &Core, call: &Call, extensions: &Extensions) ->
 fn identify_node(core: &Core, peer: Option<&Peer>) -> Option<CallingNode> {
     let (id, certificate) = core.certified_node(peer)?;
     let record = core.consensus.local_state().node(id).ok()??;
-    let is_valid = !certificate.is_expired(core.now()) && record.revoked.is_none() && certificate.continues(&record.public_key);
+    let is_valid =
+        !certificate.is_expired(core.now()) && record.revoked.is_none() && certificate.continues(&record.public_key);
     is_valid.then_some(CallingNode { id, role: record.role })
 }
 
-/// A caller may announce a message and then send it late, or never. So a message has as long to arrive as a request may take. After that
-/// the call is rejected, and its place and memory are free again.
+/// A caller may announce a message and then send it late, or never. So a message has as long to arrive as a request may
+/// take. After that the call is rejected, and its place and memory are free again.
 fn limit_arrival(core: &Core, body: Body) -> Body {
     let within = core.request_timeout;
     let late = move || {
         let message = format!(
-            "the request was not received within {within:?}, so nothing was changed: try again. On a slow link, send less data or raise \
-             `connections.request_timeout`"
+            "the request was not received within {within:?}, so nothing was changed: try again. On a slow link, \
+             send less data or raise `connections.request_timeout`"
         );
         axum::Error::new(Status::from(PublicError::new(ErrorKind::DeadlineExceeded, message)))
     };

@@ -1,5 +1,5 @@
-//! A [`Call`] says who calls, from where, how long the caller waits, and which label the response gets. All of this is known before any state
-//! is read.
+//! A [`Call`] says who calls, from where, how long the caller waits, and which label the response gets. All of this is
+//! known before any state is read.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -20,8 +20,8 @@ pub(crate) const LABEL_BYTES_MAX: usize = 64;
 #[derive(Clone)]
 pub(crate) enum Credential {
     None,
-    /// A bearer token was sent, but it does not have the form of one. This must not count as `None`: after a typing mistake, the call would
-    /// run as the node whose certificate the connection has.
+    /// A bearer token was sent, but it does not have the form of one. This must not count as `None`: after a typing
+    /// mistake, the call would run as the node whose certificate the connection has.
     Malformed,
     /// The hash of a bearer token.
     Token([u8; 32]),
@@ -111,7 +111,8 @@ impl Call {
         Self { deadline, ..Self::from_headers(core, headers, peer) }
     }
 
-    /// Reads a call that the dashboard makes for a browser. Only here does a session count, and a certificate never does.
+    /// Reads a call that the dashboard makes for a browser. Only here does a session count, and a certificate never
+    /// does.
     pub(crate) fn from_dashboard(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Self {
         let browser = Browser { session: read_session(headers) };
         let credential = match browser.session {
@@ -127,15 +128,19 @@ impl Call {
     pub(crate) fn from_headers(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Self {
         let sent = headers.get(wire::REQUEST_ID_METADATA).and_then(|label| label.to_str().ok());
         let usable = |label: &&str| {
-            !label.is_empty() && label.len() <= LABEL_BYTES_MAX && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
+            !label.is_empty()
+                && label.len() <= LABEL_BYTES_MAX
+                && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
         };
-        let label = sent.filter(usable).map_or_else(|| RequestId::from_bytes(core.entropy.id()).to_string(), str::to_owned);
+        let label =
+            sent.filter(usable).map_or_else(|| RequestId::from_bytes(core.entropy.id()).to_string(), str::to_owned);
         let origin = Origin { peer: peer.map_or_else(|| "unknown".to_owned(), ToString::to_string), request: label };
         let address = peer.and_then(Peer::address).map(|address| address.ip());
         Self { address, ..Self::new(read_credential(core, headers, peer), origin) }
     }
 
-    /// Makes the call that another control node hands over, with the token, origin and remaining time of the original one.
+    /// Makes the call that another control node hands over, with the token, origin and remaining time of the original
+    /// one.
     pub(crate) fn handed_over(core: &Core, token: [u8; 32], origin: Origin, within: Duration) -> Self {
         let deadline = Some(core.clock.monotonic().saturating_add(within));
         Self { deadline, handed_over: true, ..Self::new(Credential::Token(token), origin) }
@@ -160,7 +165,8 @@ impl Call {
         self.trace.lock()
     }
 
-    /// Counts a change against the limit of its token. A call that was handed over was already counted at the node that received it.
+    /// Counts a change against the limit of its token. A call that was handed over was already counted at the node that
+    /// received it.
     pub(crate) fn count_change(&self, core: &Core) -> Result<(), PublicError> {
         match &self.credential {
             Credential::Token(token) if !self.handed_over => core.limits.count_write(token),
@@ -168,7 +174,8 @@ impl Call {
         }
     }
 
-    /// Returns the time that is left for the call: as long as the caller waits, but at most as long as a request may take.
+    /// Returns the time that is left for the call: as long as the caller waits, but at most as long as a request may
+    /// take.
     pub(crate) fn time_left(&self, core: &Core) -> Duration {
         let told = self.deadline.map_or(Duration::MAX, |deadline| deadline.saturating_sub(core.clock.monotonic()));
         told.min(core.request_timeout)
@@ -188,19 +195,22 @@ fn read_credential(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Cre
     if let Some(token) = read_token(headers) {
         return token;
     }
-    let certificate = peer.and_then(Peer::certificate).filter(|certificate| certificate.identity.cluster() == core.cluster);
+    let certificate =
+        peer.and_then(Peer::certificate).filter(|certificate| certificate.identity.cluster() == core.cluster);
     // Check this at each call, because a connection may outlive the certificate that opened it.
     if certificate.is_some_and(|certificate| certificate.is_expired(core.now())) {
         return Credential::Expired;
     }
-    match certificate.and_then(|certificate| certificate.identity.node().map(|node| (node, certificate.public_key.clone()))) {
+    match certificate
+        .and_then(|certificate| certificate.identity.node().map(|node| (node, certificate.public_key.clone())))
+    {
         Some((node, public_key)) => Credential::Node { node, public_key },
         None => Credential::None,
     }
 }
 
-/// Returns `None` if no token was sent. The token is in the `authorization` header, or in `x-auth-key`. Older clients send the latter
-/// together with an e-mail address, which is ignored.
+/// Returns `None` if no token was sent. The token is in the `authorization` header, or in `x-auth-key`. Older clients
+/// send the latter together with an e-mail address, which is ignored.
 pub(crate) fn read_token(headers: &HeaderMap) -> Option<Credential> {
     let text = match headers.get(http::header::AUTHORIZATION) {
         Some(header) => read_bearer(header),
@@ -228,7 +238,10 @@ fn read_bearer(header: &http::HeaderValue) -> Option<&str> {
 
 /// Makes a call for work that this node starts itself.
 pub(crate) fn own_call(core: &Core) -> Call {
-    Call::new(Credential::None, Origin { peer: "this node".to_owned(), request: RequestId::from_bytes(core.entropy.id()).to_string() })
+    Call::new(
+        Credential::None,
+        Origin { peer: "this node".to_owned(), request: RequestId::from_bytes(core.entropy.id()).to_string() },
+    )
 }
 
 #[cfg(test)]
@@ -243,10 +256,19 @@ mod tests {
             read_timeout(&headers)
         };
         let ms = |ms| Some(Duration::from_millis(ms));
-        for (text, expected) in
-            [("1S", ms(900)), ("500m", ms(450)), ("2M", ms(119_900)), ("1H", ms(3_599_900)), ("99999999n", ms(90)), ("0m", ms(0))]
-        {
-            assert_eq!(told(text).map(|told| told.as_millis()), expected.map(|expected| expected.as_millis()), "{text}");
+        for (text, expected) in [
+            ("1S", ms(900)),
+            ("500m", ms(450)),
+            ("2M", ms(119_900)),
+            ("1H", ms(3_599_900)),
+            ("99999999n", ms(90)),
+            ("0m", ms(0)),
+        ] {
+            assert_eq!(
+                told(text).map(|told| told.as_millis()),
+                expected.map(|expected| expected.as_millis()),
+                "{text}"
+            );
         }
         assert_eq!(read_timeout(&HeaderMap::new()), None);
     }

@@ -1,5 +1,5 @@
-//! Identifies callers, on a state that is new enough for the response. Only [`Caller::identify`] makes a [`Caller`], so code that has
-//! one knows that it was authenticated.
+//! Identifies callers, on a state that is new enough for the response. Only [`Caller::identify`] makes a [`Caller`], so
+//! code that has one knows that it was authenticated.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -36,8 +36,13 @@ pub(crate) struct Caller {
     trace: Arc<Mutex<Trace>>,
 }
 
-/// Looks up a token, and returns `None` if it is unknown or has expired. Both look the same, so that a caller cannot tell them apart.
-pub(crate) fn token_in_force(state: &State, hash: &[u8; 32], now: UnixMillis) -> Result<Option<Operator>, state::RecordError> {
+/// Looks up a token, and returns `None` if it is unknown or has expired. Both look the same, so that a caller cannot
+/// tell them apart.
+pub(crate) fn token_in_force(
+    state: &State,
+    hash: &[u8; 32],
+    now: UnixMillis,
+) -> Result<Option<Operator>, state::RecordError> {
     find_token_at(state, hash, now.max(state.last_time()))
 }
 
@@ -52,7 +57,8 @@ pub(crate) enum CallerIdentity {
 }
 
 impl Caller {
-    /// Finds the caller's token or node in the state. A missing token, an unknown one and an expired one get the same answer.
+    /// Finds the caller's token or node in the state. A missing token, an unknown one and an expired one get the same
+    /// answer.
     pub(crate) fn identify(state: &State, call: &Call, now: UnixMillis) -> Result<Self, PublicError> {
         let needs = call.need.and_then(Need::right);
         let trace = call.trace.clone();
@@ -69,12 +75,17 @@ impl Caller {
                 let operator = find_token_at(state, hash, time).map_err(error::corrupt)?;
                 let Operator { token, rights, .. } = operator.ok_or_else(|| Self::reject_token(time.since(now)))?;
                 Self::confine_backup(&rights, call)?;
-                let identity = CallerIdentity::Operator { name: token.name, token: token.token_id, expires: token.expires };
+                let identity =
+                    CallerIdentity::Operator { name: token.name, token: token.token_id, expires: token.expires };
                 Ok(Self { principal: Principal::Operator { token: *hash }, rights, identity, needs, trace })
             }
             // The key in the registry identifies a node. Only control nodes may read metadata.
             Credential::Node { node, public_key } => match state.node(*node).map_err(error::corrupt)? {
-                Some(record) if record.revoked.is_none() && record.public_key == *public_key && record.role == NodeRole::Control => {
+                Some(record)
+                    if record.revoked.is_none()
+                        && record.public_key == *public_key
+                        && record.role == NodeRole::Control =>
+                {
                     let none = Rights::new(Permission::Read, Vec::new(), &[]);
                     Ok(Self {
                         principal: Principal::Node { node: *node },
@@ -89,31 +100,38 @@ impl Caller {
         }
     }
 
-    /// Rejects a token that has no other role than `backup` before its call begins. Most operations look up their target first, and count
-    /// on every role to read metadata.
+    /// Rejects a token that has no other role than `backup` before its call begins. Most operations look up their
+    /// target first, and count on every role to read metadata.
     fn confine_backup(rights: &Rights, call: &Call) -> Result<(), PublicError> {
-        let only_saves = !rights.grants().is_empty() && rights.grants().iter().all(|grant| grant.role == state::Role::Backup);
+        let only_saves =
+            !rights.grants().is_empty() && rights.grants().iter().all(|grant| grant.role == state::Role::Backup);
         match call.need {
-            Some(Need::Everywhere(right)) if only_saves && right != Right::SaveSnapshots => Err(Self::rejection(right, "the whole cluster")),
-            Some(Need::Of(right) | Need::Somewhere(right)) if only_saves => Err(Self::rejection(right, "the cluster, an account or a store")),
+            Some(Need::Everywhere(right)) if only_saves && right != Right::SaveSnapshots => {
+                Err(Self::rejection(right, "the whole cluster"))
+            }
+            Some(Need::Of(right) | Need::Somewhere(right)) if only_saves => {
+                Err(Self::rejection(right, "the cluster, an account or a store"))
+            }
             _ => Ok(()),
         }
     }
 
     /// Makes the response to a node whose certificate has expired.
     pub(crate) fn expired() -> PublicError {
-        let message = "the client certificate has expired. Nodes renew their certificates automatically: check the node's log for renewal \
-            errors, and check its clock";
+        let message = "the client certificate has expired. Nodes renew their certificates automatically: check the node's \
+             log for renewal errors, and check its clock";
         PublicError::new(ErrorKind::Unauthenticated, message)
     }
 
-    /// `lead` is how far cluster time is ahead. An operator whose token it has expired cannot run `doctor` to learn of that.
+    /// `lead` is how far cluster time is ahead. An operator whose token it has expired cannot run `doctor` to learn of
+    /// that.
     fn reject_token(lead: Duration) -> PublicError {
         if lead < Duration::from_secs(60) {
             return Self::unknown();
         }
         let message = format!(
-            "no valid token. Cluster time is {} ahead, which expires tokens early: an administrator can run `cinnabar cluster reset-time`",
+            "no valid token. Cluster time is {} ahead, which expires tokens early: an administrator can run \
+             `cinnabar cluster reset-time`",
             types::roughly(lead)
         );
         PublicError::new(ErrorKind::Unauthenticated, message)
@@ -123,7 +141,8 @@ impl Caller {
     pub(crate) fn unknown() -> PublicError {
         PublicError::new(
             ErrorKind::Unauthenticated,
-            "no valid token or certificate: the token may have expired or been revoked. Programs send it as `authorization: Bearer cbo_…`",
+            "no valid token or certificate: the token may have expired or been revoked. Programs send it as \
+             `authorization: Bearer cbo_…`",
         )
     }
 
@@ -177,7 +196,8 @@ impl Caller {
         self.needs.ok_or_else(|| PublicError::new(ErrorKind::Internal, message))
     }
 
-    /// Rejects a caller who has the right that its call needs nowhere. For all others, a list shows what lies within their reach.
+    /// Rejects a caller who has the right that its call needs nowhere. For all others, a list shows what lies within
+    /// their reach.
     pub(crate) fn require_somewhere(&self) -> Result<(), PublicError> {
         let right = self.needed_right()?;
         let is_relevant = |grant: &&Grant| self.may(right, grant.scope) || self.rights.has_role(right, grant.scope);
@@ -191,8 +211,8 @@ impl Caller {
         }
     }
 
-    /// Rejects a caller who lacks the right that its call needs on `target`. For a change this only saves work, because `apply` checks
-    /// again. For a read it is the only check.
+    /// Rejects a caller who lacks the right that its call needs on `target`. For a change this only saves work, because
+    /// `apply` checks again. For a read it is the only check.
     pub(crate) fn require(&self, target: GrantScope) -> Result<(), PublicError> {
         self.require_right(self.needed_right()?, target)
     }
@@ -206,7 +226,8 @@ impl Caller {
         if matches!(self.identity, CallerIdentity::Operator { .. }) && self.rights.has_role(right, target) {
             let what = right.name();
             let needed = right.permission().name();
-            let message = format!("this token is read-only, so it may not {what}: use a token with the {needed} permission");
+            let message =
+                format!("this token is read-only, so it may not {what}: use a token with the {needed} permission");
             return Err(PublicError::new(ErrorKind::Denied, message));
         }
         let place = match target {
@@ -234,7 +255,8 @@ impl Caller {
 
     /// Returns true if the caller may know that something in `account` exists.
     pub(crate) fn sees_account(&self, account: AccountId) -> bool {
-        self.visible_accounts().is_none_or(|seen| seen.contains(&account)) || mutation::is_on(Mutation::ForeignAccountShown)
+        self.visible_accounts().is_none_or(|seen| seen.contains(&account))
+            || mutation::is_on(Mutation::ForeignAccountShown)
     }
 
     pub(crate) fn sees_store(&self, account: AccountId, store: StoreId) -> bool {
@@ -251,12 +273,13 @@ impl Caller {
 }
 
 impl Core {
-    /// Identifies the caller and runs `find`. The local state comes first, because everything in it is committed. If that rejects the
-    /// request, the newest state decides, because something may be missing only here. A node without a quorum does not know the newest
-    /// state, and says so.
+    /// Identifies the caller and runs `find`. The local state comes first, because everything in it is committed. If
+    /// that rejects the request, the newest state decides, because something may be missing only here. A node without a
+    /// quorum does not know the newest state, and says so.
     ///
-    /// The future is boxed, like all futures that operations await here. The compiler must prove for each operation that its future can
-    /// move between threads. Without a box it looks through all inner futures each time, and this crate compiles half as long again.
+    /// The future is boxed, like all futures that operations await here. The compiler must prove for each operation
+    /// that its future can move between threads. Without a box it looks through all inner futures each time, and this
+    /// crate compiles half as long again.
     pub(crate) fn find<'a, T: Send + 'a>(
         &'a self,
         call: &'a Call,
@@ -265,13 +288,15 @@ impl Core {
         Box::pin(async move {
             require_credential(call)?;
             let on = |state: &State| find(state, &Caller::identify(state, call, self.now())?);
-            // `apply` checks the token again, but it does not know the session. So only the newest state shows a sign-out elsewhere.
+            // `apply` checks the token again, but it does not know the session. So only the newest state shows a
+            // sign-out elsewhere.
             if call.session().is_some() {
                 return on(&self.newest_state_for(call).await?);
             }
             match on(&self.consensus.local_state()) {
-                // The local state may be behind, so it rejects only requests that are wrong in themselves. A caller that it does not know
-                // may be known by now. One that it knows may be revoked, and must not learn from the error what this node holds.
+                // The local state may be behind, so it rejects only requests that are wrong in themselves. A caller
+                // that it does not know may be known by now. One that it knows may be revoked, and must not learn from
+                // the error what this node holds.
                 Err(error) if !matches!(error.kind, ErrorKind::InvalidArgument | ErrorKind::TooLarge) => {
                     on(&self.newest_state_for(call).await?)
                 }
@@ -281,7 +306,10 @@ impl Core {
     }
 
     /// Returns the caller and the newest state. Metadata is always read from this state.
-    pub(crate) fn identify_on_newest<'a>(&'a self, call: &'a Call) -> BoxFuture<'a, Result<(Caller, State), PublicError>> {
+    pub(crate) fn identify_on_newest<'a>(
+        &'a self,
+        call: &'a Call,
+    ) -> BoxFuture<'a, Result<(Caller, State), PublicError>> {
         Box::pin(async move {
             require_credential(call)?;
             let state = self.newest_state_for(call).await?;
@@ -289,7 +317,8 @@ impl Core {
         })
     }
 
-    /// Runs `read` on the newest state, and drops the state. While it exists, everything that later changes replace stays in memory.
+    /// Runs `read` on the newest state, and drops the state. While it exists, everything that later changes replace
+    /// stays in memory.
     pub(crate) fn read<'a, T: Send + 'a>(
         &'a self,
         call: &'a Call,
@@ -305,9 +334,10 @@ impl Core {
         Ok((caller, state))
     }
 
-    /// Identifies a caller who asks about this node itself. If a leader with a quorum is heard, this needs the newest state: while the
-    /// node is behind, the caller waits, because a revocation may be on its way. Without such a leader, the state that this node last heard
-    /// of will do, but for no longer than the lease ([`Core::state_within_lease`]).
+    /// Identifies a caller who asks about this node itself. If a leader with a quorum is heard, this needs the newest
+    /// state: while the node is behind, the caller waits, because a revocation may be on its way. Without such a
+    /// leader, the state that this node last heard of will do, but for no longer than the lease
+    /// ([`Core::state_within_lease`]).
     pub(crate) async fn identify_here(&self, call: &Call) -> Result<(Caller, State), PublicError> {
         require_credential(call)?;
         let mut newest = self.newest_state();

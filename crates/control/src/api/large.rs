@@ -1,4 +1,5 @@
-//! Admits the large bodies of uploads. Only a caller who may deploy can send one, and only a few are in memory at a time.
+//! Admits the large bodies of uploads. Only a caller who may deploy can send one, and only a few are in memory at a
+//! time.
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,12 +34,14 @@ pub(crate) async fn wait_for_turn(core: &Core) -> Result<OwnedSemaphorePermit, P
     turn.ok_or_else(|| PublicError::new(ErrorKind::Busy, busy).with_retry_after(Duration::from_secs(1)))
 }
 
-/// Stands in front of the gRPC service for workers, which takes large messages. The account is inside the message, so a right to deploy
-/// anywhere is enough here. All other calls and callers get the usual limit.
+/// Stands in front of the gRPC service for workers, which takes large messages. The account is inside the message, so a
+/// right to deploy anywhere is enough here. All other calls and callers get the usual limit.
 pub(crate) async fn limit_grpc(State(core): State<Arc<Core>>, request: Request, next: Next) -> Response {
     let may_deploy = |call: &Call| {
         let call = Call { need: Some(workers::UPLOAD.declaration.need), ..call.clone() };
-        Caller::identify(&core.consensus.local_state(), &call, core.now()).and_then(|caller| caller.require_somewhere()).is_ok()
+        Caller::identify(&core.consensus.local_state(), &call, core.now())
+            .and_then(|caller| caller.require_somewhere())
+            .is_ok()
     };
     if request.uri().path() != GRPC_UPLOAD || !request.extensions().get().is_some_and(may_deploy) {
         return next.run(request.map(|body| Body::new(Limited::new(body, REQUEST_BYTES_MAX)))).await;

@@ -1,13 +1,13 @@
-//! Limits how often one caller may do something that costs others. Changes are counted by token. Unknown tokens are counted by the address
-//! that sends them, and all together.
+//! Limits how often one caller may do something that costs others. Changes are counted by token. Unknown tokens are
+//! counted by the address that sends them, and all together.
 //!
-//! Each limit is a leaky bucket (GCRA, from the library `governor`) in this node's memory alone, so a rejection touches neither the log nor
-//! another node. The library's own tables grow without bound, so the table is ours ([`Buckets`]).
+//! Each limit is a leaky bucket (GCRA, from the library `governor`) in this node's memory alone, so a rejection touches
+//! neither the log nor another node. The library's own tables grow without bound, so the table is ours ([`Buckets`]).
 //!
 //! **Invariants**
 //! 1. A token that this node knows is never rejected because of unknown tokens, whoever sends those.
-//! 2. The tables are bounded. A full one forgets the half of its keys that have used least of their limit. The limit for all addresses
-//!    together still holds then.
+//! 2. The tables are bounded. A full one forgets the half of its keys that have used least of their limit. The limit
+//!    for all addresses together still holds then.
 //! 3. A rejection says when to ask again.
 
 use std::{
@@ -30,7 +30,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use types::{IssuerName, to_millis};
 use wire::{ErrorKind, PublicError};
 
-/// The changes of this many tokens are remembered, at 64 bytes each. Fewer tokens than that write within the same seconds.
+/// The changes of this many tokens are remembered, at 64 bytes each. Fewer tokens than that write within the same
+/// seconds.
 const TOKENS_MAX: usize = 16_384;
 /// This many addresses are remembered because they sent unknown tokens.
 const ADDRESSES_MAX: usize = 16_384;
@@ -52,7 +53,8 @@ const KEY_FETCHES_PER_MINUTE: NonZeroU32 = NonZeroU32::new(6).unwrap();
 /// At most this many sign-ins wait for a provider at once.
 const SIGN_INS_MAX: usize = 32;
 
-/// Shows counters that alarms watch before their first event. Prometheus sees an increase only if it knows the number from before.
+/// Shows counters that alarms watch before their first event. Prometheus sees an increase only if it knows the number
+/// from before.
 fn show_counters() {
     for limit in ["writes", "failed_logins", "failed_logins_in_all"] {
         metrics::counter!("cinnabar_control_rate_limited_total", "limit" => limit).increment(0);
@@ -83,13 +85,18 @@ impl RateLimits {
         }
     }
 
-    /// Returns a place among the callers for whom the leader is asked. If all places are taken, the leader is not asked.
+    /// Returns a place among the callers for whom the leader is asked. If all places are taken, the leader is not
+    /// asked.
     pub(crate) fn place_to_ask(&self) -> Option<SemaphorePermit<'_>> {
         self.places.try_acquire().ok()
     }
 
     pub(crate) fn acquire_sign_in_permit(&self) -> Result<OwnedSemaphorePermit, PublicError> {
-        acquire_permit(&self.sign_ins, "too many sign-ins are waiting for the identity provider: try again", Duration::from_secs(1))
+        acquire_permit(
+            &self.sign_ins,
+            "too many sign-ins are waiting for the identity provider: try again",
+            Duration::from_secs(1),
+        )
     }
 
     /// Waits until no other unknown key makes this node fetch keys.
@@ -104,8 +111,8 @@ impl RateLimits {
 
     /// Counts a change against the limit of its token.
     pub(crate) fn count_write(&self, token: &[u8; 32]) -> Result<(), PublicError> {
-        let over = "this token has reached the write rate limit on this node (`rates` in the node's configuration): wait, or batch \
-            changes into one request";
+        let over = "this token has reached the write rate limit on this node (`rates` in the node's configuration): \
+             wait, or batch changes into one request";
         check_limit(self.writes.as_ref(), token, "writes", over)
     }
 
@@ -120,11 +127,23 @@ impl RateLimits {
 }
 
 /// Takes one of a limited number of places, or rejects the call as busy.
-pub(crate) fn acquire_permit(places: &Arc<Semaphore>, busy: &str, retry_after: Duration) -> Result<OwnedSemaphorePermit, PublicError> {
-    places.clone().try_acquire_owned().map_err(|_| PublicError::new(ErrorKind::Busy, busy).with_retry_after(retry_after))
+pub(crate) fn acquire_permit(
+    places: &Arc<Semaphore>,
+    busy: &str,
+    retry_after: Duration,
+) -> Result<OwnedSemaphorePermit, PublicError> {
+    places
+        .clone()
+        .try_acquire_owned()
+        .map_err(|_| PublicError::new(ErrorKind::Busy, busy).with_retry_after(retry_after))
 }
 
-fn check_limit<K: Ord + Clone + Hash>(limit: Option<&Limit<K>>, key: &K, name: &'static str, over: &str) -> Result<(), PublicError> {
+fn check_limit<K: Ord + Clone + Hash>(
+    limit: Option<&Limit<K>>,
+    key: &K,
+    name: &'static str,
+    over: &str,
+) -> Result<(), PublicError> {
     if mutation::is_on(Mutation::RateIgnored) {
         return Ok(());
     }
@@ -188,8 +207,8 @@ impl<K: Ord + Clone> StateStore for Buckets<K> {
     }
 }
 
-/// Forgets the keys with the emptiest buckets, because a new key starts with an empty one. This looks at all keys, but only once for every
-/// half table of new ones, so the cost of each stays constant.
+/// Forgets the keys with the emptiest buckets, because a new key starts with an empty one. This looks at all keys, but
+/// only once for every half table of new ones, so the cost of each stays constant.
 fn forget_half<K: Ord>(cells: &mut BTreeMap<K, Nanos>) {
     let mut times: Vec<Nanos> = cells.values().copied().collect();
     let middle = times.len() / 2;

@@ -1,8 +1,9 @@
 //! An operation declares the right that it needs. Its function then says only where the caller must have that right:
-//! `caller.require(store.reach())`. An operation that makes a command takes the right from the kind of that command, so it cannot differ
-//! from what `apply` demands.
+//! `caller.require(store.reach())`. An operation that makes a command takes the right from the kind of that command, so
+//! it cannot differ from what `apply` demands.
 //!
-//! `docs/reference/permissions.md` is made from the declarations, and `tests/tests/clients/matrix.rs` tries every call and route as every role.
+//! `docs/reference/permissions.md` is made from the declarations, and `tests/tests/clients/matrix.rs` tries every call
+//! and route as every role.
 
 use state::Right;
 
@@ -13,8 +14,8 @@ pub enum Need {
     Of(Right),
     /// The caller needs this right in the whole cluster.
     Everywhere(Right),
-    /// The caller needs this right somewhere, and sees only what lies there. Without it, the node does not even look for what the call
-    /// names.
+    /// The caller needs this right somewhere, and sees only what lies there. Without it, the node does not even look
+    /// for what the call names.
     Somewhere(Right),
     /// Only callers with the first right find the target. They need the second right to change it.
     OfSeen(Right, Right),

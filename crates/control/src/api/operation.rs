@@ -4,8 +4,8 @@
 //! pub(crate) static SHOW: Operation<v1::ShowStoreRequest, v1::Store> = Operation::read("stores.show", Need::Of(Right::ReadMetadata), &show);
 //! ```
 //!
-//! Every front end calls `stores::SHOW.run(&core, call, message)`. The function itself is private, so a front end cannot pair it with
-//! another right, or skip its limits, metrics and audit notes.
+//! Every front end calls `stores::SHOW.run(&core, call, message)`. The function itself is private, so a front end
+//! cannot pair it with another right, or skip its limits, metrics and audit notes.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -105,20 +105,28 @@ impl<M: Send, R: Send> Operation<M, R> {
         }
     }
 
-    /// Declares a change without a request id, which does nothing more when it is repeated. It ends with its caller as a read does, so its
-    /// function must pass to [`run_detached`] whatever may not stop halfway.
-    pub(crate) const fn repeatable_change(name: &'static str, need: Need, function: &'static dyn Function<M, R>) -> Self {
+    /// Declares a change without a request id, which does nothing more when it is repeated. It ends with its caller as
+    /// a read does, so its function must pass to [`run_detached`] whatever may not stop halfway.
+    pub(crate) const fn repeatable_change(
+        name: &'static str,
+        need: Need,
+        function: &'static dyn Function<M, R>,
+    ) -> Self {
         Self { declaration: Declaration { name, need, changes: true }, ..Self::read(name, need, function) }
     }
 
-    /// Declares another form of this read, with the same name and right. REST, for example, numbers the pages of its lists.
+    /// Declares another form of this read, with the same name and right. REST, for example, numbers the pages of its
+    /// lists.
     pub(crate) const fn variant<N: Send, S: Send>(&self, function: &'static dyn Function<N, S>) -> Operation<N, S> {
         assert!(!self.declaration.changes, "only a read has variants");
-        Operation { notes_success: self.notes_success, ..Operation::read(self.declaration.name, self.declaration.need, function) }
+        Operation {
+            notes_success: self.notes_success,
+            ..Operation::read(self.declaration.name, self.declaration.need, function)
+        }
     }
 
-    /// Keeps successful reads out of the audit log. Use it for calls that programs repeat to wait or to watch, and that say nothing about the
-    /// content of an account.
+    /// Keeps successful reads out of the audit log. Use it for calls that programs repeat to wait or to watch, and that
+    /// say nothing about the content of an account.
     pub(crate) const fn polled(self) -> Self {
         Self { notes_success: false, ..self }
     }
@@ -127,8 +135,8 @@ impl<M: Send, R: Send> Operation<M, R> {
         self.declaration.name
     }
 
-    /// Runs the operation, whatever front end the call came by. The call is counted, its time is limited, its error is labelled, and the
-    /// audit log may get a note.
+    /// Runs the operation, whatever front end the call came by. The call is counted, its time is limited, its error is
+    /// labelled, and the audit log may get a note.
     pub(crate) fn run(&'static self, core: &Arc<Core>, mut call: Call, message: M) -> Pending<R> {
         call.need = Some(self.declaration.need);
         (self.runner)(self, core.clone(), call, message)
@@ -136,13 +144,14 @@ impl<M: Send, R: Send> Operation<M, R> {
 }
 
 impl<M: Message + Default, R: Message + Default> Operation<M, R> {
-    /// Declares a change. It runs in a task of its own, so a client that hangs up cannot stop it between proposal and reply. A retry is
-    /// recognised by its request id.
+    /// Declares a change. It runs in a task of its own, so a client that hangs up cannot stop it between proposal and
+    /// reply. A retry is recognised by its request id.
     pub(crate) const fn change(name: &'static str, need: Need, function: &'static dyn Function<M, R>) -> Self
     where
         M: Change,
     {
-        let runner: Runner<M, R, M, R> = |operation, core, call, message| Box::pin(run_change(operation, core, call, message));
+        let runner: Runner<M, R, M, R> =
+            |operation, core, call, message| Box::pin(run_change(operation, core, call, message));
         Self { runner, ..Self::repeatable_change(name, need, function) }
     }
 
@@ -151,7 +160,8 @@ impl<M: Message + Default, R: Message + Default> Operation<M, R> {
         Self { key_use, ..self.open_to_hand_over() }
     }
 
-    /// Names the message's `map` field. Its entries are encoded in random order, so they must be sorted to recognise a retry.
+    /// Names the message's `map` field. Its entries are encoded in random order, so they must be sorted to recognise a
+    /// retry.
     pub(crate) const fn with_map(self, map_field: MapField<M>) -> Self {
         Self { map_field, ..self }
     }
@@ -191,7 +201,12 @@ pub(crate) fn unknown_hand_over() -> PublicError {
     )
 }
 
-async fn run_attached<M, R>(operation: &'static Operation<M, R>, core: Arc<Core>, call: Call, message: M) -> Result<R, PublicError> {
+async fn run_attached<M, R>(
+    operation: &'static Operation<M, R>,
+    core: Arc<Core>,
+    call: Call,
+    message: M,
+) -> Result<R, PublicError> {
     let name = operation.declaration.name;
     let started = core.clock.monotonic();
     let limit = call.time_left(&core);
@@ -235,7 +250,8 @@ async fn run_change<M: Change, R: Message + Default>(
         run_detached(&core, name, work.inspect(|_| drop(place)).boxed()).await
     }
     .await;
-    record_outcome(&core, name, &received, started, result).inspect_err(|error| audit::note_rejection(&core, &received, name, error))
+    record_outcome(&core, name, &received, started, result)
+        .inspect_err(|error| audit::note_rejection(&core, &received, name, error))
 }
 
 fn encode_request<M: Message>(
@@ -268,7 +284,9 @@ pub(crate) async fn run_detached<R: Send + 'static>(
 ) -> Result<R, PublicError> {
     let (send, response) = tokio::sync::oneshot::channel();
     core.tasks.spawn(name, Box::pin(async move { drop(send.send(work.await)) }));
-    response.await.unwrap_or_else(|_| Err(PublicError::new(ErrorKind::Unavailable, "the node is shutting down: try another node")))
+    response.await.unwrap_or_else(|_| {
+        Err(PublicError::new(ErrorKind::Unavailable, "the node is shutting down: try another node"))
+    })
 }
 
 /// Records the duration and the outcome of a call, and labels its error.
@@ -281,9 +299,11 @@ fn record_outcome<R>(
 ) -> Result<R, PublicError> {
     let outcome = result.as_ref().map_or_else(|error| error.kind.name(), |_| "ok");
     metrics::counter!("cinnabar_control_calls_total", "operation" => operation, "outcome" => outcome).increment(1);
-    metrics::histogram!("cinnabar_control_call_seconds", "operation" => operation).record((core.clock.monotonic() - started).as_secs_f64());
+    metrics::histogram!("cinnabar_control_call_seconds", "operation" => operation)
+        .record((core.clock.monotonic() - started).as_secs_f64());
     result.map_err(|error| {
-        // Log what a known caller was rejected. Rejections of strangers are only counted, because they would fill the log.
+        // Log what a known caller was rejected. Rejections of strangers are only counted, because they would fill the
+        // log.
         if error.kind == ErrorKind::Denied {
             tracing::info!(operation, request = call.origin.request, "permission denied");
         }

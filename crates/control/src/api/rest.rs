@@ -1,20 +1,22 @@
-//! REST under `/client/v4`, in the form that Cloudflare's clients know. `docs/reference/rest.md` describes it for users.
+//! REST under `/client/v4`, in the form that Cloudflare's clients know. `docs/reference/rest.md` describes it for
+//! users.
 //!
-//! A request gets a label, and its sender is identified, before its body is read (`ask.rs`). The handler turns the request into the message
-//! of one operation. It shows the result (`objects.rs`) in an envelope (`answer.rs`). One table gives each error its status, code and
-//! message (`codes.rs`). The routes and their description (`openapi.rs`) are made from the same attributes.
+//! A request gets a label, and its sender is identified, before its body is read (`ask.rs`). The handler turns the
+//! request into the message of one operation. It shows the result (`objects.rs`) in an envelope (`answer.rs`). One
+//! table gives each error its status, code and message (`codes.rs`). The routes and their description (`openapi.rs`)
+//! are made from the same attributes.
 //!
 //! **Invariants**
-//! 1. Every answer carries the request's id. Except for the OpenAPI description, it is an envelope whose `success` agrees with the status.
-//! 2. A path without a route gets 404 with code 7003, unless it belongs to a part of Cloudflare's platform that is rejected by name. A
-//!    node never answers 404 because it cannot know something.
+//! 1. Every answer carries the request's id. Except for the OpenAPI description, it is an envelope whose `success`
+//!    agrees with the status.
+//! 2. A path without a route gets 404 with code 7003, unless it belongs to a part of Cloudflare's platform that is
+//!    rejected by name. A node never answers 404 because it cannot know something.
 //! 3. No rule lives here: `operations` and `apply` decide what is allowed.
 //!
-//! **Failure**: the size of a request and the time to send it are limited. What exceeds a limit is rejected before it is parsed.
+//! **Failure**: the size of a request and the time to send it are limited. What exceeds a limit is rejected before it
+//! is parsed.
 
 mod advice;
-mod response;
-mod request;
 mod audit;
 mod bindings;
 mod body;
@@ -29,6 +31,8 @@ mod missing;
 mod objects;
 mod openapi;
 mod query;
+mod request;
+mod response;
 mod secrets;
 mod stores;
 mod versions;
@@ -120,8 +124,8 @@ pub(crate) async fn answer_in_memory(router: Router, request: http::Request<Byte
     http::Response::from_parts(head, body)
 }
 
-/// Returns the address with single slashes and none at the end, or `None` if it has that form. A client that gets 404 because of a slash
-/// would take the object for deleted.
+/// Returns the address with single slashes and none at the end, or `None` if it has that form. A client that gets 404
+/// because of a slash would take the object for deleted.
 fn normalize_slashes(uri: &Uri) -> Option<Uri> {
     let path = uri.path();
     if path == "/" || !path.contains("//") && !path.ends_with('/') {
@@ -163,8 +167,13 @@ async fn label_request(State(core): State<Arc<Core>>, mut request: Request, next
 
 async fn no_route(State(core): State<Arc<Core>>, request: Request) -> Response {
     // Answer in the protocol that the caller speaks.
-    if request.headers().get(http::header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
-        return tonic::Status::unimplemented("this control node does not implement this gRPC method").into_http::<axum::body::Body>();
+    if request
+        .headers()
+        .get(http::header::CONTENT_TYPE)
+        .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+    {
+        return tonic::Status::unimplemented("this control node does not implement this gRPC method")
+            .into_http::<axum::body::Body>();
     }
     let path = request.uri().path();
     let rejection = missing::reject_path(path).unwrap_or_else(|| Failure::no_route(path));

@@ -1,5 +1,5 @@
-//! Lists the operations of the public gRPC API. The RPC `Stores.ListDeleted` is the operation `operations::stores::LIST_DELETED`, so an RPC
-//! in `proto` without its operation does not compile.
+//! Lists the operations of the public gRPC API. The RPC `Stores.ListDeleted` is the operation
+//! `operations::stores::LIST_DELETED`, so an RPC in `proto` without its operation does not compile.
 
 use crate::{
     api::operation::{AnyOperation, Declaration},
@@ -67,7 +67,10 @@ mod tests {
             let may_change = need.right().is_some_and(|right| right.permission() == Permission::Edit);
             assert_eq!(changes, may_change, "{name}");
             assert!(changes || *retry == "repeatable", "{name} has a request id");
-            assert!(!changes || need.right().is_some_and(|right| !right.roles().contains(Role::Reporter)), "{name} is open to Reporters");
+            assert!(
+                !changes || need.right().is_some_and(|right| !right.roles().contains(Role::Reporter)),
+                "{name} is open to Reporters"
+            );
         }
     }
 }

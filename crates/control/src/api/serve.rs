@@ -35,13 +35,15 @@ use crate::{
 /// The server accepts this much unread data on an HTTP/2 stream, and on a whole connection.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
-/// When the node stops, open connections get this long to end by themselves. After that they are cut, even if a client keeps a stream open.
+/// When the node stops, open connections get this long to end by themselves. After that they are cut, even if a client
+/// keeps a stream open.
 const CONNECTIONS_END_TIMEOUT: Duration = Duration::from_secs(3);
-/// The server probes a connection that was silent for this long, and closes it if no response comes in the same time. A dead connection must
-/// end soon, because receipts wait for the edge behind it until it has connected elsewhere.
+/// The server probes a connection that was silent for this long, and closes it if no response comes in the same time. A
+/// dead connection must end soon, because receipts wait for the edge behind it until it has connected elsewhere.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 
-/// A request to join or to log in may have this many bytes. A certificate request, two keys and a signed token need half of that.
+/// A request to join or to log in may have this many bytes. A certificate request, two keys and a signed token need
+/// half of that.
 const JOIN_BYTES_MAX: usize = 16 * 1024;
 
 /// Lists the services of the public API, without the admission layer.
@@ -69,15 +71,19 @@ fn build_public_routes(core: &Arc<Core>) -> Router {
         .add_service(v1::issuers_server::IssuersServer::new(services()))
         .add_service(v1::status_server::StatusServer::new(services()))
         .add_service(v1::sessions_server::SessionsServer::new(services()));
+    let workers = routes().add_service(
+        v1::workers_server::WorkersServer::new(services()).max_decoding_message_size(scripts::MESSAGE_BYTES_MAX),
+    );
     let workers =
-        routes().add_service(v1::workers_server::WorkersServer::new(services()).max_decoding_message_size(scripts::MESSAGE_BYTES_MAX));
-    let workers = workers.into_axum_router().layer(axum::middleware::from_fn_with_state(core.clone(), super::large::limit_grpc));
+        workers.into_axum_router().layer(axum::middleware::from_fn_with_state(core.clone(), super::large::limit_grpc));
     usual.into_axum_router().merge(workers)
 }
 
 /// Lists the part of the public API that strangers may call, without the admission layer.
 fn build_login_routes(core: &Arc<Core>) -> Routes {
-    routes().add_service(v1::logins_server::LoginsServer::new(Services(core.clone())).max_decoding_message_size(JOIN_BYTES_MAX))
+    routes().add_service(
+        v1::logins_server::LoginsServer::new(Services(core.clone())).max_decoding_message_size(JOIN_BYTES_MAX),
+    )
 }
 
 /// Returns the public API for the dashboard, which calls it within this process.
@@ -90,7 +96,8 @@ fn routes() -> Routes {
     Routes::from(Router::new())
 }
 
-/// Returns both versions of reflection, and the names of the services that they list: those that an operator can call here.
+/// Returns both versions of reflection, and the names of the services that they list: those that an operator can call
+/// here.
 fn build_reflection() -> Result<(Routes, Vec<String>), BoxError> {
     let api = wire::describe_public_api()?;
     let own = api.file.iter().flat_map(|file| &file.service).map(|service| format!("cinnabar.v1.{}", service.name()));
@@ -109,20 +116,29 @@ fn build_reflection() -> Result<(Routes, Vec<String>), BoxError> {
 }
 
 /// Lists the services by the senders to whom they are open.
-fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, readiness: Readiness) -> Result<Router, BoxError> {
+fn build_routes(
+    core: &Arc<Core>,
+    raft: RaftService,
+    peers: PeersService,
+    readiness: Readiness,
+) -> Result<Router, BoxError> {
     let services = || Services(core.clone());
     let (reflection, service_names) = build_reflection()?;
     let scripts = ScriptsServer::new(services())
         .max_decoding_message_size(scripts::MESSAGE_BYTES_MAX)
         .max_encoding_message_size(scripts::MESSAGE_BYTES_MAX);
-    let for_nodes = routes().add_service(ReadsServer::new(services())).add_service(RunnersServer::new(services())).add_service(scripts);
+    let for_nodes = routes()
+        .add_service(ReadsServer::new(services()))
+        .add_service(RunnersServer::new(services()))
+        .add_service(scripts);
     let for_nodes = for_nodes.add_service(UsageServer::new(services()));
-    let feed =
-        FeedServer::new(services()).max_decoding_message_size(FEED_MESSAGE_BYTES_MAX).max_encoding_message_size(FEED_MESSAGE_BYTES_MAX);
+    let feed = FeedServer::new(services())
+        .max_decoding_message_size(FEED_MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(FEED_MESSAGE_BYTES_MAX);
     let for_all = routes()
         .add_service(peers.into_server())
-        // Strangers with a join token or the recovery key come here, and nodes whose certificate has expired. This answers before the node
-        // is up, if there is a quorum.
+        // Strangers with a join token or the recovery key come here, and nodes whose certificate has expired. This
+        // answers before the node is up, if there is a quorum.
         .add_service(EnrolServer::new(services()).max_decoding_message_size(JOIN_BYTES_MAX))
         // This answers before the node is up, because no quorum can form without it.
         .add_service(raft.into_server())

@@ -1,4 +1,5 @@
-//! Connects the gRPC services to their operations. No rule lives here, and a new RPC of the public API needs no change here.
+//! Connects the gRPC services to their operations. No rule lives here, and a new RPC of the public API needs no change
+//! here.
 
 mod enrol;
 mod feed;

@@ -1,5 +1,5 @@
-//! When old entries are cut off the audit log, the node signs a record of the cut. It uses the key with which it signs the chain of
-//! changes.
+//! When old entries are cut off the audit log, the node signs a record of the cut. It uses the key with which it signs
+//! the chain of changes.
 
 use std::sync::Arc;
 

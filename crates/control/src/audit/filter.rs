@@ -1,6 +1,8 @@
 //! A [`Filter`] selects the entries that are asked for, and a [`Sight`] those that the caller may see.
 
-use state::{AuditEntry, AuditOutcome, AuditPrincipal, CallRow, CommandKind, GrantScope, NotedPrincipal, RejectionKind, State};
+use state::{
+    AuditEntry, AuditOutcome, AuditPrincipal, CallRow, CommandKind, GrantScope, NotedPrincipal, RejectionKind, State,
+};
 use types::{AccountId, RequestId, SecretId, SecretName, StoreId, StoreName, TokenId, UnixMillis};
 use wire::{
     PublicError,
@@ -55,8 +57,9 @@ pub(crate) fn reach(entry: &AuditEntry) -> GrantScope {
     narrowest_scope(entry_account(entry), entry.target.store)
 }
 
-/// Returns the account that was acted on. Otherwise this is the home of the member, because before feature level 4 nothing else in an entry
-/// said where a member's token belongs. Otherwise it is the account of the role that was granted or revoked.
+/// Returns the account that was acted on. Otherwise this is the home of the member, because before feature level 4
+/// nothing else in an entry said where a member's token belongs. Otherwise it is the account of the role that was
+/// granted or revoked.
 fn entry_account(entry: &AuditEntry) -> Option<AccountId> {
     let detail = entry.detail.as_ref();
     let home = detail.and_then(|detail| detail.member.as_ref()).and_then(|member| member.account);
@@ -87,7 +90,10 @@ impl Outcome {
             "noted" => Ok(Self::Noted),
             _ => RejectionKind::ALL.into_iter().find(|kind| kind.name() == text).map(Self::Kind).ok_or_else(|| {
                 let kinds = RejectionKind::ALL.map(RejectionKind::name).join(", ");
-                FieldError::new("filter.outcome", format_args!("must be done, refused, noted or an error kind ({kinds})"))
+                FieldError::new(
+                    "filter.outcome",
+                    format_args!("must be done, refused, noted or an error kind ({kinds})"),
+                )
             }),
         }
     }
@@ -130,7 +136,8 @@ fn non_empty(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-/// Returns an action together with the commands that do its work at higher feature levels, so that a search for it goes on finding them.
+/// Returns an action together with the commands that do its work at higher feature levels, so that a search for it goes
+/// on finding them.
 fn with_successors(action: CommandKind) -> Vec<CommandKind> {
     let successors: &[CommandKind] = match action {
         CommandKind::SetValue => &[CommandKind::SetValues, CommandKind::SetValuesByPlan, CommandKind::SetVariables],
@@ -151,13 +158,23 @@ impl UnresolvedFilter {
         let action = |name: &String| {
             CommandKind::ALL.iter().copied().find(|kind| kind.name() == name).ok_or_else(|| {
                 let kinds: Vec<_> = CommandKind::ALL.iter().map(|kind| kind.name()).collect();
-                FieldError::malformed("filter.actions", format_args!("unknown action {name:?}; valid actions are {}", kinds.join(", ")))
+                FieldError::malformed(
+                    "filter.actions",
+                    format_args!("unknown action {name:?}; valid actions are {}", kinds.join(", ")),
+                )
             })
         };
         let filter = Filter {
             since: time(sent.since_ms),
             before: time(sent.before_ms),
-            actions: sent.actions.iter().map(action).collect::<Result<Vec<_>, _>>()?.into_iter().flat_map(with_successors).collect(),
+            actions: sent
+                .actions
+                .iter()
+                .map(action)
+                .collect::<Result<Vec<_>, _>>()?
+                .into_iter()
+                .flat_map(with_successors)
+                .collect(),
             principal: non_empty(sent.principal),
             token: non_empty(sent.token_id).map(|id| wire::parse::id("filter.token_id", &id)).transpose()?,
             outcome: non_empty(sent.outcome).map(|text| Outcome::parse(&text)).transpose()?,
@@ -173,19 +190,23 @@ impl UnresolvedFilter {
         })
     }
 
-    /// Looks up the names in the filter. An id is taken as it is, because what had it may be gone. That betrays nothing: entries beyond the
-    /// caller's sight stay hidden.
+    /// Looks up the names in the filter. An id is taken as it is, because what had it may be gone. That betrays
+    /// nothing: entries beyond the caller's sight stay hidden.
     pub(crate) fn resolve(&self, state: &State, caller: &Caller) -> Result<Filter, PublicError> {
-        let account = self.account.as_ref().map(|account| resolve::account(state, caller, Some(account))).transpose()?;
+        let account =
+            self.account.as_ref().map(|account| resolve::account(state, caller, Some(account))).transpose()?;
         let store = match &self.store {
             Some(IdOrName { id: Some(id), .. }) => Some(*id),
-            Some(named) => Some(resolve::store(state, caller, &StoreTarget { account: self.account.clone(), store: named.clone() })?.id),
+            Some(named) => Some(
+                resolve::store(state, caller, &StoreTarget { account: self.account.clone(), store: named.clone() })?.id,
+            ),
             None => None,
         };
         let secret = match &self.secret {
             Some(IdOrName { id: Some(id), .. }) => Some(*id),
             Some(named) => {
-                let target = SecretTarget { account: self.account.clone(), store: self.store.clone(), secret: named.clone() };
+                let target =
+                    SecretTarget { account: self.account.clone(), store: self.store.clone(), secret: named.clone() };
                 if target.store.is_none() {
                     return Err(FieldError::new("filter.store", "is required when filtering by secret").into());
                 }
@@ -254,12 +275,15 @@ impl Filter {
         if let AuditOutcome::Noted { notes, .. } = &mut entry.outcome {
             let whole = self.is_whole_but_actions() && sight.is_whole();
             let rows = std::mem::take(&mut notes.rows).into_iter().enumerate();
-            let picked = rows.filter(|(_, row)| sight.covers(narrowest_scope(row.account, row.store)) && self.matches_row(row));
+            let picked =
+                rows.filter(|(_, row)| sight.covers(narrowest_scope(row.account, row.store)) && self.matches_row(row));
             let (places, rows): (Vec<_>, Vec<_>) = picked.unzip();
             notes.rows = rows;
             return (whole || !places.is_empty()).then_some((entry, places));
         }
-        let sees_source = entry.copied_from().is_some_and(|(store, _)| sight.covers(narrowest_scope(entry.target.account, Some(*store))));
+        let sees_source = entry
+            .copied_from()
+            .is_some_and(|(store, _)| sight.covers(narrowest_scope(entry.target.account, Some(*store))));
         ((sees_source || sight.covers(reach(&entry))) && self.matches(&entry)).then_some((entry, Vec::new()))
     }
 
@@ -276,7 +300,9 @@ impl Filter {
             AuditOutcome::Done { .. } | AuditOutcome::Noted { .. } => None,
         };
         let token = |wanted: TokenId| {
-            holds_token(&entry.principal, wanted) || target.token == Some(wanted) || detail.is_some_and(|it| it.replaced == Some(wanted))
+            holds_token(&entry.principal, wanted)
+                || target.token == Some(wanted)
+                || detail.is_some_and(|it| it.replaced == Some(wanted))
         };
         let secret = |wanted: &SecretId| {
             target.secrets.contains(wanted)
@@ -285,7 +311,8 @@ impl Filter {
         };
         self.principal.as_ref().is_none_or(|name| is_called(&entry.principal, name))
             && self.token.is_none_or(token)
-            && (matches_if_set(self.account, entry_account(entry)) || roles_in(entry).any(|scope| scope.account() == self.account))
+            && (matches_if_set(self.account, entry_account(entry))
+                || roles_in(entry).any(|scope| scope.account() == self.account))
             && (matches_if_set(self.store, target.store)
                 || entry.copied_from().map(|(store, _)| *store) == self.store
                 || roles_in(entry).any(|scope| matches!(scope, GrantScope::Store(_, id) if Some(id) == self.store)))

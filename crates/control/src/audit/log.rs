@@ -9,7 +9,8 @@ use super::table::Notes;
 
 /// This many callers may read the log at once. One more is rejected with `busy`.
 const READERS_MAX: usize = 8;
-/// Exports, and searches that need more than one scan, go through much of the log. Only this many of the readers may do that.
+/// Exports, and searches that need more than one scan, go through much of the log. Only this many of the readers may do
+/// that.
 const LONG_MAX: usize = 4;
 
 pub(crate) struct Audit {

@@ -1,17 +1,20 @@
-//! The audit log also says what known callers read, and what the admission layer rejected them. These calls make no command. So this node
-//! counts them, and writes the counts to the audit log as notes.
+//! The audit log also says what known callers read, and what the admission layer rejected them. These calls make no
+//! command. So this node counts them, and writes the counts to the audit log as notes.
 //!
-//! A call adds to a row of a bounded table in memory. The table becomes a note ([`CallNotes`]) once a second if a call was rejected, and
-//! once a minute if there were only reads. The notes of a node form a chain. A note is first appended to the spool, which is a log in the
-//! node's data directory. Then it is proposed as one command ([`CommandBody::NoteCalls`]), and then dropped from the spool.
+//! A call adds to a row of a bounded table in memory. The table becomes a note ([`CallNotes`]) once a second if a call
+//! was rejected, and once a minute if there were only reads. The notes of a node form a chain. A note is first appended
+//! to the spool, which is a log in the node's data directory. Then it is proposed as one command
+//! ([`CommandBody::NoteCalls`]), and then dropped from the spool.
 //!
 //! **Invariants**
 //! 1. An unknown caller costs nothing here: no row, no note, and no entry in the Raft log.
 //! 2. The node proposes at most one such command a second, however many calls there were.
-//! 3. The table, the spool and a note are bounded. Calls for which there is no room are counted, and the next note says how many they were.
+//! 3. The table, the spool and a note are bounded. Calls for which there is no room are counted, and the next note says
+//!    how many they were.
 //! 4. If a response is lost and the note is proposed again, its request id shows that the log already has it.
 //!
-//! **Failure**: if the spool cannot be written, the node logs an error and goes on without notes. Changes do not depend on them.
+//! **Failure**: if the spool cannot be written, the node logs an error and goes on without notes. Changes do not depend
+//! on them.
 //!
 //! **Left out**: a crash loses the calls of the last minute.
 
@@ -19,7 +22,10 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use seams::{Disk, mutation, mutation::Mutation};
-use state::{CallNotes, CallRow, Command, CommandBody, CommandKind, GrantScope, NotedPrincipal, Principal, RejectionKind, RequestKey};
+use state::{
+    CallNotes, CallRow, Command, CommandBody, CommandKind, GrantScope, NotedPrincipal, Principal, RejectionKind,
+    RequestKey,
+};
 use storage::{Drive, LogError, LogOptions, LogReader, LogWriter, completion};
 use types::{Hash, PrincipalName, RequestId, TokenId};
 use wire::{ErrorKind, PublicError};
@@ -31,7 +37,8 @@ use crate::{
 
 /// The spool is this directory in the data directory.
 const DIR: &str = "notes";
-/// The spool holds this many notes. For one more, the oldest is dropped. A note has a few hundred bytes, and 128 KiB at the very most.
+/// The spool holds this many notes. For one more, the oldest is dropped. A note has a few hundred bytes, and 128 KiB at
+/// the very most.
 const SPOOL_MAX: u64 = 512;
 /// The spool's segments are small, so that dropped notes free their space.
 const SEGMENT_BYTES: u64 = 256 << 10;
@@ -76,12 +83,17 @@ pub(crate) fn note_rejection(core: &Core, call: &Call, operation: &'static str, 
         && !mutation::is_on(Mutation::RefusalUnnoted)
     {
         // Asking whether a visible secret has a rollout is an ordinary read.
-        count_call(core, call, operation, Some(kind).filter(|_| (operation, error.subject.as_str()) != ("rollouts.show", "rollout")));
+        count_call(
+            core,
+            call,
+            operation,
+            Some(kind).filter(|_| (operation, error.subject.as_str()) != ("rollouts.show", "rollout")),
+        );
     }
 }
 
-/// Notes that the recovery key has opened this node's keys. A command would not do, because it needs a quorum at this moment, and a
-/// feature level that clusters reach only after they got their keepers.
+/// Notes that the recovery key has opened this node's keys. A command would not do, because it needs a quorum at this
+/// moment, and a feature level that clusters reach only after they got their keepers.
 pub(crate) fn note_start_by_recovery_key(core: &Core) {
     let row = (NotedPrincipal::Node { node: core.node }, "nodes.start_by_recovery_key", None, None, None);
     core.audit.notes.count(row, core.clock.wall(), &crate::api::call::own_call(core).origin);
@@ -91,7 +103,11 @@ pub(crate) fn note_start_by_recovery_key(core: &Core) {
 /// Notes a person whom the provider has authenticated, but no rule admits. They have no token, so its id is zero.
 pub(crate) fn note_denied_sign_in(core: &Core, call: &Call, name: PrincipalName) {
     let principal = NotedPrincipal::Operator { token: TokenId::from_bytes([0; 16]), name };
-    core.audit.notes.count((principal, "logins.create", None, None, Some(RejectionKind::Denied)), core.clock.wall(), &call.origin);
+    core.audit.notes.count(
+        (principal, "logins.create", None, None, Some(RejectionKind::Denied)),
+        core.clock.wall(),
+        &call.origin,
+    );
 }
 
 fn count_call(core: &Core, call: &Call, operation: &'static str, rejected: Option<RejectionKind>) {
@@ -121,7 +137,12 @@ pub(crate) struct Spool {
 impl Spool {
     /// Opens the spool in the node's data directory, or creates it. Blocks.
     pub(crate) fn open(disk: Arc<dyn Disk>, data: &Path) -> Result<Self, LogError> {
-        let options = LogOptions { name: "notes", segment_bytes: SEGMENT_BYTES, cache_bytes_max: 0, ..LogOptions::new(data.join(DIR)) };
+        let options = LogOptions {
+            name: "notes",
+            segment_bytes: SEGMENT_BYTES,
+            cache_bytes_max: 0,
+            ..LogOptions::new(data.join(DIR))
+        };
         let (writer, reader) = LogWriter::open(disk, options, Drive::Thread)?;
         let (held, note) = reader.bounds();
         let last = held.end.checked_sub(1).filter(|last| held.contains(last));
@@ -140,7 +161,8 @@ impl Spool {
         if held.end - held.start >= SPOOL_MAX
             && let Some((_, oldest)) = self.oldest()?
         {
-            let lost = CallNotes::decode(&oldest).map_or(0, |notes| notes.rows.iter().map(|row| row.count).sum::<u64>() + notes.left_out);
+            let lost = CallNotes::decode(&oldest)
+                .map_or(0, |notes| notes.rows.iter().map(|row| row.count).sum::<u64>() + notes.left_out);
             self.dropped += lost;
             metrics::counter!("cinnabar_audit_notes_dropped_total").increment(1);
             self.drop_before(held.start + 1, CallNotes::hash_of(&oldest)).await?;
@@ -190,7 +212,8 @@ pub(crate) async fn write_notes(core: Arc<Core>, mut spool: Spool) {
         if let Err(error) = turn.await {
             tracing::error!(
                 error = &*error as &dyn std::error::Error,
-                "cannot spool audit events: reads and rejected requests will not be audited until this node is restarted"
+                "cannot spool audit events: reads and rejected requests will not be audited until this node is \
+                 restarted"
             );
             return;
         }
@@ -199,14 +222,18 @@ pub(crate) async fn write_notes(core: Arc<Core>, mut spool: Spool) {
     if let Some((rows, left_out)) = core.audit.notes.take(true)
         && let Err(error) = spool.add(rows, left_out).await
     {
-        tracing::error!(error = &*error as &dyn std::error::Error, "the last requests before shutdown are missing from the audit log");
+        tracing::error!(
+            error = &*error as &dyn std::error::Error,
+            "the last requests before shutdown are missing from the audit log"
+        );
     }
 }
 
 /// Proposes the oldest note for the audit log. If the log cannot take it now, the note stays in the spool.
 async fn propose_oldest(core: &Core, spool: &Spool) -> Result<(), Arc<LogError>> {
     let Some((index, stored)) = spool.oldest()? else { return Ok(()) };
-    let level = core.consensus.local_state().feature_level().ok().filter(|level| *level >= CommandKind::NoteCalls.level());
+    let level =
+        core.consensus.local_state().feature_level().ok().filter(|level| *level >= CommandKind::NoteCalls.level());
     let Some(level) = level else { return Ok(()) };
     let hash = CallNotes::hash_of(&stored);
     let Ok(notes) = CallNotes::decode(&stored) else {

@@ -1,4 +1,5 @@
-//! Reads audit entries from other control nodes. A node that joined later, or caught up from a snapshot, has gaps in its own copy.
+//! Reads audit entries from other control nodes. A node that joined later, or caught up from a snapshot, has gaps in
+//! its own copy.
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
@@ -23,7 +24,11 @@ pub(crate) async fn serve_entries(core: &Arc<Core>, range: Range<u64>) -> Result
     });
     let stored = read.await?;
     let start = stored.first().map_or(0, |(sequence, _)| *sequence);
-    let entries = stored.into_iter().zip(start..).map_while(|((sequence, entry), next)| (sequence == next).then_some(entry)).collect();
+    let entries = stored
+        .into_iter()
+        .zip(start..)
+        .map_while(|((sequence, entry), next)| (sequence == next).then_some(entry))
+        .collect();
     Ok(ReadAuditReply { start, entries })
 }
 
@@ -32,7 +37,9 @@ pub(crate) fn fetch_entries(core: &Core, range: Range<u64>) -> Vec<(u64, Bytes)>
     let request = ReadAuditRequest { start: range.start, end: range.end };
     let ask = async |node| {
         let reply = core.peers_client(node).ok()?.read_audit(request).await;
-        let reply = reply.inspect_err(|status| tracing::warn!(%node, reason = status.message(), "cannot fetch audit entries")).ok()?;
+        let reply = reply
+            .inspect_err(|status| tracing::warn!(%node, reason = status.message(), "cannot fetch audit entries"))
+            .ok()?;
         Some(reply.into_inner()).filter(|reply| !reply.entries.is_empty() && range.contains(&reply.start))
     };
     tokio::runtime::Handle::current().block_on(async {

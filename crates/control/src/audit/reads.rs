@@ -1,7 +1,7 @@
 //! Nodes that serve lookups report about once a minute who has read which secrets.
 //!
-//! The state keeps only the day of a read ([`state::record::ReadersRecord`]). So most reports say nothing new, and these add nothing to the
-//! replicated log.
+//! The state keeps only the day of a read ([`state::record::ReadersRecord`]). So most reports say nothing new, and
+//! these add nothing to the replicated log.
 
 use state::{CommandBody, CommandKind, ReportedRead, limits::READS_NOTED_MAX};
 use types::{ConsumerKind, ConsumerName, NodeId, SecretId, StoreId};
@@ -48,7 +48,9 @@ pub(crate) async fn note_all(core: &Core, reads: Vec<ReportedRead>) -> Result<()
 }
 
 fn parse(node: NodeId, read: SecretRead) -> Result<ReportedRead, FieldError> {
-    let id = |field: &'static str, bytes: &[u8]| <[u8; 16]>::try_from(bytes).map_err(|_| FieldError::new(field, "is not a 16-byte id"));
+    let id = |field: &'static str, bytes: &[u8]| {
+        <[u8; 16]>::try_from(bytes).map_err(|_| FieldError::new(field, "is not a 16-byte id"))
+    };
     let kind = u8::try_from(read.consumer_kind).ok().and_then(|kind| ConsumerKind::try_from(kind).ok());
     Ok(ReportedRead {
         store: StoreId::from_bytes(id("store_id", &read.store_id)?),

@@ -10,8 +10,8 @@ use types::UnixMillis;
 
 /// This many entries are read from the disk at a time.
 const STEP: u64 = 64;
-/// One scan reads this many stored bytes, and returns entries of at most `KEPT_BYTES_MAX`. A message needs about twice as many bytes to
-/// show an entry.
+/// One scan reads this many stored bytes, and returns entries of at most `KEPT_BYTES_MAX`. A message needs about twice
+/// as many bytes to show an entry.
 const SEEN_BYTES_MAX: usize = 4 << 20;
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
@@ -45,12 +45,17 @@ pub(crate) fn scan<T>(
     span: &Span,
     mut select: impl FnMut(AuditEntry, &Bytes) -> Option<T>,
 ) -> Result<Page<T>, Arc<LogError>> {
-    log.store_waiting().map_err(|error| LogError::Corrupt { file: "audit".into(), offset: 0, detail: error.to_string() })?;
+    log.store_waiting().map_err(|error| LogError::Corrupt {
+        file: "audit".into(),
+        offset: 0,
+        detail: error.to_string(),
+    })?;
     let (first, end) = log.bounds();
     let held_from = if first < end { first } else { 0 };
     let mut page = Page { items: Vec::new(), next: None, held_from, missing: Vec::new() };
     let mut low = span.since.map_or(Ok(first), |since| log.seek(since))?.max(first);
-    let mut high = span.before.filter(|before| log.is_sorted_at(*before)).map_or(Ok(end), |before| log.seek(before))?.min(end);
+    let mut high =
+        span.before.filter(|before| log.is_sorted_at(*before)).map_or(Ok(end), |before| log.seek(before))?.min(end);
     match span.cursor {
         Some(cursor) if span.newest_first => high = high.min(cursor),
         Some(cursor) => low = low.max(cursor.saturating_add(1)),

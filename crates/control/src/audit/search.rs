@@ -1,11 +1,11 @@
-//! Some clients take an empty page for the end of the log. For them, a search calls the bounded [`scan`] again and again, until there is
-//! something to show or the log ends.
+//! Some clients take an empty page for the end of the log. For them, a search calls the bounded [`scan`] again and
+//! again, until there is something to show or the log ends.
 //!
-//! **Concurrency**: a search that needs more than one scan takes one of the few places for long readers, so that others find room for
-//! theirs.
+//! **Concurrency**: a search that needs more than one scan takes one of the few places for long readers, so that others
+//! find room for theirs.
 //!
-//! **Failure**: a search that takes too long fails with an error that says how far it came. It never returns a page that looks like the
-//! end.
+//! **Failure**: a search that takes too long fails with an error that says how far it came. It never returns a page
+//! that looks like the end.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,9 +14,8 @@ use state::AuditEntry;
 use wire::{ErrorKind, PublicError};
 
 use super::{
-    read_log, read_log_at,
+    acquire_reader_permit, read_log, read_log_at,
     scan::{Page, Span, scan},
-    acquire_reader_permit,
 };
 use crate::{api::call::Call, core::Core};
 
@@ -30,8 +29,8 @@ pub(crate) struct SearchResult<T> {
     pub(crate) next: Option<u64>,
 }
 
-/// Searches the span until there are `least` items, or no more entries. `select` makes items of an entry, and the result has either all
-/// items of an entry or none.
+/// Searches the span until there are `least` items, or no more entries. `select` makes items of an entry, and the
+/// result has either all items of an entry or none.
 pub(crate) async fn search<T: Send + 'static>(
     core: &Arc<Core>,
     call: &Call,
@@ -45,7 +44,8 @@ pub(crate) async fn search<T: Send + 'static>(
     loop {
         let select = select.clone();
         let span = search.span.clone();
-        let work = move |log: &AuditLog| scan(log, &span, |entry, _| Some(select(entry)).filter(|items| !items.is_empty()));
+        let work =
+            move |log: &AuditLog| scan(log, &span, |entry, _| Some(select(entry)).filter(|items| !items.is_empty()));
         let page = match &places {
             None => read_log(core, work).await?,
             Some(places) => read_log_at(core, Arc::clone(places), work).await?,
@@ -54,7 +54,8 @@ pub(crate) async fn search<T: Send + 'static>(
             return Ok(found);
         }
         if places.is_none() {
-            places = Some(Arc::new((acquire_reader_permit(&core.audit.long)?, acquire_reader_permit(&core.audit.readers)?)));
+            places =
+                Some(Arc::new((acquire_reader_permit(&core.audit.long)?, acquire_reader_permit(&core.audit.readers)?)));
         }
     }
 }
@@ -79,8 +80,8 @@ impl<T> Search<T> {
             return Err(PublicError::new(
                 ErrorKind::DeadlineExceeded,
                 format!(
-                    "the audit log search timed out at entry {next}, before the end of the log: narrow `since` and `before`, retry, or \
-                     continue with `cursor={next}` at logs/audit"
+                    "the audit log search timed out at entry {next}, before the end of the log: narrow `since` \
+                     and `before`, retry, or continue with `cursor={next}` at logs/audit"
                 ),
             ));
         }
@@ -110,7 +111,10 @@ mod tests {
         assert_eq!(one.take(page(&[], Some(90)), now).unwrap(), None);
         assert_eq!(one.span.cursor, Some(90), "it goes on where the last look ended");
         assert_eq!(one.take(page(&[], Some(80)), now).unwrap(), None);
-        assert_eq!(one.take(page(&[&[7, 8]], Some(70)), now).unwrap(), Some(SearchResult { items: vec![7, 8], next: Some(70) }));
+        assert_eq!(
+            one.take(page(&[&[7, 8]], Some(70)), now).unwrap(),
+            Some(SearchResult { items: vec![7, 8], next: Some(70) })
+        );
 
         let mut several = search(4, 4);
         assert_eq!(several.take(page(&[&[1], &[2]], Some(50)), now).unwrap(), None);
@@ -130,7 +134,13 @@ mod tests {
         assert!(error.kind.retryable(), "{error}");
         assert!(error.message.contains("cursor=90"), "{error}");
         search(2, 10).take(page(&[&[1]], Some(90)), late).expect_err("less than was asked for is no answer either");
-        assert!(search(1, 10).take(page(&[&[1]], Some(90)), late).unwrap().is_some(), "what is there is shown, however late");
-        assert!(search(1, 10).take(page(&[], None), late).unwrap().is_some(), "at the end there is nothing to go on with");
+        assert!(
+            search(1, 10).take(page(&[&[1]], Some(90)), late).unwrap().is_some(),
+            "what is there is shown, however late"
+        );
+        assert!(
+            search(1, 10).take(page(&[], None), late).unwrap().is_some(),
+            "at the end there is nothing to go on with"
+        );
     }
 }

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use state::{
-    AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditTarget, CallRow, ChangePhase, Grant, GrantScope, MemberChange, Permission,
-    RejectionKind, State,
+    AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditTarget, CallRow, ChangePhase, Grant, GrantScope,
+    MemberChange, Permission, RejectionKind, State,
 };
 use types::SecretId;
 use wire::v1;
@@ -88,7 +88,11 @@ fn target(target: &AuditTarget, detail: Option<&AuditDetail>) -> v1::AuditTarget
         secret_ids: target.secrets.iter().map(ToString::to_string).collect(),
         duplicated_from_id: text(target.duplicated_from),
         value_modified: target.value_modified,
-        consumer: target.consumer.as_ref().map(|consumer| format!("{}/{}", consumer.kind, consumer.name)).unwrap_or_default(),
+        consumer: target
+            .consumer
+            .as_ref()
+            .map(|consumer| format!("{}/{}", consumer.kind, consumer.name))
+            .unwrap_or_default(),
         binding: text(target.binding.as_ref()),
         node_id: target.node.map_or(0, |node| node.get()),
         token_id: text(target.token),
@@ -104,21 +108,30 @@ fn target(target: &AuditTarget, detail: Option<&AuditDetail>) -> v1::AuditTarget
         domains: detail.iter().flat_map(|detail| &detail.domains).map(ToString::to_string).collect(),
         issuer: text(identity.map(|identity| &identity.issuer)),
         rule: text(identity.and_then(|identity| identity.rule.as_ref())),
-        claims: identity.iter().flat_map(|identity| &identity.claims).map(|(name, value)| format!("{name}={value}")).collect(),
+        claims: identity
+            .iter()
+            .flat_map(|identity| &identity.claims)
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect(),
         rollouts: detail.iter().flat_map(|detail| &detail.rollouts).map(describe_event).collect(),
         ..Default::default()
     }
 }
 
-/// Adds the present names of what an entry is about, because people know their secrets by name. A name that cannot be read is left out, as
-/// the entry has the ids too.
+/// Adds the present names of what an entry is about, because people know their secrets by name. A name that cannot be
+/// read is left out, as the entry has the ids too.
 pub(crate) fn with_names(state: &State, target: &AuditTarget, mut shown: v1::AuditEntry) -> v1::AuditEntry {
     let Some(named) = &mut shown.target else { return shown };
     named.account_name = text(target.account.and_then(|id| state.account(id).ok()?).map(|account| account.name));
-    named.source_store_name = text(named.source_store_id.parse().ok().and_then(|id| state.store(id).ok()?).map(|store| store.name));
+    named.source_store_name =
+        text(named.source_store_id.parse().ok().and_then(|id| state.store(id).ok()?).map(|store| store.name));
     if let Some(store) = target.store {
-        let deleted =
-            || target.account.and_then(|account| state.deleted_store_record(account, store).ok()?).map(|deleted| deleted.store.name);
+        let deleted = || {
+            target
+                .account
+                .and_then(|account| state.deleted_store_record(account, store).ok()?)
+                .map(|deleted| deleted.store.name)
+        };
         named.store_name = text(state.store(store).ok().flatten().map(|record| record.name).or_else(deleted));
         let name = |id: &SecretId| {
             let deleted = || state.deleted_secret(store, *id).ok().flatten().map(|deleted| deleted.secret.name);

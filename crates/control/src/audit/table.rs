@@ -49,7 +49,12 @@ impl Notes {
             }
             None if full => table.left_out += 1,
             None => {
-                let count = Count { count: 1, times: (now, now), peer: shorten(&origin.peer), request: shorten(&origin.request) };
+                let count = Count {
+                    count: 1,
+                    times: (now, now),
+                    peer: shorten(&origin.peer),
+                    request: shorten(&origin.request),
+                };
                 table.rows.insert(alike, count);
             }
         }
@@ -66,7 +71,8 @@ impl Notes {
         self.table.lock().rows.is_empty()
     }
 
-    /// Takes all rows out of the table if it is time for a note. That is at once after a rejection, and otherwise if `reads` is set.
+    /// Takes all rows out of the table if it is time for a note. That is at once after a rejection, and otherwise if
+    /// `reads` is set.
     pub(super) fn take(&self, reads: bool) -> Option<(Vec<CallRow>, u64)> {
         let mut table = self.table.lock();
         if table.rows.is_empty() || !(reads || table.is_urgent) {

@@ -1,4 +1,5 @@
-//! Bootstraps a cluster with the first command in its log, and registers the nodes that this node's configuration names.
+//! Bootstraps a cluster with the first command in its log, and registers the nodes that this node's configuration
+//! names.
 
 use crate::{
     api::call::own_call,
@@ -44,7 +45,8 @@ pub(crate) fn list_configured_nodes(
     };
     let own_cluster = certificate.identity.cluster();
     let row = |node: &Registered| {
-        let certificate = PeerCertificate::read_pem(&node.certificate).map_err(|source| unreadable(&node.certificate, source))?;
+        let certificate =
+            PeerCertificate::read_pem(&node.certificate).map_err(|source| unreadable(&node.certificate, source))?;
         if certificate.identity.cluster() != own_cluster || certificate.identity.node() != Some(node.id) {
             return Err(BootstrapError::Certificate {
                 path: node.certificate.clone(),
@@ -52,7 +54,8 @@ pub(crate) fn list_configured_nodes(
                 node: node.id,
             });
         }
-        let envelope_key = node.envelope_key.as_deref().map(|path| std::fs::read(path).map_err(|source| unreadable(path, source)));
+        let envelope_key =
+            node.envelope_key.as_deref().map(|path| std::fs::read(path).map_err(|source| unreadable(path, source)));
         Ok(NewNode {
             id: node.id,
             name: node.name.clone(),
@@ -94,15 +97,17 @@ pub enum BootstrapError {
         source: std::io::Error,
     },
     #[error(
-        "the log in {} is empty, and there is no `founding` file next to it. If this node was a member before, mount or restore its data. \
-         To join a cluster, configure a join token. To create a new cluster, run `cinnabar cluster init`",
+        "the log in {} is empty, and there is no `founding` file next to it. If this node was a member before, \
+         mount or restore its data. To join a cluster, configure a join token. To create a new cluster, run \
+         `cinnabar cluster init`",
         path.display()
     )]
     NotBootstrapped {
         /// The data directory, in which both the log and the file `bootstrap` would be.
         path: PathBuf,
     },
-    #[error("{} is for cluster {bootstrap}, but this node's certificate is for cluster {own}: run `cinnabar cluster init` again", path.display())]
+    #[error("{} is for cluster {bootstrap}, but this node's certificate is for cluster {own}: run `cinnabar cluster \
+         init` again", path.display())]
     OtherBootstrap {
         path: PathBuf,
         bootstrap: ClusterId,
@@ -142,14 +147,18 @@ pub(crate) fn require_log(data: &Path) -> Result<(), BootstrapError> {
     if data.join(LOG_DIR).exists() { Ok(()) } else { Err(BootstrapError::NotBootstrapped { path: data.to_owned() }) }
 }
 
-/// Proposes the command that bootstraps the cluster. It contains the settings, the signer set, the nodes, the certificate authority, key epoch
-/// 1 and the first operator. Once the log has it, the file from `cluster init` is removed, because it holds the certificate authority's
-/// private key in plaintext. If the node crashes in between, the next start removes the file.
+/// Proposes the command that bootstraps the cluster. It contains the settings, the signer set, the nodes, the
+/// certificate authority, key epoch 1 and the first operator. Once the log has it, the file from `cluster init` is
+/// removed, because it holds the certificate authority's private key in plaintext. If the node crashes in between, the
+/// next start removes the file.
 ///
-/// Without that file, an empty log never becomes a new cluster. The disk may be lost or not mounted, or the node should join an existing
-/// cluster. Otherwise two clusters with the same name could both accept writes.
+/// Without that file, an empty log never becomes a new cluster. The disk may be lost or not mounted, or the node should
+/// join an existing cluster. Otherwise two clusters with the same name could both accept writes.
 pub(crate) async fn bootstrap_cluster(core: &Core, fixture: BootstrapOptions<'_>) -> Result<(), BootstrapError> {
-    let bytes = core.node_keys.get(KeyName::Bootstrap).map_err(|_| BootstrapError::NotBootstrapped { path: fixture.data.to_owned() })?;
+    let bytes = core
+        .node_keys
+        .get(KeyName::Bootstrap)
+        .map_err(|_| BootstrapError::NotBootstrapped { path: fixture.data.to_owned() })?;
     let path = core.node_keys.path(KeyName::Bootstrap);
     let bootstrap = BootstrapData::decode(&path, bytes.expose())?;
     if bootstrap.cluster != core.cluster {
@@ -191,7 +200,11 @@ pub(crate) async fn bootstrap_cluster(core: &Core, fixture: BootstrapOptions<'_>
 }
 
 /// Builds the record of the certificate authority. Its key is sealed for this node and for the recovery key.
-fn build_authority_record(core: &Core, bootstrap: &BootstrapData, recovery: &NodePublicKey) -> Result<AuthorityRecord, BootstrapError> {
+fn build_authority_record(
+    core: &Core,
+    bootstrap: &BootstrapData,
+    recovery: &NodePublicKey,
+) -> Result<AuthorityRecord, BootstrapError> {
     let sealed = |recipient: seal::Recipient, key: &NodePublicKey| {
         let bytes = seal_authority(&*core.entropy, core.cluster, recipient, key, &bootstrap.authority_key)?;
         Ok::<_, SealError>((stored_recipient(recipient), EnvelopeRecord { bytes }))
@@ -201,21 +214,28 @@ fn build_authority_record(core: &Core, bootstrap: &BootstrapData, recovery: &Nod
     Ok(AuthorityRecord { certificate: bootstrap.authority_certificate.clone(), envelopes })
 }
 
-/// Registers the nodes that the log does not know yet. [`epochs`](crate::keys::epochs) adds the envelopes that they lack, as for every
-/// node.
+/// Registers the nodes that the log does not know yet. [`epochs`](crate::keys::epochs) adds the envelopes that they
+/// lack, as for every node.
 pub(crate) async fn register(core: &Core, nodes: &[NewNode]) -> Result<(), BootstrapError> {
     let own = Principal::Node { node: core.node };
     let call = own_call(core);
     for node in nodes {
-        let known = core.consensus.local_state().node_even_former(node.id).map_err(corrupt).map_err(rejection_for("register a node"))?;
+        let known = core
+            .consensus
+            .local_state()
+            .node_even_former(node.id)
+            .map_err(corrupt)
+            .map_err(rejection_for("register a node"))?;
         match known {
             None => {
-                core.propose(&call, own, CommandBody::RegisterNode { node: node.clone() }).await.map_err(rejection_for("register a node"))?;
+                core.propose(&call, own, CommandBody::RegisterNode { node: node.clone() })
+                    .await
+                    .map_err(rejection_for("register a node"))?;
                 tracing::info!(node = %node.id, name = %node.name, "registered a node");
             }
             Some(record) if record.public_key != node.public_key && !has_replaced_keys(core, node.id) => {
-                tracing::error!(node = %node.id, name = %node.name, "the node's configured key differs from its registered key, which \
-                    remains in effect. Restore the old key, or assign a new node id");
+                tracing::error!(node = %node.id, name = %node.name, "the node's configured key differs from its registered key, which remains in effect. Restore \
+                     the old key, or assign a new node id");
             }
             Some(_) => {}
         }

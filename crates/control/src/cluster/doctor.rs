@@ -1,7 +1,8 @@
-//! Finds out whether the cluster is safe right now. `cinnabar doctor`, `cinnabar cluster status` and the metrics show the same findings.
+//! Finds out whether the cluster is safe right now. `cinnabar doctor`, `cinnabar cluster status` and the metrics show
+//! the same findings.
 //!
-//! A finding has a kind, such as `edge_silent`, and a case for each node that it applies to. [`survey`] gathers what this node knows, and
-//! [`rules`] turns that into findings.
+//! A finding has a kind, such as `edge_silent`, and a case for each node that it applies to. [`survey`] gathers what
+//! this node knows, and [`rules`] turns that into findings.
 //!
 //! **Invariants**
 //! 1. A diagnosis uses the reports that nodes have sent, so it works without a quorum and never waits.
@@ -55,7 +56,8 @@ const LAST_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 const PUBLISH_INTERVAL_MIN: Duration = Duration::from_secs(3);
 const PUBLISH_INTERVAL_MAX: Duration = Duration::from_secs(15);
 const PUBLISH_PAUSE_PER_EDGE: Duration = Duration::from_millis(15);
-/// Taking stock reads all secrets. The pause after it is this many times as long as the work, and at least [`STOCK_INTERVAL`].
+/// Taking stock reads all secrets. The pause after it is this many times as long as the work, and at least
+/// [`STOCK_INTERVAL`].
 const STOCK_PAUSE_FACTOR: u32 = 100;
 const STOCK_INTERVAL: Duration = Duration::from_secs(10);
 /// A caller gets a fresh stock if the last one took no longer than this.
@@ -64,20 +66,33 @@ const STOCK_QUICK: Duration = Duration::from_millis(250);
 const COUNTED_MAX: usize = 10_000;
 
 /// These findings say that a member does not follow the log. Raft itself logs nothing about that.
-const LAGGING: [FindingKind; 3] = [FindingKind::ControlDiverged, FindingKind::ControlWentBack, FindingKind::ControlBehind];
+const LAGGING: [FindingKind; 3] =
+    [FindingKind::ControlDiverged, FindingKind::ControlWentBack, FindingKind::ControlBehind];
 
 /// Works on a thread that may block, because it looks at every node.
-pub(crate) async fn diagnose(core: &Arc<Core>, state: State, leader: Option<NodeId>) -> Result<v1::DiagnoseReply, PublicError> {
+pub(crate) async fn diagnose(
+    core: &Arc<Core>,
+    state: State,
+    leader: Option<NodeId>,
+) -> Result<v1::DiagnoseReply, PublicError> {
     let core = core.clone();
     let work = move || -> Result<_, PublicError> {
         let survey = survey::take(&core, &state, leader)?;
-        Ok(v1::DiagnoseReply { node: core.name.to_string(), summary: Some(rules::summarize(&survey)), findings: rules::judge(&survey) })
+        Ok(v1::DiagnoseReply {
+            node: core.name.to_string(),
+            summary: Some(rules::summarize(&survey)),
+            findings: rules::judge(&survey),
+        })
     };
     run_blocking(work).await?
 }
 
 /// Returns the findings about members that do not follow the log, and about too few voters.
-pub(crate) async fn diagnose_voters(core: &Arc<Core>, state: State, leader: Option<NodeId>) -> Result<Vec<v1::Finding>, PublicError> {
+pub(crate) async fn diagnose_voters(
+    core: &Arc<Core>,
+    state: State,
+    leader: Option<NodeId>,
+) -> Result<Vec<v1::Finding>, PublicError> {
     let voters = core.name_nodes(core.consensus.membership().voters.into_iter().map(|(voter, _)| voter));
     let mut findings = diagnose(core, state, leader).await?.findings;
     findings.retain_mut(|finding| match finding.kind() {
@@ -108,11 +123,15 @@ fn take_stock(core: &Core, state: &State) -> Result<(), state::RecordError> {
     let is_first = |operator: &state::Operator| {
         operator.token.name.as_str() == FIRST_OPERATOR && operator.token.expires.is_none_or(|expires| expires > now)
     };
-    let is_first_token_valid = state::read_all_pages(|after| state.operators(after, PAGE_MAX, is_first)).next().transpose()?.is_some();
+    let is_first_token_valid =
+        state::read_all_pages(|after| state.operators(after, PAGE_MAX, is_first)).next().transpose()?.is_some();
     let exposed = exposure::count_exposed(state, &core.runners, COUNTED_MAX)?;
-    let cases =
-        [workers::list_outdated(state, &core.runners)?, rollouts::list_unfinished(state)?, super::rotators::list_findings(core, state)?]
-            .concat();
+    let cases = [
+        workers::list_outdated(state, &core.runners)?,
+        rollouts::list_unfinished(state)?,
+        super::rotators::list_findings(core, state)?,
+    ]
+    .concat();
     let overdue = state.overdue(now, COUNTED_MAX).iter().map(|(_, count)| count).sum();
     let expiring = expiry::find_expiring_tokens(state, now.max(state.last_time()))?;
     core.doctor.record_stock(Stock {
@@ -135,8 +154,9 @@ pub(crate) fn start(core: &Arc<Core>, config: &ControlConfig, tls: ServerTls, en
     setup::watch(core, Arc::new(config.clone()));
     let job = |name, interval| Job { delay: interval, ..Job::new(name, interval) };
     core.jobs.start(job("scan_secrets", STOCK_INTERVAL), core.clone(), |core| step(refresh_stock(core)));
-    core.jobs
-        .start(job("diagnose", PUBLISH_INTERVAL_MIN), (core.clone(), Vec::new()), |(core, lagging)| step(publish_findings(core, lagging)));
+    core.jobs.start(job("diagnose", PUBLISH_INTERVAL_MIN), (core.clone(), Vec::new()), |(core, lagging)| {
+        step(publish_findings(core, lagging))
+    });
 }
 
 /// The parts from which this node's condition is read.
@@ -151,10 +171,17 @@ impl Host {
     /// Returns the fields that need the disk. Blocks.
     fn measure(&self, has_stopped: bool) -> ControlCondition {
         let data_dir = &self.config.node.data_dir;
-        let has_write_failed = self.core.consensus.status().snapshot_trouble.is_some() || has_stopped && !is_writable(data_dir);
+        let has_write_failed =
+            self.core.consensus.status().snapshot_trouble.is_some() || has_stopped && !is_writable(data_dir);
         let corrupt_files = consensus::list_corrupt_files(&*self.core.enrolment.disk, &data_dir.join(LOG_DIR));
         ControlCondition {
-            machine: Some(enrol::measure_condition(data_dir, &self.config.join, &self.tls, &self.entrance, has_write_failed)),
+            machine: Some(enrol::measure_condition(
+                data_dir,
+                &self.config.join,
+                &self.tls,
+                &self.entrance,
+                has_write_failed,
+            )),
             // A directory that cannot be listed is reported too.
             corrupt_files: corrupt_files.map_or(1, |files| files.len() as u32),
             ..ControlCondition::default()
@@ -195,9 +222,13 @@ async fn report_condition(host: Arc<Host>) {
             return core.standings.notify_change();
         }
         let comparable = members.iter().filter(|node| !status.peer_faults.contains_key(node));
-        let index = comparable.filter_map(|node| core.standings.condition(*node)).map(|condition| condition.applied_index).max();
+        let index = comparable
+            .filter_map(|node| core.standings.condition(*node))
+            .map(|condition| condition.applied_index)
+            .max();
         let position = core.consensus.local_state().position();
-        let progress = Progress { index: index.unwrap_or(0), position, wanted: core.publisher.acks().wanted().min(position) };
+        let progress =
+            Progress { index: index.unwrap_or(0), position, wanted: core.publisher.acks().wanted().min(position) };
         core.doctor.record_progress(core.clock.monotonic(), progress);
         tokio::select! {
             biased;
@@ -252,7 +283,8 @@ async fn publish_findings(core: &Arc<Core>, lagging: &mut Vec<(String, FindingKi
 
 fn set_gauges(diagnosis: &v1::DiagnoseReply, leads: bool) {
     for kind in kinds::KINDS {
-        let count = diagnosis.findings.iter().find(|finding| finding.kind() == kind.kind).map_or(0, |finding| finding.count);
+        let count =
+            diagnosis.findings.iter().find(|finding| finding.kind() == kind.kind).map_or(0, |finding| finding.count);
         let grade = if kind.is_fault { "fault" } else { "warning" };
         metrics::gauge!("cinnabar_control_findings", "kind" => kind.name(), "grade" => grade).set(count);
     }
@@ -270,7 +302,12 @@ fn log_lagging(findings: &[v1::Finding], before: &[(String, FindingKind)]) -> Ve
         for case in &finding.cases {
             let member = (case.node.clone(), finding.kind());
             if !before.contains(&member) {
-                tracing::warn!(node = case.node, seen = case.seen, causes = finding.causes, "a member is not keeping up with the Raft log");
+                tracing::warn!(
+                    node = case.node,
+                    seen = case.seen,
+                    causes = finding.causes,
+                    "a member is not keeping up with the Raft log"
+                );
             }
             lagging.push(member);
         }

@@ -1,4 +1,5 @@
-//! Clears away what is left of edges and relays that have left or were revoked, so that a changing fleet does not slow anything down.
+//! Clears away what is left of edges and relays that have left or were revoked, so that a changing fleet does not slow
+//! anything down.
 
 use std::{sync::Arc, time::Duration};
 

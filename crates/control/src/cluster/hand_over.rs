@@ -1,15 +1,16 @@
-//! Hands a request over to another control node, if this node cannot do it itself. This is the case for writes whose keys it lacks, for its
-//! own removal from the cluster, and for edits of scopes that only the leader can put in order.
+//! Hands a request over to another control node, if this node cannot do it itself. This is the case for writes whose
+//! keys it lacks, for its own removal from the cluster, and for edits of scopes that only the leader can put in order.
 //!
-//! The whole request goes to the other node over mutual TLS, including the plaintext, and the response comes back. The caller is checked
-//! twice. This node checks it first. The other node gets only the hash of the caller's token, looks it up in its own state, and checks the
-//! caller again, as does `apply`. It accepts such requests only from registered control nodes, which it identifies by the certificate of
-//! the connection.
+//! The whole request goes to the other node over mutual TLS, including the plaintext, and the response comes back. The
+//! caller is checked twice. This node checks it first. The other node gets only the hash of the caller's token, looks
+//! it up in its own state, and checks the caller again, as does `apply`. It accepts such requests only from registered
+//! control nodes, which it identifies by the certificate of the connection.
 //!
 //! **Invariants**
-//! 1. A request that was handed over is never handed on. If the other node lacks the keys, too, it says so, and the next one is asked.
-//! 2. If a node may have done a request, another node is asked only if doing it twice is safe. That is so for requests with an id, which
-//!    `apply` recognises, and for the removal of a node.
+//! 1. A request that was handed over is never handed on. If the other node lacks the keys, too, it says so, and the
+//!    next one is asked.
+//! 2. If a node may have done a request, another node is asked only if doing it twice is safe. That is so for requests
+//!    with an id, which `apply` recognises, and for the removal of a node.
 //! 3. The copy of the request is wiped when the response has come. Transport buffers are wiped when they are freed.
 
 use std::{sync::Arc, time::Duration};
@@ -55,7 +56,10 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
     message: M,
 ) -> Result<R, PublicError> {
     let Credential::Token(token) = call.credential else {
-        return Err(PublicError::new(ErrorKind::Locked, "this node is locked, and only forwards requests that carry an operator token"));
+        return Err(PublicError::new(
+            ErrorKind::Locked,
+            "this node is locked, and only forwards requests that carry an operator token",
+        ));
     };
     // This is the first check of the caller. The node that seals the value makes the second one.
     core.find(&call, |_, _| Ok(())).await?;
@@ -70,8 +74,8 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
         Err(HandOverError::Lost(node, reason)) => Err(explain_lost_response(node, &reason)),
         Err(HandOverError::NotTaken) => Err(PublicError::new(
             ErrorKind::Locked,
-            "this node is locked and cannot reach an unlocked control node. If all are locked, install the root key on one, restart \
-             it, and try again",
+            "this node is locked and cannot reach an unlocked control node. If all are locked, install the root \
+             key on one, restart it, and try again",
         )
         .with_reason(reason::ALL_LOCKED)),
     }
@@ -93,17 +97,20 @@ pub(crate) async fn hand_to_leader<M: Message, R: Message + Default>(
     ask_in_turn(core, call, token, nodes, operation, message, false).await.map_err(|undone| match undone {
         HandOverError::Rejected(error) => error,
         HandOverError::Lost(node, reason) => explain_lost_response(node, &reason),
-        HandOverError::NotTaken => PublicError::new(ErrorKind::Unavailable, "this node cannot reach the leader, so nothing was changed"),
+        HandOverError::NotTaken => {
+            PublicError::new(ErrorKind::Unavailable, "this node cannot reach the leader, so nothing was changed")
+        }
     })
 }
 
 fn explain_lost_response(node: NodeId, reason: &str) -> PublicError {
-    let message = format!("the request was forwarded to node {node}, which did not respond ({reason}): it may have been applied");
+    let message =
+        format!("the request was forwarded to node {node}, which did not respond ({reason}): it may have been applied");
     PublicError::new(ErrorKind::DeadlineExceeded, message)
 }
 
-/// Has another node remove this one from the cluster. A node that has left the log learns of nothing that comes later, so it could not
-/// finish its own removal.
+/// Has another node remove this one from the cluster. A node that has left the log learns of nothing that comes later,
+/// so it could not finish its own removal.
 pub(crate) async fn remove_this_node(
     core: &Core,
     call: &Call,
@@ -118,20 +125,22 @@ pub(crate) async fn remove_this_node(
         HandOverError::Rejected(error) => error,
         HandOverError::Lost(node, reason) => {
             let message = format!(
-                "the request to remove this node was forwarded to node {node}, which did not respond ({reason}): run the same command \
-                 against another node"
+                "the request to remove this node was forwarded to node {node}, which did not respond ({reason}): \
+                 run the same command against another node"
             );
             PublicError::new(ErrorKind::DeadlineExceeded, message)
         }
         HandOverError::NotTaken => {
-            let message = "a node cannot remove itself, and this one cannot reach its peers: run the command against another control node";
+            let message = "a node cannot remove itself, and this one cannot reach its peers: run the command against \
+                 another control node";
             PublicError::new(ErrorKind::Unavailable, message)
         }
     })
 }
 
-/// Asks one node after the other until one has done the request. If `again` is true, the next node is asked even if a response was lost. Each
-/// node then gets only its share of the time that is left, so that a silent one does not use it up.
+/// Asks one node after the other until one has done the request. If `again` is true, the next node is asked even if a
+/// response was lost. Each node then gets only its share of the time that is left, so that a silent one does not use it
+/// up.
 async fn ask_in_turn<M: Message, R: Message + Default>(
     core: &Core,
     call: &Call,
@@ -180,8 +189,8 @@ async fn ask_in_turn<M: Message, R: Message + Default>(
     Err(undone)
 }
 
-/// Lists the other members in the order in which to ask them: first those that hold keys and are heard now, then silent ones that last held
-/// keys, then all others.
+/// Lists the other members in the order in which to ask them: first those that hold keys and are heard now, then silent
+/// ones that last held keys, then all others.
 fn rank_members(core: &Core) -> Vec<(NodeId, String)> {
     let members = core.consensus.membership();
     let all = members.voters.into_iter().chain(members.learners).filter(|(node, _)| *node != core.node);
@@ -195,16 +204,22 @@ fn rank_members(core: &Core) -> Vec<(NodeId, String)> {
     nodes
 }
 
-async fn ask_node(core: &Core, node: NodeId, address: &str, request: HandOverRequest, within: Duration) -> Result<Bytes, HandOverError> {
+async fn ask_node(
+    core: &Core,
+    node: NodeId,
+    address: &str,
+    request: HandOverRequest,
+    within: Duration,
+) -> Result<Bytes, HandOverError> {
     let channel = core.transport.channel(node, address).map_err(|_| HandOverError::NotTaken)?;
     let mut client = PeersClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX);
     let late = || HandOverError::Lost(node, format!("no response within {} ms", within.as_millis()));
     let response = timeout(&*core.clock, within, client.hand_over(request)).await.ok_or_else(late)?;
     match response.map(|reply| reply.into_inner().outcome).map_err(|status| classify_failure(node, &status)) {
         Ok(Some(Outcome::Reply(reply))) => Ok(reply),
-        Ok(Some(Outcome::Error(detail))) => {
-            Err(HandOverError::Rejected(v1::ErrorDetail::decode(detail).map_or_else(|_| unreadable("error"), PublicError::from_detail)))
-        }
+        Ok(Some(Outcome::Error(detail))) => Err(HandOverError::Rejected(
+            v1::ErrorDetail::decode(detail).map_or_else(|_| unreadable("error"), PublicError::from_detail),
+        )),
         Ok(None) => Err(HandOverError::Lost(node, "empty response".to_owned())),
         Err(PeerError::Unreachable { reason, .. }) => {
             tracing::debug!(%node, reason, "cannot forward a request");
@@ -215,5 +230,8 @@ async fn ask_node(core: &Core, node: NodeId, address: &str, request: HandOverReq
 }
 
 fn unreadable(what: &str) -> PublicError {
-    PublicError::new(ErrorKind::Internal, format!("this node cannot decode the other node's {what}: upgrade both to the same version"))
+    PublicError::new(
+        ErrorKind::Internal,
+        format!("this node cannot decode the other node's {what}: upgrade both to the same version"),
+    )
 }

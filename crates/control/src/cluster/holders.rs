@@ -21,7 +21,9 @@ pub(crate) fn collect_holders(
     request: &v1::ListHoldersRequest,
 ) -> Result<v1::ListHoldersReply, RecordError> {
     let reports = core.usage.holders.list();
-    let is_wanted = |holder: &v1::SecretHolder| holder.error.is_empty() != request.denied && [0, holder.version].contains(&request.version);
+    let is_wanted = |holder: &v1::SecretHolder| {
+        holder.error.is_empty() != request.denied && [0, holder.version].contains(&request.version)
+    };
     let mut holders = Vec::new();
     let mut unreported = Vec::new();
     for found in state.each_node() {
@@ -30,7 +32,10 @@ pub(crate) fn collect_holders(
             continue;
         }
         let report = reports.get(&id).map(Arc::as_ref);
-        let entries = report.iter().flat_map(|report| &report.content.holders).filter(|entry| entry.secret_id == secret.as_bytes()[..]);
+        let entries = report
+            .iter()
+            .flat_map(|report| &report.content.holders)
+            .filter(|entry| entry.secret_id == secret.as_bytes()[..]);
         let entries = entries.filter_map(|entry| entry.holder.clone()).filter(is_wanted);
         // Whether the processes on a silent node still run is unknown.
         let is_fresh = report.is_some_and(|report| core.clock.monotonic() < report.expires);
@@ -40,8 +45,8 @@ pub(crate) fn collect_holders(
             ..holder
         }));
         let domains = state.domains_of_node(id)?;
-        if let Some(reason) =
-            explain_gap(core, (secret, record), request.version, report).filter(|_| domain.as_ref().is_none_or(|it| domains.contains(it)))
+        if let Some(reason) = explain_gap(core, (secret, record), request.version, report)
+            .filter(|_| domain.as_ref().is_none_or(|it| domains.contains(it)))
         {
             unreported.push(v1::UnreportedNode { node: node.name.to_string(), reason });
         }
@@ -49,7 +54,8 @@ pub(crate) fn collect_holders(
     let current_version = record.current.get();
     for holder in &mut holders {
         let version = types::Version::new(holder.version);
-        holder.lost = record.version(version).map_or(version > record.newest, |entry| entry.value_id.tag() != holder.tag);
+        holder.lost =
+            record.version(version).map_or(version > record.newest, |entry| entry.value_id.tag() != holder.tag);
     }
     holders.sort_by_key(|holder| (holder.version == current_version && !holder.lost, holder.version, !holder.certain));
     let left_out = holders.drain(holders.len().min(PAGE_MAX)..).count() as u32;
@@ -61,15 +67,24 @@ fn serves_lookups(node: &NodeRecord) -> bool {
     node.revoked.is_none() && matches!(node.role, NodeRole::Edge | NodeRole::Control)
 }
 
-/// Names the nodes that had joined by then, and have been silent for less than `time`. A control node counts at most from its own start.
-pub(crate) fn list_newly_silent(core: &Core, state: &State, joined_by: UnixMillis, time: Duration) -> Result<Vec<String>, RecordError> {
+/// Names the nodes that had joined by then, and have been silent for less than `time`. A control node counts at most
+/// from its own start.
+pub(crate) fn list_newly_silent(
+    core: &Core,
+    state: &State,
+    joined_by: UnixMillis,
+    time: Duration,
+) -> Result<Vec<String>, RecordError> {
     let reports = core.usage.holders.list();
     let now = core.clock.monotonic();
     let mut names = Vec::new();
     for found in state.each_node() {
         let (id, node) = found?;
         let silent_since = reports.get(&id).map_or(Duration::ZERO, |report| report.expires);
-        if serves_lookups(&node) && node.created <= joined_by && now.checked_sub(silent_since).is_some_and(|silence| silence < time) {
+        if serves_lookups(&node)
+            && node.created <= joined_by
+            && now.checked_sub(silent_since).is_some_and(|silence| silence < time)
+        {
             names.push(node.name.to_string());
         }
     }
@@ -93,7 +108,10 @@ fn explain_gap(
         (now >= *expires, format!("no report for {}", roughly(now.saturating_sub(*at)))),
         (position < core.recent.changed_at(secret), "no report since the secret last changed".to_owned()),
         (content.truncated, "too many holders to report all".to_owned()),
-        (created.get() <= content.incomplete_until_ms, "earlier reads were lost in an upgrade, a crash or an overflow".to_owned()),
+        (
+            created.get() <= content.incomplete_until_ms,
+            "earlier reads were lost in an upgrade, a crash or an overflow".to_owned(),
+        ),
     ];
     gaps.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
 }

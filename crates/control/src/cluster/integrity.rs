@@ -1,6 +1,7 @@
 //! The control node's part in surviving a lost or diverged Raft log. `consensus` detects both, and does the repair.
 //!
-//! The log holds the addresses and keys of the other control nodes, which a repair needs. So a copy of them is kept with the node's keys.
+//! The log holds the addresses and keys of the other control nodes, which a repair needs. So a copy of them is kept
+//! with the node's keys.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -39,7 +40,8 @@ pub(crate) fn build_options(config: &ControlConfig, node: NodeId, saved: &Peers,
 
 /// Call this once the node has caught up, so that the saved members are never older ones.
 pub(crate) fn start_jobs(core: &Arc<Core>, config: &ControlConfig) {
-    let saver = PeerSaver { core: core.clone(), file: Layout::control(config).discovered_peers(), saved: Peers::default() };
+    let saver =
+        PeerSaver { core: core.clone(), file: Layout::control(config).discovered_peers(), saved: Peers::default() };
     let job = Job { writes_files: true, ..Job::new("discover_control_nodes", CHECK_INTERVAL) };
     core.jobs.start(job, saver, |saver| step(saver.save_if_changed()));
 

@@ -1,13 +1,14 @@
 //! Checks the signed identities of strangers, and keeps the keys of their issuers current.
 //!
-//! Each control node fetches each issuer's keys once a minute, and at once when it or an edge meets an unknown key. So the keys stay
-//! current while any node reaches the issuer, and each knows whether it does.
+//! Each control node fetches each issuer's keys once a minute, and at once when it or an edge meets an unknown key. So
+//! the keys stay current while any node reaches the issuer, and each knows whether it does.
 //!
 //! **Invariants**
-//! 1. The last good keys stay in force while a provider is down. A well-formed key set revokes every key that it lacks, even if it
-//!    cannot be used itself.
+//! 1. The last good keys stay in force while a provider is down. A well-formed key set revokes every key that it lacks,
+//!    even if it cannot be used itself.
 //! 2. A token with a known key never waits for a provider.
-//! 3. Unauthenticated clients cause at most one fetch per issuer in ten seconds. Each rejected token counts against its address.
+//! 3. Unauthenticated clients cause at most one fetch per issuer in ten seconds. Each rejected token counts against its
+//!    address.
 
 pub(crate) mod provider;
 
@@ -53,7 +54,10 @@ pub(crate) async fn identify_holder(
     accept: impl Fn(SignedToken) -> Result<ValidToken, TokenError> + Send + Sync,
 ) -> Result<Identified, PublicError> {
     let select_rules = |state: &State, token: ValidToken| {
-        Ok::<_, PublicError>(Identified { rules: token.select_rules(state.rules_of(&token.issuer).map_err(corrupt)?), token })
+        Ok::<_, PublicError>(Identified {
+            rules: token.select_rules(state.rules_of(&token.issuer).map_err(corrupt)?),
+            token,
+        })
     };
     let local = core.consensus.local_state();
     if let Ok(token) = verify_on(&local, text)?.and_then(&accept) {
@@ -64,8 +68,10 @@ pub(crate) async fn identify_holder(
     }
     drop(local);
     core.limits.count_unknown_token(call.address)?;
-    let busy =
-        || PublicError::new(ErrorKind::Busy, "this node is checking too many unknown tokens: try again").with_retry_after(RETRY_AFTER);
+    let busy = || {
+        PublicError::new(ErrorKind::Busy, "this node is checking too many unknown tokens: try again")
+            .with_retry_after(RETRY_AFTER)
+    };
     let _place = core.limits.place_to_ask().ok_or_else(busy)?;
     let (verified, state) = verify_with_newest_keys(core, text).await?;
     let message = match verified.and_then(&accept) {
@@ -75,11 +81,17 @@ pub(crate) async fn identify_holder(
             Identified { token, .. } => {
                 let issuer = &token.issuer;
                 let holder = token.describe_holder();
-                let holder = token.find_label().map_or_else(|| holder.clone(), |label| format!("{label} (sub={holder})"));
+                let holder =
+                    token.find_label().map_or_else(|| holder.clone(), |label| format!("{label} (sub={holder})"));
                 let help = match token.describe_groups(1300) {
                     Some(groups) => {
                         if let Some(all) = token.describe_groups(32 << 10).filter(|all| *all != groups) {
-                            tracing::warn!(%issuer, holder, claims = all, "the claims of a denied sign-in do not fit into its error");
+                            tracing::warn!(
+                                %issuer,
+                                holder,
+                                claims = all,
+                                "the claims of a denied sign-in do not fit into its error"
+                            );
                         }
                         crate::audit::note_denied_sign_in(core, call, name_login(issuer.as_str(), &token)?);
                         format!("The provider sent {groups}")
@@ -98,7 +110,10 @@ pub(crate) async fn identify_holder(
 /// Names a login after its holder, so that each entry of the audit log says who acted.
 pub(crate) fn name_login(member: &str, token: &SignedToken) -> Result<PrincipalName, FieldError> {
     let login = format!("{member}/{}", token.describe_holder());
-    let labelled = token.find_label().map(|label| format!("{label}({login})")).filter(|name| name.len() <= PrincipalName::BYTES_MAX);
+    let labelled = token
+        .find_label()
+        .map(|label| format!("{label}({login})"))
+        .filter(|name| name.len() <= PrincipalName::BYTES_MAX);
     let mut name = labelled.unwrap_or(login).replace(char::is_whitespace, "_");
     name.truncate(name.floor_char_boundary(PrincipalName::BYTES_MAX));
     parse::name("sub", name)
@@ -109,7 +124,10 @@ fn verify_on(state: &State, text: &str) -> Result<Result<SignedToken, TokenError
 }
 
 /// Verifies a token on the newest state, which it also returns. If the key is unknown, this asks the issuer first.
-pub(crate) async fn verify_with_newest_keys(core: &Arc<Core>, text: &str) -> Result<(Result<SignedToken, TokenError>, State), PublicError> {
+pub(crate) async fn verify_with_newest_keys(
+    core: &Arc<Core>,
+    text: &str,
+) -> Result<(Result<SignedToken, TokenError>, State), PublicError> {
     let state = core.newest_state().await?;
     let issuers = match verify_on(&state, text)? {
         Err(TokenError::UnknownKey { issuers, .. }) => issuers,
@@ -150,7 +168,11 @@ pub(crate) fn request_keys(core: &Arc<Core>, issuers: impl IntoIterator<Item = I
 
 async fn refresh_or_warn(core: Arc<Core>, issuer: IssuerName, record: IssuerRecord) {
     if let Err(error) = refresh_keys(&core, &issuer, &record).await {
-        tracing::warn!(%issuer, reason = error.message, "a token is signed with an unknown key, and the issuer's keys cannot be fetched");
+        tracing::warn!(
+            %issuer,
+            reason = error.message,
+            "a token is signed with an unknown key, and the issuer's keys cannot be fetched"
+        );
     }
 }
 
@@ -161,7 +183,8 @@ async fn refresh_keys(core: &Core, issuer: &IssuerName, record: &IssuerRecord) -
     }
     let fetched = provider::fetch_keys(core, issuer, &record.settings).await;
     let outcome = if fetched.is_ok() { "ok" } else { "failed" };
-    metrics::counter!("cinnabar_control_key_fetches_total", "issuer" => issuer.to_string(), "outcome" => outcome).increment(1);
+    metrics::counter!("cinnabar_control_key_fetches_total", "issuer" => issuer.to_string(), "outcome" => outcome)
+        .increment(1);
     let (published, result) = match fetched {
         Ok((published, _)) => (published, Ok(())),
         Err(provider::FetchError { error, still_published }) => {
@@ -173,7 +196,11 @@ async fn refresh_keys(core: &Core, issuer: &IssuerName, record: &IssuerRecord) -
     if published != record.published {
         let note = CommandBody::NoteIssuerKeys { issuer: issuer.clone(), published, modified: record.modified };
         if let Err(error) = core.propose_own(note).await {
-            tracing::info!(%issuer, reason = error.message, "could not store an issuer's new keys; retrying at the next refresh");
+            tracing::info!(
+                %issuer,
+                reason = error.message,
+                "could not store an issuer's new keys; retrying at the next refresh"
+            );
         }
     }
     result
@@ -183,28 +210,37 @@ async fn refresh_keys(core: &Core, issuer: &IssuerName, record: &IssuerRecord) -
 pub(crate) fn start_job(core: &Arc<Core>) {
     // After a restore or a long stop, the stored keys may be old.
     let has_issuers = core.consensus.local_state().issuers().is_ok_and(|issuers| !issuers.is_empty());
-    let job = Job { delay: if has_issuers { Duration::ZERO } else { FETCH_INTERVAL }, ..Job::new("fetch_issuer_keys", FETCH_INTERVAL) };
+    let job = Job {
+        delay: if has_issuers { Duration::ZERO } else { FETCH_INTERVAL },
+        ..Job::new("fetch_issuer_keys", FETCH_INTERVAL)
+    };
     core.jobs.start(job, core.clone(), |core| step(refresh_all(core)));
 }
 
 /// An issuer that is down has its own finding, and does not change the schedule of the others.
 async fn refresh_all(core: &Arc<Core>) -> Result<(), PublicError> {
     let issuers = core.consensus.local_state().issuers().map_err(corrupt)?;
-    let outcomes = join_all(issuers.iter().map(|(issuer, record)| refresh_keys(core, issuer, record)).collect::<Vec<_>>()).await;
+    let outcomes =
+        join_all(issuers.iter().map(|(issuer, record)| refresh_keys(core, issuer, record)).collect::<Vec<_>>()).await;
     let before = core.doctor.fetch_failures();
     let mut failures = FetchFailures::new();
     for ((issuer, record), outcome) in issuers.iter().zip(outcomes) {
         match (&outcome, before.contains_key(issuer)) {
             (Err(error), false) => {
-                tracing::warn!(%issuer, reason = error.message, "cannot fetch an issuer's keys; cached keys remain valid unless \
-                    known to be revoked");
+                tracing::warn!(
+                    %issuer,
+                    reason = error.message,
+                    "cannot fetch an issuer's keys; cached keys remain valid unless known to be revoked"
+                );
             }
             (Ok(()), true) => tracing::info!(%issuer, "issuer key fetching resumed"),
             _ => {}
         }
         // Revoking keys modifies the record, which the doctor must not take for a repair.
         let current = core.consensus.local_state().issuer(issuer).ok().flatten();
-        let modified = current.filter(|current| current.settings == record.settings).map_or(record.modified, |current| current.modified);
+        let modified = current
+            .filter(|current| current.settings == record.settings)
+            .map_or(record.modified, |current| current.modified);
         failures.extend(outcome.err().map(|error| (issuer.clone(), (modified, error.message))));
     }
     core.doctor.record_fetch_failures(failures);

@@ -13,12 +13,14 @@ use crate::core::Core;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-const REMOVED: &str = "this node was removed from the cluster: stop it, and delete its data before rejoining it as a new node";
-const REPAIR_ADVICE: &str =
-    "The repair is automatic, but needs a quorum of intact voters. Without one, see \"Recover from quorum loss\" in the manual";
+const REMOVED: &str =
+    "this node was removed from the cluster: stop it, and delete its data before rejoining it as a new node";
+const REPAIR_ADVICE: &str = "The repair is automatic, but needs a quorum of intact voters. Without one, see \"Recover from quorum loss\" \
+     in the manual";
 
 impl Core {
-    /// Returns true if the other members say that this node was removed. Its own log may end before the entry that removed it.
+    /// Returns true if the other members say that this node was removed. Its own log may end before the entry that
+    /// removed it.
     pub(crate) fn is_removed(&self) -> bool {
         self.standings.is_dropped(self.node, self.consensus.status().last_log.map_or(0, LogIndex::get))
     }
@@ -50,7 +52,8 @@ pub(crate) fn watch(core: &Arc<Core>, check: Check) {
             Some(fault) => check.not_ready(format!("this node {fault}")),
             None if known.is_some() => check.ready(),
             None => check.not_ready(format!(
-                "waiting to be added: run `cinnabar cluster add {name} --address {address}`, then `cinnabar cluster promote {name}`"
+                "waiting to be added: run `cinnabar cluster add {name} --address {address}`, then `cinnabar \
+                 cluster promote {name}`"
             )),
         }
     });

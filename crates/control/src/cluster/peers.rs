@@ -1,24 +1,30 @@
 //! Raft's calls between control nodes, over gRPC and mutual TLS.
 //!
-//! [`Transport`] makes the calls, and [`RaftService`] answers them. [`Registry`] decides on both sides of a connection whether the other
-//! one is a control node. The crate `consensus` defines the content of the calls.
+//! [`Transport`] makes the calls, and [`RaftService`] answers them. [`Registry`] decides on both sides of a connection
+//! whether the other one is a control node. The crate `consensus` defines the content of the calls.
 //!
 //! **Invariants**
-//! 1. A call is answered only if the CA signed the caller's certificate, the registry has the caller's key, and the caller is not revoked.
-//!    This is checked again for every message of a stream. The caller checks the same about the other node when it connects.
-//! 2. Invariant 1 has one exception. A node that was off does not know which nodes were registered meanwhile. If it has had no leader for a
-//!    while, it accepts entries, votes and snapshots from an unknown node, but nothing else, and only if the CA certified that node as a
-//!    control node ([`Standing::Vouched`]). It always rejects a node that it knows as revoked. A sole voter accepts only a
-//!    report from such a node ([`Standing::Witness`]), which can stop it but not change its state.
-//! 3. A node rejects messages for another node or cluster. So it does no harm if an address now belongs to another node.
+//! 1. A call is answered only if the CA signed the caller's certificate, the registry has the caller's key, and the
+//!    caller is not revoked. This is checked again for every message of a stream. The caller checks the same about the
+//!    other node when it connects.
+//! 2. Invariant 1 has one exception. A node that was off does not know which nodes were registered meanwhile. If it has
+//!    had no leader for a while, it accepts entries, votes and snapshots from an unknown node, but nothing else, and
+//!    only if the CA certified that node as a control node ([`Standing::Vouched`]). It always rejects a node that it
+//!    knows as revoked. A sole voter accepts only a report from such a node ([`Standing::Witness`]), which can stop it
+//!    but not change its state.
+//! 3. A node rejects messages for another node or cluster. So it does no harm if an address now belongs to another
+//!    node.
 //!
-//! **Concurrency**: each peer has one connection for entries, one for heartbeats and votes, one for forwarded calls, and one for snapshot
-//! files and uploads. So none of these can delay another. Each connection is opened when it is first used.
+//! **Concurrency**: each peer has one connection for entries, one for heartbeats and votes, one for forwarded calls,
+//! and one for snapshot files and uploads. So none of these can delay another. Each connection is opened when it is
+//! first used.
 //!
-//! **Failure**: a failed call says whether it may have arrived ([`consensus::PeerError`]). Connections recover on their own.
+//! **Failure**: a failed call says whether it may have arrived ([`consensus::PeerError`]). Connections recover on their
+//! own.
 //!
-//! **Left out**: a control node may be registered and revoked again while this one is off. This node then does not know the revocation. The
-//! revoked node could call it as a peer until its certificate expires, or until this node learns of the revocation.
+//! **Left out**: a control node may be registered and revoked again while this one is off. This node then does not know
+//! the revocation. The revoked node could call it as a peer until its certificate expires, or until this node learns of
+//! the revocation.
 
 mod leader_exit;
 mod registry;
@@ -40,7 +46,8 @@ impl<M: Send + 'static> seams::RecvHalf<M> for GrpcReceiver<M> {
     fn recv(&mut self) -> seams::BoxFuture<'_, Result<M, seams::LinkClosed>> {
         let closed = |reason| seams::LinkClosed { reason };
         Box::pin(async move {
-            let message = self.0.message().await.map_err(|status| closed(format!("the stream failed: {}", status.message())))?;
+            let message =
+                self.0.message().await.map_err(|status| closed(format!("the stream failed: {}", status.message())))?;
             message.ok_or_else(|| closed("the other node closed the stream".to_owned()))
         })
     }

@@ -1,5 +1,5 @@
-//! Shows in `/readyz` and `/livez` whether this node applies entries, and whether its disk responds. A sidelined node also stops
-//! serving lookups.
+//! Shows in `/readyz` and `/livez` whether this node applies entries, and whether its disk responds. A sidelined node
+//! also stops serving lookups.
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,7 +33,8 @@ pub(crate) fn watch(core: &Arc<Core>, check: Check) {
 }
 
 fn report(health: &Health, check: &Check) {
-    let disk = || format!("a write to this node's disk has taken {}: check `journalctl -k`", roughly(health.disk_latency));
+    let disk =
+        || format!("a write to this node's disk has taken {}: check `journalctl -k`", roughly(health.disk_latency));
     let idle = || format!("no log entry has been applied for {}", roughly(health.idle_for));
     let is_idle = health.idle_for >= STALLED_AFTER;
 

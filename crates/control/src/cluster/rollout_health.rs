@@ -1,5 +1,5 @@
-//! Edges report how the candidates of rollouts fare with them. Any control node takes a report, and puts what is new into the log. So a
-//! failure outlives the leader that heard of it.
+//! Edges report how the candidates of rollouts fare with them. Any control node takes a report, and puts what is new
+//! into the log. So a failure outlives the leader that heard of it.
 
 use state::{CommandBody, HealthReport, limits::HEALTH_REPORTS_MAX, record::HealthOutcome};
 use types::{AccountId, ConsumerKind, ConsumerRef, NodeId};
@@ -38,7 +38,12 @@ fn read_trial(report: TrialReport) -> Result<HealthReport, FieldError> {
         None if report.healthy => HealthOutcome::Healthy,
         None => HealthOutcome::Unread,
     };
-    Ok(HealthReport { account, rollout: parse::required("rollout", report.rollout)?.into(), stage: report.stage, outcome })
+    Ok(HealthReport {
+        account,
+        rollout: parse::required("rollout", report.rollout)?.into(),
+        stage: report.stage,
+        outcome,
+    })
 }
 
 fn read_failure(account: AccountId, failure: TrialFailure) -> Result<HealthOutcome, FieldError> {

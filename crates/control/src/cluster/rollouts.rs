@@ -1,7 +1,7 @@
 //! Runs the leader's work on rollouts: it proposes a step for each rollout that is due for one.
 //!
-//! Plans and failures are in the state, and every control node gets the evidence, so a new leader simply continues. Without a leader
-//! nothing moves, and each edge stays at its stage.
+//! Plans and failures are in the state, and every control node gets the evidence, so a new leader simply continues.
+//! Without a leader nothing moves, and each edge stays at its stage.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,8 @@ use crate::{cluster::usage, core::Core, error::corrupt, keys};
 
 /// The leader looks this often, so a reported failure is taken back this soon.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// A look may read the registry of a large fleet for each rollout. The leader rests this many times as long as the last look took.
+/// A look may read the registry of a large fleet for each rollout. The leader rests this many times as long as the last
+/// look took.
 const REST_FACTOR: u32 = 4;
 
 /// Failed rollouts have their own job, so a rollback never waits for the slow looks at the others.
@@ -23,12 +24,15 @@ pub(crate) fn start_jobs(core: &Arc<Core>) {
         let job = Job { backoff: Backoff::new(INTERVAL, Duration::from_secs(1)), ..Job::new(name, INTERVAL) };
         core.leader_jobs().start(job, core.clone(), move |core| jobs::step(take_due_steps(core, have_failed)));
     }
-    core.leader_jobs().start(Job::new("purge_candidates", Duration::from_secs(5)), core.clone(), |core| jobs::step(purge_candidates(core)));
+    core.leader_jobs().start(Job::new("purge_candidates", Duration::from_secs(5)), core.clone(), |core| {
+        jobs::step(purge_candidates(core))
+    });
 }
 
 async fn purge_candidates(core: &Core) -> Result<(), PublicError> {
     let state = core.consensus.local_state();
-    if !keys::run_blocking(move || state.list_expired_candidates(state.last_time())).await?.map_err(corrupt)?.is_empty() {
+    if !keys::run_blocking(move || state.list_expired_candidates(state.last_time())).await?.map_err(corrupt)?.is_empty()
+    {
         core.propose_own(CommandBody::PurgeCandidates).await?;
     }
     Ok(())
@@ -42,10 +46,12 @@ async fn take_due_steps(core: &Arc<Core>, have_failed: bool) -> Result<Outcome, 
     let began = core.clock.monotonic();
     let now = keys::now(core, &state);
     let judging = core.clone();
-    let steps = keys::run_blocking(move || list_due_steps(&judging, &state, have_failed, now)).await?.map_err(corrupt)?;
+    let steps =
+        keys::run_blocking(move || list_due_steps(&judging, &state, have_failed, now)).await?.map_err(corrupt)?;
     let mut result = Ok(Outcome::RunAgainIn(INTERVAL.max(core.clock.monotonic().saturating_sub(began) * REST_FACTOR)));
     for step in steps {
-        // A step that fails must not hold up the others. A precondition fails if somebody has changed the rollout meanwhile.
+        // A step that fails must not hold up the others. A precondition fails if somebody has changed the rollout
+        // meanwhile.
         if let Err(error) = core.propose_own(step).await
             && error.kind != ErrorKind::Precondition
         {
@@ -55,13 +61,23 @@ async fn take_due_steps(core: &Arc<Core>, have_failed: bool) -> Result<Outcome, 
     result
 }
 
-fn list_due_steps(core: &Core, state: &State, have_failed: bool, now: UnixMillis) -> Result<Vec<CommandBody>, RecordError> {
+fn list_due_steps(
+    core: &Core,
+    state: &State,
+    have_failed: bool,
+    now: UnixMillis,
+) -> Result<Vec<CommandBody>, RecordError> {
     let mut steps = Vec::new();
     for (account, rollout) in state.list_running_rollouts() {
-        let Some(record) = state.rollout(account, rollout)?.filter(|record| record.has_failed() == have_failed) else { continue };
+        let Some(record) = state.rollout(account, rollout)?.filter(|record| record.has_failed() == have_failed) else {
+            continue;
+        };
         steps.extend(match usage::judge_rollout(core, state, rollout, &record, now)? {
             Some(judgement) => judgement.into_command(account, rollout, &record),
-            None => state.find_rollout_step(rollout, &record, now)?.is_due().then_some(CommandBody::StepRollout { account, rollout }),
+            None => state
+                .find_rollout_step(rollout, &record, now)?
+                .is_due()
+                .then_some(CommandBody::StepRollout { account, rollout }),
         });
     }
     Ok(steps)

@@ -1,7 +1,9 @@
-//! Decides what each old user of an automatic rotation is waiting for. The same list is shown to people and guards retirement.
+//! Decides what each old user of an automatic rotation is waiting for. The same list is shown to people and guards
+//! retirement.
 //!
-//! Open sessions and running holders always keep a user. Uncertain holders, and nodes that are silent or gone, do until the operator's
-//! deadline, if any. For a node, that counts from its silence or departure, because it may have had a running holder until then.
+//! Open sessions and running holders always keep a user. Uncertain holders, and nodes that are silent or gone, do until
+//! the operator's deadline, if any. For a node, that counts from its silence or departure, because it may have had a
+//! running holder until then.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -28,9 +30,14 @@ pub(crate) struct Rotation<'a> {
 }
 
 impl<'a> Rotation<'a> {
-    pub(crate) fn find(core: &'a Core, state: &'a State, (store, secret): (StoreId, SecretId)) -> Result<Option<Self>, RecordError> {
+    pub(crate) fn find(
+        core: &'a Core,
+        state: &'a State,
+        (store, secret): (StoreId, SecretId),
+    ) -> Result<Option<Self>, RecordError> {
         let Some(record) = state.rotator(store, secret)? else { return Ok(None) };
-        let secrets: Option<Vec<_>> = record.secrets.iter().map(|secret| state.secret(store, *secret)).collect::<Result<_, _>>()?;
+        let secrets: Option<Vec<_>> =
+            record.secrets.iter().map(|secret| state.secret(store, *secret)).collect::<Result<_, _>>()?;
         Ok(secrets.map(|secrets| Self { core, state, now: crate::keys::now(core, state), record, secrets }))
     }
 
@@ -50,11 +57,18 @@ impl<'a> Rotation<'a> {
             })
         });
         let is_unchecked = |user: &RotatedUser| {
-            user.state != UserState::Retired && user.generation != generation || user.is_old(first) && user.old_since.is_none()
+            user.state != UserState::Retired && user.generation != generation
+                || user.is_old(first) && user.old_since.is_none()
         };
         Ok(v1::Rotator {
             store_name: self.state.store(first.store)?.map(|store| store.name.into()).unwrap_or_default(),
-            secrets: self.secrets.iter().map(|secret| secret.name.to_string()).collect::<BTreeSet<_>>().into_iter().collect(),
+            secrets: self
+                .secrets
+                .iter()
+                .map(|secret| secret.name.to_string())
+                .collect::<BTreeSet<_>>()
+                .into_iter()
+                .collect(),
             schedule: Some(v1::RotatorSchedule { every_ms, overlap_ms, deadline_ms }),
             due_ms: record.compute_due_time(first).get(),
             requested: record.requested.is_some(),
@@ -62,7 +76,13 @@ impl<'a> Rotation<'a> {
             restored: record.users.iter().any(|user| user.state == UserState::Issued && user.generation != generation),
             may_begin: record.may_begin(first, generation, self.now),
             needs_survey: record.users.iter().any(is_unchecked),
-            users: record.users.iter().rev().map(|user| self.describe_user(user)).chain(unmanaged).collect::<Result<_, _>>()?,
+            users: record
+                .users
+                .iter()
+                .rev()
+                .map(|user| self.describe_user(user))
+                .chain(unmanaged)
+                .collect::<Result<_, _>>()?,
             problem: self.find_problem().unwrap_or_default(),
             check_error: record.check_error.clone(),
         })
@@ -91,13 +111,16 @@ impl<'a> Rotation<'a> {
             UserState::Pending => (v1::UserState::Pending, Vec::new()),
             UserState::Retired => (v1::UserState::Retired, vec!["the rotator to revoke it".to_owned()]),
             UserState::Issued if user.is_old(&self.secrets[0]) => (v1::UserState::Old, self.list_waits(user)?),
-            UserState::Issued if user.versions.first() == Some(&self.secrets[0].current) => (v1::UserState::Current, Vec::new()),
+            UserState::Issued if user.versions.first() == Some(&self.secrets[0].current) => {
+                (v1::UserState::Current, Vec::new())
+            }
             UserState::Issued => (v1::UserState::Candidate, Vec::new()),
         };
         let overlap = Duration::from_millis(self.record.schedule.overlap_ms);
         // The rotator may have died before it saw that this user is old.
         let blocked = state == v1::UserState::Retired
-            || state == v1::UserState::Old && self.now.since(user.old_since.unwrap_or(self.secrets[0].modified)) >= overlap;
+            || state == v1::UserState::Old
+                && self.now.since(user.old_since.unwrap_or(self.secrets[0].modified)) >= overlap;
         Ok(v1::RotatedUser {
             name: user.name.clone(),
             state: state.into(),
@@ -123,8 +146,10 @@ impl<'a> Rotation<'a> {
         let mut uncertain = BTreeSet::new();
         for (secret, version) in self.record.secrets.iter().copied().zip(&self.secrets).zip(&user.versions) {
             // Every version from before the rotation may name the original user.
-            let request =
-                v1::ListHoldersRequest { version: if user.name == ORIGINAL_USER { 0 } else { version.get() }, ..Default::default() };
+            let request = v1::ListHoldersRequest {
+                version: if user.name == ORIGINAL_USER { 0 } else { version.get() },
+                ..Default::default()
+            };
             // A silent edge outside the key domain may not know that the store has moved.
             let found = collect_holders(self.core, self.state, secret, None, &request)?;
             let holders = found.holders.into_iter().filter(|holder| holder.version <= version.get());
@@ -135,18 +160,29 @@ impl<'a> Rotation<'a> {
                     uncertain.insert(format!("{consumer} on {node} (may still hold it)"));
                 }
             }
-            uncertain
-                .extend(found.unreported.iter().filter(|gap| is_awaited(&gap.node)).map(|gap| format!("{}: {}", gap.node, gap.reason)));
+            uncertain.extend(
+                found
+                    .unreported
+                    .iter()
+                    .filter(|gap| is_awaited(&gap.node))
+                    .map(|gap| format!("{}: {}", gap.node, gap.reason)),
+            );
         }
         if let Some(LostHolders { node, at }) = &user.lost_holders
             && passed_deadline.is_none_or(|deadline| self.now.since(*at) < deadline)
         {
-            let node = node.as_ref().map_or("nodes that a restore has forgotten".to_owned(), |node| format!("the former node {node}"));
+            let node = node
+                .as_ref()
+                .map_or("nodes that a restore has forgotten".to_owned(), |node| format!("the former node {node}"));
             uncertain.insert(format!("readers of {node} (may still hold it)"));
         }
         if user.lost_holders.is_some() {
             let forgotten = self.core.unregistered.list_unknown_to(self.state, self.core.clock.wall());
-            certain.extend(forgotten.iter().map(|node| format!("node {}, which a restore has forgotten, to rejoin or stop", node.node_id)));
+            certain.extend(
+                forgotten
+                    .iter()
+                    .map(|node| format!("node {}, which a restore has forgotten, to rejoin or stop", node.node_id)),
+            );
         }
         let overlap = match age.map(|age| Duration::from_millis(schedule.overlap_ms).saturating_sub(age)) {
             None => Some("the rotator's next check".to_owned()),
@@ -167,12 +203,19 @@ pub(crate) fn list_findings(core: &Core, state: &State) -> Result<Vec<(FindingKi
         let rotator = rotation.describe()?;
         let account = state.account(rotation.secrets[0].account)?.map(|account| account.name.to_string());
         let name = format!("{}/{} in account {}", rotator.store_name, rotator.secrets[0], account.unwrap_or_default());
-        cases.extend((!rotator.problem.is_empty()).then(|| (FindingKind::RotatorFailed, format!("{name}: {}", rotator.problem))));
-        for user in rotation.record.users.iter().filter(|user| user.is_missing && user.is_served(&rotation.secrets[0])) {
-            cases.push((FindingKind::RotatorFailed, format!("{name}: {} is served, but is not in the database", user.name)));
+        cases.extend(
+            (!rotator.problem.is_empty()).then(|| (FindingKind::RotatorFailed, format!("{name}: {}", rotator.problem))),
+        );
+        for user in rotation.record.users.iter().filter(|user| user.is_missing && user.is_served(&rotation.secrets[0]))
+        {
+            cases.push((
+                FindingKind::RotatorFailed,
+                format!("{name}: {} is served, but is not in the database", user.name),
+            ));
         }
         for user in rotator.users.iter().filter(|user| user.blocked) {
-            let waits = if user.waiting_for.is_empty() { "the rotator".to_owned() } else { user.waiting_for.join("; ") };
+            let waits =
+                if user.waiting_for.is_empty() { "the rotator".to_owned() } else { user.waiting_for.join("; ") };
             cases.push((FindingKind::OldUserWaiting, format!("{name}: {} is waiting for {waits}", user.name)));
         }
     }

@@ -1,8 +1,8 @@
 //! Keeps what runners of workers have reported: which versions run, and which do not start.
 //!
-//! A runner (`cinnabar worker run`) reports to its edge every few seconds. The edge sends that to one control node, which passes it on to the
-//! others. Reports stay in memory only. Users see them beside a worker's versions, and the leader retires the replaced versions that no
-//! runner needs.
+//! A runner (`cinnabar worker run`) reports to its edge every few seconds. The edge sends that to one control node,
+//! which passes it on to the others. Reports stay in memory only. Users see them beside a worker's versions, and the
+//! leader retires the replaced versions that no runner needs.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -81,20 +81,30 @@ impl AccountRunners {
     ) -> Result<Option<NodeId>, state::RecordError> {
         let Some(record) = state.worker(account, worker)? else { return Ok(None) };
         let replaced = state.worker_serving(account, worker, &record)?.replaced;
-        let fails = |report: &Report| record.deployed().any(|new| matches!(report.versions.get(&new), Some((WorkerRunState::Failed, _))));
-        Ok(self.0.iter().find(|report| fails(report) && replaced.iter().any(|old| report.runs(old.version))).map(|report| report.edge))
+        let fails = |report: &Report| {
+            record.deployed().any(|new| matches!(report.versions.get(&new), Some((WorkerRunState::Failed, _))))
+        };
+        Ok(self
+            .0
+            .iter()
+            .find(|report| fails(report) && replaced.iter().any(|old| report.runs(old.version)))
+            .map(|report| report.edge))
     }
 
     /// Counts the runners at which a version runs or fails. Returns `None` if no runner has mentioned it.
     pub(crate) fn summarize(&self, state: &State, version: WorkerVersionId) -> Option<v1::WorkerRun> {
         let mut summary = None;
-        for (edge, (run_state, reason)) in self.0.iter().filter_map(|report| Some((report.edge, report.versions.get(&version)?))) {
-            let run = summary.get_or_insert_with(|| v1::WorkerRun { version_id: version.to_string(), ..Default::default() });
+        for (edge, (run_state, reason)) in
+            self.0.iter().filter_map(|report| Some((report.edge, report.versions.get(&version)?)))
+        {
+            let run =
+                summary.get_or_insert_with(|| v1::WorkerRun { version_id: version.to_string(), ..Default::default() });
             match run_state {
                 WorkerRunState::Running => run.running += 1,
                 WorkerRunState::Failed if run.failed > 0 => run.failed += 1,
                 WorkerRunState::Failed => {
-                    let name = state.node(edge).ok().flatten().map_or_else(|| edge.to_string(), |node| node.name.to_string());
+                    let name =
+                        state.node(edge).ok().flatten().map_or_else(|| edge.to_string(), |node| node.name.to_string());
                     (run.failed, run.failed_at, run.reason) = (1, name, reason.clone());
                 }
                 WorkerRunState::Starting | WorkerRunState::Unspecified => {}
@@ -111,7 +121,11 @@ impl Report {
 }
 
 /// Takes a report from an edge, and passes it on to the other control nodes.
-pub(crate) async fn take_from_edge(core: &Core, edge: NodeId, report: RunnerReport) -> Result<RunnerReported, PublicError> {
+pub(crate) async fn take_from_edge(
+    core: &Core,
+    edge: NodeId,
+    report: RunnerReport,
+) -> Result<RunnerReported, PublicError> {
     let report = RunnerReport { edge: edge.get(), ..report };
     keep_report(core, &report)?;
     // A control node that misses this report gets the next one.
@@ -187,8 +201,13 @@ fn plan_retirement(
     for (place, old) in replaced.iter().enumerate() {
         // After every deploy, the old version answers for a moment. That is not worth a command.
         let is_late = old.since.plus(WORKER_DRAIN / 2) <= now;
-        let stands_in = if reports.is_empty() { old.stands_in } else { is_late && reports.iter().any(|report| report.runs(old.version)) };
-        // Until a successor is known to start, a runner that comes up may need the last version, or the last one known to be good.
+        let stands_in = if reports.is_empty() {
+            old.stands_in
+        } else {
+            is_late && reports.iter().any(|report| report.runs(old.version))
+        };
+        // Until a successor is known to start, a runner that comes up may need the last version, or the last one known
+        // to be good.
         let is_spare = !successor_starts && (place == 0 || place + 1 == replaced.len());
         if stands_in {
             standing_in.push(old.version);
@@ -197,7 +216,12 @@ fn plan_retirement(
         }
         has_news |= stands_in != old.stands_in;
     }
-    (has_news || !retired.is_empty()).then_some(CommandBody::RetireWorkerVersions { account, worker, retired, standing_in })
+    (has_news || !retired.is_empty()).then_some(CommandBody::RetireWorkerVersions {
+        account,
+        worker,
+        retired,
+        standing_in,
+    })
 }
 
 #[cfg(test)]
@@ -211,7 +235,8 @@ mod tests {
         WorkerVersionId::from_bytes([number; 16])
     }
 
-    /// Version 4 has replaced 3, 2 and 1 at time 0. Each runner runs one version. Returns the retired versions and those that stand in.
+    /// Version 4 has replaced 3, 2 and 1 at time 0. Each runner runs one version. Returns the retired versions and
+    /// those that stand in.
     fn plan(runners: &[u8], seconds: u64) -> Option<(Vec<u8>, Vec<u8>)> {
         let since = UnixMillis::new(0);
         let shares = vec![VersionShare { version: version(4), basis_points: 10_000 }];
@@ -228,7 +253,9 @@ mod tests {
         let runners = AccountRunners(runners.iter().map(report).collect());
         let numbers = |versions: Vec<WorkerVersionId>| versions.iter().map(|version| version.as_bytes()[0]).collect();
         match plan_retirement(worker, &record, &replaced, &runners, UnixMillis::new(seconds * 1000))? {
-            CommandBody::RetireWorkerVersions { retired, standing_in, .. } => Some((numbers(retired), numbers(standing_in))),
+            CommandBody::RetireWorkerVersions { retired, standing_in, .. } => {
+                Some((numbers(retired), numbers(standing_in)))
+            }
             other => panic!("{other:?}"),
         }
     }

@@ -1,10 +1,12 @@
 //! The files of workers' scripts at control nodes.
 //!
-//! The log and the state name a script by its hash, because their memory is for secrets. The node that takes an upload keeps the files, and has a
-//! quorum of the voters keep them, before it proposes the command that names them. So a version that is in the state can always be fetched.
+//! The log and the state name a script by its hash, because their memory is for secrets. The node that takes an upload
+//! keeps the files, and has a quorum of the voters keep them, before it proposes the command that names them. So a
+//! version that is in the state can always be fetched.
 //!
-//! **Failure**: a node that missed a file fetches it from another one: when somebody asks for it, and by itself every few seconds. Files that no
-//! version names are removed after an hour, because an upload that is still under way may need them.
+//! **Failure**: a node that missed a file fetches it from another one: when somebody asks for it, and by itself every
+//! few seconds. Files that no version names are removed after an hour, because an upload that is still under way may
+//! need them.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -47,9 +49,9 @@ impl Scripts {
     /// Returns the content of a script that this node has.
     pub(crate) async fn read_local(&self, hash: Hash) -> Result<Bytes, PublicError> {
         let content = self.files.run(move |files| files.get(hash)).await.map_err(unusable)?;
-        content
-            .map(Bytes::from)
-            .ok_or_else(|| PublicError::new(ErrorKind::NotFound, format!("this control node does not have the script {hash}")))
+        content.map(Bytes::from).ok_or_else(|| {
+            PublicError::new(ErrorKind::NotFound, format!("this control node does not have the script {hash}"))
+        })
     }
 
     pub(crate) async fn store(&self, content: Bytes) -> Result<Hash, PublicError> {
@@ -67,11 +69,14 @@ impl Core {
         let is_voter = voters.iter().any(|(node, _)| *node == self.node);
         let mut needed = (voters.len() / 2 + 1).saturating_sub(usize::from(is_voter));
         let others = voters.into_iter().filter(|(node, _)| *node != self.node);
-        let mut keeping: FuturesUnordered<_> = others.map(|(node, address)| self.send_scripts(node, address, contents.clone())).collect();
+        let mut keeping: FuturesUnordered<_> =
+            others.map(|(node, address)| self.send_scripts(node, address, contents.clone())).collect();
         while needed > 0 {
             match keeping.next().await {
                 Some(Ok(())) => needed -= 1,
-                Some(Err(error)) => tracing::debug!(reason = error.message, "could not replicate a script to a control node"),
+                Some(Err(error)) => {
+                    tracing::debug!(reason = error.message, "could not replicate a script to a control node")
+                }
                 None => {
                     return Err(crate::error::no_quorum(
                         "too few control nodes could store the script: deploy again when more are reachable",
@@ -90,8 +95,15 @@ impl Core {
         Ok(())
     }
 
-    fn scripts_client(&self, node: NodeId, address: &str) -> Result<ScriptsClient<tonic::transport::Channel>, PublicError> {
-        let channel = self.transport.channel(node, address).map_err(|error| PublicError::new(ErrorKind::Unavailable, error.to_string()))?;
+    fn scripts_client(
+        &self,
+        node: NodeId,
+        address: &str,
+    ) -> Result<ScriptsClient<tonic::transport::Channel>, PublicError> {
+        let channel = self
+            .transport
+            .channel(node, address)
+            .map_err(|error| PublicError::new(ErrorKind::Unavailable, error.to_string()))?;
         let client = ScriptsClient::new(channel);
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
@@ -103,13 +115,21 @@ impl Core {
             found => return found,
         }
         let members = self.consensus.membership();
-        for (node, address) in members.voters.into_iter().chain(members.learners).filter(|(node, _)| *node != self.node) {
+        for (node, address) in members.voters.into_iter().chain(members.learners).filter(|(node, _)| *node != self.node)
+        {
             match self.fetch_script(node, &address, hash).await {
                 Ok(content) => {
                     self.scripts.store(content.clone()).await?;
                     return Ok(content);
                 }
-                Err(error) => tracing::debug!(%node, %hash, reason = error.message, "could not fetch a script from a control node"),
+                Err(error) => {
+                    tracing::debug!(
+                        %node,
+                        %hash,
+                        reason = error.message,
+                        "could not fetch a script from a control node"
+                    )
+                }
             }
         }
         let message = format!("no control node has the script {hash}: after a restore, deploy the Worker again");
@@ -126,8 +146,8 @@ impl Core {
         Ok(content)
     }
 
-    /// Fetches the files that versions name and this node lacks, and removes those that no version names any more. `reported` holds the
-    /// missing files that the log has named already.
+    /// Fetches the files that versions name and this node lacks, and removes those that no version names any more.
+    /// `reported` holds the missing files that the log has named already.
     async fn compare_scripts(&self, reported: &mut BTreeSet<Hash>) -> Result<(), PublicError> {
         // The state of a node that awaits its repair names no scripts.
         if !self.consensus.is_intact() {
@@ -135,7 +155,8 @@ impl Core {
         }
 
         let named = self.consensus.local_state().worker_scripts().map_err(corrupt)?;
-        let held: BTreeSet<Hash> = self.scripts.files.run(ScriptFiles::list).await.map_err(unusable)?.into_iter().collect();
+        let held: BTreeSet<Hash> =
+            self.scripts.files.run(ScriptFiles::list).await.map_err(unusable)?.into_iter().collect();
         reported.retain(|hash| named.contains(hash) && !held.contains(hash));
         for hash in named.difference(&held) {
             if let Err(error) = self.script(*hash).await
@@ -156,14 +177,16 @@ impl Core {
                 }
             }
         }
-        let removed = self.scripts.files.run(move |files| outdated.into_iter().try_for_each(|hash| files.remove(hash))).await;
+        let removed =
+            self.scripts.files.run(move |files| outdated.into_iter().try_for_each(|hash| files.remove(hash))).await;
         removed.map_err(unusable)
     }
 }
 
 /// Keeps the directory of scripts in step with the state until the node stops.
 pub(crate) fn start_job(core: &Arc<Core>) {
-    let job = Job { hung_after: Duration::from_secs(600), writes_files: true, ..Job::new("sync_scripts", COMPARE_INTERVAL) };
+    let job =
+        Job { hung_after: Duration::from_secs(600), writes_files: true, ..Job::new("sync_scripts", COMPARE_INTERVAL) };
     core.jobs.start(job, (core.clone(), BTreeSet::new()), |(core, reported)| step(core.compare_scripts(reported)));
 }
 

@@ -1,4 +1,5 @@
-//! Decides who may follow the feed. A node's certificate says which node it is, and the registry says whether it may subscribe.
+//! Decides who may follow the feed. A node's certificate says which node it is, and the registry says whether it may
+//! subscribe.
 
 use std::sync::Arc;
 
@@ -10,7 +11,10 @@ use wire::{ErrorKind, PublicError};
 use crate::{api::caller::Caller, cluster::enrol::node_keys, core::Core, error::corrupt};
 
 /// Returns the node that subscribes, its registered key, and the time at which its certificate expires.
-pub(crate) async fn identify_subscriber(core: &Arc<Core>, peer: Option<&Peer>) -> Result<(NodeId, Vec<u8>, UnixMillis), PublicError> {
+pub(crate) async fn identify_subscriber(
+    core: &Arc<Core>,
+    peer: Option<&Peer>,
+) -> Result<(NodeId, Vec<u8>, UnixMillis), PublicError> {
     let Some((node, certificate)) = core.certified_node(peer) else {
         return Err(PublicError::new(
             ErrorKind::Unauthenticated,
@@ -30,14 +34,16 @@ pub(crate) async fn identify_subscriber(core: &Arc<Core>, peer: Option<&Peer>) -
         None => {
             let address = peer.and_then(Peer::address).map(|address| address.ip().to_string()).unwrap_or_default();
             core.unregistered.record_call(node, address, core.clock.wall());
-            "this node is not registered, possibly because an older backup was restored: empty its data directory, and rejoin it with \
-             a new join token"
+            "this node is not registered, possibly because an older backup was restored: empty its data \
+             directory, and rejoin it with a new join token"
         }
         Some(record) if !certificate.continues(&record.public_key) => {
             node_keys::report_old_key(core, certificate, &peer.map(Peer::to_string).unwrap_or_default());
             "the certificate's key does not match the key registered for this node"
         }
-        Some(record) if record.role == NodeRole::Control => "control nodes replicate through the Raft log, not the replication stream",
+        Some(record) if record.role == NodeRole::Control => {
+            "control nodes replicate through the Raft log, not the replication stream"
+        }
         // A revoked node may pass: the feed tells it that it was revoked, with a proof.
         Some(record) => return Ok((node, record.public_key, certificate.not_after)),
     };

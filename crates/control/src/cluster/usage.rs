@@ -1,7 +1,8 @@
 //! Keeps each node's last reports about its holders and about the readers of rollouts.
 //!
-//! An edge sends a report to one control node, which forwards it to the others. Reports stay in memory, so a control node that has just
-//! started knows nothing. A missing or expired report always means "unknown", and never "no readers".
+//! An edge sends a report to one control node, which forwards it to the others. Reports stay in memory, so a control
+//! node that has just started knows nothing. A missing or expired report always means "unknown", and never "no
+//! readers".
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -35,8 +36,8 @@ pub(crate) fn judge_rollout(
     let edges: BTreeMap<_, _> = current.filter_map(|(node, report)| Some((*node, report.content.get(&id)?))).collect();
     // After a restart or an outage, the first edge that reports must not decide for all.
     let heard_for = core.usage.heard.lock().map_or(Duration::ZERO, |(since, _)| uptime.saturating_sub(since));
-    let is_recovering =
-        heard_for + EXPIRY_MARGIN / 4 < now.since(record.stage_began) && heard_for < state.report_interval() + EXPIRY_MARGIN;
+    let is_recovering = heard_for + EXPIRY_MARGIN / 4 < now.since(record.stage_began)
+        && heard_for < state.report_interval() + EXPIRY_MARGIN;
     state.judge_rollout(id, record, &Evidence { is_recovering: is_recovering && !edges.is_empty(), edges }, now)
 }
 
@@ -44,7 +45,8 @@ pub(crate) fn judge_rollout(
 pub(crate) async fn publish(core: &Core, node: NodeId, report: UsageReport) -> Result<(), PublicError> {
     let report = UsageReport { node: node.get(), ..report };
     keep(core, report.clone())?;
-    let missed = core.forward_report(|channel| async { UsageClient::new(channel).report(report.clone()).await.is_ok() }).await;
+    let missed =
+        core.forward_report(|channel| async { UsageClient::new(channel).report(report.clone()).await.is_ok() }).await;
     if report.evidence.is_some() && core.leader().await.is_none_or(|leader| missed.contains(&leader)) {
         return Err(PublicError::new(ErrorKind::Unavailable, "this control node cannot reach the leader"));
     }
@@ -77,9 +79,16 @@ pub(crate) fn keep(core: &Core, mut report: UsageReport) -> Result<(), PublicErr
 fn parse_evidence(report: EvidenceReport) -> Result<BTreeMap<Position, EdgeEvidence>, FieldError> {
     let mut all = BTreeMap::new();
     for sent in report.rollouts {
-        let mut evidence = EdgeEvidence { stage: sent.stage, has_soaked: sent.soaked, is_partial: sent.partial, readers: BTreeMap::new() };
+        let mut evidence = EdgeEvidence {
+            stage: sent.stage,
+            has_soaked: sent.soaked,
+            is_partial: sent.partial,
+            readers: BTreeMap::new(),
+        };
         for reader in sent.readers {
-            let state = ReaderState::ALL.get(reader.state as usize).ok_or_else(|| FieldError::new("state", "has an unknown value"))?;
+            let state = ReaderState::ALL
+                .get(reader.state as usize)
+                .ok_or_else(|| FieldError::new("state", "has an unknown value"))?;
             let secret = SecretId::from_bytes(parse::fixed("secret_id", &reader.secret_id)?);
             evidence.readers.entry(secret).or_default().insert(reader.consumer, *state);
         }
@@ -95,7 +104,8 @@ pub(crate) fn start_job(core: &Arc<Core>) {
 /// Forgets useless reports. A control node without lookups says so, or the others would list it as silent.
 async fn maintain(core: &Core) -> Result<(), PublicError> {
     core.usage.evidence.0.lock().retain(|_, report| core.clock.monotonic() < report.expires);
-    for (node, _) in core.usage.holders.list().into_iter().filter(|(_, report)| report.expires < core.clock.monotonic()) {
+    for (node, _) in core.usage.holders.list().into_iter().filter(|(_, report)| report.expires < core.clock.monotonic())
+    {
         if matches!(core.consensus.local_state().node(node), Ok(None)) {
             core.usage.holders.0.lock().remove(&node);
         }

@@ -1,28 +1,31 @@
 //! Makes the acknowledgements of all edges known at every control node.
 //!
-//! An edge follows one control node, and only that node receives its acknowledgements. A receipt must count all edges, whichever node is
-//! asked for it. So each control node reports its own subscribers to the others ([`Reporter`]): first all rows, then changes, at most every
-//! 100 ms. It merges the reports of the others into [`feed::Acks`] ([`mod@listen`]). Receipts, the status of a secret, `status` and `fleet`
-//! are computed from that table, so they are the same at every node, apart from these 100 ms and the time on the network.
+//! An edge follows one control node, and only that node receives its acknowledgements. A receipt must count all edges,
+//! whichever node is asked for it. So each control node reports its own subscribers to the others ([`Reporter`]): first
+//! all rows, then changes, at most every 100 ms. It merges the reports of the others into [`feed::Acks`]
+//! ([`mod@listen`]). Receipts, the status of a secret, `status` and `fleet` are computed from that table, so they are
+//! the same at every node, apart from these 100 ms and the time on the network.
 //!
-//! Nodes behind relays report only on demand. So each message also says which position its sender wants, and while such a demand is
-//! answered, messages follow each other within milliseconds.
+//! Nodes behind relays report only on demand. So each message also says which position its sender wants, and while such
+//! a demand is answered, messages follow each other within milliseconds.
 //!
 //! **Invariants**
 //! 1. A node reports only what its own subscribers told it. It passes no reports on, so they cannot circulate.
-//! 2. A node that is silent for [`SILENCE_MAX`] counts as gone. Its subscribers keep their last reported positions and age from then on. A
-//!    receipt waits for them until they appear at another node or are ten minutes old.
-//! 3. If a node is silent here, but another control node hears it and is itself heard here, nothing counts as live everywhere. The silent
-//!    node is running, and what its subscribers hold is unknown here ([`Standings::heard_elsewhere`]). A node that nobody hears delays
-//!    nothing.
-//! 4. A node that was just started has lost its own data, so it asks the others when they last saw each edge ([`mod@recall`]).
+//! 2. A node that is silent for [`SILENCE_MAX`] counts as gone. Its subscribers keep their last reported positions and
+//!    age from then on. A receipt waits for them until they appear at another node or are ten minutes old.
+//! 3. If a node is silent here, but another control node hears it and is itself heard here, nothing counts as live
+//!    everywhere. The silent node is running, and what its subscribers hold is unknown here
+//!    ([`Standings::heard_elsewhere`]). A node that nobody hears delays nothing.
+//! 4. A node that was just started has lost its own data, so it asks the others when they last saw each edge
+//!    ([`mod@recall`]).
 //!
 //! **Concurrency**: one task listens to all other nodes, and each of them gets a stream of its own from this node.
 //!
-//! **Failure**: the table is in memory only. After any failure, a stream starts again with all rows, after a pause with jitter.
+//! **Failure**: the table is in memory only. After any failure, a stream starts again with all rows, after a pause with
+//! jitter.
 //!
-//! **Left out**: nodes do not relay reports between nodes that cannot reach each other. A control node that cannot reach another one does
-//! not know about its subscribers, and reports "pending" until it does.
+//! **Left out**: nodes do not relay reports between nodes that cannot reach each other. A control node that cannot
+//! reach another one does not know about its subscribers, and reports "pending" until it does.
 
 mod calls;
 mod listen;
@@ -64,13 +67,18 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// Calls to other control nodes.
 pub(crate) trait PeerCalls: Send + Sync + 'static {
-    /// Lists the other control nodes that are members and not revoked. This is called every second, so it must be cheap.
+    /// Lists the other control nodes that are members and not revoked. This is called every second, so it must be
+    /// cheap.
     fn other_members(&self) -> Vec<NodeId>;
 
     /// Opens the stream of reports about `node`'s subscribers.
-    fn watermarks(&self, node: NodeId) -> BoxFuture<'_, Result<Box<dyn RecvHalf<internal::WatermarksReply>>, DialError>>;
+    fn watermarks(
+        &self,
+        node: NodeId,
+    ) -> BoxFuture<'_, Result<Box<dyn RecvHalf<internal::WatermarksReply>>, DialError>>;
 
-    /// Asks `node` when it last saw these edges, at most [`ROWS_MAX`] of them. The response has one entry for each edge, in the same order.
+    /// Asks `node` when it last saw these edges, at most [`ROWS_MAX`] of them. The response has one entry for each
+    /// edge, in the same order.
     fn ask_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<LastSeen>, DialError>>;
 }
 
@@ -103,8 +111,8 @@ impl Exchange {
         })
     }
 
-    /// Builds a message from what this node's subscribers have reported after version `after`. Also returns the version up to which it
-    /// goes.
+    /// Builds a message from what this node's subscribers have reported after version `after`. Also returns the version
+    /// up to which it goes.
     fn build_report(&self, after: u64) -> (internal::WatermarksReply, u64) {
         let (reports, version) = self.acks.own_reports(after, ROWS_MAX);
         let own = (self.own)();
@@ -154,7 +162,12 @@ impl Exchange {
             }
             self.standings.record_keepers(from, told.keepers);
             self.standings.record_condition(from, told.condition);
-            self.standings.record_report(from, standing, told.hears.into_iter().map(NodeId::new), self.clock.monotonic());
+            self.standings.record_report(
+                from,
+                standing,
+                told.hears.into_iter().map(NodeId::new),
+                self.clock.monotonic(),
+            );
         }
         self.acks.merge(from, &reports);
     }

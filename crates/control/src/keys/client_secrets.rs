@@ -1,4 +1,5 @@
-//! Encrypts the client secrets of SSO issuers. Each is bound to its issuer's name, and has zeros in place of the ids of a value.
+//! Encrypts the client secrets of SSO issuers. Each is bound to its issuer's name, and has zeros in place of the ids of
+//! a value.
 
 use state::{
     CommandBody, SealedInput, State,
@@ -19,10 +20,16 @@ fn locate(name: &SecretName) -> (StoreId, SecretId, &SecretName) {
     (StoreId::from_bytes(NO_ID), SecretId::from_bytes(NO_ID), name)
 }
 
-pub(crate) fn encrypt(core: &Core, state: &State, issuer: &IssuerName, secret: &[u8]) -> Result<ClientSecret, PublicError> {
+pub(crate) fn encrypt(
+    core: &Core,
+    state: &State,
+    issuer: &IssuerName,
+    secret: &[u8],
+) -> Result<ClientSecret, PublicError> {
     let domain = KeyDomain::global();
     let name = parse::name("name", issuer.to_string())?;
-    let key = SealingKey::mint(core, AccountId::from_bytes(NO_ID), (&domain, active_epoch(core, state, &domain)?), None)?;
+    let key =
+        SealingKey::mint(core, AccountId::from_bytes(NO_ID), (&domain, active_epoch(core, state, &domain)?), None)?;
     let sealed = key.seal(core, locate(&name), ValueId::from_bytes(NO_ID), secret)?.sealed;
     Ok(ClientSecret { dek: key.id, wrap: WrappedDek { domain, epoch: key.epoch, bytes: key.wrapped }, sealed })
 }
@@ -32,13 +39,24 @@ pub(crate) fn decrypt(core: &Core, issuer: &IssuerName, secret: ClientSecret) ->
     if !core.ring.has_epoch(&domain, epoch) {
         super::refresh_ring(core, &core.consensus.local_state());
     }
-    let key = SealingKey { account: AccountId::from_bytes(NO_ID), domain: domain.clone(), id: dek, epoch, wrapped: bytes, new_dek: None };
+    let key = SealingKey {
+        account: AccountId::from_bytes(NO_ID),
+        domain: domain.clone(),
+        id: dek,
+        epoch,
+        wrapped: bytes,
+        new_dek: None,
+    };
     let value = SealedInput { value_id: ValueId::from_bytes(NO_ID), dek, domain, sealed };
     key.open(core, locate(&parse::name("name", issuer.to_string())?), &value).map_err(not_sealed)
 }
 
 /// Makes the command for one of the client secrets that still depend on this epoch.
-pub(super) fn plan_reseal(core: &Core, state: &State, epoch: &KekEpochRecord) -> Result<Option<CommandBody>, PublicError> {
+pub(super) fn plan_reseal(
+    core: &Core,
+    state: &State,
+    epoch: &KekEpochRecord,
+) -> Result<Option<CommandBody>, PublicError> {
     for (issuer, _) in state.issuers().map_err(corrupt)? {
         let secret = state.issuer_options(&issuer).map_err(corrupt)?.client_secret;
         if let Some(old) = secret.filter(|old| old.wrap.domain == epoch.domain && old.wrap.epoch == epoch.n) {

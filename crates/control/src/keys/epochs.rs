@@ -1,8 +1,9 @@
-//! Keeps the key epochs of a running node: opens new ones, drops destroyed ones, and adds the envelopes that other nodes lack.
+//! Keeps the key epochs of a running node: opens new ones, drops destroyed ones, and adds the envelopes that other
+//! nodes lack.
 //!
-//! Envelopes can be missing for several reasons. A node joined at a control node that did not hold every epoch. An epoch was made where
-//! there was no root key. Or there were more nodes than envelopes fit into one command. Any node that holds the epoch can add them, and
-//! usually the leader does.
+//! Envelopes can be missing for several reasons. A node joined at a control node that did not hold every epoch. An
+//! epoch was made where there was no root key. Or there were more nodes than envelopes fit into one command. Any node
+//! that holds the epoch can add them, and usually the leader does.
 
 use std::{sync::Arc, time::Duration};
 
@@ -44,15 +45,17 @@ struct Inventory {
 
 impl Inventory {
     fn read(state: &State) -> Option<Self> {
-        let epochs = keys::all_epochs(state).ok()?.into_iter().map(|epoch| (epoch.domain, epoch.n, epoch.state)).collect();
+        let epochs =
+            keys::all_epochs(state).ok()?.into_iter().map(|epoch| (epoch.domain, epoch.n, epoch.state)).collect();
         Some(Self { nodes: state.totals().ok()?.nodes, highest: state.highest_node().ok()?, epochs })
     }
 
-    /// Returns the id up to which all nodes still have their envelopes, given that nobody lacked one at `complete`. So a join does not
-    /// cost a scan of the fleet.
+    /// Returns the id up to which all nodes still have their envelopes, given that nobody lacked one at `complete`. So
+    /// a join does not cost a scan of the fleet.
     fn find_served_since(&self, complete: &Self) -> Option<NodeId> {
         let joined = u64::from(self.nodes.saturating_sub(complete.nodes));
-        let has_only_grown = self.epochs == complete.epochs && self.highest.get().checked_sub(complete.highest.get()) == Some(joined);
+        let has_only_grown =
+            self.epochs == complete.epochs && self.highest.get().checked_sub(complete.highest.get()) == Some(joined);
         has_only_grown.then_some(complete.highest)
     }
 }
@@ -60,7 +63,9 @@ impl Inventory {
 /// `unlocked` reports whether this node holds the active epochs.
 pub(crate) fn start_jobs(core: &Arc<Core>, unlocked: Check) {
     let job = Job::new("distribute_keks", INTERVAL);
-    core.jobs.start(job, (core.clone(), None, 0), |(core, complete, rounds)| step(distribute_if_due(core, complete, rounds)));
+    core.jobs.start(job, (core.clone(), None, 0), |(core, complete, rounds)| {
+        step(distribute_if_due(core, complete, rounds))
+    });
     let core = core.clone();
     let mut was_unlocked = None;
     // These were found in the last round. Log each problem only once.
@@ -80,7 +85,8 @@ pub(crate) fn start_jobs(core: &Arc<Core>, unlocked: Check) {
     });
 }
 
-/// `complete` is the inventory at which nobody lacked an envelope, and `rounds` counts the runs since the last look at all nodes.
+/// `complete` is the inventory at which nobody lacked an envelope, and `rounds` counts the runs since the last look at
+/// all nodes.
 async fn distribute_if_due(core: &Core, complete: &mut Option<Inventory>, rounds: &mut u32) -> Result<(), PublicError> {
     *rounds = rounds.saturating_add(1);
     let leads = core.is_leader();
@@ -113,7 +119,11 @@ async fn complete_envelopes(core: &Core, served: Option<NodeId>) -> Result<(), P
         loop {
             // Read the state anew for each command: `apply` rejects an envelope for a node that has left meanwhile.
             let state = core.consensus.local_state();
-            if state.kek_epoch(&domain, epoch).map_err(corrupt)?.is_none_or(|record| record.state == KekState::Destroyed) {
+            if state
+                .kek_epoch(&domain, epoch)
+                .map_err(corrupt)?
+                .is_none_or(|record| record.state == KekState::Destroyed)
+            {
                 break;
             }
             let lacking = recipients::list_lacking(&state, (&domain, epoch), after, ENVELOPES_AT_A_TIME).await?;

@@ -1,12 +1,13 @@
 //! Lists the values that a node could open. They count as known to everyone who has that node.
 //!
-//! A node gets every key epoch of its domains that is not destroyed while it is a member. So it could open each plaintext that was sealed
-//! for one of these domains before its revocation, even if nobody ever asked it to. For a node that has left, that time ends only with the
-//! next epoch. The age of a value's data key says nothing about that: a copy, a reseal or a move to another domain seals the same plaintext
-//! under a new key. So the list goes by the value's origin.
+//! A node gets every key epoch of its domains that is not destroyed while it is a member. So it could open each
+//! plaintext that was sealed for one of these domains before its revocation, even if nobody ever asked it to. For a
+//! node that has left, that time ends only with the next epoch. The age of a value's data key says nothing about that:
+//! a copy, a reseal or a move to another domain seals the same plaintext under a new key. So the list goes by the
+//! value's origin.
 //!
-//! Deleted secrets that can be brought back are listed last, because they would return with these values. The node could also open values
-//! that are gone by now, but nothing is left of them to list.
+//! Deleted secrets that can be brought back are listed last, because they would return with these values. The node
+//! could also open values that are gone by now, but nothing is left of them to list.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +38,8 @@ pub(crate) fn list_exposed(
             list_exposed_versions(state, record, held, |value| state.value(secret, value)).map(some)
         });
         let page = page.map_err(corrupt)?;
-        let last = page.items.last().map(|(secret, record, _)| TypedKey::Secret { store: record.store, secret: *secret });
+        let last =
+            page.items.last().map(|(secret, record, _)| TypedKey::Secret { store: record.store, secret: *secret });
         for (secret, record, versions) in page.items {
             exposed.push(show_exposed(state, runners, secret, &record, versions, None)?);
         }
@@ -60,7 +62,12 @@ pub(crate) fn list_exposed(
 }
 
 /// Lists the versions that services use: the current one, and those that running workers have pinned.
-fn list_in_use(state: &State, runners: &Runners, secret: SecretId, record: &SecretRecord) -> Result<Vec<Version>, state::RecordError> {
+fn list_in_use(
+    state: &State,
+    runners: &Runners,
+    secret: SecretId,
+    record: &SecretRecord,
+) -> Result<Vec<Version>, state::RecordError> {
     let mut versions = state.list_pinned_values(record.store, secret, |version| runners.is_running(version))?;
     versions.push(record.current);
     Ok(versions)
@@ -80,12 +87,19 @@ fn show_exposed(
     };
     Ok(v1::ExposedSecret {
         account_id: record.account.to_string(),
-        account_name: state.account(record.account).map_err(corrupt)?.map(|account| account.name.to_string()).unwrap_or_default(),
+        account_name: state
+            .account(record.account)
+            .map_err(corrupt)?
+            .map(|account| account.name.to_string())
+            .unwrap_or_default(),
         store_id: record.store.to_string(),
         store_name: store.map(|store| store.name.to_string()).unwrap_or_default(),
         secret_id: secret.to_string(),
         secret_name: record.name.to_string(),
-        current: list_in_use(state, runners, secret, record).map_err(corrupt)?.iter().any(|used| versions.contains(&used.get())),
+        current: list_in_use(state, runners, secret, record)
+            .map_err(corrupt)?
+            .iter()
+            .any(|used| versions.contains(&used.get())),
         versions,
         deleted_ms: deleted.map_or(0, UnixMillis::get),
     })
@@ -94,7 +108,8 @@ fn show_exposed(
 /// The domains that a node holds or held, each with the time at which that ended.
 type Held = BTreeMap<KeyDomain, Option<UnixMillis>>;
 
-/// Lists the versions whose plaintext was sealed for a domain while the node held it, or before. `sealed` finds the value of a version.
+/// Lists the versions whose plaintext was sealed for a domain while the node held it, or before. `sealed` finds the
+/// value of a version.
 fn list_exposed_versions(
     state: &State,
     record: &SecretRecord,
@@ -105,16 +120,24 @@ fn list_exposed_versions(
     for entry in &record.versions {
         let Some(value) = sealed(entry.value_id)? else { continue };
         let origin = state.origin(value.secret, entry, &value.domain)?;
-        if origin.domains.iter().any(|(domain, since)| held.get(domain).is_some_and(|until| until.is_none_or(|until| *since <= until))) {
+        if origin
+            .domains
+            .iter()
+            .any(|(domain, since)| held.get(domain).is_some_and(|until| until.is_none_or(|until| *since <= until)))
+        {
             versions.push(entry.version.get());
         }
     }
     Ok(versions)
 }
 
-/// Counts the secrets with a value in use that a revoked node could open, up to `most`. The counts are by the last revoked node that could.
-/// Nodes that have left in good faith do not count.
-pub(crate) fn count_exposed(state: &State, runners: &Runners, most: usize) -> Result<BTreeMap<NodeId, usize>, state::RecordError> {
+/// Counts the secrets with a value in use that a revoked node could open, up to `most`. The counts are by the last
+/// revoked node that could. Nodes that have left in good faith do not count.
+pub(crate) fn count_exposed(
+    state: &State,
+    runners: &Runners,
+    most: usize,
+) -> Result<BTreeMap<NodeId, usize>, state::RecordError> {
     // The node that lost a domain last could open all that the ones before it could.
     let mut last_holders = BTreeMap::new();
     for domain in state.domains() {
@@ -137,10 +160,15 @@ pub(crate) fn count_exposed(state: &State, runners: &Runners, most: usize) -> Re
     }
     let find_holder = |secret: SecretId, record: &SecretRecord| {
         let mut last = None;
-        for entry in list_in_use(state, runners, secret, record)?.into_iter().filter_map(|version| record.version(version)) {
+        for entry in
+            list_in_use(state, runners, secret, record)?.into_iter().filter_map(|version| record.version(version))
+        {
             let Some(value) = state.value(secret, entry.value_id)? else { continue };
             let origin = state.origin(secret, entry, &value.domain)?;
-            let holders = origin.domains.iter().filter_map(|(domain, since)| last_holders.get(domain).filter(|(until, _)| since <= until));
+            let holders = origin
+                .domains
+                .iter()
+                .filter_map(|(domain, since)| last_holders.get(domain).filter(|(until, _)| since <= until));
             last = last.max(holders.max());
         }
         Ok(last.map(|(_, node)| *node))

@@ -1,7 +1,8 @@
-//! Runs the leader's work on keys: it rotates KEKs, retires old epochs, seals values again, and deletes unused data keys.
+//! Runs the leader's work on keys: it rotates KEKs, retires old epochs, seals values again, and deletes unused data
+//! keys.
 //!
-//! All progress is in the state. Each job looks at the state and proposes at most one command. So after a crash or a change of leader, the
-//! new leader simply takes the next step.
+//! All progress is in the state. Each job looks at the state and proposes at most one command. So after a crash or a
+//! change of leader, the new leader simply takes the next step.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,7 +20,8 @@ use crate::{
 
 /// The node looks for work this often.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// After a step, the jobs rest as long as the step took, and at least this long. That leaves half of the log's time to other writers.
+/// After a step, the jobs rest as long as the step took, and at least this long. That leaves half of the log's time to
+/// other writers.
 const REST_MIN: Duration = Duration::from_millis(25);
 /// Looking for unused data keys reads the head of every value, so it is done seldom.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60 * 60);
@@ -29,10 +31,18 @@ pub(crate) fn start(core: &Arc<Core>) {
     let jobs = core.leader_jobs();
     let work = Arc::new(KeyWork { core: core.clone(), turn: Mutex::new(()) });
     let job = |name, interval| Job { delay: INTERVAL, backoff: BACKOFF, ..Job::new(name, interval) };
-    jobs.start(job("rotate_kek", INTERVAL), work.clone(), |work| step(work.take_step(rotate::propose_next_step(&work.core))));
-    jobs.start(job("retire_kek", INTERVAL), work.clone(), |work| step(work.take_step(retire::propose_next_step(&work.core))));
-    jobs.start(job("reseal", INTERVAL), work.clone(), |work| step(work.take_step(reseal::propose_next_step(&work.core))));
-    jobs.start(job("delete_data_keys", SWEEP_INTERVAL), work.clone(), |work| step(work.take_step(delete_unused(&work.core))));
+    jobs.start(job("rotate_kek", INTERVAL), work.clone(), |work| {
+        step(work.take_step(rotate::propose_next_step(&work.core)))
+    });
+    jobs.start(job("retire_kek", INTERVAL), work.clone(), |work| {
+        step(work.take_step(retire::propose_next_step(&work.core)))
+    });
+    jobs.start(job("reseal", INTERVAL), work.clone(), |work| {
+        step(work.take_step(reseal::propose_next_step(&work.core)))
+    });
+    jobs.start(job("delete_data_keys", SWEEP_INTERVAL), work.clone(), |work| {
+        step(work.take_step(delete_unused(&work.core)))
+    });
     core.jobs.watch(job("key_metrics", INTERVAL), move || report_metrics(&work.core));
 }
 
@@ -44,7 +54,10 @@ struct KeyWork {
 
 impl KeyWork {
     /// `propose` returns whether it had something to do.
-    async fn take_step(&self, propose: impl Future<Output = Result<bool, PublicError>>) -> Result<Outcome, PublicError> {
+    async fn take_step(
+        &self,
+        propose: impl Future<Output = Result<bool, PublicError>>,
+    ) -> Result<Outcome, PublicError> {
         let (_turn, clock) = (self.turn.lock().await, &self.core.clock);
         let began = clock.monotonic();
         match propose.await {
@@ -77,7 +90,8 @@ fn report_metrics(core: &Core) {
     let (Ok(rotation), Ok(reseals)) = (state.kek_rotation(), state.reseals()) else { return };
     let age = |began: Option<_>| began.map_or(0.0, |began| keys::now(core, &state).since(began).as_secs_f64());
     let oldest_reseal = reseals.iter().filter(|(_, job)| job.ended.is_none()).map(|(_, job)| job.began).min();
-    metrics::gauge!("cinnabar_control_key_job_seconds", "kind" => "rotation").set(age(rotation.map(|rotation| rotation.began)));
+    metrics::gauge!("cinnabar_control_key_job_seconds", "kind" => "rotation")
+        .set(age(rotation.map(|rotation| rotation.began)));
     metrics::gauge!("cinnabar_control_key_job_seconds", "kind" => "reseal").set(age(oldest_reseal));
     let unreadable: u64 = reseals.iter().map(|(_, job)| job.values_unreadable).sum();
     metrics::gauge!("cinnabar_control_values_unreadable").set(unreadable as f64);

@@ -1,7 +1,8 @@
 //! Looks after this node's keepers, and shows how each node keeps its private keys, from the node's last report.
 //!
-//! An edge reports on its feed stream, and control nodes pass that on with its acknowledgements. A control node reports with its standing.
-//! Reports stay in memory. So a node that is down keeps its last report only until all control nodes have restarted.
+//! An edge reports on its feed stream, and control nodes pass that on with its acknowledgements. A control node reports
+//! with its standing. Reports stay in memory. So a node that is down keeps its last report only until all control nodes
+//! have restarted.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -69,7 +70,11 @@ fn describe_nodes(
         let (node, record) = node.map_err(corrupt)?;
         let (role, connected, report) = match record.role {
             _ if record.revoked.is_some() => continue,
-            NodeRole::Control => (v1::NodeRole::Control, node == core.node || core.standings.is_heard(node), core.standings.keepers(node)),
+            NodeRole::Control => (
+                v1::NodeRole::Control,
+                node == core.node || core.standings.is_heard(node),
+                core.standings.keepers(node),
+            ),
             NodeRole::Edge => (v1::NodeRole::Edge, is_connected(node), acks.keepers(node)),
             NodeRole::Relay => (v1::NodeRole::Relay, is_connected(node), acks.keepers(node)),
         };
@@ -104,7 +109,8 @@ fn describe_nodes(
 
 /// A node without keepers needs no root, but a running one may be taking its first keeper.
 fn is_lagging(report: &KeeperReport, rotation_ms: u64, unseen_for: Option<Duration>) -> bool {
-    report.rotation_ms < rotation_ms && (!report.keepers.is_empty() || unseen_for.is_some_and(|time| time < RECONNECT_TIMEOUT))
+    report.rotation_ms < rotation_ms
+        && (!report.keepers.is_empty() || unseen_for.is_some_and(|time| time < RECONNECT_TIMEOUT))
 }
 
 /// Returns true if the node has reported that its keys are stored unencrypted.
@@ -113,14 +119,18 @@ pub(crate) fn is_clear(node: &v1::NodeKeepers) -> bool {
 }
 
 /// Makes the overview on a thread that may block, because it looks at every node.
-pub(crate) async fn take_overview(core: &Arc<Core>, state: &State, all: bool) -> Result<v1::KeeperOverview, PublicError> {
+pub(crate) async fn take_overview(
+    core: &Arc<Core>,
+    state: &State,
+    all: bool,
+) -> Result<v1::KeeperOverview, PublicError> {
     let core = core.clone();
     let state = state.clone();
     run_blocking(move || list_nodes(&core, &state).map(|nodes| summarize(nodes, all))).await?
 }
 
-/// Counts the nodes by their trouble. Of a large cluster, it lists the control nodes and the first edges with each kind of trouble, unless
-/// `all` is set.
+/// Counts the nodes by their trouble. Of a large cluster, it lists the control nodes and the first edges with each kind
+/// of trouble, unless `all` is set.
 fn summarize(nodes: Vec<v1::NodeKeepers>, all: bool) -> v1::KeeperOverview {
     let all = all || nodes.len() <= FEW_NODES;
     let mut overview = v1::KeeperOverview { total: nodes.len() as u32, ..Default::default() };
@@ -154,8 +164,9 @@ pub(crate) fn find_replacement_step(
     record: &NodeRecord,
     report: Option<&KeeperReport>,
 ) -> Result<v1::KeyReplacement, RecordError> {
-    let is_unprotected =
-        |report: &KeeperReport| !report.keepers.is_empty() && report.protected_key != types::abbreviate_key(&record.public_key);
+    let is_unprotected = |report: &KeeperReport| {
+        !report.keepers.is_empty() && report.protected_key != types::abbreviate_key(&record.public_key)
+    };
     if report.is_some_and(is_unprotected) || state.key_request(node)?.is_some() {
         return Ok(v1::KeyReplacement::NodeKeys);
     }

@@ -1,7 +1,7 @@
 //! Finds who gets an envelope of a key epoch: the control nodes, the edges of the epoch's domain, and the recovery key.
 //!
-//! A fleet can have more edges than one command has room for. So a new epoch comes with the first of them, and [`epochs`](super::epochs)
-//! adds those that still lack it.
+//! A fleet can have more edges than one command has room for. So a new epoch comes with the first of them, and
+//! [`epochs`](super::epochs) adds those that still lack it.
 
 use seal::{NodePublicKey, Recipient};
 use state::{
@@ -19,8 +19,10 @@ pub(crate) type Addressee = (Recipient, NodePublicKey);
 /// Lists the recipients of a new epoch: the control nodes, up to `edges_max` edges of the domain, and the recovery key.
 pub(crate) fn list_first(state: &State, domain: &KeyDomain, edges_max: usize) -> Result<Vec<Addressee>, RecordError> {
     let controls = state.control_nodes()?;
-    let mut found: Vec<_> = controls.iter().filter_map(|(node, record)| read_key(Recipient::Node(*node), &record.envelope_key)).collect();
-    let others = state.list_node_ids(None).into_iter().filter(|node| controls.iter().all(|(control, _)| control != node));
+    let mut found: Vec<_> =
+        controls.iter().filter_map(|(node, record)| read_key(Recipient::Node(*node), &record.envelope_key)).collect();
+    let others =
+        state.list_node_ids(None).into_iter().filter(|node| controls.iter().all(|(control, _)| control != node));
     for edge in others.filter_map(|node| find_node(state, node, domain).transpose()).take(edges_max) {
         found.push(edge?);
     }
@@ -28,7 +30,8 @@ pub(crate) fn list_first(state: &State, domain: &KeyDomain, edges_max: usize) ->
     Ok(found)
 }
 
-/// Lists up to `most` recipients that lack their envelope: nodes with ids above `after` in rising order, and then the recovery key.
+/// Lists up to `most` recipients that lack their envelope: nodes with ids above `after` in rising order, and then the
+/// recovery key.
 pub(super) async fn list_lacking(
     state: &State,
     (domain, epoch): (&KeyDomain, KekEpoch),
@@ -75,7 +78,7 @@ fn find_recovery(state: &State) -> Result<Option<Addressee>, RecordError> {
 
 /// A node whose key cannot be read gets no epoch. It must not hold up the others, least of all during a revocation.
 fn read_key(of: Recipient, bytes: &[u8]) -> Option<Addressee> {
-    let key =
-        NodePublicKey::decode(bytes).inspect_err(|error| tracing::error!(?of, %error, "cannot parse an envelope key in the node registry"));
+    let key = NodePublicKey::decode(bytes)
+        .inspect_err(|error| tracing::error!(?of, %error, "cannot parse an envelope key in the node registry"));
     Some((of, key.ok()?))
 }

@@ -1,4 +1,5 @@
-//! Takes the steps of a reseal: opens the next values of a job, and seals them under the current data key of their store's domain.
+//! Takes the steps of a reseal: opens the next values of a job, and seals them under the current data key of their
+//! store's domain.
 //!
 //! **Invariants**
 //! 1. A new sealed value replaces the only copy of the old one. So it is opened and compared before it is proposed.
@@ -19,7 +20,8 @@ use crate::{
     keys::{self, SealingKey},
 };
 
-/// One step seals at most this many values, and about this many bytes. Other writers wait behind it for a few milliseconds.
+/// One step seals at most this many values, and about this many bytes. Other writers wait behind it for a few
+/// milliseconds.
 const VALUES_AT_A_TIME: usize = 250;
 const BYTES_AT_A_TIME: usize = 1 << 20;
 /// One step looks at no more secrets than this, even if none of them needs anything.
@@ -29,26 +31,50 @@ const SECRETS_AT_A_TIME: u32 = 2_000;
 pub(super) async fn propose_next_step(core: &Arc<Core>) -> Result<bool, PublicError> {
     let state = core.consensus.local_state();
     // The job of a store goes first, because edges of its new domain wait for it.
-    let Some((within, job)) = state.reseals().map_err(corrupt)?.into_iter().rfind(|(_, job)| job.ended.is_none()) else { return Ok(false) };
+    let Some((within, job)) = state.reseals().map_err(corrupt)?.into_iter().rfind(|(_, job)| job.ended.is_none())
+    else {
+        return Ok(false);
+    };
     let values = job.values_resealed;
     let unreadable = job.values_unreadable;
     let planner = core.clone();
     let body = keys::run_blocking(move || plan_step(&planner, &state, within, &job)).await??;
     if let ReplyBody::UnusedDeksDeleted { count: deleted_keys } = core.propose_own(body).await?.body {
-        tracing::info!(store = within.map(tracing::field::display), values, unreadable, deleted_keys, "finished re-encrypting values");
+        tracing::info!(
+            store = within.map(tracing::field::display),
+            values,
+            unreadable,
+            deleted_keys,
+            "finished re-encrypting values"
+        );
     }
     Ok(true)
 }
 
-fn plan_step(core: &Core, state: &State, within: Option<StoreId>, job: &ResealRecord) -> Result<CommandBody, PublicError> {
+fn plan_step(
+    core: &Core,
+    state: &State,
+    within: Option<StoreId>,
+    job: &ResealRecord,
+) -> Result<CommandBody, PublicError> {
     let from = ResealCursor { job: within, id: job.id, cursor: job.cursor };
-    let Some(mut secret) = state.next_kept_secret(within, job.cursor).map_err(corrupt)? else { return Ok(CommandBody::FinishReseal(from)) };
+    let Some(mut secret) = state.next_kept_secret(within, job.cursor).map_err(corrupt)? else {
+        return Ok(CommandBody::FinishReseal(from));
+    };
     let account = secret.record.account;
     let store = secret.record.store;
     let domain = state.domain_of_store(store).map_err(corrupt)?;
     let key = SealingKey::choose(core, state, account, &domain, VALUES_AT_A_TIME)?;
-    let step =
-        ResealStep { from, account, store, new_dek: None, values: Vec::new(), last_done: None, secrets_done: 0, values_unreadable: 0 };
+    let step = ResealStep {
+        from,
+        account,
+        store,
+        new_dek: None,
+        values: Vec::new(),
+        last_done: None,
+        secrets_done: 0,
+        values_unreadable: 0,
+    };
     let mut plan = Plan { core, state, era: job.era, domain, key, step, bytes: 0 };
     while plan.add_secret(&secret)? && plan.step.secrets_done < SECRETS_AT_A_TIME {
         let Some(next) = state.next_kept_secret(Some(store), Some((store, secret.id))).map_err(corrupt)? else { break };
@@ -93,22 +119,36 @@ impl Plan<'_> {
         Ok(true)
     }
 
-    /// Returns `None` if the value is corrupt. If only this node lacks its key, that is an error, and the step is tried again.
-    fn seal_again(&self, secret: &KeptSecret, id: ValueId, value: &ValueRecord) -> Result<Option<ResealedValue>, PublicError> {
+    /// Returns `None` if the value is corrupt. If only this node lacks its key, that is an error, and the step is tried
+    /// again.
+    fn seal_again(
+        &self,
+        secret: &KeptSecret,
+        id: ValueId,
+        value: &ValueRecord,
+    ) -> Result<Option<ResealedValue>, PublicError> {
         let plaintext = match keys::open_sealed(self.core, self.state, &secret.record, id, value) {
             Ok(plaintext) => plaintext,
             Err(error) if error.kind == ErrorKind::Locked => return Err(error),
             Err(error) => {
                 let store = secret.record.store;
                 let secret = secret.id;
-                tracing::error!(%store, %secret, reason = error.message, "skipped re-encrypting a value: its ciphertext cannot be opened");
+                tracing::error!(
+                    %store,
+                    %secret,
+                    reason = error.message,
+                    "skipped re-encrypting a value: its ciphertext cannot be opened"
+                );
                 return Ok(None);
             }
         };
         let place = (secret.record.store, secret.id, &secret.record.name);
         let sealed = self.key.seal(self.core, place, id, plaintext.expose())?;
         if self.key.open(self.core, place, &sealed).map_err(not_sealed)?.expose() != plaintext.expose() {
-            return Err(PublicError::new(ErrorKind::Internal, "a re-encrypted value does not decrypt to its original plaintext"));
+            return Err(PublicError::new(
+                ErrorKind::Internal,
+                "a re-encrypted value does not decrypt to its original plaintext",
+            ));
         }
         Ok(Some(ResealedValue { secret: secret.id, replaces: value.dek, value: sealed }))
     }

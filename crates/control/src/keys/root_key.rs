@@ -1,9 +1,10 @@
 //! Ends the use of root key files once keepers have taken their place.
 //!
-//! A root key file (`keys.root`) lies on a control node's disk and opens every epoch, so it defeats that node's keeper. But a cluster
-//! without keepers relies on it as a spare, which unlocks a node that lacks an envelope. So the leader retires the root key only when every
-//! control node is running with keepers that work. `apply` then checks that no epoch needs the root key any more.
-//! The log still holds the envelopes for the root key, so [`rotate`](super::rotate) then replaces the KEKs.
+//! A root key file (`keys.root`) lies on a control node's disk and opens every epoch, so it defeats that node's keeper.
+//! But a cluster without keepers relies on it as a spare, which unlocks a node that lacks an envelope. So the leader
+//! retires the root key only when every control node is running with keepers that work. `apply` then checks that no
+//! epoch needs the root key any more. The log still holds the envelopes for the root key, so [`rotate`](super::rotate)
+//! then replaces the KEKs.
 
 use seal::FileRoot;
 use state::{CommandBody, CommandKind, Principal, State};
@@ -16,10 +17,12 @@ use crate::{
     operations::write::convert_judgement,
 };
 
-/// Opens this node's root key file, so that an epoch can be sealed for it. Returns none if there is none, or if it is retired. A control
-/// node's key replacement also ends its use, because the file may have leaked with that node's old keys.
+/// Opens this node's root key file, so that an epoch can be sealed for it. Returns none if there is none, or if it is
+/// retired. A control node's key replacement also ends its use, because the file may have leaked with that node's old
+/// keys.
 pub(crate) fn open_for_sealing(core: &Core, state: &State) -> Option<FileRoot> {
-    let is_unexposed = state.control_nodes().ok()?.iter().all(|(node, _)| matches!(state.replaced_keys(*node), Ok(None)));
+    let is_unexposed =
+        state.control_nodes().ok()?.iter().all(|(node, _)| matches!(state.replaced_keys(*node), Ok(None)));
     (is_unexposed && matches!(state.root_key_retired(), Ok(None))).then(|| core.enrolment.root())?
 }
 
@@ -37,7 +40,8 @@ pub(crate) fn list_blockers(core: &Core, state: &State) -> Result<Vec<String>, P
     if level < needed {
         blockers.push(format!("the feature level is {level}, not {needed}"));
     } else if blockers.is_empty() {
-        let rehearsed = state.rehearse_body(Principal::Node { node: core.node }, &CommandBody::RetireRootKey, core.now());
+        let rehearsed =
+            state.rehearse_body(Principal::Node { node: core.node }, &CommandBody::RetireRootKey, core.now());
         blockers.extend(convert_judgement(rehearsed).err().map(|rejection| rejection.message));
     }
     Ok(blockers)

@@ -1,16 +1,17 @@
-//! Replaces KEKs while the cluster serves: when an operator asks for it, when a KEK has reached its age, after edges have left, and after
-//! the root key was retired.
+//! Replaces KEKs while the cluster serves: when an operator asks for it, when a KEK has reached its age, after edges
+//! have left, and after the root key was retired.
 //!
 //! 1. The leader announces a new epoch, with envelopes. [`epochs`](super::epochs) adds those that did not fit.
-//! 2. When every node has an envelope, and has had the time to open it, the leader activates the epoch. From then on, values get new data
-//!    keys.
+//! 2. When every node has an envelope, and has had the time to open it, the leader activates the epoch. From then on,
+//!    values get new data keys.
 //! 3. [`retire`] wraps the existing data keys under the new epoch. That ends the rotation.
 //! 4. A day later, `retire` destroys the old epoch.
 //!
-//! Departures need only steps 1, 2 and 4. The edges that left had the data keys, so it gains nothing to wrap these anew.
+//! Departures need only steps 1, 2 and 4. The edges that left had the data keys, so it gains nothing to wrap these
+//! anew.
 //!
-//! An edge that is away holds nothing up. Its envelope is in the state, and reaches it before any change that needs the key. If it
-//! has missed an epoch that is destroyed by now, it gets a snapshot instead of the changes.
+//! An edge that is away holds nothing up. Its envelope is in the state, and reaches it before any change that needs the
+//! key. If it has missed an epoch that is destroyed by now, it gets a snapshot instead of the changes.
 
 use std::time::Duration;
 
@@ -57,9 +58,13 @@ pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> 
     Ok(true)
 }
 
-/// Activates an announced epoch that is ready. Retires one that a revocation or a restore has overtaken, because the nodes that were shut
-/// out may have it.
-async fn advance_announced(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Result<Option<CommandBody>, PublicError> {
+/// Activates an announced epoch that is ready. Retires one that a revocation or a restore has overtaken, because the
+/// nodes that were shut out may have it.
+async fn advance_announced(
+    core: &Core,
+    state: &State,
+    epochs: &[KekEpochRecord],
+) -> Result<Option<CommandBody>, PublicError> {
     for announced in epochs.iter().filter(|epoch| epoch.state == KekState::Announced) {
         let is_overtaken = epochs.iter().any(|other| other.domain == announced.domain && other.n > announced.n);
         let has_waited = keys::now(core, state).get().saturating_sub(announced.created.get()) >= ANNOUNCED_MS;
@@ -76,10 +81,15 @@ async fn advance_announced(core: &Core, state: &State, epochs: &[KekEpochRecord]
 }
 
 /// Announces one epoch for all edges that have left a domain, once the first of them has waited long enough.
-async fn follow_departures(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Result<Option<CommandBody>, PublicError> {
+async fn follow_departures(
+    core: &Core,
+    state: &State,
+    epochs: &[KekEpochRecord],
+) -> Result<Option<CommandBody>, PublicError> {
     for active in epochs.iter().filter(|epoch| epoch.state == KekState::Active) {
         let is_due = find_departures_due(state, &active.domain)?.is_some_and(|due| due <= keys::now(core, state));
-        let is_under_way = epochs.iter().any(|epoch| epoch.domain == active.domain && epoch.state == KekState::Announced);
+        let is_under_way =
+            epochs.iter().any(|epoch| epoch.domain == active.domain && epoch.state == KekState::Announced);
         if is_due && !is_under_way && !retire::is_crowded(epochs) {
             return announce_next(core, state, &active.domain).await.map(Some);
         }
@@ -87,7 +97,8 @@ async fn follow_departures(core: &Core, state: &State, epochs: &[KekEpochRecord]
     Ok(None)
 }
 
-/// Returns when the leader announces the epoch that the departures from a domain share, or none if no departure waits for one.
+/// Returns when the leader announces the epoch that the departures from a domain share, or none if no departure waits
+/// for one.
 pub(crate) fn find_departures_due(state: &State, domain: &KeyDomain) -> Result<Option<UnixMillis>, PublicError> {
     let waiting = state.list_waiting_departures(domain).map_err(corrupt)?;
     Ok(waiting.iter().map(|(_, departures)| departures.first.plus(DEPARTURES_SHARED_FOR)).min())
@@ -95,7 +106,8 @@ pub(crate) fn find_departures_due(state: &State, domain: &KeyDomain) -> Result<O
 
 async fn announce_next(core: &Core, state: &State, domain: &KeyDomain) -> Result<CommandBody, PublicError> {
     let first = recipients::list_first(state, domain, ENVELOPES_AT_A_TIME).map_err(corrupt)?;
-    let (NewEpoch { domain, epoch, commitment, envelopes }, _) = keys::make_next_epoch(core, state, domain, first).await?;
+    let (NewEpoch { domain, epoch, commitment, envelopes }, _) =
+        keys::make_next_epoch(core, state, domain, first).await?;
     Ok(CommandBody::KekEpoch { domain, epoch, step: KekStep::Announce { commitment, envelopes } })
 }
 
@@ -108,13 +120,16 @@ async fn continue_rotation(
 ) -> Result<Option<CommandBody>, PublicError> {
     for (domain, replaces) in &rotation.replaces {
         let newest = epochs.iter().rfind(|epoch| epoch.domain == *domain);
-        // A node has replaced its keys. While a fleet does that, each new epoch is outdated at once, and costs an envelope for every node.
+        // A node has replaced its keys. While a fleet does that, each new epoch is outdated at once, and costs an
+        // envelope for every node.
         let pause = PAUSE_PER_NODE.saturating_mul(state.count_members().map_err(corrupt)?).min(DEPARTURES_SHARED_FOR);
         if newest.is_some_and(|newest| newest.n < *replaces && keys::now(core, state) < newest.created.plus(pause)) {
             continue;
         }
         // While the epochs are crowded, the room that is left belongs to revocations.
-        if newest.is_some_and(|newest| newest.n <= *replaces && newest.state != KekState::Announced) && !retire::is_crowded(epochs) {
+        if newest.is_some_and(|newest| newest.n <= *replaces && newest.state != KekState::Announced)
+            && !retire::is_crowded(epochs)
+        {
             return announce_next(core, state, domain).await.map(Some);
         }
     }
@@ -125,7 +140,9 @@ fn request_if_due(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Resu
     let now = keys::now(core, state);
     let due = list_due_times(state, epochs)?.into_iter().filter(|(_, at)| *at <= now);
     let mut domains: Vec<_> = due.map(|(domain, _)| domain).collect();
-    if let Some(retired) = state.root_key_retired().map_err(corrupt)?.filter(|retired| domains.is_empty() && *retired <= now) {
+    if let Some(retired) =
+        state.root_key_retired().map_err(corrupt)?.filter(|retired| domains.is_empty() && *retired <= now)
+    {
         let exposed = epochs.iter().filter(|epoch| epoch.state == KekState::Active && epoch.created <= retired);
         domains.extend(exposed.map(|epoch| epoch.domain.clone()));
     }
@@ -133,7 +150,10 @@ fn request_if_due(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Resu
 }
 
 /// Lists the times at which the leader will replace the active KEKs. The list is empty if it does not do that.
-pub(crate) fn list_due_times(state: &State, epochs: &[KekEpochRecord]) -> Result<Vec<(KeyDomain, UnixMillis)>, PublicError> {
+pub(crate) fn list_due_times(
+    state: &State,
+    epochs: &[KekEpochRecord],
+) -> Result<Vec<(KeyDomain, UnixMillis)>, PublicError> {
     let settings = state.key_settings().map_err(corrupt)?;
     let Some(every) = settings.kek_every_ms else { return Ok(Vec::new()) };
     // Departures and revocations bring new epochs without a reseal. They must not put off the rotation that brings one.
@@ -145,7 +165,8 @@ pub(crate) fn list_due_times(state: &State, epochs: &[KekEpochRecord]) -> Result
     Ok(epochs.iter().filter(|epoch| epoch.state == KekState::Active).map(find_due).collect())
 }
 
-/// Returns when the last reseal of all values began. If there was none, the founding counts: the registry keeps the first control node.
+/// Returns when the last reseal of all values began. If there was none, the founding counts: the registry keeps the
+/// first control node.
 fn find_last_reseal(state: &State) -> Result<Option<UnixMillis>, RecordError> {
     match state.reseals()?.first() {
         Some((None, job)) => Ok(Some(job.began)),

@@ -1,8 +1,9 @@
-//! Brings a node from an open port to service. It waits for the log, bootstraps or recognises the cluster, unlocks the keys, and registers
-//! nodes.
+//! Brings a node from an open port to service. It waits for the log, bootstraps or recognises the cluster, unlocks the
+//! keys, and registers nodes.
 //!
-//! The port is open before that. A voter needs the others to confirm its log, so they must reach it. And a node that waits to be added must
-//! hear when it was. Until all is done, public services answer `unavailable`, and `/readyz` says what the node is waiting for.
+//! The port is open before that. A voter needs the others to confirm its log, so they must reach it. And a node that
+//! waits to be added must hear when it was. Until all is done, public services answer `unavailable`, and `/readyz` says
+//! what the node is waiting for.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,7 +24,7 @@ use types::NodeId;
 use crate::{
     cluster::{
         bootstrap::{self, BootstrapOptions},
-        former, integrity, issuers, quorum, membership, progress, rollouts,
+        former, integrity, issuers, membership, progress, quorum, rollouts,
     },
     core::Core,
     keys::{self, epochs},
@@ -91,16 +92,24 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
         }
         None => {
             let settings = SettingsRecord {
-                edge_offline_max_ms: config.cluster.edge_offline_max.duration().map(|duration| duration.as_millis() as u64),
+                edge_offline_max_ms: config
+                    .cluster
+                    .edge_offline_max
+                    .duration()
+                    .map(|duration| duration.as_millis() as u64),
                 lease_ms: config.cluster.lease.as_millis() as u64,
-                // This is the highest level that the founding nodes support, because there is only this one. The feed checks the level of
-                // edges that come later.
+                // This is the highest level that the founding nodes support, because there is only this one. The feed
+                // checks the level of edges that come later.
                 feature_level: core.level_max,
                 ..SettingsRecord::defaults(core.cluster)
             };
             let root = root.as_ref().map(|root| root as &dyn RootProvider);
             let data = &config.node.data_dir;
-            bootstrap::bootstrap_cluster(core, BootstrapOptions { signing_key, settings, root, nodes: &register, data }).await?;
+            bootstrap::bootstrap_cluster(
+                core,
+                BootstrapOptions { signing_key, settings, root, nodes: &register, data },
+            )
+            .await?;
         }
     }
     add_recovery_slot(core).await;
@@ -109,7 +118,10 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
     match keys::unlock(core, provider) {
         Ok(()) => unlocked.ready(),
         Err(error) => {
-            tracing::error!(error = &error as &dyn std::error::Error, "this node is locked: it cannot encrypt or decrypt values");
+            tracing::error!(
+                error = &error as &dyn std::error::Error,
+                "this node is locked: it cannot encrypt or decrypt values"
+            );
             unlocked.not_ready("locked: see the log");
         }
     }
@@ -148,25 +160,40 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
 fn list_ignored_settings(config: &NewCluster, settings: &SettingsRecord) -> Vec<(&'static str, String)> {
     let usual = NewCluster::default();
     let keys = [
-        ("cluster.edge_offline_max", config.edge_offline_max.duration(), usual.edge_offline_max.duration(), settings.edge_offline_max_ms),
+        (
+            "cluster.edge_offline_max",
+            config.edge_offline_max.duration(),
+            usual.edge_offline_max.duration(),
+            settings.edge_offline_max_ms,
+        ),
         ("cluster.lease", Some(config.lease), Some(usual.lease), Some(settings.lease_ms)),
     ];
-    let ignored = keys.into_iter().filter(|(_, set, usual, in_force)| set != usual && set.map(types::to_millis) != *in_force);
-    ignored.map(|(key, .., in_force)| (key, in_force.map(Duration::from_millis).map_or("never".to_owned(), types::roughly))).collect()
+    let ignored =
+        keys.into_iter().filter(|(_, set, usual, in_force)| set != usual && set.map(types::to_millis) != *in_force);
+    ignored
+        .map(|(key, .., in_force)| {
+            (key, in_force.map(Duration::from_millis).map_or("never".to_owned(), types::roughly))
+        })
+        .collect()
 }
 
-/// Lets the recovery key open this node's locked keys. A node that has joined, or has just got a keeper, finds that key only in the state.
+/// Lets the recovery key open this node's locked keys. A node that has joined, or has just got a keeper, finds that key
+/// only in the state.
 async fn add_recovery_slot(core: &Core) {
     let add = async || -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let Some(recovery) = core.consensus.local_state().recovery()? else { return Ok(()) };
         Ok(core.node_keys.add_recovery_slot(NodePublicKey::decode(&recovery.envelope_key)?).await?)
     };
     if let Err(error) = Box::pin(add()).await {
-        tracing::error!(error = types::with_causes(&*error), "the recovery key cannot decrypt this node's encrypted key file yet");
+        tracing::error!(
+            error = types::with_causes(&*error),
+            "the recovery key cannot decrypt this node's encrypted key file yet"
+        );
     }
 }
 
-/// Shows in `/readyz` when callers are turned away, and when no snapshot file can be written. The node goes on in both cases.
+/// Shows in `/readyz` when callers are turned away, and when no snapshot file can be written. The node goes on in both
+/// cases.
 fn watch_trouble(core: Arc<Core>, (accepting, entrance): (Check, Entrance), snapshot_file: Check) {
     core.jobs.clone().watch(Job::new("check_resources", POLL_INTERVAL), move || {
         match entrance.describe_recent_rejections() {
@@ -175,9 +202,8 @@ fn watch_trouble(core: Arc<Core>, (accepting, entrance): (Check, Entrance), snap
         }
         match core.consensus.status().snapshot_trouble {
             None => snapshot_file.ready(),
-            Some(trouble) => {
-                snapshot_file.ready_with_limits(format!("the last snapshot write failed, so the Raft log keeps growing: {trouble}"))
-            }
+            Some(trouble) => snapshot_file
+                .ready_with_limits(format!("the last snapshot write failed, so the Raft log keeps growing: {trouble}")),
         }
     });
 }
@@ -185,7 +211,11 @@ fn watch_trouble(core: Arc<Core>, (accepting, entrance): (Check, Entrance), snap
 /// Lists the edges and relays in the registry that are not revoked.
 fn list_subscribers(state: &State) -> Result<Vec<NodeId>, state::RecordError> {
     let nodes: Vec<_> = state.each_node().collect::<Result<_, _>>()?;
-    Ok(nodes.into_iter().filter(|(_, record)| record.revoked.is_none() && record.role != NodeRole::Control).map(|(node, _)| node).collect())
+    Ok(nodes
+        .into_iter()
+        .filter(|(_, record)| record.revoked.is_none() && record.role != NodeRole::Control)
+        .map(|(node, _)| node)
+        .collect())
 }
 
 #[cfg(test)]
@@ -194,7 +224,8 @@ mod tests {
 
     #[test]
     fn changed_cluster_setting_is_listed_and_an_omitted_one_is_not() {
-        let settings = SettingsRecord { lease_ms: 5000, ..SettingsRecord::defaults(types::ClusterId::from_bytes([1; 16])) };
+        let settings =
+            SettingsRecord { lease_ms: 5000, ..SettingsRecord::defaults(types::ClusterId::from_bytes([1; 16])) };
         let config = NewCluster { edge_offline_max: "30d".parse().unwrap(), ..NewCluster::default() };
         assert_eq!(list_ignored_settings(&config, &settings), [("cluster.edge_offline_max", "7 days".to_owned())]);
     }

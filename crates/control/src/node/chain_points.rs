@@ -1,5 +1,5 @@
-//! Keeps sparse chain points in a file. With them the node notices an edge whose history differs from its own (a fork), even after a
-//! restart, or if the edge is too old for the window of recent changes.
+//! Keeps sparse chain points in a file. With them the node notices an edge whose history differs from its own (a fork),
+//! even after a restart, or if the edge is too old for the window of recent changes.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -11,21 +11,25 @@ use crate::{core::Core, keys::run_blocking};
 /// New chain points are written this often. A crash loses the newest ones, and the replayed log makes them again.
 const INTERVAL: Duration = Duration::from_secs(60);
 
-/// Gives the publisher the chain points from before the restart. A corrupt file does not stop the node: the log names it, and new chain
-/// points replace it.
+/// Gives the publisher the chain points from before the restart. A corrupt file does not stop the node: the log names
+/// it, and new chain points replace it.
 pub(crate) fn restore(publisher: &Publisher, file: &PathBuf) {
     let bytes = match std::fs::read(file) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return,
         Err(error) => {
-            return tracing::error!(file = %file.display(), %error, "cannot read the change chain markers; old forks may go undetected");
+            return tracing::error!(
+                file = %file.display(),
+                %error,
+                "cannot read the change chain markers; old forks may go undetected"
+            );
         }
     };
     match feed::decode_chain_points(&bytes) {
         Ok(chain_points) => publisher.restore_chain_points(chain_points),
         Err(error) => {
-            tracing::error!(file = %file.display(), %error, "the saved change chain markers are corrupt; an edge with a diverged history \
-                may go undetected until new markers are saved")
+            tracing::error!(file = %file.display(), %error, "the saved change chain markers are corrupt; an edge with a diverged history may go undetected \
+                 until new markers are saved")
         }
     }
 }
@@ -38,7 +42,8 @@ pub(crate) fn start_job(core: &Arc<Core>, file: PathBuf) {
         Box::pin(async move {
             let newest = chain_points.last().copied();
             if newest != *written {
-                run_blocking(move || runtime::write_secret_file(&file, &feed::encode_chain_points(&chain_points))).await??;
+                run_blocking(move || runtime::write_secret_file(&file, &feed::encode_chain_points(&chain_points)))
+                    .await??;
                 *written = newest;
             }
             Ok(Outcome::Done)

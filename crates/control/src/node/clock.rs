@@ -1,8 +1,9 @@
 //! Compares this node's wall clock with those of a quorum of the voters, for `/readyz`.
 //!
-//! A wrong clock harms neither the log ([`consensus::Clocks`]) nor the judgement of tokens and the certificates that this node issues
-//! ([`Core::now`]). But handshakes and the age of what it serves depend on the node's own clock. So callers should ask another node until
-//! the clock is right. If no quorum agrees, nobody knows who is wrong. Then all nodes stay ready, and a metric and the log report it.
+//! A wrong clock harms neither the log ([`consensus::Clocks`]) nor the judgement of tokens and the certificates that
+//! this node issues ([`Core::now`]). But handshakes and the age of what it serves depend on the node's own clock. So
+//! callers should ask another node until the clock is right. If no quorum agrees, nobody knows who is wrong. Then all
+//! nodes stay ready, and a metric and the log report it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +14,8 @@ use types::roughly;
 
 use crate::core::Core;
 
-/// The clock is checked this often, and must be wrong this many times in a row. A clock that was just set is not yet known to be right.
+/// The clock is checked this often, and must be wrong this many times in a row. A clock that was just set is not yet
+/// known to be right.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const LOOKS: u32 = 3;
 
@@ -30,7 +32,10 @@ impl Core {
         let lead = self.measure_time_lead(state)?;
         // Cluster time keeps running at a tenth of its speed.
         let until = runtime::date(self.now().plus(lead * 10 / 9).get());
-        Some(format!("cluster time is {} ahead of the clocks, so edges get no checkpoints until {until}", roughly(lead)))
+        Some(format!(
+            "cluster time is {} ahead of the clocks, so edges get no checkpoints until {until}",
+            roughly(lead)
+        ))
     }
 }
 
@@ -50,7 +55,8 @@ pub(crate) fn watch(core: Arc<Core>, check: Check) {
                 wrong = 0;
                 // The node stays ready, because the fix must get through a load balancer.
                 match core.describe_time_lead(&core.consensus.local_state()) {
-                    Some(lead) => check.ready_with_limits(format!("{lead}: check the clocks, then run `cinnabar cluster reset-time`")),
+                    Some(lead) => check
+                        .ready_with_limits(format!("{lead}: check the clocks, then run `cinnabar cluster reset-time`")),
                     None => check.ready(),
                 }
             }
@@ -72,7 +78,13 @@ mod tests {
 
     #[test]
     fn obstacle_says_which_way_and_how_far() {
-        assert_eq!(describe_skew(3_600_400), "this node's clock is 3600 s ahead of the clocks of most control nodes: correct it");
-        assert_eq!(describe_skew(-1_500), "this node's clock is 1 s behind the clocks of most control nodes: correct it");
+        assert_eq!(
+            describe_skew(3_600_400),
+            "this node's clock is 3600 s ahead of the clocks of most control nodes: correct it"
+        );
+        assert_eq!(
+            describe_skew(-1_500),
+            "this node's clock is 1 s behind the clocks of most control nodes: correct it"
+        );
     }
 }

@@ -20,7 +20,9 @@ pub enum ControlError {
     /// The environment limits the node to a feature level that does not exist.
     #[error("cannot limit the feature level")]
     Level(#[from] runtime::LevelMaxError),
-    #[error("this binary is too old for the node's data, which is at feature level {level}: reinstall the newer release")]
+    #[error(
+        "this binary is too old for the node's data, which is at feature level {level}: reinstall the newer release"
+    )]
     TooOld { level: types::FeatureLevel },
     #[error("cannot use this node's keys")]
     Keeper(#[from] keeper::KeeperError),
@@ -51,7 +53,8 @@ pub enum ControlError {
     #[error("cannot replay the log")]
     Replay(#[from] consensus::ReadError),
     /// The data and the certificate belong to different clusters.
-    #[error("the data in {} belongs to cluster {held}, but the certificate is for cluster {certificate}: set `data_dir` to this node's own data", path.display())]
+    #[error("the data in {} belongs to cluster {held}, but the certificate is for cluster {certificate}: set \
+         `data_dir` to this node's own data", path.display())]
     OtherCluster {
         path: PathBuf,
         /// The data belongs to this cluster.

@@ -16,7 +16,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const OVERDUE_MAX: usize = 10_000;
 
 pub(crate) fn start_jobs(core: &Arc<Core>) {
-    let (core, leader, job) = (core.clone(), core.leader_jobs(), |name| Job { delay: INTERVAL, ..Job::new(name, INTERVAL) });
+    let (core, leader, job) =
+        (core.clone(), core.leader_jobs(), |name| Job { delay: INTERVAL, ..Job::new(name, INTERVAL) });
     leader.start(job("purge_deleted"), core.clone(), |core| step(purge_deleted(core)));
     leader.start(job("reset_time"), core.clone(), |core| step(continue_time_reset(core)));
     leader.start(job("rotate_ca"), core.clone(), |core| step(replace::maintain_authorities(core)));
@@ -41,7 +42,8 @@ async fn continue_time_reset(core: &Core) -> Result<(), PublicError> {
     Ok(())
 }
 
-/// Counts the secrets whose reminder is overdue: by kind, without names. The cost grows with their number, which is bounded.
+/// Counts the secrets whose reminder is overdue: by kind, without names. The cost grows with their number, which is
+/// bounded.
 fn count_overdue(core: &Core) {
     let now = core.consensus.time();
     for (kind, count) in core.consensus.local_state().overdue(now, OVERDUE_MAX) {
@@ -49,8 +51,8 @@ fn count_overdue(core: &Core) {
     }
 }
 
-/// Reports this node's address and feature level if the registry has others, for example after an update. A node that is not registered
-/// reports nothing.
+/// Reports this node's address and feature level if the registry has others, for example after an update. A node that
+/// is not registered reports nothing.
 pub(crate) async fn report_address_and_level(core: &Core) -> Result<(), PublicError> {
     let Some(record) = core.consensus.local_state().node(core.node).ok().flatten() else { return Ok(()) };
     let node = core.node;

@@ -1,5 +1,5 @@
-//! Records the cluster's feature level in the data directory. A program that is too old for that level would otherwise fail at the first
-//! record that it cannot decode, and report healthy data as corrupt.
+//! Records the cluster's feature level in the data directory. A program that is too old for that level would otherwise
+//! fail at the first record that it cannot decode, and report healthy data as corrupt.
 
 use std::{
     path::{Path, PathBuf},
@@ -18,17 +18,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The file only improves an error message, so a missing or corrupt one is ignored.
 fn read_level(data: &Path) -> Option<FeatureLevel> {
-    String::from_utf8(runtime::read_checked_file(&data.join(FILE)).ok()?).ok()?.trim().parse().ok().map(FeatureLevel::new)
+    String::from_utf8(runtime::read_checked_file(&data.join(FILE)).ok()?)
+        .ok()?
+        .trim()
+        .parse()
+        .ok()
+        .map(FeatureLevel::new)
 }
 
 pub(super) fn require_supported(data: &Path) -> Result<(), ControlError> {
-    read_level(data).filter(|level| *level > FEATURE_LEVEL_MAX).map_or(Ok(()), |level| Err(ControlError::TooOld { level }))
+    read_level(data)
+        .filter(|level| *level > FEATURE_LEVEL_MAX)
+        .map_or(Ok(()), |level| Err(ControlError::TooOld { level }))
 }
 
 pub(super) fn start_job(core: &Arc<Core>, data: &Path) {
     let job = Job { delay: POLL_INTERVAL, writes_files: true, ..Job::new("save_level", POLL_INTERVAL) };
     let file = data.join(FILE);
-    core.jobs.start(job, (core.clone(), read_level(data)), move |(core, saved)| step(save_level(core, file.clone(), saved)));
+    core.jobs
+        .start(job, (core.clone(), read_level(data)), move |(core, saved)| step(save_level(core, file.clone(), saved)));
 }
 
 async fn save_level(core: &Core, file: PathBuf, saved: &mut Option<FeatureLevel>) -> JobResult {

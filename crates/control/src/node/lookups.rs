@@ -1,22 +1,26 @@
-//! A control node can serve lookups too, if it is configured to. It follows the path of crate `lookup` over its own state.
+//! A control node can serve lookups too, if it is configured to. It follows the path of crate `lookup` over its own
+//! state.
 //!
-//! An edge serves only what a verified signature covers. A control node has judged its state itself, so it serves what it has applied, with
-//! its own keys. The age of the state counts from the last tick that was applied, as an edge counts from a checkpoint. Ticks are commands,
-//! so a node that is cut off from its quorum applies none. Its state grows old, and the node obeys `max_age` and `edge_offline_max` like
-//! any edge (P5, P7).
+//! An edge serves only what a verified signature covers. A control node has judged its state itself, so it serves what
+//! it has applied, with its own keys. The age of the state counts from the last tick that was applied, as an edge
+//! counts from a checkpoint. Ticks are commands, so a node that is cut off from its quorum applies none. Its state
+//! grows old, and the node obeys `max_age` and `edge_offline_max` like any edge (P5, P7).
 //!
 //! **Invariants**
-//! 1. Nothing is served before the log is replayed and a quorum has confirmed it (`open_when_recovered`). From then on the state is at
-//!    least as new as before the restart, so the position that readers see never goes back (P3). Until then the response is "not synced".
+//! 1. Nothing is served before the log is replayed and a quorum has confirmed it (`open_when_recovered`). From then on
+//!    the state is at least as new as before the restart, so the position that readers see never goes back (P3). Until
+//!    then the response is "not synced".
 //! 2. The age is unknown until the first tick after that, because a replayed tick says nothing about now.
 //! 3. A control node that applies its own revocation serves nothing more.
 //!
-//! **Concurrency**: the task that applies commands calls [`Lookups::applied`] and [`Lookups::ticked`], so these return at once.
+//! **Concurrency**: the task that applies commands calls [`Lookups::applied`] and [`Lookups::ticked`], so these return
+//! at once.
 //!
-//! **Failure**: a locked node answers "unavailable". An error at one listener ends only that listener, and the log names it.
+//! **Failure**: a locked node answers "unavailable". An error at one listener ends only that listener, and the log
+//! names it.
 //!
-//! **Left out**: an edge can serve after a restart without a quorum, but a control node cannot. Before the restart it may have shown a
-//! newer state than its log is known to have committed.
+//! **Left out**: an edge can serve after a restart without a quorum, but a control node cannot. Before the restart it
+//! may have shown a newer state than its log is known to have committed.
 
 mod listeners;
 
@@ -70,8 +74,8 @@ impl Lookups {
         }
     }
 
-    /// Shows the state from now on. `local` returns the newest one. It is called under the lock, so that it cannot replace a newer batch
-    /// that was shown meanwhile.
+    /// Shows the state from now on. `local` returns the newest one. It is called under the lock, so that it cannot
+    /// replace a newer batch that was shown meanwhile.
     pub(super) fn open(&self, local: impl FnOnce() -> State) {
         let mut open = self.open.lock();
         *open = true;

@@ -1,4 +1,5 @@
-//! Remembers at which position a secret was changed lately. The secret is `pending` until every edge has reached that position.
+//! Remembers at which position a secret was changed lately. The secret is `pending` until every edge has reached that
+//! position.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,8 +7,8 @@ use parking_lot::Mutex;
 use state::{ChangeSet, TypedKey};
 use types::{Position, SecretId};
 
-/// This many secrets are remembered. For one more, the oldest change is forgotten, and all forgotten secrets count as changed at its
-/// position.
+/// This many secrets are remembered. For one more, the oldest change is forgotten, and all forgotten secrets count as
+/// changed at its position.
 const SECRETS_MAX: usize = 16_384;
 
 #[derive(Default)]

@@ -66,8 +66,9 @@ use crate::{
     operations::{snapshots::SAVES_MAX, sorted::SortCache},
 };
 
-/// These are in heartbeats. A node that hears nothing waits for the longer one (the leader's lease), and then for a random time between the
-/// two, before it asks for votes. Together that is 5 to 6 heartbeats, which by default are 2 to 2.4 s.
+/// These are in heartbeats. A node that hears nothing waits for the longer one (the leader's lease), and then for a
+/// random time between the two, before it asks for votes. Together that is 5 to 6 heartbeats, which by default are 2 to
+/// 2.4 s.
 const ELECTION: (u32, u32) = (2, 3);
 
 /// A running control node.
@@ -83,20 +84,22 @@ pub struct Control {
 }
 
 impl Control {
-    /// Starts the node. If it needs no other node, it serves when this returns. If it has to wait for others, or to be added to the
-    /// cluster, only its port is open by then. [`Control::readiness`] says what it is waiting for, and [`Control::ready`] waits with it.
+    /// Starts the node. If it needs no other node, it serves when this returns. If it has to wait for others, or to be
+    /// added to the cluster, only its port is open by then. [`Control::readiness`] says what it is waiting for, and
+    /// [`Control::ready`] waits with it.
     ///
     /// # Errors
     /// [`ControlError`] names the file, port or key that stands in the way.
     pub fn start(options: ControlOptions) -> BoxFuture<'static, Result<Self, ControlError>> {
-        // The future is boxed, so that the server is compiled in this crate. Every crate that awaits an `async fn` compiles it anew.
+        // The future is boxed, so that the server is compiled in this crate. Every crate that awaits an `async fn`
+        // compiles it anew.
         Box::pin(Self::open(options))
     }
 
     async fn open(options: ControlOptions) -> Result<Self, ControlError> {
         let ControlOptions { config, keys, clock, entropy, disk, metrics, observer, level_max } = options;
-        let level_max =
-            level_max.map_or_else(|| runtime::feature_level_max(FEATURE_LEVEL_MAX), |level| Ok(level.min(FEATURE_LEVEL_MAX)))?;
+        let level_max = level_max
+            .map_or_else(|| runtime::feature_level_max(FEATURE_LEVEL_MAX), |level| Ok(level.min(FEATURE_LEVEL_MAX)))?;
         let tasks = Arc::new(TokioSpawn::new(tokio::runtime::Handle::current(), CancellationToken::new()));
         // If the start fails, the tasks that already run must end, too. Otherwise they would keep their ports.
         let failing = tasks.token().clone().drop_guard();
@@ -108,7 +111,11 @@ impl Control {
         tasks.spawn("health", Box::pin(async move { log_end("health", health_task.await) }));
 
         let data = &config.node.data_dir;
-        disk.create_dir_all(data).map_err(|source| ControlError::Io { operation: "create", what: data.display().to_string(), source })?;
+        disk.create_dir_all(data).map_err(|source| ControlError::Io {
+            operation: "create",
+            what: data.display().to_string(),
+            source,
+        })?;
         let lock = DataLock::acquire(data)?;
         level_file::require_supported(data)?;
         let node_keys = match keys {
@@ -150,7 +157,8 @@ impl Control {
             age_max: config.audit.age_max.duration(),
         };
         let cuts = Arc::new(Cuts { cluster, node, keys: publisher.signers().clone() });
-        let audit = Arc::new(AuditLog::open_signing(disk.clone(), kept, Some(cuts.clone())).map_err(ControlError::Audit)?);
+        let audit =
+            Arc::new(AuditLog::open_signing(disk.clone(), kept, Some(cuts.clone())).map_err(ControlError::Audit)?);
         let script_files = ScriptFiles::new(disk.clone(), data.join("scripts"));
         let spool = Spool::open(disk.clone(), data).map_err(ControlError::Audit)?;
         let unbound = |runtime::listen::BindError { key, address, source }| ControlError::Io {
@@ -162,7 +170,8 @@ impl Control {
         let listeners = lookups::bind(&config, rules.clone()).await.map_err(unbound)?;
         let (address, listener) = listen(config.listen.grpc, "gRPC").await?;
         let told = Peers::read(&data.join(IDENTITY_DIR).join("peers"))?;
-        // A node that knows others waits to be added or repaired. Any other node needs a log, or must bootstrap the cluster.
+        // A node that knows others waits to be added or repaired. Any other node needs a log, or must bootstrap the
+        // cluster.
         let bootstraps = node_keys.get(KeyName::Bootstrap).is_ok();
         let saved_peers = integrity::read_saved_peers(&config, &told);
         let integrity = integrity::build_options(&config, node, &saved_peers, &audit);
@@ -181,11 +190,21 @@ impl Control {
             drive: Drive::Thread,
             clock: clock.clone(),
             transport: Arc::new(transport.clone()),
-            applied: Arc::new(AppliedFanOut { publisher: publisher.clone(), recent: recent.clone(), lookups: lookups.clone(), observer }),
+            applied: Arc::new(AppliedFanOut {
+                publisher: publisher.clone(),
+                recent: recent.clone(),
+                lookups: lookups.clone(),
+                observer,
+            }),
             audit: audit.clone(),
             bootstrap: bootstraps.then(|| Bootstrap::alone(node, advertised.clone())),
             integrity,
-            timing: Timing { heartbeat, election_min: heartbeat * ELECTION.0, election_max: heartbeat * ELECTION.1, ..Timing::default() },
+            timing: Timing {
+                heartbeat,
+                election_min: heartbeat * ELECTION.0,
+                election_max: heartbeat * ELECTION.1,
+                ..Timing::default()
+            },
             limits: Limits {
                 proposals_max: config.limits.proposals_queued_max,
                 snapshot_entries: config.limits.snapshot_entries,
@@ -248,7 +267,8 @@ impl Control {
         core.jobs.watch_for_hangs(readiness.clone());
         keepers::start_upkeep(&core, readiness.clone(), config.keys.root.clone());
         let exchange = Exchange::new(&core, tls.clone());
-        let listening = watermarks::listen(exchange.clone(), core.clone(), core.entropy.clone(), core.tasks.token().clone());
+        let listening =
+            watermarks::listen(exchange.clone(), core.clone(), core.entropy.clone(), core.tasks.token().clone());
         core.spawn("listen to control nodes", listening);
         let remembering = core.clone();
         let recalling = watermarks::recall(exchange.clone(), core.clone());
@@ -264,7 +284,8 @@ impl Control {
         if config.join.voter {
             crate::cluster::enrol::voting::start_job(&core, told.clone(), readiness.check("voter"));
         }
-        let renewal = crate::cluster::enrol::set_up_renewal(&core, &config, identity, tls.clone(), told, readiness.clone());
+        let renewal =
+            crate::cluster::enrol::set_up_renewal(&core, &config, identity, tls.clone(), told, readiness.clone());
         core.spawn("renew", renewal.run(core.tasks.token().child_token()));
         core.spawn("note calls", audit::write_notes(core.clone(), spool));
         let limits = AcceptLimits::from(&config.connections);
@@ -299,7 +320,13 @@ impl Control {
                 core.consensus.shutdown().await;
                 return Err(error);
             }
-            tracing::info!(%node, %address, %health, position = %core.consensus.local_state().position(), "the control node is serving");
+            tracing::info!(
+                %node,
+                %address,
+                %health,
+                position = %core.consensus.local_state().position(),
+                "the control node is serving"
+            );
         } else {
             tracing::info!(%node, %address, %health, "the control node is waiting for its peers");
             let waiting = core.clone();
@@ -322,13 +349,16 @@ impl Control {
     }
 
     /// Answers REST requests that came by no connection, and so from no address. Only tests need this.
-    pub fn rest(&self) -> impl Fn(http::Request<Bytes>) -> BoxFuture<'static, http::Response<Bytes>> + Send + Sync + use<> {
+    pub fn rest(
+        &self,
+    ) -> impl Fn(http::Request<Bytes>) -> BoxFuture<'static, http::Response<Bytes>> + Send + Sync + use<> {
         let router = rest::router(&self.core);
         move |request| Box::pin(rest::answer_in_memory(router.clone(), request))
     }
 
-    /// Returns the public gRPC services for a dashboard in this process. They accept sessions and tokens, but no certificate. From now on,
-    /// sign-in links lead to `origin`, such as `https://secrets.example.com`. A node has only one dashboard, so the first origin stays.
+    /// Returns the public gRPC services for a dashboard in this process. They accept sessions and tokens, but no
+    /// certificate. From now on, sign-in links lead to `origin`, such as `https://secrets.example.com`. A node has only
+    /// one dashboard, so the first origin stays.
     pub fn open_to_dashboard(&self, origin: &str) -> axum::Router {
         self.core.dashboard.get_or_init(|| origin.to_owned());
         build_dashboard_routes(&self.core)
@@ -359,7 +389,8 @@ impl Control {
         self.core.consensus.local_state().position()
     }
 
-    /// Waits until the voter stops by itself, or cannot be brought up, and returns the reason. The process should then end.
+    /// Waits until the voter stops by itself, or cannot be brought up, and returns the reason. The process should then
+    /// end.
     pub async fn stopped(&self) -> String {
         let mut failed = self.failed.clone();
         tokio::select! {
@@ -381,8 +412,8 @@ impl Control {
         }
     }
 
-    /// Hands leadership over, rejects new work, ends streams, and waits up to `deadline` for work that was accepted. Then stops the voter
-    /// and its disk threads. Returns true if everything ended in time.
+    /// Hands leadership over, rejects new work, ends streams, and waits up to `deadline` for work that was accepted.
+    /// Then stops the voter and its disk threads. Returns true if everything ended in time.
     pub async fn shutdown(&self, deadline: Duration) -> bool {
         doctor::wait_for_last_report(&self.core).await;
         // Do this while the node still answers, because the next leader may need its vote.

@@ -1,4 +1,5 @@
-//! A control node makes backups on request (`Snapshots.Save`), and by the schedule in `[snapshots]`. Crate `backup` defines their file.
+//! A control node makes backups on request (`Snapshots.Save`), and by the schedule in `[snapshots]`. Crate `backup`
+//! defines their file.
 
 mod age;
 mod schedule;

@@ -51,7 +51,11 @@ pub(crate) fn quota(state: &State, id: AccountId) -> Result<v1::Quota, PublicErr
 pub(crate) static CREATE: Operation<v1::CreateAccountRequest, v1::CreateAccountReply> =
     Operation::change("accounts.create", Need::Everywhere(CommandKind::CreateAccount.right()), &create);
 
-async fn create(core: Arc<Core>, call: Call, message: v1::CreateAccountRequest) -> Result<v1::CreateAccountReply, PublicError> {
+async fn create(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::CreateAccountRequest,
+) -> Result<v1::CreateAccountReply, PublicError> {
     let name: types::AccountName = parse::name("name", message.name)?;
     let given: Option<AccountId> = if message.id.is_empty() { None } else { Some(parse::id("id", &message.id)?) };
     let account = given.unwrap_or_else(|| AccountId::from_bytes(core.entropy.id()));
@@ -62,10 +66,15 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateAccountRequest) 
     Ok(v1::CreateAccountReply { account, receipt: Some(reply.position.into()) })
 }
 
-pub(crate) static LIST: Operation<v1::ListAccountsRequest, v1::ListAccountsReply> = Operation::read("accounts.list", Need::Known, &list);
+pub(crate) static LIST: Operation<v1::ListAccountsRequest, v1::ListAccountsReply> =
+    Operation::read("accounts.list", Need::Known, &list);
 
 /// Lists the accounts that the caller sees.
-async fn list(core: Arc<Core>, call: Call, message: v1::ListAccountsRequest) -> Result<v1::ListAccountsReply, PublicError> {
+async fn list(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ListAccountsRequest,
+) -> Result<v1::ListAccountsReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let found = state.accounts(after.as_ref(), size, |id| caller.sees_account(id)).map_err(corrupt)?;
@@ -73,7 +82,8 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListAccountsRequest) -> 
     Ok(v1::ListAccountsReply { accounts: seen, next_page: page_token(found.next) })
 }
 
-pub(crate) static SHOW: Operation<v1::ShowAccountRequest, v1::Account> = Operation::read("accounts.show", Need::Known, &show);
+pub(crate) static SHOW: Operation<v1::ShowAccountRequest, v1::Account> =
+    Operation::read("accounts.show", Need::Known, &show);
 
 async fn show(core: Arc<Core>, call: Call, message: v1::ShowAccountRequest) -> Result<v1::Account, PublicError> {
     let target = AccountTarget::parse_optional("account", message.account)?;
@@ -83,7 +93,11 @@ async fn show(core: Arc<Core>, call: Call, message: v1::ShowAccountRequest) -> R
 pub(crate) static EDIT: Operation<v1::EditAccountRequest, v1::EditAccountReply> =
     Operation::change("accounts.edit", Need::Everywhere(CommandKind::ChangeAccount.right()), &edit);
 
-async fn edit(core: Arc<Core>, call: Call, message: v1::EditAccountRequest) -> Result<v1::EditAccountReply, PublicError> {
+async fn edit(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::EditAccountRequest,
+) -> Result<v1::EditAccountReply, PublicError> {
     let target = AccountTarget::parse_optional("account", message.account)?;
     let domain: KeyDomain = parse::name("default_domain", parse::required("default_domain", message.default_domain)?)?;
     let plan = |state: &State, caller: &Caller| {
@@ -91,7 +105,9 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditAccountRequest) -> R
         Ok(CommandBody::ChangeAccount { account, edits: vec![AccountEdit::DefaultDomain(domain.clone())] })
     };
     let account = match write::commit_command(&core, &call, plan).await? {
-        (Some(CommandBody::ChangeAccount { account, .. }), _) => Some(show_account(&core.consensus.local_state(), account)?),
+        (Some(CommandBody::ChangeAccount { account, .. }), _) => {
+            Some(show_account(&core.consensus.local_state(), account)?)
+        }
         _ => None,
     };
     Ok(v1::EditAccountReply { account })
@@ -111,7 +127,11 @@ async fn show_quota(core: Arc<Core>, call: Call, message: v1::ShowQuotaRequest) 
 pub(crate) static SET_QUOTA: Operation<v1::SetQuotaRequest, v1::SetQuotaReply> =
     Operation::change("accounts.set_quota", Need::Everywhere(CommandKind::EditLimits.right()), &set_quota);
 
-async fn set_quota(core: Arc<Core>, call: Call, message: v1::SetQuotaRequest) -> Result<v1::SetQuotaReply, PublicError> {
+async fn set_quota(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::SetQuotaRequest,
+) -> Result<v1::SetQuotaReply, PublicError> {
     let target = AccountTarget::parse_optional("account", message.account)?;
     let narrow = |field: &str, number: Option<u64>| {
         let fits = |number| u32::try_from(number).map_err(|_| parse::FieldError::new(field, "is above 4294967295"));
@@ -145,7 +165,8 @@ async fn set_quota(core: Arc<Core>, call: Call, message: v1::SetQuotaRequest) ->
         if state.feature_level().map_err(corrupt)? >= CommandKind::EditQuota.level() {
             return Ok(CommandBody::EditQuota { account, stores, secrets, value_bytes });
         }
-        // Below level 2, a quota can only be set as a whole. If two changes come at the same moment, the later one overwrites the other.
+        // Below level 2, a quota can only be set as a whole. If two changes come at the same moment, the later one
+        // overwrites the other.
         let mut quota = state.quota(account).map_err(corrupt)?;
         quota.stores = stores.unwrap_or(quota.stores);
         quota.secrets = secrets.unwrap_or(quota.secrets);

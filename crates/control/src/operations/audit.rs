@@ -27,7 +27,11 @@ pub(crate) struct AuditQuery {
 }
 
 /// Identifies the caller, and looks up the names in the filter.
-pub(crate) async fn resolve_query(core: &Core, call: &Call, filter: Option<v1::AuditFilter>) -> Result<AuditQuery, PublicError> {
+pub(crate) async fn resolve_query(
+    core: &Core,
+    call: &Call,
+    filter: Option<v1::AuditFilter>,
+) -> Result<AuditQuery, PublicError> {
     let wanted = filter::UnresolvedFilter::read(filter.unwrap_or_default())?;
     let (caller, state) = &core.identify_on_newest(call).await?;
     let sight = require_sight(caller)?;
@@ -50,7 +54,9 @@ pub(crate) static LIST: Operation<v1::ListAuditRequest, v1::ListAuditReply> =
 async fn list(core: Arc<Core>, call: Call, message: v1::ListAuditRequest) -> Result<v1::ListAuditReply, PublicError> {
     let cursor = match message.cursor.as_str() {
         "" => None,
-        text => Some(text.parse().map_err(|_| FieldError::new("cursor", "must be a cursor returned with an earlier page"))?),
+        text => Some(
+            text.parse().map_err(|_| FieldError::new("cursor", "must be a cursor returned with an earlier page"))?,
+        ),
     };
     let limit = match message.limit as usize {
         0 => PAGE_USUAL,
@@ -61,7 +67,9 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListAuditRequest) -> Res
     let span = Span { since: filter.since, before: filter.before, cursor, newest_first: !message.oldest_first, limit };
     let Page { items, next, held_from, missing } = read_log(&core, move |log| {
         scan(log, &span, |entry, stored| {
-            filter.pick(&sight, entry).map(|entry| show::with_names(&state, &entry.target, show::entry(&entry, stored, false)))
+            filter
+                .pick(&sight, entry)
+                .map(|entry| show::with_names(&state, &entry.target, show::entry(&entry, stored, false)))
         })
     })
     .await?;

@@ -36,7 +36,11 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowAuthorityRequest) -> Resul
 pub(crate) static ROTATE_AUTHORITY: Operation<v1::RotateAuthorityRequest, v1::ShowAuthorityReply> =
     Operation::change("cluster.rotate_authority", Need::Everywhere(CommandKind::RotateAuthority.right()), &rotate);
 
-async fn rotate(core: Arc<Core>, call: Call, message: v1::RotateAuthorityRequest) -> Result<v1::ShowAuthorityReply, PublicError> {
+async fn rotate(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::RotateAuthorityRequest,
+) -> Result<v1::ShowAuthorityReply, PublicError> {
     if core.first_response(&call).await?.is_some() {
         return show_authorities(&core.newest_state().await?, true);
     }
@@ -54,7 +58,11 @@ pub(crate) static FINISH_AUTHORITY: Operation<v1::FinishAuthorityRequest, v1::Sh
     Operation::change("cluster.finish_authority", Need::Everywhere(CommandKind::FinishAuthority.right()), &finish);
 
 /// Drops the former CAs.
-async fn finish(core: Arc<Core>, call: Call, message: v1::FinishAuthorityRequest) -> Result<v1::ShowAuthorityReply, PublicError> {
+async fn finish(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::FinishAuthorityRequest,
+) -> Result<v1::ShowAuthorityReply, PublicError> {
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;
         Ok(CommandBody::FinishAuthority { number: authority::issuing_number(state)?, force: message.force })
@@ -70,10 +78,18 @@ fn show_authorities(state: &State, administers: bool) -> Result<v1::ShowAuthorit
     let trust = state.trust().map_err(corrupt)?.unwrap_or_else(|| TrustRecord::first(first));
     let authority = |number: u32, certificate: &[u8]| {
         let fingerprint = runtime::tls::authority_fingerprint(certificate).ok_or_else(unexpected)?.to_string();
-        Ok::<_, PublicError>(v1::Authority { number, certificate: certificate.to_vec().into(), fingerprint, ..Default::default() })
+        Ok::<_, PublicError>(v1::Authority {
+            number,
+            certificate: certificate.to_vec().into(),
+            fingerprint,
+            ..Default::default()
+        })
     };
-    let mut authorities =
-        vec![v1::Authority { issuing: true, since_ms: trust.since.get(), ..authority(trust.issuing, &trust.certificate)? }];
+    let mut authorities = vec![v1::Authority {
+        issuing: true,
+        since_ms: trust.since.get(),
+        ..authority(trust.issuing, &trust.certificate)?
+    }];
     for former in trust.former.iter().rev() {
         let drop_by_ms = former.drop_by.map_or(0, UnixMillis::get);
         authorities.push(v1::Authority {
@@ -82,7 +98,8 @@ fn show_authorities(state: &State, administers: bool) -> Result<v1::ShowAuthorit
             ..authority(former.number, &former.certificate)?
         });
     }
-    let mut behind = if administers { nodes_behind(state, trust.issuing)? } else { RenewalProgress { all: 0, names: Vec::new() } };
+    let mut behind =
+        if administers { nodes_behind(state, trust.issuing)? } else { RenewalProgress { all: 0, names: Vec::new() } };
     behind.names.truncate(NAMED_MAX);
     Ok(v1::ShowAuthorityReply {
         version: trust.version,

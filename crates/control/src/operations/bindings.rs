@@ -82,7 +82,12 @@ async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) -> Result<v
 }
 
 /// Explains why a binding was rejected if the caller may bind, but the secret lacks the consumer's scope.
-async fn missing_scope(core: &Core, call: &Call, consumer: &ConsumerTarget, target: &BindTarget) -> Option<PublicError> {
+async fn missing_scope(
+    core: &Core,
+    call: &Call,
+    consumer: &ConsumerTarget,
+    target: &BindTarget,
+) -> Option<PublicError> {
     let BindTarget::Secret(target) = target else { return None };
     let found = core.find(call, |state, caller| {
         let secret = resolve::secret(state, caller, target)?;
@@ -109,12 +114,18 @@ async fn unbind(core: Arc<Core>, call: Call, message: v1::UnbindRequest) -> Resu
 
 pub(crate) static LIST: Operation<v1::ListBindingsRequest, v1::ListBindingsReply> =
     Operation::read("bindings.list", Need::Of(Right::ReadMetadata), &list);
-pub(crate) static LIST_NUMBERED: Operation<lists::BindingsQuery, lists::CountedPage<v1::Binding>> = LIST.variant(&lists::bindings);
+pub(crate) static LIST_NUMBERED: Operation<lists::BindingsQuery, lists::CountedPage<v1::Binding>> =
+    LIST.variant(&lists::bindings);
 
 /// Lists the bindings of one consumer, or of a whole account.
-async fn list(core: Arc<Core>, call: Call, message: v1::ListBindingsRequest) -> Result<v1::ListBindingsReply, PublicError> {
+async fn list(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ListBindingsRequest,
+) -> Result<v1::ListBindingsReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
-    let consumer = message.consumer.map(|consumer| parse_required::<ConsumerTarget, _>("consumer", Some(consumer))).transpose()?;
+    let consumer =
+        message.consumer.map(|consumer| parse_required::<ConsumerTarget, _>("consumer", Some(consumer))).transpose()?;
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let owner = BindingOwner::resolve(state, caller, account.as_ref(), consumer.as_ref())?;
@@ -156,7 +167,10 @@ impl BindingOwner {
             Self::Account(account) => state.bindings_of_account(*account, after, size, may(*account)),
             Self::Consumer(consumer) => {
                 let Page { items, next } = state.bindings(consumer, after, size, may(consumer.account))?;
-                Ok(Page { items: items.into_iter().map(|(name, record)| (consumer.clone(), name, record)).collect(), next })
+                Ok(Page {
+                    items: items.into_iter().map(|(name, record)| (consumer.clone(), name, record)).collect(),
+                    next,
+                })
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Lists for people who page through secrets: sorted by name, with numbered pages and a total.
 //!
-//! A page of a whole store costs only what is on it. Any condition, and a comparison, reads every secret, and so runs off the async
-//! threads like the other [scans](lists::run_aside).
+//! A page of a whole store costs only what is on it. Any condition, and a comparison, reads every secret, and so runs
+//! off the async threads like the other [scans](lists::run_aside).
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -53,7 +53,9 @@ impl Conditions {
     fn parse(core: &Core, state: &State, message: v1::BrowseSecretsRequest) -> Result<Self, PublicError> {
         let v1::SecretFilter { search, unused_for_ms } = message.filter.unwrap_or_default();
         if message.deleted && (unused_for_ms.is_some() || message.due_within_ms.is_some()) {
-            return Err(FieldError::new("deleted", "cannot be combined with due_within_ms or filter.unused_for_ms").into());
+            return Err(
+                FieldError::new("deleted", "cannot be combined with due_within_ms or filter.unused_for_ms").into()
+            );
         }
         if message.names.len() > PAGE_MAX {
             return Err(FieldError::too_large("names", format_args!("has more than {PAGE_MAX} entries")).into());
@@ -63,7 +65,8 @@ impl Conditions {
             unused: unused_for_ms.map(|ms| UnusedSince::new(state, core.now(), ms)).transpose()?,
             due_by: message.due_within_ms.map(|ms| UnixMillis::new(core.now().get().saturating_add(ms))),
             // No secret has a malformed name, so such a name finds nothing.
-            names: (!message.names.is_empty()).then(|| message.names.iter().filter_map(|name| name.parse().ok()).collect()),
+            names: (!message.names.is_empty())
+                .then(|| message.names.iter().filter_map(|name| name.parse().ok()).collect()),
         })
     }
 
@@ -76,7 +79,8 @@ impl Conditions {
     }
 
     fn match_secret(&self, state: &State, id: SecretId, record: &SecretRecord) -> Result<bool, RecordError> {
-        let is_due = |by| Ok(state.reminder(record.store, id)?.and_then(|reminder| reminder.due()).is_some_and(|due| due <= by));
+        let is_due =
+            |by| Ok(state.reminder(record.store, id)?.and_then(|reminder| reminder.due()).is_some_and(|due| due <= by));
         Ok(self.match_text(record)
             && self.due_by.map_or(Ok(true), is_due)?
             && self.unused.map_or(Ok(true), |unused| unused.matches(state, id, record))?)
@@ -86,14 +90,20 @@ impl Conditions {
 pub(crate) static BROWSE: Operation<v1::BrowseSecretsRequest, v1::BrowseSecretsReply> =
     Operation::read("secrets.browse", Need::Of(Right::ReadMetadata), &browse);
 
-async fn browse(core: Arc<Core>, call: Call, mut message: v1::BrowseSecretsRequest) -> Result<v1::BrowseSecretsReply, PublicError> {
+async fn browse(
+    core: Arc<Core>,
+    call: Call,
+    mut message: v1::BrowseSecretsRequest,
+) -> Result<v1::BrowseSecretsReply, PublicError> {
     if let Some(whole) = message.store.take_if(|named| named.store.is_empty() && !message.deleted) {
-        return search_account(core, &call, AccountTarget::parse_optional("store.account", whole.account)?, message).await;
+        return search_account(core, &call, AccountTarget::parse_optional("store.account", whole.account)?, message)
+            .await;
     }
     let target: StoreTarget = parse_required("store", message.store.take())?;
     let window = parse_window(message.skip, message.take)?;
     let deleted = message.deleted;
-    let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
+    let (state, store) =
+        core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     let conditions = Conditions::parse(&core, &state, message)?;
     core.refresh_receipts(state.position()).await;
     let readers_since_ms = state.readers_since().map_err(corrupt)?.map_or(0, UnixMillis::get);
@@ -125,7 +135,9 @@ async fn search_account(
             readers_since_ms: state.readers_since().map_err(corrupt)?.map_or(0, UnixMillis::get),
             ..Default::default()
         };
-        for store in state::read_all_pages(|after| state.stores(account, after, PAGE_MAX, |store| caller.sees_store(account, store))) {
+        for store in state::read_all_pages(|after| {
+            state.stores(account, after, PAGE_MAX, |store| caller.sees_store(account, store))
+        }) {
             let rest = Window {
                 skip: window.skip.saturating_sub(reply.total),
                 take: window.take - reply.secrets.len() as u64,
@@ -148,18 +160,31 @@ fn select_matching(
     window: &Window,
 ) -> Result<CountedPage<v1::Secret>, PublicError> {
     let keep = |found: Result<(SecretId, SecretRecord), RecordError>| {
-        found.and_then(|(id, record)| Ok(conditions.match_secret(state, id, &record)?.then_some((id, record)))).transpose()
+        found
+            .and_then(|(id, record)| Ok(conditions.match_secret(state, id, &record)?.then_some((id, record))))
+            .transpose()
     };
     let page = match &conditions.names {
-        Some(names) => window.select(names.iter().filter_map(|name| state.secret_by_name(store, name).transpose()).filter_map(keep), Ok)?,
+        Some(names) => window.select(
+            names.iter().filter_map(|name| state.secret_by_name(store, name).transpose()).filter_map(keep),
+            Ok,
+        )?,
         None => window.select(read_by_name(state, store).filter_map(keep), Ok)?,
     };
     Ok(CountedPage { items: lists::show_secrets(core, state, &page.items)?, total: page.total })
 }
 
-/// Deleted secrets are stored by id, so all are read and sorted. Quotas keep their number small. Of equal names, the newest comes first.
-fn select_deleted(state: &State, store: StoreId, conditions: &Conditions, window: &Window) -> Result<CountedPage<v1::Secret>, PublicError> {
-    let all = state::read_all_pages(|after| state.deleted_secrets(store, after, PAGE_MAX, |found| conditions.match_text(&found.secret)));
+/// Deleted secrets are stored by id, so all are read and sorted. Quotas keep their number small. Of equal names, the
+/// newest comes first.
+fn select_deleted(
+    state: &State,
+    store: StoreId,
+    conditions: &Conditions,
+    window: &Window,
+) -> Result<CountedPage<v1::Secret>, PublicError> {
+    let all = state::read_all_pages(|after| {
+        state.deleted_secrets(store, after, PAGE_MAX, |found| conditions.match_text(&found.secret))
+    });
     let mut all = all.collect::<Result<Vec<_>, _>>().map_err(corrupt)?;
     all.sort_by(|(_, one), (_, other)| one.secret.name.cmp(&other.secret.name).then(other.deleted.cmp(&one.deleted)));
     window.select(all.into_iter().map(Ok), |(id, record)| show::deleted(state, id, &record))
@@ -168,7 +193,11 @@ fn select_deleted(state: &State, store: StoreId, conditions: &Conditions, window
 pub(crate) static COMPARE: Operation<v1::CompareStoresRequest, v1::CompareStoresReply> =
     Operation::read("stores.compare", Need::Of(Right::ReadMetadata), &compare);
 
-async fn compare(core: Arc<Core>, call: Call, message: v1::CompareStoresRequest) -> Result<v1::CompareStoresReply, PublicError> {
+async fn compare(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::CompareStoresRequest,
+) -> Result<v1::CompareStoresReply, PublicError> {
     let left: StoreTarget = parse_required("left", message.left)?;
     let right: StoreTarget = parse_required("right", message.right)?;
     let window = parse_window(message.skip, message.take)?;
@@ -177,18 +206,24 @@ async fn compare(core: Arc<Core>, call: Call, message: v1::CompareStoresRequest)
     let right = resolve::store(&state, &caller, &right)?.id;
     lists::run_aside(move || {
         let mut reply = v1::CompareStoresReply::default();
-        let count = |pair: &v1::ComparedName, reply: &mut v1::CompareStoresReply| match (pair.left_version, pair.right_version) {
-            (_, 0) => reply.only_left += 1,
-            (0, _) => reply.only_right += 1,
-            _ => reply.both += 1,
-        };
+        let count =
+            |pair: &v1::ComparedName, reply: &mut v1::CompareStoresReply| match (pair.left_version, pair.right_version)
+            {
+                (_, 0) => reply.only_left += 1,
+                (0, _) => reply.only_right += 1,
+                _ => reply.both += 1,
+            };
         let is_in_both = |pair: &v1::ComparedName| pair.left_version > 0 && pair.right_version > 0;
-        let to_pair =
-            |row: v1::NameInStores| v1::ComparedName { name: row.name, left_version: row.versions[0], right_version: row.versions[1] };
+        let to_pair = |row: v1::NameInStores| v1::ComparedName {
+            name: row.name,
+            left_version: row.versions[0],
+            right_version: row.versions[1],
+        };
         let pairs = join_by_name(&state, vec![left, right])
             .map(|row| row.map(to_pair))
             .inspect(|pair| pair.iter().for_each(|pair| count(pair, &mut reply)));
-        let page = window.select(pairs.filter(|pair| !(message.only_missing && pair.as_ref().is_ok_and(is_in_both))), Ok)?;
+        let page =
+            window.select(pairs.filter(|pair| !(message.only_missing && pair.as_ref().is_ok_and(is_in_both))), Ok)?;
         Ok(v1::CompareStoresReply { names: page.items, total: page.total, ..reply })
     })
     .await
@@ -209,11 +244,17 @@ async fn compare_many(
     let window = parse_window(message.skip, message.take)?;
     let (caller, state) = core.identify_on_newest(&call).await?;
     let find = |store| {
-        Ok(resolve::store(&state, &caller, &StoreTarget { account: account.clone(), store: IdOrName::parse("stores", store)? })?.id)
+        Ok(resolve::store(
+            &state,
+            &caller,
+            &StoreTarget { account: account.clone(), store: IdOrName::parse("stores", store)? },
+        )?
+        .id)
     };
     let stores = message.stores.into_iter().map(find).collect::<Result<_, PublicError>>()?;
     lists::run_aside(move || {
-        let rows = join_by_name(&state, stores).filter(|row| !message.only_missing || row.iter().all(|row| row.versions.contains(&0)));
+        let rows = join_by_name(&state, stores)
+            .filter(|row| !message.only_missing || row.iter().all(|row| row.versions.contains(&0)));
         window.select(rows, Ok).map(|page| v1::CompareManyStoresReply { names: page.items, total: page.total })
     })
     .await
@@ -223,7 +264,9 @@ async fn compare_many(
 fn join_by_name(state: &State, stores: Vec<StoreId>) -> impl Iterator<Item = Result<v1::NameInStores, RecordError>> {
     let mut stores: Vec<_> = stores.into_iter().map(|store| read_by_name(state, store).peekable()).collect();
     // An error has no name, so it sorts first.
-    let name_of = |found: &Result<(SecretId, SecretRecord), RecordError>| found.as_ref().ok().map(|(_, record)| record.name.to_string());
+    let name_of = |found: &Result<(SecretId, SecretRecord), RecordError>| {
+        found.as_ref().ok().map(|(_, record)| record.name.to_string())
+    };
     std::iter::from_fn(move || {
         let name = stores.iter_mut().filter_map(|store| store.peek().map(name_of)).min()?;
         let found = stores.iter_mut().map(|store| store.next_if(|found| name_of(found) == name));

@@ -1,8 +1,9 @@
-//! The members of the Raft cluster: who votes, who leads, and how to change that. Any node answers, and the leader makes the changes.
+//! The members of the Raft cluster: who votes, who leads, and how to change that. Any node answers, and the leader
+//! makes the changes.
 //!
-//! The membership consists of Raft's own entries and is not in the state. So the caller's grants are checked here, on the newest state if
-//! there is a quorum. The audit log gets each change through two separate commands ([`note_change`]), and `apply` checks the grants again
-//! with the first one.
+//! The membership consists of Raft's own entries and is not in the state. So the caller's grants are checked here, on
+//! the newest state if there is a quorum. The audit log gets each change through two separate commands
+//! ([`note_change`]), and `apply` checks the grants again with the first one.
 
 mod notes;
 mod time;
@@ -34,7 +35,9 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 fn not_changed(error: ChangeError) -> PublicError {
     let message = error.to_string();
     match error {
-        ChangeError::Rejected { .. } => PublicError::new(ErrorKind::Precondition, message).with_reason(reason::MEMBERSHIP_REFUSED),
+        ChangeError::Rejected { .. } => {
+            PublicError::new(ErrorKind::Precondition, message).with_reason(reason::MEMBERSHIP_REFUSED)
+        }
         ChangeError::Behind { .. } => PublicError::new(ErrorKind::Unavailable, message),
         ChangeError::Unavailable { .. } => crate::error::no_quorum(message),
         ChangeError::Unknown { .. } => PublicError::new(ErrorKind::DeadlineExceeded, message),
@@ -54,7 +57,9 @@ fn find_node(state: &State, text: &str) -> Result<NodeId, PublicError> {
             found = Some(node);
         }
     }
-    found.ok_or_else(|| PublicError::new(ErrorKind::NotFound, "no node has this name or id").with_reason(reason::UNKNOWN_NODE))
+    found.ok_or_else(|| {
+        PublicError::new(ErrorKind::NotFound, "no node has this name or id").with_reason(reason::UNKNOWN_NODE)
+    })
 }
 
 fn show_member(state: &State, members: &Membership, leader: Option<NodeId>, node: NodeId) -> v1::Member {
@@ -79,8 +84,8 @@ fn show_changed_member(core: &Core, node: NodeId) -> v1::ClusterChangeReply {
     v1::ClusterChangeReply { member: Some(member) }
 }
 
-/// Asks the leader how far each member is. Returns none if the leader does not answer, or if there has been none for longer than an
-/// election takes.
+/// Asks the leader how far each member is. Returns none if the leader does not answer, or if there has been none for
+/// longer than an election takes.
 async fn fetch_overview(core: &Core) -> Result<Option<Overview>, PublicError> {
     // This node may not even know that it no longer leads.
     if core.consensus.health().is_sidelined {
@@ -92,8 +97,8 @@ async fn fetch_overview(core: &Core) -> Result<Option<Overview>, PublicError> {
     timeout(&*core.clock, ELECTION_TIMEOUT, core.consensus.overview()).await.transpose().map_err(not_read)
 }
 
-/// Removes a node from the Raft cluster, and then from the signer set. If an earlier command stopped halfway, for example because the node
-/// that ran it died, this one finishes it.
+/// Removes a node from the Raft cluster, and then from the signer set. If an earlier command stopped halfway, for
+/// example because the node that ran it died, this one finishes it.
 async fn remove_member(core: &Core, call: &Call, node: NodeId, force: bool) -> Result<(), PublicError> {
     let rejected = match core.consensus.remove(node, force).await {
         Ok(()) => None,
@@ -108,8 +113,8 @@ async fn remove_member(core: &Core, call: &Call, node: NodeId, force: bool) -> R
         Err(error) => return Err(not_changed(error)),
     };
     let signed = signers::remove_signer(core, call, node).await?;
-    // A node hands its own removal over only while it still takes itself for a member. So if it is none any more, the response to an earlier
-    // attempt was lost.
+    // A node hands its own removal over only while it still takes itself for a member. So if it is none any more, the
+    // response to an earlier attempt was lost.
     let done = signed || call.handed_over;
     rejected.filter(|_| !done).map_or(Ok(()), |error| Err(not_changed(error)))
 }
@@ -121,7 +126,11 @@ fn member_ids(members: &Membership) -> impl Iterator<Item = NodeId> {
 pub(crate) static MEMBERS: Operation<v1::ClusterMembersRequest, v1::ClusterMembersReply> =
     Operation::read("cluster.members", Need::Everywhere(Right::ReadCluster), &members);
 
-async fn members(core: Arc<Core>, call: Call, _: v1::ClusterMembersRequest) -> Result<v1::ClusterMembersReply, PublicError> {
+async fn members(
+    core: Arc<Core>,
+    call: Call,
+    _: v1::ClusterMembersRequest,
+) -> Result<v1::ClusterMembersReply, PublicError> {
     // Use this node's own view: the command is needed most when there is no quorum.
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
@@ -134,7 +143,11 @@ async fn members(core: Arc<Core>, call: Call, _: v1::ClusterMembersRequest) -> R
 pub(crate) static STATUS: Operation<v1::ClusterStatusRequest, v1::ClusterStatusReply> =
     Operation::read("cluster.status", Need::Everywhere(Right::ReadCluster), &status);
 
-async fn status(core: Arc<Core>, call: Call, _: v1::ClusterStatusRequest) -> Result<v1::ClusterStatusReply, PublicError> {
+async fn status(
+    core: Arc<Core>,
+    call: Call,
+    _: v1::ClusterStatusRequest,
+) -> Result<v1::ClusterStatusReply, PublicError> {
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
     let overview = fetch_overview(&core).await?;
@@ -151,8 +164,10 @@ async fn status(core: Arc<Core>, call: Call, _: v1::ClusterStatusRequest) -> Res
         let progress = progress.iter().find(|row| row.node == node);
         v1::MemberStatus {
             member: Some(show_member(&state, &members, leader, node)),
-            progress: progress
-                .map(|row| v1::MemberProgress { matched_index: row.matched.map(LogIndex::get), contact_ms: row.contact.map(to_millis) }),
+            progress: progress.map(|row| v1::MemberProgress {
+                matched_index: row.matched.map(LogIndex::get),
+                contact_ms: row.contact.map(to_millis),
+            }),
             clock_ahead_ms: clocks.ahead_ms(node),
         }
     };
@@ -169,20 +184,28 @@ async fn status(core: Arc<Core>, call: Call, _: v1::ClusterStatusRequest) -> Res
 pub(crate) static ADD: Operation<v1::ClusterAddRequest, v1::ClusterChangeReply> =
     Operation::repeatable_change("cluster.add", Need::Everywhere(CommandKind::NoteMembership.right()), &add);
 
-async fn add(core: Arc<Core>, call: Call, message: v1::ClusterAddRequest) -> Result<v1::ClusterChangeReply, PublicError> {
+async fn add(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ClusterAddRequest,
+) -> Result<v1::ClusterChangeReply, PublicError> {
     let (_, state) = core.require_everywhere(&call).await?;
     let node = find_node(&state, &message.node)?;
     let precondition = |text: String| PublicError::new(ErrorKind::Precondition, text);
     let record = state.node(node).map_err(corrupt)?;
     let record = record.ok_or_else(|| precondition(format!("node {node} is not registered: it has to join first")))?;
     if record.role != NodeRole::Control || record.revoked.is_some() {
-        return Err(precondition(format!("node {node} is not a control node, or it was revoked, so it cannot become a member")));
+        return Err(precondition(format!(
+            "node {node} is not a control node, or it was revoked, so it cannot become a member"
+        )));
     }
     let told = Some(message.address).filter(|address| !address.is_empty()).or(record.address);
-    let address =
-        told.ok_or_else(|| PublicError::new(ErrorKind::InvalidArgument, "the node's address is unknown: specify it as HOST:PORT"))?;
-    let address: runtime::config::HostPort =
-        address.parse().map_err(|error: runtime::config::UnitError| PublicError::new(ErrorKind::InvalidArgument, error.to_string()))?;
+    let address = told.ok_or_else(|| {
+        PublicError::new(ErrorKind::InvalidArgument, "the node's address is unknown: specify it as HOST:PORT")
+    })?;
+    let address: runtime::config::HostPort = address
+        .parse()
+        .map_err(|error: runtime::config::UnitError| PublicError::new(ErrorKind::InvalidArgument, error.to_string()))?;
     let change = MemberChange::Add { address: address.to_string() };
     let to = address.to_string();
     let adding = core.clone();
@@ -199,7 +222,11 @@ async fn add(core: Arc<Core>, call: Call, message: v1::ClusterAddRequest) -> Res
 pub(crate) static PROMOTE: Operation<v1::ClusterPromoteRequest, v1::ClusterChangeReply> =
     Operation::repeatable_change("cluster.promote", Need::Everywhere(CommandKind::NoteMembership.right()), &promote);
 
-async fn promote(core: Arc<Core>, call: Call, message: v1::ClusterPromoteRequest) -> Result<v1::ClusterChangeReply, PublicError> {
+async fn promote(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ClusterPromoteRequest,
+) -> Result<v1::ClusterChangeReply, PublicError> {
     let (_, state) = core.require_everywhere(&call).await?;
     let node = find_node(&state, &message.node)?;
     let consensus = core.consensus.clone();
@@ -210,34 +237,51 @@ async fn promote(core: Arc<Core>, call: Call, message: v1::ClusterPromoteRequest
     Ok(show_changed_member(&core, node))
 }
 
-pub(crate) async fn add_on_own_request(core: &Arc<Core>, call: &Call, node: NodeId, address: String) -> Result<(), PublicError> {
+pub(crate) async fn add_on_own_request(
+    core: &Arc<Core>,
+    call: &Call,
+    node: NodeId,
+    address: String,
+) -> Result<(), PublicError> {
     let consensus = core.consensus.clone();
     let change = MemberChange::Add { address: address.clone() };
-    notes::note_own_change(core, call, node, change, async move { consensus.add_learner(node, address).await.map_err(not_changed) }).await
+    notes::note_own_change(core, call, node, change, async move {
+        consensus.add_learner(node, address).await.map_err(not_changed)
+    })
+    .await
 }
 
 pub(crate) async fn promote_on_own_request(core: &Arc<Core>, call: &Call, node: NodeId) -> Result<(), PublicError> {
     let consensus = core.consensus.clone();
-    notes::note_own_change(core, call, node, MemberChange::Promote, async move { consensus.promote(node).await.map_err(not_changed) })
-        .await?;
+    notes::note_own_change(core, call, node, MemberChange::Promote, async move {
+        consensus.promote(node).await.map_err(not_changed)
+    })
+    .await?;
     await_first_report(core, call, node).await;
     Ok(())
 }
 
-/// Status reports to and from a new member start a moment after replication does. Until then, `doctor` would call the voter unreachable.
+/// Status reports to and from a new member start a moment after replication does. Until then, `doctor` would call the
+/// voter unreachable.
 async fn await_first_report(core: &Core, call: &Call, node: NodeId) {
     let deadline = core.clock.monotonic() + Duration::from_secs(3).min(call.time_left(core) / 2);
     let is_mutual = |other| core.standings.heard_by(other).is_some_and(|heard| heard.contains(&core.node));
-    let is_reporting = || if node == core.node { core.standings.hears().into_iter().any(is_mutual) } else { is_mutual(node) };
+    let is_reporting =
+        || if node == core.node { core.standings.hears().into_iter().any(is_mutual) } else { is_mutual(node) };
     while !is_reporting() && core.clock.monotonic() < deadline {
         core.clock.sleep(Duration::from_millis(20)).await;
     }
 }
 
 pub(crate) static REMOVE: Operation<v1::ClusterRemoveRequest, v1::ClusterChangeReply> =
-    Operation::repeatable_change("cluster.remove", Need::Everywhere(CommandKind::NoteMembership.right()), &remove).open_to_hand_over();
+    Operation::repeatable_change("cluster.remove", Need::Everywhere(CommandKind::NoteMembership.right()), &remove)
+        .open_to_hand_over();
 
-async fn remove(core: Arc<Core>, call: Call, message: v1::ClusterRemoveRequest) -> Result<v1::ClusterChangeReply, PublicError> {
+async fn remove(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ClusterRemoveRequest,
+) -> Result<v1::ClusterChangeReply, PublicError> {
     let (_, state) = core.require_everywhere(&call).await?;
     let node = find_node(&state, &message.node)?;
     let force = message.force;
@@ -255,7 +299,11 @@ async fn remove(core: Arc<Core>, call: Call, message: v1::ClusterRemoveRequest) 
 pub(crate) static TRANSFER: Operation<v1::ClusterTransferRequest, v1::ClusterChangeReply> =
     Operation::repeatable_change("cluster.transfer", Need::Everywhere(CommandKind::NoteMembership.right()), &transfer);
 
-async fn transfer(core: Arc<Core>, call: Call, message: v1::ClusterTransferRequest) -> Result<v1::ClusterChangeReply, PublicError> {
+async fn transfer(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ClusterTransferRequest,
+) -> Result<v1::ClusterChangeReply, PublicError> {
     let (_, state) = core.require_everywhere(&call).await?;
     let to = if message.node.is_empty() { None } else { Some(find_node(&state, &message.node)?) };
     let consensus = core.consensus.clone();

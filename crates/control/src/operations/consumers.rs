@@ -1,4 +1,5 @@
-//! Consumers are the workers, containers and processes that look up secrets. A consumer's token identifies it at an edge.
+//! Consumers are the workers, containers and processes that look up secrets. A consumer's token identifies it at an
+//! edge.
 
 use std::sync::Arc;
 
@@ -40,7 +41,11 @@ fn find_managed(state: &State, caller: &Caller, target: &ConsumerTarget) -> Resu
 pub(crate) static CREATE: Operation<v1::CreateConsumerRequest, v1::CreateConsumerReply> =
     Operation::change("consumers.create", Need::Of(CommandKind::CreateConsumer.right()), &create);
 
-async fn create(core: Arc<Core>, call: Call, message: v1::CreateConsumerRequest) -> Result<v1::CreateConsumerReply, PublicError> {
+async fn create(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::CreateConsumerRequest,
+) -> Result<v1::CreateConsumerReply, PublicError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
@@ -48,7 +53,9 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateConsumerRequest)
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
     let shown = match body {
-        Some(CommandBody::CreateConsumer { consumer }) => Some(show::consumer(&consumer, &ConsumerRecord { created: reply.time })),
+        Some(CommandBody::CreateConsumer { consumer }) => {
+            Some(show::consumer(&consumer, &ConsumerRecord { created: reply.time }))
+        }
         _ => None,
     };
     Ok(v1::CreateConsumerReply { consumer: shown, receipt: Some(reply.position.into()) })
@@ -57,7 +64,11 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateConsumerRequest)
 pub(crate) static LIST: Operation<v1::ListConsumersRequest, v1::ListConsumersReply> =
     Operation::read("consumers.list", Need::Of(Right::ReadMetadata), &list);
 
-async fn list(core: Arc<Core>, call: Call, message: v1::ListConsumersRequest) -> Result<v1::ListConsumersReply, PublicError> {
+async fn list(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ListConsumersRequest,
+) -> Result<v1::ListConsumersReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
@@ -71,7 +82,11 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListConsumersRequest) ->
 pub(crate) static DELETE: Operation<v1::DeleteConsumerRequest, v1::DeleteConsumerReply> =
     Operation::change("consumers.delete", Need::Of(CommandKind::DeleteConsumer.right()), &delete);
 
-async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteConsumerRequest) -> Result<v1::DeleteConsumerReply, PublicError> {
+async fn delete(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::DeleteConsumerRequest,
+) -> Result<v1::DeleteConsumerReply, PublicError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
@@ -84,7 +99,11 @@ async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteConsumerRequest)
 pub(crate) static CREATE_TOKEN: Operation<v1::CreateConsumerTokenRequest, v1::ConsumerTokenReply> =
     Operation::change("consumers.create_token", Need::Of(CommandKind::CreateConsumerToken.right()), &create_token);
 
-async fn create_token(core: Arc<Core>, call: Call, message: v1::CreateConsumerTokenRequest) -> Result<v1::ConsumerTokenReply, PublicError> {
+async fn create_token(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::CreateConsumerTokenRequest,
+) -> Result<v1::ConsumerTokenReply, PublicError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let token = ConsumerToken::generate(&*core.entropy);
     let id = TokenId::from_bytes(core.entropy.id());
@@ -101,7 +120,11 @@ async fn create_token(core: Arc<Core>, call: Call, message: v1::CreateConsumerTo
 pub(crate) static ROLL_TOKEN: Operation<v1::RollConsumerTokenRequest, v1::ConsumerTokenReply> =
     Operation::change("consumers.roll_token", Need::Of(CommandKind::RollConsumerToken.right()), &roll_token);
 
-async fn roll_token(core: Arc<Core>, call: Call, message: v1::RollConsumerTokenRequest) -> Result<v1::ConsumerTokenReply, PublicError> {
+async fn roll_token(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::RollConsumerTokenRequest,
+) -> Result<v1::ConsumerTokenReply, PublicError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let replaces: TokenId = parse::id("token_id", &message.token_id)?;
     let token = ConsumerToken::generate(&*core.entropy);
@@ -157,8 +180,8 @@ async fn list_tokens(
     Ok(v1::ListConsumerTokensReply { tokens: tokens.iter().map(shown).collect() })
 }
 
-/// Shows a new token. This happens only once: if the log already had this request, the token made now is not the stored one. The reply then
-/// names the stored token by its id and contains no token text, so that the caller can roll it.
+/// Shows a new token. This happens only once: if the log already had this request, the token made now is not the stored
+/// one. The reply then names the stored token by its id and contains no token text, so that the caller can roll it.
 fn token_reply(
     core: &Core,
     token: &ConsumerToken,
@@ -169,7 +192,11 @@ fn token_reply(
     let state::ReplyBody::ConsumerTokenCreated { token: stored } = &reply.body else { return Err(unexpected()) };
     let first = *stored == id;
     let expires = match body {
-        Some(CommandBody::CreateConsumerToken { expires, .. } | CommandBody::RollConsumerToken { expires, .. }) if first => expires,
+        Some(CommandBody::CreateConsumerToken { expires, .. } | CommandBody::RollConsumerToken { expires, .. })
+            if first =>
+        {
+            expires
+        }
         Some(CommandBody::CreateConsumerToken { consumer, .. } | CommandBody::RollConsumerToken { consumer, .. }) => {
             let tokens = core.consensus.local_state().consumer_tokens(&consumer).map_err(corrupt)?;
             tokens.into_iter().find(|token| token.token_id == *stored).and_then(|token| token.expires)

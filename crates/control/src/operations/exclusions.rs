@@ -1,4 +1,5 @@
-//! Adds to bindings of whole stores how many secrets the scopes exclude. Such a binding is valid even if it reads nothing.
+//! Adds to bindings of whole stores how many secrets the scopes exclude. Such a binding is valid even if it reads
+//! nothing.
 
 use std::collections::BTreeMap;
 

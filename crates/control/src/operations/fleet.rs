@@ -35,18 +35,36 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListFleetRequest) -> Res
     let leader = core.leader().await;
     let found = state.nodes(after.as_ref(), size).map_err(corrupt)?;
     let there = found.items.iter().filter(|(_, record)| record.revoked.is_none());
-    let nodes = there.map(|(node, record)| show_node(&core, &state, leader, *node, record)).collect::<Result<_, PublicError>>()?;
-    let unregistered = if after.is_none() { core.unregistered.list_unknown_to(&state, core.clock.wall()) } else { Vec::new() };
-    Ok(v1::ListFleetReply { nodes, next_page: page_token(found.next), position: Some(state.position().into()), unregistered })
+    let nodes = there
+        .map(|(node, record)| show_node(&core, &state, leader, *node, record))
+        .collect::<Result<_, PublicError>>()?;
+    let unregistered =
+        if after.is_none() { core.unregistered.list_unknown_to(&state, core.clock.wall()) } else { Vec::new() };
+    Ok(v1::ListFleetReply {
+        nodes,
+        next_page: page_token(found.next),
+        position: Some(state.position().into()),
+        unregistered,
+    })
 }
 
-fn show_node(core: &Core, state: &State, leader: Option<NodeId>, node: NodeId, record: &NodeRecord) -> Result<v1::FleetNode, PublicError> {
+fn show_node(
+    core: &Core,
+    state: &State,
+    leader: Option<NodeId>,
+    node: NodeId,
+    record: &NodeRecord,
+) -> Result<v1::FleetNode, PublicError> {
     let condition = core.find_condition(node, record.role).unwrap_or_default();
     let mut shown = v1::FleetNode {
         node_id: node.get(),
         node_name: record.name.to_string(),
         role: show_role(record.role).into(),
-        certificate_ends_ms: core.standings.certificate_ends(node).map_or(0, UnixMillis::get).max(condition.certificate_ends_ms),
+        certificate_ends_ms: core
+            .standings
+            .certificate_ends(node)
+            .map_or(0, UnixMillis::get)
+            .max(condition.certificate_ends_ms),
         version: condition.version,
         domains: show::domains(state.domains_of_node(node).map_err(corrupt)?),
         ..Default::default()
@@ -63,8 +81,8 @@ fn show_node(core: &Core, state: &State, leader: Option<NodeId>, node: NodeId, r
     Ok(shown)
 }
 
-/// Returns how many revisions `held` is behind `head`. Positions of two generations have no such distance, because a new generation starts
-/// far ahead.
+/// Returns how many revisions `held` is behind `head`. Positions of two generations have no such distance, because a
+/// new generation starts far ahead.
 pub(super) fn lag(head: Position, held: Position) -> Option<u64> {
     (head.generation == held.generation).then(|| head.revision.get().saturating_sub(held.revision.get()))
 }
@@ -85,7 +103,12 @@ fn describe_control(core: &Core, state: &State, node: NodeId, shown: &mut v1::Fl
 }
 
 /// Describes an edge or relay by what it last reported to any control node.
-fn describe_subscriber(core: &Core, state: &State, node: NodeId, shown: &mut v1::FleetNode) -> Result<Option<Position>, PublicError> {
+fn describe_subscriber(
+    core: &Core,
+    state: &State,
+    node: NodeId,
+    shown: &mut v1::FleetNode,
+) -> Result<Option<Position>, PublicError> {
     let Some(row) = core.publisher.acks().row(node) else { return Ok(None) };
     shown.seen_ms = last_seen_ms(core, &row);
     shown.feature_level = row.level.get();
@@ -97,7 +120,10 @@ fn describe_subscriber(core: &Core, state: &State, node: NodeId, shown: &mut v1:
     });
     shown.upstream_id = upstream.map_or(0, NodeId::get);
     if let Some(upstream) = upstream.filter(|_| row.connected) {
-        shown.connected_to = state.node(upstream).map_err(corrupt)?.map_or_else(|| upstream.to_string(), |record| record.name.to_string());
+        shown.connected_to = state
+            .node(upstream)
+            .map_err(corrupt)?
+            .map_or_else(|| upstream.to_string(), |record| record.name.to_string());
     }
     Ok(row.durable)
 }
@@ -110,7 +136,10 @@ mod tests {
 
     #[test]
     fn lag_between_two_generations_is_not_known() {
-        let at = |generation, revision| Position { generation: Generation::new(generation), revision: Revision::new(revision) };
+        let at = |generation, revision| Position {
+            generation: Generation::new(generation),
+            revision: Revision::new(revision),
+        };
         assert_eq!(lag(at(1, 20), at(1, 17)), Some(3));
         assert_eq!(lag(at(1, 17), at(1, 20)), Some(0));
         assert_eq!(lag(at(2, 4_294_967_316), at(1, 20)), None);

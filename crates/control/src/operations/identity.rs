@@ -35,7 +35,9 @@ pub(crate) static VERIFY_TOKEN: Operation<(), Identity> = Operation::read("token
 async fn identity(core: Arc<Core>, call: Call, (): ()) -> Result<Identity, PublicError> {
     let (caller, _) = core.identify_on_newest(&call).await?;
     Ok(match caller.identity() {
-        CallerIdentity::Operator { token, expires, .. } => Identity { id: token.to_string(), name: caller.name(), expires: *expires },
+        CallerIdentity::Operator { token, expires, .. } => {
+            Identity { id: token.to_string(), name: caller.name(), expires: *expires }
+        }
         CallerIdentity::Node(node) => Identity { id: node.to_string(), name: caller.name(), expires: None },
     })
 }
@@ -54,7 +56,8 @@ pub(crate) struct AccountsQuery {
     pub(crate) window: Window,
 }
 
-pub(crate) static ACCOUNTS: Operation<AccountsQuery, CountedPage<VisibleAccount>> = super::accounts::LIST.variant(&accounts);
+pub(crate) static ACCOUNTS: Operation<AccountsQuery, CountedPage<VisibleAccount>> =
+    super::accounts::LIST.variant(&accounts);
 
 /// Lists the accounts that the caller sees, sorted by name.
 async fn accounts(
@@ -81,7 +84,12 @@ async fn account(core: Arc<Core>, call: Call, account: String) -> Result<Visible
     show_account(state, caller, id, &resolve::account_record(state, id)?)
 }
 
-fn show_account(state: &State, caller: &Caller, id: AccountId, record: &AccountRecord) -> Result<VisibleAccount, PublicError> {
+fn show_account(
+    state: &State,
+    caller: &Caller,
+    id: AccountId,
+    record: &AccountRecord,
+) -> Result<VisibleAccount, PublicError> {
     let mut roles: Vec<String> = caller
         .grants()
         .iter()
@@ -96,5 +104,7 @@ fn show_account(state: &State, caller: &Caller, id: AccountId, record: &AccountR
 }
 
 fn visible_accounts(state: &State, caller: &Caller) -> Result<Vec<(AccountId, AccountRecord)>, PublicError> {
-    state::read_all_pages(|after| state.accounts(after, PAGE_MAX, |id| caller.sees_account(id))).collect::<Result<_, _>>().map_err(corrupt)
+    state::read_all_pages(|after| state.accounts(after, PAGE_MAX, |id| caller.sees_account(id)))
+        .collect::<Result<_, _>>()
+        .map_err(corrupt)
 }

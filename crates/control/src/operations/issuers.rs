@@ -1,4 +1,5 @@
-//! Issuers of signed identities. Only administrators of the whole cluster manage them, because control nodes fetch their URLs.
+//! Issuers of signed identities. Only administrators of the whole cluster manage them, because control nodes fetch
+//! their URLs.
 
 mod rules;
 
@@ -54,9 +55,13 @@ fn show_issuer(state: &State, name: &IssuerName, record: IssuerRecord) -> Result
 /// Chooses the preset. The URL of a public service always gets its own, because `generic` would allow rules on names.
 fn read_preset(message: &v1::CreateIssuerRequest) -> Result<Preset, FieldError> {
     let is_of_url = |preset: &Preset| {
-        preset.public_url().and_then(|url| message.url.strip_prefix(url)).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        preset
+            .public_url()
+            .and_then(|url| message.url.strip_prefix(url))
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    let implied = if message.client_id.is_empty() { Preset::ALL.into_iter().find(is_of_url) } else { Some(Preset::Generic) };
+    let implied =
+        if message.client_id.is_empty() { Preset::ALL.into_iter().find(is_of_url) } else { Some(Preset::Generic) };
     if message.preset.is_empty() {
         return Ok(implied.unwrap_or(Preset::Generic));
     }
@@ -71,18 +76,30 @@ fn read_preset(message: &v1::CreateIssuerRequest) -> Result<Preset, FieldError> 
 
 fn read_settings(message: &v1::CreateIssuerRequest) -> Result<IssuerSettings, FieldError> {
     let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
-    let is_word = |text: &String| (1..=WORD_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
+    let is_word =
+        |text: &String| (1..=WORD_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
     let preset = read_preset(message)?;
-    let url = given(&message.url).or_else(|| preset.public_url().map(str::to_owned)).ok_or_else(|| FieldError::missing("url"))?;
+    let url = given(&message.url)
+        .or_else(|| preset.public_url().map(str::to_owned))
+        .ok_or_else(|| FieldError::missing("url"))?;
     oidc::check_url("it", &url).map_err(|error| FieldError::malformed("url", error))?;
     let fetches_keys = message.keys_json.is_empty();
     let client_id = given(&message.client_id);
     let ca_pem = given(&message.ca_pem);
     if !client_id.as_ref().is_none_or(is_word) {
-        return Err(FieldError::new("client_id", format_args!("must have at most {WORD_BYTES_MAX} characters, and no spaces")));
+        return Err(FieldError::new(
+            "client_id",
+            format_args!("must have at most {WORD_BYTES_MAX} characters, and no spaces"),
+        ));
     }
-    if message.scopes.len() > SCOPES_MAX || !message.scopes.iter().all(is_word) || client_id.is_none() && !message.scopes.is_empty() {
-        return Err(FieldError::new("scopes", format_args!("must be at most {SCOPES_MAX} words, and need a client id")));
+    if message.scopes.len() > SCOPES_MAX
+        || !message.scopes.iter().all(is_word)
+        || client_id.is_none() && !message.scopes.is_empty()
+    {
+        return Err(FieldError::new(
+            "scopes",
+            format_args!("must be at most {SCOPES_MAX} words, and need a client id"),
+        ));
     }
     if !fetches_keys && (client_id.is_some() || ca_pem.is_some()) {
         return Err(FieldError::new(
@@ -91,7 +108,10 @@ fn read_settings(message: &v1::CreateIssuerRequest) -> Result<IssuerSettings, Fi
         ));
     }
     if message.ca_pem.len() > CA_BYTES_MAX || message.ca_pem.contains("PRIVATE KEY") {
-        return Err(FieldError::new("ca_pem", format_args!("must contain only certificates and be at most {CA_BYTES_MAX} bytes")));
+        return Err(FieldError::new(
+            "ca_pem",
+            format_args!("must contain only certificates and be at most {CA_BYTES_MAX} bytes"),
+        ));
     }
     let scopes = message.scopes.iter().filter(|scope| *scope != "openid").cloned().collect();
     Ok(IssuerSettings { url, preset, fetches_keys, ca_pem, client_id, scopes })
@@ -112,7 +132,8 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateIssuerRequest) -
     let (published, supported) = if settings.fetches_keys {
         provider::fetch_keys(&core, &issuer, &settings).await.map_err(|failed| failed.error)?
     } else {
-        let keys = oidc::read_keys(message.keys_json.as_bytes()).map_err(|error| FieldError::malformed("keys_json", error))?;
+        let keys =
+            oidc::read_keys(message.keys_json.as_bytes()).map_err(|error| FieldError::malformed("keys_json", error))?;
         (IssuerKeys { keys, endpoints: None }, Vec::new())
     };
     // People then appear by their address. An issuer that did without the scope keeps its claims as they are.
@@ -124,27 +145,41 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateIssuerRequest) -
     {
         settings.scopes.push(email);
     }
-    let unlisted_scopes = settings.scopes.iter().filter(|scope| !supported.is_empty() && !supported.contains(scope)).cloned().collect();
+    let unlisted_scopes =
+        settings.scopes.iter().filter(|scope| !supported.is_empty() && !supported.contains(scope)).cloned().collect();
     let body = CommandBody::PutIssuer { issuer: issuer.clone(), settings, published, replace: message.replace };
     let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(body.clone())).await?;
     Ok(v1::IssuerReply { unlisted_scopes, ..show_created(&core, &issuer, &reply)? })
 }
 
 pub(crate) static EDIT: Operation<v1::EditIssuerRequest, v1::IssuerReply> =
-    Operation::change("issuers.edit", Need::Everywhere(CommandKind::EditIssuer.right()), &edit).with_keys(|_| KeyUse::SEALS_VALUE);
+    Operation::change("issuers.edit", Need::Everywhere(CommandKind::EditIssuer.right()), &edit)
+        .with_keys(|_| KeyUse::SEALS_VALUE);
 
 async fn edit(core: Arc<Core>, call: Call, message: v1::EditIssuerRequest) -> Result<v1::IssuerReply, PublicError> {
     let issuer: IssuerName = parse::name("name", message.name.clone())?;
     let edits = read_edits(&core, &core.require_everywhere(&call).await?.1, &issuer, &message)?;
     if let Some(new) = message.create {
-        return create(core, call.with_modifier(Modifier::EditIssuer(edits)), v1::CreateIssuerRequest { name: message.name, ..new }).await;
+        return create(
+            core,
+            call.with_modifier(Modifier::EditIssuer(edits)),
+            v1::CreateIssuerRequest { name: message.name, ..new },
+        )
+        .await;
     }
     let body = CommandBody::EditIssuer { issuer: issuer.clone(), edits };
     show_created(&core, &issuer, &write::commit_command(&core, &call, |_, _| Ok(body.clone())).await?.1)
 }
 
-fn read_edits(core: &Core, state: &State, issuer: &IssuerName, message: &v1::EditIssuerRequest) -> Result<Vec<IssuerEdit>, PublicError> {
-    for (field, text) in [("client_secret", message.client_secret.as_str()), ("identifying_claims", message.identifying_claims())] {
+fn read_edits(
+    core: &Core,
+    state: &State,
+    issuer: &IssuerName,
+    message: &v1::EditIssuerRequest,
+) -> Result<Vec<IssuerEdit>, PublicError> {
+    for (field, text) in
+        [("client_secret", message.client_secret.as_str()), ("identifying_claims", message.identifying_claims())]
+    {
         if text.len() > 4096 || !text.chars().all(types::is_visible) {
             return Err(FieldError::new(field, "must be one line of at most 4,096 bytes").into());
         }
@@ -154,7 +189,8 @@ fn read_edits(core: &Core, state: &State, issuer: &IssuerName, message: &v1::Edi
     }
     let secret = Some(message.client_secret.as_bytes()).filter(|secret| !secret.is_empty());
     let secret = secret.map(|secret| client_secrets::encrypt(core, state, issuer, secret)).transpose()?;
-    let split = |claims: &String| claims.split([',', ' ']).filter(|claim| !claim.is_empty()).map(rules::to_pointer).collect();
+    let split =
+        |claims: &String| claims.split([',', ' ']).filter(|claim| !claim.is_empty()).map(rules::to_pointer).collect();
     let edits = [
         (secret.is_some() || message.remove_client_secret).then_some(IssuerEdit::ClientSecret(secret)),
         message.all_rules.map(IssuerEdit::AllRules),
@@ -191,8 +227,13 @@ async fn list(core: Arc<Core>, call: Call, _: v1::ListIssuersRequest) -> Result<
 pub(crate) static DELETE: Operation<v1::DeleteIssuerRequest, v1::DeleteIssuerReply> =
     Operation::change("issuers.delete", Need::Everywhere(CommandKind::DeleteIssuer.right()), &delete);
 
-async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteIssuerRequest) -> Result<v1::DeleteIssuerReply, PublicError> {
+async fn delete(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::DeleteIssuerRequest,
+) -> Result<v1::DeleteIssuerReply, PublicError> {
     let issuer: IssuerName = parse::name("name", message.name)?;
-    let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(CommandBody::DeleteIssuer { issuer: issuer.clone() })).await?;
+    let (_, reply) =
+        write::commit_command(&core, &call, |_, _| Ok(CommandBody::DeleteIssuer { issuer: issuer.clone() })).await?;
     Ok(v1::DeleteIssuerReply { receipt: Some(reply.position.into()) })
 }

@@ -1,4 +1,5 @@
-//! The status of the cluster's keys. The operations that change keys are in the modules below, and each adds its part to the status.
+//! The status of the cluster's keys. The operations that change keys are in the modules below, and each adds its part
+//! to the status.
 
 mod domains;
 mod node;
@@ -34,7 +35,8 @@ pub(crate) static STATUS: Operation<v1::KeyStatusRequest, v1::KeyStatusReply> =
 
 async fn status(core: Arc<Core>, call: Call, message: v1::KeyStatusRequest) -> Result<v1::KeyStatusReply, PublicError> {
     // Use this node's own view, which works without a quorum. A dead keeper may be the reason why there is none.
-    let (caller, state) = if message.newest { core.identify_on_newest(&call).await? } else { core.identify_here(&call).await? };
+    let (caller, state) =
+        if message.newest { core.identify_on_newest(&call).await? } else { core.identify_here(&call).await? };
     caller.require(GrantScope::Cluster)?;
     let keepers = keepers::take_overview(&core, &state, message.all_nodes).await?;
     Ok(v1::KeyStatusReply {

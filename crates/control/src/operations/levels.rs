@@ -1,7 +1,8 @@
 //! The feature level in force, the levels that each node supports, and the step to the next level.
 //!
-//! `apply` rejects a level that a control node has not reported to support. The state does not say which edges are running. So the node
-//! that is asked checks the edges by their acknowledgements. If an edge connects later and supports less, the feed rejects it.
+//! `apply` rejects a level that a control node has not reported to support. The state does not say which edges are
+//! running. So the node that is asked checks the edges by their acknowledgements. If an edge connects later and
+//! supports less, the feed rejects it.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -26,7 +27,8 @@ const NAMED_MAX: usize = 8;
 
 /// Lists the level that each node supports. Revoked nodes are left out.
 fn list_node_levels(core: &Core, state: &State) -> Result<Vec<v1::NodeFeatureLevel>, PublicError> {
-    let rows: BTreeMap<NodeId, feed::AckRow> = core.publisher.acks().rows().into_iter().map(|row| (row.node, row)).collect();
+    let rows: BTreeMap<NodeId, feed::AckRow> =
+        core.publisher.acks().rows().into_iter().map(|row| (row.node, row)).collect();
     let mut known = Vec::new();
     for node in state.each_node() {
         let (node, record) = node.map_err(corrupt)?;
@@ -34,8 +36,8 @@ fn list_node_levels(core: &Core, state: &State) -> Result<Vec<v1::NodeFeatureLev
             continue;
         }
         let row = rows.get(&node).filter(|_| record.role != NodeRole::Control);
-        // A node's stream reports its level more recently than the registry. A row without a stream has the default level, which says
-        // nothing.
+        // A node's stream reports its level more recently than the registry. A row without a stream has the default
+        // level, which says nothing.
         let said = row.map(|row| row.level).filter(|level| *level > FeatureLevel::default());
         known.push(v1::NodeFeatureLevel {
             node_id: node.get(),
@@ -54,7 +56,9 @@ fn list_blockers(core: &Core, nodes: &[v1::NodeFeatureLevel], to: FeatureLevel) 
     let mut blockers = Vec::new();
     if to > core.level_max {
         let known = core.level_max;
-        blockers.push(format!("this control node supports feature levels up to {known}, not {to}: upgrade it, or use an upgraded node"));
+        blockers.push(format!(
+            "this control node supports feature levels up to {known}, not {to}: upgrade it, or use an upgraded node"
+        ));
     }
     let behind: Vec<_> = nodes.iter().filter(|node| node.counts && node.feature_level < to.get()).collect();
     for node in behind.iter().take(NAMED_MAX) {
@@ -63,8 +67,10 @@ fn list_blockers(core: &Core, nodes: &[v1::NodeFeatureLevel], to: FeatureLevel) 
             v1::NodeRole::Relay => "relay",
             _ => "edge",
         };
-        blockers
-            .push(format!("{what} {} supports feature levels up to {}, not {to}: upgrade it first", node.node_name, node.feature_level));
+        blockers.push(format!(
+            "{what} {} supports feature levels up to {}, not {to}: upgrade it first",
+            node.node_name, node.feature_level
+        ));
     }
     if behind.len() > NAMED_MAX {
         blockers.push(format!("{} more nodes also need upgrading", behind.len() - NAMED_MAX));
@@ -90,7 +96,11 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowLevelRequest) -> Result<v1
 pub(crate) static RAISE: Operation<v1::RaiseLevelRequest, v1::RaiseLevelReply> =
     Operation::change("levels.raise", Need::Everywhere(CommandKind::RaiseFeatureLevel.right()), &raise);
 
-async fn raise(core: Arc<Core>, call: Call, message: v1::RaiseLevelRequest) -> Result<v1::RaiseLevelReply, PublicError> {
+async fn raise(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::RaiseLevelRequest,
+) -> Result<v1::RaiseLevelReply, PublicError> {
     let plan = |state: &State, caller: &Caller| {
         // Check the caller first, because the blockers contain names of nodes.
         caller.require(GrantScope::Cluster)?;

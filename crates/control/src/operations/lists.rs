@@ -1,10 +1,12 @@
-//! Lists for REST: numbered pages with a total count, in an order that the caller chooses. Other interfaces use page tokens instead.
+//! Lists for REST: numbered pages with a total count, in an order that the caller chooses. Other interfaces use page
+//! tokens instead.
 //!
-//! The state keeps secrets sorted by name. A page in that order costs only what is on it, because the state skips earlier entries leaf by
-//! leaf (`state::counted`). Any other order, a search or a filter has to read every secret of the store. Such lists run off the async
-//! threads, two at a time per process ([`SCANS_MAX`]), and show only their first [`DEPTH_MAX`] entries. From the second page on, the node
-//! remembers the order ([`SortCache`](crate::operations::sorted::SortCache)), so a client that reads all pages costs two or three scans
-//! and not one for each page.
+//! The state keeps secrets sorted by name. A page in that order costs only what is on it, because the state skips
+//! earlier entries leaf by leaf (`state::counted`). Any other order, a search or a filter has to read every secret of
+//! the store. Such lists run off the async threads, two at a time per process ([`SCANS_MAX`]), and show only their
+//! first [`DEPTH_MAX`] entries. From the second page on, the node remembers the order
+//! ([`SortCache`](crate::operations::sorted::SortCache)), so a client that reads all pages costs two or three scans and
+//! not one for each page.
 
 use std::{
     cmp::Ordering,
@@ -91,7 +93,11 @@ pub(crate) struct StoresQuery {
 }
 
 /// Lists the stores that the caller may see.
-pub(super) async fn stores(core: Arc<Core>, call: Call, wanted: StoresQuery) -> Result<CountedPage<v1::Store>, PublicError> {
+pub(super) async fn stores(
+    core: Arc<Core>,
+    call: Call,
+    wanted: StoresQuery,
+) -> Result<CountedPage<v1::Store>, PublicError> {
     let target = AccountTarget::parse_optional("account", wanted.account)?;
     let order: fn(&StoreRecord) -> types::UnixMillis = match wanted.window.order.as_str() {
         "" | "name" => |_| types::UnixMillis::default(),
@@ -110,12 +116,14 @@ pub(super) async fn stores(core: Arc<Core>, call: Call, wanted: StoresQuery) -> 
 
 fn all_stores(state: &State, caller: &Caller, account: AccountId) -> Result<Vec<(StoreId, StoreRecord)>, PublicError> {
     let may = |id| caller.sees_store(account, id);
-    state::read_all_pages(|after| state.stores(account, after, PAGE_MAX, may)).collect::<Result<_, _>>().map_err(corrupt)
+    state::read_all_pages(|after| state.stores(account, after, PAGE_MAX, may))
+        .collect::<Result<_, _>>()
+        .map_err(corrupt)
 }
 
-/// Reads a list of an account's stores. If the account has no store yet, the default store is created first, provided that the account's
-/// quota allows a store and the caller may create one. This is the same for gRPC and REST. Opening a page of the dashboard
-/// changes nothing.
+/// Reads a list of an account's stores. If the account has no store yet, the default store is created first, provided
+/// that the account's quota allows a store and the caller may create one. This is the same for gRPC and REST. Opening a
+/// page of the dashboard changes nothing.
 pub(crate) async fn list_with_default_store<T: Send>(
     core: &Core,
     call: &Call,
@@ -124,8 +132,11 @@ pub(crate) async fn list_with_default_store<T: Send>(
 ) -> Result<T, PublicError> {
     let read = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, target)?;
-        let none = state.usage(account).map_err(corrupt)?.stores == 0 && state.quota(account).map_err(corrupt)?.stores > 0;
-        let first = none && call.session().is_none() && caller.may(CommandKind::CreateStore.right(), GrantScope::Account(account));
+        let none =
+            state.usage(account).map_err(corrupt)?.stores == 0 && state.quota(account).map_err(corrupt)?.stores > 0;
+        let first = none
+            && call.session().is_none()
+            && caller.may(CommandKind::CreateStore.right(), GrantScope::Account(account));
         Ok((list(state, caller, account)?, first.then_some(account)))
     };
     match core.read(call, read).await? {
@@ -153,13 +164,18 @@ async fn create_default_store(core: &Core, call: &Call, account: AccountId) -> R
 pub(crate) struct SecretsQuery {
     pub(crate) store: v1::StoreRef,
     pub(crate) window: Window,
-    /// Show only secrets whose name or comment contains this text, in upper or lower case. An empty text matches everything.
+    /// Show only secrets whose name or comment contains this text, in upper or lower case. An empty text matches
+    /// everything.
     pub(crate) search: String,
     /// Show only secrets with at least one of these scopes. An empty list matches everything.
     pub(crate) scopes: Vec<String>,
 }
 
-pub(super) async fn secrets(core: Arc<Core>, call: Call, wanted: SecretsQuery) -> Result<CountedPage<v1::Secret>, PublicError> {
+pub(super) async fn secrets(
+    core: Arc<Core>,
+    call: Call,
+    wanted: SecretsQuery,
+) -> Result<CountedPage<v1::Secret>, PublicError> {
     let target: StoreTarget = parse_required("store", Some(wanted.store))?;
     let order = match wanted.window.order.as_str() {
         "" | "name" => Order::Name,
@@ -169,20 +185,26 @@ pub(super) async fn secrets(core: Arc<Core>, call: Call, wanted: SecretsQuery) -
         "status" => Order::Status,
         _ => return Err(FieldError::new("order", "must be name, comment, created, modified or status").into()),
     };
-    let scope =
-        |(place, name): (usize, &String)| name.parse::<Scope>().map_err(|error| FieldError::malformed(format!("scopes[{place}]"), error));
+    let scope = |(place, name): (usize, &String)| {
+        name.parse::<Scope>().map_err(|error| FieldError::malformed(format!("scopes[{place}]"), error))
+    };
     let scopes = wanted.scopes.iter().enumerate().map(scope).collect::<Result<Vec<_>, _>>()?;
     // Unless the caller asks for an order, a secret whose name is exactly the search text comes first.
     let exact = wanted.window.order.is_empty().then(|| wanted.search.clone()).filter(|search| !search.is_empty());
     let filter = Filter { search: Search::new(&wanted.search), scopes };
     let window = wanted.window;
-    let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
+    let (state, store) =
+        core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     core.refresh_receipts(state.position()).await;
     if order == Order::Name && filter.matches_all() {
         return select_by_name(&core, &state, store, &window);
     }
     run_aside(move || {
-        let live = if order == Order::Status { core.live_everywhere(&state, find_counted_domain(&state, store).as_ref()) } else { None };
+        let live = if order == Order::Status {
+            core.live_everywhere(&state, find_counted_domain(&state, store).as_ref())
+        } else {
+            None
+        };
         select_by_scan(
             &core,
             &state,
@@ -194,10 +216,13 @@ pub(super) async fn secrets(core: Arc<Core>, call: Call, wanted: SecretsQuery) -
 }
 
 /// Runs an expensive list off the async threads, when its turn comes.
-pub(super) async fn run_aside<T: Send + 'static>(list: impl FnOnce() -> Result<T, PublicError> + Send + 'static) -> Result<T, PublicError> {
+pub(super) async fn run_aside<T: Send + 'static>(
+    list: impl FnOnce() -> Result<T, PublicError> + Send + 'static,
+) -> Result<T, PublicError> {
     static ASKED: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(SCANS_MAX + WAITING_MAX)));
     static SCANS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(SCANS_MAX)));
-    let busy = "this node is busy with other searches and sorted lists: try again in a moment, or list by name without a search";
+    let busy = "this node is busy with other searches and sorted lists: try again in a moment, or list by name without a \
+         search";
     let ended = || PublicError::new(ErrorKind::Unavailable, "the node is shutting down: try another node");
     let asked = acquire_permit(&ASKED, busy, Duration::from_secs(1))?;
     let scan = SCANS.clone().acquire_owned().await.map_err(|_| ended())?;
@@ -214,11 +239,17 @@ pub(crate) struct DeletedQuery {
     pub(crate) window: Window,
 }
 
-/// Lists the deleted secrets of a store that can be brought back. All of them are read to count them, but quotas keep their number small.
-pub(super) async fn deleted(core: Arc<Core>, call: Call, wanted: DeletedQuery) -> Result<CountedPage<v1::Secret>, PublicError> {
+/// Lists the deleted secrets of a store that can be brought back. All of them are read to count them, but quotas keep
+/// their number small.
+pub(super) async fn deleted(
+    core: Arc<Core>,
+    call: Call,
+    wanted: DeletedQuery,
+) -> Result<CountedPage<v1::Secret>, PublicError> {
     let target: StoreTarget = parse_required("store", Some(wanted.store))?;
     let window = wanted.window;
-    let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
+    let (state, store) =
+        core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     run_aside(move || {
         let all = state::read_all_pages(|after| state.deleted_secrets(store, after, PAGE_MAX, |_| true));
         window.select(all, |(id, record)| show::deleted(&state, id, &record))
@@ -234,10 +265,16 @@ pub(crate) struct BindingsQuery {
     pub(crate) window: Window,
 }
 
-/// Lists bindings to stores that the caller may see. If it may not see all stores of the account, all bindings are read to count them.
-pub(super) async fn bindings(core: Arc<Core>, call: Call, wanted: BindingsQuery) -> Result<CountedPage<v1::Binding>, PublicError> {
+/// Lists bindings to stores that the caller may see. If it may not see all stores of the account, all bindings are read
+/// to count them.
+pub(super) async fn bindings(
+    core: Arc<Core>,
+    call: Call,
+    wanted: BindingsQuery,
+) -> Result<CountedPage<v1::Binding>, PublicError> {
     let account = AccountTarget::parse_optional("account", wanted.account)?;
-    let consumer = wanted.consumer.map(|consumer| parse_required::<ConsumerTarget, _>("consumer", Some(consumer))).transpose()?;
+    let consumer =
+        wanted.consumer.map(|consumer| parse_required::<ConsumerTarget, _>("consumer", Some(consumer))).transpose()?;
     let (caller, state) = core.identify_on_newest(&call).await?;
     let owner = BindingOwner::resolve(&state, &caller, account.as_ref(), consumer.as_ref())?;
     let listed = state.clone();
@@ -248,20 +285,33 @@ pub(super) async fn bindings(core: Arc<Core>, call: Call, wanted: BindingsQuery)
     Ok(page)
 }
 
-fn select_bindings(state: &State, caller: &Caller, owner: &BindingOwner, window: &Window) -> Result<CountedPage<v1::Binding>, PublicError> {
+fn select_bindings(
+    state: &State,
+    caller: &Caller,
+    owner: &BindingOwner,
+    window: &Window,
+) -> Result<CountedPage<v1::Binding>, PublicError> {
     if let BindingOwner::Account(account) = owner
         && caller.may_call(GrantScope::Account(*account))
     {
         // The caller sees all of them, so those before the page need not be read.
         let found = state.bindings_from(*account, to_usize(window.skip), to_usize(window.take)).map_err(corrupt)?;
-        let items = found.iter().map(|(consumer, name, record)| show::binding(state, consumer, name, record)).collect::<Result<_, _>>()?;
+        let items = found
+            .iter()
+            .map(|(consumer, name, record)| show::binding(state, consumer, name, record))
+            .collect::<Result<_, _>>()?;
         return Ok(CountedPage { items, total: state.count_bindings(*account) as u64 });
     }
     let all = state::read_all_pages(|after| owner.read_page(state, caller, after, PAGE_MAX));
     window.select(all, |(consumer, name, record)| show::binding(state, &consumer, &name, &record))
 }
 
-pub(super) fn select_by_name(core: &Core, state: &State, store: StoreId, window: &Window) -> Result<CountedPage<v1::Secret>, PublicError> {
+pub(super) fn select_by_name(
+    core: &Core,
+    state: &State,
+    store: StoreId,
+    window: &Window,
+) -> Result<CountedPage<v1::Secret>, PublicError> {
     let total = state.count_secrets(store).map_err(corrupt)?;
     let skip = to_usize(window.skip).min(total);
     let take = to_usize(window.take);
@@ -277,7 +327,11 @@ pub(super) fn select_by_name(core: &Core, state: &State, store: StoreId, window:
 }
 
 /// Shows secrets of one store.
-pub(super) fn show_secrets(core: &Core, state: &State, found: &[(SecretId, SecretRecord)]) -> Result<Vec<v1::Secret>, PublicError> {
+pub(super) fn show_secrets(
+    core: &Core,
+    state: &State,
+    found: &[(SecretId, SecretRecord)],
+) -> Result<Vec<v1::Secret>, PublicError> {
     let domain = found.first().and_then(|(_, record)| find_counted_domain(state, record.store));
     let live = core.live_everywhere(state, domain.as_ref());
     found.iter().map(|(id, record)| show::secret(core, state, *id, record, live, Position::default())).collect()
@@ -300,7 +354,8 @@ enum SortKey {
 
 impl Ord for SortEntry {
     fn cmp(&self, other: &Self) -> Ordering {
-        let order = self.key.cmp(&other.key).then_with(|| self.name.cmp(&other.name)).then_with(|| self.id.cmp(&other.id));
+        let order =
+            self.key.cmp(&other.key).then_with(|| self.name.cmp(&other.name)).then_with(|| self.id.cmp(&other.id));
         if self.descending { order.reverse() } else { order }
     }
 }
@@ -311,7 +366,12 @@ impl PartialOrd for SortEntry {
     }
 }
 
-fn select_by_scan(core: &Core, state: &State, window: &Window, question: SortQuery) -> Result<CountedPage<v1::Secret>, PublicError> {
+fn select_by_scan(
+    core: &Core,
+    state: &State,
+    window: &Window,
+    question: SortQuery,
+) -> Result<CountedPage<v1::Secret>, PublicError> {
     let store = question.store;
     let last = window.skip.saturating_add(window.take);
     let ids = match core.sorted.find(&question) {
@@ -326,7 +386,8 @@ fn select_by_scan(core: &Core, state: &State, window: &Window, question: SortQue
     };
     // A page that ends beyond `DEPTH_MAX` cannot be shown, but a page after the last entry is empty and no error.
     if last > DEPTH_MAX && ids.total > window.skip {
-        let message = format!("is beyond the first {DEPTH_MAX} entries. To page further, use `order=name` without a search");
+        let message =
+            format!("is beyond the first {DEPTH_MAX} entries. To page further, use `order=name` without a search");
         return Err(FieldError::new("page", message).into());
     }
     let mut found = Vec::new();

@@ -31,7 +31,11 @@ pub(crate) static DESCRIBE: Operation<v1::DescribeLoginRequest, v1::DescribeLogi
     Operation::read("logins.describe", Need::OwnProof, &describe).polled();
 
 /// Reads only this node's own state, so that a stranger causes no work elsewhere.
-async fn describe(core: Arc<Core>, _: Call, _: v1::DescribeLoginRequest) -> Result<v1::DescribeLoginReply, PublicError> {
+async fn describe(
+    core: Arc<Core>,
+    _: Call,
+    _: v1::DescribeLoginRequest,
+) -> Result<v1::DescribeLoginReply, PublicError> {
     let state = core.consensus.local_state();
     let issuers = state.issuers().map_err(corrupt)?;
     let providers = issuers.into_iter().filter_map(|(issuer, record)| {
@@ -51,7 +55,8 @@ pub(crate) static CREATE: Operation<v1::LoginRequest, v1::LoginReply> =
     Operation::repeatable_change("logins.create", Need::OwnProof, &create);
 
 async fn create(core: Arc<Core>, call: Call, message: v1::LoginRequest) -> Result<v1::LoginReply, PublicError> {
-    let wanted: Option<RuleName> = (!message.rule.is_empty()).then(|| parse::name("rule", message.rule.clone())).transpose()?;
+    let wanted: Option<RuleName> =
+        (!message.rule.is_empty()).then(|| parse::name("rule", message.rule.clone())).transpose()?;
     let (identified, warning) = match (message.token.trim(), message.code.is_empty()) {
         ("", false) => identify_person(&core, &call, &message).await?,
         ("", true) | (_, false) => return Err(FieldError::new("token", "or `code` is required, but not both").into()),
@@ -63,16 +68,31 @@ async fn create(core: Arc<Core>, call: Call, message: v1::LoginRequest) -> Resul
     let chosen = identified.rules.iter().find(|(rule, _)| wanted.as_ref().is_none_or(|wanted| rule.name == *wanted));
     let chosen = chosen.ok_or_else(|| {
         let names: Vec<_> = identified.rules.iter().map(|(rule, _)| rule.name.as_str()).collect();
-        PublicError::new(ErrorKind::Unauthenticated, format!("the token does not match this rule; it matches only {}", names.join(", ")))
+        PublicError::new(
+            ErrorKind::Unauthenticated,
+            format!("the token does not match this rule; it matches only {}", names.join(", ")),
+        )
     })?;
     let (rule, RuleResult::Login(terms)) = (&chosen.0, &chosen.1.result) else { return Err(unexpected()) };
     let id = TokenId::from_bytes(core.entropy.id());
     let token = OperatorToken::generate(&*core.entropy);
-    let all_rules = wanted.is_none() && core.consensus.local_state().issuer_options(&rule.issuer).map_err(corrupt)?.all_rules;
-    let is_elsewhere = |result: &RuleResult| matches!(result, RuleResult::Login(other) if other.member.account != terms.member.account);
-    let spans_accounts = all_rules && terms.member.account.is_some() && identified.rules.iter().any(|(_, rule)| is_elsewhere(&rule.result));
-    let name = name_login(if spans_accounts { PrincipalName::SEVERAL_MEMBERS } else { terms.member.name.as_str() }, &identified.token)?;
-    let joined: Vec<_> = identified.rules.iter().skip(1).filter(|_| all_rules).map(|other| identified.describe_match(other)).collect();
+    let all_rules =
+        wanted.is_none() && core.consensus.local_state().issuer_options(&rule.issuer).map_err(corrupt)?.all_rules;
+    let is_elsewhere = |result: &RuleResult| {
+        matches!(
+            result,
+            RuleResult::Login(other) if other.member.account != terms.member.account
+        )
+    };
+    let spans_accounts = all_rules
+        && terms.member.account.is_some()
+        && identified.rules.iter().any(|(_, rule)| is_elsewhere(&rule.result));
+    let name = name_login(
+        if spans_accounts { PrincipalName::SEVERAL_MEMBERS } else { terms.member.name.as_str() },
+        &identified.token,
+    )?;
+    let joined: Vec<_> =
+        identified.rules.iter().skip(1).filter(|_| all_rules).map(|other| identified.describe_match(other)).collect();
     let call = if joined.is_empty() { call } else { call.with_modifier(Modifier::JoinRules(joined)) };
     let matched = identified.describe_match(chosen);
     let login = NewLogin { matched, member: terms.member.clone(), token: id, hash: token.hash(), name: name.clone() };
@@ -87,15 +107,25 @@ async fn create(core: Arc<Core>, call: Call, message: v1::LoginRequest) -> Resul
         member: Some(members::show_named_ref(&core.consensus.local_state(), &terms.member)?),
         issuer: rule.issuer.to_string(),
         rule: rule.name.to_string(),
-        other_rules: identified.rules.iter().filter(|(other, _)| other != rule).map(|(other, _)| other.name.to_string()).collect(),
+        other_rules: identified
+            .rules
+            .iter()
+            .filter(|(other, _)| other != rule)
+            .map(|(other, _)| other.name.to_string())
+            .collect(),
     })
 }
 
 /// Ends a sign-in. Only whoever began it knows the verifier, so a code that was caught on its way is of no use.
 /// Also returns a warning for the person.
-async fn identify_person(core: &Arc<Core>, call: &Call, sign_in: &v1::LoginRequest) -> Result<(Identified, Option<String>), PublicError> {
+async fn identify_person(
+    core: &Arc<Core>,
+    call: &Call,
+    sign_in: &v1::LoginRequest,
+) -> Result<(Identified, Option<String>), PublicError> {
     let issuer: IssuerName = parse::name("issuer", sign_in.issuer.clone())?;
-    let needed = [("code_verifier", &sign_in.code_verifier), ("redirect_uri", &sign_in.redirect_uri), ("nonce", &sign_in.nonce)];
+    let needed =
+        [("code_verifier", &sign_in.code_verifier), ("redirect_uri", &sign_in.redirect_uri), ("nonce", &sign_in.nonce)];
     if let Some((field, _)) = needed.into_iter().find(|(_, text)| text.is_empty()) {
         return Err(FieldError::missing(field).into());
     }
@@ -105,7 +135,14 @@ async fn identify_person(core: &Arc<Core>, call: &Call, sign_in: &v1::LoginReque
     core.limits.count_unknown_token(call.address)?;
     let place = core.limits.acquire_sign_in_permit()?;
     let options = core.consensus.local_state().issuer_options(&issuer).map_err(corrupt)?;
-    let log_denial = |error: &PublicError| tracing::warn!(%issuer, peer = call.origin.peer, reason = error.message, "sign-in denied");
+    let log_denial = |error: &PublicError| {
+        tracing::warn!(
+            %issuer,
+            peer = call.origin.peer,
+            reason = error.message,
+            "sign-in denied"
+        )
+    };
     let redeemed = provider::redeem_code(core, (&issuer, &record), &options, sign_in).await.inspect_err(log_denial)?;
     drop(place);
     let missing = OnceLock::new();
@@ -150,7 +187,11 @@ fn complete_claims<'a>(token: &mut ValidToken, redeemed: &'a provider::Redeemed)
 async fn propose_login(core: &Core, call: &Call, login: NewLogin) -> Result<ReplyBody, PublicError> {
     let principal = Principal::Node { node: core.node };
     let body = CommandBody::LogIn(Box::new(login));
-    let _place = acquire_permit(&core.changes, "this node is busy with too many concurrent changes: try again", Duration::from_millis(50))?;
+    let _place = acquire_permit(
+        &core.changes,
+        "this node is busy with too many concurrent changes: try again",
+        Duration::from_millis(50),
+    )?;
     let state = core.consensus.local_state();
     write::convert_judgement(state.rehearse_modified(principal, &body, &call.modifiers, keys::now(core, &state)))?;
     drop(state);
@@ -160,8 +201,17 @@ async fn propose_login(core: &Core, call: &Call, login: NewLogin) -> Result<Repl
 pub(crate) static REVOKE_LOGINS: Operation<v1::RevokeLoginsRequest, v1::RevokeLoginsReply> =
     Operation::change("tokens.revoke_logins", Need::Everywhere(CommandKind::RevokeLogins.right()), &revoke_logins);
 
-async fn revoke_logins(core: Arc<Core>, call: Call, message: v1::RevokeLoginsRequest) -> Result<v1::RevokeLoginsReply, PublicError> {
-    commit_revocation(&core, &call, CommandBody::RevokeLogins { user: parse::name("user", message.user.replace(' ', "_"))? }).await
+async fn revoke_logins(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::RevokeLoginsRequest,
+) -> Result<v1::RevokeLoginsReply, PublicError> {
+    commit_revocation(
+        &core,
+        &call,
+        CommandBody::RevokeLogins { user: parse::name("user", message.user.replace(' ', "_"))? },
+    )
+    .await
 }
 
 pub(crate) static LOG_OUT: Operation<v1::LogOutRequest, v1::RevokeLoginsReply> =
@@ -173,7 +223,10 @@ async fn log_out(core: Arc<Core>, call: Call, _: v1::LogOutRequest) -> Result<v1
 
 /// The rehearsal keeps a name that matches nobody out of the audit log. It may be a pasted token.
 async fn commit_revocation(core: &Core, call: &Call, body: CommandBody) -> Result<v1::RevokeLoginsReply, PublicError> {
-    let plan = |state: &State, caller: &Caller| write::rehearse_command(core, state, caller, &body).map(|()| body.clone());
-    let ReplyBody::LoginsRevoked { count } = write::commit_command(core, call, plan).await?.1.body else { return Err(unexpected()) };
+    let plan =
+        |state: &State, caller: &Caller| write::rehearse_command(core, state, caller, &body).map(|()| body.clone());
+    let ReplyBody::LoginsRevoked { count } = write::commit_command(core, call, plan).await?.1.body else {
+        return Err(unexpected());
+    };
     Ok(v1::RevokeLoginsReply { count })
 }

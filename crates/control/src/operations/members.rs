@@ -42,8 +42,8 @@ impl MemberTarget {
         Self::read(field, parse::required(field, member)?)
     }
 
-    /// Finds the member, if the caller has the right that its call needs in its home. If the request names no home, it is the cluster for
-    /// callers who administer the cluster. For others it is their only account.
+    /// Finds the member, if the caller has the right that its call needs in its home. If the request names no home, it
+    /// is the cluster for callers who administer the cluster. For others it is their only account.
     pub(super) fn resolve(&self, state: &State, caller: &Caller) -> Result<MemberRef, PublicError> {
         let account = match &self.account {
             None if caller.may(Right::ReadTokens, GrantScope::Cluster) => None,
@@ -95,8 +95,16 @@ async fn change_member(
     };
     let (body, _) = write::commit_command(core, call, plan).await?;
     let member = match body {
-        Some(CommandBody::CreateMember { member, .. } | CommandBody::GrantRole { member, .. } | CommandBody::RevokeRole { member, .. }) => {
-            let deleted = || v1::RoleMember { account_id: show_home(member.account), name: member.name.to_string(), ..Default::default() };
+        Some(
+            CommandBody::CreateMember { member, .. }
+            | CommandBody::GrantRole { member, .. }
+            | CommandBody::RevokeRole { member, .. },
+        ) => {
+            let deleted = || v1::RoleMember {
+                account_id: show_home(member.account),
+                name: member.name.to_string(),
+                ..Default::default()
+            };
             Some(show_member(&core.consensus.local_state(), &member)?.unwrap_or_else(deleted))
         }
         _ => None,
@@ -112,7 +120,8 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateMemberRequest) -
     parse::new_principal("member.name", wanted.name.to_string())?;
     let roles = GrantTarget::read_all("roles", message.roles, true)?;
     change_member(&core, &call, &wanted, |state, caller, member| {
-        let grants = roles.iter().map(|role| role.resolve(state, caller, member.home())).collect::<Result<Vec<Grant>, _>>()?;
+        let grants =
+            roles.iter().map(|role| role.resolve(state, caller, member.home())).collect::<Result<Vec<Grant>, _>>()?;
         Ok(CommandBody::CreateMember { member, grants })
     })
     .await
@@ -122,7 +131,11 @@ pub(crate) static LIST: Operation<v1::ListMembersRequest, v1::ListMembersReply> 
     Operation::read("members.list", Need::Somewhere(Right::ReadTokens), &list);
 
 /// Lists the members that the caller may see.
-async fn list(core: Arc<Core>, call: Call, message: v1::ListMembersRequest) -> Result<v1::ListMembersReply, PublicError> {
+async fn list(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ListMembersRequest,
+) -> Result<v1::ListMembersReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
@@ -142,7 +155,9 @@ async fn show(core: Arc<Core>, call: Call, message: v1::ShowMemberRequest) -> Re
     let wanted = MemberTarget::required("member", message.member)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let member = wanted.resolve(state, caller)?;
-    let missing = || PublicError::new(ErrorKind::NotFound, format!("no member {}", wanted.name)).with_reason(reason::UNKNOWN_MEMBER);
+    let missing = || {
+        PublicError::new(ErrorKind::NotFound, format!("no member {}", wanted.name)).with_reason(reason::UNKNOWN_MEMBER)
+    };
     show_member(state, &member)?.ok_or_else(missing)
 }
 
@@ -176,7 +191,11 @@ pub(crate) static DELETE: Operation<v1::DeleteMemberRequest, v1::DeleteMemberRep
     Operation::change("members.delete", Need::Of(CommandKind::DeleteMember.right()), &delete);
 
 /// Deletes a member. Its tokens stop working.
-async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteMemberRequest) -> Result<v1::DeleteMemberReply, PublicError> {
+async fn delete(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::DeleteMemberRequest,
+) -> Result<v1::DeleteMemberReply, PublicError> {
     let wanted = MemberTarget::required("member", message.member)?;
     let plan = |state: &State, caller: &Caller| {
         let member = wanted.resolve(state, caller)?;
@@ -190,9 +209,13 @@ async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteMemberRequest) -
 pub(crate) static ALLOWED: Operation<v1::ListAllowedRequest, v1::ListAllowedReply> =
     Operation::read("members.allowed", Need::Known, &allowed).polled();
 
-/// Lists the operations whose declared need the caller meets at a place, or anywhere if the request names none. This needs no quorum, so
-/// that the dashboard can still show the fleet when there is none.
-async fn allowed(core: Arc<Core>, call: Call, message: v1::ListAllowedRequest) -> Result<v1::ListAllowedReply, PublicError> {
+/// Lists the operations whose declared need the caller meets at a place, or anywhere if the request names none. This
+/// needs no quorum, so that the dashboard can still show the fleet when there is none.
+async fn allowed(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ListAllowedRequest,
+) -> Result<v1::ListAllowedReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let store = (!message.store.is_empty()).then(|| IdOrName::parse("store", message.store)).transpose()?;
     let (caller, state) = &core.identify_here(&call).await?;
@@ -205,13 +228,17 @@ async fn allowed(core: Arc<Core>, call: Call, message: v1::ListAllowedRequest) -
     let list = |places: &[GrantScope]| {
         let is_met = |need| match need {
             Need::Of(right) => places.iter().any(|place| caller.may(right, *place)),
-            Need::OfSeen(see, change) => places.iter().any(|place| caller.may(see, *place) && caller.may(change, *place)),
+            Need::OfSeen(see, change) => {
+                places.iter().any(|place| caller.may(see, *place) && caller.may(change, *place))
+            }
             Need::Everywhere(right) => caller.may(right, GrantScope::Cluster),
             Need::Somewhere(right) => granted().any(|place| caller.may(right, place)),
             Need::Known | Need::OwnProof => true,
         };
-        let mut names: Vec<_> =
-            rpcs().filter(|(_, declared)| is_met(declared.need)).map(|(_, declared)| declared.name.to_owned()).collect();
+        let mut names: Vec<_> = rpcs()
+            .filter(|(_, declared)| is_met(declared.need))
+            .map(|(_, declared)| declared.name.to_owned())
+            .collect();
         names.sort();
         names
     };

@@ -1,6 +1,7 @@
 //! Nodes: list the registry, let new nodes join by token, and label, remove or revoke nodes.
 //!
-//! Nodes and join tokens belong to the whole cluster, so only administrators of the cluster see them. A read-only token is enough for that.
+//! Nodes and join tokens belong to the whole cluster, so only administrators of the cluster see them. A read-only token
+//! is enough for that.
 
 mod label;
 mod remove;
@@ -45,7 +46,8 @@ use crate::{
 
 /// A join token is valid for this long by default.
 const USUAL_LIFETIME_MS: u64 = 60 * 60 * 1000;
-/// After the certificate authority was replaced, wait this long for this node's new certificate, and look for it this often.
+/// After the certificate authority was replaced, wait this long for this node's new certificate, and look for it this
+/// often.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// An autoscaler may use a name thousands of times.
@@ -111,21 +113,23 @@ fn show_token(state: &State, token: JoinTokenRecord, now: UnixMillis) -> Result<
 
 /// Returns the newest state, once this node's certificate comes from the certificate authority (CA) that issues now.
 ///
-/// A join token names that CA, and a joining node must find it at this control node. After a control node was revoked, this node needs some
-/// seconds to get a certificate from the new CA. If the CA is about to be replaced, for example after a restore, it is replaced first,
-/// because the replacement voids all join tokens.
+/// A join token names that CA, and a joining node must find it at this control node. After a control node was revoked,
+/// this node needs some seconds to get a certificate from the new CA. If the CA is about to be replaced, for example
+/// after a restore, it is replaced first, because the replacement voids all join tokens.
 async fn wait_for_current_certificate(core: &Core) -> Result<State, PublicError> {
     replace::rotate_if_exposed(core).await?;
     let end = core.clock.monotonic() + EXCHANGE_TIMEOUT;
     loop {
         let state = core.newest_state().await?;
         let issuing = state.trust().map_err(corrupt)?.map_or(0, |trust| trust.issuing);
-        let shown = state.certified_by(core.node).map_err(corrupt)?.max(core.enrolment.certified_by.load(Ordering::Relaxed));
+        let shown =
+            state.certified_by(core.node).map_err(corrupt)?.max(core.enrolment.certified_by.load(Ordering::Relaxed));
         if shown >= issuing {
             return Ok(state);
         }
         if core.clock.monotonic() >= end {
-            let message = "the CA was just rotated, and this node is still waiting for its new certificate: try again in a few seconds";
+            let message = "the CA was just rotated, and this node is still waiting for its new certificate: try again in a \
+                 few seconds";
             return Err(PublicError::new(ErrorKind::Unavailable, message));
         }
         core.clock.sleep(POLL_INTERVAL).await;
@@ -154,21 +158,30 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListNodesRequest) -> Res
     // A page may have to skip very many nodes that have left.
     keys::run_blocking(move || {
         let found = read_page(&state, after.as_ref(), size).map_err(corrupt)?;
-        let nodes = found.items.into_iter().map(|(node, record)| show_node(&state, node, record)).collect::<Result<_, _>>()?;
+        let nodes =
+            found.items.into_iter().map(|(node, record)| show_node(&state, node, record)).collect::<Result<_, _>>()?;
         Ok(v1::ListNodesReply { nodes, next_page: page_token(found.next) })
     })
     .await?
 }
 
-pub(crate) static CREATE_JOIN_TOKEN: Operation<v1::CreateJoinTokenRequest, v1::JoinTokenReply> =
-    Operation::change("nodes.create_join_token", Need::Everywhere(CommandKind::CreateJoinToken.right()), &create_join_token)
-        .with_map(|message| Some(&mut message.labels));
+pub(crate) static CREATE_JOIN_TOKEN: Operation<v1::CreateJoinTokenRequest, v1::JoinTokenReply> = Operation::change(
+    "nodes.create_join_token",
+    Need::Everywhere(CommandKind::CreateJoinToken.right()),
+    &create_join_token,
+)
+.with_map(|message| Some(&mut message.labels));
 
-async fn create_join_token(core: Arc<Core>, call: Call, message: v1::CreateJoinTokenRequest) -> Result<v1::JoinTokenReply, PublicError> {
+async fn create_join_token(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::CreateJoinTokenRequest,
+) -> Result<v1::JoinTokenReply, PublicError> {
     let role = parse_role(message.role)?;
     let name = Some(message.name).filter(|name| !name.is_empty()).map(|name| parse::name("name", name)).transpose()?;
     let labels: BTreeMap<String, String> = message.labels.into_iter().collect();
-    let domains = message.domains.into_iter().map(|domain| parse::name("domains", domain)).collect::<Result<DomainSet, _>>()?;
+    let domains =
+        message.domains.into_iter().map(|domain| parse::name("domains", domain)).collect::<Result<DomainSet, _>>()?;
     // The default needs no record, so it can be named at every feature level.
     let is_default = domains.is_empty() || role == NodeRole::Edge && domains.iter().all(KeyDomain::is_global);
     let uses = if message.uses == 0 { 1 } else { message.uses };
@@ -194,9 +207,12 @@ async fn create_join_token(core: Arc<Core>, call: Call, message: v1::CreateJoinT
         let token = [token.text().expose(), &hints].concat();
         return Ok(v1::JoinTokenReply { token_id: made.to_string(), token, expires_ms: expires.get() });
     }
-    // The log already had this request. Its token was shown with the first reply and is stored nowhere, so it cannot be shown again.
+    // The log already had this request. Its token was shown with the first reply and is stored nowhere, so it cannot be
+    // shown again.
     let state = core.consensus.local_state();
-    let tokens = state::read_all_pages(|after| state.join_tokens(after, PAGE_MAX)).collect::<Result<Vec<_>, _>>().map_err(corrupt)?;
+    let tokens = state::read_all_pages(|after| state.join_tokens(after, PAGE_MAX))
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(corrupt)?;
     let expires_ms = tokens.iter().find(|token| token.token_id == made).map_or(0, |token| token.expires.get());
     Ok(v1::JoinTokenReply { token_id: made.to_string(), token: String::new(), expires_ms })
 }
@@ -204,7 +220,11 @@ async fn create_join_token(core: Arc<Core>, call: Call, message: v1::CreateJoinT
 pub(crate) static LIST_JOIN_TOKENS: Operation<v1::ListJoinTokensRequest, v1::ListJoinTokensReply> =
     Operation::read("nodes.list_join_tokens", Need::Everywhere(Right::ReadCluster), &list_join_tokens);
 
-async fn list_join_tokens(core: Arc<Core>, call: Call, message: v1::ListJoinTokensRequest) -> Result<v1::ListJoinTokensReply, PublicError> {
+async fn list_join_tokens(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ListJoinTokensRequest,
+) -> Result<v1::ListJoinTokensReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
     let (_, state) = &core.require_everywhere(&call).await?;
     let found = state.join_tokens(after.as_ref(), size).map_err(corrupt)?;
@@ -214,7 +234,11 @@ async fn list_join_tokens(core: Arc<Core>, call: Call, message: v1::ListJoinToke
 }
 
 pub(crate) static REVOKE_JOIN_TOKEN: Operation<v1::RevokeJoinTokenRequest, v1::RevokeJoinTokenReply> =
-    Operation::change("nodes.revoke_join_token", Need::Everywhere(CommandKind::RevokeJoinToken.right()), &revoke_join_token);
+    Operation::change(
+        "nodes.revoke_join_token",
+        Need::Everywhere(CommandKind::RevokeJoinToken.right()),
+        &revoke_join_token,
+    );
 
 async fn revoke_join_token(
     core: Arc<Core>,
@@ -233,14 +257,20 @@ async fn revoke_join_token(
 pub(crate) static REVOKE: Operation<v1::RevokeNodeRequest, v1::RevokeNodeReply> =
     Operation::change("nodes.revoke", Need::Everywhere(CommandKind::RevokeNode.right()), &revoke);
 
-async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeNodeRequest) -> Result<v1::RevokeNodeReply, PublicError> {
-    let (node, reply) = revoke::revoke(&core, &call, &IdOrName::parse("node", message.node)?, message.keep_authority).await?;
+async fn revoke(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::RevokeNodeRequest,
+) -> Result<v1::RevokeNodeReply, PublicError> {
+    let (node, reply) =
+        revoke::revoke(&core, &call, &IdOrName::parse("node", message.node)?, message.keep_authority).await?;
     let successor_id = Box::pin(revoke::revoke_successor(&core, &call, node)).await?.map_or(0, NodeId::get);
     let state = core.consensus.local_state();
     let record = state.node_even_former(node).map_err(corrupt)?.ok_or_else(unexpected)?;
     let void = revoke::list_join_tokens(&state, node, &record)?.into_iter().filter(|token| token.revoked.is_some());
     let join_tokens = void.map(|token| token.token_id.to_string()).collect();
-    let open_rules = if record.role == NodeRole::Edge { state.list_rules_open_to(node).map_err(corrupt)? } else { Vec::new() };
+    let open_rules =
+        if record.role == NodeRole::Edge { state.list_rules_open_to(node).map_err(corrupt)? } else { Vec::new() };
     let open_rules = open_rules.iter().map(ToString::to_string).collect();
     Ok(v1::RevokeNodeReply {
         node: Some(show_node(&state, node, record)?),

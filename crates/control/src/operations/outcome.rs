@@ -1,8 +1,9 @@
-//! Gives the response to a change the ids, versions and tags that its command produced, however much later it is built. If a retry returned
-//! another writer's version, the caller's next check-and-set would overwrite a value that it has never seen.
+//! Gives the response to a change the ids, versions and tags that its command produced, however much later it is built.
+//! If a retry returned another writer's version, the caller's next check-and-set would overwrite a value that it has
+//! never seen.
 //!
-//! `apply` stores these with the request id ([`OutcomeRecord`]). Other fields, such as the status, describe the present. Without a request
-//! id, and below feature level 9, the versions come from the command's reply.
+//! `apply` stores these with the request id ([`OutcomeRecord`]). Other fields, such as the status, describe the
+//! present. Without a request id, and below feature level 9, the versions come from the command's reply.
 
 use state::{
     Reply, State,
@@ -52,8 +53,8 @@ pub(super) fn recall_secrets(core: &Core, call: &Call, reply: &Reply) -> Result<
     secrets.into_iter().map(show).collect::<Result<_, _>>().map(Some)
 }
 
-/// Shows the secret of a change that has only one. `found` is what the request names now, and `current` the version that the change has
-/// left current, if the reply tells.
+/// Shows the secret of a change that has only one. `found` is what the request names now, and `current` the version
+/// that the change has left current, if the reply tells.
 pub(super) fn show_secret(
     core: &Core,
     call: &Call,
@@ -73,8 +74,14 @@ pub(super) fn show_secret(
             return Ok(None);
         }
         if current.is_none() && record.current_entry().is_some_and(|entry| entry.created > reply.time) {
-            current =
-                Some(record.versions.iter().rfind(|entry| entry.created <= reply.time).map(|entry| entry.version).unwrap_or_default());
+            current = Some(
+                record
+                    .versions
+                    .iter()
+                    .rfind(|entry| entry.created <= reply.time)
+                    .map(|entry| entry.version)
+                    .unwrap_or_default(),
+            );
         }
     }
     Ok(Some(match current {

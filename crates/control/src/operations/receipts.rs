@@ -29,11 +29,16 @@ pub(crate) static WAIT_LIVE: Operation<v1::WaitLiveRequest, v1::WaitLiveReply> =
     Operation::read("receipts.wait_live", Need::Known, &wait_live).polled();
 
 /// Waits until a position is live on all edges that count, or until the time is over.
-async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) -> Result<v1::WaitLiveReply, PublicError> {
+async fn wait_live(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::WaitLiveRequest,
+) -> Result<v1::WaitLiveReply, PublicError> {
     let position = Position::from(required("position", message.position)?);
-    let store: Option<StoreTarget> = message.store.map(|store| resolve::parse_required("store", Some(store))).transpose()?;
-    // Every identified caller may wait, because the number of edges reveals no secret. Only callers who may read the cluster's metadata see
-    // the names of edges.
+    let store: Option<StoreTarget> =
+        message.store.map(|store| resolve::parse_required("store", Some(store))).transpose()?;
+    // Every identified caller may wait, because the number of edges reveals no secret. Only callers who may read the
+    // cluster's metadata see the names of edges.
     let read = core.read(&call, |state, caller| {
         let store = store.as_ref().map(|store| resolve::store(state, caller, store)).transpose()?;
         let domain = store.and_then(|store| find_counted_domain(state, store.id));
@@ -42,7 +47,11 @@ async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) ->
     let (head, names, domain) = read.await?;
     let domain = domain.as_ref();
     if position > head {
-        return Err(FieldError::new("position", format_args!("is {position}, which does not exist yet; the newest is {head}")).into());
+        return Err(FieldError::new(
+            "position",
+            format_args!("is {position}, which does not exist yet; the newest is {head}"),
+        )
+        .into());
     }
     let wait = Duration::from_millis(message.deadline_ms).min(core.request_timeout.saturating_sub(RESPONSE_TIMEOUT));
     if wait.is_zero() {

@@ -46,17 +46,21 @@ where
     T::try_from(message).map_err(|error| error.under(field).into())
 }
 
-/// Answers a caller who may see all things of this kind, so the thing does not exist. The reason is the one that `apply` would
-/// give: `no_account`, `no_store` or `no_secret`.
+/// Answers a caller who may see all things of this kind, so the thing does not exist. The reason is the one that
+/// `apply` would give: `no_account`, `no_store` or `no_secret`.
 fn not_there(subject: &'static str, what: impl std::fmt::Display) -> PublicError {
-    PublicError::new(ErrorKind::NotFound, format!("there is no {what}")).with_subject(subject).with_reason(format!("no_{subject}"))
+    PublicError::new(ErrorKind::NotFound, format!("there is no {what}"))
+        .with_subject(subject)
+        .with_reason(format!("no_{subject}"))
 }
 
-/// Answers that nothing was found. `sees_all` says whether the caller would see the thing if it existed. It must depend only on the caller.
+/// Answers that nothing was found. `sees_all` says whether the caller would see the thing if it existed. It must depend
+/// only on the caller.
 fn not_found(subject: &'static str, what: impl std::fmt::Display, sees_all: bool) -> PublicError {
     match sees_all {
         true => not_there(subject, what),
-        false => not_there(subject, format_args!("{what}, or this token may not see it")).with_reason(reason::ABSENT_OR_HIDDEN),
+        false => not_there(subject, format_args!("{what}, or this token may not see it"))
+            .with_reason(reason::ABSENT_OR_HIDDEN),
     }
 }
 
@@ -66,9 +70,15 @@ fn sees_all_stores(caller: &Caller, account: AccountId) -> bool {
 }
 
 /// Finds the account that the request names. If it names none, this is the only account that the caller sees.
-pub(crate) fn account(state: &State, caller: &Caller, target: Option<&AccountTarget>) -> Result<AccountId, PublicError> {
+pub(crate) fn account(
+    state: &State,
+    caller: &Caller,
+    target: Option<&AccountTarget>,
+) -> Result<AccountId, PublicError> {
     let Some(target) = target else { return only_account(state, caller) };
-    let by_id = |id: AccountId| state.account(id).transpose().filter(|_| caller.sees_account(id)).map(|found| found.map(|_| id));
+    let by_id = |id: AccountId| {
+        state.account(id).transpose().filter(|_| caller.sees_account(id)).map(|found| found.map(|_| id))
+    };
     let by_name = |name: &AccountName| account_by_name(state, caller, name).transpose();
     let found = target.resolve(by_id, by_name).transpose().map_err(corrupt)?;
     let missing = || not_found("account", format_args!("account {target}"), caller.visible_accounts().is_none());
@@ -79,9 +89,13 @@ pub(crate) fn account(state: &State, caller: &Caller, target: Option<&AccountTar
 
 /// Finds the account with this name among those that the caller sees. Returns none if several have the name.
 ///
-/// If the caller's grants name accounts, exactly these are read. So the number of reads reveals nothing about other accounts. There is no
-/// index of accounts by name, so for a caller who sees all accounts, all are searched.
-fn account_by_name(state: &State, caller: &Caller, name: &AccountName) -> Result<Option<AccountId>, state::RecordError> {
+/// If the caller's grants name accounts, exactly these are read. So the number of reads reveals nothing about other
+/// accounts. There is no index of accounts by name, so for a caller who sees all accounts, all are searched.
+fn account_by_name(
+    state: &State,
+    caller: &Caller,
+    name: &AccountName,
+) -> Result<Option<AccountId>, state::RecordError> {
     let found = match caller.visible_accounts() {
         None => state.accounts_named(name)?,
         Some(seen) => {
@@ -106,8 +120,10 @@ fn only_account(state: &State, caller: &Caller) -> Result<AccountId, PublicError
             Ok(*account)
         }
         [] => Err(not_found("account", "account", caller.visible_accounts().is_none())),
-        _ => Err(PublicError::new(ErrorKind::InvalidArgument, "this token has access to several accounts: specify one")
-            .with_reason(reason::ACCOUNT_AMBIGUOUS)),
+        _ => {
+            Err(PublicError::new(ErrorKind::InvalidArgument, "this token has access to several accounts: specify one")
+                .with_reason(reason::ACCOUNT_AMBIGUOUS))
+        }
     }
 }
 
@@ -118,7 +134,8 @@ pub(crate) fn account_record(state: &State, id: AccountId) -> Result<AccountReco
 /// Finds the store, if the caller may read its metadata.
 pub(crate) fn store(state: &State, caller: &Caller, target: &StoreTarget) -> Result<ResolvedStore, PublicError> {
     let account = account(state, caller, target.account.as_ref())?;
-    // Skip stores of other accounts here. Otherwise one could hide a store of this account whose name looks like the other one's id.
+    // Skip stores of other accounts here. Otherwise one could hide a store of this account whose name looks like the
+    // other one's id.
     let by_id = |id: StoreId| match state.store(id) {
         Ok(found) => found.filter(|record| record.account == account).map(|record| Ok((id, record))),
         Err(error) => Some(Err(error)),
@@ -141,8 +158,8 @@ pub(crate) fn secret(state: &State, caller: &Caller, target: &SecretTarget) -> R
         let (id, record) = find_in_store(state, store.id, &target.secret)?.ok_or_else(missing)?;
         return Ok(ResolvedSecret { store, id, record });
     }
-    // The request has only an id, so the secret may be in any store of the account. Search by id alone: a secret that somebody named like
-    // this id must not be taken for it.
+    // The request has only an id, so the secret may be in any store of the account. Search by id alone: a secret that
+    // somebody named like this id must not be taken for it.
     let by_id_alone = IdOrName { id: target.secret.id, name: None };
     let account = account(state, caller, target.account.as_ref())?;
     let may = |id| caller.sees_store(account, id);
@@ -166,11 +183,18 @@ pub(super) fn find_in_store(
     secret.resolve(by_id, by_name).transpose().map_err(corrupt)
 }
 
-/// Finds a deleted secret by its id, or by its name if only one deleted secret had that name. The caller must be allowed to read the
-/// store's metadata.
-pub(crate) fn deleted(state: &State, caller: &Caller, target: &SecretTarget) -> Result<(ResolvedStore, SecretId), PublicError> {
+/// Finds a deleted secret by its id, or by its name if only one deleted secret had that name. The caller must be
+/// allowed to read the store's metadata.
+pub(crate) fn deleted(
+    state: &State,
+    caller: &Caller,
+    target: &SecretTarget,
+) -> Result<(ResolvedStore, SecretId), PublicError> {
     let Some(named) = &target.store else {
-        return Err(PublicError::new(ErrorKind::InvalidArgument, "specify the deleted secret with its store, as STORE/NAME"));
+        return Err(PublicError::new(
+            ErrorKind::InvalidArgument,
+            "specify the deleted secret with its store, as STORE/NAME",
+        ));
     };
     let store = store(state, caller, &StoreTarget { account: target.account.clone(), store: named.clone() })?;
     if let Some(id) = target.secret.id
@@ -195,9 +219,13 @@ pub(crate) fn deleted(state: &State, caller: &Caller, target: &SecretTarget) -> 
     }
 }
 
-/// Finds a deleted store by its id, or by its name if only one deleted store had that name. The caller must be allowed to read the store's
-/// metadata.
-pub(crate) fn deleted_store(state: &State, caller: &Caller, target: &StoreTarget) -> Result<(AccountId, StoreId), PublicError> {
+/// Finds a deleted store by its id, or by its name if only one deleted store had that name. The caller must be allowed
+/// to read the store's metadata.
+pub(crate) fn deleted_store(
+    state: &State,
+    caller: &Caller,
+    target: &StoreTarget,
+) -> Result<(AccountId, StoreId), PublicError> {
     let account = account(state, caller, target.account.as_ref())?;
     let may = |id| caller.sees_store(account, id);
     if let Some(id) = target.store.id
@@ -228,7 +256,11 @@ pub(crate) fn deleted_store(state: &State, caller: &Caller, target: &StoreTarget
 }
 
 /// Finds the id of a secret in a store that is already known.
-pub(crate) fn id_in_store(state: &State, store: &ResolvedStore, secret: &IdOrName<SecretId, SecretName>) -> Result<SecretId, PublicError> {
+pub(crate) fn id_in_store(
+    state: &State,
+    store: &ResolvedStore,
+    secret: &IdOrName<SecretId, SecretName>,
+) -> Result<SecretId, PublicError> {
     secret_in_store(state, store, secret).map(|(id, _)| id)
 }
 
@@ -249,7 +281,11 @@ pub(crate) fn consumer(state: &State, caller: &Caller, target: &ConsumerTarget) 
 }
 
 /// Says that a kind of consumer may not read a secret, if that is so.
-pub(crate) fn missing_scope(state: &State, secret: &ResolvedSecret, kind: ConsumerKind) -> Result<Option<PublicError>, PublicError> {
+pub(crate) fn missing_scope(
+    state: &State,
+    secret: &ResolvedSecret,
+    kind: ConsumerKind,
+) -> Result<Option<PublicError>, PublicError> {
     if state.scopes_of(&secret.record).map_err(corrupt)?.admits(kind) {
         return Ok(None);
     }
@@ -263,7 +299,7 @@ pub(crate) fn missing_scope(state: &State, secret: &ResolvedSecret, kind: Consum
 
 #[cfg(test)]
 mod tests {
-    use backup::fixture::{TOKEN_HASH, Fixture};
+    use backup::fixture::{Fixture, TOKEN_HASH};
     use state::{CommandBody, Grant, Principal, Role, trace_reads};
     use types::{TokenId, UnixMillis};
 
@@ -287,7 +323,9 @@ mod tests {
         let mut call = Call::for_test(Credential::Token(TOKEN_HASH));
         let declared = Some(Need::Everywhere(Right::ReadCluster));
         let known = Some(Need::Known);
-        for (need, expected) in [(declared, Ok(())), (None, Err(ErrorKind::Internal)), (known, Err(ErrorKind::Internal))] {
+        for (need, expected) in
+            [(declared, Ok(())), (None, Err(ErrorKind::Internal)), (known, Err(ErrorKind::Internal))]
+        {
             call.need = need;
             let caller = Caller::identify(&fixture.state, &call, UnixMillis::new(0)).unwrap();
             assert_eq!(caller.require(GrantScope::Cluster).map_err(|error| error.kind), expected, "{need:?}");
@@ -300,11 +338,17 @@ mod tests {
         let mut fixture = Fixture::new(1);
         let operator = Principal::Operator { token: TOKEN_HASH };
         fixture.apply(operator, CommandBody::CreateAccount { account: OTHERS, name: "others".parse().unwrap() });
-        fixture.apply(operator, CommandBody::CreateStore { account: OTHERS, store: STORE_OF_OTHERS, name: "theirs".parse().unwrap() });
+        fixture.apply(
+            operator,
+            CommandBody::CreateStore { account: OTHERS, store: STORE_OF_OTHERS, name: "theirs".parse().unwrap() },
+        );
         let grants = vec![Grant { role: Role::Admin, scope: GrantScope::Account(MINE) }];
         let hash = [0x55; 32];
         let token = TokenId::from_bytes([0x56; 16]);
-        fixture.apply(operator, CommandBody::CreateOperatorToken { token, hash, name: "mine".parse().unwrap(), grants, expires: None });
+        fixture.apply(
+            operator,
+            CommandBody::CreateOperatorToken { token, hash, name: "mine".parse().unwrap(), grants, expires: None },
+        );
         let state = &fixture.state;
         let call = Call::for_test(Credential::Token(hash));
         let caller = Caller::identify(state, &call, UnixMillis::new(0)).unwrap();
@@ -320,7 +364,8 @@ mod tests {
             secret: IdOrName::parse("secret", secret.to_owned()).unwrap(),
         };
         let unknown = "e".repeat(32);
-        let kinds = |reads: Vec<state::Read>| reads.into_iter().map(|read| (read.is_scan, read.keyspace)).collect::<Vec<_>>();
+        let kinds =
+            |reads: Vec<state::Read>| reads.into_iter().map(|read| (read.is_scan, read.keyspace)).collect::<Vec<_>>();
         let ask_store = |account: &str, name: &str| {
             let (found, reads) = trace_reads(|| store(state, &caller, &stores(account, name)).map(drop));
             (found.unwrap_err().to_string().replace(name, "STORE").replace(account, "ACCOUNT"), kinds(reads))
@@ -328,7 +373,15 @@ mod tests {
         let ask_secret = |account: &str, name: &str, secret_name: &str| {
             let target = secrets(account, name, secret_name);
             let (found, reads) = trace_reads(|| secret(state, &caller, &target).map(drop));
-            (found.unwrap_err().to_string().replace(secret_name, "SECRET").replace(name, "STORE").replace(account, "ACCOUNT"), kinds(reads))
+            (
+                found
+                    .unwrap_err()
+                    .to_string()
+                    .replace(secret_name, "SECRET")
+                    .replace(name, "STORE")
+                    .replace(account, "ACCOUNT"),
+                kinds(reads),
+            )
         };
         let me = text(MINE);
         let them = text(OTHERS);
@@ -353,7 +406,10 @@ mod tests {
         let grants = vec![Grant { role: Role::Admin, scope: GrantScope::Account(MINE) }];
         let hash = [0x55; 32];
         let token = TokenId::from_bytes([0x56; 16]);
-        fixture.apply(operator, CommandBody::CreateOperatorToken { token, hash, name: "mine".parse().unwrap(), grants, expires: None });
+        fixture.apply(
+            operator,
+            CommandBody::CreateOperatorToken { token, hash, name: "mine".parse().unwrap(), grants, expires: None },
+        );
         let own = fixture.state.account(MINE).unwrap().unwrap().name.to_string();
         let asked = |state: &State, name: &str| {
             let call = Call::for_test(Credential::Token(hash));

@@ -1,24 +1,24 @@
 //! Recognises repeated requests of clients that send no request id.
 //!
-//! Some REST clients retry on their own and send only a counter of their attempts. For them, this module derives a request id from the
-//! operation, its target, the names in the request, and a number:
+//! Some REST clients retry on their own and send only a counter of their attempts. For them, this module derives a
+//! request id from the operation, its target, the names in the request, and a number:
 //!
 //! - A first attempt takes the lowest number that is free.
-//! - A repetition takes the number of an equal request that was done within the last [`WINDOW`], if its effect still holds ([`Effect`]).
-//!   What was created must exist, and what was deleted must be gone.
+//! - A repetition takes the number of an equal request that was done within the last [`WINDOW`], if its effect still
+//!   holds ([`Effect`]). What was created must exist, and what was deleted must be gone.
 //!
-//! Two first attempts are two requests, however equal they are. The second one is judged on its own, and rejected because the name is taken
-//! or nothing is there.
+//! Two first attempts are two requests, however equal they are. The second one is judged on its own, and rejected
+//! because the name is taken or nothing is there.
 //!
-//! The id never depends on a value. Ids are not secret, so a caller could find out the value by guessing. The keyed fingerprint of each
-//! remembered request shows whether a repetition brings the same value.
+//! The id never depends on a value. Ids are not secret, so a caller could find out the value by guessing. The keyed
+//! fingerprint of each remembered request shows whether a repetition brings the same value.
 //!
-//! Some changes depend on the current state of a secret: a rollback, a value with an expected version, an undelete. Done twice, such a
-//! change would undo or reject itself. It is remembered in the same way. But if the secret has changed since, nobody can tell a repetition
-//! from a new request. It is then rejected, and nothing is done.
+//! Some changes depend on the current state of a secret: a rollback, a value with an expected version, an undelete.
+//! Done twice, such a change would undo or reject itself. It is remembered in the same way. But if the secret has
+//! changed since, nobody can tell a repetition from a new request. It is then rejected, and nothing is done.
 //!
-//! **Left out**: changes that say what the result should be. Setting the same value twice does no harm. With a derived id, the third of
-//! three changes, back to the first value, would be taken for a repetition of the first.
+//! **Left out**: changes that say what the result should be. Setting the same value twice does no harm. With a derived
+//! id, the third of three changes, back to the first value, would be taken for a repetition of the first.
 
 use std::{sync::Arc, time::Duration};
 
@@ -47,7 +47,8 @@ use crate::{
     operations::resolve::{self, parse_required},
 };
 
-/// At most this many equal requests of one caller are told apart while requests are remembered. Further ones are not remembered.
+/// At most this many equal requests of one caller are told apart while requests are remembered. Further ones are not
+/// remembered.
 const NUMBERS: u32 = 64;
 /// A client gives up on a request after a minute, and retries twice.
 const WINDOW: Duration = Duration::from_secs(4 * 60);
@@ -65,7 +66,8 @@ pub(crate) struct CountedRequest {
 pub(crate) enum Effect {
     /// The created store exists. For secrets, they exist in the named store.
     Created(Option<v1::StoreRef>),
-    /// The store exists, and none of these secrets is in it. A secret that was created again under the same name does not count as deleted.
+    /// The store exists, and none of these secrets is in it. A secret that was created again under the same name does
+    /// not count as deleted.
     Deleted(v1::StoreRef, Vec<String>),
     /// No store has this name.
     StoreDeleted(v1::StoreRef),
@@ -107,7 +109,11 @@ pub(crate) static FIND_REQUEST_ID: Operation<CountedRequest, Option<RequestId>> 
     Operation::read("requests.find", Need::Known, &find_request_id);
 
 /// Returns the id under which the request is remembered. It is none if the request is not remembered.
-async fn find_request_id(core: Arc<Core>, call: Call, counted: CountedRequest) -> Result<Option<RequestId>, PublicError> {
+async fn find_request_id(
+    core: Arc<Core>,
+    call: Call,
+    counted: CountedRequest,
+) -> Result<Option<RequestId>, PublicError> {
     let (caller, state) = &core.identify_on_newest(&call).await?;
     // If the target does not exist, the operation itself rejects the request.
     let Ok(evidence) = counted.effect.read_evidence(state, caller) else { return Ok(None) };
@@ -132,8 +138,8 @@ async fn find_request_id(core: Arc<Core>, call: Call, counted: CountedRequest) -
         }
     }
     if done.is_none() && overtaken {
-        let message = "an identical request succeeded a moment ago, and the secret has changed since. This may be a retry, so it was not \
-            applied: check the secret, and send a new request if needed";
+        let message = "an identical request succeeded a moment ago, and the secret has changed since. This may be a retry, \
+             so it was not applied: check the secret, and send a new request if needed";
         return Err(PublicError::new(ErrorKind::Precondition, message));
     }
     Ok(done.map(|(.., id)| id).or(free))
@@ -144,16 +150,22 @@ impl Effect {
         let store_of = |named: &v1::StoreRef| parse_required::<StoreTarget, _>("store", Some(named.clone()));
         Ok(match self {
             Self::Created(None) => Evidence::Created(None),
-            Self::Created(Some(named)) => Evidence::Created(resolve::store(state, caller, &store_of(named)?).ok().map(|store| store.id)),
+            Self::Created(Some(named)) => {
+                Evidence::Created(resolve::store(state, caller, &store_of(named)?).ok().map(|store| store.id))
+            }
             Self::Deleted(named, secrets) => {
                 // This is more than one command takes, so the operation rejects it.
                 if secrets.len() > ITEMS_MAX {
                     return Ok(Evidence::Gone(false));
                 }
-                let Ok(store) = resolve::store(state, caller, &store_of(named)?) else { return Ok(Evidence::Gone(false)) };
+                let Ok(store) = resolve::store(state, caller, &store_of(named)?) else {
+                    return Ok(Evidence::Gone(false));
+                };
                 for text in secrets {
                     let secret = IdOrName::parse("secret", text.clone())?;
-                    if !resolve::id_in_store(state, &store, &secret).is_err_and(|error| error.kind == ErrorKind::NotFound) {
+                    if !resolve::id_in_store(state, &store, &secret)
+                        .is_err_and(|error| error.kind == ErrorKind::NotFound)
+                    {
                         return Ok(Evidence::Gone(false));
                     }
                 }
@@ -199,20 +211,30 @@ fn recorded_at(record: &RequestRecord) -> UnixMillis {
 fn effect_holds(state: &State, evidence: &Evidence, record: &RequestRecord) -> Result<bool, PublicError> {
     let Ok(reply) = &record.result else { return Ok(false) };
     match (&reply.body, evidence) {
-        (ReplyBody::StoreCreated { store }, Evidence::Created(_)) => Ok(state.store(*store).map_err(corrupt)?.is_some()),
+        (ReplyBody::StoreCreated { store }, Evidence::Created(_)) => {
+            Ok(state.store(*store).map_err(corrupt)?.is_some())
+        }
         (ReplyBody::SecretsCreated { secrets }, Evidence::Created(Some(store))) => {
             let Some((first, _)) = secrets.first() else { return Ok(false) };
             Ok(state.secret(*store, *first).map_err(corrupt)?.is_some())
         }
         (
-            ReplyBody::SecretsDeleted { .. } | ReplyBody::StoreDeleted { .. } | ReplyBody::Unbound | ReplyBody::SecretDestroyed,
+            ReplyBody::SecretsDeleted { .. }
+            | ReplyBody::StoreDeleted { .. }
+            | ReplyBody::Unbound
+            | ReplyBody::SecretDestroyed,
             Evidence::Gone(gone),
         ) => Ok(*gone),
-        (ReplyBody::PointersMoved { current, previous, .. }, Evidence::Versions(now)) => Ok(*now == Some((*current, *previous))),
-        (ReplyBody::ValueSet { version }, Evidence::Versions(now)) => Ok(now.is_some_and(|(current, _)| current == *version)),
+        (ReplyBody::PointersMoved { current, previous, .. }, Evidence::Versions(now)) => {
+            Ok(*now == Some((*current, *previous)))
+        }
+        (ReplyBody::ValueSet { version }, Evidence::Versions(now)) => {
+            Ok(now.is_some_and(|(current, _)| current == *version))
+        }
         (ReplyBody::RolloutStarted { values, .. }, Evidence::Versions(Some((current, _)))) => {
             let Some((secret, version)) = values.first() else { return Ok(false) };
-            Ok(current == version || state.staged(*secret).map_err(corrupt)?.is_some_and(|staged| staged.version == *version))
+            Ok(current == version
+                || state.staged(*secret).map_err(corrupt)?.is_some_and(|staged| staged.version == *version))
         }
         (ReplyBody::SecretUndeleted { .. }, Evidence::Versions(now)) => Ok(now.is_some()),
         _ => Ok(false),

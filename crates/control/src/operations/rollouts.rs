@@ -1,4 +1,5 @@
-//! Rollouts: list, show and steer them, and set a store's default plan. Writes start them, and `cluster/rollouts.rs` moves them on.
+//! Rollouts: list, show and steer them, and set a store's default plan. Writes start them, and `cluster/rollouts.rs`
+//! moves them on.
 
 pub(crate) mod plans;
 pub(crate) mod wording;
@@ -41,7 +42,11 @@ const CONSUMERS_LISTED: usize = 10;
 pub(crate) static LIST: Operation<v1::ListRolloutsRequest, v1::ListRolloutsReply> =
     Operation::read("rollouts.list", Need::Of(Right::ReadMetadata), &list);
 
-async fn list(core: Arc<Core>, call: Call, message: v1::ListRolloutsRequest) -> Result<v1::ListRolloutsReply, PublicError> {
+async fn list(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ListRolloutsRequest,
+) -> Result<v1::ListRolloutsReply, PublicError> {
     let target = AccountTarget::parse_optional("account", message.account)?;
     let only_running = message.only_running;
     let (caller, state) = core.identify_on_newest(&call).await?;
@@ -77,7 +82,10 @@ async fn show(core: Arc<Core>, call: Call, message: v1::ShowRolloutRequest) -> R
         Some(id) => find_by_id(&state, &caller, &target, id.into())?,
         None => find_newest(&state, &resolve::secret(&state, &caller, &target)?)?,
     };
-    let missing = || PublicError::new(ErrorKind::NotFound, format!("there is no rollout of {}", target.secret)).with_subject("rollout");
+    let missing = || {
+        PublicError::new(ErrorKind::NotFound, format!("there is no rollout of {}", target.secret))
+            .with_subject("rollout")
+    };
     let (id, record) = found.ok_or_else(missing)?;
     let now = keys::now(&core, &state);
     keys::run_blocking(move || show_rollout(&core, &state, id, &record, now)).await?
@@ -104,7 +112,11 @@ fn find_newest(state: &State, secret: &ResolvedSecret) -> Result<Found, PublicEr
 pub(crate) static STEER: Operation<v1::SteerRolloutRequest, v1::SteerRolloutReply> =
     Operation::change("rollouts.steer", Need::Of(CommandKind::SteerRollout.right()), &steer);
 
-async fn steer(core: Arc<Core>, call: Call, message: v1::SteerRolloutRequest) -> Result<v1::SteerRolloutReply, PublicError> {
+async fn steer(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::SteerRolloutRequest,
+) -> Result<v1::SteerRolloutReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let action = match v1::RolloutAction::try_from(message.action) {
         Ok(v1::RolloutAction::Pause) => RolloutAction::Pause,
@@ -118,7 +130,9 @@ async fn steer(core: Arc<Core>, call: Call, message: v1::SteerRolloutRequest) ->
     let note = message.reason;
     let expected = message.id.map(Position::from);
     if note.len() > ROLLOUT_TEXT_BYTES_MAX {
-        return Err(FieldError::too_large("reason", format_args!("has more than {ROLLOUT_TEXT_BYTES_MAX} bytes")).into());
+        return Err(
+            FieldError::too_large("reason", format_args!("has more than {ROLLOUT_TEXT_BYTES_MAX} bytes")).into()
+        );
     }
     let find = |state: &State, caller: &Caller| {
         let secret = resolve::secret(state, caller, &target)?;
@@ -126,13 +140,21 @@ async fn steer(core: Arc<Core>, call: Call, message: v1::SteerRolloutRequest) ->
         Ok(secret)
     };
     let plan = |state: &State, _: Principal, secret: &ResolvedSecret| {
-        let not_running = || PublicError::new(ErrorKind::Precondition, format!("{} has no running rollout", secret.record.name));
+        let not_running =
+            || PublicError::new(ErrorKind::Precondition, format!("{} has no running rollout", secret.record.name));
         let staged = state.staged(secret.id).map_err(corrupt)?.ok_or_else(not_running)?;
         if expected.is_some_and(|id| id != staged.rollout) {
-            let message = format!("that rollout has ended, and a newer value of {} is being rolled out", secret.record.name);
+            let message =
+                format!("that rollout has ended, and a newer value of {} is being rolled out", secret.record.name);
             return Err(PublicError::new(ErrorKind::Precondition, message));
         }
-        Ok(CommandBody::SteerRollout { account: staged.account, store: staged.store, rollout: staged.rollout, action, note: note.clone() })
+        Ok(CommandBody::SteerRollout {
+            account: staged.account,
+            store: staged.store,
+            rollout: staged.rollout,
+            action,
+            note: note.clone(),
+        })
     };
     // Only the newest state knows which rollout is running.
     let (secret, reply) = commit_confirmed(&core, &call, find, |_| true, plan).await?;
@@ -142,7 +164,9 @@ async fn steer(core: Arc<Core>, call: Call, message: v1::SteerRolloutRequest) ->
         // This is a retry, and the secret was deleted since.
         None => {
             core.find(&call, |state, caller| {
-                find_by_id(state, caller, &target, id)?.map(|_| resolve::account(state, caller, target.account.as_ref())).transpose()
+                find_by_id(state, caller, &target, id)?
+                    .map(|_| resolve::account(state, caller, target.account.as_ref()))
+                    .transpose()
             })
             .await?
         }
@@ -152,7 +176,11 @@ async fn steer(core: Arc<Core>, call: Call, message: v1::SteerRolloutRequest) ->
     Ok(v1::SteerRolloutReply { rollout, receipt: Some(reply.position.into()) })
 }
 
-async fn show_after_change(core: &Arc<Core>, account: AccountId, id: Position) -> Result<Option<v1::Rollout>, PublicError> {
+async fn show_after_change(
+    core: &Arc<Core>,
+    account: AccountId,
+    id: Position,
+) -> Result<Option<v1::Rollout>, PublicError> {
     let state = core.consensus.local_state();
     let record = state.rollout(account, id).map_err(corrupt)?;
     let now = keys::now(core, &state);
@@ -163,7 +191,11 @@ async fn show_after_change(core: &Arc<Core>, account: AccountId, id: Position) -
 pub(crate) static RETRY: Operation<v1::RetryRolloutRequest, v1::RetryRolloutReply> =
     Operation::change("rollouts.retry", Need::Of(CommandKind::RetryRollout.right()), &retry);
 
-async fn retry(core: Arc<Core>, call: Call, message: v1::RetryRolloutRequest) -> Result<v1::RetryRolloutReply, PublicError> {
+async fn retry(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::RetryRolloutRequest,
+) -> Result<v1::RetryRolloutReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let version = (message.version > 0).then(|| Version::new(message.version));
     let plan = message.plan.map(plans::parse_plan).transpose()?;
@@ -175,20 +207,30 @@ async fn retry(core: Arc<Core>, call: Call, message: v1::RetryRolloutRequest) ->
     let (_, reply) = commit_command(&core, &call, make_command).await?;
     let ReplyBody::RolloutStarted { rollout: id, .. } = reply.body else { return Err(unexpected()) };
     let account = core.find(&call, |state, caller| resolve::account(state, caller, target.account.as_ref())).await?;
-    let rollout = show_after_change(&core, account, id).await?.or_else(|| Some(v1::Rollout { id: Some(id.into()), ..Default::default() }));
+    let rollout = show_after_change(&core, account, id)
+        .await?
+        .or_else(|| Some(v1::Rollout { id: Some(id.into()), ..Default::default() }));
     Ok(v1::RetryRolloutReply { rollout, receipt: Some(reply.position.into()) })
 }
 
 /// Keeps a command out of the log while nodes may be running that cannot decode it.
 pub(crate) fn require_level(state: &State, what: &str) -> Result<(), PublicError> {
     let needed = CommandKind::RetryRollout.level();
-    if state.feature_level().map_err(corrupt)? < needed { Err(level_needed(ErrorKind::Level, what, needed)) } else { Ok(()) }
+    if state.feature_level().map_err(corrupt)? < needed {
+        Err(level_needed(ErrorKind::Level, what, needed))
+    } else {
+        Ok(())
+    }
 }
 
 pub(crate) static SET_DEFAULT: Operation<v1::SetDefaultPlanRequest, v1::SetDefaultPlanReply> =
     Operation::change("rollouts.set_default", Need::Of(CommandKind::SetDefaultPlan.right()), &set_default);
 
-async fn set_default(core: Arc<Core>, call: Call, message: v1::SetDefaultPlanRequest) -> Result<v1::SetDefaultPlanReply, PublicError> {
+async fn set_default(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::SetDefaultPlanRequest,
+) -> Result<v1::SetDefaultPlanReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let plan = plans::parse_plan(parse::required("plan", message.plan)?)?;
     let make_command = |state: &State, caller: &Caller| {
@@ -218,7 +260,10 @@ pub(crate) fn show_rollout(
     let mut shown = v1::Rollout {
         id: Some(id.into()),
         store_id: record.store.to_string(),
-        store_name: state.store(record.store).map_err(corrupt)?.map_or_else(|| record.store.to_string(), |store| store.name.to_string()),
+        store_name: state
+            .store(record.store)
+            .map_err(corrupt)?
+            .map_or_else(|| record.store.to_string(), |store| store.name.to_string()),
         secrets: record.secrets.iter().map(show_secret).collect::<Result<_, _>>()?,
         plan: Some(plans::show_plan(&record.plan)),
         stage: record.reach.stage(),
@@ -231,18 +276,23 @@ pub(crate) fn show_rollout(
             RolloutEnd::Completed | RolloutEnd::Promoted { .. } => v1::RolloutState::Promoted,
             RolloutEnd::Failed(_) => v1::RolloutState::Failed,
             RolloutEnd::Aborted { .. } => v1::RolloutState::Aborted,
-            RolloutEnd::Replaced | RolloutEnd::RolledBack | RolloutEnd::Deleted | RolloutEnd::Moved => v1::RolloutState::Overtaken,
+            RolloutEnd::Replaced | RolloutEnd::RolledBack | RolloutEnd::Deleted | RolloutEnd::Moved => {
+                v1::RolloutState::Overtaken
+            }
         });
         return Ok(v1::Rollout { ended_ms: ended.get(), reason: wording::describe_result(end, record), ..shown });
     }
-    let show_stage = |count: &StageCount| v1::RolloutStage { edges: count.edges, healthy: count.healthy, failed: count.failed };
+    let show_stage =
+        |count: &StageCount| v1::RolloutStage { edges: count.edges, healthy: count.healthy, failed: count.failed };
     if let Some(judgement) = usage::judge_rollout(core, state, id, record, now).map_err(corrupt)? {
         shown.set_state(match judgement.next {
             Err(Obstacle::Paused) => v1::RolloutState::Paused,
             _ if now < record.soak_end() => v1::RolloutState::Soaking,
             _ => v1::RolloutState::Waiting,
         });
-        for (secret, untried) in shown.secrets.iter_mut().zip(record.secrets.iter().map(|(id, _)| judgement.untried.get(id))) {
+        for (secret, untried) in
+            shown.secrets.iter_mut().zip(record.secrets.iter().map(|(id, _)| judgement.untried.get(id)))
+        {
             (secret.untried, secret.untried_by) =
                 (untried.is_some(), untried.into_iter().flatten().take(CONSUMERS_LISTED).cloned().collect());
         }
@@ -259,5 +309,10 @@ pub(crate) fn show_rollout(
     });
     let survey = state.survey_rollout(id, record).map_err(corrupt)?;
     let stages = survey.stages.iter().map(show_stage);
-    Ok(v1::Rollout { reason: wording::describe_step(&step, record, now), stages: stages.collect(), edges: survey.edges, ..shown })
+    Ok(v1::Rollout {
+        reason: wording::describe_step(&step, record, now),
+        stages: stages.collect(),
+        edges: survey.edges,
+        ..shown
+    })
 }

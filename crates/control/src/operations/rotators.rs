@@ -1,9 +1,11 @@
-//! The operations of automatic rotation. A control node only keeps the record: it connects to no database and runs no recipe.
+//! The operations of automatic rotation. A control node only keeps the record: it connects to no database and runs no
+//! recipe.
 
 use std::sync::Arc;
 
 use state::{
-    CommandBody, CommandKind, GrantScope, Principal, Reason, RecordError, Right, RotatorChange, RotatorStep, State, UserSurvey,
+    CommandBody, CommandKind, GrantScope, Principal, Reason, RecordError, Right, RotatorChange, RotatorStep, State,
+    UserSurvey,
     record::{RotatorRecord, RotatorSchedule},
 };
 use types::{ValueId, escape_invisible};
@@ -41,13 +43,21 @@ const ERROR_CHARACTERS_MAX: usize = 1000;
 pub(crate) static LIST: Operation<v1::ListRotatorsRequest, v1::ListRotatorsReply> =
     Operation::read("rotators.list", Need::Of(Right::ReadMetadata), &list).polled();
 
-async fn list(core: Arc<Core>, call: Call, message: v1::ListRotatorsRequest) -> Result<v1::ListRotatorsReply, PublicError> {
+async fn list(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ListRotatorsRequest,
+) -> Result<v1::ListRotatorsReply, PublicError> {
     let (caller, state) = core.identify_on_newest(&call).await?;
     let groups = if message.secret.is_some() {
         let secret = resolve::secret(&state, &caller, &parse_required("secret", message.secret)?)?;
         vec![(secret.store.id, secret.id)]
     } else {
-        let account = resolve::account(&state, &caller, parse::AccountTarget::parse_optional("account", message.account)?.as_ref())?;
+        let account = resolve::account(
+            &state,
+            &caller,
+            parse::AccountTarget::parse_optional("account", message.account)?.as_ref(),
+        )?;
         let is_visible = |store| {
             matches!(state.store(store), Ok(Some(record)) if record.account == account)
                 && caller.may(Right::ReadMetadata, GrantScope::Store(account, store))
@@ -56,7 +66,8 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListRotatorsRequest) -> 
     };
     run_aside(move || {
         let found = groups.into_iter().filter_map(|group| Rotation::find(&core, &state, group).transpose());
-        let mut rotators: Vec<_> = found.map(|rotation| rotation?.describe()).collect::<Result<_, _>>().map_err(corrupt)?;
+        let mut rotators: Vec<_> =
+            found.map(|rotation| rotation?.describe()).collect::<Result<_, _>>().map_err(corrupt)?;
         rotators.sort_by(|one, other| (&one.store_name, &one.secrets).cmp(&(&other.store_name, &other.secrets)));
         Ok(v1::ListRotatorsReply { rotators, receipt: Some(state.position().into()) })
     })
@@ -66,7 +77,11 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListRotatorsRequest) -> 
 pub(crate) static CHANGE: Operation<v1::ChangeRotatorRequest, v1::RotatorReply> =
     Operation::change("rotators.change", Need::Of(CommandKind::ChangeRotator.right()), &change);
 
-async fn change(core: Arc<Core>, call: Call, message: v1::ChangeRotatorRequest) -> Result<v1::RotatorReply, PublicError> {
+async fn change(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ChangeRotatorRequest,
+) -> Result<v1::RotatorReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let change = parse::required("change", message.change)?;
     let plan = |state: &State, caller: &Caller| {
@@ -78,7 +93,12 @@ async fn change(core: Arc<Core>, call: Call, message: v1::ChangeRotatorRequest) 
             Change::Rotate(request) => RotatorChange::Rotate { is_leaked: request.leaked },
             Change::Retire(user) => RotatorChange::Retire { user: parse_user(user)? },
         };
-        let body = CommandBody::ChangeRotator { account: secret.store.account, store: secret.store.id, secret: secret.id, change };
+        let body = CommandBody::ChangeRotator {
+            account: secret.store.account,
+            store: secret.store.id,
+            secret: secret.id,
+            change,
+        };
         // This keeps an unknown user, which may be a pasted password, out of the audit log.
         write::rehearse_command(&core, state, caller, &body).map(|()| body)
     };
@@ -86,17 +106,27 @@ async fn change(core: Arc<Core>, call: Call, message: v1::ChangeRotatorRequest) 
     Ok(v1::RotatorReply { receipt: Some(reply.position.into()) })
 }
 
-fn plan_enable(state: &State, secret: &ResolvedSecret, enable: &v1::EnableRotator) -> Result<RotatorChange, PublicError> {
+fn plan_enable(
+    state: &State,
+    secret: &ResolvedSecret,
+    enable: &v1::EnableRotator,
+) -> Result<RotatorChange, PublicError> {
     let v1::RotatorSchedule { every_ms, overlap_ms, deadline_ms } = parse::required("schedule", enable.schedule)?;
     if deadline_ms.is_some_and(|deadline| deadline < overlap_ms) {
         return Err(FieldError::new("deadline", "is shorter than the overlap").into());
     }
     if overlap_ms / RotatorRecord::WAITING_MAX as u64 >= every_ms {
-        return Err(FieldError::new("overlap", "must be shorter than eight intervals, or too many old users would wait").into());
+        return Err(FieldError::new(
+            "overlap",
+            "must be shorter than eight intervals, or too many old users would wait",
+        )
+        .into());
     }
     check_group_size(enable.others.len() + 1)?;
-    let others =
-        enable.others.iter().map(|name| Ok(resolve::secret_in_store(state, &secret.store, &IdOrName::parse("others", name.clone())?)?.0));
+    let others = enable
+        .others
+        .iter()
+        .map(|name| Ok(resolve::secret_in_store(state, &secret.store, &IdOrName::parse("others", name.clone())?)?.0));
     Ok(RotatorChange::Enable {
         others: others.collect::<Result<_, PublicError>>()?,
         schedule: RotatorSchedule { every_ms, overlap_ms, deadline_ms },
@@ -104,8 +134,9 @@ fn plan_enable(state: &State, secret: &ResolvedSecret, enable: &v1::EnableRotato
 }
 
 pub(crate) static STEP: Operation<v1::StepRotatorRequest, v1::RotatorReply> =
-    Operation::change("rotators.step", Need::Of(CommandKind::StepRotator.right()), &step)
-        .with_keys(|message| if matches!(message.step, Some(Step::Publish(_))) { KeyUse::SEALS_VALUE } else { KeyUse::default() });
+    Operation::change("rotators.step", Need::Of(CommandKind::StepRotator.right()), &step).with_keys(|message| {
+        if matches!(message.step, Some(Step::Publish(_))) { KeyUse::SEALS_VALUE } else { KeyUse::default() }
+    });
 
 async fn step(core: Arc<Core>, call: Call, message: v1::StepRotatorRequest) -> Result<v1::RotatorReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
@@ -116,7 +147,9 @@ async fn step(core: Arc<Core>, call: Call, message: v1::StepRotatorRequest) -> R
         let step = match &step {
             Step::Begin(user) => RotatorStep::Begin { user: parse_user(user)? },
             Step::Publish(publish) => plan_publish(&core, state, secret, publish)?,
-            Step::Abandon(abandon) => RotatorStep::Abandon { user: parse_user(&abandon.user)?, error: shorten(&abandon.error) },
+            Step::Abandon(abandon) => {
+                RotatorStep::Abandon { user: parse_user(&abandon.user)?, error: shorten(&abandon.error) }
+            }
             Step::Retire(user) => plan_retirement(&core, state, secret, user)
                 .map_err(corrupt)?
                 .ok_or_else(|| from_rejection(Reason::RotationOvertaken.into()))?,
@@ -135,7 +168,12 @@ async fn step(core: Arc<Core>, call: Call, message: v1::StepRotatorRequest) -> R
     Ok(v1::RotatorReply { receipt: Some(reply.position.into()) })
 }
 
-fn plan_publish(core: &Core, state: &State, secret: &ResolvedSecret, publish: &v1::PublishUser) -> Result<RotatorStep, PublicError> {
+fn plan_publish(
+    core: &Core,
+    state: &State,
+    secret: &ResolvedSecret,
+    publish: &v1::PublishUser,
+) -> Result<RotatorStep, PublicError> {
     check_group_size(publish.values.len())?;
     let store = &secret.store;
     let mut values = Vec::new();
@@ -143,14 +181,22 @@ fn plan_publish(core: &Core, state: &State, secret: &ResolvedSecret, publish: &v
     for new in &publish.values {
         parse::value("value", &new.value)?;
         let (id, record) = resolve::secret_in_store(state, store, &IdOrName::parse("secret", new.secret.clone())?)?;
-        values.push((id, key.seal(core, (store.id, id, &record.name), ValueId::from_bytes(core.entropy.id()), &new.value)?));
+        values.push((
+            id,
+            key.seal(core, (store.id, id, &record.name), ValueId::from_bytes(core.entropy.id()), &new.value)?,
+        ));
     }
     values.sort_by_key(|(id, _)| *id);
     Ok(RotatorStep::Publish { user: parse_user(&publish.user)?, values, new_dek: key.new_dek })
 }
 
 /// Returns none unless the user is old and waits for nothing.
-fn plan_retirement(core: &Core, state: &State, secret: &ResolvedSecret, name: &str) -> Result<Option<RotatorStep>, RecordError> {
+fn plan_retirement(
+    core: &Core,
+    state: &State,
+    secret: &ResolvedSecret,
+    name: &str,
+) -> Result<Option<RotatorStep>, RecordError> {
     let Some(rotation) = Rotation::find(core, state, (secret.store.id, secret.id))? else { return Ok(None) };
     let Some(user) = rotation.record.users.iter().find(|user| user.name == name) else { return Ok(None) };
     let is_unused = rotation.list_waits(user)?.is_empty();

@@ -22,7 +22,8 @@ impl Search {
     }
 
     pub(crate) fn matches(&self, record: &SecretRecord) -> bool {
-        self.matches_all() || [record.name.as_str(), record.comment.as_str()].iter().any(|text| text.to_lowercase().contains(&self.0))
+        self.matches_all()
+            || [record.name.as_str(), record.comment.as_str()].iter().any(|text| text.to_lowercase().contains(&self.0))
     }
 }
 
@@ -36,7 +37,10 @@ impl UnusedSince {
         let time = UnixMillis::new(now.get().saturating_sub(unused_for_ms));
         let message = match state.readers_since().map_err(corrupt)? {
             Some(since) if since <= time => return Ok(Self(time)),
-            Some(since) => format!("this cluster has recorded reads only since {}: specify a shorter period", runtime::date(since.get())),
+            Some(since) => format!(
+                "this cluster has recorded reads only since {}: specify a shorter period",
+                runtime::date(since.get())
+            ),
             None => "recording secret reads needs feature level 6: run `cinnabar cluster level raise`".into(),
         };
         Err(PublicError::new(ErrorKind::Precondition, message))
@@ -45,6 +49,7 @@ impl UnusedSince {
     pub(super) fn matches(self, state: &State, id: SecretId, record: &SecretRecord) -> Result<bool, RecordError> {
         // The cluster knows only the day of a read, so the read counts until that day is over.
         const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-        Ok(record.modified < self.0 && state.readers(record.store, id)?.iter().all(|reader| reader.last_read().plus(DAY) < self.0))
+        Ok(record.modified < self.0
+            && state.readers(record.store, id)?.iter().all(|reader| reader.last_read().plus(DAY) < self.0))
     }
 }

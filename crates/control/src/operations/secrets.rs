@@ -1,6 +1,7 @@
 //! Secrets: create, change, show and delete them.
 //!
-//! A value is sealed while its command is planned, before anything is proposed. Its plaintext is wiped when the operation ends.
+//! A value is sealed while its command is planned, before anything is proposed. Its plaintext is wiped when the
+//! operation ends.
 
 mod copies;
 pub(crate) mod edits;
@@ -10,8 +11,8 @@ mod variables;
 use std::{collections::BTreeSet, sync::Arc};
 
 use state::{
-    CommandBody, CommandKind, GrantScope, Modifier, NewSecret, NewValue, PointerMove, Principal, Reminder, ReplyBody, Right, SecretEdit,
-    Stage, State,
+    CommandBody, CommandKind, GrantScope, Modifier, NewSecret, NewValue, PointerMove, Principal, Reminder, ReplyBody,
+    Right, SecretEdit, Stage, State,
     limits::ITEMS_MAX,
     record::{OutcomeRecord, SecretRecord},
 };
@@ -69,21 +70,47 @@ impl NewItem {
     /// Parses the list that a request has under `field`.
     fn parse_all(field: &str, messages: Vec<v1::NewSecret>) -> Result<Vec<Self>, FieldError> {
         let parse = |(place, message)| {
-            let (parsed, value) = parse::new_secret(message).map_err(|error| error.under(format_args!("{field}[{place}]")))?;
+            let (parsed, value) =
+                parse::new_secret(message).map_err(|error| error.under(format_args!("{field}[{place}]")))?;
             Ok(Self { name: parsed.name, scopes: parsed.scopes, comment: parsed.comment, value: Zeroizing::new(value) })
         };
         messages.into_iter().enumerate().map(parse).collect()
     }
 
     /// Gives the secret an id, and seals its value.
-    fn seal(&self, core: &Core, state: &State, key: &SealingKey, store: StoreId, writer: Principal) -> Result<NewSecret, PublicError> {
+    fn seal(
+        &self,
+        core: &Core,
+        state: &State,
+        key: &SealingKey,
+        store: StoreId,
+        writer: Principal,
+    ) -> Result<NewSecret, PublicError> {
         let id = SecretId::from_bytes(core.entropy.id());
-        let value = key.seal(core, (store, id, &self.name), value_ids::generate(core, state, id, writer), &self.value)?;
-        Ok(NewSecret { id, name: self.name.clone(), scopes: scopes_for_level(state, self.scopes)?, comment: self.comment.clone(), value })
+        let value =
+            key.seal(core, (store, id, &self.name), value_ids::generate(core, state, id, writer), &self.value)?;
+        Ok(NewSecret {
+            id,
+            name: self.name.clone(),
+            scopes: scopes_for_level(state, self.scopes)?,
+            comment: self.comment.clone(),
+            value,
+        })
     }
 
-    fn show_created(&self, core: &Core, store: StoreId, id: SecretId, written: Position) -> Result<v1::Secret, PublicError> {
-        show::created(core, store, &show::RequestedSecret { id, name: &self.name, scopes: self.scopes, comment: &self.comment }, written)
+    fn show_created(
+        &self,
+        core: &Core,
+        store: StoreId,
+        id: SecretId,
+        written: Position,
+    ) -> Result<v1::Secret, PublicError> {
+        show::created(
+            core,
+            store,
+            &show::RequestedSecret { id, name: &self.name, scopes: self.scopes, comment: &self.comment },
+            written,
+        )
     }
 }
 
@@ -95,22 +122,29 @@ fn changeable_store(state: &State, caller: &Caller, target: &StoreTarget) -> Res
 }
 
 /// Finds the secret, if the caller may change it.
-pub(super) fn changeable_secret(state: &State, caller: &Caller, target: &SecretTarget) -> Result<ResolvedSecret, PublicError> {
+pub(super) fn changeable_secret(
+    state: &State,
+    caller: &Caller,
+    target: &SecretTarget,
+) -> Result<ResolvedSecret, PublicError> {
     let secret = resolve::secret(state, caller, target)?;
     caller.require(secret.store.reach())?;
     Ok(secret)
 }
 
-/// Converts scopes to those that the cluster's feature level can store. Older levels have no scopes of stores: a secret that would follow
-/// its store gets `workers` there, which every store has, and a secret without any scope is rejected.
+/// Converts scopes to those that the cluster's feature level can store. Older levels have no scopes of stores: a secret
+/// that would follow its store gets `workers` there, which every store has, and a secret without any scope is rejected.
 fn scopes_for_level(state: &State, scopes: SecretScopes) -> Result<SecretScopes, PublicError> {
     if state.feature_level().map_err(corrupt)? >= CommandKind::EditStore.level() {
         return Ok(scopes);
     }
     match scopes.within(ScopeSet::WORKERS) {
         none if none.is_empty() => {
-            let error =
-                crate::error::level_needed(ErrorKind::InvalidArgument, "a secret without scopes", state::CommandKind::EditStore.level());
+            let error = crate::error::level_needed(
+                ErrorKind::InvalidArgument,
+                "a secret without scopes",
+                state::CommandKind::EditStore.level(),
+            );
             Err(error.with_subject("scopes"))
         }
         some => Ok(some.into()),
@@ -122,12 +156,21 @@ fn check_count(field: &str, items: usize, when_empty: &str) -> Result<(), FieldE
     match items {
         0 => Err(FieldError::new(field, when_empty)),
         1..=ITEMS_MAX => Ok(()),
-        items => Err(FieldError::too_large(field, format_args!("has {items} entries; the limit per request is {ITEMS_MAX}"))),
+        items => {
+            Err(FieldError::too_large(field, format_args!("has {items} entries; the limit per request is {ITEMS_MAX}")))
+        }
     }
 }
 
-/// Adds a subject to the error, for programs: the name that is taken, or the number of secrets that the account may have.
-async fn with_subject(core: &Core, call: &Call, target: &StoreTarget, names: &[SecretName], error: PublicError) -> PublicError {
+/// Adds a subject to the error, for programs: the name that is taken, or the number of secrets that the account may
+/// have.
+async fn with_subject(
+    core: &Core,
+    call: &Call,
+    target: &StoreTarget,
+    names: &[SecretName],
+    error: PublicError,
+) -> PublicError {
     if !error.subject.is_empty() || !matches!(error.kind, ErrorKind::AlreadyExists | ErrorKind::QuotaExceeded) {
         return error;
     }
@@ -152,10 +195,15 @@ async fn with_subject(core: &Core, call: &Call, target: &StoreTarget, names: &[S
 }
 
 pub(crate) static CREATE: Operation<v1::CreateSecretsRequest, v1::CreateSecretsReply> =
-    Operation::change("secrets.create", Need::Of(CommandKind::CreateSecrets.right()), &create).with_keys(|_| KeyUse::SEALS_VALUE);
+    Operation::change("secrets.create", Need::Of(CommandKind::CreateSecrets.right()), &create)
+        .with_keys(|_| KeyUse::SEALS_VALUE);
 
 /// Creates secrets: all of them, or none.
-async fn create(core: Arc<Core>, call: Call, message: v1::CreateSecretsRequest) -> Result<v1::CreateSecretsReply, PublicError> {
+async fn create(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::CreateSecretsRequest,
+) -> Result<v1::CreateSecretsReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     check_count("secrets", message.secrets.len(), "is empty: specify at least one secret")?;
     let items = NewItem::parse_all("secrets", message.secrets)?;
@@ -164,7 +212,8 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateSecretsRequest) 
     let find = |state: &State, caller: &Caller| changeable_store(state, caller, &target);
     let plan = |state: &State, writer: Principal, store: &ResolvedStore| {
         let key = SealingKey::for_store(&core, state, store.account, store.id, items.len())?;
-        let items = items.iter().map(|item| item.seal(&core, state, &key, store.id, writer)).collect::<Result<Vec<_>, _>>()?;
+        let items =
+            items.iter().map(|item| item.seal(&core, state, &key, store.id, writer)).collect::<Result<Vec<_>, _>>()?;
         let account = store.account;
         let store = store.id;
         let new_dek = key.new_dek;
@@ -190,10 +239,15 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateSecretsRequest) 
 }
 
 pub(crate) static SET_VALUE: Operation<v1::SetValueRequest, v1::SetValueReply> =
-    Operation::change("secrets.set_value", Need::Of(CommandKind::SetValue.right()), &set_value).with_keys(|_| KeyUse::SEALS_VALUE);
+    Operation::change("secrets.set_value", Need::Of(CommandKind::SetValue.right()), &set_value)
+        .with_keys(|_| KeyUse::SEALS_VALUE);
 
 /// Gives a secret a new value. If it already has this value, only scopes and comment are changed.
-async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) -> Result<v1::SetValueReply, PublicError> {
+async fn set_value(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::SetValueRequest,
+) -> Result<v1::SetValueReply, PublicError> {
     let value = Zeroizing::new(message.value);
     parse::value("value", &value)?;
     let target: SecretTarget = parse_required("secret", message.secret)?;
@@ -204,11 +258,15 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
         Ok(v1::Stage::Planned) if has_stages => Stage::Current,
         Ok(v1::Stage::Candidate) if own_plan.is_none() => Stage::Candidate,
         Ok(_) => {
-            return Err(
-                FieldError::new("stage", "does not match the plan: STAGE_PLANNED and a plan with stages must be used together").into()
-            );
+            return Err(FieldError::new(
+                "stage",
+                "does not match the plan: STAGE_PLANNED and a plan with stages must be used together",
+            )
+            .into());
         }
-        Err(_) => return Err(FieldError::malformed("stage", format_args!("unknown stage number {}", message.stage)).into()),
+        Err(_) => {
+            return Err(FieldError::malformed("stage", format_args!("unknown stage number {}", message.stage)).into());
+        }
     };
     let expect = message.expect_version.map(Version::new);
     let scopes = message.scopes.map(|list| parse::scopes("scopes", &list.scopes)).transpose()?;
@@ -219,16 +277,24 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
         let found = changeable_secret(state, caller, &target)?;
         // During a rollout, `apply` alone judges the expected version.
         let is_staged = state.staged(found.id).map_err(corrupt)?.is_some();
-        let is_expected = matches!(stage, Stage::Current) && (is_staged || expect.is_none_or(|expect| expect == found.record.current));
-        let same_as =
-            if is_expected { find_same_version(&core, state, caller, &found.store, (found.id, &found.record), &value) } else { None };
+        let is_expected = matches!(stage, Stage::Current)
+            && (is_staged || expect.is_none_or(|expect| expect == found.record.current));
+        let same_as = if is_expected {
+            find_same_version(&core, state, caller, &found.store, (found.id, &found.record), &value)
+        } else {
+            None
+        };
         Ok((found, same_as))
     };
     let plan = |state: &State, writer: Principal, (found, same_as): &(ResolvedSecret, Option<Version>)| {
-        // An edit's stored outcome could name the version of a write that got in between, so `apply` must compare the versions there.
+        // An edit's stored outcome could name the version of a write that got in between, so `apply` must compare the
+        // versions there.
         let stores_outcomes = state.feature_level().map_err(corrupt)? >= OutcomeRecord::LEVEL;
         // Even the value that the secret has already ends a rollout, because some edges serve another one.
-        if *same_as == Some(found.record.current) && state.staged(found.id).map_err(corrupt)?.is_none() && !stores_outcomes {
+        if *same_as == Some(found.record.current)
+            && state.staged(found.id).map_err(corrupt)?.is_none()
+            && !stores_outcomes
+        {
             return edits::make_command(state, found, &other_edits);
         }
         let account = found.store.account;
@@ -237,7 +303,12 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
         let comment = comment.clone();
         let scopes = scopes.map(|scopes| scopes_for_level(state, scopes)).transpose()?;
         let key = SealingKey::for_store(&core, state, account, store, 1)?;
-        let value = key.seal(&core, (store, secret, &found.record.name), value_ids::generate(&core, state, secret, writer), &value)?;
+        let value = key.seal(
+            &core,
+            (store, secret, &found.record.name),
+            value_ids::generate(&core, state, secret, writer),
+            &value,
+        )?;
         // Below the level of rollouts, every value is current at once.
         let has_rollouts = state.feature_level().map_err(corrupt)? >= CommandKind::SetValuesByPlan.level();
         let own_plan = own_plan.as_ref().filter(|_| has_stages || has_rollouts);
@@ -245,7 +316,17 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
             let new = NewValue { secret, value, same_as: *same_as, expect, scopes, comment };
             return Ok(together::make_command(&found.store, vec![new], Vec::new(), key.new_dek, own_plan));
         }
-        Ok(CommandBody::SetValue { account, store, secret, value, expect, stage, scopes, comment, new_dek: key.new_dek })
+        Ok(CommandBody::SetValue {
+            account,
+            store,
+            secret,
+            value,
+            expect,
+            stage,
+            scopes,
+            comment,
+            new_dek: key.new_dek,
+        })
     };
     // Only the newest state can show that the value is the same: this write may have to replace a newer one.
     let (found, reply) = commit_confirmed(&core, &call, find, |(_, same_as)| same_as.is_some(), plan).await?;
@@ -253,22 +334,25 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
     let rollout = if let ReplyBody::RolloutStarted { rollout, .. } = reply.body { Some(rollout) } else { None };
     let written = match &reply.body {
         ReplyBody::ValueSet { version } => Some(*version),
-        ReplyBody::ValuesSet { values, .. } | ReplyBody::RolloutStarted { values, .. } => Some(values.first().ok_or_else(unexpected)?.1),
+        ReplyBody::ValuesSet { values, .. } | ReplyBody::RolloutStarted { values, .. } => {
+            Some(values.first().ok_or_else(unexpected)?.1)
+        }
         // The secret already had this value, so there is no new version.
         ReplyBody::SecretEdited => None,
         _ => return Err(unexpected()),
     };
     let current = written.or(same_as.flatten()).filter(|_| stage == Stage::Current && rollout.is_none());
     let secret = outcome::show_secret(&core, &call, &reply, found, current)?;
-    let version = written.map(Version::get).or(secret.as_ref().map(|secret| secret.current_version)).unwrap_or_default();
+    let version =
+        written.map(Version::get).or(secret.as_ref().map(|secret| secret.current_version)).unwrap_or_default();
     Ok(v1::SetValueReply { secret, version, receipt: Some(reply.position.into()), rollout: rollout.map(Into::into) })
 }
 
-/// Finds this value in the secret's current version, or in the candidate of its rollout. The value is not written again then. Otherwise a
-/// job that sets the same value every night would push out the versions that a rollback needs.
+/// Finds this value in the secret's current version, or in the candidate of its rollout. The value is not written again
+/// then. Otherwise a job that sets the same value every night would push out the versions that a rollback needs.
 ///
-/// A caller who may write but not read could use this to guess a value. So values are compared only for callers who wrote the stored one,
-/// or who could read it by binding it to a consumer of their own.
+/// A caller who may write but not read could use this to guess a value. So values are compared only for callers who
+/// wrote the stored one, or who could read it by binding it to a consumer of their own.
 fn find_same_version(
     core: &Core,
     state: &State,
@@ -295,26 +379,35 @@ fn find_same_version(
         (value_ids::is_written_by(state, stored, id, caller.principal()) || may_read() || state.is_plain(id))
             && keys::open_value(core, state, id, record, stored).is_ok_and(|held| held.expose() == value)
     };
-    std::iter::once(record.current).chain(staged).find(|version| record.version(*version).is_some_and(|entry| has_value(entry.value_id)))
+    std::iter::once(record.current)
+        .chain(staged)
+        .find(|version| record.version(*version).is_some_and(|entry| has_value(entry.value_id)))
 }
 
 pub(crate) static LIST: Operation<v1::ListSecretsRequest, v1::ListSecretsReply> =
     Operation::read("secrets.list", Need::Of(Right::ReadMetadata), &list);
-pub(crate) static LIST_NUMBERED: Operation<lists::SecretsQuery, lists::CountedPage<v1::Secret>> = LIST.variant(&lists::secrets);
+pub(crate) static LIST_NUMBERED: Operation<lists::SecretsQuery, lists::CountedPage<v1::Secret>> =
+    LIST.variant(&lists::secrets);
 
 /// Lists the secrets of a store, sorted by name.
-async fn list(core: Arc<Core>, call: Call, message: v1::ListSecretsRequest) -> Result<v1::ListSecretsReply, PublicError> {
+async fn list(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ListSecretsRequest,
+) -> Result<v1::ListSecretsReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let (after, size) = parse_page(message.page)?;
     let v1::SecretFilter { search, unused_for_ms } = message.filter.clone().unwrap_or_default();
-    let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
+    let (state, store) =
+        core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     let search = Search::new(&search);
     let unused = unused_for_ms.map(|ms| UnusedSince::new(&state, core.now(), ms)).transpose()?;
     core.refresh_receipts(state.position()).await;
     let reads_one_page = search.matches_all() && unused.is_none();
     let list = move || {
-        let keep =
-            |id, record: &SecretRecord| Ok(search.matches(record) && unused.map_or(Ok(true), |unused| unused.matches(&state, id, record))?);
+        let keep = |id, record: &SecretRecord| {
+            Ok(search.matches(record) && unused.map_or(Ok(true), |unused| unused.matches(&state, id, record))?)
+        };
         let found = state.secrets_where(store, after.as_ref(), size, keep).map_err(corrupt)?;
         Ok(v1::ListSecretsReply {
             secrets: lists::show_secrets(&core, &state, &found.items)?,
@@ -341,7 +434,11 @@ async fn show(core: Arc<Core>, call: Call, message: v1::ShowSecretRequest) -> Re
 pub(crate) static VERSIONS: Operation<v1::ListVersionsRequest, v1::ListVersionsReply> =
     Operation::read("secrets.versions", Need::Of(Right::ReadMetadata), &versions);
 
-async fn versions(core: Arc<Core>, call: Call, message: v1::ListVersionsRequest) -> Result<v1::ListVersionsReply, PublicError> {
+async fn versions(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ListVersionsRequest,
+) -> Result<v1::ListVersionsReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let secret = resolve::secret(state, caller, &target)?;
@@ -352,7 +449,11 @@ pub(crate) static READERS: Operation<v1::ListReadersRequest, v1::ListReadersRepl
     Operation::read("secrets.readers", Need::Of(Right::ReadMetadata), &readers);
 
 /// Lists who read the secret lately.
-async fn readers(core: Arc<Core>, call: Call, message: v1::ListReadersRequest) -> Result<v1::ListReadersReply, PublicError> {
+async fn readers(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ListReadersRequest,
+) -> Result<v1::ListReadersReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let secret = resolve::secret(state, caller, &target)?;
@@ -365,13 +466,18 @@ pub(crate) static DELETE: Operation<v1::DeleteSecretsRequest, v1::DeleteSecretsR
     Operation::change("secrets.delete", Need::Of(CommandKind::DeleteSecrets.right()), &delete);
 
 /// Deletes secrets: all of them, or none.
-async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteSecretsRequest) -> Result<v1::DeleteSecretsReply, PublicError> {
+async fn delete(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::DeleteSecretsRequest,
+) -> Result<v1::DeleteSecretsReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     check_count("secrets", message.secrets.len(), "is empty: specify the secrets to delete")?;
     let secrets = parse_each(message.secrets)?;
     let plan = |state: &State, caller: &Caller| {
         let store = changeable_store(state, caller, &target)?;
-        let secrets = secrets.iter().map(|secret| resolve::id_in_store(state, &store, secret)).collect::<Result<_, _>>()?;
+        let secrets =
+            secrets.iter().map(|secret| resolve::id_in_store(state, &store, secret)).collect::<Result<_, _>>()?;
         Ok(CommandBody::DeleteSecrets { account: store.account, store: store.id, secrets, force: message.force })
     };
     let (_, reply) = commit_command(&core, &call, plan).await?;
@@ -379,14 +485,19 @@ async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteSecretsRequest) 
 }
 
 pub(crate) static DELETE_AS_PREVIEWED: Operation<v1::DeleteAsPreviewedRequest, v1::DeleteSecretsReply> =
-    Operation::change("secrets.delete_as_previewed", Need::Of(CommandKind::DeleteSecrets.right()), &delete_as_previewed);
+    Operation::change(
+        "secrets.delete_as_previewed",
+        Need::Of(CommandKind::DeleteSecrets.right()),
+        &delete_as_previewed,
+    );
 
 async fn delete_as_previewed(
     core: Arc<Core>,
     call: Call,
     message: v1::DeleteAsPreviewedRequest,
 ) -> Result<v1::DeleteSecretsReply, PublicError> {
-    let forced = v1::DeleteSecretsRequest { store: message.store, secrets: message.secrets, force: true, ..Default::default() };
+    let forced =
+        v1::DeleteSecretsRequest { store: message.store, secrets: message.secrets, force: true, ..Default::default() };
     delete(core, call.with_modifier(Modifier::ExpectLostAccess(message.tag)), forced).await
 }
 
@@ -399,7 +510,11 @@ pub(crate) static MOVE_POINTER: Operation<v1::MovePointerRequest, v1::MovePointe
     Operation::change("secrets.move_pointer", Need::Of(CommandKind::MovePointer.right()), &move_pointer);
 
 /// Changes which version is current (rollback, promote, revert), or drops the candidate.
-async fn move_pointer(core: Arc<Core>, call: Call, message: v1::MovePointerRequest) -> Result<v1::MovePointerReply, PublicError> {
+async fn move_pointer(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::MovePointerRequest,
+) -> Result<v1::MovePointerReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let to = match v1::PointerMove::try_from(message.r#move) {
         Ok(v1::PointerMove::Rollback) => PointerMove::Rollback { to: Version::new(message.version) },
@@ -407,7 +522,9 @@ async fn move_pointer(core: Arc<Core>, call: Call, message: v1::MovePointerReque
         Ok(v1::PointerMove::Revert) => PointerMove::Revert,
         Ok(v1::PointerMove::DropCandidate) => PointerMove::DropCandidate,
         Ok(v1::PointerMove::Unspecified) => return Err(FieldError::missing("move").into()),
-        Err(_) => return Err(FieldError::malformed("move", format_args!("unknown move number {}", message.r#move)).into()),
+        Err(_) => {
+            return Err(FieldError::malformed("move", format_args!("unknown move number {}", message.r#move)).into());
+        }
     };
     let find = |state: &State, caller: &Caller| changeable_secret(state, caller, &target);
     let plan = |_: &State, _: Principal, secret: &ResolvedSecret| {
@@ -417,6 +534,7 @@ async fn move_pointer(core: Arc<Core>, call: Call, message: v1::MovePointerReque
     };
     let (secret, reply) = commit(&core, &call, find, plan).await?;
     let ReplyBody::PointersMoved { current, .. } = reply.body else { return Err(unexpected()) };
-    let secret = outcome::show_secret(&core, &call, &reply, secret.map(|secret| (secret.store.id, secret.id)), Some(current))?;
+    let secret =
+        outcome::show_secret(&core, &call, &reply, secret.map(|secret| (secret.store.id, secret.id)), Some(current))?;
     Ok(v1::MovePointerReply { secret, receipt: Some(reply.position.into()) })
 }

@@ -1,7 +1,8 @@
-//! Signs people in to the dashboard, and out again. The admission layer turns a session into its token, so other operations know nothing of
-//! sessions.
+//! Signs people in to the dashboard, and out again. The admission layer turns a session into its token, so other
+//! operations know nothing of sessions.
 //!
-//! These changes have no request id. A code or a session is shown only once, so a repeated request could not get its first answer.
+//! These changes have no request id. A code or a session is shown only once, so a repeated request could not get its
+//! first answer.
 
 use std::sync::Arc;
 
@@ -22,16 +23,23 @@ use crate::{
 pub(crate) static CREATE_CODE: Operation<v1::CreateSignInCodeRequest, v1::SignInCode> =
     Operation::repeatable_change("sessions.create_code", Need::Known, &create_code);
 
-async fn create_code(core: Arc<Core>, call: Call, _: v1::CreateSignInCodeRequest) -> Result<v1::SignInCode, PublicError> {
+async fn create_code(
+    core: Arc<Core>,
+    call: Call,
+    _: v1::CreateSignInCodeRequest,
+) -> Result<v1::SignInCode, PublicError> {
     if call.session().is_some() {
         return Err(PublicError::new(ErrorKind::Denied, "a session cannot start another one: sign in with a token"));
     }
     call.count_change(&core)?;
     let code = SignInCode::generate(&*core.entropy);
     let body = CommandBody::CreateSignInCode { code: code.hash() };
-    let principal =
-        core.find(&call, |state, caller| write::rehearse_command(&core, state, caller, &body).map(|()| caller.principal())).await?;
-    let ReplyBody::SignInCodeCreated { expires } = core.propose(&call, principal, body).await?.body else { return Err(unexpected()) };
+    let principal = core
+        .find(&call, |state, caller| write::rehearse_command(&core, state, caller, &body).map(|()| caller.principal()))
+        .await?;
+    let ReplyBody::SignInCodeCreated { expires } = core.propose(&call, principal, body).await?.body else {
+        return Err(unexpected());
+    };
     let code = code.text();
     let url = core.dashboard.get().map(|origin| format!("{origin}/sign-in#{}", code.expose())).unwrap_or_default();
     Ok(v1::SignInCode { code: code.expose().to_owned(), expires_ms: expires.get(), url })
@@ -40,9 +48,16 @@ async fn create_code(core: Arc<Core>, call: Call, _: v1::CreateSignInCodeRequest
 pub(crate) static START: Operation<v1::StartSessionRequest, v1::StartedSession> =
     Operation::repeatable_change("sessions.start", Need::OwnProof, &start);
 
-async fn start(core: Arc<Core>, call: Call, message: v1::StartSessionRequest) -> Result<v1::StartedSession, PublicError> {
+async fn start(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::StartSessionRequest,
+) -> Result<v1::StartedSession, PublicError> {
     if call.browser.is_none() {
-        return Err(PublicError::new(ErrorKind::Precondition, "only the dashboard starts sessions: open the link in a browser"));
+        return Err(PublicError::new(
+            ErrorKind::Precondition,
+            "only the dashboard starts sessions: open the link in a browser",
+        ));
     }
     let code = SignInCode::parse(message.code.trim()).ok().map(|code| code.hash());
     let (Some(token), Some(code)) = (find_token_of_code(&core, &call, code).await?, code) else {
@@ -50,15 +65,20 @@ async fn start(core: Arc<Core>, call: Call, message: v1::StartSessionRequest) ->
         return Err(from_rejection(Reason::SignInCodeInvalid.into()));
     };
     let session = SessionToken::generate(&*core.entropy);
-    let reply = core.propose(&call, Principal::Operator { token }, CommandBody::StartSession { code, session: session.hash() }).await?;
+    let reply = core
+        .propose(&call, Principal::Operator { token }, CommandBody::StartSession { code, session: session.hash() })
+        .await?;
     let ReplyBody::SessionStarted { expires } = reply.body else { return Err(unexpected()) };
     Ok(v1::StartedSession { session: session.text().expose().to_owned(), expires_ms: expires.get() })
 }
 
-/// Finds the token that has asked for a code. An unknown code is treated like an unknown token: it counts against the limit of its address,
-/// and the node catches up, because another node may have made it a moment ago. It never reaches the log.
+/// Finds the token that has asked for a code. An unknown code is treated like an unknown token: it counts against the
+/// limit of its address, and the node catches up, because another node may have made it a moment ago. It never reaches
+/// the log.
 async fn find_token_of_code(core: &Core, call: &Call, code: Option<[u8; 32]>) -> Result<Option<[u8; 32]>, PublicError> {
-    let find = |state: &State| code.map_or(Ok(None), |code| state.token_of_session(SessionStage::Code, code, core.now()).map_err(corrupt));
+    let find = |state: &State| {
+        code.map_or(Ok(None), |code| state.token_of_session(SessionStage::Code, code, core.now()).map_err(corrupt))
+    };
     if let Some(token) = find(&core.consensus.local_state())? {
         return Ok(Some(token));
     }

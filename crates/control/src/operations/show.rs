@@ -3,12 +3,13 @@
 use state::{
     DeletedStore, Reminder, State,
     record::{
-        AccountRecord, BindingRecord, BindingTarget, ConsumerRecord, DeletedRecord, DomainSet, ReaderRecord, SecretRecord, StoreRecord,
+        AccountRecord, BindingRecord, BindingTarget, ConsumerRecord, DeletedRecord, DomainSet, ReaderRecord,
+        SecretRecord, StoreRecord,
     },
 };
 use types::{
-    AccountId, BindingName, Comment, ConsumerRef, NodeId, Position, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, UnixMillis,
-    Version,
+    AccountId, BindingName, Comment, ConsumerRef, NodeId, Position, ScopeSet, SecretId, SecretName, SecretScopes,
+    StoreId, UnixMillis, Version,
 };
 use wire::{PublicError, v1};
 
@@ -16,7 +17,12 @@ use crate::{cluster::live::find_counted_domain, core::Core, error::corrupt, oper
 
 pub(crate) fn account(state: &State, id: AccountId, record: &AccountRecord) -> Result<v1::Account, PublicError> {
     let default_domain = state.default_domain(id).map_err(corrupt)?.to_string();
-    Ok(v1::Account { id: id.to_string(), name: record.name.to_string(), created_ms: record.created.get(), default_domain })
+    Ok(v1::Account {
+        id: id.to_string(),
+        name: record.name.to_string(),
+        created_ms: record.created.get(),
+        default_domain,
+    })
 }
 
 pub(crate) fn domains(domains: DomainSet) -> Vec<String> {
@@ -58,11 +64,11 @@ pub(crate) fn deleted_store(state: &State, id: StoreId, found: &DeletedStore) ->
     })
 }
 
-/// Shows a secret's metadata and its status. The status is pending until every edge of its key domain that was seen lately holds the
-/// newest change.
+/// Shows a secret's metadata and its status. The status is pending until every edge of its key domain that was seen
+/// lately holds the newest change.
 ///
-/// `live` is the position that all these edges hold. `written` is the position of a change that was made just now, because `core.recent`
-/// may not know it yet.
+/// `live` is the position that all these edges hold. `written` is the position of a change that was made just now,
+/// because `core.recent` may not know it yet.
 pub(crate) fn secret(
     core: &Core,
     state: &State,
@@ -83,7 +89,11 @@ pub(crate) fn secret(
         rollout: name_rollout_state(state, id, record).map_err(corrupt)?.to_owned(),
         status: status.into(),
         changed: (!record.deleting).then(|| core.recent.changed_at(id).max(written).into()),
-        last_read_ms: state.readers(record.store, id).map_err(corrupt)?.first().map_or(0, |reader| reader.last_read().get()),
+        last_read_ms: state
+            .readers(record.store, id)
+            .map_err(corrupt)?
+            .first()
+            .map_or(0, |reader| reader.last_read().get()),
         due_ms: due.map_or(0, UnixMillis::get),
         overdue: due.is_some_and(|due| due <= state.last_time()),
         ..common_fields(state, id, record, store, reminder.map(|record| record.reminder).unwrap_or_default())?
@@ -144,33 +154,54 @@ pub(crate) fn deleted(state: &State, id: SecretId, record: &DeletedRecord) -> Re
     })
 }
 
-/// Returns true if the secret has no running rollout, and every edge that counts holds its newest change; see [`secret`].
+/// Returns true if the secret has no running rollout, and every edge that counts holds its newest change; see
+/// [`secret`].
 pub(crate) fn is_active(core: &Core, state: &State, id: SecretId, live: Option<Position>, written: Position) -> bool {
     matches!(state.staged(id), Ok(None)) && live.is_some_and(|live| live >= core.recent.changed_at(id).max(written))
 }
 
 /// Shows a secret as it is now.
-pub(crate) fn secret_now(core: &Core, state: &State, id: SecretId, record: &SecretRecord) -> Result<v1::Secret, PublicError> {
+pub(crate) fn secret_now(
+    core: &Core,
+    state: &State,
+    id: SecretId,
+    record: &SecretRecord,
+) -> Result<v1::Secret, PublicError> {
     let live = core.live_since(state, core.recent.changed_at(id), find_counted_domain(state, record.store).as_ref());
     secret(core, state, id, record, live, Position::default())
 }
 
-/// Shows a secret as it is after a write. If it is gone by now, the write was still done, and the secret is shown as deleted.
-pub(crate) fn secret_after(core: &Core, store: StoreId, id: SecretId, written: Position) -> Result<v1::Secret, PublicError> {
+/// Shows a secret as it is after a write. If it is gone by now, the write was still done, and the secret is shown as
+/// deleted.
+pub(crate) fn secret_after(
+    core: &Core,
+    store: StoreId,
+    id: SecretId,
+    written: Position,
+) -> Result<v1::Secret, PublicError> {
     let state = core.consensus.local_state();
     let Some(record) = state.secret_even_deleting(store, id).map_err(corrupt)? else {
-        if let Some(record) = state.deleted_secret(store, id).map_err(corrupt)?.filter(|_| state.position() >= written) {
+        if let Some(record) = state.deleted_secret(store, id).map_err(corrupt)?.filter(|_| state.position() >= written)
+        {
             return deleted(&state, id, &record);
         }
-        // The leader has applied the write, but this node may not have when the caller's time was over. The secret is not deleted then.
+        // The leader has applied the write, but this node may not have when the caller's time was over. The secret is
+        // not deleted then.
         let status = if state.position() < written { v1::SecretStatus::Pending } else { v1::SecretStatus::Deleted };
-        return Ok(v1::Secret { id: id.to_string(), store_id: store.to_string(), status: status.into(), ..Default::default() });
+        return Ok(v1::Secret {
+            id: id.to_string(),
+            store_id: store.to_string(),
+            status: status.into(),
+            ..Default::default()
+        });
     };
-    let live = core.live_since(&state, core.recent.changed_at(id).max(written), find_counted_domain(&state, store).as_ref());
+    let live =
+        core.live_since(&state, core.recent.changed_at(id).max(written), find_counted_domain(&state, store).as_ref());
     secret(core, &state, id, &record, live, written)
 }
 
-/// Shows a secret as it is after it got this version. A request that comes again must name its own version, and no later one.
+/// Shows a secret as it is after it got this version. A request that comes again must name its own version, and no
+/// later one.
 pub(crate) fn secret_at_version(
     core: &Core,
     store: StoreId,
@@ -188,9 +219,14 @@ pub(crate) fn secret_at_version(
     Ok(v1::Secret { current_version: version.get(), tag, modified_ms, ..shown })
 }
 
-/// Shows a secret that was just created. If this node has not applied that yet, the response is made from the request. Otherwise clients that
-/// manage resources, such as Terraform, would take the empty fields for the secret's.
-pub(crate) fn created(core: &Core, store: StoreId, new: &RequestedSecret<'_>, written: Position) -> Result<v1::Secret, PublicError> {
+/// Shows a secret that was just created. If this node has not applied that yet, the response is made from the request.
+/// Otherwise clients that manage resources, such as Terraform, would take the empty fields for the secret's.
+pub(crate) fn created(
+    core: &Core,
+    store: StoreId,
+    new: &RequestedSecret<'_>,
+    written: Position,
+) -> Result<v1::Secret, PublicError> {
     let state = core.consensus.local_state();
     if state.position() >= written {
         return secret_at_version(core, store, new.id, written, Version::new(1));
@@ -226,7 +262,11 @@ impl RequestedSecret<'_> {
 }
 
 /// Lists a secret's versions, newest first.
-pub(crate) fn versions(state: &State, id: SecretId, record: &SecretRecord) -> Result<Vec<v1::SecretVersion>, PublicError> {
+pub(crate) fn versions(
+    state: &State,
+    id: SecretId,
+    record: &SecretRecord,
+) -> Result<Vec<v1::SecretVersion>, PublicError> {
     let authors = state.authors(id).map_err(corrupt)?;
     let one = |entry: &state::record::VersionEntry| {
         Ok(v1::SecretVersion {
@@ -237,7 +277,10 @@ pub(crate) fn versions(state: &State, id: SecretId, record: &SecretRecord) -> Re
             candidate: record.candidate == Some(entry.version),
             tag: entry.value_id.tag(),
             author: authors.find_run(entry.version).map(|(_, name)| name.to_string()).unwrap_or_default(),
-            dropped_until_ms: state.dropped(id, entry.version).map_err(corrupt)?.map_or(0, |dropped| dropped.until.get()),
+            dropped_until_ms: state
+                .dropped(id, entry.version)
+                .map_err(corrupt)?
+                .map_or(0, |dropped| dropped.until.get()),
         })
     };
     record.versions.iter().rev().map(one).collect()
@@ -246,7 +289,10 @@ pub(crate) fn versions(state: &State, id: SecretId, record: &SecretRecord) -> Re
 /// Shows a consumer that read a secret lately.
 pub(crate) fn reader(state: &State, reader: &ReaderRecord) -> Result<v1::SecretReader, PublicError> {
     let name = |node: &NodeId| {
-        Ok(state.node_even_former(*node).map_err(corrupt)?.map_or_else(|| node.to_string(), |record| record.name.to_string()))
+        Ok(state
+            .node_even_former(*node)
+            .map_err(corrupt)?
+            .map_or_else(|| node.to_string(), |record| record.name.to_string()))
     };
     // An edge that has joined again has a new number, but may have the same name.
     let mut nodes: Vec<String> = reader.nodes.iter().map(name).collect::<Result<_, PublicError>>()?;
@@ -308,10 +354,14 @@ mod tests {
     fn secret_that_is_not_applied_yet_is_shown_as_it_was_requested() {
         let name = "DB".parse().unwrap();
         let comment = Comment::new("of the shop").unwrap();
-        let new = |scopes| RequestedSecret { id: SecretId::from_bytes([1; 16]), name: &name, scopes, comment: &comment };
+        let new =
+            |scopes| RequestedSecret { id: SecretId::from_bytes([1; 16]), name: &name, scopes, comment: &comment };
         let store = StoreId::from_bytes([2; 16]);
         let shown = new(SecretScopes::OfStore).requested(store, ScopeSet::WORKERS, UnixMillis::new(7));
-        assert_eq!((shown.name.as_str(), shown.comment.as_str(), &shown.scopes[..]), ("DB", "of the shop", &["workers".to_owned()][..]));
+        assert_eq!(
+            (shown.name.as_str(), shown.comment.as_str(), &shown.scopes[..]),
+            ("DB", "of the shop", &["workers".to_owned()][..])
+        );
         assert_eq!((shown.created_ms, shown.modified_ms, shown.current_version), (7, 7, 1));
         let shown = new(SecretScopes::Own(ScopeSet::default())).requested(store, ScopeSet::WORKERS, UnixMillis::new(7));
         assert!(!shown.scopes.contains(&"workers".to_owned()));

@@ -22,7 +22,8 @@ use crate::{
     node::snapshots::{draft_backup, note_saved},
 };
 
-/// This many backups can be made at the same time. Each holds a whole state in memory, and keeps one core busy while it is sealed.
+/// This many backups can be made at the same time. Each holds a whole state in memory, and keeps one core busy while it
+/// is sealed.
 pub(crate) const SAVES_MAX: usize = 2;
 /// This many parts wait for a slow receiver. They take half a MiB.
 const PARTS_WAITING: usize = 2;
@@ -32,13 +33,20 @@ pub(crate) type Parts = ReceiverStream<Result<v1::SaveSnapshotReply, Status>>;
 pub(crate) static SAVE: Operation<v1::SaveSnapshotRequest, Parts> =
     Operation::read("snapshots.save", Need::Everywhere(Right::SaveSnapshots), &save);
 
-/// Begins to save the state, and returns the stream of its backup. The work ends with the next part if the receiver goes away, or if the
-/// caller's token is revoked, expires or loses the right to save snapshots, however slowly the parts are read.
+/// Begins to save the state, and returns the stream of its backup. The work ends with the next part if the receiver
+/// goes away, or if the caller's token is revoked, expires or loses the right to save snapshots, however slowly the
+/// parts are read.
 async fn save(core: Arc<Core>, call: Call, message: v1::SaveSnapshotRequest) -> Result<Parts, PublicError> {
     // A backup must contain everything that was acknowledged before the request, so it needs the newest state.
     let (caller, state) = core.require_everywhere(&call).await?;
     // Log this before the transfer starts: a caller who receives only a part of the state matters, too.
-    tracing::info!(principal = caller.name(), peer = call.origin.peer, request = call.origin.request, position = %state.position(), "saving a backup");
+    tracing::info!(
+        principal = caller.name(),
+        peer = call.origin.peer,
+        request = call.origin.request,
+        position = %state.position(),
+        "saving a backup"
+    );
     let busy = "this node has reached its limit of concurrent backups: try again later";
     let place = acquire_permit(&core.saves, busy, Duration::from_secs(1))?;
     let label = call.origin.request.clone();
@@ -80,7 +88,10 @@ async fn save(core: Arc<Core>, call: Call, message: v1::SaveSnapshotRequest) -> 
         match made {
             Ok(bytes) => tracing::info!(bytes, request = label, "saved a backup"),
             Err(BackupError::Io { .. }) => {
-                tracing::info!(request = label, "backup transfer incomplete: the client disconnected or lost permission")
+                tracing::info!(
+                    request = label,
+                    "backup transfer incomplete: the client disconnected or lost permission"
+                )
             }
             Err(error) => {
                 tracing::error!(error = &error as &dyn std::error::Error, request = label, "backup failed");
@@ -98,11 +109,19 @@ async fn save(core: Arc<Core>, call: Call, message: v1::SaveSnapshotRequest) -> 
 pub(crate) static CONFIRM: Operation<v1::ConfirmSnapshotRequest, v1::ConfirmSnapshotReply> =
     Operation::repeatable_change("snapshots.confirm", Need::Everywhere(Right::SaveSnapshots), &confirm);
 
-/// Counts a backup that the caller has stored. Only the caller can know that: the last parts may still be lost after they were sent.
-async fn confirm(core: Arc<Core>, call: Call, message: v1::ConfirmSnapshotRequest) -> Result<v1::ConfirmSnapshotReply, PublicError> {
+/// Counts a backup that the caller has stored. Only the caller can know that: the last parts may still be lost after
+/// they were sent.
+async fn confirm(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ConfirmSnapshotRequest,
+) -> Result<v1::ConfirmSnapshotReply, PublicError> {
     let (_, state) = core.require_everywhere(&call).await?;
     if !(1..=state.applied_index().get()).contains(&message.index) {
-        return Err(PublicError::new(ErrorKind::InvalidArgument, "index: no backup of this cluster ends at this index"));
+        return Err(PublicError::new(
+            ErrorKind::InvalidArgument,
+            "index: no backup of this cluster ends at this index",
+        ));
     }
     note_saved(&core, LogIndex::new(message.index));
     Ok(v1::ConfirmSnapshotReply {})

@@ -29,7 +29,8 @@ const EDGES_SHOWN_MAX: usize = 10_000;
 fn list_edges(core: &Core) -> Result<Vec<v1::EdgeStatus>, PublicError> {
     let state = core.consensus.local_state();
     let head = state.position();
-    let rows: BTreeMap<NodeId, feed::AckRow> = core.publisher.acks().rows().into_iter().map(|row| (row.node, row)).collect();
+    let rows: BTreeMap<NodeId, feed::AckRow> =
+        core.publisher.acks().rows().into_iter().map(|row| (row.node, row)).collect();
     let mut shown = Vec::new();
     for node in state.each_node() {
         let (node, record) = node.map_err(corrupt)?;
@@ -59,7 +60,8 @@ pub(super) fn last_seen_ms(core: &Core, row: &feed::AckRow) -> u64 {
     row.unseen_for.map_or(0, ago)
 }
 
-pub(crate) static SHOW: Operation<v1::ShowStatusRequest, v1::NodeStatus> = Operation::read("status.show", Need::Known, &show).polled();
+pub(crate) static SHOW: Operation<v1::ShowStatusRequest, v1::NodeStatus> =
+    Operation::read("status.show", Need::Known, &show).polled();
 
 async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v1::NodeStatus, PublicError> {
     // Use this node's own view, which works without a quorum, too.
@@ -74,7 +76,8 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v
     let may_read_cluster = caller.may(Right::ReadCluster, GrantScope::Cluster);
     let keepers = if may_read_cluster { Some(keepers::take_overview(&core, &state, false).await?) } else { None };
     let raft = core.consensus.status();
-    let leader = core.leader().await.and_then(|leader| state.node(leader).ok().flatten()).map(|record| record.name.to_string());
+    let leader =
+        core.leader().await.and_then(|leader| state.node(leader).ok().flatten()).map(|record| record.name.to_string());
     Ok(v1::NodeStatus {
         cluster_id: core.cluster.to_string(),
         node_id: core.node.get(),
@@ -93,7 +96,8 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v
         connected: true,
         problems: if crate::keys::is_locked(&core) {
             vec![
-                "this node is locked: it serves metadata and the replication stream, but forwards new values to an unlocked node"
+                "this node is locked: it serves metadata and the replication stream, but forwards new values to \
+                 an unlocked node"
                     .to_owned(),
             ]
         } else {
@@ -108,7 +112,11 @@ pub(crate) static WHO_AM_I: Operation<v1::WhoAmIRequest, v1::WhoAmIReply> =
 
 async fn who_am_i(core: Arc<Core>, call: Call, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIReply, PublicError> {
     // Every page of the dashboard asks this, and the one about the fleet is needed most when there is no quorum.
-    let (caller, state) = &if call.session().is_some() { core.identify_here(&call).await? } else { core.identify_on_newest(&call).await? };
+    let (caller, state) = &if call.session().is_some() {
+        core.identify_here(&call).await?
+    } else {
+        core.identify_on_newest(&call).await?
+    };
     let accounts: Option<BTreeSet<AccountId>> = caller.grants().iter().map(|grant| grant.scope.account()).collect();
     let roles: BTreeSet<&str> = caller.grants().iter().map(|grant| grant.role.name()).collect();
     let (kind, expires) = match caller.identity() {

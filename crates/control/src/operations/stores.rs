@@ -29,10 +29,15 @@ use crate::{
 pub(crate) static CREATE: Operation<v1::CreateStoreRequest, v1::CreateStoreReply> =
     Operation::change("stores.create", Need::Of(CommandKind::CreateStore.right()), &create);
 
-async fn create(core: Arc<Core>, call: Call, message: v1::CreateStoreRequest) -> Result<v1::CreateStoreReply, PublicError> {
+async fn create(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::CreateStoreRequest,
+) -> Result<v1::CreateStoreReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let name: StoreName = parse::name("name", message.name)?;
-    let domain: Option<KeyDomain> = (!message.domain.is_empty()).then(|| parse::name("domain", message.domain)).transpose()?;
+    let domain: Option<KeyDomain> =
+        (!message.domain.is_empty()).then(|| parse::name("domain", message.domain)).transpose()?;
     let store = StoreId::from_bytes(core.entropy.id());
     let plan = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, account.as_ref())?;
@@ -48,7 +53,9 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateStoreRequest) ->
     let ReplyBody::StoreCreated { store } = reply.body else { return Err(crate::error::unexpected()) };
     // A repeated request gets the first reply, even if the store has been deleted since.
     let account_id = match body {
-        Some(CommandBody::CreateStore { account, .. } | CommandBody::CreateStoreInDomain { account, .. }) => account.to_string(),
+        Some(CommandBody::CreateStore { account, .. } | CommandBody::CreateStoreInDomain { account, .. }) => {
+            account.to_string()
+        }
         _ => String::new(),
     };
     let created_ms = reply.time.get();
@@ -64,7 +71,8 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateStoreRequest) ->
     Ok(v1::CreateStoreReply { store: Some(made), receipt: Some(reply.position.into()) })
 }
 
-/// Check this many times whether a deleted store is cleared. That is 10 seconds in all, enough to clear tens of thousands of secrets.
+/// Check this many times whether a deleted store is cleared. That is 10 seconds in all, enough to clear tens of
+/// thousands of secrets.
 const CLEARED_LOOKS: u32 = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -75,14 +83,17 @@ fn show_changed_store(core: &Core, store: StoreId) -> Result<Option<v1::Store>, 
     record.map(|record| show::present_store(&state, store, &record)).transpose()
 }
 
-/// `planned` is the command that the request stands for now. On a retry, that may be about another store of the same name.
+/// `planned` is the command that the request stands for now. On a retry, that may be about another store of the same
+/// name.
 fn show_edited_store(core: &Core, call: &Call, planned: Option<CommandBody>) -> Result<Option<v1::Store>, PublicError> {
     let named = match planned {
         Some(CommandBody::EditStore { store, .. } | CommandBody::MoveStore { store, .. }) => Some(store),
         _ => None,
     };
     match outcome::recall(core, call)? {
-        Some(OutcomeRecord::Store(store)) if named != Some(store) => Ok(Some(v1::Store { id: store.to_string(), ..Default::default() })),
+        Some(OutcomeRecord::Store(store)) if named != Some(store) => {
+            Ok(Some(v1::Store { id: store.to_string(), ..Default::default() }))
+        }
         _ => named.map_or(Ok(None), |store| show_changed_store(core, store)),
     }
 }
@@ -105,7 +116,11 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequest) -> Res
 pub(crate) static CHANGE_DOMAIN: Operation<v1::MoveStoreRequest, v1::MoveStoreReply> =
     Operation::change("stores.change_domain", Need::Everywhere(CommandKind::MoveStore.right()), &move_store);
 
-async fn move_store(core: Arc<Core>, call: Call, message: v1::MoveStoreRequest) -> Result<v1::MoveStoreReply, PublicError> {
+async fn move_store(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::MoveStoreRequest,
+) -> Result<v1::MoveStoreReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let domain: KeyDomain = parse::name("domain", message.domain)?;
     let plan = |state: &State, caller: &Caller| {
@@ -119,7 +134,8 @@ async fn move_store(core: Arc<Core>, call: Call, message: v1::MoveStoreRequest) 
 
 pub(crate) static LIST: Operation<v1::ListStoresRequest, v1::ListStoresReply> =
     Operation::read("stores.list", Need::Of(Right::ReadMetadata), &list);
-pub(crate) static LIST_NUMBERED: Operation<lists::StoresQuery, lists::CountedPage<v1::Store>> = LIST.variant(&lists::stores);
+pub(crate) static LIST_NUMBERED: Operation<lists::StoresQuery, lists::CountedPage<v1::Store>> =
+    LIST.variant(&lists::stores);
 
 /// Lists the stores that the caller may see, sorted by name.
 async fn list(core: Arc<Core>, call: Call, message: v1::ListStoresRequest) -> Result<v1::ListStoresReply, PublicError> {
@@ -128,13 +144,15 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListStoresRequest) -> Re
     lists::list_with_default_store(&core, &call, account.as_ref(), |state, caller, account| {
         let may = |id| caller.sees_store(account, id);
         let found = state.stores(account, after.as_ref(), size, may).map_err(corrupt)?;
-        let stores = found.items.iter().map(|(id, record)| show::present_store(state, *id, record)).collect::<Result<_, _>>()?;
+        let stores =
+            found.items.iter().map(|(id, record)| show::present_store(state, *id, record)).collect::<Result<_, _>>()?;
         Ok(v1::ListStoresReply { stores, next_page: page_token(found.next) })
     })
     .await
 }
 
-pub(crate) static SHOW: Operation<v1::ShowStoreRequest, v1::Store> = Operation::read("stores.show", Need::Of(Right::ReadMetadata), &show);
+pub(crate) static SHOW: Operation<v1::ShowStoreRequest, v1::Store> =
+    Operation::read("stores.show", Need::Of(Right::ReadMetadata), &show);
 
 async fn show(core: Arc<Core>, call: Call, message: v1::ShowStoreRequest) -> Result<v1::Store, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
@@ -147,7 +165,11 @@ pub(crate) static DELETE: Operation<v1::DeleteStoreRequest, v1::DeleteStoreReply
     Operation::change("stores.delete", Need::Of(CommandKind::DeleteStore.right()), &delete);
 
 /// Deletes a store. With `force`, its secrets are deleted, too. The reply says what can be brought back.
-async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteStoreRequest) -> Result<v1::DeleteStoreReply, PublicError> {
+async fn delete(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::DeleteStoreRequest,
+) -> Result<v1::DeleteStoreReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let force = message.force;
     let plan = |state: &State, caller: &Caller| {
@@ -157,7 +179,11 @@ async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteStoreRequest) ->
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::StoreDeleted { store, .. } = reply.body else { return Err(crate::error::unexpected()) };
     let state = core.consensus.local_state();
-    let kept = state.deleted_store(store).map_err(corrupt)?.map(|found| show::deleted_store(&state, store, &found)).transpose()?;
+    let kept = state
+        .deleted_store(store)
+        .map_err(corrupt)?
+        .map(|found| show::deleted_store(&state, store, &found))
+        .transpose()?;
     Ok(v1::DeleteStoreReply { receipt: Some(reply.position.into()), kept })
 }
 
@@ -165,12 +191,21 @@ pub(crate) static PREVIEW_DELETE: Operation<v1::PreviewDeleteRequest, v1::Previe
     Operation::read("stores.preview_delete", Need::Of(Right::ReadMetadata), &preview_delete);
 
 /// Counts what a deletion would destroy for good and whom it would cut off, so that people can be asked first.
-async fn preview_delete(core: Arc<Core>, call: Call, message: v1::PreviewDeleteRequest) -> Result<v1::PreviewDeleteReply, PublicError> {
+async fn preview_delete(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::PreviewDeleteRequest,
+) -> Result<v1::PreviewDeleteReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let secrets = secrets::parse_each(message.secrets)?;
-    let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?))).await?;
-    // A secret that is named several times counts once. Otherwise a small request could have its bindings walked again and again.
-    let found = secrets.iter().map(|secret| resolve::secret_in_store(&state, &store, secret)).collect::<Result<BTreeMap<_, _>, _>>()?;
+    let (state, store) =
+        core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?))).await?;
+    // A secret that is named several times counts once. Otherwise a small request could have its bindings walked again
+    // and again.
+    let found = secrets
+        .iter()
+        .map(|secret| resolve::secret_in_store(&state, &store, secret))
+        .collect::<Result<BTreeMap<_, _>, _>>()?;
     let ids: Option<Vec<_>> = (!found.is_empty()).then(|| found.keys().copied().collect());
     let is_one_secret = found.len() == 1;
     let preview = move || {
@@ -180,7 +215,12 @@ async fn preview_delete(core: Arc<Core>, call: Call, message: v1::PreviewDeleteR
             None => usage::find_dependents(&state, store.id, usage::each_secret(&state, store.id), true)?,
             Some(_) => usage::find_dependents(&state, store.id, found.into_iter().map(Ok), false)?,
         };
-        Ok(v1::PreviewDeleteReply { secrets: secrets as u64, kept: kept as u64, displaced: displaced as u64, dependents: Some(dependents) })
+        Ok(v1::PreviewDeleteReply {
+            secrets: secrets as u64,
+            kept: kept as u64,
+            displaced: displaced as u64,
+            dependents: Some(dependents),
+        })
     };
     if is_one_secret { preview() } else { lists::run_aside(preview).await }
 }
@@ -189,18 +229,24 @@ pub(crate) static LIST_DELETED: Operation<v1::ListDeletedStoresRequest, v1::List
     Operation::read("stores.list_deleted", Need::Of(Right::ReadMetadata), &list_deleted);
 
 /// Lists the deleted stores of an account that can be brought back and that the caller may see, sorted by id.
-async fn list_deleted(core: Arc<Core>, call: Call, message: v1::ListDeletedStoresRequest) -> Result<v1::ListStoresReply, PublicError> {
+async fn list_deleted(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ListDeletedStoresRequest,
+) -> Result<v1::ListStoresReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let account = resolve::account(state, caller, account.as_ref())?;
     let may = |id| caller.sees_store(account, id);
     let found = state.deleted_stores(account, after.as_ref(), size, may).map_err(corrupt)?;
-    let stores = found.items.iter().map(|(id, found)| show::deleted_store(state, *id, found)).collect::<Result<_, _>>()?;
+    let stores =
+        found.items.iter().map(|(id, found)| show::deleted_store(state, *id, found)).collect::<Result<_, _>>()?;
     Ok(v1::ListStoresReply { stores, next_page: page_token(found.next) })
 }
 
-/// Waits while a deleted store is still being emptied in the background. So a caller who brings it back at once need not retry.
+/// Waits while a deleted store is still being emptied in the background. So a caller who brings it back at once need
+/// not retry.
 async fn wait_until_cleared(core: &Core, call: &Call, target: &StoreTarget) {
     let is_clearing = |state: &State, caller: &Caller| {
         let (_, store) = resolve::deleted_store(state, caller, target)?;
@@ -217,7 +263,11 @@ async fn wait_until_cleared(core: &Core, call: &Call, target: &StoreTarget) {
 pub(crate) static UNDELETE: Operation<v1::UndeleteStoreRequest, v1::UndeleteStoreReply> =
     Operation::change("stores.undelete", Need::Of(CommandKind::UndeleteStore.right()), &undelete);
 
-async fn undelete(core: Arc<Core>, call: Call, message: v1::UndeleteStoreRequest) -> Result<v1::UndeleteStoreReply, PublicError> {
+async fn undelete(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::UndeleteStoreRequest,
+) -> Result<v1::UndeleteStoreReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let name: Option<StoreName> = (!message.name.is_empty()).then(|| parse::name("name", message.name)).transpose()?;
     let plan = |state: &State, caller: &Caller| {
@@ -227,6 +277,7 @@ async fn undelete(core: Arc<Core>, call: Call, message: v1::UndeleteStoreRequest
     wait_until_cleared(&core, &call, &target).await;
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::StoreUndeleted { store } = reply.body else { return Err(crate::error::unexpected()) };
-    let shown = show_changed_store(&core, store)?.unwrap_or_else(|| v1::Store { id: store.to_string(), ..Default::default() });
+    let shown =
+        show_changed_store(&core, store)?.unwrap_or_else(|| v1::Store { id: store.to_string(), ..Default::default() });
     Ok(v1::UndeleteStoreReply { store: Some(shown), receipt: Some(reply.position.into()) })
 }

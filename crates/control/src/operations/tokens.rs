@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use seal::OperatorToken;
 use state::{
-    CommandBody, CommandKind, Grant, GrantScope, Operator, Permission, Reply, ReplyBody, Right, Role, State, TokenHolder, limits::PAGE_MAX,
+    CommandBody, CommandKind, Grant, GrantScope, Operator, Permission, Reply, ReplyBody, Right, Role, State,
+    TokenHolder, limits::PAGE_MAX,
 };
 use types::{PrincipalName, StoreId, StoreName, TokenId, UnixMillis};
 use wire::{
@@ -46,7 +47,8 @@ impl ReachTarget {
         Ok(Self { account, store })
     }
 
-    /// Finds the account or store. Those that the caller does not see count as unknown. If the request names no account, `home` is meant.
+    /// Finds the account or store. Those that the caller does not see count as unknown. If the request names no
+    /// account, `home` is meant.
     fn resolve(&self, state: &State, caller: &Caller, home: GrantScope) -> Result<GrantScope, PublicError> {
         let account = match (&self.account, home.account()) {
             (None, None) => return Ok(GrantScope::Cluster),
@@ -73,7 +75,10 @@ impl GrantTarget {
     /// Reads a grant from a message. If `home` is true, the grant is for a member, and its account may be left out.
     pub(super) fn read(field: &str, grant: v1::TokenGrant, home: bool) -> Result<Self, FieldError> {
         let role = Role::from_name(&grant.role).ok_or_else(|| {
-            FieldError::new(format!("{field}.role"), "must be super-administrator, admin, deployer, reporter, backup or rotator")
+            FieldError::new(
+                format!("{field}.role"),
+                "must be super-administrator, admin, deployer, reporter, backup or rotator",
+            )
         })?;
         Ok(Self { role, reach: ReachTarget::read(field, grant.account, grant.store, home)? })
     }
@@ -103,8 +108,8 @@ impl GrantTarget {
     }
 }
 
-/// Shows a role with the names of its account and store. Whoever may see a role sees these too: it is their own role, or they administer
-/// everything that it reaches.
+/// Shows a role with the names of its account and store. Whoever may see a role sees these too: it is their own role,
+/// or they administer everything that it reaches.
 pub(super) fn show_grant(state: &State, grant: &Grant) -> Result<v1::TokenGrant, PublicError> {
     let v1::TokenReach { account, store, account_name, store_name } = show_reach(state, grant.scope)?;
     Ok(v1::TokenGrant { role: grant.role.name().to_owned(), account, store, account_name, store_name })
@@ -114,11 +119,13 @@ pub(super) fn show_reach(state: &State, scope: GrantScope) -> Result<v1::TokenRe
     let mut shown = v1::TokenReach::default();
     if let Some(account) = scope.account() {
         shown.account = account.to_string();
-        shown.account_name = state.account(account).map_err(corrupt)?.map(|record| record.name.to_string()).unwrap_or_default();
+        shown.account_name =
+            state.account(account).map_err(corrupt)?.map(|record| record.name.to_string()).unwrap_or_default();
     }
     if let GrantScope::Store(_, store) = scope {
         shown.store = store.to_string();
-        shown.store_name = state.store(store).map_err(corrupt)?.map(|record| record.name.to_string()).unwrap_or_default();
+        shown.store_name =
+            state.store(store).map_err(corrupt)?.map(|record| record.name.to_string()).unwrap_or_default();
     }
     Ok(shown)
 }
@@ -139,8 +146,9 @@ fn show_token(state: &State, caller: &Caller, operator: &Operator) -> Result<v1:
     let Operator { token, terms, rights, .. } = operator;
     let reach = terms.iter().flat_map(|terms| &terms.reach).map(|scope| show_visible_reach(state, caller, *scope));
     // A login with several rules can have members in accounts that the caller must not learn of.
-    let is_visible =
-        |scope: GrantScope| operator.members().count() < 2 || scope.account().is_none_or(|account| caller.sees_account(account));
+    let is_visible = |scope: GrantScope| {
+        operator.members().count() < 2 || scope.account().is_none_or(|account| caller.sees_account(account))
+    };
     let grants = rights.grants().iter().filter(|grant| is_visible(grant.scope));
     Ok(v1::OperatorToken {
         token_id: token.token_id.to_string(),
@@ -166,14 +174,19 @@ fn token_by_name(state: &State, caller: &Caller, name: &PrincipalName) -> Result
             && may_call_on(caller, token)
     };
     let tokens = state::read_all_pages(|after| state.operators(after, PAGE_MAX, is_meant));
-    let found: Vec<TokenId> = tokens.map(|token| token.map(|token| token.token.token_id)).collect::<Result<_, _>>().map_err(corrupt)?;
+    let found: Vec<TokenId> =
+        tokens.map(|token| token.map(|token| token.token.token_id)).collect::<Result<_, _>>().map_err(corrupt)?;
     match found[..] {
         [token] => Ok(token),
         // Do not repeat the text: somebody may have pasted a token instead of its id.
-        [] => Err(PublicError::new(ErrorKind::NotFound, "no token has this id or name").with_reason(reason::UNKNOWN_TOKEN)),
+        [] => {
+            Err(PublicError::new(ErrorKind::NotFound, "no token has this id or name")
+                .with_reason(reason::UNKNOWN_TOKEN))
+        }
         _ => {
             let shown: Vec<String> = found.iter().take(AMBIGUOUS_SHOWN).map(ToString::to_string).collect();
-            let text = format!("{} tokens are named {name}: specify one by id, such as {}", found.len(), shown.join(", "));
+            let text =
+                format!("{} tokens are named {name}: specify one by id, such as {}", found.len(), shown.join(", "));
             Err(PublicError::new(ErrorKind::Precondition, text))
         }
     }
@@ -185,18 +198,23 @@ pub(crate) static CREATE: Operation<v1::CreateTokenRequest, v1::TokenReply> =
 async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) -> Result<v1::TokenReply, PublicError> {
     let member = message.member.map(|member| members::MemberTarget::read("member", member)).transpose()?;
     if member.is_some() && !(message.name.is_empty() && message.grants.is_empty()) {
-        return Err(
-            FieldError::new("member", "cannot be combined with a name or grants: specify either a member, or a name and grants").into()
-        );
+        return Err(FieldError::new(
+            "member",
+            "cannot be combined with a name or grants: specify either a member, or a name and grants",
+        )
+        .into());
     }
-    let name: Option<PrincipalName> = member.is_none().then(|| parse::new_principal("name", message.name)).transpose()?;
+    let name: Option<PrincipalName> =
+        member.is_none().then(|| parse::new_principal("name", message.name)).transpose()?;
     let wanted = GrantTarget::read_all("grants", message.grants, false)?;
     let permission = match message.permission.as_str() {
         "" => Permission::Edit,
         name => Permission::from_name(name).ok_or_else(|| FieldError::new("permission", "must be read or edit"))?,
     };
     let reach = message.reach.into_iter().enumerate();
-    let reach = reach.map(|(place, reach)| ReachTarget::read(&format!("reach.{place}"), reach.account, reach.store, member.is_some()));
+    let reach = reach.map(|(place, reach)| {
+        ReachTarget::read(&format!("reach.{place}"), reach.account, reach.store, member.is_some())
+    });
     let reach = reach.collect::<Result<Vec<_>, _>>()?;
     let id = TokenId::from_bytes(core.entropy.id());
     let token = OperatorToken::generate(&*core.entropy);
@@ -230,9 +248,14 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) ->
     show_new_token(&core, &token, id, &reply)
 }
 
-/// Shows a new token. This happens only once: after a repeated request, the token made now is not the stored one, and nobody here knows the
-/// stored one.
-fn show_new_token(core: &Core, token: &OperatorToken, id: TokenId, reply: &Reply) -> Result<v1::TokenReply, PublicError> {
+/// Shows a new token. This happens only once: after a repeated request, the token made now is not the stored one, and
+/// nobody here knows the stored one.
+fn show_new_token(
+    core: &Core,
+    token: &OperatorToken,
+    id: TokenId,
+    reply: &Reply,
+) -> Result<v1::TokenReply, PublicError> {
     let (made, first) = match reply.body {
         ReplyBody::OperatorTokenCreated { token: made } => (made, made == id),
         ReplyBody::OperatorTokenRolled { token: made, check } => {
@@ -262,8 +285,8 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListTokensRequest) -> Re
     Ok(v1::ListTokensReply { tokens, next_page: page_token(found.next) })
 }
 
-/// Finds the token that the request names. Returns none if the request was already answered, because its name may belong to no token by
-/// now.
+/// Finds the token that the request names. Returns none if the request was already answered, because its name may
+/// belong to no token by now.
 async fn find_token(core: &Core, call: &Call, text: String) -> Result<Option<TokenId>, PublicError> {
     let target: IdOrName<TokenId, PrincipalName> = IdOrName::parse("token_id", text)?;
     match (target.id, &target.name) {
@@ -304,10 +327,17 @@ async fn roll(core: Arc<Core>, call: Call, message: v1::RollTokenRequest) -> Res
     show_new_token(&core, &token, id, &reply)
 }
 
-pub(crate) static REVOKE: Operation<v1::RevokeTokenRequest, v1::RevokeTokenReply> =
-    Operation::change("tokens.revoke", Need::OfSeen(Right::ReadTokens, CommandKind::RevokeOperatorToken.right()), &revoke);
+pub(crate) static REVOKE: Operation<v1::RevokeTokenRequest, v1::RevokeTokenReply> = Operation::change(
+    "tokens.revoke",
+    Need::OfSeen(Right::ReadTokens, CommandKind::RevokeOperatorToken.right()),
+    &revoke,
+);
 
-async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeTokenRequest) -> Result<v1::RevokeTokenReply, PublicError> {
+async fn revoke(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::RevokeTokenRequest,
+) -> Result<v1::RevokeTokenReply, PublicError> {
     let Some(token) = find_token(&core, &call, message.token_id).await? else { return Ok(v1::RevokeTokenReply {}) };
     let plan = |state: &State, _: &Caller| {
         check_exists(state, token)?;

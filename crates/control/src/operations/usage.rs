@@ -1,9 +1,11 @@
 //! Tells who can read a secret, and whom a change would cut off.
 //!
-//! A consumer can read a secret if it is bound to the secret or to its store, and the secret's scopes admit its kind. Lookups ask the same
-//! [`ScopeSet::admits`]. The state has an index from each target to its bindings, so no other bindings of the account are read.
+//! A consumer can read a secret if it is bound to the secret or to its store, and the secret's scopes admit its kind.
+//! Lookups ask the same [`ScopeSet::admits`]. The state has an index from each target to its bindings, so no other
+//! bindings of the account are read.
 //!
-//! Whoever sees a store may list the bindings to it and to its secrets. So the check of rights in `resolve` covers everything shown here.
+//! Whoever sees a store may list the bindings to it and to its secrets. So the check of rights in `resolve` covers
+//! everything shown here.
 
 pub(super) mod holders;
 
@@ -22,8 +24,8 @@ use wire::{
 };
 
 use super::{
-    bad_page_token, lists::run_aside, page_token, parse_page, resolve, resolve::parse_required, secrets::edits::parse_edits, show,
-    write::convert_judgement,
+    bad_page_token, lists::run_aside, page_token, parse_page, resolve, resolve::parse_required,
+    secrets::edits::parse_edits, show, write::convert_judgement,
 };
 use crate::{
     api::{
@@ -48,7 +50,11 @@ struct Bound {
 /// Reads up to `limit` bindings to exactly this target.
 fn read_bound(state: &State, target: BoundTo, after: Option<&(ConsumerRef, BindingName)>, limit: usize) -> Vec<Bound> {
     let via_store = matches!(target, BoundTo::Store(_));
-    state.bound_by_after(target, after, limit).into_iter().map(|(consumer, name)| Bound { consumer, name, via_store }).collect()
+    state
+        .bound_by_after(target, after, limit)
+        .into_iter()
+        .map(|(consumer, name)| Bound { consumer, name, via_store })
+        .collect()
 }
 
 /// Reads all bindings to exactly this target, but holds only a page of them at a time.
@@ -60,7 +66,12 @@ fn each_bound(state: &State, target: BoundTo) -> impl Iterator<Item = Bound> {
     std::iter::successors(Some(read_bound(state, target, None, PAGE_MAX)), next_page).flatten()
 }
 
-fn show_use(state: &State, secret: SecretId, record: &SecretRecord, bound: &Bound) -> Result<v1::SecretUse, PublicError> {
+fn show_use(
+    state: &State,
+    secret: SecretId,
+    record: &SecretRecord,
+    bound: &Bound,
+) -> Result<v1::SecretUse, PublicError> {
     let ConsumerRef { kind, name, .. } = &bound.consumer;
     let readers = state.readers(record.store, secret).map_err(corrupt)?;
     let read = readers.iter().find(|reader| reader.kind == *kind && reader.name == *name);
@@ -122,21 +133,36 @@ async fn preview_secret_change(
     let tag = state.tag_lost_access(secret.store.id, &[(secret.id, before.without(after))]);
     Ok(v1::LostAccess {
         tag,
-        ..find_lost_access(state, secret.store.id, before.without(after), std::iter::once(Ok((secret.id, secret.record))))?
+        ..find_lost_access(
+            state,
+            secret.store.id,
+            before.without(after),
+            std::iter::once(Ok((secret.id, secret.record))),
+        )?
     })
 }
 
 pub(crate) static PREVIEW_EDIT: Operation<v1::PreviewStoreEditRequest, v1::LostAccess> =
     Operation::read("stores.preview_edit", Need::Of(Right::ReadMetadata), &preview_store_edit);
 
-async fn preview_store_edit(core: Arc<Core>, call: Call, message: v1::PreviewStoreEditRequest) -> Result<v1::LostAccess, PublicError> {
+async fn preview_store_edit(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::PreviewStoreEditRequest,
+) -> Result<v1::LostAccess, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let after = parse::store_scopes("scopes", &message.scopes)?;
-    let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
+    let (state, store) =
+        core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     let removed = read_store_scopes(&state, store)?.without(after);
     run_aside(move || {
         let follows_store = |(_, record): &(SecretId, SecretRecord)| record.scopes == SecretScopes::OfStore;
-        find_lost_access(&state, store, removed, each_secret(&state, store).filter(|secret| secret.as_ref().map_or(true, follows_store)))
+        find_lost_access(
+            &state,
+            store,
+            removed,
+            each_secret(&state, store).filter(|secret| secret.as_ref().map_or(true, follows_store)),
+        )
     })
     .await
 }
@@ -184,8 +210,8 @@ fn find_lost_access(
     Ok(lost)
 }
 
-/// Finds the consumers that are bound to these secrets, or that may read one of them through its store. If the store is deleted too, all
-/// consumers that are bound to it count.
+/// Finds the consumers that are bound to these secrets, or that may read one of them through its store. If the store is
+/// deleted too, all consumers that are bound to it count.
 pub(super) fn find_dependents(
     state: &State,
     store: StoreId,
@@ -202,7 +228,9 @@ pub(super) fn find_dependents(
     let scopes = removed.iter().fold(ScopeSet::default(), |all, (_, scopes)| all.with(*scopes));
     let bound_to_secret = !consumers.is_empty();
     let loses = |kind: ConsumerKind| with_store || scopes.admits(kind);
-    consumers.extend(each_bound(state, BoundTo::Store(store)).map(|bound| bound.consumer).filter(|consumer| loses(consumer.kind)));
+    consumers.extend(
+        each_bound(state, BoundTo::Store(store)).map(|bound| bound.consumer).filter(|consumer| loses(consumer.kind)),
+    );
     Ok(v1::Dependents {
         count: consumers.len() as u64,
         tag: state.tag_lost_access(store, &removed),

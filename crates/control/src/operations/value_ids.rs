@@ -1,9 +1,9 @@
 //! Ids of values, by which a writer can recognise its own value.
 //!
-//! A job may set the same value every night. This must not push out older versions, so the node has to notice that the current value is the
-//! caller's own. It must not tell anybody else, because that caller could find out the value by guessing. So one half of each id depends on
-//! the writer's token. Each run of a job has a login of its own, so all logins of one rule count as one writer.
-//! People who share a rule do not.
+//! A job may set the same value every night. This must not push out older versions, so the node has to notice that the
+//! current value is the caller's own. It must not tell anybody else, because that caller could find out the value by
+//! guessing. So one half of each id depends on the writer's token. Each run of a job has a login of its own, so all
+//! logins of one rule count as one writer. People who share a rule do not.
 //!
 //! ```text
 //! offset  bytes  content of the id
@@ -13,7 +13,8 @@
 //!
 //! For a login, a hash of its rule's index and time takes the place of the token's.
 //!
-//! Edges know these ids, but no hash of an operator's token. At most they could find out which rule has written a value.
+//! Edges know these ids, but no hash of an operator's token. At most they could find out which rule has written a
+//! value.
 
 use sha2::{Digest, Sha256};
 use state::{Principal, State};
@@ -49,7 +50,11 @@ fn merge_logins(state: &State, writer: Principal) -> Principal {
 /// Computes the second half of an id. Only operators can recognise their values, so this returns none for others.
 fn compute_mark(id: [u8; 16], secret: SecretId, writer: Principal) -> Option<[u8; 8]> {
     let Principal::Operator { token } = writer else { return None };
-    let hash = Sha256::new().chain_update(b"cinnabar writer v1").chain_update(&id[..8]).chain_update(secret.as_bytes()).chain_update(token);
+    let hash = Sha256::new()
+        .chain_update(b"cinnabar writer v1")
+        .chain_update(&id[..8])
+        .chain_update(secret.as_bytes())
+        .chain_update(token);
     hash.finalize().first_chunk().copied()
 }
 
@@ -68,6 +73,10 @@ mod tests {
         id[8..].copy_from_slice(&own);
         let id = ValueId::from_bytes(id);
         assert!(has_mark_of(id, secret, writer));
-        assert!(!has_mark_of(id, secret, stranger) && !has_mark_of(id, other, writer) && !has_mark_of(id, secret, Principal::System));
+        assert!(
+            !has_mark_of(id, secret, stranger)
+                && !has_mark_of(id, other, writer)
+                && !has_mark_of(id, secret, Principal::System)
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Workers: scripts that developers deploy. An upload adds a version, and a deployment says which versions answer requests.
+//! Workers: scripts that developers deploy. An upload adds a version, and a deployment says which versions answer
+//! requests.
 
 mod level7;
 mod show;
@@ -37,15 +38,20 @@ struct NamedWorker {
 
 fn parse_worker(worker: Option<v1::WorkerRef>) -> Result<NamedWorker, PublicError> {
     let v1::WorkerRef { account, name } = required("worker", worker)?;
-    Ok(NamedWorker { account: AccountTarget::parse_optional("worker.account", account)?, name: parse::name("worker.name", name)? })
+    Ok(NamedWorker {
+        account: AccountTarget::parse_optional("worker.account", account)?,
+        name: parse::name("worker.name", name)?,
+    })
 }
 
 fn not_found(name: &WorkerName) -> PublicError {
-    PublicError::new(ErrorKind::NotFound, format!("there is no Worker {name}, or this token may not see it")).with_subject("worker")
+    PublicError::new(ErrorKind::NotFound, format!("there is no Worker {name}, or this token may not see it"))
+        .with_subject("worker")
 }
 
 fn no_version(name: &WorkerName) -> PublicError {
-    let error = PublicError::new(ErrorKind::NotFound, format!("{name} has no such version, or it is no longer retained"));
+    let error =
+        PublicError::new(ErrorKind::NotFound, format!("{name} has no such version, or it is no longer retained"));
     error.with_subject("worker").with_reason(reason::UNKNOWN_WORKER_VERSION).with_argument("worker", name)
 }
 
@@ -63,7 +69,9 @@ pub(crate) static ADMIT: Operation<String, ()> =
 /// Rejects callers who may not deploy workers, before anything else is done for them.
 async fn check_deployer(core: Arc<Core>, call: Call, account: String) -> Result<(), PublicError> {
     let account = AccountTarget::parse_optional("account", account)?;
-    let check = |state: &State, caller: &Caller| caller.require(GrantScope::Account(resolve::account(state, caller, account.as_ref())?));
+    let check = |state: &State, caller: &Caller| {
+        caller.require(GrantScope::Account(resolve::account(state, caller, account.as_ref())?))
+    };
     core.find(&call, check).await
 }
 
@@ -90,7 +98,11 @@ pub(crate) static DEPLOY: Operation<v1::DeployWorkerRequest, v1::DeployWorkerRep
     Operation::change("workers.deploy", Need::Of(CommandKind::DeployWorker.right()), &deploy);
 
 /// Decides which versions answer requests from now on.
-async fn deploy(core: Arc<Core>, call: Call, message: v1::DeployWorkerRequest) -> Result<v1::DeployWorkerReply, PublicError> {
+async fn deploy(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::DeployWorkerRequest,
+) -> Result<v1::DeployWorkerReply, PublicError> {
     let target = parse_worker(message.worker)?;
     let shares = message.shares.iter().enumerate().map(|(place, share)| {
         let version = parse_version_id(&share.version_id)
@@ -104,8 +116,13 @@ async fn deploy(core: Arc<Core>, call: Call, message: v1::DeployWorkerRequest) -
     let plan = |state: &State, caller: &Caller| {
         let (account, record) = find_worker(state, caller, &target)?;
         // A request that is repeated finds its deployment in force.
-        let same = record.deployments.first().filter(|newest| newest.shares == shares && newest.message == message.message);
-        let new = NewDeployment { id: same.map_or(id, |newest| newest.id), message: message.message.clone(), shares: shares.clone() };
+        let same =
+            record.deployments.first().filter(|newest| newest.shares == shares && newest.message == message.message);
+        let new = NewDeployment {
+            id: same.map_or(id, |newest| newest.id),
+            message: message.message.clone(),
+            shares: shares.clone(),
+        };
         let worker = target.name.clone();
         Ok(if message.force || !has_level_8(state)? {
             CommandBody::DeployWorker { account, worker, deployment: new }
@@ -114,14 +131,20 @@ async fn deploy(core: Arc<Core>, call: Call, message: v1::DeployWorkerRequest) -
         })
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
-    let first = if let Some(OutcomeRecord::Worker { deployment, .. }) = outcome::recall(&core, &call)? { deployment } else { None };
+    let first = if let Some(OutcomeRecord::Worker { deployment, .. }) = outcome::recall(&core, &call)? {
+        deployment
+    } else {
+        None
+    };
     let shown = match body {
         Some(
-            CommandBody::DeployWorker { account, worker, deployment } | CommandBody::DeployKeepingSecrets { account, worker, deployment },
+            CommandBody::DeployWorker { account, worker, deployment }
+            | CommandBody::DeployKeepingSecrets { account, worker, deployment },
         ) => {
             let record = core.consensus.local_state().worker(account, &worker).map_err(corrupt)?;
-            record
-                .and_then(|record| record.deployments.iter().find(|known| known.id == first.unwrap_or(deployment.id)).map(show_deployment))
+            record.and_then(|record| {
+                record.deployments.iter().find(|known| known.id == first.unwrap_or(deployment.id)).map(show_deployment)
+            })
         }
         _ => None,
     };
@@ -130,7 +153,8 @@ async fn deploy(core: Arc<Core>, call: Call, message: v1::DeployWorkerRequest) -
         .iter()
         .map(|share| v1::WorkerShare { version_id: share.version.to_string(), basis_points: share.basis_points.into() })
         .collect();
-    let requested = v1::WorkerDeployment { created_ms: reply.time.get(), shares, message: message.message, ..Default::default() };
+    let requested =
+        v1::WorkerDeployment { created_ms: reply.time.get(), shares, message: message.message, ..Default::default() };
     let shown = shown.or(first.map(|id| v1::WorkerDeployment { id: id.to_string(), ..requested }));
     Ok(v1::DeployWorkerReply { deployment: shown, receipt: Some(reply.position.into()) })
 }
@@ -171,7 +195,10 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Re
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
     let mut shown = None;
-    if let Some(CommandBody::EditWorker { account, worker, .. } | CommandBody::ConfigureWorker { account, worker, .. }) = body {
+    if let Some(
+        CommandBody::EditWorker { account, worker, .. } | CommandBody::ConfigureWorker { account, worker, .. },
+    ) = body
+    {
         let state = core.consensus.local_state();
         if let Some(record) = state.worker(account, &worker).map_err(corrupt)? {
             shown = Some(show_worker(&state, &core.runners.of_account(account), (account, &worker), &record)?);
@@ -179,7 +206,11 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Re
     }
     if let Some(OutcomeRecord::Worker { newest, deployment }) = outcome::recall(&core, &call)? {
         let now = shown.unwrap_or_default();
-        let deployments = now.deployments.into_iter().skip_while(|later| deployment.is_none_or(|id| id.to_string() != later.id)).collect();
+        let deployments = now
+            .deployments
+            .into_iter()
+            .skip_while(|later| deployment.is_none_or(|id| id.to_string() != later.id))
+            .collect();
         shown = Some(v1::Worker { name: target.name.to_string(), newest, deployments, ..now });
     }
     Ok(v1::EditWorkerReply { worker: shown, receipt: Some(reply.position.into()) })
@@ -200,12 +231,19 @@ fn check_routes(field: &str, routes: Option<&Vec<String>>, domains: Option<bool>
 
 /// Lists the other workers whose deployed versions have a service binding to this one.
 fn list_callers(state: &State, account: AccountId, callee: &WorkerName) -> Result<Vec<String>, PublicError> {
-    let calls = |target: &WorkerTarget| matches!(target, WorkerTarget::Worker { name, .. } | WorkerTarget::WorkerWithProps { name, .. } if name == callee);
+    let calls = |target: &WorkerTarget| {
+        matches!(
+            target,
+            WorkerTarget::Worker { name, .. } | WorkerTarget::WorkerWithProps { name, .. } if name == callee
+        )
+    };
     let mut callers = Vec::new();
-    for (worker, record) in state.workers(account).map_err(corrupt)?.into_iter().filter(|(worker, _)| worker != callee) {
+    for (worker, record) in state.workers(account).map_err(corrupt)?.into_iter().filter(|(worker, _)| worker != callee)
+    {
         let deployed = record.deployed().map(|version| state.worker_version(account, &worker, version));
         let deployed = deployed.collect::<Result<Vec<_>, _>>().map_err(corrupt)?;
-        if deployed.iter().flatten().flat_map(|version| &version.content.bindings).any(|binding| calls(&binding.target)) {
+        if deployed.iter().flatten().flat_map(|version| &version.content.bindings).any(|binding| calls(&binding.target))
+        {
             callers.push(worker.to_string());
         }
     }
@@ -216,13 +254,21 @@ pub(crate) static DELETE: Operation<v1::DeleteWorkerRequest, v1::DeleteWorkerRep
     Operation::change("workers.delete", Need::Of(CommandKind::DeleteWorker.right()), &delete);
 
 /// Deletes a worker with all its versions and its own secrets.
-async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteWorkerRequest) -> Result<v1::DeleteWorkerReply, PublicError> {
+async fn delete(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::DeleteWorkerRequest,
+) -> Result<v1::DeleteWorkerReply, PublicError> {
     let target = parse_worker(message.worker)?;
     let plan = |state: &State, caller: &Caller| {
         let (account, _) = find_worker(state, caller, &target)?;
         let callers = if message.force { Vec::new() } else { list_callers(state, account, &target.name)? };
         if !callers.is_empty() {
-            let message = format!("{} is called by {}; remove those service bindings first, or use force", target.name, callers.join(", "));
+            let message = format!(
+                "{} is called by {}; remove those service bindings first, or use force",
+                target.name,
+                callers.join(", ")
+            );
             return Err(PublicError::new(ErrorKind::Precondition, message));
         }
         Ok(CommandBody::DeleteWorker { account, worker: target.name.clone() })
@@ -235,13 +281,20 @@ pub(crate) static EDIT_LIMITS: Operation<v1::EditWorkerLimitsRequest, v1::EditWo
     Operation::change("workers.edit_limits", Need::Everywhere(CommandKind::EditWorkerLimits.right()), &edit_limits);
 
 /// Changes how much an account may upload. Omitted fields keep their values.
-async fn edit_limits(core: Arc<Core>, call: Call, message: v1::EditWorkerLimitsRequest) -> Result<v1::EditWorkerLimitsReply, PublicError> {
+async fn edit_limits(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::EditWorkerLimitsRequest,
+) -> Result<v1::EditWorkerLimitsReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let edit = WorkerLimitsEdit { version_bytes: message.version_bytes, versions: message.versions };
     let plan = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, account.as_ref())?;
         Ok(match message.account_bytes {
-            Some(bytes) => CommandBody::ChangeAccount { account, edits: [edit.to_edits(), vec![AccountEdit::ScriptBytes(bytes)]].concat() },
+            Some(bytes) => CommandBody::ChangeAccount {
+                account,
+                edits: [edit.to_edits(), vec![AccountEdit::ScriptBytes(bytes)]].concat(),
+            },
             None => CommandBody::EditWorkerLimits { account, edit },
         })
     };
@@ -258,14 +311,21 @@ async fn edit_limits(core: Arc<Core>, call: Call, message: v1::EditWorkerLimitsR
 pub(crate) static LIST: Operation<v1::ListWorkersRequest, v1::ListWorkersReply> =
     Operation::read("workers.list", Need::Of(Right::ReadMetadata), &list);
 
-async fn list(core: Arc<Core>, call: Call, message: v1::ListWorkersRequest) -> Result<v1::ListWorkersReply, PublicError> {
+async fn list(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ListWorkersRequest,
+) -> Result<v1::ListWorkersReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let account = resolve::account(state, caller, account.as_ref())?;
     caller.require(GrantScope::Account(account))?;
     let workers = state.workers(account).map_err(corrupt)?;
     let runners = core.runners.of_account(account);
-    let workers = workers.iter().map(|(name, record)| show_worker(state, &runners, (account, name), record)).collect::<Result<_, _>>()?;
+    let workers = workers
+        .iter()
+        .map(|(name, record)| show_worker(state, &runners, (account, name), record))
+        .collect::<Result<_, _>>()?;
     Ok(v1::ListWorkersReply { workers, limits: Some(show_limits(state, account)?) })
 }
 
@@ -283,13 +343,24 @@ async fn show(core: Arc<Core>, call: Call, message: v1::ShowWorkerRequest) -> Re
 pub(crate) static VERSIONS: Operation<v1::ListWorkerVersionsRequest, v1::ListWorkerVersionsReply> =
     Operation::read("workers.versions", Need::Of(Right::ReadMetadata), &versions);
 
-async fn versions(core: Arc<Core>, call: Call, message: v1::ListWorkerVersionsRequest) -> Result<v1::ListWorkerVersionsReply, PublicError> {
+async fn versions(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ListWorkerVersionsRequest,
+) -> Result<v1::ListWorkerVersionsReply, PublicError> {
     let target = parse_worker(message.worker)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let (account, _) = find_worker(state, caller, &target)?;
     let versions = list_versions(state, account, &target.name)?;
-    let newest_id = state.newest_worker_version(account, &target.name).map_err(corrupt)?.map(|(id, _)| id.to_string()).unwrap_or_default();
-    Ok(v1::ListWorkerVersionsReply { newest_id, versions: versions.iter().map(|(id, record)| show_version(*id, record)).collect() })
+    let newest_id = state
+        .newest_worker_version(account, &target.name)
+        .map_err(corrupt)?
+        .map(|(id, _)| id.to_string())
+        .unwrap_or_default();
+    Ok(v1::ListWorkerVersionsReply {
+        newest_id,
+        versions: versions.iter().map(|(id, record)| show_version(*id, record)).collect(),
+    })
 }
 
 /// Only those who may replace a script may read it.
@@ -297,7 +368,11 @@ pub(crate) static CONTENT: Operation<(Option<v1::WorkerRef>, String), v1::Worker
     Operation::read("workers.content", Need::Of(CommandKind::UploadWorker.right()), &script);
 
 /// Returns the script of a version with its modules' content. An empty id stands for the newest version.
-async fn script(core: Arc<Core>, call: Call, (worker, wanted): (Option<v1::WorkerRef>, String)) -> Result<v1::WorkerScript, PublicError> {
+async fn script(
+    core: Arc<Core>,
+    call: Call,
+    (worker, wanted): (Option<v1::WorkerRef>, String),
+) -> Result<v1::WorkerScript, PublicError> {
     let worker = parse_worker(worker)?;
     let found = core.read(&call, |state, caller| {
         let (account, _) = find_worker(state, caller, &worker)?;

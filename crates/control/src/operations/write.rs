@@ -7,12 +7,13 @@
 //!
 //! **Invariants**
 //! 1. A command never holds a plaintext.
-//! 2. Nothing is decided for good here. `apply` checks rights, names, quotas and preconditions again when the command has its place in the
-//!    log.
+//! 2. Nothing is decided for good here. `apply` checks rights, names, quotas and preconditions again when the command
+//!    has its place in the log.
 //! 3. If the data key was replaced before the command was applied, the command is planned again under the new key.
-//! 4. A repeated request gets its first answer before its target is looked up, because the first request may have deleted the target.
-//! 5. No caller is told that something is missing only because this node is behind. If `apply` does not find the target, it is looked up
-//!    once more in the newest state. The name may belong to something else by now.
+//! 4. A repeated request gets its first answer before its target is looked up, because the first request may have
+//!    deleted the target.
+//! 5. No caller is told that something is missing only because this node is behind. If `apply` does not find the
+//!    target, it is looked up once more in the newest state. The name may belong to something else by now.
 
 use futures::future::BoxFuture;
 use state::{Command, CommandBody, CommandKind, Modifier, Principal, Reason, Reply, ReplyBody, RequestKey, State};
@@ -44,7 +45,8 @@ pub(crate) async fn commit<T: Send>(
     commit_confirmed(core, call, find, |_| false, plan).await
 }
 
-/// Makes a change like [`commit`]. If `is_doubtful` holds for what `find` saw in the local state, it looks again in the newest one.
+/// Makes a change like [`commit`]. If `is_doubtful` holds for what `find` saw in the local state, it looks again in the
+/// newest one.
 pub(crate) async fn commit_confirmed<T: Send>(
     core: &Core,
     call: &Call,
@@ -82,10 +84,14 @@ pub(crate) async fn commit_confirmed<T: Send>(
             reply => return Ok((Some(target), reply?)),
         }
     }
-    Err(PublicError::new(ErrorKind::Reseal, "the account's data key was rotated repeatedly while the value was being encrypted: try again"))
+    Err(PublicError::new(
+        ErrorKind::Reseal,
+        "the account's data key was rotated repeatedly while the value was being encrypted: try again",
+    ))
 }
 
-/// Makes a change that seals no value, so `find` and `plan` are one step. The command is authorized by the rules of `apply` first.
+/// Makes a change that seals no value, so `find` and `plan` are one step. The command is authorized by the rules of
+/// `apply` first.
 pub(crate) async fn commit_command(
     core: &Core,
     call: &Call,
@@ -100,12 +106,23 @@ pub(crate) async fn commit_command(
 }
 
 /// Rejects a command that `apply` would reject for lack of rights. So a caller without rights adds nothing to the log.
-pub(crate) fn authorize_command(core: &Core, state: &State, caller: &Caller, body: &CommandBody) -> Result<(), PublicError> {
+pub(crate) fn authorize_command(
+    core: &Core,
+    state: &State,
+    caller: &Caller,
+    body: &CommandBody,
+) -> Result<(), PublicError> {
     convert_judgement(state.authorize_body(caller.principal(), body, core.now()))
 }
 
-/// Rejects a command that `apply` would reject on this state, for whatever reason. Call this before work that is expensive to undo.
-pub(crate) fn rehearse_command(core: &Core, state: &State, caller: &Caller, body: &CommandBody) -> Result<(), PublicError> {
+/// Rejects a command that `apply` would reject on this state, for whatever reason. Call this before work that is
+/// expensive to undo.
+pub(crate) fn rehearse_command(
+    core: &Core,
+    state: &State,
+    caller: &Caller,
+    body: &CommandBody,
+) -> Result<(), PublicError> {
     convert_judgement(state.rehearse_body(caller.principal(), body, core.now()))
 }
 
@@ -140,9 +157,15 @@ impl Core {
                 body,
             };
             if command.level < Modifier::LEVEL && !command.modifiers.is_empty() {
-                convert_judgement(state.rehearse_modified(principal, &command.body, &std::mem::take(&mut command.modifiers), self.now()))?;
+                convert_judgement(state.rehearse_modified(
+                    principal,
+                    &command.body,
+                    &std::mem::take(&mut command.modifiers),
+                    self.now(),
+                ))?;
             }
-            // From level 9 on, `apply` decides this. At level 7, an upload itself writes own secrets with these commands.
+            // From level 9 on, `apply` decides this. At level 7, an upload itself writes own secrets with these
+            // commands.
             if command.level == CommandKind::ChangeWorker.level()
                 && let Some(reason) = state.check_own_secret_write(&command.body).map_err(error::corrupt)?
             {
@@ -152,7 +175,8 @@ impl Core {
             let planned = first_planned_id(&command.body);
             // From here on, `apply` makes the audit entry.
             call.lock_trace().audited_elsewhere = true;
-            let reply = self.consensus.propose_within(command, call.time_left(self)).await.map_err(error::not_proposed)?;
+            let reply =
+                self.consensus.propose_within(command, call.time_left(self)).await.map_err(error::not_proposed)?;
             if call.first_try && planned != first_created_id(&reply.body) {
                 let message = "an identical concurrent request has already created this";
                 return Err(PublicError::new(ErrorKind::AlreadyExists, message));
@@ -161,8 +185,8 @@ impl Core {
         })
     }
 
-    /// Rejects a command above the cluster's feature level. `apply` would reject it too, but a node with an older program cannot read it,
-    /// and would stop.
+    /// Rejects a command above the cluster's feature level. `apply` would reject it too, but a node with an older
+    /// program cannot read it, and would stop.
     async fn state_at_level_for(&self, body: &CommandBody, modifiers: &[Modifier]) -> Result<State, PublicError> {
         let command = body.kind().name();
         let needed = body.kind().level();
@@ -172,7 +196,9 @@ impl Core {
             state = self.newest_state().await?;
         }
         match state.feature_level().map_err(error::corrupt)? {
-            level if level < needed => Err(error::from_rejection(Reason::CommandNeedsLevel { command, needed, level }.into())),
+            level if level < needed => {
+                Err(error::from_rejection(Reason::CommandNeedsLevel { command, needed, level }.into()))
+            }
             _ => Ok(state),
         }
     }
@@ -186,9 +212,11 @@ impl Core {
     pub(crate) fn first_response<'a>(&'a self, call: &'a Call) -> BoxFuture<'a, Result<Option<Reply>, PublicError>> {
         Box::pin(async move {
             let Some(sent) = call.sent.as_ref().filter(|_| !call.first_try) else { return Ok(None) };
-            let recorded = self.find(call, |state, caller| state.request(caller.owner(), sent.id).map_err(error::corrupt)).await?;
+            let recorded =
+                self.find(call, |state, caller| state.request(caller.owner(), sent.id).map_err(error::corrupt)).await?;
             let Some(recorded) = recorded else { return Ok(None) };
-            // No `apply` will check the caller of this answer. So check in the newest state that the caller is still known.
+            // No `apply` will check the caller of this answer. So check in the newest state that the caller is still
+            // known.
             self.identify_on_newest(call).await?;
             if self.fingerprint_like(&recorded.fingerprint, sent)? != Some(recorded.fingerprint) {
                 return Err(PublicError::new(
@@ -200,8 +228,9 @@ impl Core {
         })
     }
 
-    /// Computes the fingerprint that tells requests with the same id apart. If the content holds a value, the fingerprint needs a key, so
-    /// that nobody can guess the value from the log. Other content needs none, so that a node without keys can take the request too.
+    /// Computes the fingerprint that tells requests with the same id apart. If the content holds a value, the
+    /// fingerprint needs a key, so that nobody can guess the value from the log. Other content needs none, so that a
+    /// node without keys can take the request too.
     fn fingerprint(&self, state: &State, sent: &IdempotentRequest) -> Result<[u8; 32], PublicError> {
         if !sent.holds_value {
             return Ok(seal::unkeyed_fingerprint(&[&sent.content]));
@@ -212,13 +241,17 @@ impl Core {
         self.ring.fingerprint(&global, epoch, &[&sent.content]).map_err(error::not_sealed)
     }
 
-    /// Computes the fingerprint under the key epoch of a recorded one, because the epoch may have changed between two attempts. Returns
-    /// `None` if only one of the two requests holds a value.
+    /// Computes the fingerprint under the key epoch of a recorded one, because the epoch may have changed between two
+    /// attempts. Returns `None` if only one of the two requests holds a value.
     fn fingerprint_like(&self, recorded: &[u8; 32], sent: &IdempotentRequest) -> Result<Option<[u8; 32]>, PublicError> {
         let epoch = seal::fingerprint_epoch(recorded);
         match (epoch == seal::UNKEYED, sent.holds_value) {
             (true, false) => Ok(Some(seal::unkeyed_fingerprint(&[&sent.content]))),
-            (false, true) => self.ring.fingerprint(&KeyDomain::global(), epoch, &[&sent.content]).map(Some).map_err(error::not_sealed),
+            (false, true) => self
+                .ring
+                .fingerprint(&KeyDomain::global(), epoch, &[&sent.content])
+                .map(Some)
+                .map_err(error::not_sealed),
             (true, true) | (false, false) => Ok(None),
         }
     }
@@ -227,7 +260,9 @@ impl Core {
 /// Returns the id of the first thing that a command creates.
 fn first_planned_id(body: &CommandBody) -> Option<[u8; 16]> {
     match body {
-        CommandBody::CreateStore { store, .. } | CommandBody::CreateStoreInDomain { store, .. } => Some(*store.as_bytes()),
+        CommandBody::CreateStore { store, .. } | CommandBody::CreateStoreInDomain { store, .. } => {
+            Some(*store.as_bytes())
+        }
         CommandBody::CreateSecrets { items, .. } | CommandBody::CreateWithReminders { items, .. } => {
             items.first().map(|item| *item.id.as_bytes())
         }

@@ -28,7 +28,9 @@ async fn deletion_that_comes_again_gets_its_first_answer_as_long_as_it_is_true()
         let made = rest.post(&secrets, &json!([{"name": name, "value": "v", "scopes": ["workers"]}])).await;
         made.result()[0]["id"].as_str().unwrap().to_owned()
     };
-    let delete = async |rest: &Rest, path: &str, headers: &[(&str, &str)], body: &str| rest.send(Method::DELETE, path, headers, body).await;
+    let delete = async |rest: &Rest, path: &str, headers: &[(&str, &str)], body: &str| {
+        rest.send(Method::DELETE, path, headers, body).await
+    };
     let receipt = |response: &HttpResponse| {
         assert!(response.result().is_null());
         response.header("cinnabar-receipt").unwrap().to_owned()
@@ -39,11 +41,16 @@ async fn deletion_that_comes_again_gets_its_first_answer_as_long_as_it_is_true()
     let first = receipt(&delete(&rest, &by_id, FIRST, "").await);
     assert_eq!(receipt(&delete(&rest, &by_id, AGAIN, "").await), first);
     assert_eq!(receipt(&delete(&rest, &by_id, &[("x-stainless-retry-count", "2")], "").await), first);
-    assert_eq!(delete(&rest, &by_id, FIRST, "").await.error(), (404, 1001, "secret_not_found"), "an equal request is another");
+    assert_eq!(
+        delete(&rest, &by_id, FIRST, "").await.error(),
+        (404, 1001, "secret_not_found"),
+        "an equal request is another"
+    );
     assert_eq!(delete(&rest, &by_id, &[], "").await.error().0, 404);
     assert_eq!(delete(&other, &by_id, AGAIN, "").await.error().0, 404, "another token's deletion is another");
 
-    // Deletion by name. The first deletion does not answer the second one, because a new secret has got the name. That one is deleted.
+    // Deletion by name. The first deletion does not answer the second one, because a new secret has got the name. That
+    // one is deleted.
     let by_name = format!("{secrets}/A");
     make("A").await;
     let first = receipt(&delete(&rest, &by_name, FIRST, "").await);
@@ -70,7 +77,8 @@ async fn deletion_that_comes_again_gets_its_first_answer_as_long_as_it_is_true()
     assert_eq!(delete(&rest, &bound, FIRST, "").await.error().0, 404);
     receipt(&delete(&rest, &format!("{secrets}/KEY"), AGAIN, "").await);
 
-    let spare = format!("{stores}/{}", rest.post(&stores, &json!({"name": "spare"})).await.result()["id"].as_str().unwrap());
+    let spare =
+        format!("{stores}/{}", rest.post(&stores, &json!({"name": "spare"})).await.result()["id"].as_str().unwrap());
     let first = receipt(&delete(&rest, &spare, FIRST, "").await);
     assert_eq!(receipt(&delete(&rest, &spare, AGAIN, "").await), first);
     assert_eq!(delete(&rest, &spare, FIRST, "").await.error(), (404, 1001, "store_not_found"));
@@ -95,7 +103,10 @@ async fn rollback_that_comes_again_is_done_once() {
     assert_eq!(first.result()["version"], 1);
     for headers in [AGAIN, &[("x-stainless-retry-count", "2")]] {
         let again = back(headers).await;
-        assert_eq!((&again.result()["version"], again.header("cinnabar-receipt")), (&json!(1), first.header("cinnabar-receipt")));
+        assert_eq!(
+            (&again.result()["version"], again.header("cinnabar-receipt")),
+            (&json!(1), first.header("cinnabar-receipt"))
+        );
     }
     assert_eq!(current().await, 1, "the bad value has not come back");
 
@@ -103,7 +114,8 @@ async fn rollback_that_comes_again_is_done_once() {
     assert_eq!(back(FIRST).await.result()["version"], 2);
     assert_eq!(back(FIRST).await.result()["version"], 1);
 
-    // The response to a first try was lost, and meanwhile somebody has set a new value. The repetition must not take that value away.
+    // The response to a first try was lost, and meanwhile somebody has set a new value. The repetition must not take
+    // that value away.
     assert_eq!(set("better").await, 3);
     let late = back(AGAIN).await;
     assert_eq!((late.error().0, late.error().1), (409, 1003));
@@ -130,13 +142,18 @@ async fn undelete_and_destruction_that_come_again_get_their_first_answer() {
     let one = format!("{secrets}/KEY");
     rest.patch(&one, &json!({"value": "w"})).await.result();
     rest.delete(&one).await.result();
-    let send =
-        async |last: &str, headers: &[(&str, &str)], body: &str| rest.send(Method::POST, &format!("{one}/{last}"), headers, body).await;
+    let send = async |last: &str, headers: &[(&str, &str)], body: &str| {
+        rest.send(Method::POST, &format!("{one}/{last}"), headers, body).await
+    };
     let receipt = |response: &HttpResponse| response.header("cinnabar-receipt").unwrap().to_owned();
 
     let first = send("undelete", FIRST, "").await;
     let again = send("undelete", AGAIN, "").await;
-    assert_eq!((&again.result()["id"], &again.result()["version"]), (&made.result()["id"], &json!(2)), "shown as it is now");
+    assert_eq!(
+        (&again.result()["id"], &again.result()["version"]),
+        (&made.result()["id"], &json!(2)),
+        "shown as it is now"
+    );
     assert_eq!(receipt(&again), receipt(&first));
     assert_eq!(send("undelete", FIRST, "").await.error().0, 404, "an equal request is another");
 
@@ -169,7 +186,8 @@ async fn bindings_are_paged_as_other_lists_are() {
     let bindings = format!("/accounts/{ACCOUNT}/secrets_store/bindings");
     let list = async |query: &str| {
         let response = rest.get(&format!("{bindings}{query}")).await;
-        let name = |one: &Value| format!("{}/{}", one["consumer"]["name"].as_str().unwrap(), one["name"].as_str().unwrap());
+        let name =
+            |one: &Value| format!("{}/{}", one["consumer"]["name"].as_str().unwrap(), one["name"].as_str().unwrap());
         let names: Vec<String> = response.result().as_array().unwrap().iter().map(name).collect();
         let info = &response.body["result_info"];
         assert_eq!(info["count"], names.len(), "{query}");
@@ -186,7 +204,12 @@ async fn bindings_are_paged_as_other_lists_are() {
     assert_eq!(list("?consumer=worker/till").await, (vec!["till/B00".to_owned(), "till/B01".to_owned()], 2, 1));
 
     // A caller who may read one store sees and counts only the bindings to that store.
-    let grant = v1::TokenGrant { role: "reporter".into(), account: ACCOUNT.into(), store: "other".into(), ..Default::default() };
+    let grant = v1::TokenGrant {
+        role: "reporter".into(),
+        account: ACCOUNT.into(),
+        store: "other".into(),
+        ..Default::default()
+    };
     crate::harness::create_store(&client, "other").await;
     let token = v1::CreateTokenRequest { name: "reader".into(), grants: vec![grant], ..Default::default() };
     let reader = rest.by(&client.create_token(token).await.unwrap().token);
@@ -202,9 +225,14 @@ async fn quota_and_account_show_all_that_is_limited_to_who_may_know() {
     let client = node.operator();
     with_store(&client).await;
     client.create_secrets(create(vec![item("A", "v"), item("B", "v")])).await.unwrap();
-    let grant =
-        |store: &str| v1::TokenGrant { role: "reporter".into(), account: ACCOUNT.into(), store: store.into(), ..Default::default() };
-    let token = |store: &str| v1::CreateTokenRequest { name: "t".into(), grants: vec![grant(store)], ..Default::default() };
+    let grant = |store: &str| v1::TokenGrant {
+        role: "reporter".into(),
+        account: ACCOUNT.into(),
+        store: store.into(),
+        ..Default::default()
+    };
+    let token =
+        |store: &str| v1::CreateTokenRequest { name: "t".into(), grants: vec![grant(store)], ..Default::default() };
     let rest = Rest::operator(&fixture, &node);
     let whole = rest.by(&client.create_token(token("")).await.unwrap().token);
     let one = rest.by(&client.create_token(token("default")).await.unwrap().token);
@@ -244,20 +272,41 @@ async fn what_a_path_or_binding_names_and_cannot_be_is_answered_as_what_is_not_t
         assert_eq!(many.error(), (404, 1001, "secret_not_found"), "{name}");
     }
     let bindings = |account: &str| format!("/accounts/{account}/secrets_store/bindings");
-    let new = |name: &str, store: &str, secret: &str| json!({"consumer": {"kind": "worker", "name": "shop"}, "name": name, "store_id": store, "secret_name": secret});
+    let new = |name: &str, store: &str, secret: &str| {
+        json!({
+            "consumer": {"kind": "worker", "name": "shop"},
+            "name": name,
+            "store_id": store,
+            "secret_name": secret
+        })
+    };
     let denied = (400, 10021, "secrets store binding authorization failed, check permissions and secret scopes");
     for (store, secret) in [("default", "a.b"), ("a.b", "KEY"), ("none", "KEY"), ("default", "NONE"), ("", "KEY")] {
-        assert_eq!(rest.post(&bindings(ACCOUNT), &new("API_KEY", store, secret)).await.error(), denied, "{store} {secret}");
+        assert_eq!(
+            rest.post(&bindings(ACCOUNT), &new("API_KEY", store, secret)).await.error(),
+            denied,
+            "{store} {secret}"
+        );
     }
     for account in ["nobody".to_owned(), "0".repeat(32)] {
         let response = rest.post(&bindings(&account), &new("API_KEY", "default", "KEY")).await;
-        assert_eq!((response.error().0, response.error().1), (404, 7003), "an account that is not there is told as everywhere");
+        assert_eq!(
+            (response.error().0, response.error().1),
+            (404, 7003),
+            "an account that is not there is told as everywhere"
+        );
     }
     let response = rest.post(&bindings(ACCOUNT), &new("1st", "default", "KEY")).await;
     assert_eq!((response.error().0, response.error().1), (400, 1001));
     assert!(response.error().2.contains("a binding name"), "{response:?}");
-    for path in ["robot/shop/API_KEY", "worker/shop/1st", "worker/.shop/API_KEY", "worker/shop/API_KEY", "worker/none/API_KEY"] {
-        assert_eq!(rest.delete(&format!("{}/{path}", bindings(ACCOUNT))).await.error(), (404, 1000, "not_found"), "{path}");
+    for path in
+        ["robot/shop/API_KEY", "worker/shop/1st", "worker/.shop/API_KEY", "worker/shop/API_KEY", "worker/none/API_KEY"]
+    {
+        assert_eq!(
+            rest.delete(&format!("{}/{path}", bindings(ACCOUNT))).await.error(),
+            (404, 1000, "not_found"),
+            "{path}"
+        );
     }
     for position in ["0", "x", "1.x", "-1.1", "9.9", "99999999999999999999.1"] {
         assert_eq!(rest.get(&format!("/receipts/{position}")).await.error(), (404, 1000, "not_found"), "{position}");

@@ -20,8 +20,16 @@ async fn sequences(client: &Client, filter: v1::AuditFilter) -> Vec<u64> {
 }
 
 async fn token(client: &Client, name: &str, role: &str, account: &str, store: &str) -> v1::TokenReply {
-    let grant = v1::TokenGrant { role: role.to_owned(), account: account.to_owned(), store: store.to_owned(), ..Default::default() };
-    client.create_token(v1::CreateTokenRequest { name: name.to_owned(), grants: vec![grant], ..Default::default() }).await.unwrap()
+    let grant = v1::TokenGrant {
+        role: role.to_owned(),
+        account: account.to_owned(),
+        store: store.to_owned(),
+        ..Default::default()
+    };
+    client
+        .create_token(v1::CreateTokenRequest { name: name.to_owned(), grants: vec![grant], ..Default::default() })
+        .await
+        .unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -37,7 +45,11 @@ async fn audit_log_is_listed_by_filters_in_pages_both_ways_and_never_holds_a_val
 
     let all = operator.list_audit(v1::ListAuditRequest::default()).await.unwrap();
     let head = all.head.clone().unwrap();
-    assert_eq!((all.entries[0].sequence, &all.entries[0].hash), (head.sequence, &head.hash), "newest first, and the head is the newest");
+    assert_eq!(
+        (all.entries[0].sequence, &all.entries[0].hash),
+        (head.sequence, &head.hash),
+        "newest first, and the head is the newest"
+    );
     assert_eq!((all.held_from, all.missing.len(), all.next_cursor.as_str()), (1, 0, ""));
     assert!(all.entries.windows(2).all(|two| two[0].previous == two[1].hash), "they are one chain");
     assert!(!format!("{all:?}").contains("swordfish"));
@@ -58,7 +70,8 @@ async fn audit_log_is_listed_by_filters_in_pages_both_ways_and_never_holds_a_val
     );
     assert!(entry.peer.starts_with("127.0.0.1:") && !entry.label.is_empty());
     let number = entry.sequence;
-    let denied = operator.list_audit(ask(with(|filter| filter.outcome = "already-exists".into()))).await.unwrap().entries;
+    let denied =
+        operator.list_audit(ask(with(|filter| filter.outcome = "already-exists".into()))).await.unwrap().entries;
     assert_eq!(denied.len(), 1);
     assert!(denied[0].message.contains("KEY"), "{}", denied[0].message);
     let names = |store: &str, secret: &str| v1::AuditFilter {
@@ -71,7 +84,10 @@ async fn audit_log_is_listed_by_filters_in_pages_both_ways_and_never_holds_a_val
     assert_eq!(of_key[0], number);
     assert_eq!(sequences(&operator, names(&store.id, &target.secret_ids[0])).await, of_key, "by ids as by names");
     assert_eq!(sequences(&operator, with(|filter| filter.request_id = "ab".repeat(16))).await, [number]);
-    assert_eq!(sequences(&operator, v1::AuditFilter { origin: entry.label.clone(), ..Default::default() }).await, [number]);
+    assert_eq!(
+        sequences(&operator, v1::AuditFilter { origin: entry.label.clone(), ..Default::default() }).await,
+        [number]
+    );
     let token_id = entry.principal.as_ref().unwrap().token_id.clone();
     assert!(sequences(&operator, v1::AuditFilter { token_id, ..Default::default() }).await.contains(&number));
     assert!(sequences(&operator, with(|filter| filter.principal = "nobody".into())).await.is_empty());
@@ -82,7 +98,12 @@ async fn audit_log_is_listed_by_filters_in_pages_both_ways_and_never_holds_a_val
     assert_eq!(since.len() + before.len(), all.entries.len(), "each is on one side of any time");
 
     // Read page by page, in both directions.
-    let page = |cursor: &str, oldest_first| v1::ListAuditRequest { cursor: cursor.into(), oldest_first, limit: 2, ..Default::default() };
+    let page = |cursor: &str, oldest_first| v1::ListAuditRequest {
+        cursor: cursor.into(),
+        oldest_first,
+        limit: 2,
+        ..Default::default()
+    };
     let mut found = Vec::new();
     let mut cursor = String::new();
     loop {
@@ -119,14 +140,16 @@ async fn caller_sees_the_entries_of_its_own_reach_and_reads_them_by_one_role_onl
     let node = fixture.start().await;
     let operator = node.operator();
     with_store(&operator).await;
-    let other = operator.create_account(v1::CreateAccountRequest { name: "other".into(), ..Default::default() }).await.unwrap();
+    let other =
+        operator.create_account(v1::CreateAccountRequest { name: "other".into(), ..Default::default() }).await.unwrap();
     let other_store = v1::CreateStoreRequest { account: "other".into(), name: "default".into(), ..Default::default() };
     operator.create_store(other_store).await.unwrap();
     operator.create_secrets(create(vec![item("KEY", "v")])).await.unwrap();
 
     for role in ["admin", "deployer", "reporter"] {
         let made = token(&operator, role, role, "", "").await;
-        let message = rejected(node.client(&made.token).list_audit(v1::ListAuditRequest::default()).await, ErrorKind::Denied);
+        let message =
+            rejected(node.client(&made.token).list_audit(v1::ListAuditRequest::default()).await, ErrorKind::Denied);
         assert!(message.contains("read the audit log"), "{message}");
     }
     let mut auditors = Vec::new();
@@ -136,10 +159,14 @@ async fn caller_sees_the_entries_of_its_own_reach_and_reads_them_by_one_role_onl
     let all = operator.list_audit(v1::ListAuditRequest::default()).await.unwrap().entries;
     let of = |name: &str| {
         let account = all.iter().find(|entry| {
-            entry.action == "create-account" && entry.target.as_ref().is_some_and(|it| it.account_id != other.account.as_ref().unwrap().id)
+            entry.action == "create-account"
+                && entry.target.as_ref().is_some_and(|it| it.account_id != other.account.as_ref().unwrap().id)
         });
-        let id =
-            if name == "other" { other.account.as_ref().unwrap().id.clone() } else { account.unwrap().target.clone().unwrap().account_id };
+        let id = if name == "other" {
+            other.account.as_ref().unwrap().id.clone()
+        } else {
+            account.unwrap().target.clone().unwrap().account_id
+        };
         (
             id.clone(),
             all.iter()
@@ -153,9 +180,13 @@ async fn caller_sees_the_entries_of_its_own_reach_and_reads_them_by_one_role_onl
         let (_, expected) = of(name);
         assert!(expected.len() >= 3, "the token that reads is among them");
         assert_eq!(sequences(&auditor, v1::AuditFilter::default()).await, expected, "{name}");
-        // An account outside of the caller's reach looks unknown by id and by name. Entries of tokens from there are not shown.
+        // An account outside of the caller's reach looks unknown by id and by name. Entries of tokens from there are
+        // not shown.
         let (beyond, _) = of(if name == "other" { ACCOUNT } else { "other" });
-        rejected(auditor.list_audit(ask(v1::AuditFilter { account: beyond, ..Default::default() })).await, ErrorKind::NotFound);
+        rejected(
+            auditor.list_audit(ask(v1::AuditFilter { account: beyond, ..Default::default() })).await,
+            ErrorKind::NotFound,
+        );
         assert!(
             sequences(&auditor, v1::AuditFilter { token_id: made.token_id, ..Default::default() })
                 .await
@@ -165,7 +196,10 @@ async fn caller_sees_the_entries_of_its_own_reach_and_reads_them_by_one_role_onl
     }
     let made = token(&operator, "auditor", "super-administrator", ACCOUNT, "default").await;
     let seen = node.client(&made.token).list_audit(v1::ListAuditRequest::default()).await.unwrap().entries;
-    assert!(!seen.is_empty() && seen.iter().all(|entry| !entry.target.as_ref().unwrap().store_id.is_empty()), "of its store alone");
+    assert!(
+        !seen.is_empty() && seen.iter().all(|entry| !entry.target.as_ref().unwrap().store_id.is_empty()),
+        "of its store alone"
+    );
     node.stop().await;
 }
 
@@ -177,15 +211,25 @@ async fn rights_that_were_given_and_taken_away_are_shown_and_found_by_the_accoun
     with_store(&operator).await;
     operator.create_account(v1::CreateAccountRequest { name: "other".into(), ..Default::default() }).await.unwrap();
     let auditor = token(&operator, "auditor", "super-administrator", ACCOUNT, "").await;
-    let grant = |role: &str, account: &str| v1::TokenGrant { role: role.into(), account: account.into(), ..Default::default() };
+    let grant =
+        |role: &str, account: &str| v1::TokenGrant { role: role.into(), account: account.into(), ..Default::default() };
     let ci = token(&operator, "ci", "admin", ACCOUNT, "").await;
-    let rolled = operator.roll_token(v1::RollTokenRequest { token_id: ci.token_id.clone(), ..Default::default() }).await.unwrap();
+    let rolled = operator
+        .roll_token(v1::RollTokenRequest { token_id: ci.token_id.clone(), ..Default::default() })
+        .await
+        .unwrap();
     operator.revoke_token(v1::RevokeTokenRequest { token_id: rolled.token_id, ..Default::default() }).await.unwrap();
     let member = |account: &str, name: &str| Some(v1::MemberRef { account: account.into(), name: name.into() });
     let roles = vec![grant("admin", ACCOUNT), grant("deployer", ACCOUNT)];
-    operator.create_member(v1::CreateMemberRequest { member: member(ACCOUNT, "ann"), roles, ..Default::default() }).await.unwrap();
+    operator
+        .create_member(v1::CreateMemberRequest { member: member(ACCOUNT, "ann"), roles, ..Default::default() })
+        .await
+        .unwrap();
     let roles = vec![grant("reporter", ACCOUNT), grant("reporter", "other")];
-    operator.create_member(v1::CreateMemberRequest { member: member("", "both"), roles, ..Default::default() }).await.unwrap();
+    operator
+        .create_member(v1::CreateMemberRequest { member: member("", "both"), roles, ..Default::default() })
+        .await
+        .unwrap();
     token(&operator, "elsewhere", "admin", "other", "").await;
 
     // Oldest first: action, token name or member, roles, permission.
@@ -197,8 +241,15 @@ async fn rights_that_were_given_and_taken_away_are_shown_and_found_by_the_accoun
             let target = entry.target.unwrap();
             let roles: Vec<_> = target.grants.iter().map(|grant| grant.split(' ').next().unwrap().to_owned()).collect();
             let whom = if target.member.is_empty() { target.token_name } else { target.member };
-            (!roles.is_empty())
-                .then(|| format!("{} {} {} {}", entry.action, whom.split(' ').next().unwrap(), roles.join("+"), target.permission))
+            (!roles.is_empty()).then(|| {
+                format!(
+                    "{} {} {} {}",
+                    entry.action,
+                    whom.split(' ').next().unwrap(),
+                    roles.join("+"),
+                    target.permission
+                )
+            })
         };
         entries.into_iter().filter_map(one).collect::<Vec<_>>()
     };
@@ -291,13 +342,17 @@ async fn flood_of_bad_tokens_moves_the_log_by_nothing_but_time() {
     assert!(outcomes.contains("unauthenticated"), "{outcomes:?}");
     // A rejection of a known caller follows. When that is in the log, everything about the flood would be there too.
     rejected(
-        node.client(&known.token).create_account(v1::CreateAccountRequest { name: "x".into(), ..Default::default() }).await,
+        node.client(&known.token)
+            .create_account(v1::CreateAccountRequest { name: "x".into(), ..Default::default() })
+            .await,
         ErrorKind::Denied,
     );
     let filter = v1::AuditFilter { outcome: "noted".into(), ..Default::default() };
     let noted = until("the refusal is noted", || async {
         let entries = operator.list_audit(ask(filter.clone())).await.unwrap().entries;
-        let whose = |row: &v1::AuditCall| row.principal.as_ref().map(|principal| principal.token_id.clone()).unwrap_or_default();
+        let whose = |row: &v1::AuditCall| {
+            row.principal.as_ref().map(|principal| principal.token_id.clone()).unwrap_or_default()
+        };
         let rejected = entries.iter().flat_map(|entry| &entry.calls).filter(|row| !row.refusal.is_empty());
         let principals: Vec<_> = rejected.map(whose).collect();
         assert!(principals.iter().all(|principal| *principal == known.token_id), "{principals:?}");
@@ -323,9 +378,15 @@ async fn rejections_at_the_door_and_reads_of_known_principals_are_noted_together
     let made = token(&operator, "curious", "reporter", ACCOUNT, "").await;
     let curious = node.client(&made.token);
     for _ in 0..3 {
-        curious.list_secrets(v1::ListSecretsRequest { store: crate::harness::store("default"), ..Default::default() }).await.unwrap();
+        curious
+            .list_secrets(v1::ListSecretsRequest { store: crate::harness::store("default"), ..Default::default() })
+            .await
+            .unwrap();
     }
-    curious.preview_delete(v1::PreviewDeleteRequest { store: crate::harness::store("default"), ..Default::default() }).await.unwrap();
+    curious
+        .preview_delete(v1::PreviewDeleteRequest { store: crate::harness::store("default"), ..Default::default() })
+        .await
+        .unwrap();
     for _ in 0..5 {
         rejected(curious.create_secrets(create(vec![item("KEY", "swordfish")])).await, ErrorKind::Denied);
     }
@@ -333,7 +394,9 @@ async fn rejections_at_the_door_and_reads_of_known_principals_are_noted_together
     let filter = v1::AuditFilter { principal: "curious".into(), outcome: "noted".into(), ..Default::default() };
     let rows = until("the calls are noted", || async {
         let entries = operator.list_audit(ask(filter.clone())).await.unwrap().entries;
-        assert!(entries.iter().all(|entry| entry.action == "note-calls" && entry.principal.as_ref().unwrap().node_id == 1));
+        assert!(
+            entries.iter().all(|entry| entry.action == "note-calls" && entry.principal.as_ref().unwrap().node_id == 1)
+        );
         let rows: Vec<_> = entries.into_iter().flat_map(|entry| entry.calls).collect();
         let denied: u64 = rows.iter().filter(|row| row.refusal == "denied").map(|row| row.count).sum();
         let read: u64 = rows.iter().filter(|row| row.call == "secrets.list").map(|row| row.count).sum();
@@ -345,7 +408,11 @@ async fn rejections_at_the_door_and_reads_of_known_principals_are_noted_together
     assert_eq!(denied.principal.as_ref().unwrap().token_id, made.token_id);
     assert!(denied.peer.starts_with("127.0.0.1:") && denied.first_ms <= denied.last_ms);
     let missed = rows.iter().find(|row| row.refusal == "not-found").unwrap();
-    assert_eq!((missed.call.as_str(), missed.account_id.as_str()), ("accounts.show", ""), "what it asked for is not its own");
+    assert_eq!(
+        (missed.call.as_str(), missed.account_id.as_str()),
+        ("accounts.show", ""),
+        "what it asked for is not its own"
+    );
     assert!(!format!("{rows:?}").contains("swordfish"));
 
     // An auditor of the account sees its rows, and an auditor of another account sees none of them.
@@ -355,12 +422,19 @@ async fn rejections_at_the_door_and_reads_of_known_principals_are_noted_together
     let elsewhere = token(&operator, "elsewhere", "super-administrator", "other", "").await;
     assert!(node.client(&elsewhere.token).list_audit(ask(filter.clone())).await.unwrap().entries.is_empty());
 
-    let whole = operator.list_audit(ask(v1::AuditFilter { actions: vec!["note-calls".into()], ..Default::default() })).await.unwrap();
+    let whole = operator
+        .list_audit(ask(v1::AuditFilter { actions: vec!["note-calls".into()], ..Default::default() }))
+        .await
+        .unwrap();
     let mut notes = whole.entries;
     notes.reverse();
-    assert!(notes.windows(2).all(|two| two[1].note_number == two[0].note_number + 1), "the node's own notes have no gap");
+    assert!(
+        notes.windows(2).all(|two| two[1].note_number == two[0].note_number + 1),
+        "the node's own notes have no gap"
+    );
 
-    // Over REST, each row is an event. Its id has the row's place in the whole note, also where the caller sees only some rows.
+    // Over REST, each row is an event. Its id has the row's place in the whole note, also where the caller sees only
+    // some rows.
     let rest = crate::http::Rest::operator(&fixture, &node);
     let events = format!("/accounts/{}/logs/audit", store.account_id);
     let all = rest.get(&format!("{events}?since=2020-01-01&before=2100-01-01")).await;
@@ -373,7 +447,10 @@ async fn rejections_at_the_door_and_reads_of_known_principals_are_noted_together
         let row = &note.calls[place.parse::<usize>().unwrap()];
         assert_eq!(event["resource"]["request"]["call"], row.call.as_str(), "{id}");
         let history = rest.get(&format!("{events}/{id}/history")).await;
-        assert!(history.result().as_array().unwrap().iter().all(|one| one["resource"]["id"] == event["resource"]["id"]), "{id}");
+        assert!(
+            history.result().as_array().unwrap().iter().all(|one| one["resource"]["id"] == event["resource"]["id"]),
+            "{id}"
+        );
         kinds.insert(row.call.clone(), event["action"]["type"].as_str().unwrap().to_owned());
     }
     assert_eq!((&*kinds["secrets.create"], &*kinds["stores.preview_delete"]), ("create", "view"));
@@ -407,12 +484,18 @@ async fn audit_log_over_rest_has_the_shapes_of_both_forms() {
     assert_eq!((&rejected["action"]["result"], &rejected["action"]["type"]), (&"failure".into(), &"create".into()));
     let changed = &events[1];
     assert_eq!(changed["resource"]["id"], copy.id.as_str());
-    assert_eq!((&changed["action"]["type"], &changed["resource"]["request"]["value_modified"]), (&"update".into(), &true.into()));
+    assert_eq!(
+        (&changed["action"]["type"], &changed["resource"]["request"]["value_modified"]),
+        (&"update".into(), &true.into())
+    );
     assert_eq!(
         (&changed["actor"]["context"], &changed["actor"]["type"], &changed["actor"]["ip_address"]),
         (&"api_token".into(), &"user".into(), &"127.0.0.1".into())
     );
-    assert_eq!((&changed["resource"]["product"], &changed["resource"]["type"]), (&"secrets_store".into(), &"secret".into()));
+    assert_eq!(
+        (&changed["resource"]["product"], &changed["resource"]["type"]),
+        (&"secrets_store".into(), &"secret".into())
+    );
     assert_eq!(changed["account"]["name"], ACCOUNT);
     let copied = &events[2];
     assert_eq!(copied["resource"]["request"]["duplicated_from_id"].as_str().map(str::len), Some(32));
@@ -457,15 +540,30 @@ async fn audit_log_over_rest_has_the_shapes_of_both_forms() {
     older.drain(..older.iter().position(|event| event["id"] == rejected["id"]).unwrap());
     assert_eq!((&older[0]["action"]["result"], &older[1]["action"]["result"]), (&false.into(), &true.into()));
     assert_eq!(rest.get(&format!("{account}/audit_logs?per_page=2")).await.result().as_array().unwrap().len(), 2);
-    assert_eq!((&older[1]["owner"]["id"], &older[1]["metadata"]["value_modified"]), (&store.account_id.as_str().into(), &true.into()));
-    assert_eq!((&older[1]["id"], &older[1]["interface"], &older[1]["newValue"]), (&changed["id"], &"API".into(), &"".into()));
-    assert_eq!(rest.get(&format!("{account}/audit_logs?page=50")).await.result(), &serde_json::json!([]), "past the end");
-    assert_eq!(rest.get(&format!("{account}/audit_logs?page=5000&per_page=100")).await.result(), &serde_json::json!([]), "however far");
+    assert_eq!(
+        (&older[1]["owner"]["id"], &older[1]["metadata"]["value_modified"]),
+        (&store.account_id.as_str().into(), &true.into())
+    );
+    assert_eq!(
+        (&older[1]["id"], &older[1]["interface"], &older[1]["newValue"]),
+        (&changed["id"], &"API".into(), &"".into())
+    );
+    assert_eq!(
+        rest.get(&format!("{account}/audit_logs?page=50")).await.result(),
+        &serde_json::json!([]),
+        "past the end"
+    );
+    assert_eq!(
+        rest.get(&format!("{account}/audit_logs?page=5000&per_page=100")).await.result(),
+        &serde_json::json!([]),
+        "however far"
+    );
 
     // Callers without the right to read the log are rejected, and so are those of another account.
     let reporter = token(&operator, "reporter", "reporter", ACCOUNT, "").await;
     assert_eq!(rest.by(&reporter.token).get(&v2).await.error().0, 403);
-    let other = operator.create_account(v1::CreateAccountRequest { name: "other".into(), ..Default::default() }).await.unwrap();
+    let other =
+        operator.create_account(v1::CreateAccountRequest { name: "other".into(), ..Default::default() }).await.unwrap();
     let elsewhere = token(&operator, "elsewhere", "super-administrator", &other.account.unwrap().id, "").await;
     assert_eq!(rest.by(&elsewhere.token).get(&v2).await.error().0, 403);
     node.stop().await;
@@ -486,8 +584,8 @@ async fn heavy_events_far_apart_are_all_found_by_who_stops_at_an_empty_page() {
     operator.bind(crate::harness::bind("shop", "BOUND", "KEY0000")).await.unwrap();
     node.stop().await;
 
-    // Each rejected deletion names a thousand secrets in its entry. Together they exceed the 4 MiB that one search reads. They go directly
-    // into the log, not through the API.
+    // Each rejected deletion names a thousand secrets in its entry. Together they exceed the 4 MiB that one search
+    // reads. They go directly into the log, not through the API.
     let log = fixture.log().await;
     let account = store.account_id.parse().unwrap();
     let store = store.id.parse().unwrap();
@@ -496,7 +594,8 @@ async fn heavy_events_far_apart_are_all_found_by_who_stops_at_an_empty_page() {
     for _ in 0..(4 << 20) / (SECRETS * 16) + 1 {
         assert!(log.try_propose(fixture.first_operator(), deletion.clone()).await.is_err(), "one of them is bound");
     }
-    let last = CommandBody::CreateStore { account, store: types::StoreId::from_bytes([7; 16]), name: "last".parse().unwrap() };
+    let last =
+        CommandBody::CreateStore { account, store: types::StoreId::from_bytes([7; 16]), name: "last".parse().unwrap() };
     log.propose(fixture.first_operator(), last).await;
     log.close().await;
 
@@ -531,10 +630,14 @@ async fn heavy_events_far_apart_are_all_found_by_who_stops_at_an_empty_page() {
         // Account, store, secrets, consumer, binding and the last store make three full pages.
         assert_eq!(events.result().as_array().unwrap().len(), 2, "page {page}: {events:?}");
     }
-    assert_eq!(rest.get(&format!("{account}/audit_logs?action.type=create&per_page=2&page=4")).await.result(), &serde_json::json!([]));
+    assert_eq!(
+        rest.get(&format!("{account}/audit_logs?action.type=create&per_page=2&page=4")).await.result(),
+        &serde_json::json!([])
+    );
 
     // Read the history of one object page by page. Each page begins where the last one ended.
-    let newest = rest.get(&format!("{account}/logs/audit?since=2020-01-01&before=2100-01-01&action_type=delete&limit=1")).await;
+    let newest =
+        rest.get(&format!("{account}/logs/audit?since=2020-01-01&before=2100-01-01&action_type=delete&limit=1")).await;
     let history = format!("{account}/logs/audit/{}/history?limit=1", newest.result()[0]["id"].as_str().unwrap());
     let first = rest.get(&history).await;
     let cursor = first.body["result_info"]["cursor"].as_str().unwrap();

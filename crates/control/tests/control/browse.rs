@@ -2,7 +2,9 @@
 
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Fixture, change, create, create_store, delete, item, rejected, set, show, store, with_store};
+use crate::harness::{
+    ACCOUNT, Fixture, change, create, create_store, delete, item, rejected, set, show, store, with_store,
+};
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -12,7 +14,10 @@ async fn browse_counts_all_that_match_and_shows_one_page_by_name() {
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
-    client.create_secrets(create(["G", "F_SHOP", "E_SHOP", "D", "C", "B_SHOP", "A"].map(|name| item(name, "v")).into())).await.unwrap();
+    client
+        .create_secrets(create(["G", "F_SHOP", "E_SHOP", "D", "C", "B_SHOP", "A"].map(|name| item(name, "v")).into()))
+        .await
+        .unwrap();
     client.delete_secrets(delete(&["G", "F_SHOP"], false)).await.unwrap();
     client.change_secret(change("C", v1::secret_edit::Edit::RotateEveryMs(10 * DAY_MS))).await.unwrap();
 
@@ -52,21 +57,38 @@ async fn compare_and_allowed_stay_within_the_reach_of_the_caller() {
     with_store(&client).await;
     create_store(&client, "other").await;
     for (name, secrets) in [("default", ["A", "B", "B2"]), ("other", ["B", "C", "a"])] {
-        let request = v1::CreateSecretsRequest { store: store(name), ..create(secrets.map(|name| item(name, "v")).into()) };
+        let request =
+            v1::CreateSecretsRequest { store: store(name), ..create(secrets.map(|name| item(name, "v")).into()) };
         client.create_secrets(request).await.unwrap();
     }
     client.set_value(set("B", "new")).await.unwrap();
 
-    let all = v1::CompareStoresRequest { left: store("default"), right: store("other"), take: 10, ..Default::default() };
+    let all =
+        v1::CompareStoresRequest { left: store("default"), right: store("other"), take: 10, ..Default::default() };
     let missing = v1::CompareStoresRequest { only_missing: true, skip: 1, take: 2, ..all.clone() };
-    for (request, expected, total) in [(all.clone(), "A 1 0, B 2 1, B2 1 0, C 0 1, a 0 1", 5), (missing, "B2 1 0, C 0 1", 4)] {
+    for (request, expected, total) in
+        [(all.clone(), "A 1 0, B 2 1, B2 1 0, C 0 1, a 0 1", 5), (missing, "B2 1 0, C 0 1", 4)]
+    {
         let reply = client.compare_stores(request).await.unwrap();
-        let rows: Vec<_> = reply.names.iter().map(|row| format!("{} {} {}", row.name, row.left_version, row.right_version)).collect();
-        assert_eq!((&*rows.join(", "), reply.total, reply.only_left, reply.only_right, reply.both), (expected, total, 2, 2, 1));
+        let rows: Vec<_> =
+            reply.names.iter().map(|row| format!("{} {} {}", row.name, row.left_version, row.right_version)).collect();
+        assert_eq!(
+            (&*rows.join(", "), reply.total, reply.only_left, reply.only_right, reply.both),
+            (expected, total, 2, 2, 1)
+        );
     }
 
-    let grants = vec![v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), store: "default".into(), ..Default::default() }];
-    let token = client.create_token(v1::CreateTokenRequest { name: "narrow".into(), grants, ..Default::default() }).await.unwrap().token;
+    let grants = vec![v1::TokenGrant {
+        role: "admin".into(),
+        account: ACCOUNT.into(),
+        store: "default".into(),
+        ..Default::default()
+    }];
+    let token = client
+        .create_token(v1::CreateTokenRequest { name: "narrow".into(), grants, ..Default::default() })
+        .await
+        .unwrap()
+        .token;
     let narrow = node.client(&token);
     rejected(narrow.compare_stores(all).await, ErrorKind::NotFound);
 
@@ -78,7 +100,9 @@ async fn compare_and_allowed_stay_within_the_reach_of_the_caller() {
         (&narrow, place(ACCOUNT, ""), &["members.allowed"]),
     ] {
         let mut allowed = caller.list_allowed(place.clone()).await.unwrap().operations;
-        allowed.retain(|name| ["fleet.list", "members.allowed", "secrets.create", "tokens.create"].contains(&name.as_str()));
+        allowed.retain(|name| {
+            ["fleet.list", "members.allowed", "secrets.create", "tokens.create"].contains(&name.as_str())
+        });
         assert_eq!(allowed, expected, "{place:?}");
     }
     assert!(narrow.list_allowed(place(ACCOUNT, "")).await.unwrap().within.contains(&"secrets.create".to_owned()));

@@ -1,10 +1,10 @@
-//! Three control nodes in one process. These tests show that whole nodes work together. The simulation (`crates/simulation`) tries messages
-//! in every order, and `consensus` tests elections.
+//! Three control nodes in one process. These tests show that whole nodes work together. The simulation
+//! (`crates/simulation`) tries messages in every order, and `consensus` tests elections.
 
 mod audit;
 mod clocks;
-mod quorum;
 mod members;
+mod quorum;
 mod receipts;
 mod scopes;
 mod sessions;

@@ -4,8 +4,8 @@ use client::Client;
 use wire::{ErrorKind, v1};
 
 use crate::harness::{
-    ACCOUNT, Fixture, bind, create, create_consumer, create_store, delete, item, metrics, rejected, secret, set, show, store, until,
-    with_store,
+    ACCOUNT, Fixture, bind, create, create_consumer, create_store, delete, item, metrics, rejected, secret, set, show,
+    store, until, with_store,
 };
 
 async fn deleted(client: &Client) -> Vec<v1::Secret> {
@@ -48,7 +48,8 @@ async fn deleted_secret_comes_back_with_its_id_versions_and_values_or_is_destroy
     }
     let back = show(&client, "A").await.unwrap();
     assert_eq!((back.id.as_str(), back.current_version, back.previous_version), (made[0].id.as_str(), 2, 1));
-    let listed = client.list_bindings(v1::ListBindingsRequest { account: ACCOUNT.into(), ..Default::default() }).await.unwrap();
+    let listed =
+        client.list_bindings(v1::ListBindingsRequest { account: ACCOUNT.into(), ..Default::default() }).await.unwrap();
     assert!(listed.bindings.iter().all(|binding| !binding.target_deleted));
     rejected(client.undelete_secret(undelete("A")).await, ErrorKind::NotFound);
 
@@ -93,9 +94,16 @@ async fn deleted_store_comes_back_with_its_id_and_then_its_secrets_do() {
     client.delete_secrets(delete(&["A"], false)).await.unwrap();
 
     let drop = |force| v1::DeleteStoreRequest { store: store("default"), force, request_id: "d".repeat(32) };
-    rejected(client.delete_store(v1::DeleteStoreRequest { request_id: String::new(), ..drop(false) }).await, ErrorKind::Precondition);
+    rejected(
+        client.delete_store(v1::DeleteStoreRequest { request_id: String::new(), ..drop(false) }).await,
+        ErrorKind::Precondition,
+    );
     let kept = client.delete_store(drop(true)).await.unwrap().kept.unwrap();
-    assert_eq!((kept.id.as_str(), kept.deleted_secrets), (made.id.as_str(), 2), "the one deleted before, and the live one");
+    assert_eq!(
+        (kept.id.as_str(), kept.deleted_secrets),
+        (made.id.as_str(), 2),
+        "the one deleted before, and the live one"
+    );
     assert_eq!(client.delete_store(drop(true)).await.unwrap().kept, Some(kept.clone()), "a retry");
     let listing = v1::ListDeletedStoresRequest { account: ACCOUNT.into(), page: None };
     assert_eq!(client.list_deleted_stores(listing.clone()).await.unwrap().stores, [kept]);
@@ -103,7 +111,11 @@ async fn deleted_store_comes_back_with_its_id_and_then_its_secrets_do() {
 
     // Another store has taken the name. The old store can come back only under a new name.
     let other = create_store(&client, "default").await;
-    let back = |store: Option<v1::StoreRef>, name: &str| v1::UndeleteStoreRequest { store, name: name.into(), ..Default::default() };
+    let back = |store: Option<v1::StoreRef>, name: &str| v1::UndeleteStoreRequest {
+        store,
+        name: name.into(),
+        ..Default::default()
+    };
     let message = rejected(client.undelete_store(back(store("default"), "")).await, ErrorKind::AlreadyExists);
     assert!(message.contains("under a different name"), "{message}");
     client.delete_store(v1::DeleteStoreRequest { store: store(&other.id), ..Default::default() }).await.unwrap();
@@ -118,10 +130,13 @@ async fn deleted_store_comes_back_with_its_id_and_then_its_secrets_do() {
         let secret = secret(name).map(|secret| v1::SecretRef { store: "again".into(), ..secret });
         client.undelete_secret(v1::UndeleteSecretRequest { secret, ..Default::default() }).await.unwrap();
     }
-    let listed = client.list_bindings(v1::ListBindingsRequest { account: ACCOUNT.into(), ..Default::default() }).await.unwrap();
+    let listed =
+        client.list_bindings(v1::ListBindingsRequest { account: ACCOUNT.into(), ..Default::default() }).await.unwrap();
     assert!(!listed.bindings[0].target_deleted && listed.bindings[0].store_name == "again", "{listed:?}");
-    let filter = v1::AuditFilter { actions: vec!["undelete-store".into()], outcome: "done".into(), ..Default::default() };
-    let entries = client.list_audit(v1::ListAuditRequest { filter: Some(filter), ..Default::default() }).await.unwrap().entries;
+    let filter =
+        v1::AuditFilter { actions: vec!["undelete-store".into()], outcome: "done".into(), ..Default::default() };
+    let entries =
+        client.list_audit(v1::ListAuditRequest { filter: Some(filter), ..Default::default() }).await.unwrap().entries;
     let stores: Vec<_> = entries.iter().map(|entry| entry.target.clone().unwrap().store_id).collect();
     assert_eq!(stores, std::slice::from_ref(&made.id));
     node.stop().await;
@@ -161,14 +176,27 @@ async fn window_is_one_of_the_account_or_of_all_and_nothing_is_kept_without_one(
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
-    let all = v1::SetQuotaRequest { all_accounts: true, undelete_window_ms: Some(0), tokens_max: Some(7), ..Default::default() };
+    let all = v1::SetQuotaRequest {
+        all_accounts: true,
+        undelete_window_ms: Some(0),
+        tokens_max: Some(7),
+        ..Default::default()
+    };
     client.set_quota(all.clone()).await.unwrap();
-    rejected(client.set_quota(v1::SetQuotaRequest { account: ACCOUNT.into(), ..all.clone() }).await, ErrorKind::InvalidArgument);
+    rejected(
+        client.set_quota(v1::SetQuotaRequest { account: ACCOUNT.into(), ..all.clone() }).await,
+        ErrorKind::InvalidArgument,
+    );
     rejected(client.set_quota(v1::SetQuotaRequest { secrets_max: Some(1), ..all }).await, ErrorKind::InvalidArgument);
     client.create_secrets(create(vec![item("A", "a"), item("B", "b")])).await.unwrap();
     client.delete_secrets(delete(&["A"], false)).await.unwrap();
     assert_eq!(deleted(&client).await, []);
-    let own = v1::SetQuotaRequest { account: ACCOUNT.into(), undelete_window_ms: Some(60_000), secrets_max: Some(5), ..Default::default() };
+    let own = v1::SetQuotaRequest {
+        account: ACCOUNT.into(),
+        undelete_window_ms: Some(60_000),
+        secrets_max: Some(5),
+        ..Default::default()
+    };
     let quota = client.set_quota(own).await.unwrap().quota.unwrap();
     assert_eq!((quota.undelete_window_ms, quota.secrets_max, quota.tokens_max), (60_000, 5, 7));
     client.delete_secrets(delete(&["B"], false)).await.unwrap();
@@ -191,7 +219,11 @@ async fn reminder_is_shown_and_counted_and_nothing_more() {
     let edited = client.edit_secret(edit).await.unwrap().secret.unwrap();
     assert_eq!((edited.expires_ms, edited.overdue), (0, false));
     assert!(edited.due_ms > edited.created_ms);
-    let listed = client.list_secrets(v1::ListSecretsRequest { store: store("default"), ..Default::default() }).await.unwrap().secrets;
+    let listed = client
+        .list_secrets(v1::ListSecretsRequest { store: store("default"), ..Default::default() })
+        .await
+        .unwrap()
+        .secrets;
     assert_eq!(listed.iter().map(|secret| secret.overdue).collect::<Vec<_>>(), [false, true]);
     until("one overdue secret in the metrics", || async {
         let text = metrics().render();

@@ -1,4 +1,5 @@
-//! The leader's work for a fleet that changes: one epoch for many departures, and the removal of edges that have vanished.
+//! The leader's work for a fleet that changes: one epoch for many departures, and the removal of edges that have
+//! vanished.
 
 use std::time::Duration;
 
@@ -107,14 +108,18 @@ async fn share_one_epoch(last: u64) {
         slowest_write = slowest_write.max(clock.monotonic() - began);
         clock.sleep(Duration::from_millis(last / 10)).await;
     }
-    println!("{last} nodes: the epoch took {:?}, and the slowest of {writes} writes {slowest_write:?}", clock.monotonic());
+    println!(
+        "{last} nodes: the epoch took {:?}, and the slowest of {writes} writes {slowest_write:?}",
+        clock.monotonic()
+    );
     let_pass(&cluster, MINUTE, MINUTE * 51);
     client.create_secrets(create(vec![item("AFTER", "three")])).await.unwrap();
     assert_eq!(list_exposed(&client, "edge-3").await, ["BEFORE", "MEANWHILE"]);
 
     // A day later the registry no longer lists the two, but they can still be looked up and revoked.
     let_pass(&cluster, MINUTE * 24 * 60, MINUTE * 52);
-    let list_former = async || client.list_nodes(v1::ListNodesRequest { page: None, former: true }).await.unwrap().nodes;
+    let list_former =
+        async || client.list_nodes(v1::ListNodesRequest { page: None, former: true }).await.unwrap().nodes;
     until("both are former nodes", async || (list_former().await.len() == 2).then_some(())).await;
     client.revoke_node(v1::RevokeNodeRequest { node: "edge-2".into(), ..Default::default() }).await.unwrap();
     assert_eq!(list_exposed(&client, "edge-2").await, ["BEFORE", "MEANWHILE"]);
@@ -122,7 +127,8 @@ async fn share_one_epoch(last: u64) {
 
     let state = cluster.state().await;
     let domain = KeyDomain::global();
-    let has_envelope = |node| state.envelope(&domain, KekEpoch::new(2), EnvelopeHolder::Node(NodeId::new(node))).unwrap().is_some();
+    let has_envelope =
+        |node| state.envelope(&domain, KekEpoch::new(2), EnvelopeHolder::Node(NodeId::new(node))).unwrap().is_some();
     assert_eq!(state.active_kek_epoch(&domain).unwrap().unwrap().n, KekEpoch::new(2));
     assert_eq!((1..=last).filter(|node| !has_envelope(*node)).collect::<Vec<_>>(), [2, 3]);
 }
@@ -136,7 +142,10 @@ async fn epoch_of_a_departure_does_not_put_off_the_scheduled_reseal() {
     let client = node.operator();
     let kek_every_ms = Some(24 * 60 * 60_000);
     let reseal_after_rotation = Some(true);
-    client.change_key_settings(v1::ChangeKeySettingsRequest { kek_every_ms, reseal_after_rotation, ..Default::default() }).await.unwrap();
+    client
+        .change_key_settings(v1::ChangeKeySettingsRequest { kek_every_ms, reseal_after_rotation, ..Default::default() })
+        .await
+        .unwrap();
     let read_rotation = async || client.key_status(v1::KeyStatusRequest::default()).await.unwrap().rotation.unwrap();
     until("edge-2 has its envelope", async || (find_active_epoch(&client).await.nodes == 3).then_some(())).await;
     remove(&client, "edge-2").await;
@@ -163,7 +172,8 @@ async fn edges_that_are_unseen_for_long_enough_are_removed_in_portions() {
     let ask = |time: Duration, dry_run| {
         client.remove_unseen_nodes(v1::RemoveUnseenNodesRequest { unseen_for_ms: time.as_millis() as u64, dry_run })
     };
-    let count = async |time, dry_run| ask(time, dry_run).await.map(|reply| (reply.nodes.len(), reply.remaining)).unwrap();
+    let count =
+        async |time, dry_run| ask(time, dry_run).await.map(|reply| (reply.nodes.len(), reply.remaining)).unwrap();
 
     rejected(ask(MINUTE, false).await, ErrorKind::InvalidArgument);
     let_pass(&cluster, MINUTE * 20, Duration::ZERO);

@@ -21,13 +21,17 @@ impl Api {
     /// Every operation as its method and its path, with parameters in braces.
     fn operations(&self) -> BTreeSet<(String, String)> {
         let paths = self.0["paths"].as_object().unwrap().iter();
-        let all = paths.flat_map(|(path, item)| item.as_object().unwrap().keys().map(move |method| (method.to_uppercase(), path.clone())));
+        let all = paths.flat_map(|(path, item)| {
+            item.as_object().unwrap().keys().map(move |method| (method.to_uppercase(), path.clone()))
+        });
         all.collect()
     }
 
     fn resolved<'a>(&'a self, value: &'a Value) -> &'a Value {
         match value["$ref"].as_str() {
-            Some(place) => self.resolved(self.0.pointer(place.trim_start_matches('#')).unwrap_or_else(|| panic!("no {place}"))),
+            Some(place) => {
+                self.resolved(self.0.pointer(place.trim_start_matches('#')).unwrap_or_else(|| panic!("no {place}")))
+            }
             None => value,
         }
     }
@@ -37,7 +41,8 @@ impl Api {
     fn hold(&self, method: &str, path: &str, answer: &HttpResponse) {
         let what = format!("{method} {path}: {}", answer.status);
         let responses = &self.0["paths"][path][method.to_lowercase()]["responses"];
-        let response = responses.get(answer.status.as_str()).unwrap_or_else(|| panic!("{what} is not described: {}", answer.body));
+        let response =
+            responses.get(answer.status.as_str()).unwrap_or_else(|| panic!("{what} is not described: {}", answer.body));
         let schema = &self.resolved(response)["content"]["application/json"]["schema"];
         assert!(schema.is_object(), "{what}: no schema");
         self.fits(schema, &answer.body, "").unwrap_or_else(|why| panic!("{what}: {why}: {}", answer.body));
@@ -101,7 +106,9 @@ const IN_PARTS: [(&str, &str); 1] = [("content-type", "multipart/form-data; boun
 
 fn parts(parts: &[(&str, &str, &str)]) -> String {
     let head = "--between-parts\r\nContent-Disposition: form-data; name";
-    let part = |(name, kind, content): &(&str, &str, &str)| format!("{head}=\"{name}\"\r\nContent-Type: {kind}\r\n\r\n{content}\r\n");
+    let part = |(name, kind, content): &(&str, &str, &str)| {
+        format!("{head}=\"{name}\"\r\nContent-Type: {kind}\r\n\r\n{content}\r\n")
+    };
     format!("{}--between-parts--\r\n", parts.iter().map(part).collect::<String>())
 }
 
@@ -171,11 +178,19 @@ async fn every_operation_answers_as_it_is_described() {
     let unbind = format!("{bindings}/{{kind}}/{{consumer}}/{{name}}");
     let logs = "/accounts/{account_id}/logs/audit";
     let [history, products] = ["{audit_log_id}/history", "product_categories"].map(|last| format!("{logs}/{last}"));
-    let paths = [&store, &secrets, &secret, &versions, &copy, &rollback, &undelete, &destroy, &deleted, &unbind, &history, &products];
+    let paths = [
+        &store, &secrets, &secret, &versions, &copy, &rollback, &undelete, &destroy, &deleted, &unbind, &history,
+        &products,
+    ];
     let [store, secrets, secret, versions, copy, rollback, undelete, destroy, deleted, unbind, history, products] =
         paths.map(String::as_str);
     let item = |name: &str| json!({"name": name, "value": "v", "scopes": ["workers", "ai-gateway"], "comment": "c"});
-    let binding = json!({"consumer": {"kind": "worker", "name": "shop"}, "name": "API_KEY", "store_id": "default", "secret_name": "KEY"});
+    let binding = json!({
+        "consumer": {"kind": "worker", "name": "shop"},
+        "name": "API_KEY",
+        "store_id": "default",
+        "secret_name": "KEY"
+    });
     let whole = json!({"consumer": {"kind": "worker", "name": "shop"}, "name": "ALL", "store_id": "default"});
     let nothing = Value::Null;
     // Method, path, query, body and status. The calls are made in this order.
@@ -233,7 +248,13 @@ async fn every_operation_answers_as_it_is_described() {
         ("DELETE", secrets, "", json!([{"id": "C"}]), 202),
         ("DELETE", secrets, "", json!({}), 400),
         ("GET", logs, "?since=2026-01-01&before=9999-12-31", nothing.clone(), 200),
-        ("GET", logs, "?since=2026-01-01T00:00:00.5%2B02:00&before=2100-01-01T00:00:00-01:00&limit=2", nothing.clone(), 200),
+        (
+            "GET",
+            logs,
+            "?since=2026-01-01T00:00:00.5%2B02:00&before=2100-01-01T00:00:00-01:00&limit=2",
+            nothing.clone(),
+            200,
+        ),
         ("GET", logs, "", nothing.clone(), 400),
         ("GET", history, "?limit=1", nothing.clone(), 200),
         ("GET", products, "", nothing.clone(), 200),
@@ -248,12 +269,17 @@ async fn every_operation_answers_as_it_is_described() {
     let script = format!("{WORKERS}/scripts/{{worker}}");
     let content = "export default {}";
     let metadata = r#"{"main_module":"index.js","compatibility_date":"2025-09-01"}"#;
-    let upload = parts(&[("metadata", "application/json", metadata), ("index.js", "application/javascript+module", content)]);
-    let uploaded = rest.send(Method::PUT, &script.replace("{account_id}", &account).replace("{worker}", "site"), &IN_PARTS, &upload).await;
+    let upload =
+        parts(&[("metadata", "application/json", metadata), ("index.js", "application/javascript+module", content)]);
+    let uploaded = rest
+        .send(Method::PUT, &script.replace("{account_id}", &account).replace("{worker}", "site"), &IN_PARTS, &upload)
+        .await;
     let version = uploaded.result()["deployment_id"].as_str().unwrap().to_owned();
     let workers = workers(&script, upload, &version);
     // Take the newest entry of the audit log that created something in this account.
-    let listed = rest.get(&format!("/accounts/{ACCOUNT}/logs/audit?since=2026-01-01&before=9999-12-31&action_type=create")).await;
+    let listed = rest
+        .get(&format!("/accounts/{ACCOUNT}/logs/audit?since=2026-01-01&before=9999-12-31&action_type=create"))
+        .await;
     let entry = listed.result()[0]["id"].as_str().unwrap().to_owned();
     let names = [
         ("{account_id}", account.as_str()),
@@ -284,7 +310,8 @@ async fn every_operation_answers_as_it_is_described() {
         }
     }
     // These have no JSON answer: a script comes as multipart data, and the log of a worker does not end.
-    let others = [("GET", script.clone()), ("GET", format!("{script}/content/v2")), ("POST", format!("{script}/tails"))];
+    let others =
+        [("GET", script.clone()), ("GET", format!("{script}/content/v2")), ("POST", format!("{script}/tails"))];
     done.extend(others.map(|(method, path)| (method.to_owned(), path)));
     assert_eq!(done, api.operations(), "each is done once at least");
 

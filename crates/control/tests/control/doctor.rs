@@ -18,35 +18,55 @@ const DAY_MS: u64 = 86_400_000;
 
 async fn list_cases(client: &Client, kind: FindingKind) -> Vec<String> {
     let findings = client.diagnose(v1::DiagnoseRequest {}).await.unwrap().findings;
-    findings.into_iter().filter(|finding| finding.kind() == kind).flat_map(|finding| finding.cases).map(|case| case.seen).collect()
+    findings
+        .into_iter()
+        .filter(|finding| finding.kind() == kind)
+        .flat_map(|finding| finding.cases)
+        .map(|case| case.seen)
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_near_expiry_are_findings_and_the_last_administrator_is_a_fault() {
     let fixture = Fixture::new();
     let clock = clock_behind(Duration::from_millis(25 * DAY_MS));
-    let node = fixture.node(Control::start(ControlOptions { clock, ..ControlOptions::new(fixture.config(), metrics()) }).await.unwrap());
+    let node = fixture.node(
+        Control::start(ControlOptions { clock, ..ControlOptions::new(fixture.config(), metrics()) }).await.unwrap(),
+    );
     let first = node.operator();
     with_store(&first).await;
     create_consumer(&first, "shop").await;
     let grants = vec![v1::TokenGrant { role: "super-administrator".into(), ..Default::default() }];
-    let request = v1::CreateTokenRequest { name: "ana".into(), grants, expires_in_ms: 28 * DAY_MS, ..Default::default() };
+    let request =
+        v1::CreateTokenRequest { name: "ana".into(), grants, expires_in_ms: 28 * DAY_MS, ..Default::default() };
     let token = first.create_token(request).await.unwrap().token.clone();
     for days in [2, 29, 90] {
-        let request = v1::CreateConsumerTokenRequest { consumer: worker("shop"), lifetime_ms: days * DAY_MS, ..Default::default() };
+        let request = v1::CreateConsumerTokenRequest {
+            consumer: worker("shop"),
+            lifetime_ms: days * DAY_MS,
+            ..Default::default()
+        };
         first.create_consumer_token(request).await.unwrap();
     }
-    let request = v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), uses: 9, expires_in_ms: 30 * DAY_MS, ..Default::default() };
+    let request = v1::CreateJoinTokenRequest {
+        role: v1::NodeRole::Edge.into(),
+        uses: 9,
+        expires_in_ms: 30 * DAY_MS,
+        ..Default::default()
+    };
     first.create_join_token(request).await.unwrap();
     assert_eq!(list_cases(&first, FindingKind::TokenExpires).await, [""; 0]);
     node.stop().await;
 
     let node = fixture.start().await;
     let left = Arc::new(AtomicU64::new(0));
-    let ana = Client::new(reaching(&fixture.pki, [node.control.address().to_string()], &token).expiry_seen(left.clone())).unwrap();
+    let ana =
+        Client::new(reaching(&fixture.pki, [node.control.address().to_string()], &token).expiry_seen(left.clone()))
+            .unwrap();
     let cases = list_cases(&ana, FindingKind::TokenExpires).await;
     assert!(
-        cases.len() == 3 && cases.iter().zip(["ana", "worker/shop", "join token"]).all(|(case, name)| case.contains(name)),
+        cases.len() == 3
+            && cases.iter().zip(["ana", "worker/shop", "join token"]).all(|(case, name)| case.contains(name)),
         "{cases:?}"
     );
     assert_eq!(left.load(Ordering::Relaxed).div_ceil(DAY_MS), 3);
@@ -66,20 +86,28 @@ async fn files_that_defeat_a_keeper_are_findings_and_retiring_the_root_key_repla
     for file in [&key, &join, &operator] {
         runtime::write_secret_file(file, &[7; 32]).unwrap();
     }
-    config.keeper = vec![serde_json::from_value(serde_json::json!({"name": "f", "kind": "file", "path": key})).unwrap()];
+    config.keeper =
+        vec![serde_json::from_value(serde_json::json!({"name": "f", "kind": "file", "path": key})).unwrap()];
     config.join.token_file = Some(join.clone());
     let node = fixture.start_with(config).await;
     let client = node.operator();
-    until("three files to be found", async || (list_cases(&client, FindingKind::SecretFileLeft).await.len() == 3).then_some(())).await;
+    until("three files to be found", async || {
+        (list_cases(&client, FindingKind::SecretFileLeft).await.len() == 3).then_some(())
+    })
+    .await;
     until("a KEK that the root key never wrapped", async || {
         let status = client.key_status(Default::default()).await.unwrap();
-        let has_new = status.domains[0].epochs.iter().any(|epoch| epoch.epoch > 1 && epoch.state() == v1::EpochState::Active);
+        let has_new =
+            status.domains[0].epochs.iter().any(|epoch| epoch.epoch > 1 && epoch.state() == v1::EpochState::Active);
         (has_new && status.root.unwrap().root_key_epochs == 0).then_some(())
     })
     .await;
     for file in [fixture.at("root.key"), join, operator] {
         std::fs::remove_file(file).unwrap();
     }
-    until("the finding to clear", async || list_cases(&client, FindingKind::SecretFileLeft).await.is_empty().then_some(())).await;
+    until("the finding to clear", async || {
+        list_cases(&client, FindingKind::SecretFileLeft).await.is_empty().then_some(())
+    })
+    .await;
     node.stop().await;
 }

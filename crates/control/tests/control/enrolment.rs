@@ -17,7 +17,9 @@ use wire::{
     v1::{self, nodes_client::NodesClient},
 };
 
-use crate::harness::{CLUSTER, CONTROL, Cluster, Fixture, Node, create, delete, item, rejected, secret, set, until, with_store};
+use crate::harness::{
+    CLUSTER, CONTROL, Cluster, Fixture, Node, create, delete, item, rejected, secret, set, until, with_store,
+};
 
 /// The keys of a new node.
 struct Newcomer {
@@ -62,7 +64,11 @@ async fn join(node: &Node<'_>, request: internal::JoinRequest) -> Result<interna
 }
 
 async fn renew(channel: Channel, key: &NodeKey) -> Result<internal::RenewReply, PublicError> {
-    let request = internal::RenewRequest { certificate_request: key.request(&[]).unwrap().into(), feature_level: 1, ..Default::default() };
+    let request = internal::RenewRequest {
+        certificate_request: key.request(&[]).unwrap().into(),
+        feature_level: 1,
+        ..Default::default()
+    };
     let reply = EnrolClient::new(channel).renew(request).await;
     reply.map(tonic::Response::into_inner).map_err(|status| PublicError::from_status(&status))
 }
@@ -94,7 +100,12 @@ impl Operator<'_> {
     }
 
     async fn tokens(&self) -> Vec<v1::JoinToken> {
-        self.client().list_join_tokens(self.request(v1::ListJoinTokensRequest::default())).await.unwrap().into_inner().tokens
+        self.client()
+            .list_join_tokens(self.request(v1::ListJoinTokensRequest::default()))
+            .await
+            .unwrap()
+            .into_inner()
+            .tokens
     }
 
     async fn revoke(&self, node: &str) -> Result<v1::RevokeNodeReply, PublicError> {
@@ -161,13 +172,17 @@ async fn every_token_that_is_not_good_is_rejected_alike() {
     let operator = Operator(&node);
     let used_up = operator.edge_token().await;
     Newcomer::new().join(&node, &used_up, "edge-1").await.unwrap();
-    let (id, revoked) = operator.token(v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), ..Default::default() }).await;
+    let (id, revoked) =
+        operator.token(v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), ..Default::default() }).await;
     let request = operator.request(v1::RevokeJoinTokenRequest { token_id: id, ..Default::default() });
     operator.client().revoke_join_token(request).await.unwrap();
-    let brief = v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), expires_in_ms: 300, ..Default::default() };
+    let brief =
+        v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), expires_in_ms: 300, ..Default::default() };
     let (_, expired) = operator.token(brief).await;
-    until("the token to expire", async || operator.tokens().await.into_iter().find(|token| token.state() == v1::JoinTokenState::Expired))
-        .await;
+    until("the token to expire", async || {
+        operator.tokens().await.into_iter().find(|token| token.state() == v1::JoinTokenState::Expired)
+    })
+    .await;
     let unknown = JoinToken::generate(&runtime::OsEntropy, CLUSTER, Hash::ZERO, Hash::ZERO);
 
     let mut messages = Vec::new();
@@ -190,7 +205,8 @@ async fn control_node_that_joins_signs_and_issues_and_holds_the_keys() {
     let node = fixture.start().await;
     let operator = Operator(&node);
     let role = v1::NodeRole::Control.into();
-    let (_, token) = operator.token(v1::CreateJoinTokenRequest { role, name: "control-2".to_owned(), ..Default::default() }).await;
+    let (_, token) =
+        operator.token(v1::CreateJoinTokenRequest { role, name: "control-2".to_owned(), ..Default::default() }).await;
     let newcomer = Newcomer::new();
     let rejection = newcomer.join(&node, &token, "whatever").await.unwrap_err();
     assert!(rejection.kind == ErrorKind::InvalidArgument && rejection.message.contains("signing_key"), "{rejection:?}");
@@ -200,8 +216,12 @@ async fn control_node_that_joins_signs_and_issues_and_holds_the_keys() {
         ..newcomer.request(&token, "whatever")
     };
     // If the server has another role than the token, it learns so before the token is used up.
-    let rejection = join(&node, internal::JoinRequest { role: EnrolledRole::Edge.into(), ..request() }).await.unwrap_err();
-    assert!(rejection.kind == ErrorKind::InvalidArgument && rejection.message.contains("has the role `edge`"), "{rejection:?}");
+    let rejection =
+        join(&node, internal::JoinRequest { role: EnrolledRole::Edge.into(), ..request() }).await.unwrap_err();
+    assert!(
+        rejection.kind == ErrorKind::InvalidArgument && rejection.message.contains("has the role `edge`"),
+        "{rejection:?}"
+    );
     let joined = join(&node, request()).await.unwrap();
     assert_eq!((joined.node, &*joined.name, joined.role()), (2, "control-2", EnrolledRole::Control));
     let own = PeerCertificate::read(&joined.certificates[0]).unwrap();
@@ -274,7 +294,8 @@ async fn revocation_replaces_the_keys_and_says_what_the_node_could_open() {
     client.create_secrets(create(vec![item("A", "a1"), item("B", "b1")])).await.unwrap();
     Newcomer::new().join(&node, &operator.edge_token().await, "edge-1").await.unwrap();
     let names = |exposed: Vec<v1::ExposedSecret>| -> Vec<(String, Vec<u64>, bool)> {
-        let mut rows: Vec<_> = exposed.into_iter().map(|secret| (secret.secret_name, secret.versions, secret.current)).collect();
+        let mut rows: Vec<_> =
+            exposed.into_iter().map(|secret| (secret.secret_name, secret.versions, secret.current)).collect();
         rows.sort();
         rows
     };
@@ -288,8 +309,8 @@ async fn revocation_replaces_the_keys_and_says_what_the_node_could_open() {
     client.set_value(set("A", "a2")).await.unwrap();
     client.create_secrets(create(vec![item("C", "c1")])).await.unwrap();
     assert_eq!(names(operator.exposure("2").await), [row("A", &[1], false), row("B", &[1], true)]);
-    // Deleted secrets stay in the list, behind the others, because they could be restored with these values. Secrets that were created
-    // after the revocation are not in the list, deleted or not.
+    // Deleted secrets stay in the list, behind the others, because they could be restored with these values. Secrets
+    // that were created after the revocation are not in the list, deleted or not.
     let deleted = async || -> Vec<(String, Vec<u64>, bool)> {
         let exposed = operator.exposure("2").await;
         exposed.into_iter().map(|secret| (secret.secret_name, secret.versions, secret.deleted_ms > 0)).collect()
@@ -305,7 +326,9 @@ async fn revocation_replaces_the_keys_and_says_what_the_node_could_open() {
     assert_eq!(deleted().await, [row("B", &[1], false)]);
     let only = operator.revoke("control-1").await.unwrap_err();
     assert!(
-        only.kind == ErrorKind::Precondition && only.reason == "node_is_member" && only.argument("node") == Some("control-1"),
+        only.kind == ErrorKind::Precondition
+            && only.reason == "node_is_member"
+            && only.argument("node") == Some("control-1"),
         "{only:?}"
     );
     node.stop().await;
@@ -317,7 +340,8 @@ async fn revocation_replaces_the_keys_and_says_what_the_node_could_open() {
     assert_eq!(active.n.get(), 2);
     assert!(state.envelope(&domain, active.n, state::EnvelopeHolder::Recovery).unwrap().is_some());
     for epoch in [1, 2] {
-        let held = state.envelope(&domain, types::KekEpoch::new(epoch), state::EnvelopeHolder::Node(NodeId::new(2))).unwrap();
+        let held =
+            state.envelope(&domain, types::KekEpoch::new(epoch), state::EnvelopeHolder::Node(NodeId::new(2))).unwrap();
         assert!(held.is_none(), "epoch {epoch}");
     }
     log.close().await;
@@ -347,7 +371,8 @@ async fn revoked_node_does_not_come_back_by_the_token_that_it_had_come_by() {
     node.stop().await;
 }
 
-/// Each revocation adds a key epoch, and only a limited number may be open. So nodes must close finished epochs by themselves.
+/// Each revocation adds a key epoch, and only a limited number may be open. So nodes must close finished epochs by
+/// themselves.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_is_revoked_where_as_many_key_epochs_are_open_as_can_be() {
     let fixture = Fixture::new();
@@ -444,7 +469,9 @@ async fn new_edge_takes_the_name_of_a_silent_one_only_if_it_asks_and_is_alike() 
     let operator = Operator(&node);
     let newcomer = Newcomer::new();
     let labels = [("zone".to_owned(), "other".to_owned())].into();
-    let (_, unlike) = operator.token(v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), labels, ..Default::default() }).await;
+    let (_, unlike) = operator
+        .token(v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), labels, ..Default::default() })
+        .await;
     let token = operator.edge_token().await;
     let try_join = async |token: &JoinToken, replace| {
         let joined = join(&node, internal::JoinRequest { replace, ..newcomer.request(token, "edge-2") }).await;
@@ -491,7 +518,8 @@ async fn pod_takes_the_name_of_a_silent_edge_that_was_labelled() {
     let unused = Operator(&node).edge_token().await;
     let pod_token = signer.sign(&claims).unwrap();
     let role = EnrolledRole::Edge.into();
-    let request = internal::JoinRequest { token: Vec::new(), pod_token, role, ..Newcomer::new().request(&unused, "any") };
+    let request =
+        internal::JoinRequest { token: Vec::new(), pod_token, role, ..Newcomer::new().request(&unused, "any") };
     assert_eq!(join(&node, request.clone()).await.map(drop).map_err(|error| error.kind), Err(ErrorKind::Busy));
     cluster.set_clock(1, LATER.as_millis() as i64);
     cluster.let_pass(1, LATER);

@@ -1,4 +1,5 @@
-//! Control nodes in one process on real disks, sockets and TLS, alone or as a cluster, and helpers for requests to them.
+//! Control nodes in one process on real disks, sockets and TLS, alone or as a cluster, and helpers for requests to
+//! them.
 
 mod cluster;
 mod fixture;
@@ -97,7 +98,10 @@ pub(crate) async fn show(client: &Client, name: &str) -> Result<v1::Secret, Clie
 }
 
 pub(crate) async fn create_consumer(client: &Client, name: &str) {
-    client.create_consumer(v1::CreateConsumerRequest { consumer: worker(name), request_id: String::new() }).await.unwrap();
+    client
+        .create_consumer(v1::CreateConsumerRequest { consumer: worker(name), request_id: String::new() })
+        .await
+        .unwrap();
 }
 
 /// The message of an error, which must be of this kind.

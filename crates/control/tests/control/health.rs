@@ -23,6 +23,9 @@ async fn grpc_health_follows_readiness_in_both_directions() {
         check.ready_with_limits("a warning");
         expect(ServingStatus::Serving).await;
     }
-    assert_eq!(health.check(HealthCheckRequest { service: "other".into() }).await.unwrap_err().code(), tonic::Code::NotFound);
+    assert_eq!(
+        health.check(HealthCheckRequest { service: "other".into() }).await.unwrap_err().code(),
+        tonic::Code::NotFound
+    );
     node.stop().await;
 }

@@ -38,7 +38,10 @@ impl HttpResponse {
     /// Status, code and message of a call that must have failed.
     #[track_caller]
     pub(crate) fn error(&self) -> (u16, u64, &str) {
-        assert!(!self.status.is_success() && self.body["success"] == false && self.body["result"].is_null(), "{self:?}");
+        assert!(
+            !self.status.is_success() && self.body["success"] == false && self.body["result"].is_null(),
+            "{self:?}"
+        );
         let [error] = &self.body["errors"].as_array().unwrap()[..] else { panic!("one error: {self:?}") };
         (self.status.as_u16(), error["code"].as_u64().unwrap(), error["message"].as_str().unwrap())
     }
@@ -114,7 +117,13 @@ impl Rest {
     }
 
     /// Sends a request to any path.
-    pub(crate) async fn send_to(&self, method: Method, path: &str, headers: &[(&str, &str)], body: &str) -> HttpResponse {
+    pub(crate) async fn send_to(
+        &self,
+        method: Method,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> HttpResponse {
         tokio::time::timeout(TIMEOUT, self.ask(method, path, headers, body)).await.unwrap()
     }
 
@@ -156,7 +165,8 @@ impl Rest {
         };
         let (head, body) = response;
         let text = String::from_utf8_lossy(&body);
-        let body = serde_json::from_slice(&body).unwrap_or_else(|error| panic!("{} {path}: no JSON ({error}): {text:?}", head.status));
+        let body = serde_json::from_slice(&body)
+            .unwrap_or_else(|error| panic!("{} {path}: no JSON ({error}): {text:?}", head.status));
         HttpResponse { status: head.status, headers: head.headers, body }
     }
 }

@@ -65,7 +65,9 @@ impl Provider {
         let plain = back.local_addr().unwrap();
         let chain = vec![CertificateDer::from_pem_file(&files.cert).unwrap()];
         let key = PrivateKeyDer::from_pem_file(&files.key).unwrap();
-        let config = ServerConfig::builder_with_provider(runtime::tls::provider()).with_safe_default_protocol_versions().unwrap();
+        let config = ServerConfig::builder_with_provider(runtime::tls::provider())
+            .with_safe_default_protocol_versions()
+            .unwrap();
         let acceptor = TlsAcceptor::from(Arc::new(config.with_no_client_auth().with_single_cert(chain, key).unwrap()));
         tokio::spawn(async move {
             while let Ok((stream, _)) = front.accept().await {
@@ -79,7 +81,12 @@ impl Provider {
 
     fn serve(listener: TcpListener, url: String) -> Arc<Self> {
         let at = |path: &str| format!("{url}/{path}");
-        let discovery = json!({"issuer": url, "jwks_uri": at("keys"), "authorization_endpoint": at("ask"), "token_endpoint": at("token")});
+        let discovery = json!({
+            "issuer": url,
+            "jwks_uri": at("keys"),
+            "authorization_endpoint": at("ask"),
+            "token_endpoint": at("token")
+        });
         let provider = Arc::new(Self { url, ..Self::default() });
         let for_keys = provider.clone();
         let for_codes = provider.clone();
@@ -107,7 +114,11 @@ impl Provider {
 
     fn answer_code(&self, form: &str) -> String {
         let is_right = form.contains("&code=good&code_verifier=mine&");
-        let response = if is_right { json!({"id_token": self.id_token.lock().clone()}) } else { json!({"error": "invalid_grant"}) };
+        let response = if is_right {
+            json!({"id_token": self.id_token.lock().clone()})
+        } else {
+            json!({"error": "invalid_grant"})
+        };
         response.to_string()
     }
 
@@ -139,8 +150,14 @@ impl Provider {
         with_store(operator).await;
         let member = Some(v1::MemberRef { account: ACCOUNT.into(), name: "ci".into() });
         let roles = vec![v1::TokenGrant { role: "admin".into(), ..Default::default() }];
-        operator.create_member(v1::CreateMemberRequest { member: member.clone(), roles, ..Default::default() }).await.unwrap();
-        operator.create_issuer(v1::CreateIssuerRequest { name: "idp".into(), url: self.url.clone(), ..issuer }).await.unwrap();
+        operator
+            .create_member(v1::CreateMemberRequest { member: member.clone(), roles, ..Default::default() })
+            .await
+            .unwrap();
+        operator
+            .create_issuer(v1::CreateIssuerRequest { name: "idp".into(), url: self.url.clone(), ..issuer })
+            .await
+            .unwrap();
         let gives = Some(v1::rule::Gives::Login(v1::LoginRule { member, ..Default::default() }));
         let claims = vec![v1::Claim { name: claim.into(), value: "42".into() }];
         let rule = Some(v1::Rule { issuer: "idp".into(), name: "main".into(), claims, gives, ..Default::default() });
@@ -167,9 +184,13 @@ async fn pipeline_logs_in_is_audited_and_follows_a_new_key_at_once() {
     provider.register(&operator, like_github(), "repository_id").await;
 
     let login = log_in(&stranger, provider.sign_job(&old, "42")).await.unwrap();
-    assert_eq!(node.client(&login.token).who_am_i(v1::WhoAmIRequest {}).await.unwrap().name, "ci/acme/shop@refs/heads/main#7");
+    assert_eq!(
+        node.client(&login.token).who_am_i(v1::WhoAmIRequest {}).await.unwrap().name,
+        "ci/acme/shop@refs/heads/main#7"
+    );
     let filter = Some(v1::AuditFilter { actions: vec!["login".into()], ..Default::default() });
-    let entry = operator.list_audit(v1::ListAuditRequest { filter, ..Default::default() }).await.unwrap().entries.remove(0);
+    let entry =
+        operator.list_audit(v1::ListAuditRequest { filter, ..Default::default() }).await.unwrap().entries.remove(0);
     assert_eq!(login.expires_ms - entry.time_ms, 15 * 60 * 1000);
     assert_eq!(entry.target.unwrap().claims, ["ref=refs/heads/main", "repository=acme/shop", "run_id=7", "sub=job"]);
 
@@ -214,7 +235,8 @@ async fn provider_that_is_down_or_slow_leaves_its_last_keys_in_force() {
     provider.register(&operator, like_github(), "repository_id").await;
 
     *provider.keys.lock() = Keys::Failing;
-    let again = v1::CreateIssuerRequest { name: "idp".into(), url: provider.url.clone(), replace: true, ..like_github() };
+    let again =
+        v1::CreateIssuerRequest { name: "idp".into(), url: provider.url.clone(), replace: true, ..like_github() };
     assert!(rejected(operator.create_issuer(again).await, ErrorKind::Precondition).contains("503"));
 
     *provider.keys.lock() = Keys::Stalled;
@@ -241,7 +263,9 @@ async fn node_follows_the_keys_without_being_asked_and_the_doctor_shows_a_failur
     provider.register(&operator, like_github(), "repository_id").await;
     provider.change_key("new");
     cluster.let_pass(1, Duration::from_secs(60));
-    let has_new_key = async || (operator.list_issuers(v1::ListIssuersRequest {}).await.ok()?.issuers[0].key_ids == ["new"]).then_some(());
+    let has_new_key = async || {
+        (operator.list_issuers(v1::ListIssuersRequest {}).await.ok()?.issuers[0].key_ids == ["new"]).then_some(())
+    };
     until("the new key is stored", has_new_key).await;
 
     let find_failure = async || {
@@ -266,7 +290,9 @@ async fn sign_in_ends_only_for_whoever_began_it() {
     let node = fixture.start().await;
     let signer = provider.change_key("one");
     let stranger = node.client("nobody");
-    provider.register(&node.operator(), v1::CreateIssuerRequest { client_id: "app".into(), ..Default::default() }, "groups").await;
+    provider
+        .register(&node.operator(), v1::CreateIssuerRequest { client_id: "app".into(), ..Default::default() }, "groups")
+        .await;
     let id_token = provider.sign(&signer, json!({"sub": "ana", "aud": "app", "groups": ["7", "42"], "nonce": "mine"}));
     provider.id_token.lock().clone_from(&id_token);
     let end = |verifier: &str, nonce: &str| v1::LoginRequest {

@@ -1,5 +1,6 @@
-//! Feature levels. A cluster begins at the highest level that its founder knows. A node that is held at a lower level acts like an older
-//! build. The level may rise when all nodes know the next one. The features of a level are tested beside the rest of their area.
+//! Feature levels. A cluster begins at the highest level that its founder knows. A node that is held at a lower level
+//! acts like an older build. The level may rise when all nodes know the next one. The features of a level are tested
+//! beside the rest of their area.
 
 use client::Client;
 use control::{Control, ControlOptions};
@@ -15,7 +16,8 @@ const OLDER: u32 = NEWEST - 1;
 
 /// Starts a node that supports only the older level, as an older build would.
 async fn start_held(config: ControlConfig) -> Result<Control, control::ControlError> {
-    let options = ControlOptions { level_max: Some(FeatureLevel::new(OLDER)), ..ControlOptions::new(config, metrics()) };
+    let options =
+        ControlOptions { level_max: Some(FeatureLevel::new(OLDER)), ..ControlOptions::new(config, metrics()) };
     Control::start(options).await
 }
 
@@ -38,7 +40,10 @@ async fn level_rises_when_all_know_it_and_nodes_that_do_not_stay_out() {
     let client = node.operator();
     assert_eq!(levels(&client).await.in_force, OLDER, "the founder knows no more");
     let message = rejected(client.raise_level(raise(None)).await, ErrorKind::Level);
-    assert!(message.contains(&format!("this control node supports feature levels up to {OLDER}, not {NEWEST}")), "{message}");
+    assert!(
+        message.contains(&format!("this control node supports feature levels up to {OLDER}, not {NEWEST}")),
+        "{message}"
+    );
     node.stop().await;
 
     // The build is replaced. The node reports its new level, and then the level may rise once.
@@ -72,7 +77,8 @@ async fn limits_of_a_quota_that_are_changed_at_the_same_time_all_last() {
     with_store(&client).await;
     assert_eq!(levels(&client).await.in_force, NEWEST, "a new cluster begins at the highest level");
     for round in 1..20_u64 {
-        let (stores, secrets) = tokio::join!(client.set_quota(quota(Some(round), None)), client.set_quota(quota(None, Some(round))));
+        let (stores, secrets) =
+            tokio::join!(client.set_quota(quota(Some(round), None)), client.set_quota(quota(None, Some(round))));
         stores.unwrap();
         secrets.unwrap();
         let now = client.show_quota(v1::ShowQuotaRequest { account: ACCOUNT.into() }).await.unwrap();
@@ -86,7 +92,10 @@ async fn limits_of_a_quota_that_are_changed_at_the_same_time_all_last() {
 async fn rejection_has_the_same_reason_at_every_level_and_the_audit_log_stores_it_since_level_8() {
     for (level, stored) in [(7, ""), (8, "store_not_empty")] {
         let fixture = Fixture::new();
-        let options = ControlOptions { level_max: Some(FeatureLevel::new(level)), ..ControlOptions::new(fixture.config(), metrics()) };
+        let options = ControlOptions {
+            level_max: Some(FeatureLevel::new(level)),
+            ..ControlOptions::new(fixture.config(), metrics())
+        };
         let node = fixture.node(Control::start(options).await.unwrap());
         let client = node.operator();
         let name = with_store(&client).await.name;
@@ -94,7 +103,11 @@ async fn rejection_has_the_same_reason_at_every_level_and_the_audit_log_stores_i
         let request = v1::DeleteStoreRequest { store: store(&name), request_id: "1".repeat(32), ..Default::default() };
         for attempt in ["first", "remembered"] {
             let error = client.delete_store(request.clone()).await.unwrap_err().error;
-            assert_eq!((error.reason.as_str(), error.argument("store")), ("store_not_empty", Some(name.as_str())), "{level}, {attempt}");
+            assert_eq!(
+                (error.reason.as_str(), error.argument("store")),
+                ("store_not_empty", Some(name.as_str())),
+                "{level}, {attempt}"
+            );
         }
         let entries = client.list_audit(v1::ListAuditRequest::default()).await.unwrap().entries;
         let entry = entries.iter().find(|entry| entry.action == "delete-store").unwrap();

@@ -12,7 +12,8 @@ use wire::{
 };
 
 use crate::harness::{
-    CLUSTER, EDGE, Fixture, TIMEOUT, bind, create, create_consumer, files, item, rejected, set, show, until, with_store, worker,
+    CLUSTER, EDGE, Fixture, TIMEOUT, bind, create, create_consumer, files, item, rejected, set, show, until,
+    with_store, worker,
 };
 
 async fn status(client: &client::Client) -> v1::NodeStatus {
@@ -67,7 +68,8 @@ async fn bootstrap_leaves_nothing_of_the_authoritys_key_also_after_a_crash() {
     assert!(file.exists());
     fixture.start().await.stop().await;
     assert!(!file.exists());
-    // The node crashed after it had written the log and before it removed the file. Now the file has no effect, and is removed.
+    // The node crashed after it had written the log and before it removed the file. Now the file has no effect, and is
+    // removed.
     let other = seal::OperatorToken::generate(&runtime::OsEntropy);
     fixture.write_bootstrap(other.hash());
     let node = fixture.start().await;
@@ -120,10 +122,13 @@ async fn node_with_another_root_key_serves_metadata_and_says_that_it_is_locked()
     assert_eq!(show(&client, "A").await.unwrap().current_version, 1);
     rejected(client.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Locked);
     rejected(client.set_value(set("A", "two")).await, ErrorKind::Locked);
-    let copy = v1::DuplicateSecretRequest { source: crate::harness::secret("A"), name: "C".into(), ..Default::default() };
+    let copy =
+        v1::DuplicateSecretRequest { source: crate::harness::secret("A"), name: "C".into(), ..Default::default() };
     rejected(client.duplicate_secret(copy).await, ErrorKind::Locked);
-    // A change without a value needs no key. The client gives each change a request id, and a locked node recognises retries by it.
-    let request = |id: &str| v1::CreateConsumerRequest { consumer: crate::harness::worker("locked"), request_id: id.repeat(32) };
+    // A change without a value needs no key. The client gives each change a request id, and a locked node recognises
+    // retries by it.
+    let request =
+        |id: &str| v1::CreateConsumerRequest { consumer: crate::harness::worker("locked"), request_id: id.repeat(32) };
     let made = client.create_consumer(request("a")).await.unwrap();
     assert_eq!(client.create_consumer(request("a")).await.unwrap(), made);
     rejected(client.create_consumer(request("b")).await, ErrorKind::AlreadyExists);
@@ -146,7 +151,11 @@ async fn node_with_another_root_key_serves_metadata_and_says_that_it_is_locked()
     assert!(node.control.readiness().is_ready(), "the right key unlocks again");
     let client = node.operator();
     assert_eq!(client.set_value(set("A", "two")).await.unwrap().version, 2);
-    assert_eq!(client.create_consumer(request("a")).await.unwrap(), made, "the retry of a request that a locked node took");
+    assert_eq!(
+        client.create_consumer(request("a")).await.unwrap(),
+        made,
+        "the retry of a request that a locked node took"
+    );
     node.stop().await;
 }
 
@@ -169,8 +178,11 @@ async fn data_key_is_replaced_when_its_uses_are_spent() {
     });
     let mut failed = 0;
     for task in racing.collect::<Vec<_>>() {
-        failed +=
-            usize::from(task.await.unwrap().is_err_and(|error| rejected(Err::<(), _>(error), ErrorKind::Reseal).contains("try again")));
+        failed += usize::from(
+            task.await
+                .unwrap()
+                .is_err_and(|error| rejected(Err::<(), _>(error), ErrorKind::Reseal).contains("try again")),
+        );
     }
     assert!(failed < 6, "some of those that race come through");
     node.stop().await;
@@ -193,7 +205,11 @@ async fn data_key_is_replaced_when_its_uses_are_spent() {
     log.close().await;
 }
 
-async fn wait_live(node: &crate::harness::Node<'_>, position: v1::Position, deadline_ms: u64) -> Result<v1::WaitLiveReply, PublicError> {
+async fn wait_live(
+    node: &crate::harness::Node<'_>,
+    position: v1::Position,
+    deadline_ms: u64,
+) -> Result<v1::WaitLiveReply, PublicError> {
     let mut request = Request::new(v1::WaitLiveRequest { position: Some(position), deadline_ms, store: None });
     request.metadata_mut().insert("authorization", node.bearer().parse().unwrap());
     let reply = ReceiptsClient::new(node.channel(None)).wait_live(request).await;
@@ -211,7 +227,9 @@ async fn nothing_is_live_where_no_edge_is_known_or_none_has_spoken() {
         let position = receipt.position.unwrap();
         // A wait of 0 ms answers at once. A wait of 50 ms ends in time, though no edge reports anything.
         for deadline in [0, 50] {
-            let response = tokio::time::timeout(TIMEOUT / 4, wait_live(&node, position, deadline)).await.expect("within its deadline");
+            let response = tokio::time::timeout(TIMEOUT / 4, wait_live(&node, position, deadline))
+                .await
+                .expect("within its deadline");
             let reply = response.unwrap();
             assert_eq!((reply.edges_live, reply.edges_known), (0, u32::from(with_edge)));
             assert_eq!(reply.behind.len(), usize::from(with_edge), "{:?}", reply.behind);
@@ -229,7 +247,8 @@ async fn shutdown_cuts_waiting_calls_and_streams_within_its_deadline() {
     let node = fixture.start_with(fixture.config_with_edge()).await;
     let client = node.operator();
     with_store(&client).await;
-    let position = client.create_secrets(create(vec![item("A", "a")])).await.unwrap().receipt.unwrap().position.unwrap();
+    let position =
+        client.create_secrets(create(vec![item("A", "a")])).await.unwrap().receipt.unwrap().position.unwrap();
 
     let mut health = Grpc::new(node.channel(None));
     health.ready().await.unwrap();
@@ -249,7 +268,10 @@ async fn shutdown_cuts_waiting_calls_and_streams_within_its_deadline() {
     let messages = tokio_stream::once(up).chain(tokio_stream::pending());
     let mut frames = feed.subscribe(messages).await.unwrap().into_inner();
     frames.message().await.unwrap().expect("the feed begins");
-    until("the edge counts as connected", async || status(&client).await.edges.iter().any(|edge| edge.connected).then_some(())).await;
+    until("the edge counts as connected", async || {
+        status(&client).await.edges.iter().any(|edge| edge.connected).then_some(())
+    })
+    .await;
 
     let cut = async {
         let waiting = wait_live(&node, position, 60_000);
@@ -277,10 +299,15 @@ async fn values_and_tokens_are_in_no_error_and_no_file() {
     with_store(&client).await;
     create_consumer(&client, "web").await;
     client.create_secrets(create(vec![item("A", marked)])).await.unwrap();
-    client.set_value(v1::SetValueRequest { request_id: "1".repeat(32), ..set("A", format!("2{marked}")) }).await.unwrap();
-    let copy = v1::DuplicateSecretRequest { source: crate::harness::secret("A"), name: "B".into(), ..Default::default() };
+    client
+        .set_value(v1::SetValueRequest { request_id: "1".repeat(32), ..set("A", format!("2{marked}")) })
+        .await
+        .unwrap();
+    let copy =
+        v1::DuplicateSecretRequest { source: crate::harness::secret("A"), name: "B".into(), ..Default::default() };
     client.duplicate_secret(copy).await.unwrap();
-    let token = v1::CreateConsumerTokenRequest { consumer: worker("web"), request_id: "2".repeat(32), ..Default::default() };
+    let token =
+        v1::CreateConsumerTokenRequest { consumer: worker("web"), request_id: "2".repeat(32), ..Default::default() };
     let token = client.create_consumer_token(token).await.unwrap().token;
 
     let mut errors = Vec::new();
@@ -311,7 +338,8 @@ async fn values_and_tokens_are_in_no_error_and_no_file() {
     let wrong = seal::OperatorToken::generate(&runtime::OsEntropy).text().expose().to_owned();
     seen(node.client(&wrong).status(v1::ShowStatusRequest {}).await.unwrap_err());
     seen(node.client(&token).status(v1::ShowStatusRequest {}).await.unwrap_err());
-    let misplaced = v1::RevokeConsumerTokenRequest { consumer: worker("web"), token_id: token.clone(), request_id: String::new() };
+    let misplaced =
+        v1::RevokeConsumerTokenRequest { consumer: worker("web"), token_id: token.clone(), request_id: String::new() };
     seen(client.revoke_consumer_token(misplaced).await.unwrap_err());
     let first = fixture.first_token();
     assert!(!format!("{client:?}").contains(&first));
@@ -319,10 +347,16 @@ async fn values_and_tokens_are_in_no_error_and_no_file() {
 
     let needles = [marked, &wrong, &token, &first].map(str::as_bytes);
     for text in &errors {
-        assert!(!text.contains(marked) && [&wrong, &token, &first].iter().all(|token| !text.contains(&token[4..])), "{text}");
+        assert!(
+            !text.contains(marked) && [&wrong, &token, &first].iter().all(|token| !text.contains(&token[4..])),
+            "{text}"
+        );
     }
     let files = files(&fixture.data());
-    assert!(files.iter().any(|(path, bytes)| path.starts_with(fixture.data().join("raft")) && bytes.len() > 1000), "the log is there");
+    assert!(
+        files.iter().any(|(path, bytes)| path.starts_with(fixture.data().join("raft")) && bytes.len() > 1000),
+        "the log is there"
+    );
     for (path, bytes) in files {
         let holds = |needle: &[u8]| bytes.windows(needle.len()).any(|window| window == needle);
         assert!(!needles.iter().any(|needle| holds(needle)), "{}", path.display());
@@ -335,7 +369,10 @@ async fn data_of_a_higher_feature_level_is_rejected_as_too_new() {
     let node = fixture.start().await;
     let file = fixture.data().join("level");
     let expected = format!("{}\n", state::FEATURE_LEVEL_MAX).into_bytes();
-    until("the level to be recorded", async || runtime::read_checked_file(&file).ok().filter(|level| *level == expected)).await;
+    until("the level to be recorded", async || {
+        runtime::read_checked_file(&file).ok().filter(|level| *level == expected)
+    })
+    .await;
     node.stop().await;
     runtime::write_checked_file(&file, b"999\n").unwrap();
     assert!(matches!(fixture.try_start(fixture.config()).await, Err(control::ControlError::TooOld { .. })));

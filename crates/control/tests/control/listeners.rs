@@ -2,7 +2,9 @@
 
 use prost::Message;
 use state::{Grant, GrantScope, Role};
-use tonic::{Code, Request, Status, client::Grpc, codegen::http::uri::PathAndQuery, metadata::MetadataValue, transport::Channel};
+use tonic::{
+    Code, Request, Status, client::Grpc, codegen::http::uri::PathAndQuery, metadata::MetadataValue, transport::Channel,
+};
 use types::{AccountId, NodeId, StoreId};
 use wire::{
     ErrorKind, PublicError,
@@ -10,17 +12,22 @@ use wire::{
 };
 
 use crate::harness::{
-    ACCOUNT, CONTROL, EDGE, Fixture, Node, TIMEOUT, create, create_store, item, rejected, secret, set, show, store, with_store,
+    ACCOUNT, CONTROL, EDGE, Fixture, Node, TIMEOUT, create, create_store, item, rejected, secret, set, show, store,
+    with_store,
 };
 
-/// The path of every method of the public API, and also of the feed and of reflection. Only edges serve lookups, and logins are for strangers.
+/// The path of every method of the public API, and also of the feed and of reflection. Only edges serve lookups, and
+/// logins are for strangers.
 fn methods() -> Vec<PathAndQuery> {
     let schema = prost_types::FileDescriptorSet::decode(wire::DESCRIPTORS).unwrap();
     let services = schema.file.iter().flat_map(|file| file.service.iter().map(|service| (file.package(), service)));
     let public = |package, service: &str| package == "cinnabar.v1" && !["Lookup", "Logins"].contains(&service);
     let own = services.filter(|(package, service)| public(*package, service.name()) || service.name() == "Feed");
     let paths = own.flat_map(|(package, service)| {
-        service.method.iter().map(move |method| format!("/{package}.{}/{}", service.name(), method.name()).parse().unwrap())
+        service
+            .method
+            .iter()
+            .map(move |method| format!("/{package}.{}/{}", service.name(), method.name()).parse().unwrap())
     });
     let reflection = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo".parse().unwrap();
     paths.chain([reflection]).collect()
@@ -60,7 +67,9 @@ fn other_key(fixture: &Fixture, node: NodeId) -> runtime::config::TlsFiles {
     std::fs::remove_file(&files.key).unwrap();
     let made = fixture.pki.node(node).unwrap();
     let other = runtime::config::TlsFiles { cert: fixture.at("other.pem"), key: fixture.at("other.key"), ca: made.ca };
-    for (path, bytes) in [(&other.cert, std::fs::read(&made.cert).unwrap()), (&other.key, std::fs::read(&made.key).unwrap())] {
+    for (path, bytes) in
+        [(&other.cert, std::fs::read(&made.cert).unwrap()), (&other.key, std::fs::read(&made.key).unwrap())]
+    {
         runtime::write_secret_file(path, &bytes).unwrap();
     }
     runtime::write_secret_file(&files.cert, &registered.0).unwrap();
@@ -80,7 +89,8 @@ async fn stranger_is_turned_away_before_a_body_is_read() {
     let strangers = |text: Option<String>| (node.channel(None), text);
     let consumer = seal::ConsumerToken::generate(&runtime::OsEntropy).text().expose().to_owned();
     let first = fixture.first_token();
-    let mut callers = vec![strangers(None), strangers(Some("Bearer".into())), strangers(Some(format!("Basic {first}")))];
+    let mut callers =
+        vec![strangers(None), strangers(Some("Bearer".into())), strangers(Some(format!("Basic {first}")))];
     callers.push(strangers(Some(format!("Bearer {}", unknown_token()))));
     callers.push(strangers(Some(format!("Bearer {consumer}"))));
     callers.push(strangers(Some(format!("Bearer {}", &first[..first.len() - 1]))));
@@ -92,7 +102,8 @@ async fn stranger_is_turned_away_before_a_body_is_read() {
     for (place, (channel, text)) in callers.iter().enumerate() {
         for path in &methods {
             // Only the edge may report the lookups that it served. `Subscribe` has a test of its own.
-            let may_pass = path.path().ends_with("Feed/Subscribe") || (place == edge_place && path.path().ends_with("Reads/Report"));
+            let may_pass = path.path().ends_with("Feed/Subscribe")
+                || (place == edge_place && path.path().ends_with("Reads/Report"));
             if may_pass {
                 continue;
             }
@@ -155,9 +166,11 @@ async fn roles_allow_what_they_say_and_nothing_outside_their_reach() {
     let client = node.operator();
     let mine = with_store(&client).await;
     create_store(&client, "other").await;
-    let theirs = client.create_account(v1::CreateAccountRequest { name: "theirs".into(), ..Default::default() }).await.unwrap();
+    let theirs =
+        client.create_account(v1::CreateAccountRequest { name: "theirs".into(), ..Default::default() }).await.unwrap();
     let their_account = theirs.account.unwrap().id;
-    let request = v1::CreateStoreRequest { account: their_account.clone(), name: "default".into(), ..Default::default() };
+    let request =
+        v1::CreateStoreRequest { account: their_account.clone(), name: "default".into(), ..Default::default() };
     let their_store = client.create_store(request).await.unwrap().store.unwrap().id;
     client.create_secrets(create(vec![item("A", "a")])).await.unwrap();
     let their = v1::CreateSecretsRequest {
@@ -189,14 +202,23 @@ async fn roles_allow_what_they_say_and_nothing_outside_their_reach() {
     rejected(admin.bind(crate::harness::bind("web", "DB", "A")).await, ErrorKind::Denied);
     let token = v1::CreateConsumerTokenRequest { consumer: crate::harness::worker("web"), ..Default::default() };
     rejected(admin.create_consumer_token(token).await, ErrorKind::Denied);
-    rejected(admin.create_account(v1::CreateAccountRequest { name: "new".into(), ..Default::default() }).await, ErrorKind::Denied);
-    rejected(admin.set_quota(v1::SetQuotaRequest { account: ACCOUNT.into(), ..Default::default() }).await, ErrorKind::Denied);
+    rejected(
+        admin.create_account(v1::CreateAccountRequest { name: "new".into(), ..Default::default() }).await,
+        ErrorKind::Denied,
+    );
+    rejected(
+        admin.set_quota(v1::SetQuotaRequest { account: ACCOUNT.into(), ..Default::default() }).await,
+        ErrorKind::Denied,
+    );
     narrow.set_value(set("A", "y")).await.unwrap();
-    let stores = narrow.list_stores(v1::ListStoresRequest { account: ACCOUNT.into(), page: None }).await.unwrap().stores;
+    let stores =
+        narrow.list_stores(v1::ListStoresRequest { account: ACCOUNT.into(), page: None }).await.unwrap().stores;
     assert!(matches!(&stores[..], [one] if one.id == mine.id), "{stores:?}");
     rejected(narrow.show_store(v1::ShowStoreRequest { store: store("other") }).await, ErrorKind::NotFound);
     rejected(
-        narrow.create_store(v1::CreateStoreRequest { account: ACCOUNT.into(), name: "x".into(), ..Default::default() }).await,
+        narrow
+            .create_store(v1::CreateStoreRequest { account: ACCOUNT.into(), name: "x".into(), ..Default::default() })
+            .await,
         ErrorKind::Denied,
     );
 
@@ -247,7 +269,11 @@ async fn bare_id_is_never_taken_for_a_name() {
 
     assert_eq!(by_id_alone(&node, &real.id).await.unwrap().name, "A");
     let named = Some(v1::SecretRef { account: ACCOUNT.into(), store: "decoys".into(), secret: real.id.clone() });
-    assert_eq!(client.show_secret(v1::ShowSecretRequest { secret: named }).await.unwrap().id, decoy.id, "with its store it is a name");
+    assert_eq!(
+        client.show_secret(v1::ShowSecretRequest { secret: named }).await.unwrap().id,
+        decoy.id,
+        "with its store it is a name"
+    );
     // Within one store, an id wins over a name.
     client.create_secrets(create(vec![item(&decoy.id, "other")])).await.unwrap();
     let same = client.create_secrets(create(vec![item(&real.id, "same store")])).await.unwrap().secrets.remove(0);
@@ -261,7 +287,10 @@ async fn bare_id_is_never_taken_for_a_name() {
     assert_eq!((&by_own_id.name, by_own_id.current_version), (&real.id, 1));
     let nameless = Some(v1::SecretRef { account: ACCOUNT.into(), secret: "A".into(), ..Default::default() });
     rejected(client.show_secret(v1::ShowSecretRequest { secret: nameless }).await, ErrorKind::InvalidArgument);
-    assert_eq!(client.list_versions(v1::ListVersionsRequest { secret: secret(&same.id) }).await.unwrap().versions.len(), 1);
+    assert_eq!(
+        client.list_versions(v1::ListVersionsRequest { secret: secret(&same.id) }).await.unwrap().versions.len(),
+        1
+    );
     node.stop().await;
 }
 
@@ -272,7 +301,8 @@ async fn connection_for_node_calls_reaches_no_other_route_even_with_a_valid_toke
 
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let tls = ClientTls::without_certificate(&fixture.pki.ca(), Expect::Host { cluster: None }).unwrap().for_node_calls();
+    let tls =
+        ClientTls::without_certificate(&fixture.pki.ca(), Expect::Host { cluster: None }).unwrap().for_node_calls();
     let channel = tls.channel(&node.control.address().into());
     for (path, status) in [
         ("/cinnabar.internal.v1.Enrol/Join", 200),
@@ -283,7 +313,10 @@ async fn connection_for_node_calls_reaches_no_other_route_even_with_a_valid_toke
         ("/client/v4/accounts", 403),
         ("/unknown", 403),
     ] {
-        let request = ::http::Request::post(path).header("authorization", node.bearer()).body(tonic::body::Body::empty()).unwrap();
+        let request = ::http::Request::post(path)
+            .header("authorization", node.bearer())
+            .body(tonic::body::Body::empty())
+            .unwrap();
         assert_eq!(channel.clone().oneshot(request).await.unwrap().status(), status, "{path}");
     }
     node.stop().await;

@@ -24,9 +24,12 @@ use wire::{
     v1::{self, lookup_client::LookupClient},
 };
 
-use crate::harness::{CLUSTER, CONTROL, Fixture, TIMEOUT, bind, create, create_consumer, item, metrics, set, until, with_store, worker};
+use crate::harness::{
+    CLUSTER, CONTROL, Fixture, TIMEOUT, bind, create, create_consumer, item, metrics, set, until, with_store, worker,
+};
 
-/// A clock that a test can advance. When it is frozen, no sleep of a second ends, so the voter proposes no tick, as if it had no quorum.
+/// A clock that a test can advance. When it is frozen, no sleep of a second ends, so the voter proposes no tick, as if
+/// it had no quorum.
 struct Warped {
     real: RealClock,
     ahead_ms: AtomicU64,
@@ -79,7 +82,9 @@ fn config(fixture: &Fixture) -> ControlConfig {
 }
 
 fn unix(fixture: &Fixture) -> Channel {
-    tonic::transport::Endpoint::from_shared(format!("unix://{}", fixture.at("control.sock").display())).unwrap().connect_lazy()
+    tonic::transport::Endpoint::from_shared(format!("unix://{}", fixture.at("control.sock").display()))
+        .unwrap()
+        .connect_lazy()
 }
 
 /// The smallest request, with or without a token.
@@ -93,7 +98,11 @@ fn get(binding: &str, token: Option<&str>) -> Request<v1::GetRequest> {
     request
 }
 
-fn fresh(mut request: Request<v1::GetRequest>, min_position: Option<Position>, max_age_ms: Option<u64>) -> Request<v1::GetRequest> {
+fn fresh(
+    mut request: Request<v1::GetRequest>,
+    min_position: Option<Position>,
+    max_age_ms: Option<u64>,
+) -> Request<v1::GetRequest> {
     request.get_mut().freshness = Some(v1::Freshness { min_position: min_position.map(Into::into), max_age_ms });
     request
 }
@@ -145,7 +154,12 @@ async fn control_node_serves_what_is_bound_rejects_the_rest_and_never_goes_back(
 
     // Now a rule for the uid replaces the token. The new state is still shown after the restart.
     let uid = std::fs::metadata(fixture.data()).unwrap().uid();
-    let rule = PeerRule { user: None, uid: Some(uid), account: account.parse().unwrap(), consumers: vec!["worker/web".parse().unwrap()] };
+    let rule = PeerRule {
+        user: None,
+        uid: Some(uid),
+        account: account.parse().unwrap(),
+        consumers: vec!["worker/web".parse().unwrap()],
+    };
     let node = fixture.start_with(ControlConfig { peer: vec![rule], ..config(&fixture) }).await;
     let again = fresh(get("DB", None), Some(shown), None);
     let found = read(unix(&fixture), again).await.unwrap();
@@ -160,7 +174,8 @@ async fn control_node_serves_what_is_bound_rejects_the_rest_and_never_goes_back(
 async fn control_node_without_ticks_grows_old_and_obeys_the_bounds_of_an_edge() {
     let fixture = Fixture::new();
     let warped = Warped::new();
-    let options = ControlOptions { clock: Arc::new(Shared(warped.clone())), ..ControlOptions::new(config(&fixture), metrics()) };
+    let options =
+        ControlOptions { clock: Arc::new(Shared(warped.clone())), ..ControlOptions::new(config(&fixture), metrics()) };
     let control = Control::start(options).await.unwrap();
     let node = fixture.node(control);
     let (token, _) = furnished(&node.operator()).await;
@@ -203,6 +218,10 @@ async fn locked_control_node_says_unavailable_to_lookups() {
         (!matches!(kind, ErrorKind::NotSynced | ErrorKind::TooStale)).then_some(kind)
     });
     assert_eq!(ended.await, ErrorKind::Unavailable);
-    assert_eq!(read(unix(&fixture), get("NOPE", Some(&token))).await.unwrap_err(), ErrorKind::NotBound, "that needs no key");
+    assert_eq!(
+        read(unix(&fixture), get("NOPE", Some(&token))).await.unwrap_err(),
+        ErrorKind::NotBound,
+        "that needs no key"
+    );
     node.stop().await;
 }

@@ -17,8 +17,11 @@ async fn make(client: &Client, who: Option<v1::MemberRef>, roles: &[v1::TokenGra
 }
 
 fn token_of(who: Option<v1::MemberRef>, permission: &str, reach: &[(&str, &str)]) -> v1::CreateTokenRequest {
-    let reach =
-        reach.iter().map(|(account, store)| v1::TokenReach { account: (*account).into(), store: (*store).into(), ..Default::default() });
+    let reach = reach.iter().map(|(account, store)| v1::TokenReach {
+        account: (*account).into(),
+        store: (*store).into(),
+        ..Default::default()
+    });
     v1::CreateTokenRequest { member: who, permission: permission.into(), reach: reach.collect(), ..Default::default() }
 }
 
@@ -75,11 +78,13 @@ async fn roles_of_a_member_are_those_of_all_its_tokens_as_far_as_permission_and_
     assert!(one.grants.iter().all(|grant| !grant.store.is_empty()), "the roles are shown within the reach: {one:?}");
 
     // Taking the role away takes it from all tokens.
-    let revoke = v1::RevokeRoleRequest { member: ann.clone(), role: Some(role("admin", ACCOUNT, "")), ..Default::default() };
+    let revoke =
+        v1::RevokeRoleRequest { member: ann.clone(), role: Some(role("admin", ACCOUNT, "")), ..Default::default() };
     assert_eq!(operator.revoke_role(revoke.clone()).await.unwrap().member.unwrap().roles.len(), 1);
     rejected(operator.revoke_role(revoke).await, ErrorKind::NotFound);
     rejected(edits.create_secrets(create(vec![item("C", "c")])).await, ErrorKind::Denied);
-    let gone = operator.delete_member(v1::DeleteMemberRequest { member: ann.clone(), ..Default::default() }).await.unwrap();
+    let gone =
+        operator.delete_member(v1::DeleteMemberRequest { member: ann.clone(), ..Default::default() }).await.unwrap();
     assert_eq!(gone.tokens, 3);
     for client in [edits, reads, side] {
         rejected(client.who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
@@ -95,7 +100,11 @@ async fn administrator_of_an_account_manages_and_sees_what_is_at_home_there() {
     let operator = node.operator();
     with_store(&operator).await;
     operator.create_account(v1::CreateAccountRequest { name: "rival".into(), ..Default::default() }).await.unwrap();
-    let boss = v1::CreateTokenRequest { name: "boss".into(), grants: vec![role("super-administrator", ACCOUNT, "")], ..Default::default() };
+    let boss = v1::CreateTokenRequest {
+        name: "boss".into(),
+        grants: vec![role("super-administrator", ACCOUNT, "")],
+        ..Default::default()
+    };
     let (boss_id, boss) = holder(&node, &operator, boss).await;
     let everywhere = make(&operator, member("", "everywhere"), &[role("super-administrator", "", "")]).await;
     make(&operator, member("rival", "other"), &[role("admin", "", "")]).await;
@@ -122,7 +131,9 @@ async fn administrator_of_an_account_manages_and_sees_what_is_at_home_there() {
     let (dev_token, dev) = holder(&node, &boss, token_of(member("", "dev"), "edit", &[])).await;
     rejected(dev.grant_role(grant(member("", "dev"), role("super-administrator", "", ""))).await, ErrorKind::Denied);
     rejected(dev.list_tokens(v1::ListTokensRequest::default()).await, ErrorKind::Denied);
-    let ids = |list: v1::ListTokensReply| list.tokens.into_iter().map(|token| token.token_id).collect::<std::collections::BTreeSet<_>>();
+    let ids = |list: v1::ListTokensReply| {
+        list.tokens.into_iter().map(|token| token.token_id).collect::<std::collections::BTreeSet<_>>()
+    };
     let own = ids(boss.list_tokens(v1::ListTokensRequest::default()).await.unwrap());
     assert_eq!(own, [boss_id, dev_token.clone()].into());
     boss.revoke_token(v1::RevokeTokenRequest { token_id: "dev".into(), ..Default::default() }).await.unwrap();
@@ -138,7 +149,8 @@ async fn token_is_rolled_once_whoever_repeats_the_request() {
     with_store(&operator).await;
     make(&operator, member("", "ci"), &[role("admin", ACCOUNT, "")]).await;
     let (id, old) = holder(&node, &operator, token_of(member("", "ci"), "edit", &[])).await;
-    let roll = |keep_id, grace_ms| v1::RollTokenRequest { token_id: id.clone(), keep_id, grace_ms, ..Default::default() };
+    let roll =
+        |keep_id, grace_ms| v1::RollTokenRequest { token_id: id.clone(), keep_id, grace_ms, ..Default::default() };
     rejected(operator.roll_token(roll(true, 1000)).await, ErrorKind::InvalidArgument);
     // The new token gets another id, and the old one stays valid for a while.
     let next = operator.roll_token(roll(false, 3_600_000)).await.unwrap();

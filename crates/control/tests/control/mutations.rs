@@ -1,4 +1,5 @@
-//! Shows that the tests of the API's rules can fail: each rule holds, and when it is switched off, its test must notice.
+//! Shows that the tests of the API's rules can fail: each rule holds, and when it is switched off, its test must
+//! notice.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -17,14 +18,22 @@ use crate::{
 const BURST: u32 = 100;
 
 async fn token(client: &Client, role: &str, store: &str, permission: &str) -> String {
-    let grant = v1::TokenGrant { role: role.into(), account: ACCOUNT.into(), store: store.into(), ..Default::default() };
+    let grant =
+        v1::TokenGrant { role: role.into(), account: ACCOUNT.into(), store: store.into(), ..Default::default() };
     let permission = permission.into();
-    let request = v1::CreateTokenRequest { name: "tested".into(), grants: vec![grant], permission, ..Default::default() };
+    let request =
+        v1::CreateTokenRequest { name: "tested".into(), grants: vec![grant], permission, ..Default::default() };
     client.create_token(request).await.unwrap().token
 }
 
 async fn create_account(client: &Client, name: &str) -> String {
-    client.create_account(v1::CreateAccountRequest { name: name.into(), ..Default::default() }).await.unwrap().account.unwrap().id
+    client
+        .create_account(v1::CreateAccountRequest { name: name.into(), ..Default::default() })
+        .await
+        .unwrap()
+        .account
+        .unwrap()
+        .id
 }
 
 /// Tests one rule, with a name that was not used before. Fails if the rule does not hold.
@@ -57,7 +66,8 @@ async fn hold(rule: Mutation, fixture: &Fixture, node: &Node<'_>, name: &str) {
             let account = create_account(&operator, name).await;
             let quota = v1::SetQuotaRequest { account: account.clone(), secrets_max: Some(1), ..Default::default() };
             operator.set_quota(quota).await.unwrap();
-            let made = v1::CreateStoreRequest { account: account.clone(), name: "default".into(), ..Default::default() };
+            let made =
+                v1::CreateStoreRequest { account: account.clone(), name: "default".into(), ..Default::default() };
             operator.create_store(made).await.unwrap();
             let there = Some(v1::StoreRef { account, store: "default".into() });
             let one = |name| v1::CreateSecretsRequest { store: there.clone(), ..create(vec![item(name, "v")]) };
@@ -87,7 +97,8 @@ async fn hold(rule: Mutation, fixture: &Fixture, node: &Node<'_>, name: &str) {
     }
 }
 
-/// Checks that a rejected call gets into the audit log, and so does a read after it. The node writes them when it stops, at the latest.
+/// Checks that a rejected call gets into the audit log, and so does a read after it. The node writes them when it
+/// stops, at the latest.
 async fn rejection_is_noted_over_a_restart() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
@@ -102,7 +113,8 @@ async fn rejection_is_noted_over_a_restart() {
     let filter = v1::AuditFilter { principal: "tested".into(), outcome: "noted".into(), ..Default::default() };
     let rows = until("the read is noted", async || {
         let request = v1::ListAuditRequest { filter: Some(filter.clone()), ..Default::default() };
-        let rows: Vec<_> = operator.list_audit(request).await.unwrap().entries.into_iter().flat_map(|entry| entry.calls).collect();
+        let rows: Vec<_> =
+            operator.list_audit(request).await.unwrap().entries.into_iter().flat_map(|entry| entry.calls).collect();
         rows.iter().any(|row| row.call == "secrets.list").then_some(rows)
     })
     .await;

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Fixture, bind, create, create_consumer, create_store, item, page, rejected, store, with_store, worker};
+use crate::harness::{
+    ACCOUNT, Fixture, bind, create, create_consumer, create_store, item, page, rejected, store, with_store, worker,
+};
 
 /// Reads a list in pages of two. Each entry must come once, and only the last page may be short.
 macro_rules! all_pages {
@@ -62,7 +64,8 @@ async fn every_list_goes_on_where_the_page_before_ended() {
     let request = |page| v1::ListBindingsRequest { account: ACCOUNT.into(), consumer: worker("web0"), page };
     assert_eq!(all_pages!(client, list_bindings, bindings, |one| one.name, request), names("B"));
     let request = |page| v1::ListBindingsRequest { account: ACCOUNT.into(), consumer: None, page };
-    let found = all_pages!(client, list_bindings, bindings, |one| format!("{} {}", one.consumer_name, one.name), request);
+    let found =
+        all_pages!(client, list_bindings, bindings, |one| format!("{} {}", one.consumer_name, one.name), request);
     assert_eq!(found, names("web0 B").into_iter().chain(["web1 OTHER".to_owned()]).collect());
     node.stop().await;
 }
@@ -74,28 +77,49 @@ async fn page_token_that_no_page_gave_out_is_rejected() {
     let client = node.operator();
     with_store(&client).await;
     create_store(&client, "other").await;
-    let there =
-        |name: &str| v1::CreateSecretsRequest { store: store(name), ..create((0..3).map(|n| item(&format!("{name}{n}"), "v")).collect()) };
+    let there = |name: &str| v1::CreateSecretsRequest {
+        store: store(name),
+        ..create((0..3).map(|n| item(&format!("{name}{n}"), "v")).collect())
+    };
     client.create_secrets(there("default")).await.unwrap();
     client.create_secrets(there("other")).await.unwrap();
     let secrets = async |name: &str, token: &str| {
-        client.list_secrets(v1::ListSecretsRequest { store: store(name), page: page(1, token.to_owned()), filter: None }).await
+        client
+            .list_secrets(v1::ListSecretsRequest { store: store(name), page: page(1, token.to_owned()), filter: None })
+            .await
     };
     let good = secrets("default", "").await.unwrap().next_page;
     assert!(secrets("default", &good).await.is_ok());
-    for forged in
-        ["zz", "0", "é", "ffff", "-1", &good[..good.len() - 1], &good.replacen('0', "+", 1), &format!("ff{good}"), &"0".repeat(5000)]
-    {
+    for forged in [
+        "zz",
+        "0",
+        "é",
+        "ffff",
+        "-1",
+        &good[..good.len() - 1],
+        &good.replacen('0', "+", 1),
+        &format!("ff{good}"),
+        &"0".repeat(5000),
+    ] {
         let message = rejected(secrets("default", forged).await, ErrorKind::InvalidArgument);
         assert!(message.contains("page.token"), "{message}");
         rejected(
-            client.list_stores(v1::ListStoresRequest { account: ACCOUNT.into(), page: page(1, forged.to_owned()) }).await,
+            client
+                .list_stores(v1::ListStoresRequest { account: ACCOUNT.into(), page: page(1, forged.to_owned()) })
+                .await,
             ErrorKind::InvalidArgument,
         );
-        rejected(client.list_accounts(v1::ListAccountsRequest { page: page(1, forged.to_owned()) }).await, ErrorKind::InvalidArgument);
+        rejected(
+            client.list_accounts(v1::ListAccountsRequest { page: page(1, forged.to_owned()) }).await,
+            ErrorKind::InvalidArgument,
+        );
     }
-    // A page token of another list must not reveal anything of that list. It is rejected, or gives a page of the list that was asked for.
-    let stores = client.list_stores(v1::ListStoresRequest { account: ACCOUNT.into(), page: page(1, String::new()) }).await.unwrap();
+    // A page token of another list must not reveal anything of that list. It is rejected, or gives a page of the list
+    // that was asked for.
+    let stores = client
+        .list_stores(v1::ListStoresRequest { account: ACCOUNT.into(), page: page(1, String::new()) })
+        .await
+        .unwrap();
     let foreign = secrets("other", "").await.unwrap().next_page;
     for token in [stores.next_page, foreign] {
         match secrets("default", &token).await {

@@ -53,7 +53,10 @@ async fn token_that_changes_too_much_is_told_to_wait_and_the_others_are_not() {
     operator.who_am_i(v1::WhoAmIRequest {}).await.unwrap();
     // A caller who waits as long as told succeeds.
     until("a change by who has waited", async || {
-        match operator.create_store(v1::CreateStoreRequest { account: ACCOUNT.into(), name: "late".into(), ..Default::default() }).await {
+        match operator
+            .create_store(v1::CreateStoreRequest { account: ACCOUNT.into(), name: "late".into(), ..Default::default() })
+            .await
+        {
             Ok(_) => Some(()),
             Err(error) => {
                 RealClock::new().sleep(told_to_wait::<()>(Err(error))).await;
@@ -82,7 +85,9 @@ async fn address_that_shows_unknown_tokens_is_told_to_wait_and_a_good_token_from
         // Some tokens are unknown, and some do not even look like tokens.
         let stranger = if round % 3 == 0 { node.client("cbo_typo") } else { bad.clone() };
         match stranger.who_am_i(v1::WhoAmIRequest {}).await {
-            Err(error) if error.kind() == ErrorKind::Unauthenticated => assert!(waits.is_empty() || round < 2 * LOGINS, "{round}"),
+            Err(error) if error.kind() == ErrorKind::Unauthenticated => {
+                assert!(waits.is_empty() || round < 2 * LOGINS, "{round}")
+            }
             other => waits.push(told_to_wait(other)),
         }
         good.who_am_i(v1::WhoAmIRequest {}).await.unwrap();
@@ -103,14 +108,20 @@ async fn token_that_has_expired_is_met_as_one_that_never_was() {
     let operator = node.operator();
     with_store(&operator).await;
     let grant = v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), ..Default::default() };
-    let request = v1::CreateTokenRequest { name: "short".into(), grants: vec![grant], expires_in_ms: 1500, ..Default::default() };
+    let request =
+        v1::CreateTokenRequest { name: "short".into(), grants: vec![grant], expires_in_ms: 1500, ..Default::default() };
     let short = node.client(&operator.create_token(request).await.unwrap().token);
-    // A call that is under way when its token expires is rejected, but does not count as a failed login. Only calls that begin later count.
+    // A call that is under way when its token expires is rejected, but does not count as a failed login. Only calls
+    // that begin later count.
     until("the token to expire", async || short.who_am_i(v1::WhoAmIRequest {}).await.is_err().then_some(())).await;
     let before = counted("cinnabar_control_failed_logins_total");
     assert!(before <= 1, "{before}");
     let expired = rejected(short.who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
-    assert_eq!(counted("cinnabar_control_failed_logins_total"), before + 1, "an expired token is looked up as an unknown one is");
+    assert_eq!(
+        counted("cinnabar_control_failed_logins_total"),
+        before + 1,
+        "an expired token is looked up as an unknown one is"
+    );
     let unknown = rejected(node.client(&unknown()).who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
     assert_eq!(expired, unknown);
     assert_eq!(counted("cinnabar_control_failed_logins_total"), before + 2);

@@ -3,7 +3,8 @@
 use wire::{ErrorKind, v1};
 
 use crate::harness::{
-    ACCOUNT, Fixture, bind, create, create_consumer, create_store, delete, item, rejected, secret, set, show, store, with_store, worker,
+    ACCOUNT, Fixture, bind, create, create_consumer, create_store, delete, item, rejected, secret, set, show, store,
+    with_store, worker,
 };
 
 fn id(n: u8) -> String {
@@ -23,7 +24,8 @@ async fn retry_of_a_secrets_change_gets_the_first_answer_also_when_all_is_gone()
     let first = client.set_value(setting.clone()).await.unwrap();
     let again = client.set_value(setting.clone()).await.unwrap();
     assert_eq!((again.version, again.receipt), (2, first.receipt), "not a third version, and no failed expectation");
-    let copying = v1::DuplicateSecretRequest { source: secret("A"), name: "C".into(), request_id: id(3), ..Default::default() };
+    let copying =
+        v1::DuplicateSecretRequest { source: secret("A"), name: "C".into(), request_id: id(3), ..Default::default() };
     let copied = client.duplicate_secret(copying.clone()).await.unwrap();
     assert_eq!(client.duplicate_secret(copying.clone()).await.unwrap(), copied);
     let deleting = v1::DeleteSecretsRequest { request_id: id(4), ..delete(&["A", "B"], false) };
@@ -32,7 +34,11 @@ async fn retry_of_a_secrets_change_gets_the_first_answer_also_when_all_is_gone()
 
     let again = client.create_secrets(creating.clone()).await.unwrap();
     let ids = |reply: &v1::CreateSecretsReply| reply.secrets.iter().map(|secret| secret.id.clone()).collect::<Vec<_>>();
-    assert_eq!((ids(&again), again.receipt), (ids(&created), created.receipt), "the first answer, and nothing made again");
+    assert_eq!(
+        (ids(&again), again.receipt),
+        (ids(&created), created.receipt),
+        "the first answer, and nothing made again"
+    );
     assert!(again.secrets.iter().all(|secret| secret.status() == v1::SecretStatus::Deleted));
     rejected(show(&client, "A").await, ErrorKind::NotFound);
     assert_eq!(client.set_value(setting.clone()).await.unwrap().version, 2);
@@ -60,7 +66,12 @@ async fn retry_of_other_changes_gets_the_first_answer() {
     let account = v1::CreateAccountRequest { name: ACCOUNT.into(), id: String::new(), request_id: id(1) };
     let made = client.create_account(account.clone()).await.unwrap();
     assert_eq!(client.create_account(account).await.unwrap(), made);
-    let store = v1::CreateStoreRequest { account: ACCOUNT.into(), name: "default".into(), request_id: id(2), ..Default::default() };
+    let store = v1::CreateStoreRequest {
+        account: ACCOUNT.into(),
+        name: "default".into(),
+        request_id: id(2),
+        ..Default::default()
+    };
     let stored = client.create_store(store.clone()).await.unwrap();
     assert_eq!(client.create_store(store).await.unwrap(), stored);
     client.create_secrets(create(vec![item("A", "a")])).await.unwrap();
@@ -77,12 +88,13 @@ async fn retry_of_other_changes_gets_the_first_answer() {
     assert_eq!(again.receipt, bound.receipt, "and not made again");
     let list = v1::ListBindingsRequest { account: ACCOUNT.into(), ..Default::default() };
     assert!(client.list_bindings(list).await.unwrap().bindings.is_empty());
-    let quota = v1::SetQuotaRequest { account: ACCOUNT.into(), secrets_max: Some(9), request_id: id(6), ..Default::default() };
+    let quota =
+        v1::SetQuotaRequest { account: ACCOUNT.into(), secrets_max: Some(9), request_id: id(6), ..Default::default() };
     let limited = client.set_quota(quota.clone()).await.unwrap();
     assert_eq!(client.set_quota(quota).await.unwrap(), limited);
 
-    // A rejection is a response too, and is repeated even if the request would succeed by now. Only "not found" is not remembered, because a
-    // node that is behind may have looked the object up.
+    // A rejection is a response too, and is repeated even if the request would succeed by now. Only "not found" is not
+    // remembered, because a node that is behind may have looked the object up.
     let early = v1::BindRequest { request_id: id(7), ..bind("later", "DB", "A") };
     rejected(client.bind(early.clone()).await, ErrorKind::NotFound);
     create_consumer(&client, "later").await;
@@ -101,7 +113,11 @@ async fn retry_of_other_changes_gets_the_first_answer() {
 }
 
 fn token(consumer: &str, request_id: &str) -> v1::CreateConsumerTokenRequest {
-    v1::CreateConsumerTokenRequest { consumer: worker(consumer), lifetime_ms: 60_000, request_id: request_id.to_owned() }
+    v1::CreateConsumerTokenRequest {
+        consumer: worker(consumer),
+        lifetime_ms: 60_000,
+        request_id: request_id.to_owned(),
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -116,20 +132,32 @@ async fn retry_of_a_token_creation_names_the_token_and_shows_none() {
     let again = client.create_consumer_token(token("web", &id(1))).await.unwrap();
     assert_eq!((&again.token_id, &*again.token, again.receipt), (&first.token_id, "", first.receipt));
     assert_eq!((again.expires_ms, first.expires_ms > 0), (first.expires_ms, true), "it ends when the stored one does");
-    let joining = v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), request_id: id(4), ..Default::default() };
+    let joining =
+        v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), request_id: id(4), ..Default::default() };
     let joins = client.create_join_token(joining.clone()).await.unwrap();
     let again = client.create_join_token(joining).await.unwrap();
     assert_eq!((again.token_id, &*again.token, again.expires_ms), (joins.token_id, "", joins.expires_ms));
-    let roll =
-        v1::RollConsumerTokenRequest { consumer: worker("web"), token_id: first.token_id.clone(), request_id: id(2), ..Default::default() };
+    let roll = v1::RollConsumerTokenRequest {
+        consumer: worker("web"),
+        token_id: first.token_id.clone(),
+        request_id: id(2),
+        ..Default::default()
+    };
     let rolled = client.roll_consumer_token(roll.clone()).await.unwrap();
     assert!(!rolled.token.is_empty());
     let again = client.roll_consumer_token(roll).await.unwrap();
     assert_eq!((&again.token_id, &*again.token), (&rolled.token_id, ""));
-    let revoke = v1::RevokeConsumerTokenRequest { consumer: worker("web"), token_id: rolled.token_id.clone(), request_id: id(3) };
+    let revoke = v1::RevokeConsumerTokenRequest {
+        consumer: worker("web"),
+        token_id: rolled.token_id.clone(),
+        request_id: id(3),
+    };
     let revoked = client.revoke_consumer_token(revoke.clone()).await.unwrap();
     assert_eq!(client.revoke_consumer_token(revoke).await.unwrap(), revoked);
-    client.delete_consumer(v1::DeleteConsumerRequest { consumer: worker("web"), request_id: String::new() }).await.unwrap();
+    client
+        .delete_consumer(v1::DeleteConsumerRequest { consumer: worker("web"), request_id: String::new() })
+        .await
+        .unwrap();
     let again = client.create_consumer_token(token("web", &id(1))).await.unwrap();
     assert_eq!((&again.token_id, &*again.token), (&first.token_id, ""), "also when token and consumer are gone");
 
@@ -152,17 +180,20 @@ async fn retry_of_a_token_creation_names_the_token_and_shows_none() {
 async fn request_id_with_other_content_is_rejected_and_of_another_operator_is_another() {
     let fixture = Fixture::new();
     fixture.start().await.stop().await;
-    let [second] =
-        fixture.operators([vec![state::Grant { role: state::Role::SuperAdministrator, scope: state::GrantScope::Cluster }]]).await;
+    let [second] = fixture
+        .operators([vec![state::Grant { role: state::Role::SuperAdministrator, scope: state::GrantScope::Cluster }]])
+        .await;
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
-    let creating = |name: &str, value: &str| v1::CreateSecretsRequest { request_id: id(1), ..create(vec![item(name, value)]) };
+    let creating =
+        |name: &str, value: &str| v1::CreateSecretsRequest { request_id: id(1), ..create(vec![item(name, value)]) };
     client.create_secrets(creating("A", "one")).await.unwrap();
     rejected(client.create_secrets(creating("A", "two")).await, ErrorKind::RequestReused);
     rejected(client.create_secrets(creating("B", "one")).await, ErrorKind::RequestReused);
     // The id was used for another operation, though the message encodes to the same bytes.
-    let store = v1::CreateStoreRequest { account: ACCOUNT.into(), name: "x".into(), request_id: id(1), ..Default::default() };
+    let store =
+        v1::CreateStoreRequest { account: ACCOUNT.into(), name: "x".into(), request_id: id(1), ..Default::default() };
     rejected(client.create_store(store).await, ErrorKind::RequestReused);
     for value in ["two", "three"] {
         let setting = v1::SetValueRequest { request_id: id(2), ..set("A", value) };

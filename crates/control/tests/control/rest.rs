@@ -19,7 +19,10 @@ async fn secret_over_rest_is_made_shown_and_listed_without_its_value() {
 
     let listed = rest.get(&stores).await;
     assert_eq!(listed.result()[0]["id"], store.id.as_str());
-    assert_eq!(listed.body["result_info"], json!({"page": 1, "per_page": 20, "count": 1, "total_count": 1, "total_pages": 1}));
+    assert_eq!(
+        listed.body["result_info"],
+        json!({"page": 1, "per_page": 20, "count": 1, "total_count": 1, "total_pages": 1})
+    );
 
     let secrets = format!("{stores}/{}/secrets", store.id);
     let item = json!({"name": "KEY", "value": "s3cr3t", "scopes": ["workers", "ai-gateway"], "comment": "of the shop"});
@@ -89,7 +92,11 @@ pub(crate) fn names(response: &HttpResponse) -> Vec<&str> {
 async fn first_store_comes_when_somebody_lists_who_may_make_it() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let account = node.operator().create_account(v1::CreateAccountRequest { name: ACCOUNT.into(), ..Default::default() }).await.unwrap();
+    let account = node
+        .operator()
+        .create_account(v1::CreateAccountRequest { name: ACCOUNT.into(), ..Default::default() })
+        .await
+        .unwrap();
     let stores = format!("/accounts/{}/secrets_store/stores", account.account.unwrap().id);
     let rest = Rest::operator(&fixture, &node);
     let grants = vec![v1::TokenGrant { role: "reporter".into(), account: ACCOUNT.into(), ..Default::default() }];
@@ -104,7 +111,12 @@ async fn first_store_comes_when_somebody_lists_who_may_make_it() {
     // gRPC shows the same stores.
     let other = v1::CreateAccountRequest { name: "other".into(), ..Default::default() };
     node.operator().create_account(other).await.unwrap();
-    let listed = node.operator().list_stores(v1::ListStoresRequest { account: "other".into(), page: None }).await.unwrap().stores;
+    let listed = node
+        .operator()
+        .list_stores(v1::ListStoresRequest { account: "other".into(), page: None })
+        .await
+        .unwrap()
+        .stores;
     assert_eq!(listed.iter().map(|store| store.name.as_str()).collect::<Vec<_>>(), ["default_secrets_store"]);
     node.stop().await;
 }
@@ -115,7 +127,10 @@ async fn account_that_may_have_no_store_is_listed_without_trying_to_make_one() {
     let node = fixture.start().await;
     let client = node.operator();
     client.create_account(v1::CreateAccountRequest { name: ACCOUNT.into(), ..Default::default() }).await.unwrap();
-    client.set_quota(v1::SetQuotaRequest { account: ACCOUNT.into(), stores_max: Some(0), ..Default::default() }).await.unwrap();
+    client
+        .set_quota(v1::SetQuotaRequest { account: ACCOUNT.into(), stores_max: Some(0), ..Default::default() })
+        .await
+        .unwrap();
     let rest = Rest::operator(&fixture, &node);
     for _ in 0..3 {
         assert_eq!(rest.get(&format!("/accounts/{ACCOUNT}/secrets_store/stores")).await.result(), &json!([]));
@@ -123,7 +138,8 @@ async fn account_that_may_have_no_store_is_listed_without_trying_to_make_one() {
         assert!(listed.stores.is_empty());
     }
     let tried = v1::AuditFilter { actions: vec!["create-store".into()], ..Default::default() };
-    let tried = client.list_audit(v1::ListAuditRequest { filter: Some(tried), ..Default::default() }).await.unwrap().entries;
+    let tried =
+        client.list_audit(v1::ListAuditRequest { filter: Some(tried), ..Default::default() }).await.unwrap().entries;
     assert!(tried.is_empty(), "who looks leaves no refused command behind: {tried:?}");
     node.stop().await;
 }
@@ -170,9 +186,13 @@ async fn secret_is_changed_duplicated_rolled_back_and_deleted() {
 
     let nothing = rest.patch(&one, &json!({})).await;
     assert_eq!((&nothing.result()["version"], &nothing.result()["scopes"]), (&json!(1), &json!(["workers"])));
-    let all = rest.patch(&one, &json!({"value": "w", "scopes": ["workers", "access"], "comment": "c", "other": 1})).await;
+    let all =
+        rest.patch(&one, &json!({"value": "w", "scopes": ["workers", "access"], "comment": "c", "other": 1})).await;
     let shown = all.result();
-    assert_eq!((&shown["version"], &shown["scopes"], &shown["comment"]), (&json!(2), &json!(["access", "workers"]), &json!("c")));
+    assert_eq!(
+        (&shown["version"], &shown["scopes"], &shown["comment"]),
+        (&json!(2), &json!(["access", "workers"]), &json!("c"))
+    );
     assert_eq!(rest.patch(&one, &json!({"scopes": ["access", "workers"]})).await.result()["comment"], "c", "left out");
     assert_eq!(rest.patch(&one, &json!({"comment": ""})).await.result().get("comment"), None, "cleared");
     assert_eq!(rest.patch(&one, &json!({"comment": "d"})).await.result()["comment"], "d");
@@ -184,7 +204,11 @@ async fn secret_is_changed_duplicated_rolled_back_and_deleted() {
     let copy = rest.post(&format!("{one}/duplicate"), &json!({"name": "COPY"})).await;
     assert_eq!(copy.result()["scopes"], json!(["workers"]), "the store's");
     assert_eq!(rest.patch(&one, &json!({"scopes": []})).await.result()["scopes"], json!([]), "nowhere");
-    assert_eq!(rest.patch(&one, &json!({"scopes": null})).await.result()["scopes"], json!(["workers"]), "the store's again");
+    assert_eq!(
+        rest.patch(&one, &json!({"scopes": null})).await.result()["scopes"],
+        json!(["workers"]),
+        "the store's again"
+    );
     for (name, scopes) in [("LEFT_OUT", json!({})), ("NULL", json!({"scopes": null}))] {
         let mut body = json!({"name": name, "value": "v"});
         body.as_object_mut().unwrap().extend(scopes.as_object().unwrap().clone());
@@ -192,7 +216,8 @@ async fn secret_is_changed_duplicated_rolled_back_and_deleted() {
         assert_eq!(made.result()["scopes"], json!(["workers"]), "{name}");
         rest.delete(&format!("{secrets}/{name}")).await.result();
     }
-    let copy = rest.post(&format!("{one}/duplicate"), &json!({"name": "COPY", "scopes": ["workers"], "comment": ""})).await;
+    let copy =
+        rest.post(&format!("{one}/duplicate"), &json!({"name": "COPY", "scopes": ["workers"], "comment": ""})).await;
     assert_eq!(copy.error(), (409, 1003, "secret_name_already_exists: COPY"));
 
     let versions = rest.get(&format!("{one}/versions")).await;
@@ -233,7 +258,9 @@ async fn every_change_of_a_secret_says_where_it_can_be_awaited() {
     for (method, path, body) in steps {
         let response = rest.send(method.clone(), &path, &[], &body.to_string()).await;
         response.result();
-        let receipt = response.header("cinnabar-receipt").unwrap_or_else(|| panic!("{method} {path} has no receipt: {response:?}"));
+        let receipt = response
+            .header("cinnabar-receipt")
+            .unwrap_or_else(|| panic!("{method} {path} has no receipt: {response:?}"));
         let revision: u64 = receipt.split_once('.').unwrap().1.parse().unwrap();
         assert!(revision > last, "{method} {path}: {receipt} after {last}");
         last = revision;
@@ -263,7 +290,11 @@ async fn value_is_set_only_over_the_version_that_is_expected() {
     assert!(late.error().2.contains("version 2 of KEY is current, not 1"), "{late:?}");
     assert_eq!(late.header("x-should-retry"), Some("false"));
     let shown = rest.get(&one).await;
-    assert_eq!((&shown.result()["version"], &shown.result()["comment"]), (&json!(2), &json!("two")), "nothing of it was done");
+    assert_eq!(
+        (&shown.result()["version"], &shown.result()["comment"]),
+        (&json!(2), &json!("two")),
+        "nothing of it was done"
+    );
     let without = rest.patch(&one, &json!({"comment": "c", "expect_version": 2})).await;
     assert_eq!(without.error().0, 400, "it is not passed over");
     node.stop().await;
@@ -287,14 +318,19 @@ async fn reminders_and_deleted_secrets_are_shown() {
     for field in ["expires", "rotate_every_ms", "due", "overdue", "undelete_until"] {
         assert_eq!(other.get(field), None, "what was not noted is left out: {field}");
     }
-    for together in
-        [json!({"value": "w", "expires": "2100-01-01"}), json!({"value": "w", "rotate_every_ms": 1}), json!({"expires": "soon"})]
-    {
+    for together in [
+        json!({"value": "w", "expires": "2100-01-01"}),
+        json!({"value": "w", "rotate_every_ms": 1}),
+        json!({"expires": "soon"}),
+    ] {
         assert_eq!(rest.patch(&one, &together).await.error().0, 400, "{together}");
     }
     assert_eq!(rest.get(&one).await.result(), &shown, "nothing of it was done");
     let ahead = rest.patch(&format!("{secrets}/OTHER"), &json!({"expires": "2100-01-01"})).await;
-    assert_eq!((&ahead.result()["due"], &ahead.result()["overdue"]), (&json!("2100-01-01T00:00:00.000Z"), &json!(false)));
+    assert_eq!(
+        (&ahead.result()["due"], &ahead.result()["overdue"]),
+        (&json!("2100-01-01T00:00:00.000Z"), &json!(false))
+    );
     let cleared = rest.patch(&format!("{secrets}/OTHER"), &json!({"expires": ""})).await;
     assert_eq!(cleared.result().get("expires"), None);
 
@@ -343,7 +379,11 @@ async fn secrets_are_made_and_deleted_all_or_none() {
     }
     rest.post(&secrets, &json!([new("A")])).await.result();
     for body in ["", "{}", "null", r#"{"ids":"A"}"#, "{\"ids\":[\"A\"],\"ids\":[\"A\"]}"] {
-        assert_eq!(rest.send(Method::DELETE, &secrets, &[], body).await.error(), (400, 1001, "invalid_json_body"), "{body}");
+        assert_eq!(
+            rest.send(Method::DELETE, &secrets, &[], body).await.error(),
+            (400, 1001, "invalid_json_body"),
+            "{body}"
+        );
     }
     for body in [r#"{"ids":[]}"#, "[]"] {
         assert_eq!(rest.send(Method::DELETE, &secrets, &[], body).await.error().0, 400, "{body}");
@@ -380,7 +420,12 @@ async fn wrong_secret_is_rejected_by_the_word_that_clients_know() {
     rest.post(&secrets, &with("value", json!("é".repeat(32_768)))).await.result();
     let quota = format!("/accounts/{ACCOUNT}/secrets_store/quota");
     assert_eq!(rest.get(&quota).await.result()["secrets"], json!({"quota": 100, "usage": 1}));
-    let set = v1::SetQuotaRequest { account: ACCOUNT.into(), secrets_max: Some(1), stores_max: Some(1), ..Default::default() };
+    let set = v1::SetQuotaRequest {
+        account: ACCOUNT.into(),
+        secrets_max: Some(1),
+        stores_max: Some(1),
+        ..Default::default()
+    };
     node.operator().set_quota(set).await.unwrap();
     assert_eq!(rest.post(&secrets, &json!([new("B")])).await.error(), (400, 1003, "maximum_secrets_exceeded: max 1"));
     let stores = format!("/accounts/{ACCOUNT}/secrets_store/stores");
@@ -394,7 +439,14 @@ async fn list_is_paged_sorted_searched_and_filtered() {
     let node = fixture.start().await;
     let (_, secrets) = begun(&node).await;
     let rest = Rest::operator(&fixture, &node);
-    let one = |name: &str, scopes: &[&str], comment: &str| json!({"name": name, "value": "v", "scopes": scopes, "comment": comment});
+    let one = |name: &str, scopes: &[&str], comment: &str| {
+        json!({
+            "name": name,
+            "value": "v",
+            "scopes": scopes,
+            "comment": comment
+        })
+    };
     let all = [
         one("beta", &["workers"], "3"),
         one("KEY_2", &["ai_gateway"], "2"),
@@ -480,7 +532,8 @@ async fn missing_object_is_404_only_for_a_caller_who_would_see_it() {
     let rest = Rest::operator(&fixture, &node);
     let id = rest.post(&stores, &json!({"name": "other"})).await.result()["id"].as_str().unwrap().to_owned();
     let own = secrets.strip_suffix("/secrets").unwrap().rsplit('/').next().unwrap().to_owned();
-    let grants = vec![v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), store: own, ..Default::default() }];
+    let grants =
+        vec![v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), store: own, ..Default::default() }];
     let limited = v1::CreateTokenRequest { name: "limited".into(), grants, ..Default::default() };
     let limited = rest.by(&operator.create_token(limited).await.unwrap().token);
     let unknown = "e".repeat(32);
@@ -489,7 +542,11 @@ async fn missing_object_is_404_only_for_a_caller_who_would_see_it() {
         assert_eq!(limited.get(&format!("{stores}/{store}")).await.error(), denied, "{store}");
         assert_eq!(limited.delete(&format!("{stores}/{store}/secrets/A")).await.error(), denied, "{store}");
     }
-    assert_eq!(limited.get(&format!("{secrets}/NONE")).await.error(), (404, 1001, "secret_not_found"), "in a store that it sees");
+    assert_eq!(
+        limited.get(&format!("{secrets}/NONE")).await.error(),
+        (404, 1001, "secret_not_found"),
+        "in a store that it sees"
+    );
     assert_eq!(limited.get(&format!("/accounts/{unknown}")).await.error(), (403, 10000, "Authentication error"));
     assert_eq!(rest.get(&format!("{stores}/none")).await.error(), (404, 1001, "store_not_found"));
     assert_eq!(rest.get(&format!("/accounts/{unknown}")).await.error().0, 404);
@@ -534,7 +591,13 @@ async fn unknown_path_method_and_account_are_told_in_the_envelope() {
     let node = fixture.start().await;
     let (stores, _) = begun(&node).await;
     let rest = Rest::operator(&fixture, &node);
-    for path in ["/client/v4", "/client/v4/nothing", "/", "/client/v3/accounts", "/client/v4/accounts/x/../y/secrets_store/stores"] {
+    for path in [
+        "/client/v4",
+        "/client/v4/nothing",
+        "/",
+        "/client/v3/accounts",
+        "/client/v4/accounts/x/../y/secrets_store/stores",
+    ] {
         let response = rest.send_to(Method::GET, path, &[], "").await;
         assert_eq!((response.error().0, response.error().1), (404, 7003), "{path}");
         assert!(response.header("cf-ray").is_some());
@@ -545,7 +608,10 @@ async fn unknown_path_method_and_account_are_told_in_the_envelope() {
         assert_ne!(response.error().0, 500, "{account}");
         assert_ne!(response.error().0, 401, "{account}");
     }
-    assert_eq!(rest.by_nobody().send_to(Method::GET, "/client/v4/openapi.json", &[], "").await.body["openapi"], "3.1.0");
+    assert_eq!(
+        rest.by_nobody().send_to(Method::GET, "/client/v4/openapi.json", &[], "").await.body["openapi"],
+        "3.1.0"
+    );
     let labelled = rest.send(Method::GET, "/user", &[("cinnabar-request-id", "mine-1")], "").await;
     assert_eq!((labelled.header("cf-ray"), labelled.header("cinnabar-request-id")), (Some("mine-1"), Some("mine-1")));
     node.stop().await;
@@ -570,7 +636,8 @@ async fn request_that_comes_again_gets_its_first_answer_and_an_equal_one_is_anot
     let anew = send(first).await;
     assert_ne!(anew.result()[0]["id"], id);
     assert_eq!(send(again).await.result()[0]["id"], anew.result()[0]["id"], "that of the last try");
-    // The secret is gone. So the node takes the repetition for a request whose first try never arrived, and creates the secret anew.
+    // The secret is gone. So the node takes the repetition for a request whose first try never arrived, and creates the
+    // secret anew.
     rest.delete(&format!("{secrets}/A")).await.result();
     assert_ne!(send(again).await.result()[0]["id"], anew.result()[0]["id"]);
     // The first try of this request never arrived.

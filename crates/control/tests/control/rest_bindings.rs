@@ -24,10 +24,13 @@ async fn bindings_of_an_account_come_in_pages_of_what_the_caller_may_see() {
             create_consumer(&operator, consumer).await;
         }
         let consumer = json!({"kind": "worker", "name": consumer});
-        rest.post(&bindings, &json!({"consumer": consumer, "name": name, "store_id": store, "secret_name": "KEY"})).await.result();
+        rest.post(&bindings, &json!({"consumer": consumer, "name": name, "store_id": store, "secret_name": "KEY"}))
+            .await
+            .result();
     }
     let own = secrets.strip_suffix("/secrets").unwrap().rsplit('/').next().unwrap().to_owned();
-    let grants = vec![v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), store: own, ..Default::default() }];
+    let grants =
+        vec![v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), store: own, ..Default::default() }];
     let limited = v1::CreateTokenRequest { name: "limited".into(), grants, ..Default::default() };
     let limited = rest.by(&operator.create_token(limited).await.unwrap().token);
     for (rest, expected) in [(&rest, &["ONE", "TWO", "THREE"][..]), (&limited, &["ONE", "THREE"])] {
@@ -47,9 +50,18 @@ async fn binding_over_rest_is_made_once_listed_and_ended() {
     let (_, secrets) = begun(&node).await;
     create_consumer(&node.operator(), "shop").await;
     let rest = Rest::operator(&fixture, &node);
-    rest.post(&secrets, &json!([new("KEY"), new("NEXT"), {"name": "OTHER", "value": "v", "scopes": ["dex"]}])).await.result();
+    rest.post(&secrets, &json!([new("KEY"), new("NEXT"), {"name": "OTHER", "value": "v", "scopes": ["dex"]}]))
+        .await
+        .result();
     let bindings = format!("/accounts/{ACCOUNT}/secrets_store/bindings");
-    let bind = |secret: &str| json!({"consumer": {"kind": "worker", "name": "shop"}, "name": "API_KEY", "store_id": "default", "secret_name": secret});
+    let bind = |secret: &str| {
+        json!({
+            "consumer": {"kind": "worker", "name": "shop"},
+            "name": "API_KEY",
+            "store_id": "default",
+            "secret_name": secret
+        })
+    };
     let denied = (400, 10021, "secrets store binding authorization failed, check permissions and secret scopes");
     assert_eq!(rest.post(&bindings, &bind("OTHER")).await.error(), denied, "its scopes leave workers out");
     assert_eq!(rest.post(&bindings, &bind("NONE")).await.error(), denied);

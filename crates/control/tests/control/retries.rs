@@ -11,7 +11,10 @@ use types::FeatureLevel;
 use wire::v1;
 
 use crate::{
-    harness::{ACCOUNT, Cluster, Fixture, bind, change, create, create_store, delete, item, secret, set, store, with_store, worker},
+    harness::{
+        ACCOUNT, Cluster, Fixture, bind, change, create, create_store, delete, item, secret, set, store, with_store,
+        worker,
+    },
     http::Rest,
 };
 
@@ -26,8 +29,16 @@ macro_rules! list_methods {
 wire::with_services!(list_methods);
 
 /// These return no object of their own.
-const UNCOMPARED: [&str; 8] =
-    ["change_rotator", "step_rotator", "revoke_logins", "reset_time", "rotate_root", "raise_level", "rotate_authority", "finish_authority"];
+const UNCOMPARED: [&str; 8] = [
+    "change_rotator",
+    "step_rotator",
+    "revoke_logins",
+    "reset_time",
+    "rotate_root",
+    "raise_level",
+    "rotate_authority",
+    "finish_authority",
+];
 
 struct Sent {
     method: &'static str,
@@ -38,7 +49,8 @@ struct Sent {
 /// Picks the ids, versions, tags and receipts out of a response.
 fn pick_fields(response: &impl std::fmt::Debug) -> Vec<String> {
     let names = ["id", "secret_id", "token_id", "node_id", "version_id", "version", "number", "newest", "tag"];
-    let is_compared = |line: &&str| line.split_once(':').is_some_and(|(name, _)| names.contains(&name) || name.ends_with("_version"));
+    let is_compared =
+        |line: &&str| line.split_once(':').is_some_and(|(name, _)| names.contains(&name) || name.ends_with("_version"));
     let text = format!("{response:#?}");
     let receipt = text.lines().skip_while(|line| !line.contains("receipt:")).find(|line| line.contains("revision:"));
     text.lines().map(str::trim).filter(is_compared).chain(receipt).map(str::to_owned).collect()
@@ -91,12 +103,24 @@ async fn change_secrets(client: &Client, sent: &mut Vec<Sent>) {
         copy_secrets,
         CopySecretsRequest { source: store("default"), target: "default", secrets: ["A".to_owned()], name: "ACROSS" }
     );
-    let write = v1::SetValuesRequest { store: store("default"), create: vec![item("PORT", "80")], ..Default::default() };
+    let write =
+        v1::SetValuesRequest { store: store("default"), create: vec![item("PORT", "80")], ..Default::default() };
     send!(client, sent, set_variables, SetVariablesRequest { write: write, plain: ["PORT".to_owned()] });
     send!(client, sent, change_as_previewed, ChangeAsPreviewedRequest { secret: secret("PORT") });
-    send!(client, sent, delete_as_previewed, DeleteAsPreviewedRequest { store: store("default"), secrets: ["PORT".to_owned()] });
-    let values = ["A", "COPY"].map(|name| v1::NewValue { secret: name.into(), value: "4".into(), ..Default::default() });
-    send!(client, sent, set_values, SetValuesRequest { store: store("default"), values: values, create: [item("C", "1")] });
+    send!(
+        client,
+        sent,
+        delete_as_previewed,
+        DeleteAsPreviewedRequest { store: store("default"), secrets: ["PORT".to_owned()] }
+    );
+    let values =
+        ["A", "COPY"].map(|name| v1::NewValue { secret: name.into(), value: "4".into(), ..Default::default() });
+    send!(
+        client,
+        sent,
+        set_values,
+        SetValuesRequest { store: store("default"), values: values, create: [item("C", "1")] }
+    );
     send!(client, sent, destroy_secret, DestroySecretRequest { secret: secret("A"), version: 2_u64 });
     send!(client, sent, delete_secrets, delete(&["B"], false));
     send!(client, sent, undelete_secret, UndeleteSecretRequest { secret: secret("B") });
@@ -113,8 +137,11 @@ async fn change_access(client: &Client, sent: &mut Vec<Sent>) {
     send!(client, sent, create_consumer, CreateConsumerRequest { consumer: worker("app") });
     send!(client, sent, bind, bind("app", "KEY", "A"));
     send!(client, sent, unbind, UnbindRequest { consumer: worker("app"), name: "KEY" });
-    let id = send!(client, sent, create_consumer_token, CreateConsumerTokenRequest { consumer: worker("app") }).token_id;
-    let id = send!(client, sent, roll_consumer_token, RollConsumerTokenRequest { consumer: worker("app"), token_id: id }).token_id;
+    let id =
+        send!(client, sent, create_consumer_token, CreateConsumerTokenRequest { consumer: worker("app") }).token_id;
+    let id =
+        send!(client, sent, roll_consumer_token, RollConsumerTokenRequest { consumer: worker("app"), token_id: id })
+            .token_id;
     send!(client, sent, revoke_consumer_token, RevokeConsumerTokenRequest { consumer: worker("app"), token_id: id });
     send!(client, sent, delete_consumer, DeleteConsumerRequest { consumer: worker("app") });
     let ann = || v1::MemberRef { account: ACCOUNT.into(), name: "ann".into() };
@@ -130,7 +157,12 @@ async fn change_access(client: &Client, sent: &mut Vec<Sent>) {
     send!(client, sent, roll_token, RollTokenRequest { token_id: "job" });
     send!(client, sent, revoke_token, RevokeTokenRequest { token_id: "job" });
     let keys = oidc::LocalIssuer::es256("key").unwrap().keys_json();
-    send!(client, sent, create_issuer, CreateIssuerRequest { name: "idp", url: "https://idp.invalid", keys_json: keys });
+    send!(
+        client,
+        sent,
+        create_issuer,
+        CreateIssuerRequest { name: "idp", url: "https://idp.invalid", keys_json: keys }
+    );
     send!(client, sent, edit_issuer, EditIssuerRequest { name: "idp", identifying_claims: "sub".to_owned() });
     let claims = vec![v1::Claim { name: "sub".into(), value: "job".into() }];
     let gives = Some(v1::rule::Gives::Login(v1::LoginRule { member: Some(ann()), ..Default::default() }));
@@ -144,7 +176,12 @@ async fn change_access(client: &Client, sent: &mut Vec<Sent>) {
 async fn change_workers(client: &Client, sent: &mut Vec<Sent>) {
     let web = || v1::WorkerRef { account: ACCOUNT.into(), name: "web".into() };
     let script = |code: &'static str| {
-        let module = v1::WorkerModule { name: "index.js".into(), kind: "esm".into(), content: code.into(), ..Default::default() };
+        let module = v1::WorkerModule {
+            name: "index.js".into(),
+            kind: "esm".into(),
+            content: code.into(),
+            ..Default::default()
+        };
         v1::WorkerScript {
             main_module: module.name.clone(),
             compatibility_date: "2025-09-01".into(),
@@ -154,7 +191,10 @@ async fn change_workers(client: &Client, sent: &mut Vec<Sent>) {
         }
     };
     send!(client, sent, edit_worker_limits, EditWorkerLimitsRequest { account: ACCOUNT, versions: 50 });
-    let version_id = send!(client, sent, upload_worker, UploadWorkerRequest { worker: web(), script: script("1") }).version.unwrap().id;
+    let version_id = send!(client, sent, upload_worker, UploadWorkerRequest { worker: web(), script: script("1") })
+        .version
+        .unwrap()
+        .id;
     send!(client, sent, edit_worker, EditWorkerRequest { worker: web(), private: true });
     send!(
         client,
@@ -163,7 +203,12 @@ async fn change_workers(client: &Client, sent: &mut Vec<Sent>) {
         DeployWorkerRequest { worker: web(), shares: [v1::WorkerShare { version_id, basis_points: 10_000 }] }
     );
     send!(client, sent, upload_worker, UploadWorkerRequest { worker: web(), script: script("2"), deploy: true });
-    send!(client, sent, add_worker_binding, AddWorkerBindingRequest { worker: web(), name: "KEY", secret: secret("ACROSS") });
+    send!(
+        client,
+        sent,
+        add_worker_binding,
+        AddWorkerBindingRequest { worker: web(), name: "KEY", secret: secret("ACROSS") }
+    );
     retry_all(client, sent).await;
     send!(client, sent, delete_worker, DeleteWorkerRequest { worker: web() });
 }
@@ -171,7 +216,13 @@ async fn change_workers(client: &Client, sent: &mut Vec<Sent>) {
 async fn change_cluster(client: &Client, sent: &mut Vec<Sent>) {
     send!(client, sent, edit_account, EditAccountRequest { account: ACCOUNT, default_domain: "global".to_owned() });
     send!(client, sent, set_quota, SetQuotaRequest { account: ACCOUNT, secrets_max: 50 });
-    let id = send!(client, sent, create_join_token, CreateJoinTokenRequest { role: v1::NodeRole::Edge, labels: many_labels() }).token_id;
+    let id = send!(
+        client,
+        sent,
+        create_join_token,
+        CreateJoinTokenRequest { role: v1::NodeRole::Edge, labels: many_labels() }
+    )
+    .token_id;
     send!(client, sent, revoke_join_token, RevokeJoinTokenRequest { token_id: id });
     send!(client, sent, rotate_node_keys, RotateNodeKeysRequest { node: "edge-8" });
     send!(client, sent, label_node, LabelNodeRequest { node: "edge-8", set: many_labels() });
@@ -216,7 +267,8 @@ async fn retry_of_every_change_matches_the_first_response_after_writes_deletion_
     let _node = cluster.start(1).await;
     retry_all(client, sent).await;
 
-    let changes: BTreeSet<_> = METHODS.iter().filter(|(retry, _)| *retry != "repeatable").map(|(_, method)| *method).collect();
+    let changes: BTreeSet<_> =
+        METHODS.iter().filter(|(retry, _)| *retry != "repeatable").map(|(_, method)| *method).collect();
     let tested = sent.iter().map(|sent| sent.method).chain(UNCOMPARED).collect();
     assert_eq!(&changes - &tested, BTreeSet::new(), "add these changes to the test");
 }
@@ -267,7 +319,10 @@ async fn retry_over_rest_matches_the_first_response() {
     let first = send_all().await;
     client.set_value(set("A", "theirs")).await.unwrap();
     assert_eq!(send_all().await, first);
-    client.delete_store(v1::DeleteStoreRequest { store: store("default"), force: true, ..Default::default() }).await.unwrap();
+    client
+        .delete_store(v1::DeleteStoreRequest { store: store("default"), force: true, ..Default::default() })
+        .await
+        .unwrap();
     assert_eq!(send_all().await, first);
     create_store(&client, "default").await;
     client.create_secrets(create(vec![item("A", "new")])).await.unwrap();

@@ -1,4 +1,5 @@
-//! The calls and the leader's job for rollouts. The crate `state` tests their rules. The edges here never connect, and only report.
+//! The calls and the leader's job for rollouts. The crate `state` tests their rules. The edges here never connect, and
+//! only report.
 
 use client::Client;
 use types::AccountId;
@@ -11,7 +12,11 @@ use wire::{
 use crate::harness::{ACCOUNT, Cluster, create, item, rejected, secret, set, show, store, until, with_store};
 
 fn plan(stages: &[&str]) -> Option<v1::RolloutPlan> {
-    Some(v1::RolloutPlan { stages: stages.iter().map(|stage| (*stage).to_owned()).collect(), soak_ms: 1, ..Default::default() })
+    Some(v1::RolloutPlan {
+        stages: stages.iter().map(|stage| (*stage).to_owned()).collect(),
+        soak_ms: 1,
+        ..Default::default()
+    })
 }
 
 async fn wait_for(client: &Client, stage: u32, state: RolloutState) -> v1::Rollout {
@@ -22,13 +27,24 @@ async fn wait_for(client: &Client, stage: u32, state: RolloutState) -> v1::Rollo
     .await
 }
 
-/// Reports as an edge does. The control node may not have applied the stage yet, so this is repeated until the rollout has moved on.
+/// Reports as an edge does. The control node may not have applied the stage yet, so this is repeated until the rollout
+/// has moved on.
 async fn report_until_taken(cluster: &Cluster, at: u64, edges: &[u64], trial: internal::TrialReport) {
     let client = cluster.client(&[at]);
     let secret_id: types::SecretId = show(&client, "A").await.unwrap().id.parse().unwrap();
     let state = if trial.healthy { state::ReaderState::Proven } else { state::ReaderState::Following } as u32;
-    let readers = vec![internal::ReaderEvidence { secret_id: secret_id.as_bytes().to_vec().into(), consumer: "worker/web".into(), state }];
-    let rollouts = vec![internal::RolloutEvidence { rollout: trial.rollout, stage: trial.stage, soaked: true, partial: false, readers }];
+    let readers = vec![internal::ReaderEvidence {
+        secret_id: secret_id.as_bytes().to_vec().into(),
+        consumer: "worker/web".into(),
+        state,
+    }];
+    let rollouts = vec![internal::RolloutEvidence {
+        rollout: trial.rollout,
+        stage: trial.stage,
+        soaked: true,
+        partial: false,
+        readers,
+    }];
     let usage = internal::UsageReport { evidence: Some(internal::EvidenceReport { rollouts }), ..Default::default() };
     until("the reports take effect", async || {
         for edge in edges {
@@ -51,7 +67,10 @@ async fn rollout_waits_for_reports_goes_on_under_another_leader_and_is_taken_bac
     let account: AccountId = with_store(&client).await.account_id.parse().unwrap();
     client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
     let labels = [("canary".to_owned(), "true".to_owned())].into();
-    client.label_node(v1::LabelNodeRequest { node: "edge-101".into(), set: labels, ..Default::default() }).await.unwrap();
+    client
+        .label_node(v1::LabelNodeRequest { node: "edge-101".into(), set: labels, ..Default::default() })
+        .await
+        .unwrap();
     let trial = |id: v1::Position, stage| internal::TrialReport {
         account_id: account.as_bytes().to_vec().into(),
         rollout: Some(types::Position::from(id).into()),
@@ -60,7 +79,11 @@ async fn rollout_waits_for_reports_goes_on_under_another_leader_and_is_taken_bac
         failure: None,
     };
 
-    let staged = |stages: &[&str]| v1::SetValueRequest { stage: v1::Stage::Planned.into(), plan: plan(stages), ..set("A", "two") };
+    let staged = |stages: &[&str]| v1::SetValueRequest {
+        stage: v1::Stage::Planned.into(),
+        plan: plan(stages),
+        ..set("A", "two")
+    };
     rejected(client.set_value(staged(&["half"])).await, ErrorKind::InvalidArgument);
     rejected(client.set_value(v1::SetValueRequest { stage: 0, ..staged(&["50%"]) }).await, ErrorKind::InvalidArgument);
     let reply = client.set_value(staged(&["canary=true", "100%"])).await.unwrap();
@@ -73,33 +96,59 @@ async fn rollout_waits_for_reports_goes_on_under_another_leader_and_is_taken_bac
 
     // REST sends its writes like this one, without a plan.
     client
-        .set_default_plan(v1::SetDefaultPlanRequest { store: store("default"), plan: plan(&["100%"]), ..Default::default() })
+        .set_default_plan(v1::SetDefaultPlanRequest {
+            store: store("default"),
+            plan: plan(&["100%"]),
+            ..Default::default()
+        })
         .await
         .unwrap();
     let id = client.set_value(set("A", "wrong")).await.unwrap().rollout.unwrap();
-    let failure = Some(internal::TrialFailure { consumer_kind: 0, consumer_name: "web".into(), reason: "exit code 3".into() });
+    let failure =
+        Some(internal::TrialFailure { consumer_kind: 0, consumer_name: "web".into(), reason: "exit code 3".into() });
     report_until_taken(&cluster, 2, &[102], internal::TrialReport { healthy: false, failure, ..trial(id, 1) }).await;
     let reason = wait_for(&client, 1, RolloutState::Failed).await.reason;
     assert!(reason.ends_with("web failed at edge-102: exit code 3"), "{reason}");
     let filter = Some(v1::AuditFilter { actions: vec!["step-rollout".into()], ..Default::default() });
     until("the audit log has the reason", async || {
-        let entries = client.list_audit(v1::ListAuditRequest { filter: filter.clone(), ..Default::default() }).await.ok()?.entries;
+        let entries = client
+            .list_audit(v1::ListAuditRequest { filter: filter.clone(), ..Default::default() })
+            .await
+            .ok()?
+            .entries;
         entries.into_iter().flat_map(|entry| entry.target.unwrap().rollouts).find(|text| text.ends_with(&reason))
     })
     .await;
 
-    let abort = || v1::SteerRolloutRequest { secret: secret("A"), action: RolloutAction::Abort.into(), ..Default::default() };
+    let abort =
+        || v1::SteerRolloutRequest { secret: secret("A"), action: RolloutAction::Abort.into(), ..Default::default() };
     rejected(client.steer_rollout(abort()).await, ErrorKind::Precondition);
     let first = client.set_value(set("A", "doubtful")).await.unwrap();
     let expecting = |version, value| v1::SetValueRequest { expect_version: Some(version), ..set("A", value) };
     rejected(client.set_value(expecting(2, "of a second writer")).await, ErrorKind::Precondition);
-    let again = client.set_value(expecting(show(&client, "A").await.unwrap().staged_version, "doubtful")).await.unwrap();
-    assert_eq!((again.version, again.rollout), (first.version, first.rollout), "a repeated write leaves its rollout alone");
+    let again =
+        client.set_value(expecting(show(&client, "A").await.unwrap().staged_version, "doubtful")).await.unwrap();
+    assert_eq!(
+        (again.version, again.rollout),
+        (first.version, first.rollout),
+        "a repeated write leaves its rollout alone"
+    );
     assert_eq!(client.steer_rollout(abort()).await.unwrap().rollout.unwrap().state(), RolloutState::Aborted);
     client.set_value(set("A", "doubtful")).await.unwrap();
-    let same = client.set_value(v1::SetValueRequest { plan: Some(v1::RolloutPlan::default()), ..set("A", "two") }).await.unwrap();
-    assert_eq!((same.version, show(&client, "A").await.unwrap().candidate_version), (2, 0), "the old value overtakes, too");
-    let listed = client.list_rollouts(v1::ListRolloutsRequest { account: ACCOUNT.into(), only_running: false }).await.unwrap().rollouts;
+    let same = client
+        .set_value(v1::SetValueRequest { plan: Some(v1::RolloutPlan::default()), ..set("A", "two") })
+        .await
+        .unwrap();
+    assert_eq!(
+        (same.version, show(&client, "A").await.unwrap().candidate_version),
+        (2, 0),
+        "the old value overtakes, too"
+    );
+    let listed = client
+        .list_rollouts(v1::ListRolloutsRequest { account: ACCOUNT.into(), only_running: false })
+        .await
+        .unwrap()
+        .rollouts;
     let states: Vec<_> = listed.iter().map(v1::Rollout::state).collect();
     assert_eq!(states, [RolloutState::Overtaken, RolloutState::Aborted, RolloutState::Failed, RolloutState::Promoted]);
     for node in nodes {

@@ -1,4 +1,5 @@
-//! The leader's work on keys at one node: what a reseal covers, what it leaves, what stays exposed, and what happens by itself.
+//! The leader's work on keys at one node: what a reseal covers, what it leaves, what stays exposed, and what happens by
+//! itself.
 
 use std::time::Duration;
 
@@ -18,7 +19,11 @@ async fn read_status(client: &Client) -> v1::KeyStatusReply {
 
 /// The number, the state and the number of data keys of each epoch.
 async fn list_epochs(client: &Client) -> Vec<(u32, EpochState, u64)> {
-    read_status(client).await.domains[0].epochs.iter().map(|epoch| (epoch.epoch, epoch.state(), epoch.data_keys)).collect()
+    read_status(client).await.domains[0]
+        .epochs
+        .iter()
+        .map(|epoch| (epoch.epoch, epoch.state(), epoch.data_keys))
+        .collect()
 }
 
 /// Returns the number of values that were sealed again, and of those that could not be opened.
@@ -42,14 +47,19 @@ async fn reseal_covers_old_versions_deleted_secrets_and_more_bytes_than_one_step
     client.delete_secrets(delete(&["GONE"], false)).await.unwrap();
     let quota = v1::SetQuotaRequest { account: "acme".into(), value_bytes_max: Some(100), ..Default::default() };
     client.set_quota(quota).await.unwrap();
-    let list_versions = async || client.list_versions(v1::ListVersionsRequest { secret: secret("LARGE") }).await.unwrap();
+    let list_versions =
+        async || client.list_versions(v1::ListVersionsRequest { secret: secret("LARGE") }).await.unwrap();
     let before = list_versions().await;
 
     assert_eq!(reseal(&client).await, (21, 0), "a lower quota does not stop a reseal");
     assert_eq!(list_epochs(&client).await, [(1, EpochState::Active, 1)]);
     assert_eq!(list_versions().await, before);
     client.undelete_secret(v1::UndeleteSecretRequest { secret: secret("GONE"), ..Default::default() }).await.unwrap();
-    assert_eq!(client.set_value(set("GONE", "deleted")).await.unwrap().version, 1, "the writer still recognises its own value");
+    assert_eq!(
+        client.set_value(set("GONE", "deleted")).await.unwrap().version,
+        1,
+        "the writer still recognises its own value"
+    );
     node.stop().await;
 
     let log = fixture.read().await;
@@ -71,10 +81,21 @@ async fn reseal_counts_a_corrupt_value_and_keeps_it_with_its_data_key() {
     let good = log.state().value(id, record.versions[0].value_id).unwrap().unwrap();
     // The seal binds a value to its id, so this one does not open.
     let sealed = SealedValue::from_bytes(good.sealed.as_bytes().to_vec()).unwrap();
-    let value = SealedInput { value_id: ValueId::from_bytes([9; 16]), dek: good.dek, domain: KeyDomain::global(), sealed };
+    let value =
+        SealedInput { value_id: ValueId::from_bytes([9; 16]), dek: good.dek, domain: KeyDomain::global(), sealed };
     let account = record.account;
     let stage = Stage::Candidate;
-    let body = CommandBody::SetValue { account, store, secret: id, value, expect: None, stage, scopes: None, comment: None, new_dek: None };
+    let body = CommandBody::SetValue {
+        account,
+        store,
+        secret: id,
+        value,
+        expect: None,
+        stage,
+        scopes: None,
+        comment: None,
+        new_dek: None,
+    };
     log.propose(fixture.first_operator(), body).await;
     log.close().await;
 
@@ -93,7 +114,10 @@ async fn exposure_follows_the_plaintext_through_copies_and_reseals() {
     client.create_secrets(create(vec![item("KNOWN", "one"), item("REPLACED", "one")])).await.unwrap();
     let revoked = client.revoke_node(v1::RevokeNodeRequest { node: "101".into(), ..Default::default() }).await.unwrap();
     let revoked_ms = revoked.node.unwrap().revoked_ms;
-    until("the millisecond of the revocation is over", async || (read_status(&client).await.now_ms > revoked_ms).then_some(())).await;
+    until("the millisecond of the revocation is over", async || {
+        (read_status(&client).await.now_ms > revoked_ms).then_some(())
+    })
+    .await;
     client.set_value(set("REPLACED", "two")).await.unwrap();
     for (source, name) in [("KNOWN", "COPY"), ("COPY", "COPY_OF_COPY"), ("REPLACED", "CLEAN")] {
         let request = v1::DuplicateSecretRequest { source: secret(source), name: name.into(), ..Default::default() };
@@ -102,7 +126,8 @@ async fn exposure_follows_the_plaintext_through_copies_and_reseals() {
     client.delete_secrets(delete(&["COPY"], false)).await.unwrap();
     let list_exposed = async || {
         let reply = client.node_exposure(v1::ExposureRequest { node: "101".into(), page: None }).await.unwrap();
-        let mut listed: Vec<_> = reply.secrets.iter().map(|secret| format!("{} {:?}", secret.secret_name, secret.versions)).collect();
+        let mut listed: Vec<_> =
+            reply.secrets.iter().map(|secret| format!("{} {:?}", secret.secret_name, secret.versions)).collect();
         listed.sort();
         listed
     };
@@ -126,12 +151,16 @@ async fn kek_rotates_by_itself_and_a_day_later_the_old_keys_are_gone() {
         cluster.let_pass(1, DAY * days);
     };
     let until_epochs = async |wanted: &[(u32, EpochState, u64)]| {
-        until(&format!("the epochs are {wanted:?}"), async || (list_epochs(&client).await == wanted).then_some(())).await;
+        until(&format!("the epochs are {wanted:?}"), async || (list_epochs(&client).await == wanted).then_some(()))
+            .await;
     };
     with_store(&client).await;
     client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
     let status = read_status(&client).await;
-    assert_eq!(status.rotation.unwrap().next_rotation_ms - status.domains[0].epochs[0].created_ms, 90 * DAY.as_millis() as u64);
+    assert_eq!(
+        status.rotation.unwrap().next_rotation_ms - status.domains[0].epochs[0].created_ms,
+        90 * DAY.as_millis() as u64
+    );
     let every = v1::ChangeKeySettingsRequest { kek_every_ms: Some(2 * DAY.as_millis() as u64), ..Default::default() };
     client.change_key_settings(every).await.unwrap();
 

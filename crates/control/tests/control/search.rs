@@ -14,13 +14,15 @@ async fn search_fills_its_pages_and_says_that_it_was_applied() {
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
-    let mut items: Vec<_> = ["A", "B_SHOP", "C", "D", "E_SHOP", "F_SHOP", "G"].iter().map(|name| item(name, "v")).collect();
+    let mut items: Vec<_> =
+        ["A", "B_SHOP", "C", "D", "E_SHOP", "F_SHOP", "G"].iter().map(|name| item(name, "v")).collect();
     items[3].comment = "of the Shop".into();
     client.create_secrets(create(items)).await.unwrap();
     client.delete_secrets(delete(&["F_SHOP", "G"], false)).await.unwrap();
 
     let filter = Some(v1::SecretFilter { search: "shOp".into(), unused_for_ms: None });
-    let request = |token| v1::ListSecretsRequest { store: store("default"), page: page(2, token), filter: filter.clone() };
+    let request =
+        |token| v1::ListSecretsRequest { store: store("default"), page: page(2, token), filter: filter.clone() };
     let first = client.list_secrets(request(String::new())).await.unwrap();
     let second = client.list_secrets(request(first.next_page.clone())).await.unwrap();
     assert_eq!((names(&first), names(&second), second.next_page.as_str()), (vec!["B_SHOP", "D"], vec!["E_SHOP"], ""));
@@ -29,7 +31,10 @@ async fn search_fills_its_pages_and_says_that_it_was_applied() {
     assert_eq!((names(&deleted), &deleted.filter, &first.filter), (vec!["F_SHOP"], &filter, &filter));
 
     let too_long = Some(v1::SecretFilter { unused_for_ms: Some(86_400_000), ..Default::default() });
-    rejected(client.list_secrets(v1::ListSecretsRequest { filter: too_long, ..request(String::new()) }).await, ErrorKind::Precondition);
+    rejected(
+        client.list_secrets(v1::ListSecretsRequest { filter: too_long, ..request(String::new()) }).await,
+        ErrorKind::Precondition,
+    );
     node.stop().await;
 }
 
@@ -40,11 +45,17 @@ async fn list_of_tokens_names_only_what_the_caller_sees() {
     let client = node.operator();
     let default = with_store(&client).await;
     client.create_account(v1::CreateAccountRequest { name: "hidden".into(), ..Default::default() }).await.unwrap();
-    client.create_store(v1::CreateStoreRequest { account: "hidden".into(), name: "theirs".into(), ..Default::default() }).await.unwrap();
-    let grants = vec![v1::TokenGrant { role: "super-administrator".into(), account: ACCOUNT.into(), ..Default::default() }];
+    client
+        .create_store(v1::CreateStoreRequest { account: "hidden".into(), name: "theirs".into(), ..Default::default() })
+        .await
+        .unwrap();
+    let grants =
+        vec![v1::TokenGrant { role: "super-administrator".into(), account: ACCOUNT.into(), ..Default::default() }];
     let boss = v1::CreateTokenRequest { name: "boss".into(), grants, ..Default::default() };
     let reach = [(ACCOUNT, "default"), ("hidden", "theirs")];
-    let reach = reach.map(|(account, store)| v1::TokenReach { account: account.into(), store: store.into(), ..Default::default() }).into();
+    let reach = reach
+        .map(|(account, store)| v1::TokenReach { account: account.into(), store: store.into(), ..Default::default() })
+        .into();
     client.create_token(v1::CreateTokenRequest { name: "narrow".into(), reach, ..boss.clone() }).await.unwrap();
     let boss = node.client(&client.create_token(boss).await.unwrap().token);
 
@@ -53,7 +64,8 @@ async fn list_of_tokens_names_only_what_the_caller_sees() {
         let token = tokens.iter().find(|token| token.name == "narrow").unwrap();
         let grant = &token.grants[0];
         assert_eq!((&*grant.account_name, &*grant.store_name, &grant.store), (ACCOUNT, "default", &default.id));
-        let mut reach: Vec<_> = token.reach.iter().map(|reach| format!("{}/{}", reach.account_name, reach.store_name)).collect();
+        let mut reach: Vec<_> =
+            token.reach.iter().map(|reach| format!("{}/{}", reach.account_name, reach.store_name)).collect();
         reach.sort();
         assert_eq!(reach, expected);
     }

@@ -90,17 +90,26 @@ async fn snapshot_is_cut_when_its_token_is_revoked_or_its_holder_loses_the_role(
     let role = |role: &str| v1::TokenGrant { role: role.to_owned(), ..Default::default() };
     let member = Some(v1::MemberRef { name: "backup".to_owned(), ..Default::default() });
     let roles = vec![role("super-administrator"), role("reporter")];
-    operator.create_member(v1::CreateMemberRequest { member: member.clone(), roles, ..Default::default() }).await.unwrap();
+    operator
+        .create_member(v1::CreateMemberRequest { member: member.clone(), roles, ..Default::default() })
+        .await
+        .unwrap();
     for expected in [ErrorKind::Unauthenticated, ErrorKind::Denied] {
         let request = v1::CreateTokenRequest { member: member.clone(), ..Default::default() };
         let made = operator.create_token(request).await.unwrap();
         let mut parts = node.client(&made.token).save_snapshot().await.unwrap();
         assert!(matches!(parts.next().await.unwrap(), Some(Part::Begin(_))));
         if expected == ErrorKind::Unauthenticated {
-            operator.revoke_token(v1::RevokeTokenRequest { token_id: made.token_id, ..Default::default() }).await.unwrap();
+            operator
+                .revoke_token(v1::RevokeTokenRequest { token_id: made.token_id, ..Default::default() })
+                .await
+                .unwrap();
         } else {
             let role = Some(role("super-administrator"));
-            operator.revoke_role(v1::RevokeRoleRequest { member: member.clone(), role, ..Default::default() }).await.unwrap();
+            operator
+                .revoke_role(v1::RevokeRoleRequest { member: member.clone(), role, ..Default::default() })
+                .await
+                .unwrap();
         }
         let end = loop {
             match parts.next().await {
@@ -119,7 +128,16 @@ async fn snapshot_is_for_super_administrators_of_the_cluster() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     with_store(&node.operator()).await;
-    let account = node.operator().list_accounts(v1::ListAccountsRequest::default()).await.unwrap().accounts.remove(0).id.parse().unwrap();
+    let account = node
+        .operator()
+        .list_accounts(v1::ListAccountsRequest::default())
+        .await
+        .unwrap()
+        .accounts
+        .remove(0)
+        .id
+        .parse()
+        .unwrap();
     node.stop().await;
     let of = |role, scope| vec![Grant { role, scope }];
     let [admin, own_account, cluster] = fixture
@@ -143,7 +161,8 @@ async fn snapshots_by_schedule_are_whole_and_kept_to_their_number() {
     let fixture = Fixture::new();
     let mut config = fixture.config();
     let dir = fixture.at("backups");
-    config.snapshots = SnapshotsConfig { folder: dir.clone(), every: DurationOrNever::after(Duration::from_secs(1)), keep: 2 };
+    config.snapshots =
+        SnapshotsConfig { folder: dir.clone(), every: DurationOrNever::after(Duration::from_secs(1)), keep: 2 };
     // A backup from a wrong clock must neither stop the schedule nor count for `keep`.
     let future = "cinnabar-21000101T000000Z-1.1.cbsnap";
     std::fs::create_dir(&dir).unwrap();
@@ -157,7 +176,10 @@ async fn snapshots_by_schedule_are_whole_and_kept_to_their_number() {
         names
     };
     let first = until("a snapshot by schedule", async || names().first().cloned()).await;
-    until("the first to be pushed out by two others", async || (names().len() == 2 && !names().contains(&first)).then_some(())).await;
+    until("the first to be pushed out by two others", async || {
+        (names().len() == 2 && !names().contains(&first)).then_some(())
+    })
+    .await;
     node.stop().await;
     let kept = names();
     assert!((2..=3).contains(&kept.len()), "{kept:?}");

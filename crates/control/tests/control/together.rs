@@ -1,4 +1,5 @@
-//! Secrets that change together. The golden script `values_together` of the crate `state` has the rules; these tests have the call.
+//! Secrets that change together. The golden script `values_together` of the crate `state` has the rules; these tests
+//! have the call.
 
 use client::Client;
 use wire::{ErrorKind, v1};
@@ -6,7 +7,11 @@ use wire::{ErrorKind, v1};
 use crate::harness::{Fixture, create, delete, item, rejected, show, store, with_store};
 
 fn set_values(values: &[(&str, &str)]) -> v1::SetValuesRequest {
-    let new = |(name, value): &(&str, &str)| v1::NewValue { secret: (*name).into(), value: value.as_bytes().into(), ..Default::default() };
+    let new = |(name, value): &(&str, &str)| v1::NewValue {
+        secret: (*name).into(),
+        value: value.as_bytes().into(),
+        ..Default::default()
+    };
     v1::SetValuesRequest { store: store("default"), values: values.iter().map(new).collect(), ..Default::default() }
 }
 
@@ -24,15 +29,24 @@ async fn values_and_new_secrets_make_one_change_with_one_entry_however_often_it_
     let revision = |receipt: Option<v1::Receipt>| receipt.unwrap().position.unwrap().revision;
 
     let pair = set_values(&[("CERT", "c2"), ("KEY", "k2")]);
-    let request = v1::SetValuesRequest { create: vec![item("CHAIN", "ca")], request_id: "1".repeat(32), ..pair.clone() };
+    let request =
+        v1::SetValuesRequest { create: vec![item("CHAIN", "ca")], request_id: "1".repeat(32), ..pair.clone() };
     let first = client.set_values(request.clone()).await.unwrap();
     assert_eq!(revision(first.receipt), revision(before.receipt) + 1);
-    assert_eq!((&*first.secrets[1].name, first.secrets[1].current_version, &*first.created[0].name), ("KEY", 2, "CHAIN"));
+    assert_eq!(
+        (&*first.secrets[1].name, first.secrets[1].current_version, &*first.created[0].name),
+        ("KEY", 2, "CHAIN")
+    );
     let filter = v1::AuditFilter { actions: vec!["set-values".into()], ..Default::default() };
-    let entries = client.list_audit(v1::ListAuditRequest { filter: Some(filter), ..Default::default() }).await.unwrap().entries;
+    let entries =
+        client.list_audit(v1::ListAuditRequest { filter: Some(filter), ..Default::default() }).await.unwrap().entries;
     assert_eq!(entries[0].target.as_ref().unwrap().secret_names, ["CERT", "KEY", "CHAIN"]);
 
-    assert_eq!(versions_after(&client, set_values(&[("CERT", "c3"), ("KEY", "k2")])).await, [3, 2], "the key is the same");
+    assert_eq!(
+        versions_after(&client, set_values(&[("CERT", "c3"), ("KEY", "k2")])).await,
+        [3, 2],
+        "the key is the same"
+    );
     let mut stale = pair.clone();
     stale.values[1].expect_version = Some(1);
     rejected(client.set_values(stale).await, ErrorKind::Precondition);
@@ -40,12 +54,19 @@ async fn values_and_new_secrets_make_one_change_with_one_entry_however_often_it_
     rejected(client.set_values(set_values(&[("CERT", "c4"), ("KEY", &"k".repeat(65_537))])).await, ErrorKind::TooLarge);
     rejected(client.set_values(set_values(&[])).await, ErrorKind::InvalidArgument);
     rejected(client.set_values(set_values(&vec![("CERT", "c4"); 1001])).await, ErrorKind::TooLarge);
-    rejected(client.set_values(v1::SetValuesRequest { request_id: "1".repeat(32), ..pair }).await, ErrorKind::RequestReused);
+    rejected(
+        client.set_values(v1::SetValuesRequest { request_id: "1".repeat(32), ..pair }).await,
+        ErrorKind::RequestReused,
+    );
 
     client.delete_secrets(delete(&["KEY"], false)).await.unwrap();
     let again = client.set_values(request).await.unwrap();
     assert_eq!((again.receipt, &*again.secrets[0].name, again.secrets[0].current_version), (first.receipt, "CERT", 2));
-    assert_eq!(show(&client, "CERT").await.unwrap().current_version, 3, "neither a refusal nor the retry has changed it");
+    assert_eq!(
+        show(&client, "CERT").await.unwrap().current_version,
+        3,
+        "neither a refusal nor the retry has changed it"
+    );
     node.stop().await;
 }
 
@@ -53,7 +74,8 @@ async fn values_and_new_secrets_make_one_change_with_one_entry_however_often_it_
 async fn writer_who_may_not_read_cannot_guess_values_by_setting_several() {
     let fixture = Fixture::new();
     fixture.start().await.stop().await;
-    let [token] = fixture.operators([vec![state::Grant { role: state::Role::Admin, scope: state::GrantScope::Cluster }]]).await;
+    let [token] =
+        fixture.operators([vec![state::Grant { role: state::Role::Admin, scope: state::GrantScope::Cluster }]]).await;
     let node = fixture.start().await;
     let reader = node.operator();
     let writer = node.client(&token);

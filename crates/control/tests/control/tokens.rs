@@ -7,7 +7,10 @@ use crate::harness::{ACCOUNT, Fixture, rejected, with_store};
 
 async fn make(client: &Client, name: &str, role: &str, account: &str) -> v1::TokenReply {
     let grant = v1::TokenGrant { role: role.to_owned(), account: account.to_owned(), ..Default::default() };
-    client.create_token(v1::CreateTokenRequest { name: name.to_owned(), grants: vec![grant], ..Default::default() }).await.unwrap()
+    client
+        .create_token(v1::CreateTokenRequest { name: name.to_owned(), grants: vec![grant], ..Default::default() })
+        .await
+        .unwrap()
 }
 
 fn revoke(token: &str) -> v1::RevokeTokenRequest {
@@ -35,7 +38,10 @@ async fn token_is_revoked_by_name_where_only_one_has_it() {
     assert!(unknown.contains("no token has this id or name"), "{unknown}");
     // Somebody may paste the token itself. The error must not repeat it.
     let pasted = operator.revoke_token(revoke(&second.token)).await.unwrap_err();
-    assert!(!format!("{pasted:?} {pasted} {}", pasted.error).contains(&second.token[8..24]), "the error repeats a token");
+    assert!(
+        !format!("{pasted:?} {pasted} {}", pasted.error).contains(&second.token[8..24]),
+        "the error repeats a token"
+    );
 
     // A token outside of the caller's reach looks unknown, by name and by id.
     let beyond = make(&operator, "beyond", "super-administrator", "").await;
@@ -53,7 +59,12 @@ async fn call_of_who_may_not_make_it_leaves_nothing_in_the_replicated_log() {
     let operator = node.operator();
     with_store(&operator).await;
     let grant = v1::TokenGrant { role: "reporter".into(), account: ACCOUNT.into(), ..Default::default() };
-    let request = v1::CreateTokenRequest { name: "reader".into(), grants: vec![grant], permission: "read".into(), ..Default::default() };
+    let request = v1::CreateTokenRequest {
+        name: "reader".into(),
+        grants: vec![grant],
+        permission: "read".into(),
+        ..Default::default()
+    };
     let reader = node.client(&operator.create_token(request).await.unwrap().token);
     let foreign = make(&operator, "foreign", "super-administrator", "").await;
     let mut responses = Vec::new();
@@ -65,7 +76,8 @@ async fn call_of_who_may_not_make_it_leaves_nothing_in_the_replicated_log() {
     }
     assert_eq!(responses[0], responses[1], "a foreign token is as unknown as none");
     let filter = v1::AuditFilter { principal: "reader".into(), outcome: "refused".into(), ..Default::default() };
-    let entries = operator.list_audit(v1::ListAuditRequest { filter: Some(filter), ..Default::default() }).await.unwrap().entries;
+    let entries =
+        operator.list_audit(v1::ListAuditRequest { filter: Some(filter), ..Default::default() }).await.unwrap().entries;
     assert_eq!(entries, [], "each of its own");
     node.stop().await;
 }

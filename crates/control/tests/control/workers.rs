@@ -1,5 +1,5 @@
-//! Deploys over REST: at the same time, sent again, rejected, and below level 8. Also the files of scripts at control nodes.
-//! `tests/tests/clients` deploys with the real wrangler.
+//! Deploys over REST: at the same time, sent again, rejected, and below level 8. Also the files of scripts at control
+//! nodes. `tests/tests/clients` deploys with the real wrangler.
 
 use control::{Control, ControlOptions};
 use hyper::Method;
@@ -22,13 +22,25 @@ async fn deploy(rest: &Rest, worker: &str, key: &str, script: &str) -> HttpRespo
     send_upload(rest, worker, &metadata, script, &[("idempotency-key", key)]).await
 }
 
-async fn send_upload(rest: &Rest, worker: &str, metadata: &Value, script: &str, headers: &[(&str, &str)]) -> HttpResponse {
+async fn send_upload(
+    rest: &Rest,
+    worker: &str,
+    metadata: &Value,
+    script: &str,
+    headers: &[(&str, &str)],
+) -> HttpResponse {
     let body = format!(
         "--part\r\nContent-Disposition: form-data; name=\"metadata\"\r\n\r\n{metadata}\r\n\
          --part\r\nContent-Disposition: form-data; name=\"index.js\"; filename=\"index.js\"\r\n\
          Content-Type: application/javascript+module\r\n\r\n{script}\r\n--part--\r\n"
     );
-    rest.send(Method::PUT, worker, &[&[("content-type", "multipart/form-data; boundary=part")], headers].concat(), &body).await
+    rest.send(
+        Method::PUT,
+        worker,
+        &[&[("content-type", "multipart/form-data; boundary=part")], headers].concat(),
+        &body,
+    )
+    .await
 }
 
 #[tokio::test]
@@ -38,7 +50,8 @@ async fn deploy_with_an_idempotency_key_is_made_once_and_never_undoes_a_later_on
     let worker = format!("/accounts/{}/workers/scripts/web", with_store(&node.operator()).await.account_id);
     let rest = Rest::operator(&fixture, &node);
     let secret = json!({"name": "KEY", "text": "s3cret"}).to_string();
-    let put_secret = async || rest.send(Method::PUT, &format!("{worker}/secrets"), &[("idempotency-key", "second")], &secret).await;
+    let put_secret =
+        async || rest.send(Method::PUT, &format!("{worker}/secrets"), &[("idempotency-key", "second")], &secret).await;
     let deployments = async || rest.get(&format!("{worker}/deployments")).await.result()["deployments"].clone();
 
     let first = deploy(&rest, &worker, "first", "export default 1").await.result().clone();
@@ -49,7 +62,11 @@ async fn deploy_with_an_idempotency_key_is_made_once_and_never_undoes_a_later_on
 
     assert_eq!(deploy(&rest, &worker, "first", "export default 1").await.result(), &first);
     put_secret().await.result();
-    assert_eq!(deploy(&rest, &worker, "first", "export default 4").await.error().0, 409, "the key was used for something else");
+    assert_eq!(
+        deploy(&rest, &worker, "first", "export default 4").await.error().0,
+        409,
+        "the key was used for something else"
+    );
     assert_eq!(deployments().await, before);
     node.stop().await;
 }
@@ -62,7 +79,8 @@ async fn script_that_a_node_lacks_is_fetched_also_while_nothing_is_written() {
     let script = "export default {}";
     deploy(&Rest::operator(cluster.fixture(1), &nodes[0]), &worker, "key", script).await.result();
 
-    let file = cluster.fixture(1).data().join("scripts").join(storage::scripts::hash_of_script(script.as_bytes()).to_string());
+    let file =
+        cluster.fixture(1).data().join("scripts").join(storage::scripts::hash_of_script(script.as_bytes()).to_string());
     // The first round could pass only because the deploy has just changed the state.
     for _ in 0..2 {
         std::fs::remove_file(&file).unwrap();
@@ -95,7 +113,11 @@ async fn secrets_that_are_set_at_once_at_all_nodes_are_all_deployed() {
 
     // The first secrets also race for the store and the data key, and each name is set twice.
     let names = ["A", "B", "C", "D", "E", "F"];
-    let puts = names.iter().chain(names.iter().rev()).zip(rests.iter().cycle()).map(|(name, rest)| put_secret(rest, &worker, name, "v"));
+    let puts = names
+        .iter()
+        .chain(names.iter().rev())
+        .zip(rests.iter().cycle())
+        .map(|(name, rest)| put_secret(rest, &worker, name, "v"));
     for response in futures::future::join_all(puts).await {
         response.result();
     }
@@ -105,7 +127,11 @@ async fn secrets_that_are_set_at_once_at_all_nodes_are_all_deployed() {
     assert_eq!(deployments[0]["versions"][0]["version_id"], versions[0]["id"]);
 
     put_secret(&rests[0], &worker, "A", "v").await.result();
-    assert_eq!(rests[0].get(&format!("{worker}/versions")).await.result()["items"], versions, "the same value adds no version");
+    assert_eq!(
+        rests[0].get(&format!("{worker}/versions")).await.result()["items"],
+        versions,
+        "the same value adds no version"
+    );
     let page = rests[0].get(&format!("{worker}/versions?page=2&per_page=1")).await;
     assert_eq!(page.result()["items"], json!([versions[1]]));
     assert_eq!(rests[0].get(&format!("{worker}/versions?page=2")).await.result()["items"], json!([]));
@@ -128,7 +154,11 @@ async fn rejections_have_the_codes_that_wrangler_knows_and_write_nothing() {
     assert_eq!(rest.delete(&format!("{worker}/secrets/MODE")).await.error().1, 10056);
     let inherited = ["X", "Y"].map(|name| json!({"name": name, "type": "inherit"}));
     let errors = upload(&rest, &worker, json!({"bindings": inherited}), "refused").await.body["errors"].clone();
-    assert!(errors[1]["code"] == 10057 && errors[1]["message"].as_str().unwrap().starts_with("inherit binding 'Y' is invalid"), "{errors}");
+    assert!(
+        errors[1]["code"] == 10057
+            && errors[1]["message"].as_str().unwrap().starts_with("inherit binding 'Y' is invalid"),
+        "{errors}"
+    );
     let own = json!({"name": "NEW", "type": "secret_text", "text": "v"});
     for (other, words) in [
         (json!({"name": "KV", "type": "kv_namespace"}), "cinnabar worker config"),
@@ -143,24 +173,39 @@ async fn rejections_have_the_codes_that_wrangler_knows_and_write_nothing() {
     assert_eq!(upload(&rest, &worker, json!({"bindings": [own]}), "too long").await.error().0, 413);
     assert_eq!(upload(&rest, &worker, json!({"unknown": "x".repeat(1 << 20)}), "short").await.error().0, 413);
     assert_eq!(std::fs::read_dir(fixture.data().join("scripts")).unwrap().count(), 1);
-    assert_eq!(rest.get(&format!("{account}/secrets_store/stores/worker-secrets/secrets")).await.result().as_array().unwrap().len(), 1);
+    assert_eq!(
+        rest.get(&format!("{account}/secrets_store/stores/worker-secrets/secrets"))
+            .await
+            .result()
+            .as_array()
+            .unwrap()
+            .len(),
+        1
+    );
 
     let deployments = format!("{worker}/deployments");
     let back = json!({"versions": [{"version_id": first, "percentage": 100}]});
     let changed = rest.post(&deployments, &back).await;
-    assert!(changed.error().1 == 10220 && changed.error().2.ends_with("The following secrets have changed: KEY"), "{changed:?}");
+    assert!(
+        changed.error().1 == 10220 && changed.error().2.ends_with("The following secrets have changed: KEY"),
+        "{changed:?}"
+    );
     rest.post(&format!("{deployments}?force=true"), &back).await.result();
     assert_eq!(put_secret(&rest, &worker, "KEY", "v").await.error().1, 10215);
 
-    let secret = Some(v1::SecretRef { account: ACCOUNT.into(), store: "worker-secrets".into(), secret: "web--KEY".into() });
+    let secret =
+        Some(v1::SecretRef { account: ACCOUNT.into(), store: "worker-secrets".into(), secret: "web--KEY".into() });
     let destroy = v1::DestroySecretRequest { secret, version: 1, ..Default::default() };
     rejected(node.operator().destroy_secret(destroy.clone()).await, ErrorKind::Precondition);
     node.operator().destroy_secret(v1::DestroySecretRequest { force: true, ..destroy }).await.unwrap();
 
     let route = rest.send(Method::PUT, &format!("{worker}/routes"), &[], r#"[{"pattern": "a.*.com/x*y"}]"#).await;
     assert!(route.error().2.contains("not a route pattern"), "{route:?}");
-    for (path, feature) in [("d1/database", "D1"), ("storage/kv/namespaces", "KV"), ("workers/scripts/web/assets-upload-session", "assets")]
-    {
+    for (path, feature) in [
+        ("d1/database", "D1"),
+        ("storage/kv/namespaces", "KV"),
+        ("workers/scripts/web/assets-upload-session", "assets"),
+    ] {
         assert!(rest.post(&format!("{account}/{path}"), &json!({})).await.error().2.contains(feature), "{path}");
     }
     let crons = rest.send(Method::PUT, &format!("{worker}/schedules"), &[], r#"[{"cron": "* * * * *"}]"#).await;
@@ -177,13 +222,16 @@ async fn rejections_have_the_codes_that_wrangler_knows_and_write_nothing() {
 #[tokio::test]
 async fn worker_of_level_7_keeps_its_secrets_before_and_after_the_level_rises() {
     let fixture = Fixture::new();
-    let held = ControlOptions { level_max: Some(FeatureLevel::new(7)), ..ControlOptions::new(fixture.config(), metrics()) };
+    let held =
+        ControlOptions { level_max: Some(FeatureLevel::new(7)), ..ControlOptions::new(fixture.config(), metrics()) };
     let node = fixture.node(Control::start(held).await.unwrap());
     node.ready().await;
     let account = format!("/accounts/{}", with_store(&node.operator()).await.account_id);
     let rest = Rest::operator(&fixture, &node);
     let worker = format!("{account}/workers/scripts/web");
-    let count_secrets = async |rest: &Rest| rest.get(&format!("{account}/secrets_store/quota")).await.result()["secrets"]["usage"].clone();
+    let count_secrets = async |rest: &Rest| {
+        rest.get(&format!("{account}/secrets_store/quota")).await.result()["secrets"]["usage"].clone()
+    };
     for script in ["one", "two", "one"] {
         upload(&rest, &worker, json!({}), script).await.result();
     }
@@ -221,23 +269,34 @@ async fn write_to_the_store_that_would_not_reach_the_worker_is_rejected() {
 
         let own = "web--KEY";
         let store = || store("worker-secrets");
-        let secret = |name: &str| Some(v1::SecretRef { account: ACCOUNT.into(), store: "worker-secrets".into(), secret: name.into() });
+        let secret = |name: &str| {
+            Some(v1::SecretRef { account: ACCOUNT.into(), store: "worker-secrets".into(), secret: name.into() })
+        };
         let set = |name| v1::SetValueRequest { secret: secret(name), value: b"new".into(), ..Default::default() };
-        let create = |name| v1::CreateSecretsRequest { store: store(), secrets: vec![item(name, "v")], ..Default::default() };
+        let create =
+            |name| v1::CreateSecretsRequest { store: store(), secrets: vec![item(name, "v")], ..Default::default() };
         let plan = || Some(v1::RolloutPlan { stages: vec!["50%".into()], soak_ms: 1000, ..Default::default() });
         client.create_secrets(create("ordinary")).await.unwrap();
         client.set_value(set("ordinary")).await.unwrap();
 
         let values = vec![v1::NewValue { secret: own.into(), value: b"new".into(), ..Default::default() }];
-        let revert = v1::MovePointerRequest { secret: secret(own), r#move: v1::PointerMove::Revert.into(), ..Default::default() };
+        let revert = v1::MovePointerRequest {
+            secret: secret(own),
+            r#move: v1::PointerMove::Revert.into(),
+            ..Default::default()
+        };
         let mut errors = vec![
             client.set_value(set(own)).await.unwrap_err(),
             client.set_value(v1::SetValueRequest { stage: v1::Stage::Candidate.into(), ..set(own) }).await.unwrap_err(),
-            client.set_value(v1::SetValueRequest { stage: v1::Stage::Planned.into(), plan: plan(), ..set(own) }).await.unwrap_err(),
+            client
+                .set_value(v1::SetValueRequest { stage: v1::Stage::Planned.into(), plan: plan(), ..set(own) })
+                .await
+                .unwrap_err(),
             client.set_values(v1::SetValuesRequest { store: store(), values, ..Default::default() }).await.unwrap_err(),
             client.move_pointer(revert).await.unwrap_err(),
         ];
-        let delete = v1::DeleteSecretsRequest { store: store(), secrets: vec![own.into()], force: true, ..Default::default() };
+        let delete =
+            v1::DeleteSecretsRequest { store: store(), secrets: vec![own.into()], force: true, ..Default::default() };
         client.delete_secrets(delete).await.unwrap();
         errors.push(client.create_secrets(create(own)).await.unwrap_err());
         let copy = v1::DuplicateSecretRequest { source: secret("ordinary"), name: own.into(), ..Default::default() };
@@ -248,7 +307,9 @@ async fn write_to_the_store_that_would_not_reach_the_worker_is_rejected() {
                 ("own_secret_pinned", Some("web"), Some("KEY"))
             );
         }
-        let staged = client.set_default_plan(v1::SetDefaultPlanRequest { store: store(), plan: plan(), ..Default::default() }).await;
+        let staged = client
+            .set_default_plan(v1::SetDefaultPlanRequest { store: store(), plan: plan(), ..Default::default() })
+            .await;
         assert_eq!(staged.unwrap_err().error.reason, "own_secrets_not_staged");
         put_secret(&rest, &worker, "KEY", "third").await.result();
     }
@@ -263,17 +324,26 @@ async fn stolen_own_secret_counts_as_exposed_until_no_version_runs_with_it() {
     let rest = Rest::operator(cluster.fixture(1), &node);
     let account = with_store(&client).await.account_id;
     let worker = format!("/accounts/{account}/workers/scripts/web");
-    let deploy = async |code| upload(&rest, &worker, json!({}), code).await.result()["etag"].as_str().unwrap().to_owned();
+    let deploy =
+        async |code| upload(&rest, &worker, json!({}), code).await.result()["etag"].as_str().unwrap().to_owned();
     let report = async |states: &[(&str, WorkerRunState)]| {
-        let rows = states.iter().map(|&(id, state)| RunnerVersion { version_id: id.into(), state: state.into(), reason: String::new() });
+        let rows = states.iter().map(|&(id, state)| RunnerVersion {
+            version_id: id.into(),
+            state: state.into(),
+            reason: String::new(),
+        });
         let report = RunnerReport { accounts: vec![account.clone()], versions: rows.collect(), ..Default::default() };
         RunnersClient::new(cluster.channel(8, 1)).report(report).await.unwrap();
     };
     let expect = async |is_exposed: bool, findings: &[&str]| {
-        let exposed = client.node_exposure(v1::ExposureRequest { node: "edge-9".into(), page: None }).await.unwrap().secrets;
+        let exposed =
+            client.node_exposure(v1::ExposureRequest { node: "edge-9".into(), page: None }).await.unwrap().secrets;
         assert_eq!(exposed[0].current, is_exposed);
         let names = client.diagnose(Default::default()).await.unwrap().findings.into_iter().map(|finding| finding.name);
-        assert_eq!(names.filter(|name| name.starts_with("worker_") || name == "secrets_exposed").collect::<Vec<_>>(), findings);
+        assert_eq!(
+            names.filter(|name| name.starts_with("worker_") || name == "secrets_exposed").collect::<Vec<_>>(),
+            findings
+        );
     };
     deploy("first").await;
     put_secret(&rest, &worker, "KEY", "stolen").await.result();
@@ -283,13 +353,21 @@ async fn stolen_own_secret_counts_as_exposed_until_no_version_runs_with_it() {
     crate::harness::pause().await;
 
     let change = json!({"env": {"KEY": {"text": "fresh"}}}).to_string();
-    rest.send(Method::PATCH, &format!("/accounts/{account}/workers/workers/web/versions/latest"), &[], &change).await.result();
+    rest.send(Method::PATCH, &format!("/accounts/{account}/workers/workers/web/versions/latest"), &[], &change)
+        .await
+        .result();
     expect(true, &["secrets_exposed", "worker_secret_outdated"]).await;
 
     report(&[(&old, WorkerRunState::Running), (&deploy("broken").await, WorkerRunState::Failed)]).await;
     expect(true, &["worker_not_starting", "secrets_exposed"]).await;
     assert!(put_secret(&rest, &worker, "KEY", "other").await.error().2.contains("wrangler deploy"));
-    assert!(rest.send(Method::DELETE, &format!("{worker}/secrets/KEY"), &[], "").await.error().2.contains("wrangler deploy"));
+    assert!(
+        rest.send(Method::DELETE, &format!("{worker}/secrets/KEY"), &[], "")
+            .await
+            .error()
+            .2
+            .contains("wrangler deploy")
+    );
 
     report(&[(&deploy("fixed").await, WorkerRunState::Running)]).await;
     expect(false, &[]).await;

@@ -6,8 +6,8 @@ use wire::{
 };
 
 use crate::harness::{
-    ACCOUNT, Fixture, bind, create, create_consumer, create_store, delete, item, rejected, secret, set, show, store, until, with_store,
-    worker,
+    ACCOUNT, Fixture, bind, create, create_consumer, create_store, delete, item, rejected, secret, set, show, store,
+    until, with_store, worker,
 };
 
 fn moved(name: &str, to: PointerMove, version: u64) -> v1::MovePointerRequest {
@@ -26,12 +26,16 @@ async fn batch_of_secrets_is_created_whole_or_not_at_all() {
     let default = with_store(&client).await;
 
     let reply = client.create_secrets(create(vec![item("A", "a"), item("B", "b")])).await.unwrap();
-    let names: Vec<_> = reply.secrets.iter().map(|secret| (&*secret.name, secret.current_version, &secret.store_id)).collect();
+    let names: Vec<_> =
+        reply.secrets.iter().map(|secret| (&*secret.name, secret.current_version, &secret.store_id)).collect();
     assert_eq!(names, [("A", 1, &default.id), ("B", 1, &default.id)]);
     assert!(reply.secrets.iter().all(|secret| secret.status() == SecretStatus::Pending), "no edge has them");
     let receipt = reply.receipt.unwrap().position.unwrap();
 
-    let message = rejected(client.create_secrets(create(vec![item("C", "c"), item("A", "again")])).await, ErrorKind::AlreadyExists);
+    let message = rejected(
+        client.create_secrets(create(vec![item("C", "c"), item("A", "again")])).await,
+        ErrorKind::AlreadyExists,
+    );
     assert!(message.contains('A'), "{message}");
     rejected(show(&client, "C").await, ErrorKind::NotFound);
     rejected(client.create_secrets(create(vec![item("D", "d"), item("D", "d")])).await, ErrorKind::AlreadyExists);
@@ -44,7 +48,10 @@ async fn batch_of_secrets_is_created_whole_or_not_at_all() {
     let no_scope = v1::NewSecret { scopes: vec!["moon".into()], ..item("S", "s") };
     rejected(client.create_secrets(create(vec![no_scope])).await, ErrorKind::InvalidArgument);
 
-    let listed = client.list_secrets(v1::ListSecretsRequest { store: store("default"), page: None, filter: None }).await.unwrap();
+    let listed = client
+        .list_secrets(v1::ListSecretsRequest { store: store("default"), page: None, filter: None })
+        .await
+        .unwrap();
     let mut names: Vec<_> = listed.secrets.into_iter().map(|secret| secret.name).collect();
     names.sort();
     assert_eq!(names, ["A", "B"]);
@@ -63,7 +70,10 @@ async fn value_set_with_an_expectation_that_fails_changes_nothing() {
 
     let reply = client.set_value(v1::SetValueRequest { expect_version: Some(1), ..set("A", "two") }).await.unwrap();
     assert_eq!((reply.version, pointers(&reply.secret.unwrap())), (2, (2, 1, 0)));
-    rejected(client.set_value(v1::SetValueRequest { expect_version: Some(1), ..set("A", "three") }).await, ErrorKind::Precondition);
+    rejected(
+        client.set_value(v1::SetValueRequest { expect_version: Some(1), ..set("A", "three") }).await,
+        ErrorKind::Precondition,
+    );
     rejected(client.set_value(set("NONE", "x")).await, ErrorKind::NotFound);
     rejected(client.set_value(v1::SetValueRequest { stage: 77, ..set("A", "x") }).await, ErrorKind::InvalidArgument);
     rejected(client.set_value(set("A", vec![0; types::VALUE_BYTES_MAX + 1])).await, ErrorKind::TooLarge);
@@ -89,7 +99,8 @@ async fn pointers_move_without_a_new_value() {
     rejected(client.move_pointer(moved("A", PointerMove::Promote, 0)).await, ErrorKind::Precondition);
     rejected(client.move_pointer(moved("A", PointerMove::Revert, 0)).await, ErrorKind::Precondition);
     rejected(client.move_pointer(moved("A", PointerMove::Unspecified, 0)).await, ErrorKind::InvalidArgument);
-    let staged = client.set_value(v1::SetValueRequest { stage: Stage::Candidate.into(), ..set("A", "two") }).await.unwrap();
+    let staged =
+        client.set_value(v1::SetValueRequest { stage: Stage::Candidate.into(), ..set("A", "two") }).await.unwrap();
     assert_eq!((staged.version, pointers(&staged.secret.unwrap())), (2, (1, 0, 2)));
     assert_eq!(shown(moved("A", PointerMove::Promote, 0)).await, (2, 1, 0));
     assert_eq!(shown(moved("A", PointerMove::Revert, 0)).await, (1, 2, 0));
@@ -102,7 +113,10 @@ async fn pointers_move_without_a_new_value() {
     let versions = client.list_versions(v1::ListVersionsRequest { secret: secret("A") }).await.unwrap().versions;
     let flags: Vec<_> = versions.iter().map(|one| (one.version, one.current, one.previous, one.candidate)).collect();
     assert!(flags.is_sorted_by(|a, b| a.0 > b.0), "newest first: {flags:?}");
-    assert_eq!(flags, [(4, false, false, false), (3, false, true, false), (2, true, false, false), (1, false, false, false)]);
+    assert_eq!(
+        flags,
+        [(4, false, false, false), (3, false, true, false), (2, true, false, false), (1, false, false, false)]
+    );
     assert!(versions.iter().all(|one| (one.dropped_until_ms > 0) == (one.version == 4)));
     node.stop().await;
 }
@@ -130,11 +144,19 @@ async fn value_that_is_set_again_makes_no_version_unless_that_would_tell_a_guess
     assert_eq!(version(&reader, set("A", "one")).await, 3, "who may read it learns nothing new");
 
     assert_eq!(version(&one, set("A", "two")).await, 4);
-    let commented = v1::SetValueRequest { comment: Some("again".into()), request_id: "1".repeat(32), ..set("A", "two") };
-    assert_eq!([version(&one, commented.clone()).await, version(&one, commented).await], [4, 4], "also when it is sent twice");
+    let commented =
+        v1::SetValueRequest { comment: Some("again".into()), request_id: "1".repeat(32), ..set("A", "two") };
+    assert_eq!(
+        [version(&one, commented.clone()).await, version(&one, commented).await],
+        [4, 4],
+        "also when it is sent twice"
+    );
     let shown = show(&reader, "A").await.unwrap();
     assert_eq!((pointers(&shown), &*shown.comment), ((4, 3, 0), "again"), "a rollback finds what was before");
-    rejected(one.set_value(v1::SetValueRequest { expect_version: Some(1), ..set("A", "two") }).await, ErrorKind::Precondition);
+    rejected(
+        one.set_value(v1::SetValueRequest { expect_version: Some(1), ..set("A", "two") }).await,
+        ErrorKind::Precondition,
+    );
     let copy = v1::DuplicateSecretRequest { source: secret("A"), name: "B".into(), ..Default::default() };
     one.duplicate_secret(copy).await.unwrap();
     assert_eq!(version(&one, set("B", "two")).await, 2, "whoever copies a value may not know it");
@@ -149,16 +171,22 @@ async fn edit_changes_what_it_names_and_no_value() {
     with_store(&client).await;
     client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
 
-    let request = v1::EditSecretRequest { secret: secret("A"), comment: Some("for the web".into()), ..Default::default() };
+    let request =
+        v1::EditSecretRequest { secret: secret("A"), comment: Some("for the web".into()), ..Default::default() };
     let edited = client.edit_secret(request).await.unwrap().secret.unwrap();
-    assert_eq!((&*edited.comment, &edited.scopes[..], edited.current_version), ("for the web", &["workers".to_owned()][..], 1));
+    assert_eq!(
+        (&*edited.comment, &edited.scopes[..], edited.current_version),
+        ("for the web", &["workers".to_owned()][..], 1)
+    );
     let scopes = Some(v1::ScopeList { scopes: vec!["workers".into(), "dex".into()] });
-    let edited = client.edit_secret(v1::EditSecretRequest { secret: secret("A"), scopes, ..Default::default() }).await.unwrap();
+    let edited =
+        client.edit_secret(v1::EditSecretRequest { secret: secret("A"), scopes, ..Default::default() }).await.unwrap();
     let edited = edited.secret.unwrap();
     assert_eq!((&*edited.comment, edited.scopes.len(), edited.current_version), ("for the web", 2, 1));
     let scopes = async |names: &[&str]| {
         let scopes = Some(v1::ScopeList { scopes: names.iter().map(|&name| name.to_owned()).collect() });
-        let edited = client.edit_secret(v1::EditSecretRequest { secret: secret("A"), scopes, ..Default::default() }).await;
+        let edited =
+            client.edit_secret(v1::EditSecretRequest { secret: secret("A"), scopes, ..Default::default() }).await;
         edited.unwrap().secret.map(|secret| (secret.scopes, secret.scopes_of_store)).unwrap()
     };
     assert_eq!(scopes(&[]).await, (vec![], false), "nowhere");
@@ -178,7 +206,12 @@ async fn duplicate_holds_the_value_under_its_own_name_and_seal() {
     client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
     client.set_value(set("A", "two")).await.unwrap();
 
-    let request = v1::DuplicateSecretRequest { source: secret("A"), name: "B".into(), comment: "copy".into(), ..Default::default() };
+    let request = v1::DuplicateSecretRequest {
+        source: secret("A"),
+        name: "B".into(),
+        comment: "copy".into(),
+        ..Default::default()
+    };
     let copy = client.duplicate_secret(request.clone()).await.unwrap().secret.unwrap();
     assert_eq!((&*copy.name, &*copy.comment, &copy.scopes[..]), ("B", "copy", &["workers".to_owned()][..]));
     assert_eq!(pointers(&copy), (1, 0, 0));
@@ -208,7 +241,10 @@ async fn bound_secret_is_deleted_only_by_force_and_its_binding_says_so() {
     client.create_secrets(create(vec![item("A", "a"), item("B", "b")])).await.unwrap();
     create_consumer(&client, "web").await;
     let bound = client.bind(bind("web", "DB", "A")).await.unwrap().binding.unwrap();
-    assert_eq!((&*bound.name, &*bound.secret_name, &*bound.store_name, bound.target_deleted), ("DB", "A", "default", false));
+    assert_eq!(
+        (&*bound.name, &*bound.secret_name, &*bound.store_name, bound.target_deleted),
+        ("DB", "A", "default", false)
+    );
     // Binding the same secret twice gives one binding. The name cannot be bound to another secret.
     client.bind(bind("web", "DB", "A")).await.unwrap();
     rejected(client.bind(bind("web", "DB", "B")).await, ErrorKind::AlreadyExists);
@@ -251,7 +287,8 @@ async fn deleted_store_is_gone_at_once_and_emptied_in_the_background() {
     rejected(client.show_store(v1::ShowStoreRequest { store: store("default") }).await, ErrorKind::NotFound);
     rejected(show(&client, "S1").await, ErrorKind::NotFound);
     rejected(client.create_secrets(create(vec![item("A", "a")])).await, ErrorKind::NotFound);
-    let stores = client.list_stores(v1::ListStoresRequest { account: ACCOUNT.into(), page: None }).await.unwrap().stores;
+    let stores =
+        client.list_stores(v1::ListStoresRequest { account: ACCOUNT.into(), page: None }).await.unwrap().stores;
     assert!(matches!(&stores[..], [one] if one.name == "other"), "{stores:?}");
     until("the store was emptied", async || (quota().await.secrets == 0).then_some(())).await;
     // The name is free even while the old store is being emptied.
@@ -274,7 +311,10 @@ async fn quota_bounds_what_is_created_and_keeps_what_is_not_named() {
     let quota = client.set_quota(set_quota).await.unwrap().quota.unwrap();
     assert_eq!((quota.secrets_max, quota.stores), (2, 1));
     assert!(quota.stores_max > 2, "what is not named stays: {quota:?}");
-    rejected(client.create_secrets(create(vec![item("A", ""), item("B", ""), item("C", "")])).await, ErrorKind::QuotaExceeded);
+    rejected(
+        client.create_secrets(create(vec![item("A", ""), item("B", ""), item("C", "")])).await,
+        ErrorKind::QuotaExceeded,
+    );
     client.create_secrets(create(vec![item("A", ""), item("B", "")])).await.unwrap();
     rejected(client.create_secrets(create(vec![item("C", "")])).await, ErrorKind::QuotaExceeded);
     let wide = v1::SetQuotaRequest { account: ACCOUNT.into(), stores_max: Some(1 << 32), ..Default::default() };
@@ -304,10 +344,14 @@ async fn consumer_tokens_are_made_rolled_and_revoked() {
     let list = async || {
         let request = v1::ListConsumerTokensRequest { consumer: worker("web") };
         let tokens = client.list_consumer_tokens(request).await.unwrap().tokens;
-        tokens.into_iter().map(|token| (token.token_id, token.expires_ms > 0)).collect::<std::collections::BTreeMap<_, _>>()
+        tokens
+            .into_iter()
+            .map(|token| (token.token_id, token.expires_ms > 0))
+            .collect::<std::collections::BTreeMap<_, _>>()
     };
     assert_eq!(list().await, [(first.token_id.clone(), true), (second.token_id.clone(), true)].into());
-    let revoke = v1::RevokeConsumerTokenRequest { consumer: worker("web"), token_id: first.token_id, request_id: String::new() };
+    let revoke =
+        v1::RevokeConsumerTokenRequest { consumer: worker("web"), token_id: first.token_id, request_id: String::new() };
     client.revoke_consumer_token(revoke).await.unwrap();
     assert_eq!(list().await, [(second.token_id, true)].into());
     rejected(

@@ -6,12 +6,12 @@ use wire::v1;
 
 use crate::{
     problem::Problem,
+    request::{PageRequest, PageResult, finish},
     ui::{
         self,
         form::{Form, input, submit},
         frame::{Page, Section},
     },
-    request::{PageResult, PageRequest, finish},
 };
 
 pub(crate) async fn open_secrets(request: &PageRequest) -> PageResult {
@@ -39,8 +39,9 @@ async fn open(request: &PageRequest, rest: &str) -> PageResult {
         accounts => accounts?,
     };
     let chosen = accounts.iter().find(|account| account.id == request.last_account).or(accounts.first());
-    let path =
-        chosen.filter(|_| request.may("stores.list")).map_or("/accounts".to_owned(), |account| format!("/accounts/{}{rest}", account.id));
+    let path = chosen
+        .filter(|_| request.may("stores.list"))
+        .map_or("/accounts".to_owned(), |account| format!("/accounts/{}{rest}", account.id));
     Ok(Redirect::to(&request.url(&path)).into_response())
 }
 
@@ -90,7 +91,11 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
 }
 
 pub(crate) async fn create(request: &PageRequest) -> PageResult {
-    let message = v1::CreateAccountRequest { name: request.form.text("name"), request_id: request.form.request_id(), ..Default::default() };
+    let message = v1::CreateAccountRequest {
+        name: request.form.text("name"),
+        request_id: request.form.request_id(),
+        ..Default::default()
+    };
     let account = request.call(message).await?.account.unwrap_or_default();
     finish(&request.url(&format!("/accounts/{}/stores", account.id)), "account-created", None)
 }

@@ -9,12 +9,12 @@ use super::{
     services::{begin_page, refer_to_consumer},
 };
 use crate::{
+    request::{PageRequest, PageResult, encode, finish, require},
     ui,
     ui::{
         Tone,
         form::{Form, checkbox, input, select},
     },
-    request::{PageResult, PageRequest, encode, finish, require},
 };
 
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
@@ -25,10 +25,17 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         }
         (import::render_fields(false))
     };
-    let form =
-        Form::in_account(request, request.account_url("/new-app"), &format!("app create {{kind}}/{{name}} --from {{file}}{}", import::OPTIONS));
+    let form = Form::in_account(
+        request,
+        request.account_url("/new-app"),
+        &format!("app create {{kind}}/{{name}} --from {{file}}{}", import::OPTIONS),
+    );
     let lead = html! { "An app is a store with your file's values, and a service that reads the whole store." };
-    begin_page(request, "Create app").lead(lead).show(form.card(fields, html! { button { "Preview" } }, &request.account_url("/services")))
+    begin_page(request, "Create app").lead(lead).show(form.card(
+        fields,
+        html! { button { "Preview" } },
+        &request.account_url("/services"),
+    ))
 }
 
 pub(crate) async fn send(request: &PageRequest) -> PageResult {
@@ -50,6 +57,12 @@ pub(crate) async fn send(request: &PageRequest) -> PageResult {
         };
         return import::preview(request, app.has_store.then_some(store), &entries, |_| ending).await;
     }
-    let imported = import::write(request, store, entries).await.map_err(|problem| problem.after("The app exists, but its import failed."))?;
-    finish(&request.account_url(&format!("/consumers/{}/{}", encode(&kind), encode(&name))), "app-created", imported.receipt.or(app.receipt))
+    let imported = import::write(request, store, entries)
+        .await
+        .map_err(|problem| problem.after("The app exists, but its import failed."))?;
+    finish(
+        &request.account_url(&format!("/consumers/{}/{}", encode(&kind), encode(&name))),
+        "app-created",
+        imported.receipt.or(app.receipt),
+    )
 }

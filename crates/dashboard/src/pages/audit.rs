@@ -11,13 +11,13 @@ use wire::{v1, v1::export_audit_reply::Part};
 use super::accounts;
 use crate::{
     problem::Problem,
+    request::{PageRequest, PageResult, ROWS, quote},
     ui,
     ui::{
         Tone,
         form::{input, select},
         frame::{Page, Section},
     },
-    request::{PageResult, ROWS, PageRequest, quote},
 };
 
 /// The fields of the filter. The command line has an option of the same name for each.
@@ -58,8 +58,9 @@ fn read_filter(request: &PageRequest) -> Result<v1::AuditFilter, Problem> {
         let parsed = display::non_empty(text(name)).map_or(Ok(0), |text| parse_past_time(&text));
         parsed.map_err(|problem| Problem::invalid(name, format!("{} {problem}.", ui::capitalise(name))))
     };
-    let (store, secret) =
-        text("secret").split_once('/').map_or_else(|| (text("store"), text("secret")), |(store, name)| (store.into(), name.into()));
+    let (store, secret) = text("secret")
+        .split_once('/')
+        .map_or_else(|| (text("store"), text("secret")), |(store, name)| (store.into(), name.into()));
     Ok(v1::AuditFilter {
         since_ms: time("since")?,
         before_ms: time("before")?,
@@ -81,9 +82,11 @@ async fn fetch_page(request: &PageRequest) -> Result<v1::ListAuditReply, Problem
     for _ in 0..CALLS_MAX {
         let cursor = std::mem::take(&mut page.next_cursor);
         let limit = ROWS - page.entries.len() as u32;
-        let reply = request.call(v1::ListAuditRequest { filter: filter.clone(), oldest_first: false, cursor, limit }).await?;
+        let reply =
+            request.call(v1::ListAuditRequest { filter: filter.clone(), oldest_first: false, cursor, limit }).await?;
         // Nodes note each read, also those of these pages. Such notes would bury the changes.
-        let is_news = |entry: &v1::AuditEntry| entry.calls.is_empty() || entry.calls.iter().any(|call| !call.refusal.is_empty());
+        let is_news =
+            |entry: &v1::AuditEntry| entry.calls.is_empty() || entry.calls.iter().any(|call| !call.refusal.is_empty());
         page.entries.extend(reply.entries.into_iter().filter(|entry| request.query.has("outcome") || is_news(entry)));
         page.missing.extend(reply.missing);
         (page.next_cursor, page.held_from) = (reply.next_cursor, reply.held_from);
@@ -98,7 +101,8 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     let (found, accounts) = futures::join!(fetch_page(request), accounts::fetch_all(request));
     let accounts = accounts.unwrap_or_default();
     let field = |label, name, example| input(label, name).value(request.query.text(name)).example(example);
-    let places = std::iter::once(("", "All")).chain(accounts.iter().map(|account| (account.id.as_str(), account.name.as_str())));
+    let places =
+        std::iter::once(("", "All")).chain(accounts.iter().map(|account| (account.id.as_str(), account.name.as_str())));
     let outcomes = [("", "All except reads"), ("done", "Done"), ("refused", "Refused"), ("noted", "Reads only")];
     let filters = html! {
         form.filters action=(request.path) autocomplete="off" {
@@ -113,10 +117,18 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     let given = FILTERS.iter().filter(|name| request.query.has(name));
     let options: String = given
         .map(|name| {
-            format!(" --{name} {}", quote(&if *name == "action" { find_action(request.query.text(name)) } else { request.query.text(name) }))
+            format!(
+                " --{name} {}",
+                quote(&if *name == "action" {
+                    find_action(request.query.text(name))
+                } else {
+                    request.query.text(name)
+                })
+            )
         })
         .collect();
-    let export = html! { a.button href=(request.other_url_with(&request.url("/audit/export"), &[("after", "")])) { "Export" } };
+    let export =
+        html! { a.button href=(request.other_url_with(&request.url("/audit/export"), &[("after", "")])) { "Export" } };
     let lead = html! { "All changes and rejected requests, newest first. Entries never contain secret values." };
     Page::new(request, Section::Audit, "Audit").lead(lead).actions(export).command(format!("cinnabar audit list{options}")).show(html! {
         div.card {
@@ -163,7 +175,10 @@ fn render_entries(request: &PageRequest, page: v1::ListAuditReply) -> Markup {
 
 pub(crate) async fn export(request: &PageRequest) -> PageResult {
     let parts = request.api.export_audit(v1::ExportAuditRequest { filter: Some(read_filter(request)?) }).await?;
-    let headers = [(header::CONTENT_TYPE, "application/jsonl"), (header::CONTENT_DISPOSITION, "attachment; filename=\"audit.jsonl\"")];
+    let headers = [
+        (header::CONTENT_TYPE, "application/jsonl"),
+        (header::CONTENT_DISPOSITION, "attachment; filename=\"audit.jsonl\""),
+    ];
     Ok((headers, Body::from_stream(futures::stream::try_unfold(Some(parts), write_next_line))).into_response())
 }
 

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     problem::Problem,
+    request::{PageRequest, PageResult, add_query, finish},
     ui,
     ui::{
         Tone,
@@ -22,7 +23,6 @@ use crate::{
         frame::show_part,
         value::value_fields,
     },
-    request::{PageResult, PageRequest, add_query, finish},
 };
 
 /// The picker shows this many secrets. A search finds the others.
@@ -51,19 +51,31 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         let note = workers::warn_if_undeployed(&worker, &versions);
         (worker.name, make_url(request, "/settings"), "worker bind", workers::render_deploy_buttons(), note)
     } else {
-        (consumers::name(request), make_url(request, ""), "bind[{replace=yes} --replace]", submit("Add binding"), html! {})
+        (
+            consumers::name(request),
+            make_url(request, ""),
+            "bind[{replace=yes} --replace]",
+            submit("Add binding"),
+            html! {},
+        )
     };
     let scope = find_scope(request);
-    let create = format!("[secret create {{store}}/{{name|NAME}}]{VALUE}{COMMENT}[{{target=new}} --scope {scope}{ACCOUNT} && cinnabar ]");
+    let create = format!(
+        "[secret create {{store}}/{{name|NAME}}]{VALUE}{COMMENT}[{{target=new}} --scope {scope}{ACCOUNT} && cinnabar ]"
+    );
     let target = "[{target=existing}{variable|VARIABLE}={store}/{secret|NAME}][{variable|VARIABLE}={store}/{name|NAME}]\
         [{target=store}--store {store}]";
     let command = format!("{create}{command} {{service}} {target}");
     let form = Form::in_account(request, make_url(request, "/bind"), &command).with("service", &service);
-    let page = begin_page(request, "Add binding").below(service, back.clone()).lead(html! { "Bind a secret from the Secrets Store." });
+    let page = begin_page(request, "Add binding")
+        .below(service, back.clone())
+        .lead(html! { "Bind a secret from the Secrets Store." });
     let stores = stores::fetch_all(request).await?;
     let Some(first) = stores.iter().find(|store| store.name == request.query.text("store")).or(stores.first()) else {
         let action = html! { a.button href=(request.account_url("/stores")) { "Go to Stores" } };
-        return page.show(html! { div.card { (ui::empty("No stores yet", "Secrets live in stores. Create one first.", action)) } });
+        return page.show(
+            html! { div.card { (ui::empty("No stores yet", "Secrets live in stores. Create one first.", action)) } },
+        );
     };
     let choices = render_choices(request, &first.name, &request.query.text("search"), find_scope(request)).await?;
     let existing = html! {
@@ -128,7 +140,8 @@ pub(crate) async fn add(request: &PageRequest) -> PageResult {
     let store = form.text("store");
     let creates = form.text("target") == "new";
     let secret = form.text(if creates { "name" } else { "secret" });
-    // Creating and binding are two changes. If only the first one succeeds, the form remembers that, and its next attempt only binds.
+    // Creating and binding are two changes. If only the first one succeeds, the form remembers that, and its next
+    // attempt only binds.
     let path = format!("{store}/{secret}");
     let mut is_created = creates && form.text("created") == path;
     let steps = async {
@@ -141,15 +154,19 @@ pub(crate) async fn add(request: &PageRequest) -> PageResult {
             return Err(Problem::invalid("secret", "Choose a secret."));
         }
         let taken =
-            Problem::new(ErrorKind::AlreadyExists, format!("The service already has a binding named {variable}.")).at_field("variable");
+            Problem::new(ErrorKind::AlreadyExists, format!("The service already has a binding named {variable}."))
+                .at_field("variable");
         match bind(request, variable, v1::SecretRef { account: request.account_id(), store, secret }).await {
-            Err(problem) if problem.kind == taken.kind => Err(taken.with_offer(checkbox("Replace that binding", "replace", "yes", false))),
+            Err(problem) if problem.kind == taken.kind => {
+                Err(taken.with_offer(checkbox("Replace that binding", "replace", "yes", false)))
+            }
             bound => bound,
         }
     };
     match steps.await {
         Err(problem) if is_created => {
-            let memory = html! { p { "Submit the form again to bind it." } input type="hidden" name="created" value=(path); };
+            let memory =
+                html! { p { "Submit the form again to bind it." } input type="hidden" name="created" value=(path); };
             Err(problem.after("The secret was created, but binding it failed.").with_offer(memory))
         }
         response => response,
@@ -159,7 +176,8 @@ pub(crate) async fn add(request: &PageRequest) -> PageResult {
 /// Finds the usual mistakes before a secret is created, and returns the variable's name.
 async fn check_binding(request: &PageRequest) -> Result<String, Problem> {
     let reject = |error| Problem::invalid("variable", ui::capitalise(&format!("{error}.")));
-    let of_store = (request.form.text("target") == "store").then(|| types::name_store_binding(&request.form.text("store")));
+    let of_store =
+        (request.form.text("target") == "store").then(|| types::name_store_binding(&request.form.text("store")));
     let variable = BindingName::new(display::non_empty(request.form.text("variable")).or(of_store).unwrap_or_default())
         .map_err(reject)?
         .as_str()
@@ -180,7 +198,10 @@ async fn bind(request: &PageRequest, name: String, secret: v1::SecretRef) -> Pag
         let deploy = !request.form.has("save_version");
         return workers::finish_upload(
             request,
-            request.api.call(v1::AddWorkerBindingRequest { worker, name, secret: Some(secret), deploy, request_id }).await,
+            request
+                .api
+                .call(v1::AddWorkerBindingRequest { worker, name, secret: Some(secret), deploy, request_id })
+                .await,
         );
     }
     if is_worker(request) {
@@ -195,5 +216,9 @@ async fn bind(request: &PageRequest, name: String, secret: v1::SecretRef) -> Pag
     let consumer = consumers::refer(request)?;
     let target = Some(target);
     let replace = request.form.has("replace");
-    finish(&make_url(request, ""), "bound", request.call(v1::BindRequest { consumer, name, target, request_id, replace }).await?.receipt)
+    finish(
+        &make_url(request, ""),
+        "bound",
+        request.call(v1::BindRequest { consumer, name, target, request_id, replace }).await?.receipt,
+    )
 }

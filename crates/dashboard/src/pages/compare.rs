@@ -1,4 +1,5 @@
-//! Shows environments side by side. For a secret it shows only that it is set, because even equality would reveal something.
+//! Shows environments side by side. For a secret it shows only that it is set, because even equality would reveal
+//! something.
 
 use maud::{Markup, html};
 use wire::v1;
@@ -6,13 +7,13 @@ use wire::v1;
 use super::{selection, stores, variables};
 use crate::{
     problem::Problem,
+    request::{PageRequest, PageResult, ROWS, encode, quote},
     ui,
     ui::{
         Tone,
         form::{Form, checkbox, select},
         frame::{Page, Section},
     },
-    request::{PageResult, ROWS, PageRequest, encode, quote},
 };
 
 const SHOWN_AT_FIRST: usize = 3;
@@ -21,15 +22,19 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let all: Vec<_> = stores::fetch_all(request).await?.into_iter().map(|store| store.name).collect();
     let page = Page::new(request, Section::Secrets, "Compare stores").below("Stores", request.account_url("/stores"));
     if all.len() < 2 {
-        return page.show(html! { div.card { (ui::empty("Nothing to compare", "Create a second store first.", html! {})) } });
+        return page
+            .show(html! { div.card { (ui::empty("Nothing to compare", "Create a second store first.", html! {})) } });
     }
     let mut chosen = ["left", "right", "stores"].map(|name| request.query.all(name)).concat();
     let only_missing = request.query.has("missing");
     if chosen.is_empty() {
         chosen.extend(all.iter().take(SHOWN_AT_FIRST).cloned());
     }
-    let body = render_names(request, &chosen, only_missing).await.unwrap_or_else(|problem| html! { div.fields { (problem.render()) } });
-    let words: Vec<_> = chosen.iter().map(|store| quote(store)).chain(only_missing.then(|| "--missing".to_owned())).collect();
+    let body = render_names(request, &chosen, only_missing)
+        .await
+        .unwrap_or_else(|problem| html! { div.fields { (problem.render()) } });
+    let words: Vec<_> =
+        chosen.iter().map(|store| quote(store)).chain(only_missing.then(|| "--missing".to_owned())).collect();
     let page = page.lead(html! { "Secrets of the same name may have different values." });
     page.command(request.command(format!("store compare {}", words.join(" ")))).show(html! {
         div.card {
@@ -48,12 +53,15 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
 async fn render_names(request: &PageRequest, stores: &[String], only_missing: bool) -> Result<Markup, Problem> {
     let account = request.account_id();
     let skip = request.count_skipped();
-    let reply = request.call(v1::CompareManyStoresRequest { account, stores: stores.to_vec(), only_missing, skip, take: ROWS }).await?;
+    let reply = request
+        .call(v1::CompareManyStoresRequest { account, stores: stores.to_vec(), only_missing, skip, take: ROWS })
+        .await?;
     if reply.total == 0 {
         return Ok(ui::empty("Nothing is missing", "These stores have the same names.", html! {}));
     }
     let names = || reply.names.iter().map(|row| row.name.clone()).collect();
-    let values = futures::future::try_join_all(stores.iter().map(|store| variables::fetch(request, store, names()))).await?;
+    let values =
+        futures::future::try_join_all(stores.iter().map(|store| variables::fetch(request, store, names()))).await?;
     let offers_copy = selection::may_copy(request) && reply.names.iter().any(|row| row.versions.contains(&0));
     let rows = html! {
         @for v1::NameInStores { name, versions } in &reply.names {
@@ -85,7 +93,9 @@ async fn render_names(request: &PageRequest, stores: &[String], only_missing: bo
 }
 
 fn render_cell(request: &PageRequest, store: &str, name: &str, is_set: bool, value: Option<&Vec<u8>>) -> Markup {
-    let create = request.may_within("secrets.create").then(|| request.account_url(&format!("/stores/{}/new?name={name}", encode(store))));
+    let create = request
+        .may_within("secrets.create")
+        .then(|| request.account_url(&format!("/stores/{}/new?name={name}", encode(store))));
     html! {
         @if is_set {
             a.name href=(request.url_of_secret(store, name)) title={ (name) " in " (store) } {

@@ -6,13 +6,13 @@ use wire::v1;
 use super::services::{begin_page, make_url, refer_to_consumer};
 use crate::{
     problem::Problem,
+    request::{PageRequest, PageResult, finish, quote},
     ui,
     ui::{
         Tone,
         form::{Form, input, show_token, submit},
         frame::show_outcome,
     },
-    request::{PageResult, PageRequest, finish, quote},
 };
 
 /// Returns the consumer in the path.
@@ -27,16 +27,25 @@ pub(crate) fn name(request: &PageRequest) -> String {
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let consumer = refer(request)?;
     let name = name(request);
-    let bindings =
-        request.call(v1::ListBindingsRequest { account: request.account_id(), consumer: consumer.clone(), page: request.select_page() }).await?;
+    let bindings = request
+        .call(v1::ListBindingsRequest {
+            account: request.account_id(),
+            consumer: consumer.clone(),
+            page: request.select_page(),
+        })
+        .await?;
     // A role for one store lets its holder see bindings, but not tokens.
-    let tokens =
-        if request.may("consumers.list_tokens") { Some(request.call(v1::ListConsumerTokensRequest { consumer }).await?.tokens) } else { None };
+    let tokens = if request.may("consumers.list_tokens") {
+        Some(request.call(v1::ListConsumerTokensRequest { consumer }).await?.tokens)
+    } else {
+        None
+    };
     let add = super::binding::render_add_button(request, request.may_within("bindings.bind"));
     let delete = html! {
         @if request.may("consumers.delete") {
             @let form = Form::new(make_url(request, "/delete"), request.command(format!("consumer delete {name}")));
-            @let text = html! { p { "This also deletes its bindings, tokens and issuer rules, so it loses access to all secrets. This cannot be undone." } };
+            @let text = html! { p { "This also deletes its bindings, tokens and issuer rules, so it loses access to all secrets. This \
+                 cannot be undone." } };
             (form.dialog(("Delete", ""), &format!("Delete {name}?"), text, html! { button.danger { "Delete" } }))
         }
     };
@@ -50,7 +59,8 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
 fn render_commands(request: &PageRequest, name: &str) -> Markup {
     html! {
         div.fields {
-            p { "On each machine with an edge, allow the service's user once, and then start the program as that user." }
+            p { "On each machine with an edge, allow the service's user once, and then start the program as that \
+                 user." }
             (ui::command(&format!("sudo {}", request.command(format!("app allow {name} --user USER")))))
             (ui::command(&format!("cinnabar exec {name} -- PROGRAM")))
         }
@@ -91,16 +101,22 @@ fn render_bindings(request: &PageRequest, reply: &v1::ListBindingsReply) -> Mark
 }
 
 fn render_new_token(request: &PageRequest) -> Markup {
-    let form =
-        Form::in_account(request, make_url(request, "/tokens"), &format!("consumer token create {}[ --expires-in {{lifetime}}]", name(request)));
-    let lifetime =
-        html! { (input("Expires in", "lifetime").example("90d").hint("Leave this empty for a token that never expires.").first()) };
+    let form = Form::in_account(
+        request,
+        make_url(request, "/tokens"),
+        &format!("consumer token create {}[ --expires-in {{lifetime}}]", name(request)),
+    );
+    let lifetime = html! { (input("Expires in", "lifetime").example("90d").hint("Leave this empty for a token that never expires.").first()) };
     html! { @if request.may("consumers.create_token") { (form.dialog(("Create token", "small"), "Create token", lifetime, submit("Create"))) } }
 }
 
 fn render_tokens(request: &PageRequest, tokens: &[v1::ConsumerToken]) -> Markup {
     if tokens.is_empty() {
-        return ui::empty("No tokens", "Create one, unless the edge authenticates this service by its UNIX user.", html! {});
+        return ui::empty(
+            "No tokens",
+            "Create one, unless the edge authenticates this service by its UNIX user.",
+            html! {},
+        );
     }
     let rows = html! {
         @for v1::ConsumerToken { token_id, created_ms, expires_ms } in tokens {
@@ -121,25 +137,33 @@ fn render_tokens(request: &PageRequest, tokens: &[v1::ConsumerToken]) -> Markup 
 }
 
 pub(crate) async fn unbind(request: &PageRequest) -> PageResult {
-    let message = v1::UnbindRequest { consumer: refer(request)?, name: request.form.text("variable"), request_id: request.form.request_id() };
+    let message = v1::UnbindRequest {
+        consumer: refer(request)?,
+        name: request.form.text("variable"),
+        request_id: request.form.request_id(),
+    };
     finish(&make_url(request, ""), "unbound", request.call(message).await?.receipt)
 }
 
 pub(crate) async fn create_token(request: &PageRequest) -> PageResult {
     let lifetime_ms = request.form.duration("lifetime")?;
     let request_id = request.form.request_id();
-    let reply = request.call(v1::CreateConsumerTokenRequest { consumer: refer(request)?, lifetime_ms, request_id }).await?;
+    let reply =
+        request.call(v1::CreateConsumerTokenRequest { consumer: refer(request)?, lifetime_ms, request_id }).await?;
     show_outcome(request, "New token", show_token(&reply.token))
 }
 
 pub(crate) async fn revoke_token(request: &PageRequest) -> PageResult {
     let token_id = request.form.text("token");
     let request_id = request.form.request_id();
-    let reply = request.call(v1::RevokeConsumerTokenRequest { consumer: refer(request)?, token_id, request_id }).await?;
+    let reply =
+        request.call(v1::RevokeConsumerTokenRequest { consumer: refer(request)?, token_id, request_id }).await?;
     finish(&make_url(request, ""), "revoked", reply.receipt)
 }
 
 pub(crate) async fn delete(request: &PageRequest) -> PageResult {
-    let reply = request.call(v1::DeleteConsumerRequest { consumer: refer(request)?, request_id: request.form.request_id() }).await?;
+    let reply = request
+        .call(v1::DeleteConsumerRequest { consumer: refer(request)?, request_id: request.form.request_id() })
+        .await?;
     finish(&request.account_url("/services"), "service-deleted", reply.receipt)
 }

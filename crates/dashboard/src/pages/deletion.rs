@@ -6,13 +6,13 @@ use wire::v1;
 use super::secret::render_usage;
 use crate::{
     problem::Problem,
+    request::{PageRequest, PageResult, add_query, finish},
     ui,
     ui::{
         Tone,
         form::{Form, checkbox, input},
         frame::Page,
     },
-    request::{PageResult, PageRequest, add_query, finish},
 };
 
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
@@ -23,8 +23,14 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     )?;
     let dependents = preview.dependents.clone().unwrap_or_default();
     let force = if dependents.bound { " --force" } else { "" };
-    let form = Form::new(request.secret_url("/delete"), request.command(format!("secret delete {}{force}", request.secret_path())));
-    let form = form.with("id", &secret.id).with("seen", dependents.tag).with("undo", if preview.kept > 0 { "yes" } else { "" });
+    let form = Form::new(
+        request.secret_url("/delete"),
+        request.command(format!("secret delete {}{force}", request.secret_path())),
+    );
+    let form = form
+        .with("id", &secret.id)
+        .with("seen", dependents.tag)
+        .with("undo", if preview.kept > 0 { "yes" } else { "" });
     let fields = html! {
         @if dependents.count == 0 {
             (ui::callout(Tone::Good, html! { p { "No service can read this secret, so none will lose access." } }))
@@ -56,23 +62,34 @@ pub(crate) async fn delete(request: &PageRequest) -> PageResult {
     }
     let id = display::non_empty(form.text("id")).unwrap_or(name);
     let reply = delete_as_previewed(request, vec![id.clone()]).await?;
-    finish(&add_query(&request.store_url(""), &[("undo", if form.has("undo") { &id } else { "" })]), "deleted", reply.receipt)
+    finish(
+        &add_query(&request.store_url(""), &[("undo", if form.has("undo") { &id } else { "" })]),
+        "deleted",
+        reply.receipt,
+    )
 }
 
-pub(super) async fn delete_as_previewed(request: &PageRequest, secrets: Vec<String>) -> Result<v1::DeleteSecretsReply, Problem> {
+pub(super) async fn delete_as_previewed(
+    request: &PageRequest,
+    secrets: Vec<String>,
+) -> Result<v1::DeleteSecretsReply, Problem> {
     let tag = request.form.number("seen")?.unwrap_or(0);
     let request_id = request.form.request_id();
-    let deleted = request.api.call(v1::DeleteAsPreviewedRequest { store: Some(request.store()), secrets, tag, request_id }).await;
+    let deleted =
+        request.api.call(v1::DeleteAsPreviewedRequest { store: Some(request.store()), secrets, tag, request_id }).await;
     deleted.map_err(|error| match error.reason.as_str() {
-        "lost_access_not_expected" => {
-            Problem::invalid("", "The affected services have changed. Nothing was deleted. Reload this page to review them.")
-        }
+        "lost_access_not_expected" => Problem::invalid(
+            "",
+            "The affected services have changed. Nothing was deleted. Reload this page to review them.",
+        ),
         _ => error.into(),
     })
 }
 
 pub(crate) async fn undelete(request: &PageRequest) -> PageResult {
-    let reply = request.call(v1::UndeleteSecretRequest { secret: Some(request.secret()), request_id: request.form.request_id() }).await?;
+    let reply = request
+        .call(v1::UndeleteSecretRequest { secret: Some(request.secret()), request_id: request.form.request_id() })
+        .await?;
     finish(&request.url_of_secret(&request.store().store, &reply.secret.unwrap_or_default().name), "restored", None)
 }
 
@@ -81,7 +98,10 @@ pub(crate) async fn destroy(request: &PageRequest) -> PageResult {
     let version = form.number("version")?.unwrap_or(0);
     let force = form.has("force");
     let request_id = form.request_id();
-    let destroyed = request.api.call(v1::DestroySecretRequest { secret: request.secret_in_form(), version, request_id, force }).await;
+    let destroyed = request
+        .api
+        .call(v1::DestroySecretRequest { secret: request.secret_in_form(), version, request_id, force })
+        .await;
     let reply = destroyed.map_err(|error| match error.reason.as_str() {
         "secret_in_use" => Problem::from(error).with_offer(checkbox("Destroy it anyway", "force", "yes", false)),
         _ => error.into(),

@@ -1,4 +1,5 @@
-//! The fleet: who follows whom, how far each node is, what the doctor finds, and the state of the keys. The page renews itself while it is visible.
+//! The fleet: who follows whom, how far each node is, what the doctor finds, and the state of the keys. The page renews
+//! itself while it is visible.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +13,11 @@ use wire::v1::{self, NodeRole};
 
 use crate::{
     problem::Problem,
+    request::{PageRequest, PageResult, ROWS},
     ui::{
         self, Tone,
         frame::{Page, Section},
     },
-    request::{PageResult, ROWS, PageRequest},
 };
 
 /// The wall has a tile for at most this many edges. Those with trouble come first.
@@ -31,7 +32,8 @@ const CASES_SHOWN: usize = 5;
 const SILENT_AFTER_MS: u64 = 10_000;
 
 fn frame(request: &PageRequest, is_keys: bool) -> (Page<'_>, Markup) {
-    let tabs = ui::tabs("Fleet", &[("Nodes", request.url("/fleet"), !is_keys), ("Keys", request.url("/fleet/keys"), is_keys)]);
+    let tabs =
+        ui::tabs("Fleet", &[("Nodes", request.url("/fleet"), !is_keys), ("Keys", request.url("/fleet/keys"), is_keys)]);
     (
         Page::new(request, Section::Fleet, "Fleet"),
         if request.may("keys.status") {
@@ -68,16 +70,22 @@ fn judge(node: &v1::FleetNode) -> (Tone, &'static str) {
 }
 
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
-    let diagnosis = async { if request.may("doctor.diagnose") { request.call(v1::DiagnoseRequest {}).await.map(Some) } else { Ok(None) } };
+    let diagnosis = async {
+        if request.may("doctor.diagnose") { request.call(v1::DiagnoseRequest {}).await.map(Some) } else { Ok(None) }
+    };
     let ((mut nodes, newest), diagnosis) = futures::try_join!(fetch_nodes(request), diagnosis)?;
     let search = request.query.text("search").to_lowercase();
     nodes.sort_by_cached_key(|node| {
         (node.role() != NodeRole::Control, judge(node).0 != Tone::Bad, node.node_name.len(), node.node_name.clone())
     });
     let branches = tree::arrange(&nodes);
-    let upstreams: BTreeMap<u64, &str> =
-        branches.iter().filter_map(|branch| Some((branch.node.node_id, branches[branch.parent?].node.node_name.as_str()))).collect();
-    let follows = Some(request.query.text("follows")).filter(|name| nodes.iter().any(|node| node.node_name == *name)).unwrap_or_default();
+    let upstreams: BTreeMap<u64, &str> = branches
+        .iter()
+        .filter_map(|branch| Some((branch.node.node_id, branches[branch.parent?].node.node_name.as_str())))
+        .collect();
+    let follows = Some(request.query.text("follows"))
+        .filter(|name| nodes.iter().any(|node| node.node_name == *name))
+        .unwrap_or_default();
     let is_below = |node: &v1::FleetNode| follows.is_empty() || upstreams.get(&node.node_id) == Some(&follows.as_str());
     let matching: Vec<_> = nodes.iter().filter(|node| node.node_name.contains(&search) && is_below(node)).collect();
     let rows = html! {
@@ -139,7 +147,8 @@ fn render_summary(diagnosis: &v1::DiagnoseReply) -> Markup {
     let short_of = |have, want| if have < want { Tone::Bad } else { Tone::Plain };
     let leader = if summary.leader.is_empty() { "No leader".to_owned() } else { format!("Leader: {}", summary.leader) };
     let v1::ClusterSummary { voters, voters_up_to_date, voters_to_spare, feature_level, .. } = summary;
-    let backup = summary.archive_age_ms.map_or_else(|| "None".to_owned(), |age| format!("{} ago", ui::span_of_time(age)));
+    let backup =
+        summary.archive_age_ms.map_or_else(|| "None".to_owned(), |age| format!("{} ago", ui::span_of_time(age)));
     html! {
         div.tiles {
             @if faults == 0 { (tile("Health", "No faults".to_owned(), Tone::Good, warnings)) } @else { (tile("Health", ui::count(faults, "fault"), Tone::Bad, warnings)) }
@@ -154,8 +163,9 @@ fn render_summary(diagnosis: &v1::DiagnoseReply) -> Markup {
 fn render_wall(nodes: &[v1::FleetNode], newest: Option<v1::Position>) -> Markup {
     let edges: Vec<_> = nodes.iter().filter(|node| node.role() == NodeRole::Edge).collect();
     if edges.is_empty() {
-        let advice =
-            ui::with_code("Services read secrets from edges. To add one, create a join token with `cinnabar node token create edge`.");
+        let advice = ui::with_code(
+            "Services read secrets from edges. To add one, create a join token with `cinnabar node token create edge`.",
+        );
         return html! { div.card { (ui::empty("No edges yet", advice, html! {})) } };
     }
     let live = edges.iter().filter(|edge| judge(edge).0 == Tone::Good).count() as u64;
@@ -186,7 +196,8 @@ fn render_wall(nodes: &[v1::FleetNode], newest: Option<v1::Position>) -> Markup 
     }
 }
 
-/// Shows the nodes that feed others. Each links to the list of those that follow it. A fleet without relays needs no tree.
+/// Shows the nodes that feed others. Each links to the list of those that follow it. A fleet without relays needs no
+/// tree.
 fn render_tree(request: &PageRequest, branches: &[Branch<'_>]) -> Markup {
     let feeders: Vec<_> = branches.iter().filter(|branch| branch.feeds()).collect();
     if feeders.iter().all(|branch| branch.node.role() == NodeRole::Control) {
@@ -267,7 +278,10 @@ pub(crate) async fn show_keys(request: &PageRequest) -> PageResult {
     let facts = ui::facts(&[
         ("Next KEK rotation", ui::when(rotation.next_rotation_ms)),
         ("Last root rotation", ui::when(root.rotation_ms)),
-        ("Nodes with a keeper", html! { (keepers.total.saturating_sub(keepers.clear + keepers.unreported)) " of " (keepers.total) }),
+        (
+            "Nodes with a keeper",
+            html! { (keepers.total.saturating_sub(keepers.clear + keepers.unreported)) " of " (keepers.total) },
+        ),
         ("Failing keepers", html! { (keepers.failing) }),
     ]);
     let progress = |what: &str, done: u64, all: u64, noun| {

@@ -1,5 +1,5 @@
-//! Imports a `.env` or JSON file in two steps. The first one shows names only. For the second, the browser sends the text again, so the
-//! node keeps no value in between.
+//! Imports a `.env` or JSON file in two steps. The first one shows names only. For the second, the browser sends the
+//! text again, so the node keeps no value in between.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,7 @@ use wire::{ErrorKind, v1};
 
 use crate::{
     problem::Problem,
+    request::{PageRequest, PageResult, finish},
     ui,
     ui::{
         Tone,
@@ -16,7 +17,6 @@ use crate::{
         frame::{Page, show_outcome},
         value::{file, masked_text, read_text_or_file},
     },
-    request::{PageResult, PageRequest, finish},
 };
 
 /// One change holds this many secrets.
@@ -31,7 +31,8 @@ const FORMATS: [(&str, &str, Option<FileForm>); 5] = [
     ("docker", "Docker's --env-file", Some(FileForm::Docker)),
 ];
 
-pub(super) const OPTIONS: &str = "[ --as {format}][{update=yes} --update][{skip_empty=yes} --skip-empty][ --plain {plain}]";
+pub(super) const OPTIONS: &str =
+    "[ --as {format}][{update=yes} --update][{skip_empty=yes} --skip-empty][ --plain {plain}]";
 
 pub(super) fn render_fields(offers_update: bool) -> Markup {
     let ways = [
@@ -51,16 +52,28 @@ pub(super) fn render_fields(offers_update: bool) -> Markup {
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let store = request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?;
     let fields = render_fields(true);
-    let form = Form::in_account(request, request.store_url("/import"), &format!("secret import {} {{file}}{OPTIONS}", store.name));
+    let form = Form::in_account(
+        request,
+        request.store_url("/import"),
+        &format!("secret import {} {{file}}{OPTIONS}", store.name),
+    );
     let lead = html! { "You can preview the names first. The import is atomic." };
-    Page::in_store(request, "Import").lead(lead).show(form.card(fields, html! { button { "Preview" } }, &request.store_url("")))
+    Page::in_store(request, "Import").lead(lead).show(form.card(
+        fields,
+        html! { button { "Preview" } },
+        &request.store_url(""),
+    ))
 }
 
 pub(crate) async fn send(request: &PageRequest) -> PageResult {
     let entries = parse(request)?;
     if request.form.has("confirm") {
         let reply = write(request, request.store(), entries).await?;
-        return finish(&request.store_url(""), if reply.rollout.is_some() { "imported-staged" } else { "imported" }, reply.receipt);
+        return finish(
+            &request.store_url(""),
+            if reply.rollout.is_some() { "imported-staged" } else { "imported" },
+            reply.receipt,
+        );
     }
     let ending = |written| match written {
         0 => html! { p { "All of these exist. Tick \"Overwrite existing secrets\" to replace them." } },
@@ -77,12 +90,18 @@ pub(super) fn parse(request: &PageRequest) -> Result<Vec<Entry>, Problem> {
     let text = read_text_or_file(&request.form)?;
     let format = request.form.text("format");
     let form = FORMATS.iter().find(|(key, ..)| *key == format).and_then(|(.., form)| *form);
-    let entries = import_file::parse(&text, ReadOptions { form, skip_empty: request.form.has("skip_empty") }).map_err(|faults| {
-        let message = locked::explain_locked_file(&text).unwrap_or_else(|| "The input is invalid. Nothing was imported.".to_owned());
-        Problem::invalid("value", message).with_offer(render_faults(&faults))
-    })?;
+    let entries = import_file::parse(&text, ReadOptions { form, skip_empty: request.form.has("skip_empty") }).map_err(
+        |faults| {
+            let message = locked::explain_locked_file(&text)
+                .unwrap_or_else(|| "The input is invalid. Nothing was imported.".to_owned());
+            Problem::invalid("value", message).with_offer(render_faults(&faults))
+        },
+    )?;
     if entries.len() > SECRETS_MAX {
-        return Err(Problem::invalid("value", "An import is limited to 1,000 secrets. Split the file, or use the command below."));
+        return Err(Problem::invalid(
+            "value",
+            "An import is limited to 1,000 secrets. Split the file, or use the command below.",
+        ));
     }
     Ok(entries)
 }
@@ -100,14 +119,23 @@ fn render_faults(faults: &[Fault]) -> Markup {
 }
 
 /// `store` is none if it does not exist yet. `ending` gets the number of values to write.
-pub(super) async fn preview(request: &PageRequest, store: Option<v1::StoreRef>, entries: &[Entry], ending: impl FnOnce(usize) -> Markup) -> PageResult {
+pub(super) async fn preview(
+    request: &PageRequest,
+    store: Option<v1::StoreRef>,
+    entries: &[Entry],
+    ending: impl FnOnce(usize) -> Markup,
+) -> PageResult {
     let names = entries.iter().map(|entry| entry.name.clone()).collect();
     let message = v1::BrowseSecretsRequest { store, take: SECRETS_MAX as u32, names, ..Default::default() };
     let found = if message.store.is_some() { request.call(message).await?.secrets } else { Vec::new() };
     let existing: BTreeMap<_, _> = found.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
     let updates = request.form.has("update");
     let written = entries.len() - if updates { 0 } else { existing.len() };
-    let longest = entries.iter().filter(|entry| updates || !existing.contains_key(&entry.name)).map(|entry| entry.value.len()).max();
+    let longest = entries
+        .iter()
+        .filter(|entry| updates || !existing.contains_key(&entry.name))
+        .map(|entry| entry.value.len())
+        .max();
     let excess = find_excess(request, entries.len() - existing.len(), longest.unwrap_or(0)).await?;
     let plain = request.form.all("plain");
     let mut lost = BTreeMap::new();
@@ -137,15 +165,19 @@ pub(super) async fn preview(request: &PageRequest, store: Option<v1::StoreRef>, 
             }
         }
     };
-    let one_credential = "This looks like one credential that a service reads as a whole. If so, use Create secret with the file.";
-    let warning =
-        locked::explain_locked_values(entries).or_else(|| import_file::is_one_credential(entries).then(|| one_credential.to_owned()));
-    let masked = entries.iter().filter_map(|entry| Some(format!("{}: {}.", entry.name, locked::describe_mask(&entry.value)?)));
-    let seen: Vec<_> = existing.iter().map(|(name, secret)| format!("{name}={}={}", secret.id, secret.version_to_replace())).collect();
+    let one_credential =
+        "This looks like one credential that a service reads as a whole. If so, use Create secret with the file.";
+    let warning = locked::explain_locked_values(entries)
+        .or_else(|| import_file::is_one_credential(entries).then(|| one_credential.to_owned()));
+    let masked =
+        entries.iter().filter_map(|entry| Some(format!("{}: {}.", entry.name, locked::describe_mask(&entry.value)?)));
+    let seen: Vec<_> =
+        existing.iter().map(|(name, secret)| format!("{name}={}={}", secret.id, secret.version_to_replace())).collect();
     let outcome = html! {
         div.preview data-preview {
             @for warning in warning.into_iter().chain(masked) { (ui::callout(Tone::Warn, html! { p { (ui::with_code(&warning)) } })) }
-            p.hint { "Tick Plain for settings such as a port. Anyone with a role in the store can read those, and this cannot be changed later." }
+            p.hint { "Tick Plain for settings such as a port. Anyone with a role in the store can read those, and this \
+                 cannot be changed later." }
             div.inset { (ui::table(&["~Line", "Name", "Plain", "Result"], rows)) }
             input type="hidden" name="seen" value=(seen.join(" "));
             @match excess {
@@ -162,7 +194,11 @@ async fn find_excess(request: &PageRequest, new: usize, longest: usize) -> Resul
     if !request.sees_whole_account() {
         return Ok(None);
     }
-    let excess = display::describe_excess(&request.call(v1::ShowQuotaRequest { account: request.account_id() }).await?, new, longest);
+    let excess = display::describe_excess(
+        &request.call(v1::ShowQuotaRequest { account: request.account_id() }).await?,
+        new,
+        longest,
+    );
     Ok(excess.map(|excess| format!("{}, or under Access.", ui::capitalise(&excess.replace('`', "")))))
 }
 
@@ -182,13 +218,19 @@ fn read_seen(text: &str) -> Option<(&str, (&str, u64))> {
 }
 
 /// Does exactly what the preview showed. The node rejects it all if a secret was created or changed since.
-pub(super) async fn write(request: &PageRequest, store: v1::StoreRef, entries: Vec<Entry>) -> Result<v1::SetValuesReply, Problem> {
+pub(super) async fn write(
+    request: &PageRequest,
+    store: v1::StoreRef,
+    entries: Vec<Entry>,
+) -> Result<v1::SetValuesReply, Problem> {
     let seen = request.form.text("seen");
     let seen: BTreeMap<_, _> = seen.split(' ').filter_map(read_seen).collect();
-    let mut message = v1::SetValuesRequest { store: Some(store), request_id: request.form.request_id(), ..Default::default() };
+    let mut message =
+        v1::SetValuesRequest { store: Some(store), request_id: request.form.request_id(), ..Default::default() };
     for Entry { name, value, scopes, comment, .. } in entries {
         // In a request for a new secret, no scopes at all would mean those of the store.
-        let scopes = scopes.map(|scopes| if scopes.is_empty() { vec![wire::parse::SCOPES_NONE.to_owned()] } else { scopes });
+        let scopes =
+            scopes.map(|scopes| if scopes.is_empty() { vec![wire::parse::SCOPES_NONE.to_owned()] } else { scopes });
         match seen.get(name.as_str()) {
             None => {
                 let scopes = scopes.unwrap_or_default();

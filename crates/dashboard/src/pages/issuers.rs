@@ -11,21 +11,26 @@ use super::{
 use crate::{
     fields::Fields,
     problem::Problem,
+    request::{PageRequest, PageResult, finish},
     ui,
     ui::{
         Tone,
         form::{Form, checkbox, input, select, submit, switch, text_area},
         frame::show_outcome,
     },
-    request::{PageResult, PageRequest, finish},
 };
 
-const PRESETS: [(&str, &str); 4] =
-    [("github", "GitHub Actions"), ("gitlab", "GitLab CI"), ("kubernetes", "Kubernetes"), ("generic", "Another provider")];
+const PRESETS: [(&str, &str); 4] = [
+    ("github", "GitHub Actions"),
+    ("gitlab", "GitLab CI"),
+    ("kubernetes", "Kubernetes"),
+    ("generic", "Another provider"),
+];
 
 pub(crate) async fn list(request: &PageRequest) -> PageResult {
     let rules = request.call(v1::ListRulesRequest { issuer: String::new(), page: request.select_page() });
-    let (listed, rules, accounts) = futures::try_join!(request.call(v1::ListIssuersRequest {}), rules, accounts::fetch_all(request))?;
+    let (listed, rules, accounts) =
+        futures::try_join!(request.call(v1::ListIssuersRequest {}), rules, accounts::fetch_all(request))?;
     let copyable = |text: &str| html! { code { (text) } (ui::copy_button("the audience")) };
     let audiences = [
         ("Pipelines log in with", copyable(&listed.login_audience)),
@@ -46,7 +51,11 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
 
 fn render_issuers(request: &PageRequest, issuers: &[v1::Issuer]) -> Markup {
     if issuers.is_empty() {
-        return ui::empty("No issuers yet", "Add an OIDC issuer to enable SSO, or workload identity for pipelines and pods.", html! {});
+        return ui::empty(
+            "No issuers yet",
+            "Add an OIDC issuer to enable SSO, or workload identity for pipelines and pods.",
+            html! {},
+        );
     }
     let rows = html! {
         @for issuer in issuers {
@@ -83,7 +92,8 @@ fn render_rules(request: &PageRequest, reply: &v1::ListRulesReply) -> Markup {
                     @if request.may("issuers.delete_rule") {
                         @let form = Form::new(request.url("/issuers/rules/delete"), format!("cinnabar issuer rule delete {name}"));
                         @let form = form.with("issuer", &rule.issuer).with("name", &rule.name);
-                        (form.confirm("Delete", &format!("Delete {name}?"), "Its logins are revoked and its pods lose access. Edges that joined through it are not affected."))
+                        (form.confirm("Delete", &format!("Delete {name}?"), "Its logins are revoked and its pods lose access. Edges that joined through it are \
+                             not affected."))
                     }
                 }
             }
@@ -105,9 +115,9 @@ fn render_new_issuer(request: &PageRequest) -> Markup {
         (switch("Keys", "keys", "fetched", &[("fetched", "Fetch them", fetched), ("given", "Paste them", given)]))
         (checkbox("Replace an existing issuer with this name, keeping its rules", "replace", "yes", false))
     };
-    let command = "cinnabar issuer create {name}[{client_id=} --preset {preset}][ --url {url}][ --client-id {client_id}]\
-        [ --scope {scopes:words}][ --client-secret-file {client_secret:file}][ --redirect-uri {redirect_uri}]\
-        [ --ca {ca_pem:file}][{keys=given} --keys FILE][{replace=yes} --replace]";
+    let command = "cinnabar issuer create {name}[{client_id=} --preset {preset}][ --url {url}][ --client-id {client_id}][ \
+         --scope {scopes:words}][ --client-secret-file {client_secret:file}][ --redirect-uri {redirect_uri}][ --ca \
+         {ca_pem:file}][{keys=given} --keys FILE][{replace=yes} --replace]";
     let form = Form::from_template(request.url("/issuers"), command);
     html! { @if request.may("issuers.create") { (form.dialog(("Add issuer", "small primary"), "Add issuer", fields, submit("Add"))) } }
 }
@@ -131,10 +141,11 @@ fn render_edit(request: &PageRequest, issuer: &v1::Issuer) -> Markup {
             (select("Claims come from", "userinfo", [("on", "ID token and userinfo"), ("off", "ID token only")], userinfo))
         }
     };
-    let command = "cinnabar issuer edit {issuer}[ --client-secret-file {client_secret:file}][ --redirect-uri {redirect_uri|}]\
-        [ --match {match}][ --userinfo {userinfo}]";
+    let command = "cinnabar issuer edit {issuer}[ --client-secret-file {client_secret:file}][ --redirect-uri \
+         {redirect_uri|}][ --match {match}][ --userinfo {userinfo}]";
     let form = Form::from_template(request.url("/issuers/edit"), command).with("issuer", &issuer.name);
-    let form = form.with("old_redirect_uri", &issuer.redirect_uri).with("old_match", matching).with("old_userinfo", userinfo);
+    let form =
+        form.with("old_redirect_uri", &issuer.redirect_uri).with("old_match", matching).with("old_userinfo", userinfo);
     form.dialog(("Edit", "small quiet"), &format!("Edit {}", issuer.name), fields, submit("Save"))
 }
 
@@ -172,8 +183,9 @@ fn render_new_rule(request: &PageRequest, issuers: &[v1::Issuer], accounts: &[v1
         (text_area("Claims", "claims", "One NAME=VALUE on each line. One of them must be an id, a subject or a group."))
         (switch("A matching token", "gives", "login", &[("login", "Logs in", login), ("lookup", "Reads", lookup), ("admission", "Admits an edge", admission)]))
     };
-    let command = "cinnabar issuer rule create {issuer}/{name}[ --claim {claims:lines}][ --member {member|MEMBER}][ --account {home}]\
-        [ --expires-in {lifetime}][ --consumer {consumer|KIND/NAME} --account {account}][{gives=admission} --edge][ --domain {domains:words}]";
+    let command = "cinnabar issuer rule create {issuer}/{name}[ --claim {claims:lines}][ --member {member|MEMBER}][ \
+         --account {home}][ --expires-in {lifetime}][ --consumer {consumer|KIND/NAME} --account \
+         {account}][{gives=admission} --edge][ --domain {domains:words}]";
     let form = Form::from_template(request.url("/issuers/rules"), command);
     html! { @if request.may("issuers.create_rule") { (form.dialog(("Add rule", "small primary"), "Add rule", fields, submit("Add"))) } }
 }
@@ -195,8 +207,8 @@ pub(crate) async fn create(request: &PageRequest) -> PageResult {
         ..Default::default()
     };
     if form.text("keys") == "given" {
-        message.keys_json =
-            display::non_empty(form.text("keys_json")).ok_or_else(|| Problem::invalid("keys_json", "Paste the key set."))?;
+        message.keys_json = display::non_empty(form.text("keys_json"))
+            .ok_or_else(|| Problem::invalid("keys_json", "Paste the key set."))?;
     } else {
         message.ca_pem = form.text("ca_pem");
         message.client_id = form.text("client_id");
@@ -210,21 +222,29 @@ pub(crate) async fn create(request: &PageRequest) -> PageResult {
         edit if edit.has_options() => request.call(v1::EditIssuerRequest { create: Some(message), ..edit }).await?,
         _ => request.call(message).await?,
     };
-    finish(&request.url("/issuers"), if reply.unlisted_scopes.is_empty() { "issuer-created" } else { "scope-unlisted" }, reply.receipt)
+    finish(
+        &request.url("/issuers"),
+        if reply.unlisted_scopes.is_empty() { "issuer-created" } else { "scope-unlisted" },
+        reply.receipt,
+    )
 }
 
 pub(crate) async fn delete(request: &PageRequest) -> PageResult {
-    let reply = request.call(v1::DeleteIssuerRequest { name: request.form.text("issuer"), request_id: request.form.request_id() }).await?;
+    let reply = request
+        .call(v1::DeleteIssuerRequest { name: request.form.text("issuer"), request_id: request.form.request_id() })
+        .await?;
     finish(&request.url("/issuers"), "issuer-deleted", reply.receipt)
 }
 
 pub(crate) async fn create_rule(request: &PageRequest) -> PageResult {
     let form = &request.form;
     let lines = request.form.text("claims");
-    let claims: Result<Vec<_>, _> = lines.lines().map(str::trim).filter(|line| !line.is_empty()).map(read_claim).collect();
+    let claims: Result<Vec<_>, _> =
+        lines.lines().map(str::trim).filter(|line| !line.is_empty()).map(read_claim).collect();
     let claims = claims.map_err(|advice| Problem::invalid("claims", format!("{}.", ui::capitalise(advice))))?;
     let gives = Some(read_result(form)?);
-    let rule = Some(v1::Rule { issuer: form.text("issuer"), name: form.text("name"), claims, gives, ..Default::default() });
+    let rule =
+        Some(v1::Rule { issuer: form.text("issuer"), name: form.text("name"), claims, gives, ..Default::default() });
     let reply = request.call(v1::CreateRuleRequest { rule, request_id: form.request_id() }).await?;
     finish(&request.url("/issuers"), "rule-created", reply.receipt)
 }
@@ -233,9 +253,12 @@ fn read_result(form: &Fields) -> Result<Gives, Problem> {
     Ok(match form.text("gives").as_str() {
         "admission" => Gives::Admission(v1::AdmissionRule { domains: form.words("domains") }),
         "lookup" => {
-            let account = form.text("account").parse().map_err(|_| Problem::invalid("account", "Choose an account."))?;
+            let account =
+                form.text("account").parse().map_err(|_| Problem::invalid("account", "Choose an account."))?;
             let consumer = types::ConsumerRef::parse(account, &form.text("consumer"));
-            Gives::Consumer(consumer.map_err(|_| Problem::invalid("consumer", "Enter KIND/NAME, such as container/shop."))?.into())
+            Gives::Consumer(
+                consumer.map_err(|_| Problem::invalid("consumer", "Enter KIND/NAME, such as container/shop."))?.into(),
+            )
         }
         _ => Gives::Login(v1::LoginRule {
             member: Some(v1::MemberRef { account: form.text("home"), name: form.text("member") }),
@@ -247,7 +270,8 @@ fn read_result(form: &Fields) -> Result<Gives, Problem> {
 
 pub(crate) async fn delete_rule(request: &PageRequest) -> PageResult {
     let form = &request.form;
-    let message = v1::DeleteRuleRequest { issuer: form.text("issuer"), name: form.text("name"), request_id: form.request_id() };
+    let message =
+        v1::DeleteRuleRequest { issuer: form.text("issuer"), name: form.text("name"), request_id: form.request_id() };
     finish(&request.url("/issuers"), "rule-deleted", request.call(message).await?.receipt)
 }
 

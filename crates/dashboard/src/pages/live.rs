@@ -1,5 +1,5 @@
-//! Shows a change arriving at the edges. The script asks again until it is everywhere. It polls, because a browser has only six
-//! connections for streams of events, and the seventh tab would hang.
+//! Shows a change arriving at the edges. The script asks again until it is everywhere. It polls, because a browser has
+//! only six connections for streams of events, and the seventh tab would hang.
 
 use maud::{Markup, html};
 use types::{Position, join_first};
@@ -7,8 +7,8 @@ use wire::v1;
 
 use crate::{
     problem::Problem,
+    request::{PageRequest, PageResult},
     ui::{self, Tone, frame::show_part},
-    request::{PageResult, PageRequest},
 };
 
 /// The node answers a poll as soon as the change is everywhere, or after this time.
@@ -16,21 +16,34 @@ const WAIT_MS: u64 = 400;
 const NAMES_SHOWN: usize = 3;
 
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
-    let position = request.query.text("at").parse().map_err(|_| Problem::invalid("", "The URL has no valid position."))?;
-    let store = display::non_empty(request.query.text("store")).map(|store| v1::StoreRef { account: request.query.text("account"), store });
+    let position =
+        request.query.text("at").parse().map_err(|_| Problem::invalid("", "The URL has no valid position."))?;
+    let store = display::non_empty(request.query.text("store"))
+        .map(|store| v1::StoreRef { account: request.query.text("account"), store });
     show_part(describe(request, position, store, WAIT_MS).await?)
 }
 
 /// With a store, only the edges that hold its key domain count.
-pub(crate) async fn describe(request: &PageRequest, position: Position, store: Option<v1::StoreRef>, deadline_ms: u64) -> Result<Markup, Problem> {
-    let reply = request.call(v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store: store.clone() }).await?;
+pub(crate) async fn describe(
+    request: &PageRequest,
+    position: Position,
+    store: Option<v1::StoreRef>,
+    deadline_ms: u64,
+) -> Result<Markup, Problem> {
+    let reply = request
+        .call(v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store: store.clone() })
+        .await?;
     let v1::WaitLiveReply { edges_live, edges_known, controls_unheard, .. } = reply;
     let is_done = reply.is_everywhere() && edges_known > 0;
     let lagging = edges_known.saturating_sub(edges_live) as usize;
     let names = match reply.behind.len() {
         0 => String::new(),
         _ if lagging > NAMES_SHOWN => {
-            format!("{} and {} more", reply.behind[..NAMES_SHOWN.min(reply.behind.len())].join(", "), lagging - NAMES_SHOWN)
+            format!(
+                "{} and {} more",
+                reply.behind[..NAMES_SHOWN.min(reply.behind.len())].join(", "),
+                lagging - NAMES_SHOWN
+            )
         }
         _ => join_first(&reply.behind, NAMES_SHOWN),
     };

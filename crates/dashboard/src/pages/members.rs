@@ -6,13 +6,13 @@ use wire::{ErrorKind, v1};
 use super::accounts;
 use crate::{
     fields::Fields,
+    request::{PageRequest, PageResult, finish, quote},
     ui::{
         self,
         command_template::ROLE_TARGET,
         form::{Form, input, select, submit},
         frame::{Page, Section},
     },
-    request::{PageResult, PageRequest, finish, quote},
 };
 
 const ROLES: [(&str, &str); 6] = [
@@ -43,23 +43,47 @@ pub(crate) fn frame<'a>(request: &'a PageRequest, current: &str) -> (Page<'a>, M
 
 /// Writes a role as the command line does: `ROLE[@ACCOUNT[/STORE]]`.
 pub(crate) fn describe_grant(grant: &v1::TokenGrant) -> String {
-    format!("{}{}", grant.role, describe_place("@", [(&grant.account_name, &grant.account), (&grant.store_name, &grant.store)]))
+    format!(
+        "{}{}",
+        grant.role,
+        describe_place("@", [(&grant.account_name, &grant.account), (&grant.store_name, &grant.store)])
+    )
 }
 
 /// `parts` has the name and the id of an account and of a store.
 pub(crate) fn describe_place(prefix: &str, parts: [(&String, &String); 2]) -> String {
     let shown = parts.map(|(name, id)| types::escape_invisible(if name.is_empty() { id } else { name }).into_owned());
-    shown.iter().zip([prefix, "/"]).filter(|(part, _)| !part.is_empty()).map(|(part, before)| format!("{before}{part}")).collect()
+    shown
+        .iter()
+        .zip([prefix, "/"])
+        .filter(|(part, _)| !part.is_empty())
+        .map(|(part, before)| format!("{before}{part}"))
+        .collect()
 }
 
 /// Offers the whole cluster last, and only to those who may give it away.
-pub(crate) fn select_account(request: &PageRequest, label: &str, name: &str, accounts: &[v1::Account], chosen: &str) -> Markup {
+pub(crate) fn select_account(
+    request: &PageRequest,
+    label: &str,
+    name: &str,
+    accounts: &[v1::Account],
+    chosen: &str,
+) -> Markup {
     let cluster = request.who.all_accounts.then_some(("", "The whole cluster"));
-    select(label, name, accounts.iter().map(|account| (account.id.as_str(), account.name.as_str())).chain(cluster), chosen)
+    select(
+        label,
+        name,
+        accounts.iter().map(|account| (account.id.as_str(), account.name.as_str())).chain(cluster),
+        chosen,
+    )
 }
 
 pub(crate) fn role_fields(request: &PageRequest, accounts: &[v1::Account]) -> Markup {
-    let usual = accounts.iter().find(|account| account.id == request.last_account).or(accounts.first()).map_or("", |account| &account.id);
+    let usual = accounts
+        .iter()
+        .find(|account| account.id == request.last_account)
+        .or(accounts.first())
+        .map_or("", |account| &account.id);
     html! {
         (select("Role", "role", ROLES, "reporter"))
         div.pair { (select_account(request, "Applies to", "account", accounts, usual)) (input("Limit to store", "store").example("all stores")) }
@@ -67,7 +91,12 @@ pub(crate) fn role_fields(request: &PageRequest, accounts: &[v1::Account]) -> Ma
 }
 
 pub(crate) fn read_role(form: &Fields) -> v1::TokenGrant {
-    v1::TokenGrant { role: form.text("role"), account: form.text("account"), store: form.text("store"), ..Default::default() }
+    v1::TokenGrant {
+        role: form.text("role"),
+        account: form.text("account"),
+        store: form.text("store"),
+        ..Default::default()
+    }
 }
 
 fn refer(form: &Fields) -> Option<v1::MemberRef> {
@@ -84,7 +113,9 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     let message = v1::ListMembersRequest { account: String::new(), page: request.select_page() };
     let (reply, accounts) = futures::try_join!(request.call(message), accounts::fetch_all(request))?;
     let form = |member: &v1::RoleMember, action: &str, role: &str| {
-        Form::new(request.url(action), describe_command(member, "revoke", role)).with("home", &member.account_id).with("member", &member.name)
+        Form::new(request.url(action), describe_command(member, "revoke", role))
+            .with("home", &member.account_id)
+            .with("member", &member.name)
     };
     let rows = html! {
         @for member in &reply.members {
@@ -141,8 +172,8 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     })
 }
 
-/// Finds the member among those of the role's account, and then among those of the cluster. A new member's home is the cluster, or the
-/// role's account if the visitor administers only accounts.
+/// Finds the member among those of the role's account, and then among those of the cluster. A new member's home is the
+/// cluster, or the role's account if the visitor administers only accounts.
 pub(crate) async fn grant(request: &PageRequest) -> PageResult {
     let form = &request.form;
     let role = read_role(&request.form);
@@ -156,17 +187,27 @@ pub(crate) async fn grant(request: &PageRequest) -> PageResult {
         request.call(v1::GrantRoleRequest { member, role: Some(role), request_id: form.request_id() }).await?;
         return finish(&request.url("/members"), "granted", None);
     }
-    request.call(v1::CreateMemberRequest { member: at(usual_home), roles: vec![role], request_id: form.second_request_id() }).await?;
+    request
+        .call(v1::CreateMemberRequest {
+            member: at(usual_home),
+            roles: vec![role],
+            request_id: form.second_request_id(),
+        })
+        .await?;
     finish(&request.url("/members"), "member-created", None)
 }
 
 pub(crate) async fn revoke(request: &PageRequest) -> PageResult {
     let form = &request.form;
-    request.call(v1::RevokeRoleRequest { member: refer(form), role: Some(read_role(form)), request_id: form.request_id() }).await?;
+    request
+        .call(v1::RevokeRoleRequest { member: refer(form), role: Some(read_role(form)), request_id: form.request_id() })
+        .await?;
     finish(&request.url("/members"), "role-revoked", None)
 }
 
 pub(crate) async fn delete(request: &PageRequest) -> PageResult {
-    request.call(v1::DeleteMemberRequest { member: refer(&request.form), request_id: request.form.request_id() }).await?;
+    request
+        .call(v1::DeleteMemberRequest { member: refer(&request.form), request_id: request.form.request_id() })
+        .await?;
     finish(&request.url("/members"), "member-deleted", None)
 }

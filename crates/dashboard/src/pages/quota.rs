@@ -5,11 +5,11 @@ use wire::v1;
 
 use super::members::frame;
 use crate::{
+    request::{PageRequest, PageResult, finish},
     ui::{
         self, Tone,
         form::{Form, input, submit},
     },
-    request::{PageResult, PageRequest, finish},
 };
 
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
@@ -26,7 +26,8 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         ("Tokens", "tokens_max", quota.tokens_max),
         ("Value size in bytes", "value_bytes_max", quota.value_bytes_max),
     ];
-    let command = "quota set[ --secrets {secrets_max}][ --stores {stores_max}][ --tokens {tokens_max}][ --value-bytes {value_bytes_max}]";
+    let command = "quota set[ --secrets {secrets_max}][ --stores {stores_max}][ --tokens {tokens_max}][ --value-bytes \
+         {value_bytes_max}]";
     let change = html! {
         @if request.may("accounts.set_quota") {
             // The fields begin empty, so that a limit that the visitor leaves alone is not written.

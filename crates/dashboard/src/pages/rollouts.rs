@@ -9,12 +9,12 @@ use wire::{
 
 use crate::{
     problem::Problem,
+    request::{PageRequest, PageResult, finish},
     ui::{
         self, Tone,
         form::{Form, input, submit},
         frame::{Page, Section},
     },
-    request::{PageResult, PageRequest, finish},
 };
 
 /// Each action has its word on the command line, and says what it does.
@@ -40,7 +40,8 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
             }
         }
     };
-    let advice = ui::with_code("`cinnabar secret set STORE/NAME --stages 10%,50%` tests a new value on a few edges first.");
+    let advice =
+        ui::with_code("`cinnabar secret set STORE/NAME --stages 10%,50%` tests a new value on a few edges first.");
     Page::new(request, Section::Rollouts, "Rollouts").command(request.command("rollout list")).show(html! {
         @if left_out > 0 { (ui::callout(Tone::Plain, html! { p { (left_out) " older rollouts are not shown. See each secret's page." } })) }
         div.card #rollouts data-renewed[rollouts.iter().any(|rollout| rollout.ended_ms == 0)] {
@@ -58,7 +59,9 @@ pub(crate) async fn render_card(request: &PageRequest, secret_id: &str) -> Resul
     let rollout = match request.api.call(v1::ShowRolloutRequest { secret: Some(request.secret()), id: None }).await {
         Ok(rollout) => rollout,
         // A node that is older than rollouts may answer.
-        Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Unsupported) => return Ok(Markup::default()),
+        Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Unsupported) => {
+            return Ok(Markup::default());
+        }
         Err(error) => return Err(error.into()),
     };
     let is_running = rollout.ended_ms == 0;
@@ -74,7 +77,8 @@ pub(crate) async fn render_card(request: &PageRequest, secret_id: &str) -> Resul
             }
         }
     };
-    let versions: Vec<_> = rollout.secrets.iter().map(|secret| format!("{} v{}", secret.name, secret.version)).collect();
+    let versions: Vec<_> =
+        rollout.secrets.iter().map(|secret| format!("{} v{}", secret.name, secret.version)).collect();
     let mut facts = vec![
         ("State", html! { (render_state(&rollout)) " " (ui::user_text(&rollout.reason)) }),
         ("New values", ui::chips(&versions, "none")),
@@ -102,7 +106,10 @@ pub(crate) async fn render_card(request: &PageRequest, secret_id: &str) -> Resul
 
 pub(crate) async fn steer(request: &PageRequest) -> PageResult {
     let form = &request.form;
-    let action = ACTIONS.iter().find(|(_, word, _)| *word == form.text("step")).map_or(RolloutAction::Unspecified, |(action, ..)| *action);
+    let action = ACTIONS
+        .iter()
+        .find(|(_, word, _)| *word == form.text("step"))
+        .map_or(RolloutAction::Unspecified, |(action, ..)| *action);
     let secret = request.secret_in_form();
     let reason = form.text("reason");
     let request_id = form.request_id();

@@ -5,8 +5,8 @@ use wire::v1::{self, UserState};
 
 use crate::{
     problem::Problem,
-    ui::{self, Tone},
     request::PageRequest,
+    ui::{self, Tone},
 };
 
 pub(super) async fn render_card(request: &PageRequest) -> Result<Option<Markup>, Problem> {

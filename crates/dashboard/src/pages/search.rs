@@ -4,17 +4,24 @@ use maud::{Markup, html};
 use wire::v1;
 
 use crate::{
+    request::{PageRequest, PageResult, ROWS, quote},
     ui,
     ui::frame::{Page, Section},
-    request::{PageResult, ROWS, PageRequest, quote},
 };
 
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let search = request.query.text("search");
     let store = Some(request.store_named(""));
     let filter = Some(v1::SecretFilter { search: search.clone(), unused_for_ms: None });
-    let found =
-        request.call(v1::BrowseSecretsRequest { store, skip: request.count_skipped(), take: ROWS, filter, ..Default::default() }).await?;
+    let found = request
+        .call(v1::BrowseSecretsRequest {
+            store,
+            skip: request.count_skipped(),
+            take: ROWS,
+            filter,
+            ..Default::default()
+        })
+        .await?;
     let rows = html! {
         @for secret in &found.secrets {
             tr {
@@ -28,7 +35,9 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
             }
         }
     };
-    let page = Page::new(request, Section::Secrets, "Search").below("Stores", request.account_url("/stores")).actions(render_form(request));
+    let page = Page::new(request, Section::Secrets, "Search")
+        .below("Stores", request.account_url("/stores"))
+        .actions(render_form(request));
     page.command(request.command(format!("secret list --search {}", quote(&search)))).show(html! {
         div.card {
             @if found.total == 0 { (ui::empty("Nothing matches", "Try a shorter part of a name or a comment.", html! {})) }

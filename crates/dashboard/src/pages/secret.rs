@@ -6,6 +6,7 @@ use wire::v1;
 use super::{live, rollouts, secrets::render_status, services::link_consumer, variables};
 use crate::{
     problem::Problem,
+    request::{PageRequest, PageResult, finish},
     ui,
     ui::{
         Tone,
@@ -14,7 +15,6 @@ use crate::{
         frame::Page,
         value::{read_scopes, scope_fields},
     },
-    request::{PageResult, PageRequest, finish},
 };
 
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
@@ -48,7 +48,9 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         ("Last read", ui::day_of_read(secret.last_read_ms)),
     ];
     facts.extend((secret.expires_ms != 0).then(|| ("Expires", ui::when(secret.expires_ms))));
-    facts.extend((secret.rotate_every_ms != 0).then(|| ("Rotate every", html! { (ui::span_of_time(secret.rotate_every_ms)) })));
+    facts.extend(
+        (secret.rotate_every_ms != 0).then(|| ("Rotate every", html! { (ui::span_of_time(secret.rotate_every_ms)) })),
+    );
     facts.push(("Status", render_status(&secret)));
     let lead = html! { @if !secret.comment.is_empty() { (ui::user_text(&secret.comment)) } };
     let history = html! {
@@ -75,11 +77,12 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
 }
 
 async fn render_holders(request: &PageRequest) -> Result<Markup, Problem> {
-    let reply = match request.api.call(v1::ListHoldersRequest { secret: Some(request.secret()), ..Default::default() }).await {
-        // A node of an earlier release may respond.
-        Err(error) if error.kind == wire::ErrorKind::Unsupported => return Ok(Markup::default()),
-        reply => reply?,
-    };
+    let reply =
+        match request.api.call(v1::ListHoldersRequest { secret: Some(request.secret()), ..Default::default() }).await {
+            // A node of an earlier release may respond.
+            Err(error) if error.kind == wire::ErrorKind::Unsupported => return Ok(Markup::default()),
+            reply => reply?,
+        };
     let rows = html! {
         @for holder in &reply.holders {
             @let holds = display::holders::describe_holding(holder.version, reply.current_version, holder.certain, holder.lost);
@@ -105,8 +108,10 @@ async fn render_holders(request: &PageRequest) -> Result<Markup, Problem> {
 
 fn render_duplicate(request: &PageRequest, secret: &v1::Secret, store: &v1::Store) -> Markup {
     let copy = format!("{}/{{name|NAME}}", store.name);
-    let command =
-        format!("secret copy {} {copy}{SCOPES}[{ACCOUNT} && cinnabar secret edit {copy} --comment {{comment}}]", request.secret_path());
+    let command = format!(
+        "secret copy {} {copy}{SCOPES}[{ACCOUNT} && cinnabar secret edit {copy} --comment {{comment}}]",
+        request.secret_path()
+    );
     let fields = html! {
         (input("Name", "name").hint("The copy gets the current value, in the same store.").required().first())
         (scope_fields(&store.scopes, (!secret.scopes_of_store).then_some(&secret.scopes)))
@@ -155,12 +160,19 @@ fn render_versions(request: &PageRequest, id: &str, versions: &[v1::SecretVersio
 pub(crate) fn render_usage(request: &PageRequest, usage: &v1::ListUsageReply, readers: &[v1::SecretReader]) -> Markup {
     let is_whole = usage.next_page.is_empty() && !request.query.has("after");
     let is_bound = |reader: &v1::SecretReader| {
-        usage.uses.iter().any(|used| (used.consumer_kind, &used.consumer_name) == (reader.consumer_kind, &reader.consumer_name))
+        usage
+            .uses
+            .iter()
+            .any(|used| (used.consumer_kind, &used.consumer_name) == (reader.consumer_kind, &reader.consumer_name))
     };
     let former: Vec<_> = readers.iter().filter(|reader| is_whole && !is_bound(reader)).collect();
     if usage.uses.is_empty() && former.is_empty() {
         let services = html! { a.button href=(request.account_url("/services")) { "Go to Services" } };
-        return ui::empty("No service can read this secret", "Open a service, and add a binding to the secret.", services);
+        return ui::empty(
+            "No service can read this secret",
+            "Open a service, and add a binding to the secret.",
+            services,
+        );
     }
     let rows = html! {
         @for used in &usage.uses {
@@ -192,7 +204,9 @@ pub(crate) async fn duplicate(request: &PageRequest) -> PageResult {
     let scopes = read_scopes(form);
     let comment = form.text("comment");
     let request_id = form.request_id();
-    let reply = request.call(v1::DuplicateSecretRequest { source: request.secret_in_form(), name, scopes, comment, request_id }).await?;
+    let reply = request
+        .call(v1::DuplicateSecretRequest { source: request.secret_in_form(), name, scopes, comment, request_id })
+        .await?;
     finish(&request.url_of_secret(&request.store().store, &reply.secret.unwrap_or_default().name), "duplicated", None)
 }
 
@@ -200,7 +214,12 @@ pub(crate) async fn roll_back(request: &PageRequest) -> PageResult {
     let version = request.form.required_number("version")?;
     let request_id = request.form.request_id();
     request
-        .call(v1::MovePointerRequest { secret: request.secret_in_form(), r#move: v1::PointerMove::Rollback.into(), version, request_id })
+        .call(v1::MovePointerRequest {
+            secret: request.secret_in_form(),
+            r#move: v1::PointerMove::Rollback.into(),
+            version,
+            request_id,
+        })
         .await?;
     finish(&request.secret_url(""), "rolled-back", None)
 }

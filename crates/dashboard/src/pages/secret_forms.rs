@@ -7,6 +7,7 @@ use super::{services::link_consumer, variables};
 use crate::{
     fields::Fields,
     problem::Problem,
+    request::{PageRequest, PageResult, finish},
     ui,
     ui::{
         Tone,
@@ -15,7 +16,6 @@ use crate::{
         frame::Page,
         value::{read_scopes, read_value, scope_fields, value_fields},
     },
-    request::{PageResult, PageRequest, finish},
 };
 
 pub(crate) async fn show_create(request: &PageRequest) -> PageResult {
@@ -41,19 +41,30 @@ pub(crate) async fn show_create(request: &PageRequest) -> PageResult {
 }
 
 /// Creates the secret that a form describes.
-pub(crate) async fn create_in(request: &PageRequest, store: v1::StoreRef, scopes: Vec<String>) -> Result<Option<v1::Receipt>, Problem> {
+pub(crate) async fn create_in(
+    request: &PageRequest,
+    store: v1::StoreRef,
+    scopes: Vec<String>,
+) -> Result<Option<v1::Receipt>, Problem> {
     let form = &request.form;
-    let secret = v1::NewSecret { name: form.text("name"), value: read_value(form)?, scopes, comment: form.text("comment") };
+    let secret =
+        v1::NewSecret { name: form.text("name"), value: read_value(form)?, scopes, comment: form.text("comment") };
     let store = Some(store);
     let names = vec![secret.name.clone()];
     let request_id = form.request_id();
     let created = if form.has("plain") {
         request
-            .call(v1::SetValuesRequest { store, create: vec![secret], request_id, ..Default::default() }.with_plain(names))
+            .call(
+                v1::SetValuesRequest { store, create: vec![secret], request_id, ..Default::default() }
+                    .with_plain(names),
+            )
             .await
             .map(|reply| reply.receipt)
     } else {
-        request.call(v1::CreateSecretsRequest { store, secrets: vec![secret], request_id, reminder: None }).await.map(|reply| reply.receipt)
+        request
+            .call(v1::CreateSecretsRequest { store, secrets: vec![secret], request_id, reminder: None })
+            .await
+            .map(|reply| reply.receipt)
     };
     created.map_err(|problem| if problem.kind == ErrorKind::AlreadyExists { problem.at_field("name") } else { problem })
 }
@@ -73,7 +84,9 @@ pub(crate) async fn show_value(request: &PageRequest) -> PageResult {
     let current = variables::fetch_one(request, &secret).await?;
     let options = "[{plain=yes} --plain][{rollout=now} --now][ --stages {stages:words}][ --soak {soak}]";
     let command = format!("secret set {} --cas {replaced}{VALUE}{options}", request.secret_path());
-    let form = Form::in_account(request, request.secret_url("/value"), &command).with("id", secret.id).with("expect_version", replaced);
+    let form = Form::in_account(request, request.secret_url("/value"), &command)
+        .with("id", secret.id)
+        .with("expect_version", replaced);
     let plan = request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?.default_plan;
     let stages = html! {
         div.pair {
@@ -113,8 +126,15 @@ pub(crate) async fn set_value(request: &PageRequest) -> PageResult {
     let expect_version = form.number("expect_version")?;
     let request_id = form.request_id();
     let (plan, stage) = read_plan(form)?;
-    let message =
-        v1::SetValueRequest { secret: secret.clone(), value, expect_version, request_id, plan, stage: stage.into(), ..Default::default() };
+    let message = v1::SetValueRequest {
+        secret: secret.clone(),
+        value,
+        expect_version,
+        request_id,
+        plan,
+        stage: stage.into(),
+        ..Default::default()
+    };
     let written = if form.has("plain") {
         request.api.call(message.with_plain(request.secret().secret)).await.map(|reply| (reply.rollout, "variable"))
     } else {
@@ -133,33 +153,40 @@ pub(crate) async fn set_value(request: &PageRequest) -> PageResult {
             let offer = checkbox(format!("Replace version {version} anyway"), "expect_version", version, false);
             Err(Problem::new(error.kind, explanation).with_offer(offer))
         }
-        Err(error) if error.kind == ErrorKind::NotFound => {
-            Err(Problem::new(error.kind, "This secret was deleted after you opened the page. Your value was not saved."))
-        }
+        Err(error) if error.kind == ErrorKind::NotFound => Err(Problem::new(
+            error.kind,
+            "This secret was deleted after you opened the page. Your value was not saved.",
+        )),
         Err(error) => Err(error.into()),
     }
 }
 
 fn read_plan(form: &Fields) -> Result<(Option<v1::RolloutPlan>, v1::Stage), Problem> {
     match (form.text("rollout").as_str(), form.words("stages")) {
-        ("stages", stages) if stages.is_empty() => Err(Problem::invalid("stages", "Enter labels or percentages, such as 10%, 50%.")),
-        ("stages", stages) => {
-            Ok((Some(v1::RolloutPlan { stages, soak_ms: form.duration("soak")?, ..Default::default() }), v1::Stage::Planned))
+        ("stages", stages) if stages.is_empty() => {
+            Err(Problem::invalid("stages", "Enter labels or percentages, such as 10%, 50%."))
         }
+        ("stages", stages) => Ok((
+            Some(v1::RolloutPlan { stages, soak_ms: form.duration("soak")?, ..Default::default() }),
+            v1::Stage::Planned,
+        )),
         (way, _) => Ok(((way == "now").then(v1::RolloutPlan::default), v1::Stage::Unspecified)),
     }
 }
 
-/// The form also sends what it showed at first. Only fields that differ from that become edits, so two people who edit different things
-/// at once both succeed.
+/// The form also sends what it showed at first. Only fields that differ from that become edits, so two people who edit
+/// different things at once both succeed.
 pub(crate) async fn show_edit(request: &PageRequest) -> PageResult {
     let (secret, store) = futures::try_join!(
         request.call(v1::ShowSecretRequest { secret: Some(request.secret()) }),
         request.call(v1::ShowStoreRequest { store: Some(request.store()) })
     )?;
     let comment = secret.comment.replace(['\r', '\n'], " ");
-    let expires = display::time_or_none(secret.expires_ms).and_then(|time| Some(time.split_once('T')?.0.to_owned())).unwrap_or_default();
-    let rotate = if secret.rotate_every_ms == 0 { String::new() } else { display::format_duration(secret.rotate_every_ms) };
+    let expires = display::time_or_none(secret.expires_ms)
+        .and_then(|time| Some(time.split_once('T')?.0.to_owned()))
+        .unwrap_or_default();
+    let rotate =
+        if secret.rotate_every_ms == 0 { String::new() } else { display::format_duration(secret.rotate_every_ms) };
     let scopes = if secret.scopes_of_store { SCOPES_OF_STORE.to_owned() } else { secret.scopes.join(",") };
     let fields = html! {
         (scope_fields(&store.scopes, (!secret.scopes_of_store).then_some(&secret.scopes)))
@@ -169,8 +196,13 @@ pub(crate) async fn show_edit(request: &PageRequest) -> PageResult {
             (input("Rotate every", "rotate").value(&rotate).example("90d").hint("A reminder only. Rotation is not automatic."))
         }
     };
-    let options = "[{scoping=store} --scope store][ --comment {comment|}][ --expires {expires|never}][ --rotate-every {rotate|never}]";
-    let form = Form::in_account(request, request.secret_url("/edit"), &format!("secret edit {}{SCOPES}{options}", request.secret_path()));
+    let options = "[{scoping=store} --scope store][ --comment {comment|}][ --expires {expires|never}][ --rotate-every \
+         {rotate|never}]";
+    let form = Form::in_account(
+        request,
+        request.secret_url("/edit"),
+        &format!("secret edit {}{SCOPES}{options}", request.secret_path()),
+    );
     let form = form
         .with("id", &secret.id)
         .with("old_scopes", scopes)
@@ -178,21 +210,33 @@ pub(crate) async fn show_edit(request: &PageRequest) -> PageResult {
         .with("old_comment", comment)
         .with("old_expires", expires)
         .with("old_rotate", rotate);
-    Page::in_store(request, "Edit").below(secret.name, request.secret_url("")).show(form.card(fields, submit("Save"), &request.secret_url("")))
+    Page::in_store(request, "Edit").below(secret.name, request.secret_url("")).show(form.card(
+        fields,
+        submit("Save"),
+        &request.secret_url(""),
+    ))
 }
 
 pub(crate) async fn edit(request: &PageRequest) -> PageResult {
     let secret = request.secret_in_form();
-    let edits: Vec<_> = list_edits(&request.form)?.into_iter().map(|edit| v1::SecretEdit { edit: Some(edit) }).collect();
+    let edits: Vec<_> =
+        list_edits(&request.form)?.into_iter().map(|edit| v1::SecretEdit { edit: Some(edit) }).collect();
     if edits.is_empty() {
         return finish(&request.secret_url(""), "", None);
     }
     let tag = request.form.number("cut_off")?.unwrap_or(0);
     let request_id = request.form.request_id();
-    match request.api.call(v1::ChangeAsPreviewedRequest { secret: secret.clone(), edits: edits.clone(), tag, request_id }).await {
+    match request
+        .api
+        .call(v1::ChangeAsPreviewedRequest { secret: secret.clone(), edits: edits.clone(), tag, request_id })
+        .await
+    {
         Err(error) if error.reason == "lost_access_not_expected" => {
             let lost = request.call(v1::PreviewSecretChangeRequest { secret, edits }).await?;
-            let message = format!("These scopes would remove access for {}. Nothing was saved.", ui::count(lost.count, "binding"));
+            let message = format!(
+                "These scopes would remove access for {}. Nothing was saved.",
+                ui::count(lost.count, "binding")
+            );
             Err(Problem::invalid("", message).with_offer(render_lost(request, &lost)))
         }
         Err(error) => Err(error.into()),
@@ -229,12 +273,18 @@ fn list_scope_edits(form: &Fields) -> Vec<Edit> {
     let followed = old == [SCOPES_OF_STORE];
     let follows = form.text("scoping") != "own";
     if followed || follows {
-        return (followed != follows).then(|| Edit::Scopes(v1::ScopeList { scopes: read_scopes(form) })).into_iter().collect();
+        return (followed != follows)
+            .then(|| Edit::Scopes(v1::ScopeList { scopes: read_scopes(form) }))
+            .into_iter()
+            .collect();
     }
     let new = form.all("scopes");
     let only_in = |these: &[String], those: &[String]| {
         let scopes: Vec<_> = these.iter().filter(|scope| !those.contains(scope)).cloned().collect();
         (!scopes.is_empty()).then_some(v1::ScopeList { scopes })
     };
-    [only_in(&new, &old).map(Edit::AddScopes), only_in(&old, &new).map(Edit::RemoveScopes)].into_iter().flatten().collect()
+    [only_in(&new, &old).map(Edit::AddScopes), only_in(&old, &new).map(Edit::RemoveScopes)]
+        .into_iter()
+        .flatten()
+        .collect()
 }

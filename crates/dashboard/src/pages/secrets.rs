@@ -9,13 +9,13 @@ use wire::{ErrorKind, v1};
 use super::{selection, variables};
 use crate::{
     problem::Problem,
+    request::{PageRequest, PageResult, ROWS, quote},
     ui,
     ui::{
         DAY_MS, Tone,
         form::Form,
         frame::{Page, Section},
     },
-    request::{PageResult, ROWS, PageRequest, quote},
 };
 
 /// A secret counts as due from this many days before its time.
@@ -68,19 +68,27 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         request.call(v1::ShowStoreRequest { store: Some(request.store()) }),
         request.call(message),
         // The audit log would note a rejection at each visit of somebody who has a role in this store only.
-        OptionFuture::from(request.sees_whole_account().then(|| request.call(v1::ShowQuotaRequest { account: request.account_id() })))
+        OptionFuture::from(
+            request.sees_whole_account().then(|| request.call(v1::ShowQuotaRequest { account: request.account_id() }))
+        )
     );
     let store = store?;
     let body = match found {
         Ok(found) if found.total == 0 => render_empty(request, view, &search),
-        Ok(found) if view == View::Deleted => html! { (render_deleted(request, &found.secrets)) (ui::pager::by_number(request, found.total)) },
+        Ok(found) if view == View::Deleted => {
+            html! { (render_deleted(request, &found.secrets)) (ui::pager::by_number(request, found.total)) }
+        }
         Ok(found) => {
             let plain = found.secrets.iter().filter(|secret| secret.plain).map(|secret| secret.id.clone()).collect();
-            let table = render_present(request, view, &found.secrets, &variables::fetch(request, &store.id, plain).await?);
+            let table =
+                render_present(request, view, &found.secrets, &variables::fetch(request, &store.id, plain).await?);
             html! { (selection::add_actions(request, table)) (ui::pager::by_number(request, found.total)) }
         }
-        // The filter is rejected, for example because reads have not been recorded for that long. The visitor can choose another.
-        Err(problem) if matches!(problem.kind, ErrorKind::InvalidArgument | ErrorKind::Precondition | ErrorKind::Level) => {
+        // The filter is rejected, for example because reads have not been recorded for that long. The visitor can
+        // choose another.
+        Err(problem)
+            if matches!(problem.kind, ErrorKind::InvalidArgument | ErrorKind::Precondition | ErrorKind::Level) =>
+        {
             ui::empty("This list is not available", problem.message(), html! {})
         }
         Err(problem) => return Err(problem),
@@ -94,7 +102,10 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         @if request.may("secrets.set_values") { a.button href=(request.store_url("/import")) { "Import" } }
         @if request.may("secrets.create") { a.button.primary href=(request.store_url("/new")) { "Create secret" } }
     };
-    let page = Page::new(request, Section::Secrets, &store.name).below("Stores", request.account_url("/stores")).lead(lead).actions(actions);
+    let page = Page::new(request, Section::Secrets, &store.name)
+        .below("Stores", request.account_url("/stores"))
+        .lead(lead)
+        .actions(actions);
     page.command(describe_command(request, &store.name, view, &search))
         .show(html! { div.card { (render_toolbar(request, view, &search)) (body) } })
 }
@@ -104,7 +115,9 @@ fn describe_command(request: &PageRequest, store: &str, view: View, search: &str
     let option = match view {
         View::Unused { days } => format!(" --unused-for {days}d"),
         View::Deleted => " --deleted".to_owned(),
-        View::Due => return request.command(format!("secret list {store}{search}")) + "  # marks those that are overdue",
+        View::Due => {
+            return request.command(format!("secret list {store}{search}")) + "  # marks those that are overdue";
+        }
         View::All => String::new(),
     };
     request.command(format!("secret list {store}{search}{option}"))
@@ -128,7 +141,12 @@ fn render_toolbar(request: &PageRequest, view: View, search: &str) -> Markup {
     }
 }
 
-fn render_present(request: &PageRequest, view: View, secrets: &[v1::Secret], values: &BTreeMap<String, Vec<u8>>) -> Markup {
+fn render_present(
+    request: &PageRequest,
+    view: View,
+    secrets: &[v1::Secret],
+    values: &BTreeMap<String, Vec<u8>>,
+) -> Markup {
     let rows = html! {
         @for secret in secrets {
             tr {
@@ -146,7 +164,10 @@ fn render_present(request: &PageRequest, view: View, secrets: &[v1::Secret], val
             }
         }
     };
-    ui::table(&["Name", "~Version", "~Scopes", if view == View::Due { "~Due" } else { "~Changed" }, "~Last read", "Status"], rows)
+    ui::table(
+        &["Name", "~Version", "~Scopes", if view == View::Due { "~Due" } else { "~Changed" }, "~Last read", "Status"],
+        rows,
+    )
 }
 
 pub(crate) fn render_status(secret: &v1::Secret) -> Markup {
@@ -190,10 +211,17 @@ fn render_deleted(request: &PageRequest, secrets: &[v1::Secret]) -> Markup {
 fn render_empty(request: &PageRequest, view: View, search: &str) -> Markup {
     let (title, advice) = match view {
         _ if !search.is_empty() => ("Nothing matches", "Try a shorter part of a name or a comment."),
-        View::Due => ("Nothing is due", "Edit a secret to give it an expiry date or a rotation interval. It shows here two weeks ahead."),
+        View::Due => (
+            "Nothing is due",
+            "Edit a secret to give it an expiry date or a rotation interval. It shows here two weeks ahead.",
+        ),
         View::Unused { .. } => ("Nothing is unused", "Every secret was read or changed in this time."),
-        View::Deleted => ("No deleted secrets", "Deleted secrets can be restored from here during the retention period."),
-        View::All if request.may("secrets.create") => ("No secrets yet", "Type a value, upload a file, or import a whole .env file."),
+        View::Deleted => {
+            ("No deleted secrets", "Deleted secrets can be restored from here during the retention period.")
+        }
+        View::All if request.may("secrets.create") => {
+            ("No secrets yet", "Type a value, upload a file, or import a whole .env file.")
+        }
         View::All => ("No secrets yet", "Ask an Admin of this store to create one."),
     };
     let store = request.store().store;
@@ -203,7 +231,8 @@ fn render_empty(request: &PageRequest, view: View, search: &str) -> Markup {
         }
         @if view == View::All && search.is_empty() && request.may("stores.delete") {
             @let form = Form::new(request.store_url("/delete"), request.command(format!("store delete {store}")));
-            (form.confirm("Delete the store", &format!("Delete {store}?"), ui::with_code("Its roles and bindings stop working, and its deleted secrets are removed with it. `cinnabar store undelete` restores it during the retention period.")))
+            (form.confirm("Delete the store", &format!("Delete {store}?"), ui::with_code("Its roles and bindings stop working, and its deleted secrets are removed with it. `cinnabar \
+                 store undelete` restores it during the retention period.")))
         }
     };
     ui::empty(title, advice, action)

@@ -6,13 +6,13 @@ use wire::v1;
 use super::{deletion, services::link_consumer, stores};
 use crate::{
     problem::Problem,
+    request::{PageRequest, PageResult, encode, finish, require},
     ui,
     ui::{
         Tone,
         form::{Form, input, select},
         frame::Page,
     },
-    request::{PageResult, PageRequest, encode, finish, require},
 };
 
 pub(super) fn may_copy(request: &PageRequest) -> bool {
@@ -51,14 +51,26 @@ pub(super) fn add_actions(request: &PageRequest, table: Markup) -> Markup {
 /// Returns the ids and names. Forms go by the ids, so that they cannot change a later secret of the same name.
 async fn fetch_selected(request: &PageRequest) -> Result<(Vec<String>, Vec<String>), Problem> {
     let names = request.query.all("secrets");
-    let message = v1::BrowseSecretsRequest { store: Some(request.store()), take: names.len() as u32, names, ..Default::default() };
+    let message = v1::BrowseSecretsRequest {
+        store: Some(request.store()),
+        take: names.len() as u32,
+        names,
+        ..Default::default()
+    };
     Ok(request.call(message).await?.secrets.into_iter().map(|secret| (secret.id, secret.name)).unzip())
 }
 
-fn show_form(request: &PageRequest, verb: &str, form: Form, (ids, names): (Vec<String>, Vec<String>), fields: Markup) -> PageResult {
+fn show_form(
+    request: &PageRequest,
+    verb: &str,
+    form: Form,
+    (ids, names): (Vec<String>, Vec<String>),
+    fields: Markup,
+) -> PageResult {
     let page = Page::in_store(request, format!("{verb} {}", ui::count(ids.len() as u64, "secret")));
     if ids.is_empty() {
-        return page.show(html! { div.card { (ui::empty("Nothing is selected", "Go back, and tick some rows.", html! {})) } });
+        return page
+            .show(html! { div.card { (ui::empty("Nothing is selected", "Go back, and tick some rows.", html! {})) } });
     }
     let form = ids.iter().fold(form, |form, id| form.with("secrets", id));
     let button = html! { button.(if verb == "Delete" { "danger" } else { "primary" }) { (verb) } };
@@ -73,7 +85,8 @@ pub(crate) async fn show_copy(request: &PageRequest) -> PageResult {
         (select("To", "target", stores.iter().filter(|store| store.name != source).map(|store| (&store.name, &store.name)), ""))
         p.hint { "Services that are bound to that store can then read the values. Names that it already has are skipped." }
     };
-    let form = Form::in_account(request, request.account_url("/copy"), "secret copy {source}/NAME {target}/NAME").with("source", &source);
+    let form = Form::in_account(request, request.account_url("/copy"), "secret copy {source}/NAME {target}/NAME")
+        .with("source", &source);
     show_form(request, "Copy", form, fetch_selected(request).await?, fields)
 }
 
@@ -88,8 +101,9 @@ pub(crate) async fn copy(request: &PageRequest) -> PageResult {
     let source = Some(request.store_named(&form.text("source")));
     let secrets = form.all("secrets");
     let request_id = form.request_id();
-    let reply =
-        request.call(v1::CopySecretsRequest { source, target, secrets, only_missing: true, request_id, ..Default::default() }).await?;
+    let reply = request
+        .call(v1::CopySecretsRequest { source, target, secrets, only_missing: true, request_id, ..Default::default() })
+        .await?;
     finish(&next, if reply.secrets.len() < form.all("secrets").len() { "copied-some" } else { "copied" }, reply.receipt)
 }
 
@@ -107,7 +121,10 @@ pub(crate) async fn show_delete(request: &PageRequest) -> PageResult {
         (deletion::describe_retention(&preview))
         (input(&format!("Type {} to confirm", request.store().store), "name").required().first())
     };
-    let form = Form::new(request.store_url("/delete-selected"), request.command(format!("secret delete {}/NAME", request.store().store)));
+    let form = Form::new(
+        request.store_url("/delete-selected"),
+        request.command(format!("secret delete {}/NAME", request.store().store)),
+    );
     show_form(request, "Delete", form.with("seen", tag), selected, fields)
 }
 
@@ -115,5 +132,9 @@ pub(crate) async fn delete(request: &PageRequest) -> PageResult {
     if request.form.text("name") != request.store().store {
         return Err(Problem::invalid("name", "That is not the name of this store. Nothing was deleted."));
     }
-    finish(&request.store_url(""), "deleted-several", deletion::delete_as_previewed(request, request.form.all("secrets")).await?.receipt)
+    finish(
+        &request.store_url(""),
+        "deleted-several",
+        deletion::delete_as_previewed(request, request.form.all("secrets")).await?.receipt,
+    )
 }

@@ -6,13 +6,13 @@ use wire::v1;
 
 use crate::{
     problem::Problem,
+    request::{PageRequest, PageResult, encode, finish},
     ui,
     ui::{
         Tone,
         form::{Form, input, select, submit},
         frame::{Page, Section},
     },
-    request::{PageResult, PageRequest, encode, finish},
 };
 
 pub(crate) async fn list(request: &PageRequest) -> PageResult {
@@ -35,7 +35,8 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
             }
         }
     };
-    let consumers: Vec<_> = listed.consumers.iter().filter(|consumer| split_version(consumer.kind, &consumer.name).is_none()).collect();
+    let consumers: Vec<_> =
+        listed.consumers.iter().filter(|consumer| split_version(consumer.kind, &consumer.name).is_none()).collect();
     let consumer_rows = html! {
         @for consumer in &consumers { tr { td { (link_consumer(request, consumer.kind, &consumer.name)) } td { (ui::when(consumer.created_ms)) } } }
     };
@@ -61,20 +62,30 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         (ui::pager::by_token(request, &listed.next_page))
     };
     let worker_list = if deployed.workers.is_empty() {
-        ui::empty("No Workers yet", ui::with_code("Point wrangler at this cluster, and run `wrangler deploy`."), html! {})
+        ui::empty(
+            "No Workers yet",
+            ui::with_code("Point wrangler at this cluster, and run `wrangler deploy`."),
+            html! {},
+        )
     } else {
         ui::table(&["Name", "~Deployed", "Status"], worker_rows)
     };
     let lead = html! { "A service reads only the secrets that are bound to it." };
-    Page::new(request, Section::Services, "Services").lead(lead).actions(create).command(request.command("consumer list")).show(html! {
-        @if !request.query.has("after") { (ui::card("Workers", html! {}, worker_list)) }
-        (ui::card("Consumers", html! {}, consumer_list))
-    })
+    Page::new(request, Section::Services, "Services")
+        .lead(lead)
+        .actions(create)
+        .command(request.command("consumer list"))
+        .show(html! {
+            @if !request.query.has("after") { (ui::card("Workers", html! {}, worker_list)) }
+            (ui::card("Consumers", html! {}, consumer_list))
+        })
 }
 
 /// A role for single stores shows only the services that are bound to these.
 async fn list_bound(request: &PageRequest) -> PageResult {
-    let listed = request.call(v1::ListBindingsRequest { account: request.account_id(), consumer: None, page: request.select_page() }).await?;
+    let listed = request
+        .call(v1::ListBindingsRequest { account: request.account_id(), consumer: None, page: request.select_page() })
+        .await?;
     let rows = html! {
         @for binding in &listed.bindings {
             tr { td { (link_consumer(request, binding.consumer_kind, &binding.consumer_name)) } td { code { (binding.name) } } td { (binding.store_name) } }
@@ -106,9 +117,12 @@ pub(crate) fn refer_to_consumer(request: &PageRequest, kind: &str, name: String)
     Ok(v1::ConsumerRef { account: request.account_id(), kind: v1::ConsumerKind::from(kind).into(), name })
 }
 
-/// Each version of a deployed worker reads as a consumer of its own. Returns the worker and the version's id for such a one.
+/// Each version of a deployed worker reads as a consumer of its own. Returns the worker and the version's id for such a
+/// one.
 fn split_version(kind: i32, name: &str) -> Option<(&str, &str)> {
-    name.split_once('.').filter(|(_, version)| kind == i32::from(v1::ConsumerKind::Worker) && version.parse::<WorkerVersionId>().is_ok())
+    name.split_once('.').filter(|(_, version)| {
+        kind == i32::from(v1::ConsumerKind::Worker) && version.parse::<WorkerVersionId>().is_ok()
+    })
 }
 
 pub(crate) fn link_consumer(request: &PageRequest, kind: i32, name: &str) -> Markup {
@@ -144,7 +158,9 @@ pub(crate) fn render_state(worker: &v1::Worker) -> Markup {
         _ if worker.deployments.is_empty() => ui::badge(Tone::Plain, "Not deployed"),
         _ if worker.runs.iter().any(|run| run.failed > 0) => ui::badge(Tone::Bad, "Failed to start"),
         _ if worker.runners == 0 => ui::badge(Tone::Plain, "No runner"),
-        running if running < worker.runners => ui::badge(Tone::Warn, format!("Starting: {running} of {}", worker.runners)),
+        running if running < worker.runners => {
+            ui::badge(Tone::Warn, format!("Starting: {running} of {}", worker.runners))
+        }
         _ => ui::badge(Tone::Good, "Running"),
     }
 }

@@ -1,6 +1,8 @@
-//! Signing in and out. A link has its code after `#`, which browsers do not send, so a program that previews links cannot spend it.
+//! Signing in and out. A link has its code after `#`, which browsers do not send, so a program that previews links
+//! cannot spend it.
 //!
-//! A sign-in through a provider keeps its secret in a cookie, and nothing in the node. So the browser may come back to any control node.
+//! A sign-in through a provider keeps its secret in a cookie, and nothing in the node. So the browser may come back to
+//! any control node.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,6 +20,7 @@ use crate::{
     api::Api,
     fields::Fields,
     problem::Problem,
+    request::{PageRequest, PageResult, add_query, encode},
     site::{SESSION_COOKIE, SIGN_IN_COOKIE, Site},
     ui,
     ui::{
@@ -25,7 +28,6 @@ use crate::{
         form::{Form, input},
         frame,
     },
-    request::{PageResult, PageRequest, add_query, encode},
 };
 
 /// Strangers may send this form, so it is small.
@@ -99,7 +101,13 @@ pub(crate) async fn leave_for_provider(State(site): State<Arc<Site>>, head: Part
     };
     let attempt = SignIn::begin();
     let mut response = Redirect::to(&attempt.make_url(&provider, &make_redirect_uri(&site))).into_response();
-    let kept = format!("{}.{}.{}.{}", attempt.expose(), provider.issuer, encode(&query.text("rule")), check_next(&query.text("next")));
+    let kept = format!(
+        "{}.{}.{}.{}",
+        attempt.expose(),
+        provider.issuer,
+        encode(&query.text("rule")),
+        check_next(&query.text("next"))
+    );
     keep_attempt(&site, &mut response, &attempt, &kept, SECONDS_MAX);
     response
 }
@@ -109,14 +117,21 @@ pub(crate) async fn return_from_provider(State(site): State<Arc<Site>>, head: Pa
 }
 
 async fn complete_attempt(site: &Site, head: &Parts) -> PageResult {
-    let reject = |error: SignInError| Problem::new(ErrorKind::Unauthenticated, format!("{}.", ui::capitalise(&error.to_string())));
-    let mut kept = site.read_cookie(&head.headers, &name_cookie(&read_query(head).text("state"))).unwrap_or_default().splitn(4, '.');
+    let reject = |error: SignInError| {
+        Problem::new(ErrorKind::Unauthenticated, format!("{}.", ui::capitalise(&error.to_string())))
+    };
+    let mut kept = site
+        .read_cookie(&head.headers, &name_cookie(&read_query(head).text("state")))
+        .unwrap_or_default()
+        .splitn(4, '.');
     let attempt = kept.next().and_then(SignIn::resume).ok_or_else(|| reject(SignInError::NotOurs))?;
     let issuer = kept.next().unwrap_or_default();
     let rule = kept.next().unwrap_or_default().to_owned();
     let api = site.open_api(&head.extensions);
     let provider = find_provider(&api, issuer).await?;
-    let message = attempt.read_response(&provider, &make_redirect_uri(site), head.uri.query().unwrap_or_default()).map_err(reject)?;
+    let message = attempt
+        .read_response(&provider, &make_redirect_uri(site), head.uri.query().unwrap_or_default())
+        .map_err(reject)?;
     let login = api.call(v1::LoginRequest { rule: rule.clone(), ..message }).await?;
     let code = api.with_credential(&login.token).call(v1::CreateSignInCodeRequest {}).await?.code;
     let next = kept.next().unwrap_or_default();
@@ -152,7 +167,13 @@ fn make_redirect_uri(site: &Site) -> String {
 
 fn keep_attempt(site: &Site, response: &mut Response, attempt: &SignIn, kept: &str, seconds: u64) {
     // A cookie whose name begins with `__Host-` must be for all paths.
-    site.set_cookie(response, if site.is_secure { "" } else { "/sign-in" }, &name_cookie(&attempt.state()), kept, Some(seconds));
+    site.set_cookie(
+        response,
+        if site.is_secure { "" } else { "/sign-in" },
+        &name_cookie(&attempt.state()),
+        kept,
+        Some(seconds),
+    );
 }
 
 /// Starts a session, and sends the browser to its first page. A `notice` is shown before that.
@@ -169,7 +190,8 @@ async fn redeem_code(site: &Site, api: &Api, code: String, next: &str, notice: O
     let mut response = match notice {
         None => Redirect::to(&first_page).into_response(),
         Some(notice) => {
-            frame::show_to_stranger("Signed in", &html! { (notice) a.button.primary href=(first_page) { "Continue" } }).into_response()
+            frame::show_to_stranger("Signed in", &html! { (notice) a.button.primary href=(first_page) { "Continue" } })
+                .into_response()
         }
     };
     site.set_cookie(&mut response, &base, SESSION_COOKIE, &started.session, Some(seconds));
@@ -180,8 +202,8 @@ pub(crate) async fn end(request: &PageRequest) -> PageResult {
     let mut response = match request.call(v1::EndSessionRequest {}).await {
         Ok(_) => Redirect::to("/sign-in").into_response(),
         Err(problem) => {
-            let message =
-                "This browser is signed out, but the cluster could not revoke the session. Roll the token if its cookie may have leaked.";
+            let message = "This browser is signed out, but the cluster could not revoke the session. Roll the token if its \
+                 cookie may have leaked.";
             frame::reject_stranger(&Problem::new(ErrorKind::Precondition, message).after(problem.message()))
         }
     };

@@ -7,6 +7,7 @@ use wire::v1;
 
 use crate::{
     problem::Problem,
+    request::{PageRequest, PageResult, ROWS, finish},
     ui,
     ui::{
         Tone,
@@ -14,7 +15,6 @@ use crate::{
         form::{Form, checkbox, input, submit},
         frame::{Page, Section},
     },
-    request::{PageResult, ROWS, PageRequest, finish},
 };
 
 /// Returns the stores that the visitor may see, by name.
@@ -66,31 +66,49 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
             (form.dialog(("Create store", "primary"), "Create store", name, submit("Create")))
         }
     };
-    let advice = if request.may("stores.create") { "Create one first, such as production." } else { "Ask an Admin to create one." };
+    let advice = if request.may("stores.create") {
+        "Create one first, such as production."
+    } else {
+        "Ask an Admin to create one."
+    };
     let lead = html! { "A store groups secrets, such as those of one environment." };
-    Page::new(request, Section::Secrets, "Stores").lead(lead).actions(actions).command(request.command("store list")).show(html! {
-        div.card {
-            @if stores.is_empty() {
-                (ui::empty("No stores yet", advice, html! {}))
-            } @else {
-                (ui::table(&["Name", "Secrets", "~Default scopes", "~Key domain", "Created"], rows))
+    Page::new(request, Section::Secrets, "Stores")
+        .lead(lead)
+        .actions(actions)
+        .command(request.command("store list"))
+        .show(html! {
+            div.card {
+                @if stores.is_empty() {
+                    (ui::empty("No stores yet", advice, html! {}))
+                } @else {
+                    (ui::table(&["Name", "Secrets", "~Default scopes", "~Key domain", "Created"], rows))
+                }
+                (ui::pager::by_number(request, stores.len() as u64))
             }
-            (ui::pager::by_number(request, stores.len() as u64))
-        }
-    })
+        })
 }
 
 pub(crate) async fn create(request: &PageRequest) -> PageResult {
     let account = request.account_id();
     let name = request.form.text("name");
     let request_id = request.form.request_id();
-    let store = request.call(v1::CreateStoreRequest { account, name, request_id, ..Default::default() }).await?.store.unwrap_or_default();
+    let store = request
+        .call(v1::CreateStoreRequest { account, name, request_id, ..Default::default() })
+        .await?
+        .store
+        .unwrap_or_default();
     finish(&request.account_url(&format!("/stores/{}", store.name)), "store-created", None)
 }
 
 /// The node rejects this if the store has secrets.
 pub(crate) async fn delete(request: &PageRequest) -> PageResult {
-    request.call(v1::DeleteStoreRequest { store: Some(request.store()), force: false, request_id: request.form.request_id() }).await?;
+    request
+        .call(v1::DeleteStoreRequest {
+            store: Some(request.store()),
+            force: false,
+            request_id: request.form.request_id(),
+        })
+        .await?;
     finish(&request.account_url("/stores"), "store-deleted", None)
 }
 
@@ -100,18 +118,25 @@ pub(crate) async fn show_scopes(request: &PageRequest) -> PageResult {
     for scope in Scope::all() {
         let scopes: Vec<_> = store.scopes.iter().filter(|other| *other != scope.name()).cloned().collect();
         let is_set = scopes.len() < store.scopes.len();
-        let lost = if is_set { request.call(v1::PreviewStoreEditRequest { store: Some(request.store()), scopes }).await?.count } else { 0 };
+        let lost = if is_set {
+            request.call(v1::PreviewStoreEditRequest { store: Some(request.store()), scopes }).await?.count
+        } else {
+            0
+        };
         let label = html! { (ui::value::label_scope(scope)) @if lost > 0 { " " (ui::badge(Tone::Warn, "Bound services need this")) } };
         boxes.push(checkbox(label, "scopes", scope.name(), is_set));
     }
     let form = Form::in_account(request, request.store_url("/scopes"), &format!("store edit {}{SCOPES}", store.name));
-    let page =
-        Page::in_store(request, "Default scopes").lead(html! { "These kinds of service can read secrets that have no scopes of their own." });
+    let page = Page::in_store(request, "Default scopes")
+        .lead(html! { "These kinds of service can read secrets that have no scopes of their own." });
     page.show(form.card(html! { div { @for one in boxes { (one) } } }, submit("Save"), &request.store_url("")))
 }
 
 pub(crate) async fn set_scopes(request: &PageRequest) -> PageResult {
-    let message =
-        v1::EditStoreRequest { store: Some(request.store()), scopes: request.form.all("scopes"), request_id: request.form.request_id() };
+    let message = v1::EditStoreRequest {
+        store: Some(request.store()),
+        scopes: request.form.all("scopes"),
+        request_id: request.form.request_id(),
+    };
     finish(&request.store_url(""), "saved", request.call(message).await?.receipt)
 }

@@ -10,13 +10,13 @@ use super::{
 };
 use crate::{
     problem::Problem,
+    request::{PageRequest, PageResult, finish},
     ui::{
         self, Tone,
         command_template::ROLE_TARGET,
         form::{Form, checkbox, input, select, show_token, submit, switch},
         frame::show_outcome,
     },
-    request::{PageResult, PageRequest, finish},
 };
 
 pub(crate) async fn list(request: &PageRequest) -> PageResult {
@@ -66,8 +66,11 @@ fn render_buttons(request: &PageRequest, token: &v1::OperatorToken) -> Markup {
     let id = &token.token_id;
     let name = types::escape_invisible(&token.name);
     let form = |verb| {
-        Form::from_template(request.url(&format!("/tokens/{verb}")), format!("cinnabar token {verb} {id}[ --grace {{grace}}]"))
-            .with("token", id)
+        Form::from_template(
+            request.url(&format!("/tokens/{verb}")),
+            format!("cinnabar token {verb} {id}[ --grace {{grace}}]"),
+        )
+        .with("token", id)
     };
     let grace = input("Grace period", "grace")
         .value("1h")
@@ -91,8 +94,11 @@ async fn render_create(request: &PageRequest) -> Result<Markup, Problem> {
         let home = if member.account_id.is_empty() { String::new() } else { format!(" of {}", member.account_name) };
         (format!("{}/{}", member.account_id, member.name), format!("{}{home}", member.name))
     });
-    let mut ways =
-        vec![("own", "A specific role", html! { (input("Name", "name").example("deploy-pipeline")) (role_fields(request, &accounts)) })];
+    let mut ways = vec![(
+        "own",
+        "A specific role",
+        html! { (input("Name", "name").example("deploy-pipeline")) (role_fields(request, &accounts)) },
+    )];
     if !members.members.is_empty() {
         ways.insert(0, ("member", "A member's roles", select("Member", "member", options, "")));
     }
@@ -101,9 +107,12 @@ async fn render_create(request: &PageRequest) -> Result<Markup, Problem> {
         (input("Expires in", "lifetime").value("90d").hint("Leave this empty for a token that never expires."))
         (checkbox("Read-only", "read_only", "yes", false))
     };
-    let options = "[ --member {member:tail}][ --account {member:head}][ --expires-in {lifetime}][{read_only=yes} --permission read]";
-    let form =
-        Form::from_template(request.url("/tokens"), format!("cinnabar token create[ {{name|NAME}} --grant {{role}}]{ROLE_TARGET}{options}"));
+    let options = "[ --member {member:tail}][ --account {member:head}][ --expires-in {lifetime}][{read_only=yes} \
+         --permission read]";
+    let form = Form::from_template(
+        request.url("/tokens"),
+        format!("cinnabar token create[ {{name|NAME}} --grant {{role}}]{ROLE_TARGET}{options}"),
+    );
     Ok(form.dialog(("Create token", "primary"), "Create token", fields, submit("Create")))
 }
 
@@ -132,6 +141,8 @@ pub(crate) async fn roll(request: &PageRequest) -> PageResult {
 }
 
 pub(crate) async fn revoke(request: &PageRequest) -> PageResult {
-    request.call(v1::RevokeTokenRequest { token_id: request.form.text("token"), request_id: request.form.request_id() }).await?;
+    request
+        .call(v1::RevokeTokenRequest { token_id: request.form.text("token"), request_id: request.form.request_id() })
+        .await?;
     finish(&request.url("/tokens"), "revoked", None)
 }

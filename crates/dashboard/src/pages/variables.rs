@@ -5,10 +5,14 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use wire::v1;
 
-use crate::{problem::Problem, ui, request::PageRequest};
+use crate::{problem::Problem, request::PageRequest, ui};
 
 /// Returns the variables among these ids or names, by name.
-pub(super) async fn fetch(request: &PageRequest, store: &str, variables: Vec<String>) -> Result<BTreeMap<String, Vec<u8>>, Problem> {
+pub(super) async fn fetch(
+    request: &PageRequest,
+    store: &str,
+    variables: Vec<String>,
+) -> Result<BTreeMap<String, Vec<u8>>, Problem> {
     if variables.is_empty() {
         return Ok(BTreeMap::new());
     }
@@ -17,7 +21,9 @@ pub(super) async fn fetch(request: &PageRequest, store: &str, variables: Vec<Str
 }
 
 pub(super) async fn fetch_one(request: &PageRequest, secret: &v1::Secret) -> Result<Option<Vec<u8>>, Problem> {
-    Ok(fetch(request, &secret.store_id, Vec::from_iter(secret.plain.then(|| secret.id.clone()))).await?.remove(&secret.name))
+    Ok(fetch(request, &secret.store_id, Vec::from_iter(secret.plain.then(|| secret.id.clone())))
+        .await?
+        .remove(&secret.name))
 }
 
 pub(super) fn render_short(value: &[u8]) -> Markup {

@@ -6,13 +6,13 @@ use wire::{ErrorKind, PublicError, v1, v1::worker_binding::Target};
 use super::services::{begin_page, make_url, render_state};
 use crate::{
     problem::Problem,
+    request::{PageRequest, PageResult, finish, quote},
     ui,
     ui::{
         Tone,
         form::{Form, checkbox, input, select, submit},
         frame::Page,
     },
-    request::{PageResult, PageRequest, finish, quote},
 };
 
 /// The shares of a deployment add up to this many hundredths of a percent.
@@ -40,7 +40,9 @@ fn find_version<'a>(versions: &'a Versions, id: &str) -> Option<&'a v1::WorkerVe
 }
 
 fn list_newest_bindings(versions: &Versions) -> &[v1::WorkerBinding] {
-    find_version(versions, &versions.newest_id).and_then(|version| version.script.as_ref()).map_or(&[], |script| &script.bindings)
+    find_version(versions, &versions.newest_id)
+        .and_then(|version| version.script.as_ref())
+        .map_or(&[], |script| &script.bindings)
 }
 
 pub(crate) fn is_newest_deployed(worker: &v1::Worker, versions: &Versions) -> bool {
@@ -48,7 +50,8 @@ pub(crate) fn is_newest_deployed(worker: &v1::Worker, versions: &Versions) -> bo
 }
 
 fn name_version(versions: &Versions, id: &str) -> String {
-    find_version(versions, id).map_or_else(|| format!("Version {}", ui::short_id(id)), |version| format!("Version {}", version.number))
+    find_version(versions, id)
+        .map_or_else(|| format!("Version {}", ui::short_id(id)), |version| format!("Version {}", version.number))
 }
 
 fn format_share(basis_points: u32) -> String {
@@ -57,9 +60,19 @@ fn format_share(basis_points: u32) -> String {
 
 fn frame<'a>(request: &'a PageRequest, worker: &v1::Worker, is_settings: bool) -> (Page<'a>, Markup) {
     let lead = html! { (render_state(worker)) @for route in &worker.routes { span { (route) } } };
-    let tabs =
-        ui::tabs("Worker", &[("Deployments", make_url(request, ""), !is_settings), ("Settings", make_url(request, "/settings"), is_settings)]);
-    (begin_page(request, &worker.name).lead(lead).command(request.command(format!("worker versions {}", worker.name))), tabs)
+    let tabs = ui::tabs(
+        "Worker",
+        &[
+            ("Deployments", make_url(request, ""), !is_settings),
+            ("Settings", make_url(request, "/settings"), is_settings),
+        ],
+    );
+    (
+        begin_page(request, &worker.name)
+            .lead(lead)
+            .command(request.command(format!("worker versions {}", worker.name))),
+        tabs,
+    )
 }
 
 pub(crate) async fn show_deployments(request: &PageRequest) -> PageResult {
@@ -115,15 +128,22 @@ fn render_split(request: &PageRequest, worker: &v1::Worker, versions: &Versions)
         (select("The rest goes to", "rest", options(), second))
         (input("Message", "message"))
     };
-    let command = format!("worker deploy {} {{version}}={{share}} {{rest}}={{share:remainder}}[ --message={{message}}]", worker.name);
+    let command = format!(
+        "worker deploy {} {{version}}={{share}} {{rest}}={{share:remainder}}[ --message={{message}}]",
+        worker.name
+    );
     let form = Form::in_account(request, make_url(request, "/deploy"), &command);
     form.dialog(("Split traffic", "small"), "Split traffic", fields, submit("Deploy"))
 }
 
 fn render_versions(request: &PageRequest, worker: &v1::Worker, versions: &Versions) -> Markup {
     let shares = list_shares(worker);
-    let deployed =
-        shares.iter().filter_map(|share| find_version(versions, &share.version_id)).map(|version| version.number).max().unwrap_or(0);
+    let deployed = shares
+        .iter()
+        .filter_map(|share| find_version(versions, &share.version_id))
+        .map(|version| version.number)
+        .max()
+        .unwrap_or(0);
     let rows = html! {
         @for version in &versions.versions {
             @let share = shares.iter().find(|share| share.version_id == version.id).map_or(0, |share| share.basis_points);
@@ -151,19 +171,26 @@ fn render_versions(request: &PageRequest, worker: &v1::Worker, versions: &Versio
 
 pub(crate) async fn deploy(request: &PageRequest) -> PageResult {
     let form = &request.form;
-    let percent =
-        display::non_empty(form.text("share")).map_or(Ok(100.0), |text| text.trim_end_matches('%').replace(',', ".").parse::<f64>());
+    let percent = display::non_empty(form.text("share"))
+        .map_or(Ok(100.0), |text| text.trim_end_matches('%').replace(',', ".").parse::<f64>());
     let percent = percent.ok().filter(|percent| (0.0..=100.0).contains(percent));
-    let share = (percent.ok_or_else(|| Problem::invalid("share", "Enter a share from 0 to 100."))? * 100.0).round() as u32;
-    let shares = [(form.text("version"), share), (form.text("rest"), ALL_REQUESTS - share)].into_iter().filter(|(_, share)| *share > 0);
+    let share =
+        (percent.ok_or_else(|| Problem::invalid("share", "Enter a share from 0 to 100."))? * 100.0).round() as u32;
+    let shares = [(form.text("version"), share), (form.text("rest"), ALL_REQUESTS - share)]
+        .into_iter()
+        .filter(|(_, share)| *share > 0);
     let shares = shares.map(|(version_id, basis_points)| v1::WorkerShare { version_id, basis_points }).collect();
     let message = form.text("message");
     let request_id = form.request_id();
     let force = form.has("force");
-    match request.api.call(v1::DeployWorkerRequest { worker: refer(request), shares, message, request_id, force }).await {
-        Err(error) if error.reason == "secrets_changed" => {
-            Err(Problem::from(error).with_offer(checkbox("Also roll back these secrets to their old values", "force", "yes", false)))
-        }
+    match request.api.call(v1::DeployWorkerRequest { worker: refer(request), shares, message, request_id, force }).await
+    {
+        Err(error) if error.reason == "secrets_changed" => Err(Problem::from(error).with_offer(checkbox(
+            "Also roll back these secrets to their old values",
+            "force",
+            "yes",
+            false,
+        ))),
         reply => finish(&make_url(request, ""), "deployed", reply?.receipt),
     }
 }
@@ -179,7 +206,9 @@ pub(crate) async fn show_settings(request: &PageRequest) -> PageResult {
         let (kind, shown) = match target {
             Some(Target::Secret(bound)) => {
                 let secret = request
-                    .call(v1::ShowSecretRequest { secret: Some(v1::SecretRef { account: request.account_id(), ..bound.clone() }) })
+                    .call(v1::ShowSecretRequest {
+                        secret: Some(v1::SecretRef { account: request.account_id(), ..bound.clone() }),
+                    })
                     .await;
                 let store = stores.iter().find(|store| store.id == bound.store || store.name == bound.store);
                 if let (Ok(secret), Some(store)) = (&secret, store) {
@@ -191,10 +220,13 @@ pub(crate) async fn show_settings(request: &PageRequest) -> PageResult {
                 ("Secrets Store", render_secret(request, secret)?)
             }
             Some(Target::OwnSecret(_)) => ("Secret", html! { span.faint { "value encrypted" } }),
-            Some(Target::Text(text) | Target::Json(text)) => ("Variable", html! { small { code { (ui::user_text(text)) } } }),
-            Some(Target::Worker(other)) => {
-                ("Service", html! { a href=(request.account_url(&format!("/workers/{}", other.name))) { (other.name) } })
+            Some(Target::Text(text) | Target::Json(text)) => {
+                ("Variable", html! { small { code { (ui::user_text(text)) } } })
             }
+            Some(Target::Worker(other)) => (
+                "Service",
+                html! { a href=(request.account_url(&format!("/workers/{}", other.name))) { (other.name) } },
+            ),
             _ => ("Version metadata", html! {}),
         };
         let is_removable = matches!(target, Some(Target::Secret(_))) && request.may("workers.upload");
@@ -204,7 +236,11 @@ pub(crate) async fn show_settings(request: &PageRequest) -> PageResult {
     }
     let add = super::binding::render_add_button(request, request.may("workers.upload"));
     let list = if rows.is_empty() {
-        ui::empty("No bindings yet", ui::with_code("Add one to make a secret available in the Worker's `env`."), html! {})
+        ui::empty(
+            "No bindings yet",
+            ui::with_code("Add one to make a secret available in the Worker's `env`."),
+            html! {},
+        )
     } else {
         ui::table(&["Variable name", "~Type", "Bound to", ""], html! { @for row in rows { (row) } })
     };
@@ -235,9 +271,17 @@ fn render_secret(request: &PageRequest, secret: Result<v1::Secret, Problem>) -> 
 }
 
 fn render_unbind(request: &PageRequest, worker: &v1::Worker, variable: &str) -> Markup {
-    let form = Form::new(make_url(request, "/unbind"), request.command(format!("worker unbind {} {}", worker.name, quote(variable))));
+    let form = Form::new(
+        make_url(request, "/unbind"),
+        request.command(format!("worker unbind {} {}", worker.name, quote(variable))),
+    );
     let text = html! { p { "This creates a new Worker version without access to the secret." } };
-    form.with("variable", variable).dialog(("Remove", "small quiet"), &format!("Remove {variable}?"), text, render_deploy_buttons())
+    form.with("variable", variable).dialog(
+        ("Remove", "small quiet"),
+        &format!("Remove {variable}?"),
+        text,
+        render_deploy_buttons(),
+    )
 }
 
 pub(crate) fn render_deploy_buttons() -> Markup {
@@ -255,7 +299,8 @@ pub(crate) fn warn_if_undeployed(worker: &v1::Worker, versions: &Versions) -> Ma
 }
 
 pub(crate) fn reject_deploy() -> Problem {
-    let message = "The newest version is not fully deployed, and Deploy would release its code too. Choose Save version.";
+    let message =
+        "The newest version is not fully deployed, and Deploy would release its code too. Choose Save version.";
     Problem::new(ErrorKind::Precondition, message)
 }
 
@@ -263,12 +308,25 @@ pub(crate) async fn unbind(request: &PageRequest) -> PageResult {
     patch(request, Vec::new(), vec![request.form.text("variable")], request.form.request_id()).await
 }
 
-/// Sends only the difference. The cluster applies it to the version that is the newest then, so two people at once lose nothing.
-pub(crate) async fn patch(request: &PageRequest, bindings: Vec<v1::WorkerBinding>, removed_bindings: Vec<String>, request_id: String) -> PageResult {
+/// Sends only the difference. The cluster applies it to the version that is the newest then, so two people at once lose
+/// nothing.
+pub(crate) async fn patch(
+    request: &PageRequest,
+    bindings: Vec<v1::WorkerBinding>,
+    removed_bindings: Vec<String>,
+    request_id: String,
+) -> PageResult {
     let script = Some(v1::WorkerScript { bindings, ..Default::default() });
     let deploy = !request.form.has("save_version");
-    let message =
-        v1::UploadWorkerRequest { worker: refer(request), script, request_id, patch: true, removed_bindings, deploy, ..Default::default() };
+    let message = v1::UploadWorkerRequest {
+        worker: refer(request),
+        script,
+        request_id,
+        patch: true,
+        removed_bindings,
+        deploy,
+        ..Default::default()
+    };
     finish_upload(request, request.api.call(message).await)
 }
 

@@ -1,4 +1,5 @@
-//! Templates for the CLI command below a form. `assets/script.js` expands them from the form's fields as the user types.
+//! Templates for the CLI command below a form. `assets/script.js` expands them from the form's fields as the user
+//! types.
 //!
 //! | syntax | expands to |
 //! |---|---|
@@ -28,7 +29,11 @@ pub(crate) fn expand_required(template: &str, hidden: &[(&str, String)]) -> Stri
         let name = placeholder.split([':', '|']).next().unwrap_or_default();
         hidden.iter().find(|(known, _)| *known == name).map_or_else(|| name.to_uppercase(), |(_, value)| quote(value))
     };
-    required.split(['{', '}']).enumerate().map(|(index, part)| if index % 2 == 0 { part.to_owned() } else { expand(part) }).collect()
+    required
+        .split(['{', '}'])
+        .enumerate()
+        .map(|(index, part)| if index % 2 == 0 { part.to_owned() } else { expand(part) })
+        .collect()
 }
 
 #[cfg(test)]
@@ -38,6 +43,9 @@ mod tests {
     #[test]
     fn required_part_has_placeholders_and_quoted_hidden_fields() {
         let template = format!("create web/{{name}}{VALUE}{ACCOUNT}");
-        assert_eq!(expand_required(&template, &[("account_name", "a [{b}]".into())]), "create web/NAME --account 'a [{b}]'");
+        assert_eq!(
+            expand_required(&template, &[("account_name", "a [{b}]".into())]),
+            "create web/NAME --account 'a [{b}]'"
+        );
     }
 }

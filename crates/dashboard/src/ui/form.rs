@@ -25,7 +25,12 @@ pub(crate) struct Form {
 impl Form {
     /// `command` does the same as the form.
     pub(crate) fn new(action: String, command: impl Into<String>) -> Self {
-        Self { action, command: command.into(), is_template: false, hidden: vec![("request_id", types::to_hex(&OsEntropy::bytes::<16>()))] }
+        Self {
+            action,
+            command: command.into(),
+            is_template: false,
+            hidden: vec![("request_id", types::to_hex(&OsEntropy::bytes::<16>()))],
+        }
     }
 
     /// The command follows the form's fields: see [`super::command_template`].
@@ -35,7 +40,8 @@ impl Form {
 
     /// Like [`Self::from_template`], for a command in the visit's account. `arguments` follow `cinnabar`.
     pub(crate) fn in_account(request: &PageRequest, action: String, arguments: &str) -> Self {
-        Self::from_template(action, format!("cinnabar {arguments}{ACCOUNT}")).with("account_name", request.account_name())
+        Self::from_template(action, format!("cinnabar {arguments}{ACCOUNT}"))
+            .with("account_name", request.account_name())
     }
 
     pub(crate) fn with(mut self, name: &'static str, value: impl ToString) -> Self {
@@ -60,7 +66,8 @@ impl Form {
     }
 
     pub(crate) fn render(&self, fields: Markup, buttons: Markup) -> Markup {
-        let command = if self.is_template { expand_required(&self.command, &self.hidden) } else { self.command.clone() };
+        let command =
+            if self.is_template { expand_required(&self.command, &self.hidden) } else { self.command.clone() };
         self.wrap(&html! {
             div.fields { (fields) div.outcome {} }
             footer { div.actions { (buttons) } @if !command.is_empty() { (super::command(&command)) } }
@@ -84,7 +91,12 @@ impl Form {
 
     /// Renders the button of a row, which asks before it takes something away.
     pub(crate) fn confirm(&self, label: &str, question: &str, consequence: impl Render) -> Markup {
-        self.dialog((label, "small quiet"), question, html! { p { (consequence) } }, html! { button.danger { (label) } })
+        self.dialog(
+            (label, "small quiet"),
+            question,
+            html! { p { (consequence) } },
+            html! { button.danger { (label) } },
+        )
     }
 }
 
@@ -105,7 +117,16 @@ pub(crate) struct Input<'a> {
 }
 
 pub(crate) const fn input<'a>(label: &'a str, name: &'a str) -> Input<'a> {
-    Input { label, name, kind: "text", value: String::new(), hint: "", example: None, is_required: false, is_first: false }
+    Input {
+        label,
+        name,
+        kind: "text",
+        value: String::new(),
+        hint: "",
+        example: None,
+        is_required: false,
+        is_first: false,
+    }
 }
 
 impl<'a> Input<'a> {
@@ -163,7 +184,12 @@ pub(crate) fn text_area(label: &str, name: &str, hint: &str) -> Markup {
 }
 
 /// Each option has a value and a label.
-pub(crate) fn select<V: AsRef<str>, L: Render>(label: &str, name: &str, options: impl IntoIterator<Item = (V, L)>, chosen: &str) -> Markup {
+pub(crate) fn select<V: AsRef<str>, L: Render>(
+    label: &str,
+    name: &str,
+    options: impl IntoIterator<Item = (V, L)>,
+    chosen: &str,
+) -> Markup {
     let id = make_id();
     html! {
         div.field {
@@ -179,7 +205,8 @@ pub(crate) fn checkbox(label: impl Render, name: &str, value: impl Render, is_ch
     html! { label.check { input type="checkbox" name=(name) value=(value) checked[is_checked]; span { (label) } } }
 }
 
-/// Lets the visitor choose one of several ways, and shows only the fields of the chosen one. Each way has a value, a label and its fields.
+/// Lets the visitor choose one of several ways, and shows only the fields of the chosen one. Each way has a value, a
+/// label and its fields.
 pub(crate) fn switch(legend: &str, name: &str, chosen: &str, ways: &[(&str, &str, Markup)]) -> Markup {
     html! {
         fieldset.switch {
@@ -195,7 +222,8 @@ pub(crate) fn switch(legend: &str, name: &str, chosen: &str, ways: &[(&str, &str
 /// Shows a new token. The script removes it when the visitor leaves.
 pub(crate) fn show_token(token: &str) -> Markup {
     if token.is_empty() {
-        let text = "This form was already submitted, and a token is shown only once. If you do not have it, revoke it and create another.";
+        let text = "This form was already submitted, and a token is shown only once. If you do not have it, revoke it \
+             and create another.";
         return html! { div data-once { (super::callout(super::Tone::Warn, html! { p { (text) } })) } };
     }
     html! {

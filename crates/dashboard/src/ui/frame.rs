@@ -6,7 +6,7 @@ use maud::{DOCTYPE, Markup, html};
 use super::{Tone, callout, form::Form, icon, user_text};
 use crate::{
     problem::Problem,
-    request::{PageResult, PageRequest, encode},
+    request::{PageRequest, PageResult, encode},
 };
 
 /// The address names a notice by its key, so a link cannot make the dashboard say anything else.
@@ -43,7 +43,11 @@ const NOTICES: &[(&str, &str)] = &[
     ("revoked", "Token revoked."),
     ("issuer-created", "Issuer saved. Its rules determine what its JWTs can access."),
     ("issuer-deleted", "Issuer deleted, along with its rules and logins."),
-    ("scope-unlisted", "Issuer saved, but the provider does not list one of its scopes. If sign-in fails, replace the issuer without it."),
+    (
+        "scope-unlisted",
+        "Issuer saved, but the provider does not list one of its scopes. If sign-in fails, replace the issuer \
+         without it.",
+    ),
     ("rule-created", "Rule added."),
     ("rule-deleted", "Rule deleted."),
 ];
@@ -137,10 +141,13 @@ impl<'a> Page<'a> {
             (Section::Audit, "Audit", "/audit", "audit.list"),
             (Section::Access, "Access", access, "accounts.show_quota"),
         ];
-        let is_offered = |path: &str, needs: &str| request.may_anywhere(needs) && (path != "/quota" || request.sees_whole_account());
+        let is_offered =
+            |path: &str, needs: &str| request.may_anywhere(needs) && (path != "/quota" || request.sees_whole_account());
         // Another tab may be in another account, so a page that has one does not rely on the cookie.
         let find_url = |path: &str| match path {
-            "/" | "/services" | "/rollouts" | "/quota" if request.account.is_some() => request.account_url(path.trim_end_matches('/')),
+            "/" | "/services" | "/rollouts" | "/quota" if request.account.is_some() => {
+                request.account_url(path.trim_end_matches('/'))
+            }
             _ => request.url(path),
         };
         html! {
@@ -218,7 +225,8 @@ pub(crate) fn show_part(part: Markup) -> PageResult {
 }
 
 pub(crate) fn reject(request: &PageRequest, problem: &Problem) -> Response {
-    let body = html! { div #part { (problem.render()) } p { a.button href=(request.url("/")) { "Go to the home page" } } };
+    let body =
+        html! { div #part { (problem.render()) } p { a.button href=(request.url("/")) { "Go to the home page" } } };
     (problem.status(), Page::new(request, Section::None, problem.title()).render(&body)).into_response()
 }
 

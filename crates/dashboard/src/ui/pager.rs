@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 use super::number;
-use crate::request::{ROWS, PageRequest};
+use crate::request::{PageRequest, ROWS};
 
 /// Links to the pages before and after this one, in a list with `total` rows.
 pub(crate) fn by_number(request: &PageRequest, total: u64) -> Markup {
@@ -11,7 +11,8 @@ pub(crate) fn by_number(request: &PageRequest, total: u64) -> Markup {
     let rows = u64::from(ROWS);
     let page = skipped / rows + 1;
     let last = total.div_ceil(rows).max(1);
-    let link = |label, page: u64| html! { a.button.small href=(request.url_with(&[("page", &page.to_string())])) { (label) } };
+    let link =
+        |label, page: u64| html! { a.button.small href=(request.url_with(&[("page", &page.to_string())])) { (label) } };
     html! {
         @if last > 1 || page > 1 {
             nav.pager aria-label="Pages" {

@@ -11,8 +11,8 @@ use crate::{fields::Fields, problem::Problem};
 /// A generated value may have these lengths, as on the command line.
 const LENGTHS: std::ops::RangeInclusive<usize> = 16..=4096;
 
-/// A password field would destroy line breaks, so this is a textarea that the stylesheet masks. Its attributes keep spell checkers and
-/// password managers away.
+/// A password field would destroy line breaks, so this is a textarea that the stylesheet masks. Its attributes keep
+/// spell checkers and password managers away.
 pub(crate) fn masked_text(label: &str, example: &str, is_shown: bool) -> Markup {
     let id = make_id();
     html! {
@@ -34,8 +34,10 @@ pub(crate) fn file(label: &str, hint: &str) -> Markup {
 }
 
 pub(crate) fn value_fields(is_plain: bool) -> Markup {
-    let generator =
-        input("Length", "length").kind("number").value(40).hint("Random letters and digits. Only services see a secret's value.");
+    let generator = input("Length", "length")
+        .kind("number")
+        .value(40)
+        .hint("Random letters and digits. Only services see a secret's value.");
     let ways = [
         ("text", "Text", masked_text("Value as text", "", is_plain)),
         ("file", "File", file("Value from a file", "Stored unchanged, up to 65,536 bytes.")),
@@ -53,12 +55,17 @@ pub(crate) fn read_value(form: &Fields) -> Result<Vec<u8>, Problem> {
     match form.text("source").as_str() {
         "generate" => match form.required_number("length")? {
             length if LENGTHS.contains(&length) => Ok(display::generate_value(length).to_vec()),
-            _ => Err(Problem::invalid("length", format!("Choose a length from {} to {}.", LENGTHS.start(), LENGTHS.end()))),
+            _ => Err(Problem::invalid(
+                "length",
+                format!("Choose a length from {} to {}.", LENGTHS.start(), LENGTHS.end()),
+            )),
         },
         _ => {
             let value = read_text_or_file(form)?;
             match locked::describe_mask(&value).or_else(|| locked::describe_locked(&value)) {
-                Some(warning) if !form.has("verbatim") => Err(Problem::invalid("verbatim", format!("Not saved: {warning}."))),
+                Some(warning) if !form.has("verbatim") => {
+                    Err(Problem::invalid("verbatim", format!("Not saved: {warning}.")))
+                }
                 _ => Ok(value),
             }
         }

@@ -1,6 +1,7 @@
 //! The feed at a control node of an older release: tonic's `Subscribe` call as a [`Link`].
 //!
-//! Both directions are bounded. Outgoing messages wait in a channel of [`OUT_MAX`], and incoming ones in HTTP/2's window.
+//! Both directions are bounded. Outgoing messages wait in a channel of [`OUT_MAX`], and incoming ones in HTTP/2's
+//! window.
 
 use futures::future::BoxFuture;
 use runtime::{
@@ -25,8 +26,8 @@ const REVOKED_RETRY_MS: u64 = 60_000;
 pub(super) fn subscribe(stream: ClientTlsStream, to: &HostPort) -> Link<SubscribeUp, SubscribeDown> {
     let mut client = FeedClient::new(channel_over(stream, to)).max_decoding_message_size(FEED_MESSAGE_BYTES_MAX);
     let (sender, outgoing) = mpsc::channel(OUT_MAX);
-    // The server may answer only after the first message, and the caller sends that after this function has returned. So the first receive
-    // waits for the call and the response.
+    // The server may answer only after the first message, and the caller sends that after this function has returned.
+    // So the first receive waits for the call and the response.
     let opening = async move { client.subscribe(ReceiverStream::new(outgoing)).await.map(Response::into_inner) };
     Link { sender: Box::new(Up(sender)), receiver: Box::new(Down::Opening(Box::pin(opening))), peer: to.to_string() }
 }
@@ -35,11 +36,14 @@ struct Up(mpsc::Sender<SubscribeUp>);
 
 impl SendHalf<SubscribeUp> for Up {
     fn send(&mut self, message: SubscribeUp) -> BoxFuture<'_, Result<(), LinkClosed>> {
-        Box::pin(async move { self.0.send(message).await.map_err(|_| LinkClosed { reason: "the stream is closed".to_owned() }) })
+        Box::pin(async move {
+            self.0.send(message).await.map_err(|_| LinkClosed { reason: "the stream is closed".to_owned() })
+        })
     }
 }
 
-/// The receiving half. It first waits for the response to the call. Cancelling a receive loses nothing, because the progress is kept here.
+/// The receiving half. It first waits for the response to the call. Cancelling a receive loses nothing, because the
+/// progress is kept here.
 enum Down {
     Opening(BoxFuture<'static, Result<Streaming<SubscribeDown>, Status>>),
     Open(Box<Streaming<SubscribeDown>>),
@@ -47,8 +51,8 @@ enum Down {
 }
 
 impl Down {
-    /// Ends the stream after a gRPC status. A control node of the first release reports a revocation by status, without a proof. The
-    /// follower then asks another control node.
+    /// Ends the stream after a gRPC status. A control node of the first release reports a revocation by status, without
+    /// a proof. The follower then asks another control node.
     fn end(&mut self, status: &Status) -> Result<SubscribeDown, LinkClosed> {
         *self = Self::Ended;
         let error = PublicError::from_status(status);

@@ -22,7 +22,9 @@ pub(crate) fn start(jobs: &Jobs, reporter: Reporter, lookup: Arc<Lookup>, every:
         step(reports.send_if_due(|report| reporter.send_usage(report)))
     });
     let job = Job { backoff, ..Job::new("report_reads", every) };
-    jobs.start(job, (reporter, lookup, Vec::new()), |(reporter, lookup, waiting)| step(send_all(reporter, lookup, waiting)));
+    jobs.start(job, (reporter, lookup, Vec::new()), |(reporter, lookup, waiting)| {
+        step(send_all(reporter, lookup, waiting))
+    });
 }
 
 async fn send_all(reporter: &Reporter, lookup: &Arc<Lookup>, waiting: &mut Vec<SecretReader>) -> Result<(), String> {
@@ -30,7 +32,9 @@ async fn send_all(reporter: &Reporter, lookup: &Arc<Lookup>, waiting: &mut Vec<S
     let mut connection = None;
     while !waiting.is_empty() {
         let report = ReadsReport { reads: waiting.iter().take(REPORTED_MAX).map(encode_read).collect() };
-        reporter.send(&mut connection, report, |channel, report| async { ReadsClient::new(channel).report(report).await }).await?;
+        reporter
+            .send(&mut connection, report, |channel, report| async { ReadsClient::new(channel).report(report).await })
+            .await?;
         waiting.drain(..waiting.len().min(REPORTED_MAX));
     }
     Ok(())

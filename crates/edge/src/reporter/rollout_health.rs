@@ -1,5 +1,5 @@
-//! Reports the health of rollouts at this edge. Reports are repeated while their rollout runs: the control node that took one may have been
-//! behind, and a restore forgets them.
+//! Reports the health of rollouts at this edge. Reports are repeated while their rollout runs: the control node that
+//! took one may have been behind, and a restore forgets them.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -37,7 +37,10 @@ struct HealthJob {
 
 pub(crate) fn start(jobs: &Jobs, reporter: Reporter, serving: Arc<Serving>, entropy: Arc<dyn Entropy>) {
     // Each run also times the soak, and may find a new failure. So only repeated reports back off.
-    let job = Job { backoff: Backoff::new(IDLE_POLL_INTERVAL, IDLE_POLL_INTERVAL), ..Job::new("report_rollout_health", IDLE_POLL_INTERVAL) };
+    let job = Job {
+        backoff: Backoff::new(IDLE_POLL_INTERVAL, IDLE_POLL_INTERVAL),
+        ..Job::new("report_rollout_health", IDLE_POLL_INTERVAL)
+    };
     let state = HealthJob {
         started: reporter.clock.wall(),
         reporter,
@@ -69,14 +72,17 @@ impl HealthJob {
             self.pauses.reset();
         }
         let pause = match self.is_failing {
-            true if due.health.iter().any(|report| matches!(report.outcome, HealthOutcome::Failed { .. })) => Duration::ZERO,
+            true if due.health.iter().any(|report| matches!(report.outcome, HealthOutcome::Failed { .. })) => {
+                Duration::ZERO
+            }
             true => self.pauses.next_pause().min(RETRY_TIMEOUT),
             false if due.evidence.is_empty() => self.pauses.next_pause(),
             // Evidence expires, so that an edge that has died is noticed.
             false => interval,
         };
         // All edges of a stage end their soak at the same time.
-        (self.sent, self.repeat_at) = (due, clock.monotonic() + jitter_between(pause / 2, pause, self.entropy.number()));
+        (self.sent, self.repeat_at) =
+            (due, clock.monotonic() + jitter_between(pause / 2, pause, self.entropy.number()));
         Ok(result.map(|()| success)?)
     }
 
@@ -91,7 +97,9 @@ impl HealthJob {
         let started_ms = self.started.get();
         let uptime_ms = to_millis(self.reporter.clock.monotonic());
         let interval_ms = to_millis(interval);
-        self.reporter.send_usage(internal::UsageReport { started_ms, uptime_ms, interval_ms, evidence, ..Default::default() }).await
+        self.reporter
+            .send_usage(internal::UsageReport { started_ms, uptime_ms, interval_ms, evidence, ..Default::default() })
+            .await
     }
 }
 
@@ -100,7 +108,11 @@ pub(crate) async fn send_all(reporter: &Reporter, reports: &[HealthReport]) -> R
     let mut connection = None;
     for part in reports.chunks(HEALTH_REPORTS_MAX).chain(reports.is_empty().then_some(reports)) {
         let report = internal::TrialsReport { trials: part.iter().map(encode_report).collect() };
-        reporter.send(&mut connection, report, |channel, report| async { ReadsClient::new(channel).report_trials(report).await }).await?;
+        reporter
+            .send(&mut connection, report, |channel, report| async {
+                ReadsClient::new(channel).report_trials(report).await
+            })
+            .await?;
     }
     Ok(())
 }

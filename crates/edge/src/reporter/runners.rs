@@ -1,5 +1,5 @@
-//! Passes the reports of runners on to the control plane. Only the last report of each runner matters, and runners repeat theirs every few
-//! seconds. So a report that no control node takes is dropped.
+//! Passes the reports of runners on to the control plane. Only the last report of each runner matters, and runners
+//! repeat theirs every few seconds. So a report that no control node takes is dropped.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -30,7 +30,9 @@ impl RunnerReports {
     pub(crate) fn start(jobs: &Jobs, reporter: Reporter) -> Arc<Self> {
         let reports = Arc::<Self>::default();
         let job = Job::new("report_workers", Duration::ZERO);
-        jobs.start(job, (reports.clone(), reporter, None), |(reports, reporter, connection)| step(reports.send_all(reporter, connection)));
+        jobs.start(job, (reports.clone(), reporter, None), |(reports, reporter, connection)| {
+            step(reports.send_all(reporter, connection))
+        });
         reports
     }
 
@@ -39,8 +41,9 @@ impl RunnerReports {
         let waiting = std::mem::take(&mut *self.waiting.lock());
         let mut result = Ok(Outcome::Done);
         for report in waiting.into_values() {
-            let sent =
-                reporter.send(connection, report, |channel, report| async { RunnersClient::new(channel).report(report).await }).await;
+            let sent = reporter
+                .send(connection, report, |channel, report| async { RunnersClient::new(channel).report(report).await })
+                .await;
             result = sent.and(result);
         }
         Ok(result?)

@@ -1,4 +1,5 @@
-//! Asks the control plane to fetch an issuer's keys when a client sends a token with an unknown one. The keys arrive by replication.
+//! Asks the control plane to fetch an issuer's keys when a client sends a token with an unknown one. The keys arrive by
+//! replication.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,7 +23,8 @@ async fn send_if_due(reporter: &Reporter, serving: &Serving) -> JobResult {
     if issuers.is_empty() {
         return Ok(Outcome::Done);
     }
-    let call = |channel, report| async { ignore_unimplemented(UsageClient::new(channel).report_unknown_keys(report).await) };
+    let call =
+        |channel, report| async { ignore_unimplemented(UsageClient::new(channel).report_unknown_keys(report).await) };
     reporter.send(&mut None, UnknownKeysReport { issuers }, call).await?;
     Ok(Outcome::RunAgainIn(PAUSE_AFTER_REPORT))
 }

@@ -13,7 +13,8 @@ use std::{
 
 use edge::{Edge, EdgeOptions};
 use feed::{
-    Acks, AcksOptions, Anchor, Handover, Inline, Publisher, PublisherOptions, PublisherParts, Session, SigningKey, serve_subscriber,
+    Acks, AcksOptions, Anchor, Handover, Inline, Publisher, PublisherOptions, PublisherParts, Session, SigningKey,
+    serve_subscriber,
 };
 use futures::{Stream, future::BoxFuture};
 use runtime::{
@@ -27,8 +28,8 @@ use runtime::{
 use seal::{ConsumerToken, DekWrap, Kek, KekName, KeyRing, MintedDek, ValueContext, commitment};
 use seams::{Clock, Entropy, Link, LinkClosed, RecvHalf, SendHalf};
 use state::{
-    Command, CommandBody, EnvelopeHolder, GenerationPlan, InitCluster, NewDek, NewEpoch, NewNode, NewSecret, Origin, Principal,
-    REVISIONS_SPARED, SealedInput, Stage, State, begin_generation,
+    Command, CommandBody, EnvelopeHolder, GenerationPlan, InitCluster, NewDek, NewEpoch, NewNode, NewSecret, Origin,
+    Principal, REVISIONS_SPARED, SealedInput, Stage, State, begin_generation,
     record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRole, RecoveryRecord, SettingsRecord, WrappedDek},
 };
 use tokio::{net::TcpListener, runtime::Handle, sync::mpsc};
@@ -36,8 +37,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming, transport::Channel};
 use types::{
-    AccountId, ClusterId, Comment, ConsumerRef, FeatureLevel, KekEpoch, KeyDomain, LogIndex, NodeId, Position, Revision, SecretId,
-    SecretName, StoreId, TokenId, ValueId,
+    AccountId, ClusterId, Comment, ConsumerRef, FeatureLevel, KekEpoch, KeyDomain, LogIndex, NodeId, Position,
+    Revision, SecretId, SecretName, StoreId, TokenId, ValueId,
 };
 use wire::internal::{
     self as proto, SubscribeDown, SubscribeUp,
@@ -93,7 +94,11 @@ impl Handover for Envelopes {
         if self.1.load(std::sync::atomic::Ordering::Acquire) {
             return Ok(Vec::new());
         }
-        Ok(vec![proto::Envelope { domain: domain().to_string(), epoch: epoch().get(), envelope: self.0.clone().into() }])
+        Ok(vec![proto::Envelope {
+            domain: domain().to_string(),
+            epoch: epoch().get(),
+            envelope: self.0.clone().into(),
+        }])
     }
 }
 
@@ -141,7 +146,11 @@ impl TestCluster {
                 node(EDGE, "edge-1", NodeRole::Edge, node_key.public().encode()),
             ],
             authority: AuthorityRecord { certificate: vec![1], envelopes: Vec::new() },
-            recovery: Some(RecoveryRecord { signing_key: recovery_key().public(), envelope_key: vec![7; 1218], first_set: Vec::new() }),
+            recovery: Some(RecoveryRecord {
+                signing_key: recovery_key().public(),
+                envelope_key: vec![7; 1218],
+                first_set: Vec::new(),
+            }),
         };
         let withholding = Arc::default();
         let parts = publisher_parts(&clock, &envelope, &withholding);
@@ -169,7 +178,11 @@ impl TestCluster {
         };
         plane.commit(CommandBody::InitCluster(Box::new(init)));
         let first = plane.state.signer_set().unwrap().unwrap();
-        std::fs::write(plane.dir.path().join("signers"), Anchor::from_signer_set(CLUSTER, &first).first_signer_set.to_string()).unwrap();
+        std::fs::write(
+            plane.dir.path().join("signers"),
+            Anchor::from_signer_set(CLUSTER, &first).first_signer_set.to_string(),
+        )
+        .unwrap();
         plane.commit(CommandBody::CreateAccount { account: ACCOUNT, name: "Acme".parse().unwrap() });
         plane.commit(CommandBody::CreateStore { account: ACCOUNT, store: STORE, name: "default".parse().unwrap() });
         plane.commit(CommandBody::CreateConsumer { consumer: consumer() });
@@ -181,11 +194,15 @@ impl TestCluster {
     }
 
     pub(crate) fn commit(&mut self, body: CommandBody) -> Position {
-        let principal =
-            if matches!(body, CommandBody::InitCluster(_)) { Principal::System } else { Principal::Operator { token: OPERATOR } };
+        let principal = if matches!(body, CommandBody::InitCluster(_)) {
+            Principal::System
+        } else {
+            Principal::Operator { token: OPERATOR }
+        };
         let level = FeatureLevel::new(1);
         let stamp = self.clock.wall();
-        let command = Command { level, principal, stamp, request: None, origin: Origin::default(), modifiers: Vec::new(), body };
+        let command =
+            Command { level, principal, stamp, request: None, origin: Origin::default(), modifiers: Vec::new(), body };
         self.index += 1;
         let applied = self.state.apply(LogIndex::new(self.index), &command).unwrap();
         let reply = applied.result.unwrap();
@@ -220,7 +237,8 @@ impl TestCluster {
         let mut new_dek = None;
         if self.dek.is_none() {
             let minted = self.ring.mint_dek(&OsEntropy, &domain(), epoch(), ACCOUNT).unwrap();
-            let wraps = vec![WrappedDek { domain: domain(), epoch: epoch(), bytes: minted.wrapped.as_bytes().to_vec() }];
+            let wraps =
+                vec![WrappedDek { domain: domain(), epoch: epoch(), bytes: minted.wrapped.as_bytes().to_vec() }];
             new_dek = Some(NewDek { id: minted.id, wraps, replaces: None });
             self.dek = Some(minted);
         }
@@ -253,7 +271,8 @@ impl TestCluster {
         let dek = self.dek.as_ref().unwrap();
         let domain = domain();
         let value_id = ValueId::from_bytes(OsEntropy.id());
-        let context = ValueContext { account: ACCOUNT, store: STORE, secret, name, value_id, dek: dek.id, domain: &domain };
+        let context =
+            ValueContext { account: ACCOUNT, store: STORE, secret, name, value_id, dek: dek.id, domain: &domain };
         let wrap = DekWrap { epoch: epoch(), bytes: dek.wrapped.as_bytes() };
         let sealed = self.ring.seal_value(&OsEntropy, &context, wrap, value.as_bytes()).unwrap();
         SealedInput { value_id, dek: dek.id, domain, sealed }
@@ -261,7 +280,13 @@ impl TestCluster {
 
     pub(crate) fn bind(&mut self, variable: &str, secret: &str) -> Position {
         let target = state::record::BoundTo::Secret(self.secrets[secret]);
-        self.commit(CommandBody::Bind { consumer: consumer(), name: variable.parse().unwrap(), store: STORE, target, replace: false })
+        self.commit(CommandBody::Bind {
+            consumer: consumer(),
+            name: variable.parse().unwrap(),
+            store: STORE,
+            target,
+            replace: false,
+        })
     }
 
     pub(crate) fn unbind(&mut self, variable: &str) -> Position {
@@ -273,7 +298,12 @@ impl TestCluster {
         let kek = Kek::generate(&OsEntropy);
         let second = KekEpoch::new(2);
         let announced = commitment(&KekName { cluster: CLUSTER, domain: &domain(), epoch: second }, &kek).unwrap();
-        let epochs = vec![NewEpoch { domain: domain(), epoch: second, commitment: *announced.as_bytes(), envelopes: Vec::new() }];
+        let epochs = vec![NewEpoch {
+            domain: domain(),
+            epoch: second,
+            commitment: *announced.as_bytes(),
+            envelopes: Vec::new(),
+        }];
         self.commit(CommandBody::RevokeNode { node: EDGE, epochs, signer_set: None });
     }
 
@@ -282,8 +312,8 @@ impl TestCluster {
         self.state.clone()
     }
 
-    /// Restores the control plane from a copy, in the next generation and with another signing key. `recovery` signs the generation. The
-    /// caller starts the server.
+    /// Restores the control plane from a copy, in the next generation and with another signing key. `recovery` signs
+    /// the generation. The caller starts the server.
     pub(crate) fn recover(&mut self, copy: &State, recovery: &SigningKey) -> Position {
         let signing = SigningKey::generate(&OsEntropy);
         let beginning = GenerationPlan {
@@ -305,7 +335,8 @@ impl TestCluster {
         let listener = TcpListener::bind(self.address).await.unwrap();
         let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
         let incoming = accept_tls(listener, self.tls.clone(), AcceptLimits::from(&ConnectionLimits::default()), &tasks);
-        let service = FeedServer::new(FeedService(self.publisher.clone(), tasks.token().clone(), self.rejecting.clone()));
+        let service =
+            FeedServer::new(FeedService(self.publisher.clone(), tasks.token().clone(), self.rejecting.clone()));
         let server = tonic::transport::Server::builder().add_service(service);
         let stop = tasks.token().clone().cancelled_owned();
         tokio::spawn(server.serve_with_incoming_shutdown(incoming, stop));
@@ -399,12 +430,19 @@ impl Feed for FeedService {
         if self.2.load(Ordering::Acquire) {
             return Err(wire::PublicError::new(wire::ErrorKind::Revoked, "this node was revoked").into());
         }
-        let node = request.extensions().get::<Peer>().and_then(Peer::identity).and_then(|identity| identity.node()).unwrap();
+        let node =
+            request.extensions().get::<Peer>().and_then(Peer::identity).and_then(|identity| identity.node()).unwrap();
         let (sender, frames) = mpsc::channel(4);
-        let link = Link { sender: Box::new(Down(sender)), receiver: Box::new(Up(request.into_inner())), peer: node.to_string() };
+        let link = Link {
+            sender: Box::new(Down(sender)),
+            receiver: Box::new(Up(request.into_inner())),
+            peer: node.to_string(),
+        };
         let publisher = self.0.clone();
         let stop = self.1.clone();
-        tokio::spawn(async move { stop.run_until_cancelled(serve_subscriber(link, publisher, Session::new(node))).await });
+        tokio::spawn(
+            async move { stop.run_until_cancelled(serve_subscriber(link, publisher, Session::new(node))).await },
+        );
         Ok(Response::new(Box::pin(ReceiverStream::new(frames))))
     }
 }

@@ -24,7 +24,11 @@ async fn edge_serves_on_until_a_recovered_control_plane_shows_the_statement_and_
     let rejected = |problem: &String| problem.contains("not signed by the pinned recovery key");
     until_status(&edge, |status| status.problems.iter().any(rejected)).await;
     let found = read(&edge, get(&cluster, "API_KEY", None, None)).await.unwrap();
-    assert_eq!((found.value.as_slice(), found.position), (&b"of today"[..], Some(position.into())), "what it has stays in service");
+    assert_eq!(
+        (found.value.as_slice(), found.position),
+        (&b"of today"[..], Some(position.into())),
+        "what it has stays in service"
+    );
     cluster.stop().await;
 
     let begun = cluster.recover(&yesterday, &recovery_key());

@@ -1,4 +1,5 @@
-//! Large values on a whole edge. They lie in files and not in memory, and come back after damage to the files or to sled.
+//! Large values on a whole edge. They lie in files and not in memory, and come back after damage to the files or to
+//! sled.
 
 use std::{
     fs,
@@ -6,8 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use edge::Edge;
 use cluster::{TestCluster, options};
+use edge::Edge;
 use wire::ErrorKind;
 
 use crate::{
@@ -118,7 +119,10 @@ async fn edge_whose_table_is_corrupt_under_it_serves_no_wrong_value() {
     }
     cluster.tick();
     for number in 0..VALUES {
-        assert_eq!(read(&edge, get(&cluster, &name(number), position, None)).await.unwrap().value, large(number).as_bytes());
+        assert_eq!(
+            read(&edge, get(&cluster, &name(number), position, None)).await.unwrap().value,
+            large(number).as_bytes()
+        );
     }
     // Wait until all values are in the table and none is left in memory.
     let written = async {

@@ -2,9 +2,9 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "helpers of tests fail as tests do")]
 
+mod cluster;
 mod generations;
 mod large;
-mod cluster;
 mod restart;
 mod serve;
 mod trouble;

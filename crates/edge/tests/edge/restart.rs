@@ -86,11 +86,16 @@ async fn edge_with_an_empty_disk_syncs_anew_and_goes_on() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edge_keeps_its_key_epochs_sealed_and_without_its_key_says_unavailable() {
     let (cluster, _) = left_alone().await;
-    let kept: Vec<_> = fs::read_dir(cluster.data().join("keks")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    let kept: Vec<_> =
+        fs::read_dir(cluster.data().join("keks")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(kept, ["global-1.envelope"]);
     fs::remove_file(cluster.data().join("keks/global-1.envelope")).unwrap();
     let edge = cluster.edge().await;
-    assert_eq!(read(&edge, get(&cluster, "API_KEY", None, None)).await, Err(ErrorKind::Unavailable), "not absent: the key is missing");
+    assert_eq!(
+        read(&edge, get(&cluster, "API_KEY", None, None)).await,
+        Err(ErrorKind::Unavailable),
+        "not absent: the key is missing"
+    );
     until(&edge, "/readyz", "[-] unlocked not ready").await;
     edge.shutdown(TIMEOUT).await.unwrap();
 }

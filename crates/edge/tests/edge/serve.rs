@@ -1,7 +1,7 @@
 use std::time::Duration;
 
-use edge::Edge;
 use cluster::{ACCOUNT, TestCluster, consumer, tls_channel};
+use edge::Edge;
 use runtime::config::{EdgeConfig, PeerRule};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::{Request, transport::Channel};
@@ -16,16 +16,25 @@ use crate::cluster;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn unix(edge: &Edge) -> Channel {
-    tonic::transport::Endpoint::from_shared(format!("unix://{}", edge.addresses().unix.display())).unwrap().connect_lazy()
+    tonic::transport::Endpoint::from_shared(format!("unix://{}", edge.addresses().unix.display()))
+        .unwrap()
+        .connect_lazy()
 }
 
-pub(crate) fn get(cluster: &TestCluster, variable: &str, min_position: Option<Position>, max_age_ms: Option<u64>) -> Request<v1::GetRequest> {
+pub(crate) fn get(
+    cluster: &TestCluster,
+    variable: &str,
+    min_position: Option<Position>,
+    max_age_ms: Option<u64>,
+) -> Request<v1::GetRequest> {
     let mut request = Request::new(v1::GetRequest {
         wanted: Some(v1::Wanted { binding: variable.to_owned(), ..Default::default() }),
         freshness: Some(v1::Freshness { min_position: min_position.map(Into::into), max_age_ms }),
         ..Default::default()
     });
-    request.metadata_mut().insert("authorization", format!("Bearer {}", cluster.token.text().expose()).parse().unwrap());
+    request
+        .metadata_mut()
+        .insert("authorization", format!("Bearer {}", cluster.token.text().expose()).parse().unwrap());
     request.set_timeout(TIMEOUT);
     request
 }
@@ -139,7 +148,12 @@ async fn edge_maps_the_uid_of_the_socket_as_its_configuration_says() {
     let mut cluster = TestCluster::start().await;
     let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(cluster.dir.path()).unwrap());
     let edge = cluster
-        .edge_with(vec![PeerRule { user: None, uid: Some(uid), account: ACCOUNT, consumers: vec!["worker/web".parse().unwrap()] }])
+        .edge_with(vec![PeerRule {
+            user: None,
+            uid: Some(uid),
+            account: ACCOUNT,
+            consumers: vec!["worker/web".parse().unwrap()],
+        }])
         .await;
     cluster.write("GREETING", "hello");
     let position = cluster.bind("API_KEY", "GREETING");
@@ -157,7 +171,11 @@ async fn edge_is_ready_when_synced_fresh_and_unlocked_and_shows_it() {
     let edge = cluster.edge().await;
     assert!(http(&edge, "/livez").await.starts_with("HTTP/1.1 200"));
     until(&edge, "/readyz", "[-] synced not ready: initial sync is not complete").await;
-    assert_eq!(read(&edge, get(&cluster, "API_KEY", None, None)).await, Err(ErrorKind::NotSynced), "not absent, not unknown");
+    assert_eq!(
+        read(&edge, get(&cluster, "API_KEY", None, None)).await,
+        Err(ErrorKind::NotSynced),
+        "not absent, not unknown"
+    );
     let status = StatusClient::new(unix(&edge)).show(v1::ShowStatusRequest {}).await.unwrap().into_inner();
     assert!(!status.connected && status.position.is_none());
     assert!(status.problems[0].starts_with("not connected to the control plane"), "{:?}", status.problems);
@@ -173,7 +191,8 @@ async fn edge_is_ready_when_synced_fresh_and_unlocked_and_shows_it() {
     let status = StatusClient::new(unix(&edge)).show(v1::ShowStatusRequest {}).await.unwrap().into_inner();
     assert_eq!((status.position, status.unlocked, status.connected), (Some(position.into()), true, true));
     assert_eq!((status.problems.len(), status.node_name.as_str()), (0, "edge-1"));
-    // Credentials that are rejected before the state is read count too. The error has a request id that the caller can quote.
+    // Credentials that are rejected before the state is read count too. The error has a request id that the caller can
+    // quote.
     let mut stranger = get(&cluster, "API_KEY", None, None);
     stranger.metadata_mut().insert("authorization", "Bearer cbc_nonsense".parse().unwrap());
     let rejected = LookupClient::new(unix(&edge)).get(stranger).await.unwrap_err();
@@ -193,7 +212,8 @@ async fn edge_ends_a_watch_when_its_connection_is_old_enough() {
     config.connections.connection_age_max = Duration::from_millis(300);
     config.connections.request_timeout = Duration::from_millis(300);
     let edge = greeting(&mut cluster, config).await;
-    let mut watch = LookupClient::new(unix(&edge)).watch(get(&cluster, "API_KEY", None, None)).await.unwrap().into_inner();
+    let mut watch =
+        LookupClient::new(unix(&edge)).watch(get(&cluster, "API_KEY", None, None)).await.unwrap().into_inner();
     let end = async { while let Ok(Some(_)) = watch.message().await {} };
     tokio::time::timeout(TIMEOUT, end).await.expect("the client has to connect anew, and prove itself");
     edge.shutdown(TIMEOUT).await.unwrap();
@@ -206,15 +226,21 @@ async fn edge_tells_a_client_of_http_1_which_answer_is_the_last() {
     config.connections.connection_age_max = Duration::from_secs(2);
     let edge = greeting(&mut cluster, config).await;
     let mut stream = tokio::net::UnixStream::connect(&edge.addresses().unix).await.unwrap();
-    let request =
-        format!("GET /v1/secrets/API_KEY HTTP/1.1\r\nhost: edge\r\nauthorization: Bearer {}\r\n\r\n", cluster.token.text().expose());
+    let request = format!(
+        "GET /v1/secrets/API_KEY HTTP/1.1\r\nhost: edge\r\nauthorization: Bearer {}\r\n\r\n",
+        cluster.token.text().expose()
+    );
     let mut responses = 0;
     let mut received = Vec::new();
     loop {
         stream.write_all(request.as_bytes()).await.unwrap();
         responses += 1;
         while received.windows(5).filter(|bytes| bytes == b"hello").count() < responses {
-            assert!(stream.read_buf(&mut received).await.unwrap() > 0, "closed without notice: {}", received.escape_ascii());
+            assert!(
+                stream.read_buf(&mut received).await.unwrap() > 0,
+                "closed without notice: {}",
+                received.escape_ascii()
+            );
         }
         if String::from_utf8_lossy(&received).contains("connection: close") {
             break;
@@ -228,7 +254,8 @@ async fn edge_tells_a_client_of_http_1_which_answer_is_the_last() {
 async fn edge_answers_in_frames_on_the_same_socket_to_tokens_and_uids() {
     let mut cluster = TestCluster::start().await;
     let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(cluster.dir.path()).unwrap());
-    let rule = PeerRule { user: None, uid: Some(uid), account: ACCOUNT, consumers: vec!["worker/web".parse().unwrap()] };
+    let rule =
+        PeerRule { user: None, uid: Some(uid), account: ACCOUNT, consumers: vec!["worker/web".parse().unwrap()] };
     let config = cluster.config(vec![rule]);
     let edge = greeting(&mut cluster, config).await;
     for hello in [format!("Bearer {}", cluster.token.text().expose()), String::new()] {

@@ -7,8 +7,8 @@ use std::{
     },
 };
 
-use edge::{Edge, EdgeOptions};
 use cluster::{TestCluster, options};
+use edge::{Edge, EdgeOptions};
 use runtime::RealDisk;
 use seams::{Disk, DiskFile, OpenMode};
 use state::CommandBody;
@@ -100,7 +100,11 @@ async fn edge_with_a_full_disk_serves_on_says_so_and_follows_when_there_is_room(
     let later = cluster.write("GREETING", "later");
     until_status(&edge, |status| status.problems.iter().any(|problem| problem.starts_with("not replicating: "))).await;
     let found = read(&edge, get(&cluster, "API_KEY", None, None)).await.unwrap();
-    assert_eq!((found.value.as_slice(), found.position), (&b"hello"[..], Some(position.into())), "what is not durable is not shown");
+    assert_eq!(
+        (found.value.as_slice(), found.position),
+        (&b"hello"[..], Some(position.into())),
+        "what is not durable is not shown"
+    );
     cluster.unbind("REVOKED");
     until_status(&edge, |_| edge.serving().unstored_state().is_some_and(|state| state.position() > later)).await;
     assert_eq!(read(&edge, get(&cluster, "REVOKED", None, None)).await, Err(ErrorKind::NotBound));
@@ -120,7 +124,8 @@ async fn edge_without_the_epoch_of_a_value_counts_for_receipts_only_once_it_has_
     let mut cluster = TestCluster::start().await;
     cluster.write("GREETING", "hello");
     let position = cluster.bind("API_KEY", "GREETING");
-    // The first time, the position comes with the stream. The second time, the edge has it on its disk, but has lost its envelope.
+    // The first time, the position comes with the stream. The second time, the edge has it on its disk, but has lost
+    // its envelope.
     for _ in 0..2 {
         cluster.withholding.store(true, Ordering::Release);
         cluster.tick();
@@ -172,7 +177,10 @@ async fn edge_that_knows_less_than_the_level_in_force_serves_what_it_has_and_goe
     cluster.commit(CommandBody::RaiseFeatureLevel { to: level });
     let later = cluster.write("GREETING", "later");
     let told = |status: &edge::EdgeStatus| {
-        status.problems.iter().any(|problem| problem.contains("feature level 2, but the node supports only 1: upgrade it"))
+        status
+            .problems
+            .iter()
+            .any(|problem| problem.contains("feature level 2, but the node supports only 1: upgrade it"))
     };
     until_status(&edge, told).await;
     let found = read(&edge, get(&cluster, "API_KEY", None, None)).await.unwrap();
@@ -219,7 +227,10 @@ async fn edge_that_is_told_of_its_revocation_goes_on_without_a_proof_and_erases_
     let edge = cluster.edge().await;
     let status = edge.status();
     assert!(!status.serving && status.position.is_some(), "it refuses without anybody telling it again");
-    assert!(status.problems.iter().any(|problem| problem.contains("revoked") && problem.contains(mark.to_str().unwrap())), "{status:?}");
+    assert!(
+        status.problems.iter().any(|problem| problem.contains("revoked") && problem.contains(mark.to_str().unwrap())),
+        "{status:?}"
+    );
     until(&edge, "/readyz", "[-] fresh not ready").await;
     edge.shutdown(TIMEOUT).await.unwrap();
 }

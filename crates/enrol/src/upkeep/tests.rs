@@ -34,7 +34,9 @@ fn configure(dir: &TempDir, keeper: &str) -> PathBuf {
     let file = dir.path().join("edge.toml");
     let data = dir.path().join("data");
     let key = dir.path().join(keeper);
-    let text = format!("[node]\nname = 'e'\ndata_dir = {data:?}\n[[keeper]]\nname = '{keeper}'\nkind = 'file'\npath = {key:?}\n");
+    let text = format!(
+        "[node]\nname = 'e'\ndata_dir = {data:?}\n[[keeper]]\nname = '{keeper}'\nkind = 'file'\npath = {key:?}\n"
+    );
     fs::write(&file, text).unwrap();
     file
 }
@@ -60,7 +62,9 @@ impl Node {
             clock: clock.clone(),
             entropy: Arc::new(SimEntropy::new(1)),
             root_key: None,
-            read_rotation: Box::new(move || Some(RootRotationRecord { began: UnixMillis::new(began.load(Ordering::Relaxed)) })),
+            read_rotation: Box::new(move || {
+                Some(RootRotationRecord { began: UnixMillis::new(began.load(Ordering::Relaxed)) })
+            }),
             publish: Box::new(move |report| published.lock().unwrap().push(report)),
         });
         Self { dir, upkeep, clock, rotation, reports }
@@ -100,7 +104,10 @@ async fn rotation_is_tried_until_the_new_keeper_works_and_does_not_need_the_old_
     assert_eq!(node.pass(POLL_INTERVAL).await.keepers, ["old"]);
     node.rotation.store(7, Ordering::Relaxed);
     let report = node.pass(POLL_INTERVAL).await;
-    assert!(report.rotation_ms == 0 && report.keepers == ["old"] && report.problem.contains("keeper new"), "{report:?}");
+    assert!(
+        report.rotation_ms == 0 && report.keepers == ["old"] && report.problem.contains("keeper new"),
+        "{report:?}"
+    );
 
     fs::remove_file(node.dir.path().join("old")).unwrap();
     write_key(&node.dir, "new");

@@ -1,5 +1,5 @@
-//! Detects machines that share one identity, such as VMs from a template of a joined edge. One of them says nothing about the others, so
-//! the node confirms no write.
+//! Detects machines that share one identity, such as VMs from a template of a joined edge. One of them says nothing
+//! about the others, so the node confirms no write.
 //!
 //! | the clones follow | evidence |
 //! |---|---|

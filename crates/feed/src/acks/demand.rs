@@ -1,7 +1,8 @@
-//! The demand for receipts. Unasked, a subscriber tells its position once a second, and a node behind a relay twice a minute. So everything
-//! that needs fresh positions says so here.
+//! The demand for receipts. Unasked, a subscriber tells its position once a second, and a node behind a relay twice a
+//! minute. So everything that needs fresh positions says so here.
 //!
-//! The demand is one position that only rises. Each control node tells the others its own, and asks its subscribers for the highest of all.
+//! The demand is one position that only rises. Each control node tells the others its own, and asks its subscribers for
+//! the highest of all.
 
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ use crate::changes::Changes;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A page that shows positions waits at most this long for fresh ones.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
-/// Two demands for such pages are this far apart for each node that must answer, so that pages cost at most a tenth of a core.
+/// Two demands for such pages are this far apart for each node that must answer, so that pages cost at most a tenth of
+/// a core.
 const REFRESH_PAUSE_PER_NODE: Duration = Duration::from_millis(1);
 const REFRESH_PAUSE_MIN: Duration = Duration::from_millis(100);
 
@@ -68,7 +70,8 @@ impl Acks {
         self.demand_changed.change(|()| ());
     }
 
-    /// Does the same as [`Acks::want`], but only if a connected node is not known to hold `position`, and not too often.
+    /// Does the same as [`Acks::want`], but only if a connected node is not known to hold `position`, and not too
+    /// often.
     pub fn want_sparingly(&self, position: Position) {
         let now = self.now();
         let mut inner = self.lock();
@@ -80,7 +83,8 @@ impl Acks {
             return;
         }
         let asked = inner.rows.values().filter(|row| row.is_connected()).count();
-        let pause = REFRESH_PAUSE_PER_NODE.saturating_mul(u32::try_from(asked).unwrap_or(u32::MAX)).max(REFRESH_PAUSE_MIN);
+        let pause =
+            REFRESH_PAUSE_PER_NODE.saturating_mul(u32::try_from(asked).unwrap_or(u32::MAX)).max(REFRESH_PAUSE_MIN);
         let answers_until = now.saturating_add(to_moment(REFRESH_TIMEOUT));
         let next_from = now.saturating_add(to_moment(pause));
         inner.demand.refresh = Some(Refresh { position, before, answers_until, next_from });
@@ -88,14 +92,15 @@ impl Acks {
         self.want(position);
     }
 
-    /// Brings the table up to date for a page that shows who holds `position`: asks sparingly, and waits a moment for the responses. It
-    /// returns at once if no node needs to be asked. Safe to cancel.
+    /// Brings the table up to date for a page that shows who holds `position`: asks sparingly, and waits a moment for
+    /// the responses. It returns at once if no node needs to be asked. Safe to cancel.
     pub async fn refresh(&self, position: Position) {
         self.want_sparingly(position);
         let Some(asked) = self.lock().demand.refresh else { return };
         let rest = since(asked.answers_until, self.now());
         if !rest.is_zero() {
-            let answered = self.wait_for_rows(|_, row, _| owes_report(row, asked.position) && row.durable() >= Some(asked.before));
+            let answered =
+                self.wait_for_rows(|_, row, _| owes_report(row, asked.position) && row.durable() >= Some(asked.before));
             timeout(&*self.clock, rest, answered).await;
         }
     }

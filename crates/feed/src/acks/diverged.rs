@@ -1,4 +1,5 @@
-//! Keeps nodes that may hold another history out of receipts. Their positions look like ours, but stand for other changes.
+//! Keeps nodes that may hold another history out of receipts. Their positions look like ours, but stand for other
+//! changes.
 //!
 //! Such a node has no durable position until a control node has compared its chain hash, and accepted it again.
 
@@ -9,7 +10,8 @@ use types::NodeId;
 use super::Acks;
 
 impl Acks {
-    /// Sets the control nodes whose state differs from ours. The positions that they have reported, or will report, are discarded.
+    /// Sets the control nodes whose state differs from ours. The positions that they have reported, or will report, are
+    /// discarded.
     pub fn distrust_reporters(&self, reporters: BTreeSet<NodeId>) {
         let mut inner = self.lock();
         if inner.distrusted == reporters {

@@ -1,7 +1,8 @@
 //! Puts the verified reports of nodes behind relays into the table, and ends their streams.
 //!
-//! A relay may delay a report, so the time at which it arrives proves little. A report was signed after its challenge was made, and
-//! before it arrived. Each rule here uses the one of these two bounds that a delay cannot turn against the node.
+//! A relay may delay a report, so the time at which it arrives proves little. A report was signed after its challenge
+//! was made, and before it arrived. Each rule here uses the one of these two bounds that a delay cannot turn against
+//! the node.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -56,9 +57,12 @@ impl RelayedStream {
         Self { last, carrier, sequence: report.sequence, arrived: now }
     }
 
-    /// Tells if this report was signed after `other`. The second test helps a node whose clock was set back across a restart.
+    /// Tells if this report was signed after `other`. The second test helps a node whose clock was set back across a
+    /// restart.
     fn follows(&self, other: &Self) -> bool {
-        self.sequence > other.sequence || self.last.newest_at() > other.arrived || mutation::is_on(Mutation::ReportRepeated)
+        self.sequence > other.sequence
+            || self.last.newest_at() > other.arrived
+            || mutation::is_on(Mutation::ReportRepeated)
     }
 }
 
@@ -76,15 +80,20 @@ impl Acks {
 
     pub(crate) fn is_carried_by(&self, carrier: Carrier, node: NodeId) -> bool {
         let inner = self.lock();
-        inner.rows.get(&node).and_then(|row| row.relayed.as_ref()).is_some_and(|known| known.carrier == carrier && known.last.connected)
+        inner
+            .rows
+            .get(&node)
+            .and_then(|row| row.relayed.as_ref())
+            .is_some_and(|known| known.carrier == carrier && known.last.connected)
     }
 
     /// Tells if this report, or a later one of the same stream, is in the table.
     pub(crate) fn has_report(&self, node: NodeId, stream: u64, sequence: u64) -> bool {
         let inner = self.lock();
         let known = inner.rows.get(&node).and_then(|row| row.relayed.as_ref());
-        let is_known =
-            known.is_some_and(|known| known.sequence >= sequence && known.last.signed.is_some_and(|signed| signed.stream == stream));
+        let is_known = known.is_some_and(|known| {
+            known.sequence >= sequence && known.last.signed.is_some_and(|signed| signed.stream == stream)
+        });
         is_known && !mutation::is_on(Mutation::ReportRepeated)
     }
 
@@ -119,12 +128,20 @@ impl Acks {
 
     /// Ends the streams that a relay has reported as ended, and returns their nodes.
     pub(crate) fn end_named(&self, carrier: Carrier, ended: &[EndedStream]) -> BTreeSet<NodeId> {
-        let named: BTreeSet<(NodeId, u64)> = ended.iter().map(|ended| (NodeId::new(ended.node), ended.stream)).collect();
-        self.end_relayed(carrier, named.iter().map(|(node, _)| *node), |node, signed| named.contains(&(node, signed.stream)))
+        let named: BTreeSet<(NodeId, u64)> =
+            ended.iter().map(|ended| (NodeId::new(ended.node), ended.stream)).collect();
+        self.end_relayed(carrier, named.iter().map(|(node, _)| *node), |node, signed| {
+            named.contains(&(node, signed.stream))
+        })
     }
 
     /// Ends the streams of those `nodes` that follow one of `relays`, and returns these nodes.
-    pub(crate) fn end_behind(&self, carrier: Carrier, nodes: impl Iterator<Item = NodeId>, relays: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    pub(crate) fn end_behind(
+        &self,
+        carrier: Carrier,
+        nodes: impl Iterator<Item = NodeId>,
+        relays: &BTreeSet<NodeId>,
+    ) -> BTreeSet<NodeId> {
         self.end_relayed(carrier, nodes, |_, signed| relays.contains(&signed.relay))
     }
 
@@ -150,8 +167,11 @@ impl Acks {
         for node in nodes {
             let stream = inner.rows.get_mut(&node).and_then(|row| row.relayed.as_mut());
             let stream = stream.filter(|stream| stream.carrier == carrier && stream.last.connected);
-            if let Some(stream) = stream.filter(|stream| stream.last.signed.is_some_and(|signed| has_ended(node, signed))) {
-                // The node counts as seen until now, so that a relay cannot shorten the time for which receipts wait for it.
+            if let Some(stream) =
+                stream.filter(|stream| stream.last.signed.is_some_and(|signed| has_ended(node, signed)))
+            {
+                // The node counts as seen until now, so that a relay cannot shorten the time for which receipts wait
+                // for it.
                 (stream.last.connected, stream.last.heard) = (false, now);
                 inner.relayed_here -= 1;
                 inner.touch(node);
@@ -171,9 +191,14 @@ impl NodeReports {
         self.relayed.as_ref().is_some_and(|relayed| relayed.last.connected)
     }
 
-    /// Takes a report unless it is older than the last one. Returns true if the alarm for a duplicated identity is due, and the position
-    /// that the node once acknowledged, if a new stream presents less.
-    fn take_relayed(&mut self, mut new: RelayedStream, held: Option<Position>, now: Moment) -> (bool, Option<Position>) {
+    /// Takes a report unless it is older than the last one. Returns true if the alarm for a duplicated identity is due,
+    /// and the position that the node once acknowledged, if a new stream presents less.
+    fn take_relayed(
+        &mut self,
+        mut new: RelayedStream,
+        held: Option<Position>,
+        now: Moment,
+    ) -> (bool, Option<Position>) {
         let before = self.relayed.as_ref();
         let overlaps = before.is_some_and(|before| new.last.overlaps(&before.last));
         let mut went_back_from = None;
@@ -183,7 +208,9 @@ impl NodeReports {
                 new.last.claimed = new.last.claimed.min(before.last.claimed);
             } else {
                 // A report may have been delayed until the node had moved on. It then rightly holds less.
-                let is_earlier = |last: &StreamReport| last.newest_at() <= new.last.newest_at() && !last.is_same_relayed_stream(&new.last);
+                let is_earlier = |last: &StreamReport| {
+                    last.newest_at() <= new.last.newest_at() && !last.is_same_relayed_stream(&new.last)
+                };
                 let is_latest = !overlaps && self.newest().is_none_or(|(_, last)| is_earlier(last));
                 went_back_from = self.highest.filter(|highest| is_latest && held < Some(*highest));
             }

@@ -1,8 +1,9 @@
-//! The row of one node. It combines the reports of the node's streams here, direct or behind a relay, with those from other control
-//! nodes, and picks the one that counts.
+//! The row of one node. It combines the reports of the node's streams here, direct or behind a relay, with those from
+//! other control nodes, and picks the one that counts.
 //!
-//! An open stream counts before a closed one, and a newer one before an older one. Times are milliseconds on this process's monotonic
-//! clock, and negative before the process started. A report says how long ago something happened, so no two clocks are ever compared.
+//! An open stream counts before a closed one, and a newer one before an older one. Times are milliseconds on this
+//! process's monotonic clock, and negative before the process started. A report says how long ago something happened,
+//! so no two clocks are ever compared.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,8 +18,8 @@ use super::{
     relayed::RelayedStream,
 };
 
-/// Two streams of a node are both alive if the older one was heard this much later than the newer one began. The margin covers the time
-/// that a report takes.
+/// Two streams of a node are both alive if the older one was heard this much later than the newer one began. The margin
+/// covers the time that a report takes.
 const BOTH_LIVE_MS: i64 = 1000;
 /// The alarm for two live streams of a node is repeated after this time.
 const ALARM_INTERVAL: Duration = Duration::from_secs(600);
@@ -62,14 +63,17 @@ impl StreamReport {
         self.signed.zip(other.signed).is_some_and(|(one, other)| one.stream == other.stream)
     }
 
-    /// Tells if two streams were alive at once: the older one was heard after the newer one began. A relay can make a stream seem to begin
-    /// later, so with a relay this must hold both ways.
+    /// Tells if two streams were alive at once: the older one was heard after the newer one began. A relay can make a
+    /// stream seem to begin later, so with a relay this must hold both ways.
     pub(super) fn overlaps(&self, other: &Self) -> bool {
-        let outlives_start =
-            |one: &Self, other: &Self| one.signed.map_or(one.heard, |signed| signed.after) > other.claimed.saturating_add(BOTH_LIVE_MS);
+        let outlives_start = |one: &Self, other: &Self| {
+            one.signed.map_or(one.heard, |signed| signed.after) > other.claimed.saturating_add(BOTH_LIVE_MS)
+        };
         let (older, newer) = if other.claimed < self.claimed { (other, self) } else { (self, other) };
         let is_direct = older.signed.is_none() && newer.signed.is_none();
-        outlives_start(older, newer) && (is_direct || outlives_start(newer, older)) && !self.is_same_relayed_stream(other)
+        outlives_start(older, newer)
+            && (is_direct || outlives_start(newer, older))
+            && !self.is_same_relayed_stream(other)
     }
 
     /// Returns the condition, with the time that the node's wall clock shows by now.
@@ -122,7 +126,8 @@ impl NodeReports {
         self.durable()
     }
 
-    /// Tells the stream at this process that it no longer counts. `notify_one` keeps the signal if the stream does not listen yet.
+    /// Tells the stream at this process that it no longer counts. `notify_one` keeps the signal if the stream does not
+    /// listen yet.
     pub(super) fn supersede(&self) {
         if let Some(own) = &self.own {
             own.superseded.notify_one();
@@ -209,8 +214,8 @@ impl NodeReports {
         self.via() != Via::Nowhere || self.last_seen_or_expected() >= ago(now, active_for)
     }
 
-    /// Replaces the last report of `reporter`. Returns true if two streams of the node turn out to be alive at once, and this was not yet
-    /// known.
+    /// Replaces the last report of `reporter`. Returns true if two streams of the node turn out to be alive at once,
+    /// and this was not yet known.
     pub(super) fn merge(&mut self, reporter: NodeId, report: &Report, now: Moment) -> bool {
         let mut last = StreamReport {
             durable: report.durable,
@@ -241,7 +246,8 @@ impl NodeReports {
         // Drop reports of closed streams, except the one that counts and the one that was heard last.
         let counts = self.newest().map(|(via, _)| via);
         let heard = self.last_heard();
-        self.remote.retain(|(node, last)| last.connected || Some(last.heard) == heard || counts == Some(Via::Node(*node)));
+        self.remote
+            .retain(|(node, last)| last.connected || Some(last.heard) == heard || counts == Some(Via::Node(*node)));
 
         if let Some(age) = report.cloned_ago {
             self.clones.record_proof(ago(now, age));
@@ -250,7 +256,8 @@ impl NodeReports {
         self.has_two_live_streams() && self.is_duplicate_news(now)
     }
 
-    /// Discards the position that `reporter` has reported. The node is suspect unless it has moved to another control node since.
+    /// Discards the position that `reporter` has reported. The node is suspect unless it has moved to another control
+    /// node since.
     pub(super) fn discard_position_from(&mut self, reporter: NodeId) {
         let Some((_, report)) = self.remote.iter_mut().find(|(node, _)| *node == reporter) else { return };
         report.durable = None;
@@ -273,7 +280,9 @@ impl NodeReports {
 
     /// Tells if a stream here and another one are both alive.
     pub(super) fn has_two_live_streams(&self) -> bool {
-        let is_rival = |here: &StreamReport, other: &StreamReport| other.connected && !std::ptr::eq(here, other) && here.overlaps(other);
+        let is_rival = |here: &StreamReport, other: &StreamReport| {
+            other.connected && !std::ptr::eq(here, other) && here.overlaps(other)
+        };
         self.reports_here().any(|here| here.connected && self.reports().any(|(_, other)| is_rival(here, other)))
     }
 
@@ -293,8 +302,8 @@ impl NodeReports {
         is_news
     }
 
-    /// Marks the stream at `reporter` as closed, because that control node is lost. The rest of its report stays. Returns true if this
-    /// changed anything.
+    /// Marks the stream at `reporter` as closed, because that control node is lost. The rest of its report stays.
+    /// Returns true if this changed anything.
     pub(super) fn disconnect_reporter(&mut self, reporter: NodeId, now: Moment) -> bool {
         let last = self.remote.iter_mut().find(|(node, last)| *node == reporter && last.connected);
         let Some((_, last)) = last else { return false };

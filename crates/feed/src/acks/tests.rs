@@ -197,14 +197,21 @@ fn acks_of_an_edge_that_changed_its_upstream_count_once_by_the_newest_stream() {
     let (at_b, duplicate) = b.claim(NodeId::new(1), LEVEL);
     assert!(!duplicate, "the stream there may have ended a moment ago");
     assert_eq!(at_b.present(Some(at(7)), true), Some(at(9)), "less than it acknowledged to another control node");
-    assert_eq!(b.count_live(at(9), |_| true), Liveness { live: 0, of: 1 }, "what it says now counts: its disk was lost");
+    assert_eq!(
+        b.count_live(at(9), |_| true),
+        Liveness { live: 0, of: 1 },
+        "what it says now counts: its disk was lost"
+    );
     a.merge(B, &told(&b));
     assert_eq!((a.count_live(at(9), |_| true), a.rows()[0].via), (Liveness { live: 0, of: 1 }, Via::Node(B)));
     drop(at_a);
     at_b.acknowledge(at(9), LEVEL);
     a.merge(B, &told(&b));
     b.merge(A, &told(&a));
-    assert_eq!((a.count_live(at(9), |_| true), b.count_live(at(9), |_| true)), (Liveness { live: 1, of: 1 }, Liveness { live: 1, of: 1 }));
+    assert_eq!(
+        (a.count_live(at(9), |_| true), b.count_live(at(9), |_| true)),
+        (Liveness { live: 1, of: 1 }, Liveness { live: 1, of: 1 })
+    );
     assert_eq!((highest(&a), highest(&b)), (Some(at(9)), Some(at(9))));
 }
 
@@ -218,7 +225,11 @@ fn acks_of_a_control_node_that_is_gone_stand_and_age_out() {
     assert_eq!(b.count_live(at(5), |_| true), Liveness { live: 1, of: 1 }, "connected there, however quiet");
     b.disconnect_reporter(A);
     clock.advance(Duration::from_secs(600));
-    assert_eq!(b.count_live(at(6), |_| true), Liveness { live: 0, of: 1 }, "it may still be there, and has not said that it has it");
+    assert_eq!(
+        b.count_live(at(6), |_| true),
+        Liveness { live: 0, of: 1 },
+        "it may still be there, and has not said that it has it"
+    );
     assert_eq!(b.rows()[0].unseen_for, Some(Duration::from_secs(600)));
     clock.advance(Duration::from_secs(1));
     assert_eq!(b.count_live(at(6), |_| true), Liveness { live: 0, of: 0 });
@@ -303,8 +314,15 @@ fn acks_expected_nodes_count_as_those_who_were_there_remember_them() {
         now.record_last_seen(node, last_seen.ago);
     }
     assert_eq!(wait.as_mut().now_or_never(), Some(Liveness { live: 1, of: 1 }));
-    assert_eq!((now.expected(), now.count_live(at(1), |_| true)), (vec![], Liveness { live: 1, of: 2 }), "nine minutes ago is lately");
-    assert_eq!(now.rows().iter().map(|row| row.unseen_for.unwrap()).collect::<Vec<_>>(), [minutes(3000), minutes(9), minutes(0)]);
+    assert_eq!(
+        (now.expected(), now.count_live(at(1), |_| true)),
+        (vec![], Liveness { live: 1, of: 2 }),
+        "nine minutes ago is lately"
+    );
+    assert_eq!(
+        now.rows().iter().map(|row| row.unseen_for.unwrap()).collect::<Vec<_>>(),
+        [minutes(3000), minutes(9), minutes(0)]
+    );
 }
 
 #[test]
@@ -315,11 +333,18 @@ fn report_about_keepers_is_cut_short_and_ends_with_a_stream_that_sends_none() {
     let edge = NodeId::new(101);
     let reporter = NodeId::new(1);
     let (stream, _) = here.claim(edge, LEVEL);
-    stream.report_keepers(KeeperReport { keepers: vec!["k".repeat(999); 99], problem: "€".repeat(999), ..Default::default() });
+    stream.report_keepers(KeeperReport {
+        keepers: vec!["k".repeat(999); 99],
+        problem: "€".repeat(999),
+        ..Default::default()
+    });
     drop(stream);
     there.merge(reporter, &told(&here));
     let report = there.keepers(edge).unwrap();
-    assert_eq!((report.keepers.concat().len(), report.problem.len()), (KEEPERS_MAX * KEEPER_NAME_BYTES_MAX, KEEPER_PROBLEM_BYTES_MAX));
+    assert_eq!(
+        (report.keepers.concat().len(), report.problem.len()),
+        (KEEPERS_MAX * KEEPER_NAME_BYTES_MAX, KEEPER_PROBLEM_BYTES_MAX)
+    );
 
     let _older_program = there.claim(edge, LEVEL);
     assert_eq!(there.keepers(edge), None);

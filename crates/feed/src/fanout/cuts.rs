@@ -7,15 +7,16 @@ use parking_lot::Mutex;
 use super::{CannotServe, Fanout, Sealing, signing_point};
 use crate::{Cut, blocking::run_blocking, messages::ChainPoint, snapshot::PartialSnapshot};
 
-/// A snapshot is kept for this long. Until then a stream can resume it, or get a second one with only the changes since. It is not kept
-/// longer, because it holds replaced records in memory.
+/// A snapshot is kept for this long. Until then a stream can resume it, or get a second one with only the changes
+/// since. It is not kept longer, because it holds replaced records in memory.
 const CUT_KEPT: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
 pub(super) struct Cuts {
     /// Each snapshot with the monotonic time at which it was planned, newest at the end.
     kept: Mutex<VecDeque<(Duration, Arc<Cut>)>>,
-    /// One stream plans at a time, and the next ones can take its result. Otherwise hundreds could take all threads that may block.
+    /// One stream plans at a time, and the next ones can take its result. Otherwise hundreds could take all threads
+    /// that may block.
     planning: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -36,8 +37,9 @@ impl Fanout {
         run_blocking(&*self.offload, work).await.ok()
     }
 
-    /// Takes the snapshot to be resumed if that is still kept, else one whose position the window still reaches, else it makes a new one.
-    /// If a snapshot of `held` is kept, the result has only the differences. This reads the whole state, so it blocks.
+    /// Takes the snapshot to be resumed if that is still kept, else one whose position the window still reaches, else
+    /// it makes a new one. If a snapshot of `held` is kept, the result has only the differences. This reads the whole
+    /// state, so it blocks.
     fn cut_snapshot(&self, resume: Option<PartialSnapshot>, held: Option<ChainPoint>) -> Result<Arc<Cut>, CannotServe> {
         self.check_may_serve()?;
         self.drop_old_cuts();
@@ -48,8 +50,12 @@ impl Fanout {
         let base = kept.iter().find(|cut| held == Some((cut.position(), cut.chain_hash())));
         let inner = self.lock();
         // After an older snapshot, the subscriber would at once need another one, or keys that no longer exist.
-        let is_recent = |cut: &Cut| cut.position() >= inner.epochs_changed && inner.window.reaches(cut.position(), cut.chain_hash());
-        let fits = |cut: &Cut| cut.base() == base.map(|base| base.position()) && held.is_none_or(|(held, _)| held < cut.position());
+        let is_recent = |cut: &Cut| {
+            cut.position() >= inner.epochs_changed && inner.window.reaches(cut.position(), cut.chain_hash())
+        };
+        let fits = |cut: &Cut| {
+            cut.base() == base.map(|base| base.position()) && held.is_none_or(|(held, _)| held < cut.position())
+        };
         if let Some(cut) = kept.iter().find(|cut| fits(cut) && is_recent(cut)) {
             return Ok(cut.clone());
         }
@@ -60,7 +66,8 @@ impl Fanout {
             let point = signing_point(&state, &Sealing::Own);
             self.sign_statement(&mut self.signed.lock().statements, point)
         });
-        let cut = Arc::new(Cut::new(state, seal, base.map(|base| (base.position(), base.state())), self.options.chunk_bytes));
+        let cut =
+            Arc::new(Cut::new(state, seal, base.map(|base| (base.position(), base.state())), self.options.chunk_bytes));
         metrics::counter!("cinnabar_feed_snapshots_cut_total").increment(1);
         let mut cuts = self.cuts.kept.lock();
         if cuts.len() >= self.options.cuts_max.max(1) {

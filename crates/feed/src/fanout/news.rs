@@ -8,7 +8,8 @@ use types::NodeId;
 /// A stream that has missed more changes of single nodes than this looks at all its nodes.
 const NODES_KEPT: usize = 4096;
 
-/// Counts the events that a stream must handle besides the chain. A stream compares it with the last round that it has seen.
+/// Counts the events that a stream must handle besides the chain. A stream compares it with the last round that it has
+/// seen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Round {
     /// Rises when the record or the keys of a node may have changed.

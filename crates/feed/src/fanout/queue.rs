@@ -1,4 +1,5 @@
-//! The queue for snapshots: first come, first served. If 200 edges shared the line at once, all of them would be ready only at the end.
+//! The queue for snapshots: first come, first served. If 200 edges shared the line at once, all of them would be ready
+//! only at the end.
 
 use std::{collections::VecDeque, sync::Arc};
 

@@ -1,19 +1,22 @@
 //! The synchronous part of an edge's follower: verify, append and fdatasync, swap the state, acknowledge.
 //!
-//! [`FollowerCore::handle`] takes all messages that wait on the stream. It first verifies the batches in memory against their
-//! signed statements. A relay passes them on at this point. Everything that passed then costs one append with one fdatasync, one swap of the state, and one acknowledgement. The
-//! table on disk is updated later.
+//! [`FollowerCore::handle`] takes all messages that wait on the stream. It first verifies the batches in memory against
+//! their signed statements. A relay passes them on at this point. Everything that passed then costs one append with one
+//! fdatasync, one swap of the state, and one acknowledgement. The table on disk is updated later.
 //!
 //! **Invariants**
-//! 1. `held` is verified and durable, in the log or in a snapshot file. In a standby it is only verified (`standby.rs`).
+//! 1. `held` is verified and durable, in the log or in a snapshot file. In a standby it is only verified
+//!    (`standby.rs`).
 //! 2. Only `held` is published, and only if it contains everything that readers have ever seen (see [`HighWaterMark`]).
-//! 3. If `handle` fails, `held` is the last good state. Everything that was half verified is gone, except the proven chunks of a snapshot.
+//! 3. If `handle` fails, `held` is the last good state. Everything that was half verified is gone, except the proven
+//!    chunks of a snapshot.
 //!
 //! **Concurrency**: the core has one owner at a time. Each method may block for the disk.
 //!
-//! **Failure**: after [`FeedError::Fault`] or a rejection, the stream must end. After [`FeedError::Log`], [`FeedError::Disk`] or
-//! [`FeedError::Snapshot`], nobody knows what is durable, so this core must be dropped and opened again. A table that fails is replaced at
-//! once. If large values were lost with it, the error is [`FeedError::Table`], and the core must be opened again too.
+//! **Failure**: after [`FeedError::Fault`] or a rejection, the stream must end. After [`FeedError::Log`],
+//! [`FeedError::Disk`] or [`FeedError::Snapshot`], nobody knows what is durable, so this core must be dropped and
+//! opened again. A table that fails is replaced at once. If large values were lost with it, the error is
+//! [`FeedError::Table`], and the core must be opened again too.
 
 use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
 
@@ -44,8 +47,8 @@ use crate::{Fault, FeedError, Relay, SnapshotBuilder, blocking::block_on, sign::
 /// Each change set counts for this much memory on top of its bytes, so that empty ones count too.
 pub(super) const SET_OVERHEAD: usize = 64;
 
-/// The mark is written at least this often, even without a control plane. It records the wall time. If a clock starts too early after a
-/// power cut, the next start notices.
+/// The mark is written at least this often, even without a control plane. It records the wall time. If a clock starts
+/// too early after a power cut, the next start notices.
 const MARK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// This node's clock may be this far behind the control plane's and still count as correct.
@@ -85,7 +88,8 @@ pub struct FollowerCore {
     /// The large values of `held` and of all states that came from it.
     pub(super) values: Arc<Values>,
     pub(super) held: VerifiedState,
-    /// The latest log time that `held` surely contains. It comes from a change set that was verified here, or from a checkpoint for `held`.
+    /// The latest log time that `held` surely contains. It comes from a change set that was verified here, or from a
+    /// checkpoint for `held`.
     pub(super) proven_time: UnixMillis,
     /// The [time base](Propagated::time_base) of `held`.
     pub(super) time_base: Position,
@@ -100,7 +104,8 @@ pub struct FollowerCore {
     pub(super) handoff: Option<Arc<Handoff>>,
     pub(super) log_bytes: u64,
     pub(super) base: Base,
-    /// A lower bound for the real time, and the monotonic time at which it was set. It holds even if the wall clock is set back.
+    /// A lower bound for the real time, and the monotonic time at which it was set. It holds even if the wall clock is
+    /// set back.
     pub(super) wall_floor: (UnixMillis, Duration),
     /// The same, but without what only the wall clock here has shown. That clock may have been ahead.
     pub(super) passed_floor: (UnixMillis, Duration),
@@ -148,7 +153,8 @@ pub enum Base {
 }
 
 impl FollowerCore {
-    /// Handles the waiting messages in order. If one of them fails, all that was good before it is still made durable and published.
+    /// Handles the waiting messages in order. If one of them fails, all that was good before it is still made durable
+    /// and published.
     ///
     /// # Errors
     /// [`FeedError`]. The head of this module says what to do after each kind.
@@ -191,7 +197,12 @@ impl FollowerCore {
         }
     }
 
-    fn handle_message(&mut self, message: SubscribeDown, staged: &mut StagedChanges, handled: &mut HandleOutcome) -> Result<(), FeedError> {
+    fn handle_message(
+        &mut self,
+        message: SubscribeDown,
+        staged: &mut StagedChanges,
+        handled: &mut HandleOutcome,
+    ) -> Result<(), FeedError> {
         let message = message.message.ok_or(Fault::Protocol("an empty message"))?;
         if !self.unsigned.is_empty() && !may_divide_a_batch(&message) {
             return Err(Fault::Unsigned { have: staged.held.state.position() }.into());
@@ -240,14 +251,20 @@ impl FollowerCore {
     }
 
     /// Takes a batch or a part of one. The batch is verified when its signed statement comes.
-    fn stage_batch(&mut self, batch: proto::Batch, staged: &mut StagedChanges, handled: &mut HandleOutcome) -> Result<(), FeedError> {
+    fn stage_batch(
+        &mut self,
+        batch: proto::Batch,
+        staged: &mut StagedChanges,
+        handled: &mut HandleOutcome,
+    ) -> Result<(), FeedError> {
         let have = staged.held.state.position();
         // Change sets continue the held state. An unfinished snapshot might now lead back behind them.
         (self.builder, self.sender.place) = (None, None);
         if batch.change_sets_encoded.is_empty() {
             return Err(Fault::Protocol("a batch without change sets").into());
         }
-        let bytes: usize = self.unsigned.iter().chain(&batch.change_sets_encoded).map(|set| set.len() + SET_OVERHEAD).sum();
+        let bytes: usize =
+            self.unsigned.iter().chain(&batch.change_sets_encoded).map(|set| set.len() + SET_OVERHEAD).sum();
         if bytes > self.options.unsigned_bytes_max {
             let max = self.options.unsigned_bytes_max as u64;
             return Err(Fault::TooLarge { what: "change sets without a signature", got: bytes as u64, max }.into());
@@ -280,13 +297,14 @@ impl FollowerCore {
         Ok(())
     }
 
-    /// Rejects a state whose feature level this node does not know, and one that needs too much memory. A state that is smaller than the
-    /// one before passes in any case, so that a delete can free memory.
+    /// Rejects a state whose feature level this node does not know, and one that needs too much memory. A state that is
+    /// smaller than the one before passes in any case, so that a delete can free memory.
     pub(super) fn check_limits(&self, before: &Propagated, after: &Propagated) -> Result<(), Fault> {
         let level = level_in_force(after);
         let known = self.options.level_max;
         if level > known {
-            let detail = format!("it needs feature level {level}, but this node supports only up to {known}: upgrade this node");
+            let detail =
+                format!("it needs feature level {level}, but this node supports only up to {known}: upgrade this node");
             return Err(Fault::BadChangeSet { at: after.position(), detail });
         }
         // Without a table, large values stay in memory too.
@@ -300,14 +318,20 @@ impl FollowerCore {
         Err(Fault::IndexFull { at: after.position(), got, max })
     }
 
-    fn stage_checkpoint(&mut self, encoded: &Bytes, staged: &mut StagedChanges, handled: &mut HandleOutcome) -> Result<(), FeedError> {
+    fn stage_checkpoint(
+        &mut self,
+        encoded: &Bytes,
+        staged: &mut StagedChanges,
+        handled: &mut HandleOutcome,
+    ) -> Result<(), FeedError> {
         // The control node confirms the held state, so it is not sending a snapshot. Drop an unfinished one.
         (self.builder, self.sender.place) = (None, None);
         if staged.held.signed.is_none() {
             return Err(Fault::Protocol("a checkpoint arrived before any state").into());
         }
         let base = staged.held.state.time_base();
-        let newest = staged.checkpoint.as_ref().or(self.checkpoint.as_ref()).filter(|newest| newest.statement.position >= base);
+        let newest =
+            staged.checkpoint.as_ref().or(self.checkpoint.as_ref()).filter(|newest| newest.statement.position >= base);
         let last = newest.map(|checkpoint| checkpoint.statement.time).unwrap_or_default();
         match verify_checkpoint(&staged.held, last, encoded) {
             Ok(checkpoint) => {
@@ -331,9 +355,14 @@ impl FollowerCore {
         self.make_durable(so_far, handled, self.parts.clock.monotonic())
     }
 
-    /// Makes staged changes durable and publishes them. The order matters for a crash: append and fdatasync, write the mark, swap the
-    /// state, and only then update the table.
-    fn make_durable(&mut self, staged: StagedChanges, handled: &mut HandleOutcome, began: Duration) -> Result<(), FeedError> {
+    /// Makes staged changes durable and publishes them. The order matters for a crash: append and fdatasync, write the
+    /// mark, swap the state, and only then update the table.
+    fn make_durable(
+        &mut self,
+        staged: StagedChanges,
+        handled: &mut HandleOutcome,
+        began: Duration,
+    ) -> Result<(), FeedError> {
         if self.is_standby() {
             self.enforce_in_memory(staged);
             return Ok(());
@@ -395,12 +424,14 @@ impl FollowerCore {
     pub(super) fn advance_held(&mut self, next: VerifiedState, sets: &[Arc<ChangeSet>]) {
         self.held = next;
         self.follow_time_base();
-        // The signed statement covers these change sets through their chain of hashes, so their times are those of the control plane.
+        // The signed statement covers these change sets through their chain of hashes, so their times are those of the
+        // control plane.
         self.proven_time = sets.last().map_or(self.proven_time, |set| set.header.time.max(self.proven_time));
         self.past.add_chain_points_of(sets, self.options.chain_point_every);
     }
 
-    /// Forgets all times from before a restore or a time reset. They may be in the future, and every new checkpoint would look old.
+    /// Forgets all times from before a restore or a time reset. They may be in the future, and every new checkpoint
+    /// would look old.
     pub(super) fn follow_time_base(&mut self) {
         let base = self.held.state.time_base();
         if mem::replace(&mut self.time_base, base) == base {
@@ -416,24 +447,30 @@ impl FollowerCore {
         }
     }
 
-    /// Publishes the held state. It does not do so while something may be missing that readers saw before the disk was corrupt.
+    /// Publishes the held state. It does not do so while something may be missing that readers saw before the disk was
+    /// corrupt.
     pub(super) fn publish_held(&mut self, checkpointed: bool) -> Result<Option<DurablePosition>, FeedError> {
         if self.held.signed.is_none() {
             return Ok(None);
         }
         let released = match self.mark.hold {
             Some(until) if self.proven_time <= until || self.held.state.position() < self.mark.position => {
-                tracing::warn!(position = %self.held.state.position(), "damaged data found on disk; the replica will not be served until the control plane confirms that it is complete");
+                tracing::warn!(
+                    position = %self.held.state.position(),
+                    "damaged data found on disk; the replica will not be served until the control plane confirms \
+                     that it is complete"
+                );
                 return Ok(None);
             }
             hold => hold.is_some(),
         };
         self.mark.hold = None;
-        // Write the first checkpoint at once. Without one, an edge that restarts alone does not know the age of its copy, and may not
-        // serve.
+        // Write the first checkpoint at once. Without one, an edge that restarts alone does not know the age of its
+        // copy, and may not serve.
         let first_checkpoint = checkpointed && self.mark.checkpoint.is_none();
         // Write the mark first: nothing may be published that is later than the mark plus the stride.
-        if released || first_checkpoint || self.published.is_none() || self.newest_time() > self.mark.time.plus(STRIDE) {
+        if released || first_checkpoint || self.published.is_none() || self.newest_time() > self.mark.time.plus(STRIDE)
+        {
             self.write_mark()?;
         }
         let position = self.held.state.position();
@@ -486,8 +523,8 @@ impl FollowerCore {
         files.mark.write(&self.mark).map_err(FeedError::disk("writing the high-water mark"))
     }
 
-    /// Checks that all large values can still be read. If not, opening the core again finds them in the snapshot file and the log, or gets
-    /// them from the control plane.
+    /// Checks that all large values can still be read. If not, opening the core again finds them in the snapshot file
+    /// and the log, or gets them from the control plane.
     fn check_large_values(&self) -> Result<(), FeedError> {
         let detail = match self.values.trouble() {
             _ if self.is_standby() => return Ok(()),
@@ -495,7 +532,10 @@ impl FollowerCore {
             None if self.table.has_lost() => "it failed, and its large values were lost".to_owned(),
             None => return Ok(()),
         };
-        Err(FeedError::Table { operation: "served large values", source: TableError::Corrupt { operation: "get", detail } })
+        Err(FeedError::Table {
+            operation: "served large values",
+            source: TableError::Corrupt { operation: "get", detail },
+        })
     }
 
     /// Returns the durable position, which the follower presents when it subscribes. None if nothing is held.
@@ -525,11 +565,14 @@ impl FollowerCore {
         self.proven_time
     }
 
-    /// Returns the time of a checkpoint if a trusted signer has signed it. Its position may be any, so it says nothing about this copy.
+    /// Returns the time of a checkpoint if a trusted signer has signed it. Its position may be any, so it says nothing
+    /// about this copy.
     pub(super) fn read_checkpoint_time(&self, encoded: &Bytes) -> Option<UnixMillis> {
         let signed = Signed::<CheckpointStatement>::decode(encoded).ok()?;
         let CheckpointStatement { cluster, position, time, .. } = signed.statement;
-        let is_ours = cluster == self.options.cluster && position.generation == self.held.state.generation() && position >= self.time_base;
+        let is_ours = cluster == self.options.cluster
+            && position.generation == self.held.state.generation()
+            && position >= self.time_base;
         (is_ours && self.held.trust.verify("checkpoint", position, &signed).is_ok()).then_some(time)
     }
 
@@ -538,7 +581,8 @@ impl FollowerCore {
         self.builder.as_ref().map(SnapshotBuilder::resume)
     }
 
-    /// Forgets change sets whose signature has not come, because the stream has ended. The proven chunks of a snapshot are kept.
+    /// Forgets change sets whose signature has not come, because the stream has ended. The proven chunks of a snapshot
+    /// are kept.
     pub fn forget_stream(&mut self) {
         self.unsigned.clear();
         self.held.trust.forget_announced();
@@ -551,7 +595,8 @@ impl FollowerCore {
             || self.held.signed.is_some() && self.parts.clock.monotonic().saturating_sub(self.marked) >= MARK_INTERVAL
     }
 
-    /// Writes the mark if it is due. The mark must record the wall time even if the edge is without a control plane for days.
+    /// Writes the mark if it is due. The mark must record the wall time even if the edge is without a control plane for
+    /// days.
     ///
     /// # Errors
     /// [`FeedError::Disk`], or [`FeedError::Table`] if a large value could not be read.
@@ -560,8 +605,8 @@ impl FollowerCore {
         if self.mark_due() { self.write_mark() } else { Ok(()) }
     }
 
-    /// Makes the mark durable, writes what waits for the table, and closes all files. Afterwards the directory can be opened again with
-    /// [`FollowerCore::open`].
+    /// Makes the mark durable, writes what waits for the table, and closes all files. Afterwards the directory can be
+    /// opened again with [`FollowerCore::open`].
     pub fn close(mut self) -> Result<(), FeedError> {
         if self.held.signed.is_some() {
             self.write_mark()?;
@@ -585,7 +630,8 @@ pub(super) fn subtract_skew(time: UnixMillis) -> UnixMillis {
     UnixMillis::new(time.get().saturating_sub(SKEW.as_millis() as u64))
 }
 
-/// Tells if this message may come between the parts of a batch. Any other one shows that the sender has left the batch without a signature.
+/// Tells if this message may come between the parts of a batch. Any other one shows that the sender has left the batch
+/// without a signature.
 const fn may_divide_a_batch(message: &Message) -> bool {
     matches!(message, Message::Batch(_) | Message::Envelopes(_) | Message::AckWanted(_) | Message::Refused(_))
 }

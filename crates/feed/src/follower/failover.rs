@@ -1,7 +1,8 @@
 //! Watches one stream, and decides when the follower changes to another upstream.
 //!
-//! From one stream alone, nobody can tell a bad upstream from a control plane that is down or elects a leader. So the follower keeps a
-//! stream that is in doubt (`pace.rs`), and asks the other upstreams for their newest checkpoint (`probe.rs`):
+//! From one stream alone, nobody can tell a bad upstream from a control plane that is down or elects a leader. So the
+//! follower keeps a stream that is in doubt (`pace.rs`), and asks the other upstreams for their newest checkpoint
+//! (`probe.rs`):
 //!
 //! | answer | decision |
 //! |---|---|
@@ -10,7 +11,8 @@
 //! | nothing newer | stay however long the silence lasts, and ask again after a growing pause |
 //! | none | drop the stream after [`FollowerOptions::silence_max`], since the connection may be dead |
 //!
-//! While the stream is good, the follower probes the relays that it prefers. It returns to one that has proved twice to be up to date.
+//! While the stream is good, the follower probes the relays that it prefers. It returns to one that has proved twice to
+//! be up to date.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -21,7 +23,7 @@ use types::{Backoff, Position, UnixMillis, jitter_between};
 use super::{
     FollowerCore, FollowerOptions, FollowerParts,
     pace::{Offset, Pace},
-    probe::{ProbeResponse, GRACE, probe},
+    probe::{GRACE, ProbeResponse, probe},
     upstreams::UpstreamSelector,
     upward::Upward,
 };
@@ -30,7 +32,8 @@ use super::{
 const RELAY_STEP: Duration = Duration::from_millis(150);
 /// The same for control nodes. It is longer, because one answer from them is enough.
 const CONTROL_STEP: Duration = Duration::from_millis(400);
-/// An edge behind a relay waits this long, at random, before it asks a control node. Another relay or a new leader may make that needless.
+/// An edge behind a relay waits this long, at random, before it asks a control node. Another relay or a new leader may
+/// make that needless.
 const CONTROL_DELAY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_millis(900));
 /// The first pause between two rounds of probes.
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
@@ -94,7 +97,18 @@ pub(super) struct Failover {
 impl Failover {
     pub(super) fn new(own: usize, pace: Pace, patience: Duration) -> Self {
         let (open, planned) = Default::default();
-        Self { pace, patience, own, question: None, open, planned, rounds: 0, next_round: Duration::ZERO, is_explained: false, claim: None }
+        Self {
+            pace,
+            patience,
+            own,
+            question: None,
+            open,
+            planned,
+            rounds: 0,
+            next_round: Duration::ZERO,
+            is_explained: false,
+            claim: None,
+        }
     }
 
     /// Waits for the response to a probe. Cancelling this loses nothing.
@@ -116,7 +130,9 @@ impl Failover {
             None => self.pace.heard + context.options.silence_max,
         };
         if now >= give_up_at {
-            return Err(self.claim.map_or(Leave::Silent(now.saturating_sub(self.pace.heard)), |(peer, _)| Leave::Overtaken(peer)));
+            return Err(self
+                .claim
+                .map_or(Leave::Silent(now.saturating_sub(self.pace.heard)), |(peer, _)| Leave::Overtaken(peer)));
         }
         context.upstreams.grow(context.parts.dial.peers());
         if !context.upstreams.has_others() {
@@ -212,9 +228,15 @@ impl Failover {
     }
 
     /// Judges the response to a probe.
-    pub(super) fn judge(&mut self, context: &mut FailoverContext<'_>, response: ProbeResponse, now: Duration) -> Result<(), Leave> {
+    pub(super) fn judge(
+        &mut self,
+        context: &mut FailoverContext<'_>,
+        response: ProbeResponse,
+        now: Duration,
+    ) -> Result<(), Leave> {
         let ProbeResponse { peer, welcome, checkpoint } = response;
-        let proven = checkpoint.filter(|_| welcome.is_some()).and_then(|encoded| context.core.read_checkpoint_time(&encoded));
+        let proven =
+            checkpoint.filter(|_| welcome.is_some()).and_then(|encoded| context.core.read_checkpoint_time(&encoded));
         match &mut self.question {
             Some(Question::Reached(time)) => {
                 let passed = proven >= Some(*time);
@@ -226,7 +248,11 @@ impl Failover {
             Some(Question::Newer(denial)) => {
                 let Some(head) = welcome.and_then(|welcome| welcome.head).map(Position::from) else { return Ok(()) };
                 if proven > Some(self.pace.signed_time()) {
-                    return if now >= self.pace.doubt_at(context.offset) { Err(Leave::Overtaken(peer)) } else { Ok(()) };
+                    return if now >= self.pace.doubt_at(context.offset) {
+                        Err(Leave::Overtaken(peer))
+                    } else {
+                        Ok(())
+                    };
                 }
                 let is_ahead = Some(head) > context.core.synced().map(|synced| synced.position);
                 if is_ahead && self.claim.is_none_or(|(other, _)| context.upstreams.is_shunned(other, now)) {
@@ -239,7 +265,11 @@ impl Failover {
                         self.planned.retain(|(_, other)| context.upstreams.is_relay(*other));
                     }
                     if denial.is_none_or(|before| !before.by_control) {
-                        *denial = Some(Denial { newest: self.pace.signed_time(), seen: now.saturating_sub(GRACE), by_control });
+                        *denial = Some(Denial {
+                            newest: self.pace.signed_time(),
+                            seen: now.saturating_sub(GRACE),
+                            by_control,
+                        });
                     }
                 }
             }

@@ -1,4 +1,5 @@
-//! The formats that only this crate can read, as a list for fuzz tests. Each test decodes hostile bytes and encodes the result again.
+//! The formats that only this crate can read, as a list for fuzz tests. Each test decodes hostile bytes and encodes the
+//! result again.
 
 use bytes::Bytes;
 

@@ -1,23 +1,25 @@
 //! The high-water mark: the facts that an edge must remember even if it loses its log.
 //!
-//! The log is durable before anything is published, so an intact log has everything that readers ever saw. If the log is corrupt or gone,
-//! the table or a snapshot file may be older than that, and readers would go back in time. The mark prevents this (P3). It counts in *log
-//! time*, which is the control plane's time in each change set. After a restore or a time reset, the mark's times start over.
+//! The log is durable before anything is published, so an intact log has everything that readers ever saw. If the log
+//! is corrupt or gone, the table or a snapshot file may be older than that, and readers would go back in time. The mark
+//! prevents this (P3). It counts in *log time*, which is the control plane's time in each change set. After a restore
+//! or a time reset, the mark's times start over.
 //!
-//! - **While running**: if a change set is more than [`STRIDE`] later than the mark, the edge makes a new mark durable before it publishes
-//!   that change set. So nothing that readers saw is later than `mark.time + STRIDE`.
-//! - **After damage**: the edge publishes nothing until its state, or a verified checkpoint for its state, is later than `mark.time +
-//!   STRIDE`. Then the state has everything that readers ever saw.
+//! - **While running**: if a change set is more than [`STRIDE`] later than the mark, the edge makes a new mark durable
+//!   before it publishes that change set. So nothing that readers saw is later than `mark.time + STRIDE`.
+//! - **After damage**: the edge publishes nothing until its state, or a verified checkpoint for its state, is later
+//!   than `mark.time + STRIDE`. Then the state has everything that readers ever saw.
 //!
-//! Nobody signs the log time of a snapshot, so a snapshot does not move the mark's time. After damage, the edge must therefore also reach
-//! the mark's position again.
+//! Nobody signs the log time of a snapshot, so a snapshot does not move the mark's time. After damage, the edge must
+//! therefore also reach the mark's position again.
 //!
-//! The mark also keeps the last checkpoint, from which the age of the copy counts after a restart. And it keeps the latest wall time that
-//! has surely passed. Without that, a clock that was set back would make an old state look young. An edge without a control plane writes
-//! the mark once a minute.
+//! The mark also keeps the last checkpoint, from which the age of the copy counts after a restart. And it keeps the
+//! latest wall time that has surely passed. Without that, a clock that was set back would make an old state look young.
+//! An edge without a control plane writes the mark once a minute.
 //!
-//! The wall clock may have been ahead. So a third time in the mark leaves it out: it is the last checkpoint's time plus the monotonic time
-//! since, also over restarts. Only this time proves an age. Programs that do not know this time ignore the end of the block.
+//! The wall clock may have been ahead. So a third time in the mark leaves it out: it is the last checkpoint's time plus
+//! the monotonic time since, also over restarts. Only this time proves an age. Programs that do not know this time
+//! ignore the end of the block.
 //!
 //! ```text
 //! file `mark`: two blocks of 4096 bytes, written in turn, so that a torn write leaves the other
@@ -45,8 +47,8 @@ use types::{Hash, Position, UnixMillis};
 
 use crate::head::{next_hash, next_position};
 
-/// Published state may be this much later than the durable mark, in log time. This costs one small fdatasync per five seconds of log time,
-/// and after damage the edge waits at most that much longer.
+/// Published state may be this much later than the durable mark, in log time. This costs one small fdatasync per five
+/// seconds of log time, and after damage the edge waits at most that much longer.
 pub(crate) const STRIDE: Duration = Duration::from_secs(5);
 
 const BLOCK: usize = 4096;
@@ -64,10 +66,11 @@ pub struct HighWaterMark {
     pub chain_hash: Option<Hash>,
     /// In log time: nothing was published that is later than this plus the stride of five seconds.
     pub time: UnixMillis,
-    /// The latest wall time that has surely passed. It is what the wall clock showed, or the last checkpoint's time plus the monotonic time
-    /// since.
+    /// The latest wall time that has surely passed. It is what the wall clock showed, or the last checkpoint's time
+    /// plus the monotonic time since.
     pub wall: UnixMillis,
-    /// The latest time that has passed even if the wall clock was ahead. It is none in a mark of a program that did not know it.
+    /// The latest time that has passed even if the wall clock was ahead. It is none in a mark of a program that did not
+    /// know it.
     pub passed: Option<UnixMillis>,
     /// Set after damage: nothing may be published until the state, or a checkpoint for it, is later than this log time.
     pub hold: Option<UnixMillis>,
@@ -107,7 +110,8 @@ impl MarkFile {
             }
             Err(error) => return Err(error),
         };
-        // The last process may have died before it synced the mark that is read here. Sync it now, because later decisions rely on it.
+        // The last process may have died before it synced the mark that is read here. Sync it now, because later
+        // decisions rely on it.
         file.sync_data()?;
         disk.sync_dir(dir)?;
         let blocks = [read_block(&*file, 0)?, read_block(&*file, 1)?];
@@ -248,7 +252,8 @@ mod tests {
         }
     }
 
-    /// If a process dies between writing a mark and syncing it, the next process still relies on the mark that it reads.
+    /// If a process dies between writing a mark and syncing it, the next process still relies on the mark that it
+    /// reads.
     #[test]
     fn mark_that_is_found_is_durable() {
         let disk = SimDisk::new();

@@ -1,5 +1,5 @@
-//! Deliberate bugs that tests can switch on, to prove that the simulation finds them ([`seams::mutation`]). The product never runs this
-//! code.
+//! Deliberate bugs that tests can switch on, to prove that the simulation finds them ([`seams::mutation`]). The product
+//! never runs this code.
 
 use std::sync::Arc;
 

@@ -1,11 +1,13 @@
-//! Decides from when on a stream is in doubt. A stream in doubt is not dropped: the follower asks the other upstreams (`failover.rs`).
+//! Decides from when on a stream is in doubt. A stream in doubt is not dropped: the follower asks the other upstreams
+//! (`failover.rs`).
 //!
-//! The control plane signs a time into each change set and checkpoint. The smallest difference between the monotonic clock here and such a
-//! time, the *offset*, belongs to the quickest delivery so far. With it the follower knows how old its newest signed time is, whatever the
-//! skew between the clocks. Silence, a steady delay and a trickle of old checkpoints all make that age grow.
+//! The control plane signs a time into each change set and checkpoint. The smallest difference between the monotonic
+//! clock here and such a time, the *offset*, belongs to the quickest delivery so far. With it the follower knows how
+//! old its newest signed time is, whatever the skew between the clocks. Silence, a steady delay and a trickle of old
+//! checkpoints all make that age grow.
 //!
-//! Old data is excused while the stream catches up, sends a snapshot or a large change, or waits in a queue, and while this edge is too slow
-//! itself. An upstream can cause most of these, so each excuse has a limit.
+//! Old data is excused while the stream catches up, sends a snapshot or a large change, or waits in a queue, and while
+//! this edge is too slow itself. An upstream can cause most of these, so each excuse has a limit.
 
 use std::time::Duration;
 
@@ -42,14 +44,16 @@ pub(super) struct Offset {
 }
 
 impl Offset {
-    /// Begins with the wall clock, so that an upstream which is late from the start is in doubt too. A wrong clock costs only probes.
+    /// Begins with the wall clock, so that an upstream which is late from the start is in doubt too. A wrong clock
+    /// costs only probes.
     pub(super) fn new(now: Duration, wall: UnixMillis) -> Self {
         Self { least_ms: difference_ms(now, wall), slack_ms: 0, reviewed: now }
     }
 
     pub(super) fn review_if_due(&mut self, now: Duration, wall: impl FnOnce() -> UnixMillis) {
         if now >= self.reviewed + REVIEW_INTERVAL {
-            *self = Self { least_ms: difference_ms(now, wall()).min(self.least_ms + DRIFT_MS), slack_ms: 0, reviewed: now };
+            *self =
+                Self { least_ms: difference_ms(now, wall()).min(self.least_ms + DRIFT_MS), slack_ms: 0, reviewed: now };
         }
     }
 
@@ -127,9 +131,11 @@ impl Pace {
     pub(super) fn doubt_at(&self, offset: &Offset) -> Duration {
         let signed = self.best.signed;
         let Some(came) = self.came else { return offset.when_aged(signed, self.doubt).max(self.excused_until) };
-        // A stream this late would be in doubt before each of its checkpoints. Keep it in doubt, so that a round of probes can finish.
+        // A stream this late would be in doubt before each of its checkpoints. Keep it in doubt, so that a round of
+        // probes can finish.
         let is_late = came > offset.when_aged(signed, self.doubt - LAG_TOLERATED);
-        let due = if is_late { came } else { (came + self.doubt).min(offset.when_aged(signed, self.doubt + LAG_TOLERATED)) };
+        let due =
+            if is_late { came } else { (came + self.doubt).min(offset.when_aged(signed, self.doubt + LAG_TOLERATED)) };
         due.max(self.excused_until)
     }
 
@@ -151,7 +157,8 @@ impl Pace {
         }
     }
 
-    /// Records bytes of a change that is still arriving. Another upstream would have to send it from the start, over the same slow link.
+    /// Records bytes of a change that is still arriving. Another upstream would have to send it from the start, over
+    /// the same slow link.
     pub(super) fn record_partial(&mut self, bytes: u64, now: Duration) {
         self.unverified_bytes += bytes;
         if bytes == 0 || self.unverified_bytes > UNVERIFIED_BYTES_MAX {
@@ -165,8 +172,16 @@ impl Pace {
         }
     }
 
-    /// Records messages with `bytes` of records that brought something new. The core has worked on them for `worked`, until `now`.
-    pub(super) fn record_news(&mut self, offset: &mut Offset, next: Progress, bytes: usize, worked: Duration, now: Duration) {
+    /// Records messages with `bytes` of records that brought something new. The core has worked on them for `worked`,
+    /// until `now`.
+    pub(super) fn record_news(
+        &mut self,
+        offset: &mut Offset,
+        next: Progress,
+        bytes: usize,
+        worked: Duration,
+        now: Duration,
+    ) {
         let before = self.best;
         // An upstream could begin the same snapshot again and again, so count each chunk once.
         let has_chunks = next.position == before.position && next.chunks > before.chunks;
@@ -178,7 +193,8 @@ impl Pace {
         self.has_checkpoint |= next.checkpoint != before.checkpoint;
         let is_allowed = now < self.allowed_until;
         let bulk = Duration::from_millis(bytes as u64 * 1000 / BULK_BYTES) * self.lenience;
-        // A chunk may be empty. So in the end, chunks are a sign of life only by their size. That also limits an empty edge's wait.
+        // A chunk may be empty. So in the end, chunks are a sign of life only by their size. That also limits an empty
+        // edge's wait.
         self.heard = if has_chunks && !is_allowed { now.min(self.heard + bulk * SLOWEST_FACTOR) } else { now };
         let mut earned = if is_allowed { 2 * worked } else { Duration::ZERO };
         if is_allowed && (has_chunks || !self.has_checkpoint) {
@@ -198,7 +214,9 @@ impl Pace {
         offset.slack_ms = offset.slack_ms.min(difference.saturating_sub(offset.least_ms));
         self.came = Some(now);
         // A stream catches up if signed times pass at least a quarter faster than the clock.
-        let gains = |(before, then): (i64, Duration)| difference.saturating_add_unsigned(to_millis(now.saturating_sub(then)) / 4) < before;
+        let gains = |(before, then): (i64, Duration)| {
+            difference.saturating_add_unsigned(to_millis(now.saturating_sub(then)) / 4) < before
+        };
         if self.gained.is_none_or(gains) {
             self.gained = Some((difference, now));
             self.excused_until = self.excused_until.max(now + self.doubt);
@@ -209,8 +227,9 @@ impl Pace {
         }
     }
 
-    /// Learns that nobody had more than `newest` at the time `seen`, so that this was at most a tick old. If a control node says so, the
-    /// offset was wrong. Relays are believed only until the next review. While the stream is silent, there may be no ticks at all.
+    /// Learns that nobody had more than `newest` at the time `seen`, so that this was at most a tick old. If a control
+    /// node says so, the offset was wrong. Relays are believed only until the next review. While the stream is silent,
+    /// there may be no ticks at all.
     pub(super) fn correct_offset(&self, offset: &mut Offset, newest: UnixMillis, seen: Duration, by_control: bool) {
         if self.came.is_none_or(|came| came + DOUBT_MIN < seen) {
             return;
@@ -230,9 +249,14 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
     const WALL: UnixMillis = UnixMillis::new(1_000_000_000);
 
-    /// Calls `step` once a second on the stream of an edge that is an hour behind. Returns the second in which the doubt begins.
+    /// Calls `step` once a second on the stream of an edge that is an hour behind. Returns the second in which the
+    /// doubt begins.
     fn doubted_after(step: impl Fn(&mut Pace, &mut Offset, Progress, u32)) -> Option<u32> {
-        let held = Progress { signed: UnixMillis::new(WALL.get() - 3_600_000), position: Some(Position::default()), ..Progress::default() };
+        let held = Progress {
+            signed: UnixMillis::new(WALL.get() - 3_600_000),
+            position: Some(Position::default()),
+            ..Progress::default()
+        };
         let mut pace = Pace::new(held, 3 * SECOND, 1, Duration::ZERO);
         let mut offset = Offset::new(Duration::ZERO, WALL);
         (1..600).find(|second| {
@@ -246,7 +270,13 @@ mod tests {
     fn old_data_is_excused_by_catching_up_and_for_a_while_by_a_snapshot_or_a_queue() {
         let snapshot = |bytes, chunks: fn(u32) -> u32| {
             doubted_after(|pace, offset, held, second| {
-                pace.record_news(offset, Progress { chunks: chunks(second), ..held }, bytes, Duration::ZERO, SECOND * second);
+                pace.record_news(
+                    offset,
+                    Progress { chunks: chunks(second), ..held },
+                    bytes,
+                    Duration::ZERO,
+                    SECOND * second,
+                );
             })
         };
         assert_eq!(snapshot(256 << 10, |second| second), Some(122));
@@ -255,7 +285,13 @@ mod tests {
         let checkpoints = |speed: u32| {
             doubted_after(|pace, offset, held, second| {
                 let signed = held.signed.plus(SECOND * second * speed);
-                pace.record_news(offset, Progress { signed, checkpoint: Some(signed), ..held }, 256, Duration::ZERO, SECOND * second);
+                pace.record_news(
+                    offset,
+                    Progress { signed, checkpoint: Some(signed), ..held },
+                    256,
+                    Duration::ZERO,
+                    SECOND * second,
+                );
             })
         };
         assert_eq!((checkpoints(1), checkpoints(2)), (Some(3), None), "it must gain on the clock");

@@ -1,15 +1,16 @@
-//! Facts about the chain that an edge keeps for as long as its directory exists, long after its log has dropped the entries.
+//! Facts about the chain that an edge keeps for as long as its directory exists, long after its log has dropped the
+//! entries.
 //!
-//! - **Chain points**: chain hashes at the newest multiples of 1,024 revisions, and at the beginning of the generation. The edge presents
-//!   them with every subscription. If the control node knows another hash there, it notices the fork, however old that is. An edge that got
-//!   a snapshot has the chain points from the control node that sent it.
-//! - **The recovery key**, as the first verified state named it. Only this key can begin a new generation. If a later state names another
-//!   key, the edge ignores that.
+//! - **Chain points**: chain hashes at the newest multiples of 1,024 revisions, and at the beginning of the generation.
+//!   The edge presents them with every subscription. If the control node knows another hash there, it notices the fork,
+//!   however old that is. An edge that got a snapshot has the chain points from the control node that sent it.
+//! - **The recovery key**, as the first verified state named it. Only this key can begin a new generation. If a later
+//!   state names another key, the edge ignores that.
 //! - **The statement** that began the current generation. The edge accepts nothing from an earlier one.
 //!
-//! The edge keeps two copies, so that damage to one file costs nothing. Without both, it learns the chain points again from what it
-//! verifies next. It can learn the recovery key again only while it is in the generation in which it was enrolled. After that, the node
-//! must be enrolled anew.
+//! The edge keeps two copies, so that damage to one file costs nothing. Without both, it learns the chain points again
+//! from what it verifies next. It can learn the recovery key again only while it is in the generation in which it was
+//! enrolled. After that, the node must be enrolled anew.
 //!
 //! ```text
 //! files `past` and `past.copy`, each replaced as a whole; numbers are little-endian
@@ -56,10 +57,11 @@ impl FollowerCore {
         &self.past.chain_points
     }
 
-    /// Verifies the statement that begins a new generation. Without it, the edge accepts nothing of that generation. An edge that holds
-    /// nothing needs no statement, because its pinned signer set decides.
+    /// Verifies the statement that begins a new generation. Without it, the edge accepts nothing of that generation. An
+    /// edge that holds nothing needs no statement, because its pinned signer set decides.
     pub(super) fn accept_generation(&mut self, begun: &proto::GenerationBegun) -> Result<(), FeedError> {
-        let signed = SignedGeneration::decode(&begun.signed_encoded).map_err(|error| Fault::malformed("generation", error))?;
+        let signed =
+            SignedGeneration::decode(&begun.signed_encoded).map_err(|error| Fault::malformed("generation", error))?;
         if self.held.signed.is_some() {
             self.held.trust.announce(self.held.state.position(), signed)?;
             tracing::warn!(begins = %signed.statement.begins, restored = %signed.statement.restored,
@@ -94,7 +96,8 @@ impl Past {
     pub(crate) fn add_chain_points_of(&mut self, sets: &[Arc<ChangeSet>], every: u64) {
         let chain_points = sets.iter().map(|set| (set.position(), set.hash));
         self.add_chain_points(
-            chain_points.filter(|(position, _)| position.revision.get() > 0 && position.revision.get().is_multiple_of(every)),
+            chain_points
+                .filter(|(position, _)| position.revision.get() > 0 && position.revision.get().is_multiple_of(every)),
         );
     }
 
@@ -116,7 +119,9 @@ impl Past {
             None => self.recovery = Some(named.signing_key),
             Some(known) if known == named.signing_key => {}
             Some(_) => {
-                tracing::error!("the control plane reports a different recovery key; this edge still trusts the old one")
+                tracing::error!(
+                    "the control plane reports a different recovery key; this edge still trusts the old one"
+                )
             }
         }
     }
@@ -181,7 +186,8 @@ impl PastFile {
                 metrics::counter!("cinnabar_feed_damaged_total", "what" => "past").increment(1);
                 tracing::error!(
                     name,
-                    "a chain metadata file is damaged; using its copy if intact, otherwise most of it is recovered through replication"
+                    "a chain metadata file is damaged; using its copy if intact, otherwise most of it is \
+                     recovered through replication"
                 );
             }
             whole &= past.as_ref().is_some_and(Option::is_some);
@@ -281,7 +287,11 @@ mod tests {
             assert_eq!(found, past, "{name}");
             file.save(&found).unwrap();
             for other in NAMES {
-                assert_eq!(Past::decode(&sim.read(&dir.join(other)).unwrap()), Some(past.clone()), "{name} was damaged");
+                assert_eq!(
+                    Past::decode(&sim.read(&dir.join(other)).unwrap()),
+                    Some(past.clone()),
+                    "{name} was damaged"
+                );
             }
         }
     }
@@ -304,7 +314,10 @@ mod tests {
     fn past_keeps_the_newest_chain_points_of_the_newest_generation() {
         let mut past = Past::default();
         past.add_chain_points((1..9).map(|n| (at(1, n * 4), Hash::ZERO)));
-        assert_eq!(past.chain_points.iter().map(|(position, _)| position.revision.get()).collect::<Vec<_>>(), [20, 24, 28, 32]);
+        assert_eq!(
+            past.chain_points.iter().map(|(position, _)| position.revision.get()).collect::<Vec<_>>(),
+            [20, 24, 28, 32]
+        );
         past.begin_generation(signed());
         assert_eq!(past.chain_points, [(at(2, 5000), Hash::from_bytes([3; 32]))]);
     }

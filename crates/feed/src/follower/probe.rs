@@ -8,9 +8,11 @@ use wire::internal::{self as proto, SubscribeDown, SubscribeUp, subscribe_down::
 
 use super::FollowerParts;
 
-/// The response waits this long before it is judged. The follower's own stream may bring the same checkpoint just after the probe.
+/// The response waits this long before it is judged. The follower's own stream may bring the same checkpoint just after
+/// the probe.
 pub(super) const GRACE: Duration = Duration::from_millis(250);
-/// An older control node takes a probe for a subscription, and sends changes before the checkpoint. The probe skips this many messages.
+/// An older control node takes a probe for a subscription, and sends changes before the checkpoint. The probe skips
+/// this many messages.
 const MESSAGES_MAX: usize = 32;
 
 /// The response to a probe. Nothing in it is verified.
@@ -22,7 +24,12 @@ pub(super) struct ProbeResponse {
     pub(super) checkpoint: Option<Bytes>,
 }
 
-pub(super) fn probe(parts: &FollowerParts, peer: usize, hello: proto::Hello, within: Duration) -> BoxFuture<'static, ProbeResponse> {
+pub(super) fn probe(
+    parts: &FollowerParts,
+    peer: usize,
+    hello: proto::Hello,
+    within: Duration,
+) -> BoxFuture<'static, ProbeResponse> {
     let dial = Arc::clone(&parts.dial);
     let clock = Arc::clone(&parts.clock);
     metrics::counter!("cinnabar_feed_probes_total").increment(1);
@@ -36,8 +43,13 @@ pub(super) fn probe(parts: &FollowerParts, peer: usize, hello: proto::Hello, wit
     })
 }
 
-/// Fills in `response` as far as the upstream gets. A failure is no news: the follower reports the upstreams that it really needs.
-async fn ask(dial: &dyn Dial<SubscribeUp, SubscribeDown>, hello: proto::Hello, response: &mut ProbeResponse) -> Option<()> {
+/// Fills in `response` as far as the upstream gets. A failure is no news: the follower reports the upstreams that it
+/// really needs.
+async fn ask(
+    dial: &dyn Dial<SubscribeUp, SubscribeDown>,
+    hello: proto::Hello,
+    response: &mut ProbeResponse,
+) -> Option<()> {
     let mut link = dial.dial(response.peer).await.ok()?;
     link.sender.send(SubscribeUp { message: Some(Up::Hello(hello)) }).await.ok()?;
     for _ in 0..MESSAGES_MAX {

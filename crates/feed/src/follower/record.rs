@@ -1,5 +1,5 @@
-//! One entry of the edge log: a change set, and the signed statement if the change set is the last of its batch. The index of the entry is
-//! the revision.
+//! One entry of the edge log: a change set, and the signed statement if the change set is the last of its batch. The
+//! index of the entry is the revision.
 //!
 //! ```text
 //! offset  bytes  content

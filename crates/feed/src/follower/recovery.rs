@@ -1,11 +1,12 @@
 //! The start of an edge, which needs no control plane: find the newest state that the disk can prove.
 //!
-//! The start uses the table if its records have the state root of its signed statement, and otherwise the newest snapshot file that passes
-//! the same check. Then it replays the log. Each batch from the log is verified like one from the network, because a disk is trusted no
-//! more than a stream.
+//! The start uses the table if its records have the state root of its signed statement, and otherwise the newest
+//! snapshot file that passes the same check. Then it replays the log. Each batch from the log is verified like one from
+//! the network, because a disk is trusted no more than a stream.
 //!
 //! Corrupt files are set aside and never repaired in place. The [`HighWaterMark`] tells if something that readers
-//! have seen may be missing. In that case the edge publishes nothing until the control plane has proved that all of it is back.
+//! have seen may be missing. In that case the edge publishes nothing until the control plane has proved that all of it
+//! is back.
 
 use std::{path::Path, sync::Arc};
 
@@ -37,7 +38,8 @@ const ASIDE_KEPT: usize = 2;
 /// The replay reads this many bytes at once.
 const REPLAY_BYTES: usize = 4 << 20;
 
-/// Shows counters that alarms watch before their first event. Prometheus sees an increase only if it knows the number from before.
+/// Shows counters that alarms watch before their first event. Prometheus sees an increase only if it knows the number
+/// from before.
 fn register_counters() {
     for what in ["log", "past", "table", "value", "snapshot"] {
         metrics::counter!("cinnabar_feed_damaged_total", "what" => what).increment(0);
@@ -47,21 +49,24 @@ fn register_counters() {
 }
 
 impl FollowerCore {
-    /// Opens the directory, recovers, and publishes the state that can be proved. It reads everything once, and blocks until then.
+    /// Opens the directory, recovers, and publishes the state that can be proved. It reads everything once, and blocks
+    /// until then.
     ///
     /// # Errors
-    /// [`FeedError`] if the disk fails, or if a newer Cinnabar wrote the log or the snapshot file that is needed. Damage is no error: the
-    /// corrupt part is set aside, and the control plane sends the lost data again.
+    /// [`FeedError`] if the disk fails, or if a newer Cinnabar wrote the log or the snapshot file that is needed.
+    /// Damage is no error: the corrupt part is set aside, and the control plane sends the lost data again.
     pub fn open(mut options: CoreOptions, mut parts: CoreParts) -> Result<Self, FeedError> {
         register_counters();
         let dir = &options.dir;
         parts.disk.create_dir_all(dir).map_err(FeedError::disk("creating the directory"))?;
-        let (mark_file, found) = MarkFile::open(&parts.disk, dir).map_err(FeedError::disk("opening the high-water mark"))?;
-        let (past_file, past) = PastFile::open(&parts.disk, dir).map_err(FeedError::disk("opening the files `past` and `past.copy`"))?;
+        let (mark_file, found) =
+            MarkFile::open(&parts.disk, dir).map_err(FeedError::disk("opening the high-water mark"))?;
+        let (past_file, past) =
+            PastFile::open(&parts.disk, dir).map_err(FeedError::disk("opening the files `past` and `past.copy`"))?;
         options.anchor.recovery = options.anchor.recovery.or(past.recovery);
         let (log, reader, log_whole) = open_log(&options, &parts.disk)?;
-        let snapshots =
-            SnapshotDir::open(parts.disk.clone(), dir.join("snapshots")).map_err(FeedError::snapshot("opening the directory"))?;
+        let snapshots = SnapshotDir::open(parts.disk.clone(), dir.join("snapshots"))
+            .map_err(FeedError::snapshot("opening the directory"))?;
         let values = Values::new(options.inline_bytes_max);
         let trust = Trust::new(options.cluster, options.anchor);
         let (table, in_table) = open_table(&mut parts, &values, &trust);
@@ -113,7 +118,8 @@ impl FollowerCore {
         Ok(core)
     }
 
-    /// Starts from the table or from a snapshot file, and makes that the held state. Returns the state that is in the table afterwards.
+    /// Starts from the table or from a snapshot file, and makes that the held state. Returns the state that is in the
+    /// table afterwards.
     fn choose_base(&mut self, in_table: TableContent) -> Result<Propagated, FeedError> {
         match in_table {
             // The log must continue the table. If the log begins later, a snapshot file may be newer.
@@ -124,8 +130,8 @@ impl FollowerCore {
             }
             TableContent::Empty => {}
             of_no_use @ (TableContent::Proven(_) | TableContent::Unfinished) => {
-                // Drop the state first, because its large values would count as lost with the table. Reset the table before a snapshot file
-                // is read, because the large values of that file go into the table at once.
+                // Drop the state first, because its large values would count as lost with the table. Reset the table
+                // before a snapshot file is read, because the large values of that file go into the table at once.
                 drop(of_no_use);
                 self.table.reset(&mut *self.parts.tables);
             }
@@ -138,25 +144,36 @@ impl FollowerCore {
         Ok(empty)
     }
 
-    /// Tells if the log can continue this state, and if the state is not of an older generation than the edge has followed.
+    /// Tells if the log can continue this state, and if the state is not of an older generation than the edge has
+    /// followed.
     fn log_continues(&self, held: &VerifiedState) -> bool {
-        held.state.position().revision.get() + 1 >= self.reader.first_index() && held.state.generation() >= self.past.followed_generation()
+        held.state.position().revision.get() + 1 >= self.reader.first_index()
+            && held.state.generation() >= self.past.followed_generation()
     }
 
-    /// Replays the log on top of the held state. Returns true if the result surely has everything that was ever published.
+    /// Replays the log on top of the held state. Returns true if the result surely has everything that was ever
+    /// published.
     fn recover(&mut self, log_whole: bool, mark_lost: bool) -> Result<bool, FeedError> {
         let base = self.held.state.position();
         let mut whole = log_whole;
         if !self.log_continues(&self.held) {
-            tracing::error!(base = %base, log_begins = self.reader.first_index(), "there is a gap between the stored state and the log; the control plane will send the missing changes");
+            tracing::error!(
+                base = %base,
+                log_begins = self.reader.first_index(),
+                "there is a gap between the stored state and the log; the control plane will send the missing changes"
+            );
             whole = false;
         } else if let Err(fault) = self.replay_log() {
-            tracing::error!(error = &fault as &dyn std::error::Error, at = %self.held.state.position(), "part of the local log failed verification; the control plane will resend it");
+            tracing::error!(
+                error = &fault as &dyn std::error::Error,
+                at = %self.held.state.position(),
+                "part of the local log failed verification; the control plane will resend it"
+            );
             fault.count_rejection();
             whole = false;
         }
-        // The log must end where the state ends, because the next entry follows there. So cut off an unfinished batch, or restart the log
-        // behind the state.
+        // The log must end where the state ends, because the next entry follows there. So cut off an unfinished batch,
+        // or restart the log behind the state.
         let end = self.held.state.position().revision.get() + 1;
         if whole && self.reader.next_index() > end {
             wait_for_log("discarded an incomplete batch", |done| self.log.truncate_from(end, done))?;
@@ -206,7 +223,8 @@ impl FollowerCore {
         Ok(())
     }
 
-    /// Decides if readers may have seen more than the held state has. If so, the mark records it for the next start too.
+    /// Decides if readers may have seen more than the held state has. If so, the mark records it for the next start
+    /// too.
     fn decide_hold(&mut self, found: &StoredMark, whole: bool) -> Result<(), FeedError> {
         let hold = match found {
             _ if mutation::is_on(Mutation::MarkForgotten) => None,
@@ -216,7 +234,8 @@ impl FollowerCore {
             StoredMark::Mark(mark) if mark.position < self.time_base => Some(self.parts.clock.wall()),
             StoredMark::Mark(mark) => Some(mark.hold.unwrap_or_default().max(mark.time.plus(STRIDE))),
             StoredMark::Corrupt if whole => None,
-            // Nobody knows what was published. Wait for a change or a checkpoint that the control plane makes from now on.
+            // Nobody knows what was published. Wait for a change or a checkpoint that the control plane makes from now
+            // on.
             StoredMark::Corrupt => Some(self.parts.clock.wall()),
         };
         if hold != self.mark.hold || *found == StoredMark::Corrupt {

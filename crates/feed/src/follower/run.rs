@@ -1,10 +1,12 @@
-//! The async loop around the [`FollowerCore`]: choose an upstream, follow its stream (`stream.rs`), and begin again when that ends.
+//! The async loop around the [`FollowerCore`]: choose an upstream, follow its stream (`stream.rs`), and begin again
+//! when that ends.
 //!
-//! If a stream fails, the follower dials the next upstream at once. It pauses only after all have failed in turn ([`UpstreamSelector`]).
+//! If a stream fails, the follower dials the next upstream at once. It pauses only after all have failed in turn
+//! ([`UpstreamSelector`]).
 //!
-//! **Concurrency**: one task, which also does the core's blocking work. So a change is read, verified, synced and published without a hop
-//! between threads, and the task needs a thread of its own. Only snapshot files are written elsewhere, where [`Offload`] says. A token
-//! stops the follower, which then closes all files.
+//! **Concurrency**: one task, which also does the core's blocking work. So a change is read, verified, synced and
+//! published without a hop between threads, and the task needs a thread of its own. Only snapshot files are written
+//! elsewhere, where [`Offload`] says. A token stops the follower, which then closes all files.
 
 use std::{sync::Arc, time::Duration};
 
@@ -35,8 +37,8 @@ pub struct FollowerOptions {
     pub level: FeatureLevel,
     /// A stream that brings nothing new for this long is dropped, unless another upstream has nothing newer either.
     pub silence_max: Duration,
-    /// The follower leaves an upstream within this time if another one has newer data. The time doubles whenever all of them were too slow,
-    /// up to [`FollowerOptions::silence_max`].
+    /// The follower leaves an upstream within this time if another one has newer data. The time doubles whenever all of
+    /// them were too slow, up to [`FollowerOptions::silence_max`].
     pub quiet_max: Duration,
     /// The first wait is random and at most about this long. The limit doubles with each failure.
     pub backoff_min: Duration,
@@ -126,7 +128,11 @@ impl Follower {
 
     /// Makes the follower tell each upstream about the node's keepers and condition, and about every change of them.
     #[must_use]
-    pub fn reporting(mut self, keepers: watch::Receiver<proto::KeeperReport>, condition: watch::Receiver<proto::NodeCondition>) -> Self {
+    pub fn reporting(
+        mut self,
+        keepers: watch::Receiver<proto::KeeperReport>,
+        condition: watch::Receiver<proto::NodeCondition>,
+    ) -> Self {
         self.upward.reporter = self.upward.reporter.reporting(keepers, condition);
         self
     }
@@ -163,8 +169,8 @@ impl Follower {
     /// Follows until `stop` is cancelled, then closes all files. It blocks its thread whenever it writes to the disk.
     ///
     /// # Errors
-    /// [`FeedError::Log`], [`FeedError::Disk`], [`FeedError::Snapshot`] or [`FeedError::Table`]: the core cannot go on, and its owner must
-    /// open a new [`FollowerCore`]. Everything that was published stays valid.
+    /// [`FeedError::Log`], [`FeedError::Disk`], [`FeedError::Snapshot`] or [`FeedError::Table`]: the core cannot go on,
+    /// and its owner must open a new [`FollowerCore`]. Everything that was published stays valid.
     pub async fn run(mut self, stop: CancellationToken) -> Result<(), FeedError> {
         let Some(error) = stop.run_until_cancelled(Box::pin(self.run_streams())).await else {
             self.hooks.iter_mut().for_each(|hook| hook.end());
@@ -172,8 +178,8 @@ impl Follower {
         };
         self.report_loss(&error);
         if let Some(running) = self.snapshot.take() {
-            // The owner opens the directory again now, and nobody else may write there then. The file is good, but it is too late to cut the
-            // log. After a stop, the process ends anyway, and should not wait for this.
+            // The owner opens the directory again now, and nobody else may write there then. The file is good, but it
+            // is too late to cut the log. After a stop, the process ends anyway, and should not wait for this.
             let _ = running.await;
         }
         Err(error)
@@ -189,7 +195,10 @@ impl Follower {
             let peers = self.parts.dial.peers();
             self.upstreams.resize(peers);
             // The list may have become shorter since the choice.
-            let peer = chosen.take().filter(|peer| *peer < peers).unwrap_or_else(|| self.upstreams.choose(self.parts.clock.monotonic()));
+            let peer = chosen
+                .take()
+                .filter(|peer| *peer < peers)
+                .unwrap_or_else(|| self.upstreams.choose(self.parts.clock.monotonic()));
             let (end, record) = self.run_stream(peer).await;
             self.core.forget_stream();
             let error = match end {
@@ -198,7 +207,9 @@ impl Follower {
                 // The disk works again, so the standby is about to be stopped.
                 StreamEnd::Displaced if self.core.is_standby() => return std::future::pending().await,
                 StreamEnd::Displaced => continue,
-                StreamEnd::Left(name, Leave::Silent(silent)) => FeedError::Silent { peer: name, silent_ms: to_millis(silent) },
+                StreamEnd::Left(name, Leave::Silent(silent)) => {
+                    FeedError::Silent { peer: name, silent_ms: to_millis(silent) }
+                }
                 StreamEnd::Left(name, Leave::Overtaken(better)) => {
                     metrics::counter!("cinnabar_feed_upstream_changes_total", "reason" => "behind").increment(1);
                     chosen = Some(better);
@@ -216,7 +227,8 @@ impl Follower {
             let now = self.parts.clock.monotonic();
             let failures = self.upstreams.record_end(peer, &error, record, now, self.parts.entropy.number());
             if chosen.is_none()
-                && let Err(error) = self.pause(now + self.backoff(failures).max(self.upstreams.requested_wait(now))).await
+                && let Err(error) =
+                    self.pause(now + self.backoff(failures).max(self.upstreams.requested_wait(now))).await
             {
                 return error;
             }
@@ -265,7 +277,10 @@ impl Follower {
             Err(error) => {
                 // The log is not cut. The next snapshot is tried after as much new log again.
                 metrics::counter!("cinnabar_feed_snapshot_failures_total").increment(1);
-                tracing::error!(error = &error as &dyn std::error::Error, "cannot write a snapshot file; skipping log truncation");
+                tracing::error!(
+                    error = &error as &dyn std::error::Error,
+                    "cannot write a snapshot file; skipping log truncation"
+                );
                 Ok(())
             }
         }

@@ -1,6 +1,8 @@
-//! The core's view of the node at the other end of its stream: how far it is trusted, and how a snapshot from it advances.
+//! The core's view of the node at the other end of its stream: how far it is trusted, and how a snapshot from it
+//! advances.
 //!
-//! Signatures keep a relay from forging data or freshness. The rules here keep it from doing harm with what nobody signs.
+//! Signatures keep a relay from forging data or freshness. The rules here keep it from doing harm with what nobody
+//! signs.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -56,7 +58,8 @@ impl Sender {
 }
 
 impl FollowerCore {
-    /// Prepares for a new stream. The edge's configuration must say if it comes from a relay, because a relay could deny it.
+    /// Prepares for a new stream. The edge's configuration must say if it comes from a relay, because a relay could
+    /// deny it.
     pub fn begin_stream(&mut self, is_relay: bool) {
         self.sender = Sender { is_relay, ..Sender::default() };
     }
@@ -77,7 +80,8 @@ impl FollowerCore {
     /// Returns the progress of the snapshot that the current stream brings, if it brings one.
     pub fn progress(&self) -> Option<SnapshotProgress> {
         let receiving = self.builder.as_ref().filter(|_| self.sender.sends_snapshot).map(SnapshotBuilder::resume);
-        let receiving = receiving.map(|resume| SnapshotProgress::Receiving { chunks: resume.next_chunk, of: resume.chunks });
+        let receiving =
+            receiving.map(|resume| SnapshotProgress::Receiving { chunks: resume.next_chunk, of: resume.chunks });
         self.sender.place.map(|place| SnapshotProgress::Queued { place }).or(receiving)
     }
 
@@ -90,8 +94,8 @@ impl FollowerCore {
         }
     }
 
-    /// Takes away all signs of life from a relay that has sent changes or checkpoints without the keys for them, until the keys come. Such
-    /// a stream is of no use, and neither a queue nor a snapshot may excuse it.
+    /// Takes away all signs of life from a relay that has sent changes or checkpoints without the keys for them, until
+    /// the keys come. Such a stream is of no use, and neither a queue nor a snapshot may excuse it.
     pub(super) fn discount_if_keys_withheld(&mut self, has_moved: bool, handled: &mut HandleOutcome) {
         let is_suspect = self.sender.is_relay && (has_moved || self.sender.withholds_keys);
         self.sender.withholds_keys = is_suspect && self.parts.keys.lacks_epochs();

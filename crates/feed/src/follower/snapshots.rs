@@ -1,4 +1,5 @@
-//! Whole copies of the state on an edge: snapshots that a control node sends, and the snapshot files below which the log is cut.
+//! Whole copies of the state on an edge: snapshots that a control node sends, and the snapshot files below which the
+//! log is cut.
 
 use std::{mem, sync::Arc};
 
@@ -8,7 +9,7 @@ use seams::{
     mutation::{self, Mutation},
 };
 use state::{Key, Propagated};
-use storage::{SnapshotError, SnapshotDir, SnapshotReader};
+use storage::{SnapshotDir, SnapshotError, SnapshotReader};
 use types::Position;
 use wire::internal as proto;
 
@@ -30,7 +31,8 @@ impl FollowerCore {
         self.sender.begin_snapshot()?;
         // A snapshot that is smaller than the held state passes even if memory is full. See `check_limits`.
         let bytes_max = self.options.index_bytes_max.max(self.held.state.bytes());
-        let builder = SnapshotBuilder::begin(begin, &self.held.state, &self.held.trust, bytes_max, self.builder.take())?;
+        let builder =
+            SnapshotBuilder::begin(begin, &self.held.state, &self.held.trust, bytes_max, self.builder.take())?;
         self.check_newer(builder.position())?;
         self.builder = Some(builder);
         Ok(())
@@ -42,8 +44,13 @@ impl FollowerCore {
         if self.held.signed.is_some() && got <= have { Err(Fault::SnapshotBack { got, have }) } else { Ok(()) }
     }
 
-    pub(super) fn receive_chunk(&mut self, chunk: &proto::SnapshotChunk, handled: &mut HandleOutcome) -> Result<(), FeedError> {
-        let builder = self.builder.as_mut().ok_or(Fault::Protocol("a snapshot chunk arrived before the snapshot began"))?;
+    pub(super) fn receive_chunk(
+        &mut self,
+        chunk: &proto::SnapshotChunk,
+        handled: &mut HandleOutcome,
+    ) -> Result<(), FeedError> {
+        let builder =
+            self.builder.as_mut().ok_or(Fault::Protocol("a snapshot chunk arrived before the snapshot began"))?;
         // One wrong chunk makes the whole snapshot suspect, so drop the earlier chunks too.
         builder.add_chunk(chunk).inspect_err(|_| self.builder = None)?;
         self.table.spill_values();
@@ -91,8 +98,8 @@ impl FollowerCore {
         self.save_past()?;
         drop(timed);
         self.parts.publish.verified(self.held.state.position());
-        // The mark needs the new position before this is published. Nobody signs a snapshot's time, so after damage only the position tells
-        // if the content of the snapshot is back.
+        // The mark needs the new position before this is published. Nobody signs a snapshot's time, so after damage
+        // only the position tells if the content of the snapshot is back.
         self.write_mark()?;
         handled.acknowledge = self.publish_held(false)?.or(handled.acknowledge);
         self.table.replace(&before.state, &self.held, &mut *self.parts.tables);
@@ -104,7 +111,8 @@ impl FollowerCore {
     pub(super) fn load_newest_snapshot(&mut self) -> Result<Option<VerifiedState>, FeedError> {
         for order in self.snapshots.orders().map_err(FeedError::snapshot("listing"))? {
             let opened = match self.snapshots.read(order) {
-                // This file is not corrupt. To go back to an older one would silently drop what the newer Cinnabar has received.
+                // This file is not corrupt. To go back to an older one would silently drop what the newer Cinnabar has
+                // received.
                 Err(source @ SnapshotError::Newer { .. }) => return Err(FeedError::snapshot("reading")(source)),
                 opened => opened.map_err(FeedError::snapshot("reading")),
             };
@@ -112,7 +120,11 @@ impl FollowerCore {
                 Ok(held) => return Ok(Some(held)),
                 Err(error) => {
                     metrics::counter!("cinnabar_feed_damaged_total", "what" => "snapshot").increment(1);
-                    tracing::error!(error = &error as &dyn std::error::Error, order, "a snapshot file is damaged: falling back");
+                    tracing::error!(
+                        error = &error as &dyn std::error::Error,
+                        order,
+                        "a snapshot file is damaged: falling back"
+                    );
                 }
             }
         }
@@ -147,20 +159,27 @@ impl FollowerCore {
         self.log_bytes >= self.options.snapshot_every_bytes && self.held.signed.is_some()
     }
 
-    /// Returns the work that writes a snapshot file of the held state. It may run while the core goes on. None if nothing is held.
+    /// Returns the work that writes a snapshot file of the held state. It may run while the core goes on. None if
+    /// nothing is held.
     pub fn snapshot_job(&self) -> Option<SnapshotJob> {
         let signed = self.held.signed.as_ref()?.encode();
-        Some(SnapshotJob { disk: self.parts.disk.clone(), dir: self.snapshots.clone(), state: self.held.state.clone(), signed })
+        Some(SnapshotJob {
+            disk: self.parts.disk.clone(),
+            dir: self.snapshots.clone(),
+            state: self.held.state.clone(),
+            signed,
+        })
     }
 
-    /// Like [`FollowerCore::snapshot_job`], for a snapshot that is due. The next one is due after as much new log again.
+    /// Like [`FollowerCore::snapshot_job`], for a snapshot that is due. The next one is due after as much new log
+    /// again.
     pub fn begin_snapshot(&mut self) -> Option<SnapshotJob> {
         self.log_bytes = 0;
         self.snapshot_job()
     }
 
-    /// Cuts the log after a snapshot file was written. The log goes back to the older of the two files, so that a start still works if the
-    /// newer one is corrupt.
+    /// Cuts the log after a snapshot file was written. The log goes back to the older of the two files, so that a start
+    /// still works if the newer one is corrupt.
     pub fn cut_log(&mut self) -> Result<(), FeedError> {
         let _timed = self.time_disk_work();
         let failed = FeedError::snapshot("listing");
@@ -176,8 +195,8 @@ impl FollowerCore {
 
     /// Empties the log, which then continues behind the held state.
     pub(super) fn restart_log(&mut self) -> Result<(), FeedError> {
-        // One durable operation empties the log and moves it to its new index. After a crash, the log is either unchanged or continues
-        // behind the held state. It is never empty at an index that connects to nothing.
+        // One durable operation empties the log and moves it to its new index. After a crash, the log is either
+        // unchanged or continues behind the held state. It is never empty at an index that connects to nothing.
         self.purge_before(self.held.state.position().revision.get() + 1)?;
         self.log_bytes = 0;
         Ok(())
@@ -214,7 +233,9 @@ impl SnapshotJob {
                 return Ok(position);
             }
             // The file of this position is corrupt. It is useless, and the new one needs its name.
-            self.disk.remove_file(&self.dir.path(order)).map_err(FeedError::disk("removing a corrupt snapshot file"))?;
+            self.disk
+                .remove_file(&self.dir.path(order))
+                .map_err(FeedError::disk("removing a corrupt snapshot file"))?;
         }
         let meta = head::encode(&self.state.head(), [&self.signed[..]]);
         let mut writer = self.dir.create(order, &meta).map_err(FeedError::snapshot("creating"))?;

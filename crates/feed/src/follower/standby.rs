@@ -1,12 +1,13 @@
 //! Keeps an edge informed of revocations while its disk is full or hangs.
 //!
-//! A *standby* is a second follower whose core has no files. It continues from the last state that this process verified, checks everything
-//! as usual, and hands each state to [`Publish::restrict`](super::Publish::restrict), where it can only deny lookups.
+//! A *standby* is a second follower whose core has no files. It continues from the last state that this process
+//! verified, checks everything as usual, and hands each state to [`Publish::restrict`](super::Publish::restrict), where
+//! it can only deny lookups.
 //!
 //! **Invariants**
 //! 1. A standby never touches the disk. It publishes no state and no checkpoint, and acknowledges nothing.
-//! 2. A process has one stream at a time. A follower leaves its stream when the other one has begun a newer one, so that upstreams do not
-//!    take the two for clones.
+//! 2. A process has one stream at a time. A follower leaves its stream when the other one has begun a newer one, so
+//!    that upstreams do not take the two for clones.
 
 use std::sync::Arc;
 
@@ -106,7 +107,9 @@ impl FollowerCore {
     pub(super) fn hand_off(&self, verified: &VerifiedState) {
         let Some(handoff) = &self.handoff else { return };
         let mut newest = handoff.newest.lock();
-        if verified.signed.is_some() && newest.as_ref().is_none_or(|newest| newest.verified.state.position() <= verified.state.position()) {
+        if verified.signed.is_some()
+            && newest.as_ref().is_none_or(|newest| newest.verified.state.position() <= verified.state.position())
+        {
             *newest = Some(NewestState { verified: verified.clone(), values: self.values.clone() });
         }
     }
@@ -119,7 +122,8 @@ impl FollowerCore {
         }
 
         // Checkpoints only show that the upstream keeps up.
-        if let Some(checkpoint) = staged.checkpoint.filter(|checkpoint| checkpoint.statement.position >= self.time_base) {
+        if let Some(checkpoint) = staged.checkpoint.filter(|checkpoint| checkpoint.statement.position >= self.time_base)
+        {
             self.proven_time = self.proven_time.max(checkpoint.statement.time);
             self.checkpoint = Some(checkpoint);
         }

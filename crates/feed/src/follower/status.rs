@@ -54,7 +54,10 @@ impl FollowerStatus {
         if let FeedError::Fault(fault) = error {
             fault.count_rejection();
             if fault.alarms() {
-                tracing::error!(fault = fault.name(), "refused upstream data, keeping the last verified state: {chain}");
+                tracing::error!(
+                    fault = fault.name(),
+                    "refused upstream data, keeping the last verified state: {chain}"
+                );
             } else {
                 tracing::warn!(fault = fault.name(), "refused upstream data, resyncing: {chain}");
             }

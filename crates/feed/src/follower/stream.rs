@@ -1,11 +1,14 @@
-//! One stream of a follower: say hello, hand waiting messages to the core, acknowledge. Each turn waits for one event and handles it.
+//! One stream of a follower: say hello, hand waiting messages to the core, acknowledge. Each turn waits for one event
+//! and handles it.
 
 use std::{convert::Infallible, mem, time::Duration};
 
 use futures::{FutureExt, future::select_all};
 use seams::{Link, LinkClosed, timeout};
 use types::{NodeId, Position, to_millis};
-use wire::internal::{Hello, RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
+use wire::internal::{
+    Hello, RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up,
+};
 
 use super::{
     Follower, StreamHook, SyncState,
@@ -56,12 +59,17 @@ impl Follower {
         let began = self.parts.clock.monotonic();
         let lenience = self.upstreams.lenience();
         let options = &self.options;
-        let patience =
-            if self.upstreams.has_others() { (options.quiet_max * lenience).min(options.silence_max) } else { options.silence_max };
+        let patience = if self.upstreams.has_others() {
+            (options.quiet_max * lenience).min(options.silence_max)
+        } else {
+            options.silence_max
+        };
         let mut failover = Failover::new(peer, Pace::new(self.read_progress(), patience, lenience, began), patience);
         self.core.begin_stream(self.upstreams.is_relay(peer));
         let Err(mut end) = self.handle_events(&mut link, &mut failover).await;
-        if self.upward.reporter.is_displaced() && matches!(&end, StreamEnd::Failed(FeedError::Closed { .. } | FeedError::Rejected { .. })) {
+        if self.upward.reporter.is_displaced()
+            && matches!(&end, StreamEnd::Failed(FeedError::Closed { .. } | FeedError::Rejected { .. }))
+        {
             end = StreamEnd::Displaced;
         }
         self.hooks.iter_mut().for_each(|hook| hook.end());
@@ -73,7 +81,11 @@ impl Follower {
         (end, StreamRecord { lasted, was_fresh: failover.pace.was_fresh, was_current: failover.pace.was_current })
     }
 
-    async fn handle_events(&mut self, link: &mut UpstreamLink, failover: &mut Failover) -> Result<Infallible, StreamEnd> {
+    async fn handle_events(
+        &mut self,
+        link: &mut UpstreamLink,
+        failover: &mut Failover,
+    ) -> Result<Infallible, StreamEnd> {
         let mut hello = Hello { queues: true, ..self.upward.begin(&self.core) };
         self.hooks.iter_mut().for_each(|hook| hook.begin(&mut hello));
         self.send(link, Up::Hello(hello), failover.patience).await?;
@@ -86,8 +98,11 @@ impl Follower {
                 return Err(StreamEnd::Displaced);
             }
             let now = self.parts.clock.monotonic();
-            let due = failover.look(&mut self.failover_context(), now).map_err(|why| StreamEnd::Left(link.peer.clone(), why))?;
-            // Each change moves the deadline away. An alarm that rings too early costs less than a new one for each change.
+            let due = failover
+                .look(&mut self.failover_context(), now)
+                .map_err(|why| StreamEnd::Left(link.peer.clone(), why))?;
+            // Each change moves the deadline away. An alarm that rings too early costs less than a new one for each
+            // change.
             let due = due.min(now + self.options.silence_max);
             if due < alarm_at {
                 (alarm, alarm_at) = (self.parts.clock.sleep(due.saturating_sub(now)), due);
@@ -122,7 +137,9 @@ impl Follower {
                 Event::Response(mut response) => {
                     response.welcome.take_if(|welcome| !self.hooks.iter().all(|hook| hook.accepts(welcome)));
                     let now = self.parts.clock.monotonic();
-                    failover.judge(&mut self.failover_context(), response, now).map_err(|why| StreamEnd::Left(link.peer.clone(), why))?;
+                    failover
+                        .judge(&mut self.failover_context(), response, now)
+                        .map_err(|why| StreamEnd::Left(link.peer.clone(), why))?;
                 }
                 Event::Snapshot(written) => self.finish_snapshot(written)?,
                 Event::Alarm => alarm_at = Duration::MAX,
@@ -178,7 +195,8 @@ impl Follower {
         let mut next = Some(first);
         let mut bytes = 0;
         while let Some(received) = next {
-            let message = received.map_err(|closed| FeedError::Closed { peer: link.peer.clone(), reason: closed.reason })?;
+            let message =
+                received.map_err(|closed| FeedError::Closed { peer: link.peer.clone(), reason: closed.reason })?;
             let observed = self.hooks.iter_mut().try_for_each(|hook| hook.observe(&message));
             observed.map_err(|error| name_peer(error, &link.peer, self.options.node))?;
             self.upward.reporter.observe(&message);
@@ -202,10 +220,12 @@ impl Follower {
     async fn report_failed_disk(&mut self, mut link: UpstreamLink) {
         let Some(report) = self.upward.reporter.report_failed_disk() else { return };
         if self.send(&mut link, report, LAST_REPORT_TIMEOUT).await.is_ok() {
-            // Dropping both halves at once could discard the report. The other side ends the stream when it has read everything.
+            // Dropping both halves at once could discard the report. The other side ends the stream when it has read
+            // everything.
             let Link { sender, mut receiver, .. } = link;
             drop(sender);
-            timeout(&*self.parts.clock, LAST_REPORT_TIMEOUT, async move { while receiver.recv().await.is_ok() {} }).await;
+            timeout(&*self.parts.clock, LAST_REPORT_TIMEOUT, async move { while receiver.recv().await.is_ok() {} })
+                .await;
         }
     }
 
@@ -251,16 +271,20 @@ fn record_bytes(message: &SubscribeDown) -> usize {
     }
 }
 
-/// Adds the peer's name to an error. A proof that another node than `own` was revoked counts as an ordinary rejection, because a faulty
-/// server may show any proof that it has.
+/// Adds the peer's name to an error. A proof that another node than `own` was revoked counts as an ordinary rejection,
+/// because a faulty server may show any proof that it has.
 fn name_peer(error: FeedError, name: &str, own: NodeId) -> FeedError {
     match error {
-        FeedError::Revoked { node, retry_after_ms, .. } if node == own => FeedError::Revoked { peer: name.into(), node, retry_after_ms },
+        FeedError::Revoked { node, retry_after_ms, .. } if node == own => {
+            FeedError::Revoked { peer: name.into(), node, retry_after_ms }
+        }
         FeedError::Revoked { node, retry_after_ms, .. } => {
             let message = format!("it sent a revocation for node {node}, which is not this node");
             FeedError::Rejected { peer: name.into(), kind: RefusedKind::Revoked.as_str_name(), message, retry_after_ms }
         }
-        FeedError::Rejected { kind, message, retry_after_ms, .. } => FeedError::Rejected { peer: name.into(), kind, message, retry_after_ms },
+        FeedError::Rejected { kind, message, retry_after_ms, .. } => {
+            FeedError::Rejected { peer: name.into(), kind, message, retry_after_ms }
+        }
         other => other,
     }
 }

@@ -5,7 +5,8 @@ use wire::internal::{self as proto, SubscribeDown, subscribe_up::Message as Up};
 
 use crate::FeedError;
 
-/// Shares the follower's stream, to send and receive messages of its own. It runs on the follower's thread, and must not block.
+/// Shares the follower's stream, to send and receive messages of its own. It runs on the follower's thread, and must
+/// not block.
 pub trait StreamHook: Send + 'static {
     /// Adds to the hello of a new stream.
     fn begin(&mut self, _hello: &mut proto::Hello) {}

@@ -1,5 +1,5 @@
-//! The table: a copy of the held state on disk. A start begins with it, and large values are read from it. It is updated after the state
-//! was published.
+//! The table: a copy of the held state on disk. A start begins with it, and large values are read from it. It is
+//! updated after the state was published.
 //!
 //! ```text
 //! key                          value
@@ -8,12 +8,13 @@
 //! 2, a record's hash           the bytes of a large value: see `values.rs`; on an edge in a file ([`storage::SplitTable`])
 //! ```
 //!
-//! A large value is written before the record that names it, and removed after it. A rewrite that takes several batches first removes the
-//! head, and writes it again at the end. So a table without a head is unfinished.
+//! A large value is written before the record that names it, and removed after it. A rewrite that takes several batches
+//! first removes the head, and writes it again at the end. So a table without a head is unfinished.
 //!
-//! sled is much slower than the rest of the follower, which therefore does not wait for it. A batch only points to the state's own records,
-//! and the table's thread encodes them. So the table can be far behind at little cost, and an empty edge is ready before it is filled.
-//! But the queue also keeps records alive that the state has replaced since, so these count with their full size.
+//! sled is much slower than the rest of the follower, which therefore does not wait for it. A batch only points to the
+//! state's own records, and the table's thread encodes them. So the table can be far behind at little cost, and an
+//! empty edge is ready before it is filled. But the queue also keeps records alive that the state has replaced since,
+//! so these count with their full size.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -50,8 +51,8 @@ const WAITING_RECORD_BYTES: usize = 64;
 /// Large values go to the table's writer when there are this many bytes of them, even if their records come much later.
 const RELIEVE_BYTES: usize = 1 << 20;
 
-/// This many bytes may wait for the table's writer. Large values among them are in memory twice, because readers need them until they are
-/// written.
+/// This many bytes may wait for the table's writer. Large values among them are in memory twice, because readers need
+/// them until they are written.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 
 /// The content of the table at a start.
@@ -81,7 +82,8 @@ impl<'a> TableLoader<'a> {
         Self { values, head: None, loading, records: 0, named: BTreeMap::new(), unnamed: Vec::new() }
     }
 
-    /// Takes the next entry. Entries come in the order of their keys, so a large value comes after the record that names it.
+    /// Takes the next entry. Entries come in the order of their keys, so a large value comes after the record that
+    /// names it.
     pub(super) fn visit(&mut self, key: &[u8], value: &[u8]) -> Result<(), TableError> {
         match key.split_first() {
             Some((0, [])) => {
@@ -93,7 +95,10 @@ impl<'a> TableLoader<'a> {
                 self.load_record(Key::from_bytes(key), value)?;
             }
             Some((&LARGE_VALUE_KEY, leaf)) => {
-                let leaf = leaf.try_into().map(Hash::from_bytes).map_err(|_| corrupt("a value whose key is not a hash".into()))?;
+                let leaf = leaf
+                    .try_into()
+                    .map(Hash::from_bytes)
+                    .map_err(|_| corrupt("a value whose key is not a hash".into()))?;
                 match self.named.remove(&leaf) {
                     Some((key, len)) if value.len() == len as usize && record_hash(&key, value) == leaf => {}
                     Some(_) => return Err(corrupt("a large value does not match its hash".into())),
@@ -129,7 +134,9 @@ impl<'a> TableLoader<'a> {
         }
         self.unnamed.into_iter().for_each(|leaf| self.values.add_unnamed(leaf));
         Ok(match self.head {
-            Some((head, signed)) => TableContent::Proven(Box::new(verify_state(self.loading.finish(head), trust, &signed)?)),
+            Some((head, signed)) => {
+                TableContent::Proven(Box::new(verify_state(self.loading.finish(head), trust, &signed)?))
+            }
             None if self.records == 0 => TableContent::Empty,
             None => TableContent::Unfinished,
         })
@@ -149,7 +156,8 @@ pub(super) struct TableBehind {
     number: u64,
     /// The number of the batch that ends the last rewrite of this table.
     rewritten: u64,
-    /// This is true if large values were lost with a failed table. The next start gets them from the snapshot file and the log.
+    /// This is true if large values were lost with a failed table. The next start gets them from the snapshot file and
+    /// the log.
     lost: bool,
 }
 
@@ -161,8 +169,15 @@ impl TableBehind {
         behind
     }
 
-    /// Hands the changes between `before` and `held` to the table's writer. If the table has failed, it is replaced and filled again.
-    pub(super) fn push(&mut self, before: Propagated, sets: &[Arc<ChangeSet>], held: &VerifiedState, tables: &mut dyn Tables) {
+    /// Hands the changes between `before` and `held` to the table's writer. If the table has failed, it is replaced and
+    /// filled again.
+    pub(super) fn push(
+        &mut self,
+        before: Propagated,
+        sets: &[Arc<ChangeSet>],
+        held: &VerifiedState,
+        tables: &mut dyn Tables,
+    ) {
         let keys = sets.iter().flat_map(|set| &set.changes).map(|change| &change.key);
         let (mut writes, bytes) = collect_writes(keys.collect(), &before, &held.state);
         // Its handles would keep replaced large values from being removed.
@@ -173,8 +188,8 @@ impl TableBehind {
         }
     }
 
-    /// Hands large values to the writer if there are many, so that they do not fill the memory. Their records come later, or never if a
-    /// check fails.
+    /// Hands large values to the writer if there are many, so that they do not fill the memory. Their records come
+    /// later, or never if a check fails.
     pub(super) fn spill_values(&mut self) {
         if self.values.fresh_bytes() >= RELIEVE_BYTES {
             // If this fails, the next batch of records fails too and handles it.
@@ -182,8 +197,8 @@ impl TableBehind {
         }
     }
 
-    /// Removes large values that nobody uses any more. The writer must already have all changes of records, because a value may go only
-    /// after the record that names it.
+    /// Removes large values that nobody uses any more. The writer must already have all changes of records, because a
+    /// value may go only after the record that names it.
     pub(super) fn remove_values(&mut self) -> bool {
         self.values.take_unnamed().is_none_or(|batch| self.hand_over(batch))
     }
@@ -211,7 +226,10 @@ impl TableBehind {
             // The table failed before, and so did its replacement. The next start tries again.
             return;
         }
-        tracing::error!(position = %held.state.position(), "the table is damaged or unwritable; moving it aside and rebuilding it");
+        tracing::error!(
+            position = %held.state.position(),
+            "the table is damaged or unwritable; moving it aside and rebuilding it"
+        );
         metrics::counter!("cinnabar_feed_table_rebuilds_total").increment(1);
         self.lost = !self.reset(tables);
         if !self.lost && !self.rewrite(&held.state.emptied(), held) {
@@ -219,12 +237,15 @@ impl TableBehind {
         }
     }
 
-    /// Sets the table aside and opens an empty one, if possible. Returns false if the old one had the only copy of large values that are
-    /// still in use.
+    /// Sets the table aside and opens an empty one, if possible. Returns false if the old one had the only copy of
+    /// large values that are still in use.
     pub(super) fn reset(&mut self, tables: &mut dyn Tables) -> bool {
         self.close();
         let table = tables.reset().inspect_err(|error| {
-            tracing::error!(error = error as &dyn std::error::Error, "cannot open a table; using only the log and snapshot files");
+            tracing::error!(
+                error = error as &dyn std::error::Error,
+                "cannot open a table; using only the log and snapshot files"
+            );
         });
         let reader = table.ok().and_then(|table| self.start_writer(table));
         self.values.begin_anew(reader)
@@ -243,9 +264,15 @@ impl TableBehind {
     /// Returns a reader of the table, or none if its writer cannot start.
     fn start_writer(&mut self, table: Box<dyn Table>) -> Option<Arc<dyn TableRead>> {
         let reader = table.reader();
-        let options = WriteBehindOptions { queue_bytes_max: QUEUE_BYTES_MAX, merge_bytes_max: QUEUE_BYTES_MAX / 2, ..Default::default() };
+        let options = WriteBehindOptions {
+            queue_bytes_max: QUEUE_BYTES_MAX,
+            merge_bytes_max: QUEUE_BYTES_MAX / 2,
+            ..Default::default()
+        };
         let behind = WriteBehind::start(table, options, self.drive)
-            .inspect_err(|error| tracing::error!(error = error as &dyn std::error::Error, "cannot start the table writer"))
+            .inspect_err(|error| {
+                tracing::error!(error = error as &dyn std::error::Error, "cannot start the table writer")
+            })
             .ok()?;
         let values = Arc::downgrade(&self.values);
         behind.on_written(move |number| {
@@ -285,12 +312,16 @@ impl TableBehind {
         };
         let deferred = Deferred { records, bytes, encode: Box::new(encode) };
         let queued = block_on(behind.push_with(self.number, batch, Some(deferred)));
-        queued.inspect_err(|error| tracing::error!(error = error as &dyn std::error::Error, "the table rejected a batch")).is_ok()
+        queued
+            .inspect_err(|error| tracing::error!(error = error as &dyn std::error::Error, "the table rejected a batch"))
+            .is_ok()
     }
 
-    /// Writes the differences between two states in the order of their keys. sled then fills one page after another, and reads none back.
+    /// Writes the differences between two states in the order of their keys. sled then fills one page after another,
+    /// and reads none back.
     fn rewrite(&mut self, before: &Propagated, held: &VerifiedState) -> bool {
-        // A rewrite takes almost no room in the queue, but keeps the records of its state in memory. So only one may wait.
+        // A rewrite takes almost no room in the queue, but keeps the records of its state in memory. So only one may
+        // wait.
         if let Some(behind) = &self.behind {
             block_on(behind.wait_for(self.rewritten));
         }
@@ -301,7 +332,8 @@ impl TableBehind {
         let new = held.state.bucket_hashes();
         let may_differ = |content: &Content| old[usize::from(content.bucket())] != new[usize::from(content.bucket())];
         let gone = before.records().filter(|&(key, content)| may_differ(content) && held.state.get(key).is_none());
-        let come = held.state.records().filter(|&(key, content)| may_differ(content) && before.get(key) != Some(content));
+        let come =
+            held.state.records().filter(|&(key, content)| may_differ(content) && before.get(key) != Some(content));
         let mut writes = Writes::default();
         writes.batch.delete(HEAD_KEY);
         for (key, content) in gone.map(|(key, _)| (key, None)).chain(come.map(|(key, content)| (key, Some(content)))) {
@@ -321,7 +353,8 @@ impl TableBehind {
 #[derive(Default)]
 struct Writes {
     batch: TableBatch,
-    /// Records that are not encoded yet. Large values are not among them, because their handles would keep them from being removed.
+    /// Records that are not encoded yet. Large values are not among them, because their handles would keep them from
+    /// being removed.
     shared: Vec<Content>,
 }
 

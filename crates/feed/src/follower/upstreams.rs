@@ -1,7 +1,7 @@
 //! The follower's memory of its upstreams. It decides which one to dial next, and when to try a better one again.
 //!
-//! Relays come first, in their order. Control nodes are equals, and take turns. After a failure the follower dials the best upstream that
-//! it has not tried since it was last up to date. It pauses only when it has tried them all.
+//! Relays come first, in their order. Control nodes are equals, and take turns. After a failure the follower dials the
+//! best upstream that it has not tried since it was last up to date. It pauses only when it has tried them all.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use crate::FeedError;
 const ASKED_MAX: Duration = Duration::from_secs(60);
 /// The pauses before a relay is probed again that could not be reached, or was still behind.
 const AFTER_MISS: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(30));
-/// The pauses for a relay that has failed while it was followed. Each return to it may cost a gap, so they grow much longer.
+/// The pauses for a relay that has failed while it was followed. Each return to it may cost a gap, so they grow much
+/// longer.
 const AFTER_STRIKE: Backoff = Backoff::new(Duration::from_secs(8), Duration::from_secs(600));
 /// A stream that lasts this long clears its upstream's record.
 const PROVEN_AFTER: Duration = Duration::from_secs(60);
@@ -90,7 +91,8 @@ impl UpstreamSelector {
 
     /// Returns the peer to dial now.
     pub(super) fn choose(&self, now: Duration) -> usize {
-        let drawbacks = |peer: &usize| (self.peers[*peer].away_until > now, self.peers[*peer].tried, self.is_shunned(*peer, now));
+        let drawbacks =
+            |peer: &usize| (self.peers[*peer].away_until > now, self.peers[*peer].tried, self.is_shunned(*peer, now));
         self.ranked().min_by_key(drawbacks).unwrap_or_default()
     }
 
@@ -98,9 +100,11 @@ impl UpstreamSelector {
         self.peers[peer].shunned_until > now
     }
 
-    /// Returns the peers to ask when the stream from `own` is in doubt, the best first. Another control node leads each time.
+    /// Returns the peers to ask when the stream from `own` is in doubt, the best first. Another control node leads each
+    /// time.
     pub(super) fn list_others(&mut self, own: usize, now: Duration) -> Vec<usize> {
-        let mut others: Vec<usize> = self.ranked().filter(|peer| *peer != own && self.peers[*peer].away_until <= now).collect();
+        let mut others: Vec<usize> =
+            self.ranked().filter(|peer| *peer != own && self.peers[*peer].away_until <= now).collect();
         others.sort_by_key(|peer| self.is_shunned(*peer, now));
         self.control_turn += 1;
         others
@@ -137,8 +141,16 @@ impl UpstreamSelector {
         }
     }
 
-    /// Records how a stream from `index` ended. Returns how often all peers have failed in turn, or zero while there is another one to try.
-    pub(super) fn record_end(&mut self, index: usize, error: &FeedError, stream: StreamRecord, now: Duration, random: u64) -> u32 {
+    /// Records how a stream from `index` ended. Returns how often all peers have failed in turn, or zero while there is
+    /// another one to try.
+    pub(super) fn record_end(
+        &mut self,
+        index: usize,
+        error: &FeedError,
+        stream: StreamRecord,
+        now: Duration,
+        random: u64,
+    ) -> u32 {
         let is_slow = matches!(error, FeedError::Silent { .. } | FeedError::Behind { .. });
         if stream.was_current {
             self.record_success(index, stream);
@@ -171,7 +183,8 @@ impl UpstreamSelector {
         self.all_away.max(soonest).saturating_sub(now)
     }
 
-    /// Returns a factor for the follower's patience. It doubles whenever all peers were too slow, since this edge's own link may be so.
+    /// Returns a factor for the follower's patience. It doubles whenever all peers were too slow, since this edge's own
+    /// link may be so.
     pub(super) fn lenience(&self) -> u32 {
         1 << (self.slow as usize / self.peers.len()).min(8)
     }
@@ -204,8 +217,8 @@ fn take_pause(pauses: Backoff, failures: &mut u32, random: u64) -> Duration {
     jitter_between(pause / 2, pause, random)
 }
 
-/// Tells if any other peer would reject this node for the same reason. One faulty peer must not keep an edge from the others. So a
-/// revocation needs a proof, and only a control node is believed that a second machine uses this identity.
+/// Tells if any other peer would reject this node for the same reason. One faulty peer must not keep an edge from the
+/// others. So a revocation needs a proof, and only a control node is believed that a second machine uses this identity.
 fn holds_everywhere(error: &FeedError, is_relay: bool) -> bool {
     match error {
         FeedError::Revoked { .. } => true,
@@ -234,7 +247,11 @@ mod tests {
             (peer, upstreams.record_end(peer, &rejected(RefusedKind::Behind, 0), stream, SECOND, 0))
         };
         assert_eq!([FRUITLESS; 8].map(&mut fail), [(0, 0), (1, 0), (3, 0), (2, 1), (0, 0), (1, 0), (3, 0), (2, 2)]);
-        assert_eq!([GOOD; 3].map(&mut fail), [(0, 0), (1, 0), (0, 0)], "relays that die in turn send nobody to a control node");
+        assert_eq!(
+            [GOOD; 3].map(&mut fail),
+            [(0, 0), (1, 0), (0, 0)],
+            "relays that die in turn send nobody to a control node"
+        );
     }
 
     #[test]
@@ -248,7 +265,10 @@ mod tests {
         assert_eq!(wait(0, rejected(RefusedKind::Duplicate, 10_000)), 0);
         assert_eq!(wait(1, rejected(RefusedKind::Duplicate, 10_000)), 10);
         assert_eq!(wait(1, rejected(RefusedKind::Revoked, 60_000)), 0);
-        assert_eq!(wait(0, FeedError::Revoked { peer: "a".into(), node: types::NodeId::new(1), retry_after_ms: 60_000 }), 60);
+        assert_eq!(
+            wait(0, FeedError::Revoked { peer: "a".into(), node: types::NodeId::new(1), retry_after_ms: 60_000 }),
+            60
+        );
     }
 
     #[test]

@@ -16,13 +16,15 @@ pub(super) struct Upward {
     options: FollowerOptions,
     keys: Arc<dyn KeyReceiver>,
     pub(super) reporter: Reporter,
-    /// Receipts must not count an edge that cannot open its values. So a position waits here until their keys have come too.
+    /// Receipts must not count an edge that cannot open its values. So a position waits here until their keys have come
+    /// too.
     unacknowledged: Option<DurablePosition>,
 }
 
 impl Upward {
     pub(super) fn new(options: &FollowerOptions, parts: &FollowerParts) -> Self {
-        let reporter = Reporter::new(options.cluster, options.node, options.level, parts.clock.clone(), parts.entropy.clone());
+        let reporter =
+            Reporter::new(options.cluster, options.node, options.level, parts.clock.clone(), parts.entropy.clone());
         Self { options: options.clone(), keys: parts.keys.clone(), reporter, unacknowledged: None }
     }
 
@@ -36,7 +38,8 @@ impl Upward {
         hello
     }
 
-    /// Returns the hello of a probe. An older control node takes it for a subscription, so it must not count for receipts.
+    /// Returns the hello of a probe. An older control node takes it for a subscription, so it must not count for
+    /// receipts.
     pub(super) fn make_probe(&self, core: &FollowerCore) -> proto::Hello {
         proto::Hello { probe: true, held_back: true, ..self.make_hello(core) }
     }

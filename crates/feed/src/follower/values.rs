@@ -1,20 +1,22 @@
 //! The large values of an edge. They are in its table, and in memory only until they are written there.
 //!
-//! A value is stored under the hash of its record and never changes. So it can be written before the state that uses it is published, no
-//! matter if it came in a batch, a snapshot, a snapshot file or the log. Each state that uses a value has a handle for it
-//! ([`state::LargeValue`]). When the last handle is dropped, the next batch to the table removes the bytes.
+//! A value is stored under the hash of its record and never changes. So it can be written before the state that uses it
+//! is published, no matter if it came in a batch, a snapshot, a snapshot file or the log. Each state that uses a value
+//! has a handle for it ([`state::LargeValue`]). When the last handle is dropped, the next batch to the table removes
+//! the bytes.
 //!
 //! **Invariants**
 //! 1. A value with a handle can be read. It is in memory, or it was written to the table from which values are read.
-//! 2. Only values without a handle are removed from the table. Values are written and removed in the order of the batches.
+//! 2. Only values without a handle are removed from the table. Values are written and removed in the order of the
+//!    batches.
 //!
-//! **Concurrency**: the lock is held only for changes in memory, and never while the table is read. Any thread may drop a handle, but only
-//! the follower's core writes to the table.
+//! **Concurrency**: the lock is held only for changes in memory, and never while the table is read. Any thread may drop
+//! a handle, but only the follower's core writes to the table.
 //!
-//! **Failure**: if a value cannot be read, or is not the one that was written, [`Values::trouble`] says so and the core ends. The next
-//! start reads the whole table, finds the damage, and fills a new table from the snapshot file and the log. It also removes values that a
-//! crash left without a record. If the core ends for another reason, such as a full disk, readers keep its last state. They can read large
-//! values for as long as the table's files allow it.
+//! **Failure**: if a value cannot be read, or is not the one that was written, [`Values::trouble`] says so and the core
+//! ends. The next start reads the whole table, finds the damage, and fills a new table from the snapshot file and the
+//! log. It also removes values that a crash left without a record. If the core ends for another reason, such as a full
+//! disk, readers keep its last state. They can read large values for as long as the table's files allow it.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -27,8 +29,8 @@ use seams::{TableBatch, TableError, TableRead};
 use state::{LargeValue, LargeValues, Unreadable};
 use types::Hash;
 
-/// The first byte of a large value's key in the table. The hash of its record follows. No other key begins with a byte this high, so a
-/// table can store large values separately.
+/// The first byte of a large value's key in the table. The hash of its record follows. No other key begins with a byte
+/// this high, so a table can store large values separately.
 pub const LARGE_VALUE_KEY: u8 = 2;
 
 /// One batch has about this many bytes of values.
@@ -122,7 +124,8 @@ impl Values {
         (!batch.writes.is_empty()).then_some(batch)
     }
 
-    /// Returns a batch that removes the values without a handle, or none. Write it only after the records that named them are gone.
+    /// Returns a batch that removes the values without a handle, or none. Write it only after the records that named
+    /// them are gone.
     pub(super) fn take_unnamed(&self) -> Option<TableBatch> {
         let mut inner = self.lock();
         let unnamed = std::mem::take(&mut inner.unnamed);
@@ -137,13 +140,15 @@ impl Values {
     pub(super) fn release_written(&self, number: u64) {
         let inner = &mut *self.lock();
         while let Some((batch, leaf)) = inner.waiting.pop_front_if(|(batch, _)| *batch <= number) {
-            if let Some(entry) = inner.entries.get_mut(&leaf).filter(|entry| entry.progress == Progress::Handed(batch)) {
+            if let Some(entry) = inner.entries.get_mut(&leaf).filter(|entry| entry.progress == Progress::Handed(batch))
+            {
                 inner.memory_bytes -= entry.bytes.take().map_or(0, |bytes| bytes.len());
             }
         }
     }
 
-    /// Changes to a new, empty table. Returns false if the old one had the only copy of a value that still has a handle.
+    /// Changes to a new, empty table. Returns false if the old one had the only copy of a value that still has a
+    /// handle.
     pub(super) fn begin_anew(&self, table: Option<Arc<dyn TableRead>>) -> bool {
         let inner = &mut *self.lock();
         (inner.waiting, inner.fresh, inner.unnamed) = (VecDeque::new(), BTreeMap::new(), Vec::new());
@@ -178,8 +183,14 @@ impl Values {
         self.lock().trouble.clone()
     }
 
-    /// Returns the handle of a value, or makes a new one. `fill` completes the entry if nothing of the value is there yet.
-    fn get_handle(self: &Arc<Self>, leaf: Hash, len: u32, fill: impl FnOnce(&mut Entry, &mut Inner)) -> Arc<LargeValue> {
+    /// Returns the handle of a value, or makes a new one. `fill` completes the entry if nothing of the value is there
+    /// yet.
+    fn get_handle(
+        self: &Arc<Self>,
+        leaf: Hash,
+        len: u32,
+        fill: impl FnOnce(&mut Entry, &mut Inner),
+    ) -> Arc<LargeValue> {
         let inner = &mut *self.lock();
         let entry = inner.entries.remove(&leaf);
         // This is also none while another thread drops the last handle. The entry is still correct then.

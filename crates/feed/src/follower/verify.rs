@@ -1,5 +1,5 @@
-//! The verification of everything that comes from a stream or a disk. These functions are pure: they take a trusted state and untrusted
-//! bytes, and return the next trusted state.
+//! The verification of everything that comes from a stream or a disk. These functions are pure: they take a trusted
+//! state and untrusted bytes, and return the next trusted state.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -35,11 +35,13 @@ impl StagedChanges {
     }
 }
 
-/// Batches are joined up to this size. A relay passes the result on as one batch, and a node below it must see progress in time.
+/// Batches are joined up to this size. A relay passes the result on as one batch, and a node below it must see progress
+/// in time.
 const JOINED_BYTES_MAX: usize = 256 << 10;
 
-/// Joins the signed batches at the front of `messages`, and tells how many messages that are. The last signed statement covers all their
-/// change sets, so the others are dropped: they are neither verified, nor stored, nor passed on. None if there is nothing to join.
+/// Joins the signed batches at the front of `messages`, and tells how many messages that are. The last signed statement
+/// covers all their change sets, so the others are dropped: they are neither verified, nor stored, nor passed on. None
+/// if there is nothing to join.
 pub(super) fn join_batches(messages: &VecDeque<SubscribeDown>) -> Option<(usize, proto::Batch)> {
     let mut bytes = 0;
     let batches = messages.iter().map_while(|message| match &message.message {
@@ -60,9 +62,13 @@ pub(super) fn read_change_set(encoded: Bytes) -> Result<Arc<ChangeSet>, Fault> {
     Ok(Arc::new(set))
 }
 
-/// Applies change sets to a copy of the held state and compares the result with the signed statement. It checks the chain, the signers, the
-/// signature, and then both hashes. Either everything passes or nothing changes.
-pub(super) fn verify_batch(held: &VerifiedState, sets: &[Arc<ChangeSet>], signed: &Bytes) -> Result<VerifiedState, Fault> {
+/// Applies change sets to a copy of the held state and compares the result with the signed statement. It checks the
+/// chain, the signers, the signature, and then both hashes. Either everything passes or nothing changes.
+pub(super) fn verify_batch(
+    held: &VerifiedState,
+    sets: &[Arc<ChangeSet>],
+    signed: &Bytes,
+) -> Result<VerifiedState, Fault> {
     let mut next = held.state.clone();
     for set in sets {
         let position = set.header.position;
@@ -72,17 +78,23 @@ pub(super) fn verify_batch(held: &VerifiedState, sets: &[Arc<ChangeSet>], signed
         next.accept(set).map_err(|error| chain_fault(error, next.position(), position))?;
     }
     // Most batches change neither the signer set nor a node, so the same signers count.
-    let has_same_signers = held.signed.is_some() && next.generation() == held.state.generation() && !Touched::by(sets).has_registry();
+    let has_same_signers =
+        held.signed.is_some() && next.generation() == held.state.generation() && !Touched::by(sets).has_registry();
     check_statement(next, &held.trust, signed, has_same_signers)
 }
 
-/// Checks a state against its signed statement. The signer set in force comes from that state itself, so it must descend from the trusted
-/// one.
+/// Checks a state against its signed statement. The signer set in force comes from that state itself, so it must
+/// descend from the trusted one.
 pub(super) fn verify_state(state: Propagated, trust: &Trust, signed: &Bytes) -> Result<VerifiedState, Fault> {
     check_statement(state, trust, signed, false)
 }
 
-fn check_statement(state: Propagated, trust: &Trust, signed: &Bytes, has_same_signers: bool) -> Result<VerifiedState, Fault> {
+fn check_statement(
+    state: Propagated,
+    trust: &Trust,
+    signed: &Bytes,
+    has_same_signers: bool,
+) -> Result<VerifiedState, Fault> {
     let signed = Signed::<BatchStatement>::decode(signed).map_err(|error| Fault::malformed("batch", error))?;
     let statement = &signed.statement;
     let at = statement.position;
@@ -105,9 +117,14 @@ fn check_statement(state: Propagated, trust: &Trust, signed: &Bytes, has_same_si
 }
 
 /// Verifies a checkpoint. It must be later than `last`, and must not go beyond the held position.
-pub(super) fn verify_checkpoint(held: &VerifiedState, last: UnixMillis, encoded: &Bytes) -> Result<Signed<CheckpointStatement>, Fault> {
+pub(super) fn verify_checkpoint(
+    held: &VerifiedState,
+    last: UnixMillis,
+    encoded: &Bytes,
+) -> Result<Signed<CheckpointStatement>, Fault> {
     let VerifiedState { state, trust, .. } = held;
-    let signed = Signed::<CheckpointStatement>::decode(encoded).map_err(|error| Fault::malformed("checkpoint", error))?;
+    let signed =
+        Signed::<CheckpointStatement>::decode(encoded).map_err(|error| Fault::malformed("checkpoint", error))?;
     let batch = &signed.statement.batch();
     let at = batch.position;
     let have = state.position();
@@ -136,8 +153,10 @@ pub(super) fn verify_former_checkpoint(held: &VerifiedState, encoded: &Bytes) ->
     let statement = &signed.statement;
     let set = state.signer_set_by_version(signed.signer_set).ok()??;
     check_cluster_and_chain(held.trust.cluster, &statement.batch()).ok()?;
-    let is_past = (state.time_base()..state.position()).contains(&statement.position) && statement.time <= state.head().time;
-    (is_past && is_valid_signature(set.key_of(signed.signer)?, &statement.signing_bytes(), &signed.signature)).then_some(signed)
+    let is_past =
+        (state.time_base()..state.position()).contains(&statement.position) && statement.time <= state.head().time;
+    (is_past && is_valid_signature(set.key_of(signed.signer)?, &statement.signing_bytes(), &signed.signature))
+        .then_some(signed)
 }
 
 fn chain_fault(error: ChainError, have: Position, got: Position) -> Fault {
@@ -147,7 +166,9 @@ fn chain_fault(error: ChainError, have: Position, got: Position) -> Fault {
         ChainError::Gap { .. } => Fault::Gap { have, got },
         ChainError::Repeat { .. } => Fault::Repeat { have, got },
         ChainError::Previous { .. } => Fault::WrongPrevious { at: got },
-        ChainError::OwnHash { .. } | ChainError::ChangesRoot { .. } => Fault::WrongHash { at: got, detail: error.to_string() },
+        ChainError::OwnHash { .. } | ChainError::ChangesRoot { .. } => {
+            Fault::WrongHash { at: got, detail: error.to_string() }
+        }
         other => Fault::BadChangeSet { at: got, detail: other.to_string() },
     }
 }

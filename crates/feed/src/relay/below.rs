@@ -1,7 +1,8 @@
 //! The key envelopes of the nodes below a relay, and the proofs for those that were revoked.
 //!
-//! The upstream keeps them up to date. A node stays in the list for a day after its stream has ended, and the list is in a file. So a node
-//! that comes back gets its keys even while the control plane is down. The file is only a cache: if it is lost, the relay asks again.
+//! The upstream keeps them up to date. A node stays in the list for a day after its stream has ended, and the list is
+//! in a file. So a node that comes back gets its keys even while the control plane is down. The file is only a cache:
+//! if it is lost, the relay asks again.
 //!
 //! ```text
 //! offset  bytes  content of the file `below`
@@ -86,7 +87,8 @@ impl KeysBelow {
             tracing::warn!(%error, "cannot read the wrapped KEKs for downstream nodes; the upstream will resend them");
             Vec::new()
         });
-        let list = |keys: proto::NodeKeys| (NodeId::new(keys.node), Listed { keys: Some(keys), streams: 0, idle_since: now });
+        let list =
+            |keys: proto::NodeKeys| (NodeId::new(keys.node), Listed { keys: Some(keys), streams: 0, idle_since: now });
         let list = List { nodes: saved.into_iter().map(list).collect(), ..List::default() };
         Self { disk, dir: dir.to_owned(), list: Mutex::new(list), changed: Notify::new(), writing: Mutex::new(()) }
     }
@@ -96,7 +98,10 @@ impl KeysBelow {
         let mut list = self.list.lock();
         list.added.clear();
         list.dropped.clear();
-        proto::KeysWanted { added: list.nodes.keys().take(NODES_BELOW_MAX).map(|node| node.get()).collect(), dropped: Vec::new() }
+        proto::KeysWanted {
+            added: list.nodes.keys().take(NODES_BELOW_MAX).map(|node| node.get()).collect(),
+            dropped: Vec::new(),
+        }
     }
 
     /// Waits until the list has changed, and returns the changes. It is safe to cancel this.
@@ -195,7 +200,8 @@ impl Relay {
         if now >= list.next_sweep {
             list.next_sweep = now + SWEEP_INTERVAL;
             let is_gone = |listed: &Listed| listed.streams == 0 && now.saturating_sub(listed.idle_since) > IDLE_MAX;
-            let gone: Vec<NodeId> = list.nodes.iter().filter(|(_, listed)| is_gone(listed)).map(|(node, _)| *node).collect();
+            let gone: Vec<NodeId> =
+                list.nodes.iter().filter(|(_, listed)| is_gone(listed)).map(|(node, _)| *node).collect();
             for node in gone {
                 list.remove(node);
                 self.below.changed.notify_one();
@@ -211,7 +217,8 @@ impl Relay {
     }
 }
 
-/// Copies the bytes too, because a slice would keep the whole message in memory, with the envelopes of destroyed epochs.
+/// Copies the bytes too, because a slice would keep the whole message in memory, with the envelopes of destroyed
+/// epochs.
 fn copy_keys(keys: &proto::NodeKeys) -> proto::NodeKeys {
     proto::NodeKeys::decode(&keys.encode_to_vec()[..]).unwrap_or_else(|_| keys.clone())
 }

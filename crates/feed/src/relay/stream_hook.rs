@@ -27,7 +27,12 @@ impl RelayHook {
             return Ok(());
         }
         let message = "it replicates from this relay, so using it as an upstream would create a loop".into();
-        Err(FeedError::Rejected { peer: String::new(), kind: RefusedKind::Unavailable.as_str_name(), message, retry_after_ms: 0 })
+        Err(FeedError::Rejected {
+            peer: String::new(),
+            kind: RefusedKind::Unavailable.as_str_name(),
+            message,
+            retry_after_ms: 0,
+        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! The relay's side of signed reports: it passes questions down, and gathers the responses for its own upstream.
 //!
-//! Reports wait here only until the relay's follower takes them, so they travel alone after a pause and in batches under load. Without an
-//! upstream they are dropped: the next upstream calls the roll.
+//! Reports wait here only until the relay's follower takes them, so they travel alone after a pause and in batches
+//! under load. Without an upstream they are dropped: the next upstream calls the roll.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,7 +10,9 @@ use parking_lot::Mutex;
 use types::NodeId;
 use wire::internal as proto;
 
-use super::{BadReports, ENDED_MAX, Known, REPORTS_MAX, VERIFIED_IN_ONE_TURN, VerifyReport, read_report, verify_report};
+use super::{
+    BadReports, ENDED_MAX, Known, REPORTS_MAX, VERIFIED_IN_ONE_TURN, VerifyReport, read_report, verify_report,
+};
 use crate::changes::Changing;
 
 /// At most this many reports of one node wait, so a node cannot push out the reports of others.
@@ -30,8 +32,8 @@ struct Inner {
     /// The last question of the current upstream.
     question: Option<proto::AckWanted>,
     counts: QuestionCounts,
-    /// The newest report for each node and its upstream, with its sequence number. Two machines with one identity follow different relays,
-    /// and the control node must get the reports of both.
+    /// The newest report for each node and its upstream, with its sequence number. Two machines with one identity
+    /// follow different relays, and the control node must get the reports of both.
     waiting: BTreeMap<(u64, u64), (u64, proto::SignedReport)>,
     /// The id of the stream that ended last, for each registered node.
     ended: BTreeMap<u64, u64>,
@@ -57,7 +59,8 @@ impl Collector {
         inner.counts.all += 1;
         inner.counts.roll_calls += u64::from(question.roll_call);
         // Copy the challenge, so that it does not keep a receive buffer alive.
-        inner.question = Some(proto::AckWanted { challenge: Bytes::copy_from_slice(&question.challenge), ..question.clone() });
+        inner.question =
+            Some(proto::AckWanted { challenge: Bytes::copy_from_slice(&question.challenge), ..question.clone() });
         drop(inner);
         self.asked.change(|()| ());
     }
@@ -101,7 +104,8 @@ impl Collector {
     fn add_report(&self, report: &proto::NodeReport, signed: proto::SignedReport) {
         let mut inner = self.inner.lock();
         let key = (report.node, report.upstream);
-        if inner.question.is_none() || inner.waiting.get(&key).is_some_and(|(sequence, _)| *sequence >= report.sequence) {
+        if inner.question.is_none() || inner.waiting.get(&key).is_some_and(|(sequence, _)| *sequence >= report.sequence)
+        {
             return;
         }
         inner.waiting.insert(key, (report.sequence, signed));
@@ -163,7 +167,8 @@ impl ChildStream {
                 tokio::task::yield_now().await;
             }
         }
-        let is_registered = |ended: &proto::EndedStream| known.state.node(NodeId::new(ended.node)).is_ok_and(|record| record.is_some());
+        let is_registered =
+            |ended: &proto::EndedStream| known.state.node(NodeId::new(ended.node)).is_ok_and(|record| record.is_some());
         for ended in reports.ended.into_iter().filter(is_registered) {
             collector.add_ended(ended.node, ended.stream);
         }

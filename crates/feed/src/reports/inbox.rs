@@ -20,8 +20,12 @@ impl Inbox {
     pub(crate) fn open(acks: &Arc<Acks>, node: NodeId, hello: &proto::Hello) -> Self {
         match acks.report_role() {
             None => Self::Closed,
-            Some(ReportRole::Control { entropy, verify }) => Self::Control(Box::new(Intake::new(acks.clone(), entropy.clone(), *verify))),
-            Some(ReportRole::Relay(collector)) => Self::Relay(collector.attach(node, hello.streams.as_ref().map(|streams| streams.id))),
+            Some(ReportRole::Control { entropy, verify }) => {
+                Self::Control(Box::new(Intake::new(acks.clone(), entropy.clone(), *verify)))
+            }
+            Some(ReportRole::Relay(collector)) => {
+                Self::Relay(collector.attach(node, hello.streams.as_ref().map(|streams| streams.id)))
+            }
         }
     }
 

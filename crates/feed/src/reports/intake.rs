@@ -1,10 +1,12 @@
-//! The control node's side of signed reports, for the stream of one subscriber: it asks questions, and puts the responses into [`Acks`].
+//! The control node's side of signed reports, for the stream of one subscriber: it asks questions, and puts the
+//! responses into [`Acks`].
 //!
 //! A subscriber gets no questions until it has sent a message with reports, which only a relay does.
 //!
 //! **Invariants**
-//! 1. A report is verified only if its challenge is valid here, and its node has not used up its share of answers. So the work that a relay
-//!    can cause grows only with the questions that this node asks, and with the nodes that really sign for it.
+//! 1. A report is verified only if its challenge is valid here, and its node has not used up its share of answers. So
+//!    the work that a relay can cause grows only with the questions that this node asks, and with the nodes that really
+//!    sign for it.
 //! 2. Questions are spaced by the number of nodes behind relays, so that answers never keep a whole core busy.
 
 use std::{
@@ -23,7 +25,10 @@ use tokio::sync::Notify;
 use types::{NodeId, Position};
 use wire::internal as proto;
 
-use super::{BadReports, CHALLENGE_VALID, Known, ROLL_CALL_INTERVAL, VERIFIED_IN_ONE_TURN, VerifyReport, read_report, verify_report};
+use super::{
+    BadReports, CHALLENGE_VALID, Known, ROLL_CALL_INTERVAL, VERIFIED_IN_ONE_TURN, VerifyReport, read_report,
+    verify_report,
+};
 use crate::{
     Acks,
     acks::{Carrier, RelayedReport},
@@ -32,11 +37,13 @@ use crate::{
 
 /// Questions that follow each other within this time share a challenge, which keeps the list of challenges short.
 const CHALLENGE_REUSED: Duration = Duration::from_millis(250);
-/// Two questions are this far apart for each node behind this control node's relays. A verification takes about half as long.
+/// Two questions are this far apart for each node behind this control node's relays. A verification takes about half as
+/// long.
 const PAUSE_PER_NODE: Duration = Duration::from_micros(200);
 /// A shorter pause is not worth a timer.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
-/// Each question allows this many reports of each node. An honest node sends up to two answers, and a few reports of its own accord.
+/// Each question allows this many reports of each node. An honest node sends up to two answers, and a few reports of
+/// its own accord.
 const REPORTS_PER_QUESTION: u64 = 8;
 /// A node can save up this many, because the responses to many questions may be on their way.
 const REPORTS_SAVED_MAX: u64 = 1024;
@@ -70,7 +77,14 @@ struct Inner {
 
 impl Intake {
     pub(super) fn new(acks: Arc<Acks>, entropy: Arc<dyn Entropy>, verify: VerifyReport) -> Self {
-        Self { carrier: acks.open_carrier(), acks, entropy, verify, inner: Mutex::default(), began_relaying: Notify::new() }
+        Self {
+            carrier: acks.open_carrier(),
+            acks,
+            entropy,
+            verify,
+            inner: Mutex::default(),
+            began_relaying: Notify::new(),
+        }
     }
 
     pub(super) fn take_question(&self, head: impl FnOnce() -> Position) -> Option<proto::AckWanted> {
@@ -92,7 +106,11 @@ impl Intake {
         inner.asked = inner.asked.max(wanted);
         inner.allowed += REPORTS_PER_QUESTION;
         metrics::counter!("cinnabar_feed_reports_asked_total").increment(1);
-        Some(proto::AckWanted { challenge: self.make_challenge(&mut inner, now), position: Some(inner.asked.into()), roll_call })
+        Some(proto::AckWanted {
+            challenge: self.make_challenge(&mut inner, now),
+            position: Some(inner.asked.into()),
+            roll_call,
+        })
     }
 
     /// Ends the streams of nodes that have missed a roll call, and forgets nodes that have been gone for long.
@@ -113,7 +131,8 @@ impl Intake {
         while inner.challenges.front().is_some_and(|(_, made)| *made + CHALLENGE_VALID < now) {
             inner.challenges.pop_front();
         }
-        let recent = inner.challenges.back().filter(|(_, made)| now < *made + CHALLENGE_REUSED).map(|(challenge, _)| *challenge);
+        let recent =
+            inner.challenges.back().filter(|(_, made)| now < *made + CHALLENGE_REUSED).map(|(challenge, _)| *challenge);
         let challenge = recent.unwrap_or_else(|| self.entropy.id());
         if recent.is_none() {
             inner.challenges.push_back((challenge, now));
@@ -127,7 +146,9 @@ impl Intake {
         }
         let clock = self.acks.clock();
         let mut demand = self.acks.subscribe_demand();
-        while let Some(rest) = self.find_due_time().map(|due| due.saturating_sub(clock.monotonic())).filter(|rest| !rest.is_zero()) {
+        while let Some(rest) =
+            self.find_due_time().map(|due| due.saturating_sub(clock.monotonic())).filter(|rest| !rest.is_zero())
+        {
             tokio::select! {
                 biased;
                 () = demand.changed() => {}
@@ -158,7 +179,11 @@ impl Intake {
     }
 
     /// Returns none for a report that is ignored. The cheap checks come first.
-    fn check_report(&self, signed: &proto::SignedReport, known: &Known<'_>) -> Result<Option<RelayedReport>, BadReports> {
+    fn check_report(
+        &self,
+        signed: &proto::SignedReport,
+        known: &Known<'_>,
+    ) -> Result<Option<RelayedReport>, BadReports> {
         let report = read_report(signed)?;
         let node = NodeId::new(report.node);
         let relay = NodeId::new(report.upstream);
@@ -187,7 +212,8 @@ impl Intake {
         if mutation::is_on(Mutation::ReportRepeated) {
             return Some(now);
         }
-        let made = self.inner.lock().challenges.iter().rev().find(|(known, _)| known == challenge).map(|(_, made)| *made);
+        let made =
+            self.inner.lock().challenges.iter().rev().find(|(known, _)| known == challenge).map(|(_, made)| *made);
         made.filter(|made| now <= *made + CHALLENGE_VALID)
     }
 
@@ -223,7 +249,12 @@ fn find_counted_position(report: &proto::NodeReport, known: &Known<'_>) -> Optio
     let hash = hash_from_bytes(&report.chain_hash).ok()?;
     if (known.contradicts)(position, hash) {
         metrics::counter!("cinnabar_feed_forks_total").increment(1);
-        tracing::error!(node = report.node, %position, "fork: an edge behind a relay has a different history than this control node. Check if one of them was restored from an old backup");
+        tracing::error!(
+            node = report.node,
+            %position,
+            "fork: an edge behind a relay has a different history than this control node. Check if one of them \
+             was restored from an old backup"
+        );
         return None;
     }
     // A relay that has just come from another control node may have brought its edges further than this one is.

@@ -1,6 +1,8 @@
-//! Makes everything that a follower says about itself: acknowledgements for a control node, and signed reports for a relay.
+//! Makes everything that a follower says about itself: acknowledgements for a control node, and signed reports for a
+//! relay.
 //!
-//! It does no I/O and has no timer. The owner tells it what happens on the stream, and then sends what [`Reporter::take_message`] returns.
+//! It does no I/O and has no timer. The owner tells it what happens on the stream, and then sends what
+//! [`Reporter::take_message`] returns.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -15,7 +17,8 @@ use seams::{Clock, Entropy};
 use tokio::sync::watch;
 use types::{ClusterId, FeatureLevel, Hash, NodeId, Position, to_millis};
 use wire::internal::{
-    self as proto, KeeperReport, NodeCondition, ReportMode, SubscribeDown, subscribe_down::Message as Down, subscribe_up::Message as Up,
+    self as proto, KeeperReport, NodeCondition, ReportMode, SubscribeDown, subscribe_down::Message as Down,
+    subscribe_up::Message as Up,
 };
 
 use super::{CHALLENGE_BYTES_MAX, Collector, ReportRole, SignReport, add_label, shorten_condition, shorten_keepers};
@@ -47,8 +50,8 @@ pub struct Reporter {
     condition: Option<watch::Receiver<NodeCondition>>,
     sequence: u64,
     pub(crate) streams: StreamHistory,
-    /// The upstreams that have closed a stream in favour of another process, and when. Only reports through the same upstream say so, or a
-    /// lying relay could discredit a node that has left it.
+    /// The upstreams that have closed a stream in favour of another process, and when. Only reports through the same
+    /// upstream say so, or a lying relay could discredit a node that has left it.
     evictions: BTreeMap<u64, Duration>,
     stream: Stream,
 }
@@ -89,7 +92,13 @@ impl Stream {
 
 impl Reporter {
     /// `level` is the highest feature level that the node knows.
-    pub fn new(cluster: ClusterId, node: NodeId, level: FeatureLevel, clock: Arc<dyn Clock>, entropy: Arc<dyn Entropy>) -> Self {
+    pub fn new(
+        cluster: ClusterId,
+        node: NodeId,
+        level: FeatureLevel,
+        clock: Arc<dyn Clock>,
+        entropy: Arc<dyn Entropy>,
+    ) -> Self {
         Self {
             cluster,
             node,
@@ -137,7 +146,13 @@ impl Reporter {
         streams.truncate(EARLIER_STREAMS_MAX - 1);
         streams.push_front(id);
         let held = hello.position.map(Position::from).zip(hash_from_bytes(&hello.chain_hash).ok());
-        self.stream = Stream { id, began: self.clock.monotonic(), held, shown: held.filter(|_| !hello.held_back), ..Stream::default() };
+        self.stream = Stream {
+            id,
+            began: self.clock.monotonic(),
+            held,
+            shown: held.filter(|_| !hello.held_back),
+            ..Stream::default()
+        };
     }
 
     /// Tells whether this process has begun a newer stream than this reporter's.
@@ -157,9 +172,13 @@ impl Reporter {
     pub fn observe(&mut self, message: &SubscribeDown) {
         match &message.message {
             Some(Down::Welcome(welcome)) if self.stream.upstream.is_none() => self.take_welcome(welcome),
-            Some(Down::AckWanted(question)) if question.challenge.len() <= CHALLENGE_BYTES_MAX => self.take_question(question),
+            Some(Down::AckWanted(question)) if question.challenge.len() <= CHALLENGE_BYTES_MAX => {
+                self.take_question(question)
+            }
             Some(Down::Checkpoint(_)) => self.stream.has_new_checkpoint = true,
-            Some(Down::Refused(rejected)) if rejected.kind() == proto::RefusedKind::Duplicate && !self.is_displaced() => {
+            Some(Down::Refused(rejected))
+                if rejected.kind() == proto::RefusedKind::Duplicate && !self.is_displaced() =>
+            {
                 self.record_eviction()
             }
             _ => {}
@@ -180,7 +199,8 @@ impl Reporter {
         if self.collector.is_some() && mode == ReportMode::Unspecified {
             tracing::warn!(
                 upstream = welcome.node,
-                "the control node runs an older version that ignores reports from nodes behind this relay. They receive changes but no wrapped KEKs, and appear unreachable: upgrade the control nodes"
+                "the control node runs an older version that ignores reports from nodes behind this relay. They \
+                 receive changes but no wrapped KEKs, and appear unreachable: upgrade the control nodes"
             );
         }
     }
@@ -195,7 +215,10 @@ impl Reporter {
         }
         let stream = &mut self.stream;
         if stream.challenge.as_ref().is_none_or(|(challenge, _)| *challenge != question.challenge) {
-            stream.challenge = Some((Bytes::copy_from_slice(&question.challenge), self.clock.monotonic().saturating_sub(stream.began)));
+            stream.challenge = Some((
+                Bytes::copy_from_slice(&question.challenge),
+                self.clock.monotonic().saturating_sub(stream.began),
+            ));
         }
         stream.is_roll_call_due |= question.roll_call;
         if let Some(position) = question.position.map(Position::from) {
@@ -227,7 +250,9 @@ impl Reporter {
         if let Some(collector) = self.collector.as_ref().filter(|_| mode != ReportMode::Unspecified) {
             collector.fill(&mut reports);
         }
-        let is_due = std::mem::take(&mut self.stream.is_announcement_due) || !reports.signed.is_empty() || !reports.ended.is_empty();
+        let is_due = std::mem::take(&mut self.stream.is_announcement_due)
+            || !reports.signed.is_empty()
+            || !reports.ended.is_empty();
         is_due.then_some(Up::Reports(reports))
     }
 
@@ -250,7 +275,8 @@ impl Reporter {
 
     fn make_ack(&mut self, condition: Option<NodeCondition>) -> Option<proto::Ack> {
         let (position, chain_hash) = self.stream.shown?;
-        (self.stream.is_ack_due, self.stream.has_new_checkpoint, self.stream.acknowledged) = (false, false, Some(position));
+        (self.stream.is_ack_due, self.stream.has_new_checkpoint, self.stream.acknowledged) =
+            (false, false, Some(position));
         Some(proto::Ack {
             position: Some(position.into()),
             chain_hash: Bytes::copy_from_slice(chain_hash.as_bytes()),
@@ -264,15 +290,23 @@ impl Reporter {
     fn is_report_due(&self) -> bool {
         let stream = &self.stream;
         let is_reached = stream.wanted.zip(stream.shown).is_some_and(|((lowest, _), (shown, _))| shown >= lowest);
-        stream.challenge.is_some() && (stream.is_roll_call_due || is_reached || has_changed(&self.keepers) || self.has_new_condition())
+        stream.challenge.is_some()
+            && (stream.is_roll_call_due || is_reached || has_changed(&self.keepers) || self.has_new_condition())
     }
 
     /// Ignores the clock and the free space, because each roll call brings them anyway.
     fn has_new_condition(&self) -> bool {
-        let (Some(now), Some(sent)) = (self.condition.as_ref().filter(|_| has_changed(&self.condition)), &self.stream.condition) else {
+        let (Some(now), Some(sent)) =
+            (self.condition.as_ref().filter(|_| has_changed(&self.condition)), &self.stream.condition)
+        else {
             return false;
         };
-        *sent != NodeCondition { wall_ms: sent.wall_ms, disk_free_bytes: sent.disk_free_bytes, ..shorten_condition(now.borrow().clone()) }
+        *sent
+            != NodeCondition {
+                wall_ms: sent.wall_ms,
+                disk_free_bytes: sent.disk_free_bytes,
+                ..shorten_condition(now.borrow().clone())
+            }
     }
 
     fn sign_report(&mut self, condition: Option<NodeCondition>) -> Option<proto::SignedReport> {
@@ -283,7 +317,8 @@ impl Reporter {
         let stream = &mut self.stream;
         let shown = stream.shown.map(|(position, _)| position);
         stream.wanted = stream.wanted.filter(|(_, highest)| Some(*highest) > shown);
-        stream.wanted = stream.wanted.map(|(lowest, highest)| (if Some(lowest) > shown { lowest } else { highest }, highest));
+        stream.wanted =
+            stream.wanted.map(|(lowest, highest)| (if Some(lowest) > shown { lowest } else { highest }, highest));
         (stream.is_roll_call_due, stream.condition) = (false, condition.clone());
         let held = stream.shown.or(stream.held);
         let report = proto::NodeReport {
@@ -304,7 +339,9 @@ impl Reporter {
         };
         let encoded = report.encode_to_vec();
         let Some((key_id, signature)) = (self.sign.as_ref()?)(&add_label(&encoded)) else {
-            tracing::error!("cannot sign a report with this node's key; control nodes will treat this node as unreachable");
+            tracing::error!(
+                "cannot sign a report with this node's key; control nodes will treat this node as unreachable"
+            );
             return None;
         };
         Some(proto::SignedReport { report_encoded: encoded.into(), signature: signature.into(), key_id })

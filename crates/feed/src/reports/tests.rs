@@ -50,9 +50,15 @@ impl Fixture {
             };
             (TypedKey::Node { node }.encode(), record.encode())
         };
-        let state =
-            Propagated::from_records(ChainHead { position: at(HEAD), ..ChainHead::default() }, [RELAY, LOWER_RELAY, EDGE].map(register));
-        Self { clock: Arc::new(ManualClock::at(UnixMillis::new(1_000_000))), entropy: Arc::new(SimEntropy::new(7)), state }
+        let state = Propagated::from_records(
+            ChainHead { position: at(HEAD), ..ChainHead::default() },
+            [RELAY, LOWER_RELAY, EDGE].map(register),
+        );
+        Self {
+            clock: Arc::new(ManualClock::at(UnixMillis::new(1_000_000))),
+            entropy: Arc::new(SimEntropy::new(7)),
+            state,
+        }
     }
 
     fn pass_seconds(&self, seconds: u64) {
@@ -114,7 +120,8 @@ fn ask(inbox: &Inbox) -> Option<proto::AckWanted> {
 }
 
 fn take_reports(reporter: &mut Reporter) -> Option<proto::Reports> {
-    std::iter::from_fn(|| reporter.take_message()).find_map(|message| if let Up::Reports(reports) = message { Some(reports) } else { None })
+    std::iter::from_fn(|| reporter.take_message())
+        .find_map(|message| if let Up::Reports(reports) = message { Some(reports) } else { None })
 }
 
 fn answer(reporter: &mut Reporter, question: &proto::AckWanted) -> Option<proto::Reports> {
@@ -147,7 +154,9 @@ fn edge_behind_a_relay_reports_nothing_until_a_receipt_is_wanted() {
     control.want(at(5));
     assert_eq!(answer(&mut edge, &ask(&inbox).unwrap()), None);
     edge.show(at(3), Hash::ZERO);
-    fixture.deliver(&inbox, take_reports(&mut edge).expect("a later question does not delay the answer to an earlier one")).unwrap();
+    fixture
+        .deliver(&inbox, take_reports(&mut edge).expect("a later question does not delay the answer to an earlier one"))
+        .unwrap();
     assert_eq!(receipt.now_or_never(), Some(Liveness { live: 1, of: 1 }));
     assert_eq!(control.row(EDGE).map(|row| (row.relay, row.level)), Some((Some(RELAY), LEVEL)));
 
@@ -165,7 +174,11 @@ fn direct_edge_acknowledges_at_checkpoints_and_as_far_as_it_is_asked() {
     };
     let mut edge = Fixture::new().make_reporter(EDGE);
     follow(&mut edge, CONTROL, 1);
-    assert_eq!([2, 3].map(|revision| acknowledges(&mut edge, revision)), [true, true], "an older control node never asks");
+    assert_eq!(
+        [2, 3].map(|revision| acknowledges(&mut edge, revision)),
+        [true, true],
+        "an older control node never asks"
+    );
 
     edge.begin(&mut proto::Hello::default());
     edge.observe(&down(Down::Welcome(proto::Welcome { acks_on_demand: true, ..Default::default() })));
@@ -234,7 +247,8 @@ fn report_by_a_key_that_is_not_registered_yet_is_ignored() {
     assert!(control.rows().is_empty());
 }
 
-/// Lets an edge lose its disk, and returns true if its report from before is ignored wherever and whenever it is repeated.
+/// Lets an edge lose its disk, and returns true if its report from before is ignored wherever and whenever it is
+/// repeated.
 fn are_repeated_reports_ignored() -> bool {
     let fixture = Fixture::new();
     let control = fixture.make_control();
@@ -272,7 +286,10 @@ fn relay_cannot_make_a_control_node_take_more_reports_than_it_asks_for() {
     let too_many = proto::Reports { signed: vec![flood[0].signed[0].clone(); REPORTS_MAX + 1], ended: Vec::new() };
     assert_eq!(fixture.deliver(&inbox, too_many), Err(BadReports::TooMany));
     let rubbish = proto::SignedReport { report_encoded: vec![0xff; 9].into(), ..Default::default() };
-    assert_eq!(fixture.deliver(&inbox, proto::Reports { signed: vec![rubbish], ended: Vec::new() }), Err(BadReports::Malformed));
+    assert_eq!(
+        fixture.deliver(&inbox, proto::Reports { signed: vec![rubbish], ended: Vec::new() }),
+        Err(BadReports::Malformed)
+    );
 }
 
 #[test]
@@ -314,7 +331,11 @@ fn reports_pass_two_relays_and_end_with_the_stream_of_the_lower_one() {
     let genuine = answer(&mut edge, &ask(&at_lower).unwrap()).unwrap();
     let mut forged = genuine.clone();
     forged.signed[0].signature = vec![0; 64].into();
-    assert_eq!(fixture.deliver(&at_lower, forged), Err(BadReports::Forged(EDGE)), "an honest relay passes on no forgery");
+    assert_eq!(
+        fixture.deliver(&at_lower, forged),
+        Err(BadReports::Forged(EDGE)),
+        "an honest relay passes on no forgery"
+    );
     fixture.deliver(&at_lower, genuine).unwrap();
     assert_eq!(lower.until_due().now_or_never(), Some(()));
     fixture.deliver(&at_upper, take_reports(&mut lower).unwrap()).unwrap();
@@ -404,7 +425,11 @@ fn page_waits_a_moment_for_fresh_positions_but_not_for_an_edge_that_is_stuck() {
     edge.show(at(2), Hash::ZERO);
     fixture.deliver(&inbox, answer(&mut edge, &ask(&inbox).unwrap()).unwrap()).unwrap();
     assert_eq!(page.now_or_never(), Some(()));
-    assert_eq!((control.refresh(at(3)).now_or_never(), ask(&inbox)), (Some(()), None), "pages do not ask again at once");
+    assert_eq!(
+        (control.refresh(at(3)).now_or_never(), ask(&inbox)),
+        (Some(()), None),
+        "pages do not ask again at once"
+    );
 
     fixture.pass_seconds(1);
     let mut page = pin!(control.refresh(at(3)));

@@ -26,8 +26,8 @@ use crate::{
 
 /// A relay waits this long for the record of a node that has just joined.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
-/// A relay waits this long to reach a subscriber that is ahead. That is normal after a change between relays, or after a relay has passed
-/// on a batch and crashed before its own sync.
+/// A relay waits this long to reach a subscriber that is ahead. That is normal after a change between relays, or after
+/// a relay has passed on a batch and crashed before its own sync.
 const LEVEL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The position and history that a subscriber presents in its hello.
@@ -57,12 +57,18 @@ impl Greeting {
         let resume = match &hello.resume {
             Some(proto::SnapshotResume { position: Some(position), state_root, next_chunk, chunks }) => {
                 let state_root = hash_from_bytes(state_root).map_err(bad)?;
-                Some(PartialSnapshot { position: (*position).into(), state_root, next_chunk: *next_chunk, chunks: *chunks })
+                Some(PartialSnapshot {
+                    position: (*position).into(),
+                    state_root,
+                    next_chunk: *next_chunk,
+                    chunks: *chunks,
+                })
             }
             _ => None,
         };
         if hello.marks.len() > CHAIN_POINTS_MAX {
-            let message = format!("the hello has {} chain marks, but the limit is {CHAIN_POINTS_MAX}", hello.marks.len());
+            let message =
+                format!("the hello has {} chain marks, but the limit is {CHAIN_POINTS_MAX}", hello.marks.len());
             return Err(reject(RefusedKind::Protocol, message));
         }
         Ok(Self {
@@ -90,7 +96,8 @@ pub(super) async fn receive_hello(
     session: &Session,
 ) -> Result<proto::Hello, ServeEnd> {
     let first = timeout(&*fanout.clock, session.hello_timeout, receiver.recv()).await;
-    let first = first.ok_or_else(|| reject(RefusedKind::TooSlow, "no hello was received"))?.map_err(ServeEnd::Closed)?;
+    let first =
+        first.ok_or_else(|| reject(RefusedKind::TooSlow, "no hello was received"))?.map_err(ServeEnd::Closed)?;
     let Some(Up::Hello(hello)) = first.message else {
         return Err(reject(RefusedKind::Protocol, "the first message must be a hello"));
     };
@@ -98,7 +105,10 @@ pub(super) async fn receive_hello(
         return Err(reject(RefusedKind::WrongCluster, format!("this is cluster {}", fanout.options.cluster)));
     }
     if hello.node != session.node.get() {
-        let message = format!("the hello is from node {}, but the connection is authenticated as node {}", hello.node, session.node);
+        let message = format!(
+            "the hello is from node {}, but the connection is authenticated as node {}",
+            hello.node, session.node
+        );
         return Err(reject(RefusedKind::NotRegistered, message));
     }
     if hello.chain != CHAIN.get() {
@@ -108,7 +118,12 @@ pub(super) async fn receive_hello(
 }
 
 /// Checks that this node can serve the subscriber, and that the subscriber may follow it.
-pub(super) async fn check_subscriber(sender: &mut Sender, source: &Source, session: &Session, greeting: &Greeting) -> Result<(), ServeEnd> {
+pub(super) async fn check_subscriber(
+    sender: &mut Sender,
+    source: &Source,
+    session: &Session,
+    greeting: &Greeting,
+) -> Result<(), ServeEnd> {
     let fanout = source.fanout();
     let node = session.node;
     match source {
@@ -146,7 +161,10 @@ fn has_other_key(fanout: &Fanout, session: &Session) -> bool {
 fn check_registered_key(fanout: &Fanout, session: &Session) -> Result<(), ServeEnd> {
     let Ok(Some(record)) = fanout.state().node(session.node) else { return Ok(()) };
     if has_other_key(fanout, session) {
-        return Err(reject(RefusedKind::NotRegistered, "the certificate's key is not the one registered for this node"));
+        return Err(reject(
+            RefusedKind::NotRegistered,
+            "the certificate's key is not the one registered for this node",
+        ));
     }
     if record.role == NodeRole::Control {
         return Err(reject(RefusedKind::NotRegistered, "control nodes replicate through Raft and cannot subscribe"));
@@ -154,7 +172,8 @@ fn check_registered_key(fanout: &Fanout, session: &Session) -> Result<(), ServeE
     Ok(())
 }
 
-/// Rejects a node that was revoked or has left. This runs at the start of a stream and whenever the node's record may have changed.
+/// Rejects a node that was revoked or has left. This runs at the start of a stream and whenever the node's record may
+/// have changed.
 pub(super) fn check_standing(source: &Source, node: NodeId) -> Result<(), ServeEnd> {
     let record = match source {
         Source::Control(publisher) => publisher.state().node_even_former(node),
@@ -169,7 +188,8 @@ pub(super) fn check_standing(source: &Source, node: NodeId) -> Result<(), ServeE
         // The record of a revoked node is deleted after a while, and only the control plane remembers the node.
         (None, Source::Relay(relay)) if relay.find_proof(node).is_some() => true,
         (None, Source::Relay(relay)) => {
-            let message = format!("the node is not in this relay's replica of the registry, which is at {}", relay.head());
+            let message =
+                format!("the node is not in this relay's replica of the registry, which is at {}", relay.head());
             return Err(reject(RefusedKind::Behind, message));
         }
     };
@@ -177,12 +197,16 @@ pub(super) fn check_standing(source: &Source, node: NodeId) -> Result<(), ServeE
 }
 
 pub(super) fn reject_loop(node: NodeId) -> ServeEnd {
-    reject(RefusedKind::Unavailable, format!("this relay replicates from node {node}, so it cannot be that node's upstream"))
+    reject(
+        RefusedKind::Unavailable,
+        format!("this relay replicates from node {node}, so it cannot be that node's upstream"),
+    )
 }
 
-/// Rejects a subscriber with another history than this node's, however old the fork is, and whichever of the two is ahead. It also rejects
-/// a subscriber in a newer generation, because a recovery has then replaced this control plane. A node that has just started cannot tell
-/// that yet. The state on its disk may be older than the generation that its own cluster is in, and so may the state of a relay.
+/// Rejects a subscriber with another history than this node's, however old the fork is, and whichever of the two is
+/// ahead. It also rejects a subscriber in a newer generation, because a recovery has then replaced this control plane.
+/// A node that has just started cannot tell that yet. The state on its disk may be older than the generation that its
+/// own cluster is in, and so may the state of a relay.
 fn check_history(source: &Source, greeting: &Greeting) -> Result<(), ServeEnd> {
     let fanout = source.fanout();
     let head = source.fanout().head();
@@ -191,14 +215,21 @@ fn check_history(source: &Source, greeting: &Greeting) -> Result<(), ServeEnd> {
     let newer = held.filter(|held| held.generation > head.generation);
     if let Some(held) = newer.filter(|_| !fanout.knows_generation()) {
         let message = match source {
-            Source::Control(_) => format!("this control node has just started and is still at {head}, while the edge is at {held}"),
+            Source::Control(_) => {
+                format!("this control node has just started and is still at {head}, while the edge is at {held}")
+            }
             Source::Relay(_) => format!("this relay is still at {head}, while the edge is at {held}"),
         };
         return Err(reject(RefusedKind::Behind, message));
     }
     if let Some(held) = newer {
         metrics::counter!("cinnabar_feed_generations_refused_total").increment(1);
-        tracing::error!(%held, %head, "an edge is in a newer generation, so a recovery has replaced this control plane. Stop this node with `systemctl stop cinnabar-control`");
+        tracing::error!(
+            %held,
+            %head,
+            "an edge is in a newer generation, so a recovery has replaced this control plane. Stop this node with \
+             `systemctl stop cinnabar-control`"
+        );
         let message = format!("this control plane is in generation {}, which a recovery has replaced", head.generation);
         return Err(reject(RefusedKind::Generation, message));
     }
@@ -208,8 +239,8 @@ fn check_history(source: &Source, greeting: &Greeting) -> Result<(), ServeEnd> {
     }
 }
 
-/// Rejects a node that does not know the cluster's feature level, because it could not read new records. This runs at the start of a stream
-/// and whenever the settings change ([`watch_registry`]).
+/// Rejects a node that does not know the cluster's feature level, because it could not read new records. This runs at
+/// the start of a stream and whenever the settings change ([`watch_registry`]).
 fn check_feature_level(fanout: &Fanout, level: FeatureLevel) -> Result<(), ServeEnd> {
     let in_force = level_in_force(&fanout.state());
     if level >= in_force {
@@ -219,7 +250,8 @@ fn check_feature_level(fanout: &Fanout, level: FeatureLevel) -> Result<(), Serve
     Err(reject(RefusedKind::FeatureLevel, message))
 }
 
-/// Ends the stream when its node is revoked, has new keys, or lacks the feature level. This also works while a send waits.
+/// Ends the stream when its node is revoked, has new keys, or lacks the feature level. This also works while a send
+/// waits.
 pub(super) async fn watch_registry(
     mut registry: Changes<()>,
     source: &Source,
@@ -236,8 +268,8 @@ pub(super) async fn watch_registry(
     }
 }
 
-/// Sends an edge in an older generation the signed statements about the newer ones. Without a statement, the edge would reject the snapshot
-/// that follows.
+/// Sends an edge in an older generation the signed statements about the newer ones. Without a statement, the edge would
+/// reject the snapshot that follows.
 pub(super) async fn announce_generations(sender: &mut Sender, fanout: &Fanout, held: Position) -> Result<(), ServeEnd> {
     let state = fanout.state();
     let newest = state.generation();
@@ -252,9 +284,16 @@ pub(super) async fn announce_generations(sender: &mut Sender, fanout: &Fanout, h
             Ok(None) if generation < newest => {}
             Ok(None) | Err(_) => {
                 metrics::counter!("cinnabar_feed_generations_refused_total").increment(1);
-                tracing::error!(%held, %newest, "an edge in an older generation cannot replicate from this node, which has no recovery key signature for the newer generation");
-                let message =
-                    format!("this control plane is in generation {newest}, but has no recovery key signature for that generation");
+                tracing::error!(
+                    %held,
+                    %newest,
+                    "an edge in an older generation cannot replicate from this node, which has no recovery key \
+                     signature for the newer generation"
+                );
+                let message = format!(
+                    "this control plane is in generation {newest}, but has no recovery key signature for that \
+                     generation"
+                );
                 return Err(reject(RefusedKind::Generation, message));
             }
         }

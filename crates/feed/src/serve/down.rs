@@ -1,4 +1,5 @@
-//! The loop that sends the chain to one subscriber: change sets from the window, checkpoints, and a snapshot if the window is too short.
+//! The loop that sends the chain to one subscriber: change sets from the window, checkpoints, and a snapshot if the
+//! window is too short.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -59,7 +60,19 @@ impl<'a> Downward<'a> {
         let keys = KeySender::new(source, node, wanted, &greeting);
         let held = greeting.held;
 
-        Self { sender, source, node, wanted, upward, greeting, keys, held, last_checkpoint: 0, round: None, path: Vec::new() }
+        Self {
+            sender,
+            source,
+            node,
+            wanted,
+            upward,
+            greeting,
+            keys,
+            held,
+            last_checkpoint: 0,
+            round: None,
+            path: Vec::new(),
+        }
     }
 
     /// Sends what follows the subscriber's position until the stream ends.
@@ -77,11 +90,13 @@ impl<'a> Downward<'a> {
             let Next { after, round, head } = fanout.find_next(self.held)?;
             self.send_news(round).await?;
             if !presented && matches!(after, After::Tail(_) | After::Current | After::Behind) {
-                // The subscriber's history agrees with this node's, so the position that it presents counts from now on.
+                // The subscriber's history agrees with this node's, so the position that it presents counts from now
+                // on.
                 presented = true;
                 self.upward.record_presented(self.greeting.position(), self.greeting.shown);
             }
-            let is_last = matches!(&after, After::Current) || matches!(&after, After::Tail(tail) if tail.end.position == head);
+            let is_last =
+                matches!(&after, After::Current) || matches!(&after, After::Tail(tail) if tail.end.position == head);
             let skips = self.keys.take_missed_epoch() && matches!(after, After::Tail(_));
             hold = (skips || !is_last).then(|| hold.unwrap_or_else(|| fanout.hold_window()));
             match after {
@@ -124,7 +139,8 @@ impl<'a> Downward<'a> {
         self.sender.send(Message::Welcome(welcome)).await
     }
 
-    /// Sends the keys and the path if they have changed. A node that was revoked gets nothing of the state in which that happened.
+    /// Sends the keys and the path if they have changed. A node that was revoked gets nothing of the state in which
+    /// that happened.
     async fn send_news(&mut self, round: Round) -> Result<(), ServeEnd> {
         let before = self.round.replace(round);
         if before.is_none_or(|before| before.keys != round.keys) {
@@ -158,7 +174,10 @@ impl<'a> Downward<'a> {
 
     /// Sends the newest checkpoint that the subscriber lacks, and that does not go beyond its position.
     async fn send_checkpoint(&mut self) -> Result<(), ServeEnd> {
-        let Some((number, checkpoint)) = self.source.fanout().find_checkpoint(self.position(), self.last_checkpoint) else { return Ok(()) };
+        let Some((number, checkpoint)) = self.source.fanout().find_checkpoint(self.position(), self.last_checkpoint)
+        else {
+            return Ok(());
+        };
         self.last_checkpoint = number;
         self.sender.send(checkpoint).await
     }
@@ -218,7 +237,8 @@ impl<'a> Downward<'a> {
         Ok(())
     }
 
-    /// Waits in the queue, and tells the subscriber its place. An older edge would take the wait for silence, so it need not wait.
+    /// Waits in the queue, and tells the subscriber its place. An older edge would take the wait for silence, so it
+    /// need not wait.
     async fn wait_for_turn(&mut self) -> Result<Option<Ticket<'a>>, ServeEnd> {
         let source = self.source;
         let fanout = source.fanout();

@@ -1,8 +1,8 @@
 //! Key envelopes on a stream: those of the subscriber, and if it is a relay, those of the nodes below it.
 //!
-//! An envelope is sealed to one node, and the chain has the commitment of its key. So a relay can pass it on, but neither open nor forge
-//! it. Keys go down before the change sets that need them. A stream looks them up only when the fanout says that they may have changed,
-//! and at each tick for a node that still lacks one.
+//! An envelope is sealed to one node, and the chain has the commitment of its key. So a relay can pass it on, but
+//! neither open nor forge it. Keys go down before the change sets that need them. A stream looks them up only when the
+//! fanout says that they may have changed, and at each tick for a node that still lacks one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,7 +31,8 @@ use crate::{
     relay::NODES_BELOW_MAX,
 };
 
-/// A relay may ask for this many nodes that are not in the registry here. Honest ones have just joined, or were revoked long ago.
+/// A relay may ask for this many nodes that are not in the registry here. Honest ones have just joined, or were revoked
+/// long ago.
 const STRANGERS_MAX: usize = 1024;
 /// A relay passes these requests on, so it allows fewer. Otherwise one subscriber could use up the places of all.
 const STRANGERS_AT_RELAY_MAX: usize = 64;
@@ -71,7 +72,8 @@ impl<'a> Wanted<'a> {
     pub(super) fn update(&self, request: &proto::KeysWanted) {
         let state = self.source.fanout().state();
         let below = &mut *self.below.lock();
-        let strangers_max = if matches!(self.source, Source::Relay(_)) { STRANGERS_AT_RELAY_MAX } else { STRANGERS_MAX };
+        let strangers_max =
+            if matches!(self.source, Source::Relay(_)) { STRANGERS_AT_RELAY_MAX } else { STRANGERS_MAX };
         let mut added = Vec::new();
         let mut dropped = Vec::new();
         for node in request.dropped.iter().copied().map(NodeId::new) {
@@ -101,7 +103,8 @@ impl<'a> Wanted<'a> {
         self.grown.notify_one();
     }
 
-    /// Takes a request, and then waits if the relay asks too quickly. Each answer costs a lookup, and may cost a signature.
+    /// Takes a request, and then waits if the relay asks too quickly. Each answer costs a lookup, and may cost a
+    /// signature.
     pub(super) async fn update_slowly(&self, request: &proto::KeysWanted) {
         self.update(request);
         let clock = &self.source.fanout().clock;
@@ -120,15 +123,22 @@ impl<'a> Wanted<'a> {
         self.grown.notified().await;
     }
 
-    /// Gives a relay a moment to fetch the keys that the subscriber is about to need. If they do not come, a subscriber that has a copy is
-    /// rejected: a new epoch wraps old data keys too, so it could no longer open what it serves now.
+    /// Gives a relay a moment to fetch the keys that the subscriber is about to need. If they do not come, a subscriber
+    /// that has a copy is rejected: a new epoch wraps old data keys too, so it could no longer open what it serves now.
     pub(super) async fn wait_for_keys(&self, greeting: &Greeting) -> Result<(), ServeEnd> {
         let Source::Relay(relay) = self.source else { return Ok(()) };
         let state = relay.fanout.state();
-        let domains = if greeting.is_relay { state.domains() } else { state.domains_of_node(self.subscriber).unwrap_or_default() };
-        let is_needed =
-            |epoch: &KekEpochRecord| matches!(epoch.state, KekState::Active | KekState::Retired) && domains.contains(&epoch.domain);
-        let lacks_epoch = read_epochs(&state).iter().any(|epoch| is_needed(epoch) && !greeting.holds.contains(&epoch_to_proto(epoch)));
+        let domains = if greeting.is_relay {
+            state.domains()
+        } else {
+            state.domains_of_node(self.subscriber).unwrap_or_default()
+        };
+        let is_needed = |epoch: &KekEpochRecord| {
+            matches!(epoch.state, KekState::Active | KekState::Retired) && domains.contains(&epoch.domain)
+        };
+        let lacks_epoch = read_epochs(&state)
+            .iter()
+            .any(|epoch| is_needed(epoch) && !greeting.holds.contains(&epoch_to_proto(epoch)));
         if !lacks_epoch && !relay.fanout.have_epochs_changed_after(greeting.position().unwrap_or_default()) {
             return Ok(());
         }
@@ -139,7 +149,10 @@ impl<'a> Wanted<'a> {
         let has_all = || relay.has_keys(edges.iter().copied());
         self.source.wait_until(KEYS_TIMEOUT, || !relay.has_upstream() || has_all()).await;
         if lacks_epoch && greeting.held.is_some() && !has_all() {
-            return Err(reject(RefusedKind::Unavailable, "this relay cannot fetch the node's wrapped KEKs: use another upstream"));
+            return Err(reject(
+                RefusedKind::Unavailable,
+                "this relay cannot fetch the node's wrapped KEKs: use another upstream",
+            ));
         }
         Ok(())
     }
@@ -162,7 +175,11 @@ impl<'a> Wanted<'a> {
     /// Returns true if the relay wants these keys and does not have them yet.
     fn record_sent(&self, keys: &proto::NodeKeys) -> bool {
         let checksum = crc32c::crc32c(&keys.encode_to_vec());
-        self.below.lock().nodes.get_mut(&NodeId::new(keys.node)).is_some_and(|sent| sent.replace(checksum) != Some(checksum))
+        self.below
+            .lock()
+            .nodes
+            .get_mut(&NodeId::new(keys.node))
+            .is_some_and(|sent| sent.replace(checksum) != Some(checksum))
     }
 }
 
@@ -184,7 +201,8 @@ pub(super) struct KeySender<'a> {
     /// The epochs that the subscriber has got. For a relay, these are all epochs that it has seen in the chain.
     holds: Vec<proto::KeyEpoch>,
     has_missed_epoch: bool,
-    /// The nodes that had no envelope for one of their epochs. An envelope alone changes nothing in the chain, so it wakes nobody.
+    /// The nodes that had no envelope for one of their epochs. An envelope alone changes nothing in the chain, so it
+    /// wakes nobody.
     lacking: BTreeSet<NodeId>,
 }
 
@@ -192,17 +210,31 @@ impl<'a> KeySender<'a> {
     pub(super) fn new(source: &'a Source, node: NodeId, wanted: &'a Wanted<'a>, greeting: &Greeting) -> Self {
         let is_relay = greeting.is_relay;
         let holds = greeting.holds.clone();
-        Self { source, node, wanted, is_relay, envelopes: Vec::new(), holds, has_missed_epoch: false, lacking: BTreeSet::new() }
+        Self {
+            source,
+            node,
+            wanted,
+            is_relay,
+            envelopes: Vec::new(),
+            holds,
+            has_missed_epoch: false,
+            lacking: BTreeSet::new(),
+        }
     }
 
-    /// Returns true once if an epoch has come and gone without the subscriber. Its envelopes are destroyed, so neither the subscriber nor
-    /// the nodes below it could open the states in between. They must skip them.
+    /// Returns true once if an epoch has come and gone without the subscriber. Its envelopes are destroyed, so neither
+    /// the subscriber nor the nodes below it could open the states in between. They must skip them.
     pub(super) fn take_missed_epoch(&mut self) -> bool {
         std::mem::take(&mut self.has_missed_epoch)
     }
 
     /// Sends the keys that have changed between two rounds, and those that a relay has newly asked for.
-    pub(super) async fn send_changes(&mut self, sender: &mut Sender, before: Option<Round>, round: Round) -> Result<(), ServeEnd> {
+    pub(super) async fn send_changes(
+        &mut self,
+        sender: &mut Sender,
+        before: Option<Round>,
+        round: Round,
+    ) -> Result<(), ServeEnd> {
         let fanout = self.source.fanout();
         let mut changed = match before {
             Some(before) if before.keys == round.keys => Some(Vec::new()),
@@ -238,14 +270,17 @@ impl<'a> KeySender<'a> {
         let new = found.filter(|found| *found != self.envelopes);
         if new.is_some() || self.is_relay {
             let domains = if self.is_relay { state.domains() } else { state.domains_of_node(self.node)? };
-            let is_held =
-                |epoch: &KekEpochRecord| self.holds.iter().any(|held| held.domain == epoch.domain.as_str() && held.epoch >= epoch.n.get());
-            self.has_missed_epoch |=
-                epochs.iter().any(|epoch| epoch.state == KekState::Destroyed && domains.contains(&epoch.domain) && !is_held(epoch));
+            let is_held = |epoch: &KekEpochRecord| {
+                self.holds.iter().any(|held| held.domain == epoch.domain.as_str() && held.epoch >= epoch.n.get())
+            };
+            self.has_missed_epoch |= epochs
+                .iter()
+                .any(|epoch| epoch.state == KekState::Destroyed && domains.contains(&epoch.domain) && !is_held(epoch));
         }
         if let Some(new) = &new {
             self.envelopes.clone_from(new);
-            self.holds = new.iter().map(|sent| proto::KeyEpoch { domain: sent.domain.clone(), epoch: sent.epoch }).collect();
+            self.holds =
+                new.iter().map(|sent| proto::KeyEpoch { domain: sent.domain.clone(), epoch: sent.epoch }).collect();
         }
         if self.is_relay {
             self.holds = epochs.iter().map(epoch_to_proto).collect();
@@ -283,8 +318,13 @@ impl<'a> KeySender<'a> {
         envelopes: &[proto::Envelope],
     ) -> Result<(), RecordError> {
         let domains = state.domains_of_node(node)?;
-        let has = |epoch: &KekEpochRecord| envelopes.iter().any(|one| one.domain == epoch.domain.as_str() && one.epoch == epoch.n.get());
-        if epochs.iter().any(|epoch| epoch.state != KekState::Destroyed && domains.contains(&epoch.domain) && !has(epoch)) {
+        let has = |epoch: &KekEpochRecord| {
+            envelopes.iter().any(|one| one.domain == epoch.domain.as_str() && one.epoch == epoch.n.get())
+        };
+        if epochs
+            .iter()
+            .any(|epoch| epoch.state != KekState::Destroyed && domains.contains(&epoch.domain) && !has(epoch))
+        {
             self.lacking.insert(node);
         }
         Ok(())
@@ -292,7 +332,11 @@ impl<'a> KeySender<'a> {
 
     /// Ends the stream, because the subscriber would stay locked and not know why.
     fn reject_unreadable(&self, error: &RecordError) -> ServeEnd {
-        tracing::error!(node = %self.node, error = types::with_causes(error), "cannot read a subscriber's wrapped KEKs");
+        tracing::error!(
+            node = %self.node,
+            error = types::with_causes(error),
+            "cannot read a subscriber's wrapped KEKs"
+        );
         reject(RefusedKind::Unavailable, "this node cannot read its wrapped KEKs: use another upstream")
     }
 }

@@ -28,7 +28,8 @@ impl Sender {
         Self { half, clock, within, is_stuck: false }
     }
 
-    /// Sends a message, or gives up after the deadline. Nobody then knows if the message was sent, so the stream must end.
+    /// Sends a message, or gives up after the deadline. Nobody then knows if the message was sent, so the stream must
+    /// end.
     pub(super) async fn send(&mut self, frame: impl Into<Frame>) -> Result<(), ServeEnd> {
         self.send_holding(frame.into(), &mut None).await
     }
@@ -47,7 +48,8 @@ impl Sender {
             sent = timeout(&*self.clock, self.within + transfer, sending).await;
         }
         self.is_stuck = sent.is_none();
-        sent.ok_or_else(|| reject(RefusedKind::TooSlow, "the subscriber has stopped reading"))?.map_err(ServeEnd::Closed)
+        sent.ok_or_else(|| reject(RefusedKind::TooSlow, "the subscriber has stopped reading"))?
+            .map_err(ServeEnd::Closed)
     }
 
     /// Tries to send the last message of the stream.

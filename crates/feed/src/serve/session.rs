@@ -57,16 +57,21 @@ pub(super) fn reject(kind: RefusedKind, message: impl Into<String>) -> ServeEnd 
 
 pub(super) fn reject_fork(position: Position) -> ServeEnd {
     metrics::counter!("cinnabar_feed_forks_total").increment(1);
-    tracing::error!(%position, "fork: an edge has a different history than this node. Check if one of them was restored from an old backup");
+    tracing::error!(
+        %position,
+        "fork: an edge has a different history than this node. Check if one of them was restored from an old backup"
+    );
     reject(RefusedKind::Fork, format!("histories differ at {position}"))
 }
 
 /// Returns the time in milliseconds for which a rejected subscriber should stay away from this node.
 pub(super) const fn retry_after(kind: RefusedKind) -> u64 {
     match kind {
-        RefusedKind::Revoked | RefusedKind::Fork | RefusedKind::Generation | RefusedKind::WrongCluster | RefusedKind::UnknownChain => {
-            60_000
-        }
+        RefusedKind::Revoked
+        | RefusedKind::Fork
+        | RefusedKind::Generation
+        | RefusedKind::WrongCluster
+        | RefusedKind::UnknownChain => 60_000,
         RefusedKind::NotRegistered | RefusedKind::FeatureLevel | RefusedKind::Duplicate => 10_000,
         _ => 0,
     }

@@ -100,7 +100,9 @@ impl Source {
     pub(super) fn find_envelopes(&self, node: NodeId) -> Result<Option<Vec<proto::Envelope>>, RecordError> {
         match self {
             Self::Control(publisher) => publisher.find_envelopes(node).map(Some),
-            Self::Relay(relay) => Ok(relay.find_keys(node).filter(|keys| keys.revocation.is_none()).map(|keys| keys.envelopes)),
+            Self::Relay(relay) => {
+                Ok(relay.find_keys(node).filter(|keys| keys.revocation.is_none()).map(|keys| keys.envelopes))
+            }
         }
     }
 
@@ -112,7 +114,8 @@ impl Source {
         }
     }
 
-    /// Returns a rejection that proves to `node` that it was revoked. A relay cannot sign one, and passes on that of its upstream.
+    /// Returns a rejection that proves to `node` that it was revoked. A relay cannot sign one, and passes on that of
+    /// its upstream.
     pub(super) async fn prove_revocation(&self, node: NodeId) -> Option<proto::Refused> {
         match self {
             Self::Control(publisher) => Some(publisher.prove_revocation(node)),

@@ -1,4 +1,5 @@
-//! The messages that come up a stream: the subscriber says what it holds and how it is, and a relay passes that on for the nodes below it.
+//! The messages that come up a stream: the subscriber says what it holds and how it is, and a relay passes that on for
+//! the nodes below it.
 
 use parking_lot::Mutex;
 use seams::mutation::{self, Mutation};
@@ -28,7 +29,8 @@ pub(super) struct Upward {
     source: Source,
     pub(super) claim: StreamClaim,
     inbox: Inbox,
-    /// The subscriber acknowledges each change up to this position. None if it acknowledges all changes unasked, or follows a relay.
+    /// The subscriber acknowledges each change up to this position. None if it acknowledges all changes unasked, or
+    /// follows a relay.
     asked: Option<Mutex<Position>>,
 }
 
@@ -36,7 +38,8 @@ impl Upward {
     /// Makes this the stream that speaks for `node`.
     pub(super) fn begin(source: &Source, node: NodeId, hello: &proto::Hello) -> Self {
         let acks = &source.fanout().acks;
-        let (claim, duplicate) = acks.claim_with_ids(node, FeatureLevel::new(hello.feature_level), hello.streams.as_ref());
+        let (claim, duplicate) =
+            acks.claim_with_ids(node, FeatureLevel::new(hello.feature_level), hello.streams.as_ref());
         if let Some(keepers) = &hello.keepers {
             claim.report_keepers(keepers.clone());
         }
@@ -45,11 +48,15 @@ impl Upward {
         claim.report_condition(hello.condition.clone().unwrap_or_else(version_only));
         if duplicate {
             metrics::counter!("cinnabar_feed_duplicate_streams_total").increment(1);
-            tracing::error!(%node, "one node id opened a second stream; closed the first. If this repeats, two machines share an identity");
+            tracing::error!(
+                %node,
+                "one node id opened a second stream; closed the first. If this repeats, two machines share an identity"
+            );
         }
         let inbox = Inbox::open(acks, node, hello);
-        let is_on_demand =
-            hello.acks_on_demand && inbox.mode() == ReportMode::Direct && level_in_force(&source.fanout().state()) >= ON_DEMAND_LEVEL;
+        let is_on_demand = hello.acks_on_demand
+            && inbox.mode() == ReportMode::Direct
+            && level_in_force(&source.fanout().state()) >= ON_DEMAND_LEVEL;
         Self { source: source.clone(), claim, inbox, asked: is_on_demand.then(Mutex::default) }
     }
 
@@ -122,14 +129,20 @@ impl Upward {
         let known = Known { cluster: fanout.options.cluster, state: &state, contradicts: &contradicts };
         self.inbox.receive(reports, &known).await.map_err(|bad| {
             metrics::counter!("cinnabar_feed_reports_refused_total").increment(1);
-            tracing::error!(node = %self.claim.node, reason = %bad, "closed the stream of a subscriber that sent invalid reports. If this repeats, revoke it with `cinnabar node revoke`");
+            tracing::error!(
+                node = %self.claim.node,
+                reason = %bad,
+                "closed the stream of a subscriber that sent invalid reports. If this repeats, revoke it with \
+                 `cinnabar node revoke`"
+            );
             reject(RefusedKind::Protocol, bad.to_string())
         })
     }
 
     fn receive_ack(&self, ack: proto::Ack) -> Result<(), ServeEnd> {
         let fanout = self.source.fanout();
-        let position: Position = ack.position.ok_or_else(|| reject(RefusedKind::Protocol, "an acknowledgement without a position"))?.into();
+        let position: Position =
+            ack.position.ok_or_else(|| reject(RefusedKind::Protocol, "an acknowledgement without a position"))?.into();
         let hash = hash_from_bytes(&ack.chain_hash)
             .map_err(|_| reject(RefusedKind::Protocol, "an acknowledgement's hash is not 32 bytes long"))?;
         if position > fanout.head() {

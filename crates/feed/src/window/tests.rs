@@ -38,7 +38,8 @@ fn point(set: &ChangeSet) -> SigningPoint {
     }
 }
 
-const START: SigningPoint = SigningPoint { position: at_zero(), chain_hash: Hash::ZERO, state_root: Hash::ZERO, signer_set: 1 };
+const START: SigningPoint =
+    SigningPoint { position: at_zero(), chain_hash: Hash::ZERO, state_root: Hash::ZERO, signer_set: 1 };
 
 const fn at_zero() -> Position {
     Position::new(Generation::new(0), Revision::new(0))
@@ -62,7 +63,11 @@ fn short(after: &After) -> String {
         After::Tail(tail) => {
             let sets: Vec<_> = tail.sets.iter().map(|set| ChangeSet::decode(set.clone()).unwrap()).collect();
             let revisions: Vec<String> = sets.iter().map(|set| set.position().revision.to_string()).collect();
-            assert_eq!(tail.end.state_root, state_root(tail.end.position.revision.get()), "the end is where a root is known");
+            assert_eq!(
+                tail.end.state_root,
+                state_root(tail.end.position.revision.get()),
+                "the end is where a root is known"
+            );
             assert_eq!(sets.last().map(|set| set.hash), Some(tail.end.chain_hash));
             revisions.join(",")
         }
@@ -115,7 +120,11 @@ fn window_tail_ends_at_a_signing_point_within_the_bound() {
     assert_eq!(from(1, 4 * one), "2,3,4,5");
     assert_eq!(from(1, 6 * one), "2,3,4,5,6", "a run that fits in part is left for the next batch");
     assert_eq!(from(2, 7 * one), "3,4,5,6,7,8");
-    assert_eq!(short(&window.after(Position::default(), Hash::ZERO, 0)), "1", "who holds nothing gets all when all is here");
+    assert_eq!(
+        short(&window.after(Position::default(), Hash::ZERO, 0)),
+        "1",
+        "who holds nothing gets all when all is here"
+    );
 }
 
 #[test]
@@ -132,7 +141,11 @@ fn window_is_bounded_by_bytes_and_keeps_the_newest_run() {
 #[test]
 fn window_drops_old_change_sets_down_to_the_bytes_that_it_keeps() {
     let sets = chain(8, 1000);
-    let limits = WindowLimits { bytes_kept: 2 * sets[0].encoded().len(), age_max: Duration::from_millis(10), ..WindowLimits::default() };
+    let limits = WindowLimits {
+        bytes_kept: 2 * sets[0].encoded().len(),
+        age_max: Duration::from_millis(10),
+        ..WindowLimits::default()
+    };
     let mut window = window(limits, &sets, &[4, 4]);
     for (now, left) in [(11, 8), (14, 5), (1000, 2)] {
         window.drop_old(UnixMillis::new(now));
@@ -147,7 +160,12 @@ fn window_begins_anew_when_the_state_was_replaced_and_passes_over_what_comes_aga
     let mut window = window(WindowLimits::default(), &sets[..4], &[4]);
     window.push(&sets[2..5], point(&sets[4]), true);
     assert_eq!((window.entries.len(), window.tip()), (5, point(&sets[4])), "what was there already is passed over");
-    let far = SigningPoint { position: at(50), chain_hash: Hash::from_bytes([5; 32]), state_root: state_root(50), signer_set: 1 };
+    let far = SigningPoint {
+        position: at(50),
+        chain_hash: Hash::from_bytes([5; 32]),
+        state_root: state_root(50),
+        signer_set: 1,
+    };
     window.push(&[], far, true);
     assert!(window.entries.is_empty());
     assert_eq!(short(&window.after(at(5), sets[4].hash, 0)), "behind");

@@ -1,5 +1,5 @@
-//! Crashes at any moment and damage to any file, by seed. Readers never see positions go back, acknowledged changes are still there
-//! afterwards, and in the end the edge has everything.
+//! Crashes at any moment and damage to any file, by seed. Readers never see positions go back, acknowledged changes are
+//! still there afterwards, and in the end the edge has everything.
 
 use feed::{Cut, FollowerCore};
 use proptest::prelude::*;
@@ -9,8 +9,8 @@ use wire::internal::{SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
 use crate::harness::{Edge, TestCluster, batch, checkpoint, down, position_and_state_root, put};
 
-/// The messages that take a core to revision `to`: change sets or a snapshot, and the newest tick that was applied by then. If `to` is
-/// before the tip, they come from a lagging control node that confirms old ticks.
+/// The messages that take a core to revision `to`: change sets or a snapshot, and the newest tick that was applied by
+/// then. If `to` is before the tip, they come from a lagging control node that confirms old ticks.
 fn catch_up(cluster: &TestCluster, core: &FollowerCore, to: u64, snapshot: bool) -> Vec<SubscribeDown> {
     let held = core.synced().map_or(0, |synced| synced.position.revision.get());
     let mut messages = Vec::new();
@@ -24,7 +24,10 @@ fn catch_up(cluster: &TestCluster, core: &FollowerCore, to: u64, snapshot: bool)
     }
     let ticks = cluster.ticks.iter().rev();
     messages.extend(
-        ticks.filter(|(revision, _)| *revision <= to).take(1).map(|(revision, time)| checkpoint(&cluster.checkpoint_of(*revision, *time))),
+        ticks
+            .filter(|(revision, _)| *revision <= to)
+            .take(1)
+            .map(|(revision, time)| checkpoint(&cluster.checkpoint_of(*revision, *time))),
     );
     messages
 }
@@ -47,7 +50,15 @@ impl Run {
         edge.snapshot_every_bytes = 2000;
         edge.segment_bytes = 16 << 10;
         let core = Some(edge.open());
-        Self { cluster, edge, entropy: SimEntropy::new(seed), core, acknowledged: None, corrupt: false, history: Vec::new() }
+        Self {
+            cluster,
+            edge,
+            entropy: SimEntropy::new(seed),
+            core,
+            acknowledged: None,
+            corrupt: false,
+            history: Vec::new(),
+        }
     }
 
     fn pick(&self, below: u64) -> u64 {
@@ -120,7 +131,8 @@ impl Run {
             1 => self.edge.table.tamper(|records| drop(records.pop_last())),
             2 => self.edge.remove_files("edge/log/"),
             _ => {
-                let files: Vec<_> = self.edge.files("edge/").into_iter().filter(|path| !path.ends_with("mark")).collect();
+                let files: Vec<_> =
+                    self.edge.files("edge/").into_iter().filter(|path| !path.ends_with("mark")).collect();
                 let path = &files[self.pick(files.len() as u64) as usize];
                 let length = self.edge.disk.open(path, seams::OpenMode::Read).unwrap().len().unwrap();
                 if length > 0 {
@@ -138,11 +150,16 @@ impl Run {
         self.crash(false);
     }
 
-    /// Checks that the shown state is the plane's state at exactly that position. The witness itself checks that positions never go back.
+    /// Checks that the shown state is the plane's state at exactly that position. The witness itself checks that
+    /// positions never go back.
     fn check(&mut self) {
         if let Some(served) = self.edge.seen.served() {
             let (position, state_root) = position_and_state_root(&served);
-            assert_eq!(state_root, self.cluster.history[position.revision.get() as usize].state_root(), "at {position}");
+            assert_eq!(
+                state_root,
+                self.cluster.history[position.revision.get() as usize].state_root(),
+                "at {position}"
+            );
         }
         self.history.push(format!("{:?} {:?}", self.acknowledged, self.edge.seen.position()));
     }
@@ -218,7 +235,10 @@ proptest! {
             } else {
                 vec![batch(&cluster.sets[from..to], Some(signed))]
             };
-            let messages = messages.into_iter().filter(|message| !matches!(&message.message, Some(Message::Batch(b)) if b.change_sets_encoded.is_empty()));
+            let messages = messages.into_iter().filter(|message| !matches!(
+                &message.message,
+                Some(Message::Batch(b)) if b.change_sets_encoded.is_empty()
+            ));
             core.handle(messages.collect()).unwrap();
             from = to;
             match then {

@@ -6,7 +6,8 @@ use std::{
 };
 
 use feed::{
-    FeedError, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, Inline, Liveness, NoKeys, Offload, SyncState,
+    FeedError, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, Inline, Liveness, NoKeys,
+    Offload, SyncState,
 };
 use futures::FutureExt;
 use seams::sim::{DiskFaults, SimEntropy};
@@ -15,7 +16,9 @@ use tokio_util::sync::CancellationToken;
 use types::{NodeId, Position};
 use wire::internal::{SubscribeDown, SubscribeUp, subscribe_up::Message as Up};
 
-use crate::harness::{CLUSTER, Dialer, EDGE, Edge, Line, TestCluster, at, batch, checkpoint, line, options, other_key, served, settle};
+use crate::harness::{
+    CLUSTER, Dialer, EDGE, Edge, Line, TestCluster, at, batch, checkpoint, line, options, other_key, served, settle,
+};
 
 /// A running follower and the handles to steer it.
 pub(crate) struct Running {
@@ -29,7 +32,12 @@ pub(crate) fn start(cluster: &TestCluster, core: FollowerCore, node: NodeId) -> 
     start_with(cluster, core, node, Arc::new(Inline))
 }
 
-pub(crate) fn start_relaying(cluster: &TestCluster, mut core: FollowerCore, node: NodeId, relay: &Arc<feed::Relay>) -> Running {
+pub(crate) fn start_relaying(
+    cluster: &TestCluster,
+    mut core: FollowerCore,
+    node: NodeId,
+    relay: &Arc<feed::Relay>,
+) -> Running {
     core.feed_relay(relay.clone());
     spawn_follower(cluster, core, node, Arc::new(Inline), |follower| follower.with_hook(relay.hook()))
 }
@@ -77,7 +85,12 @@ impl Running {
 }
 
 /// Advances the clock in small steps while the tasks run, until `done` accepts the follower's status.
-async fn pass_until(cluster: &TestCluster, running: &mut Running, what: &str, done: impl Fn(&FollowerStatus) -> bool) -> FollowerStatus {
+async fn pass_until(
+    cluster: &TestCluster,
+    running: &mut Running,
+    what: &str,
+    done: impl Fn(&FollowerStatus) -> bool,
+) -> FollowerStatus {
     for _ in 0..600 {
         settle().await;
         if let Some(Ok(status)) = running.status.wait_for(&done).now_or_never() {

@@ -1,4 +1,5 @@
-//! An edge rejects every kind of bad message with its own fault name, never shows it, and continues when a good stream follows.
+//! An edge rejects every kind of bad message with its own fault name, never shows it, and continues when a good stream
+//! follows.
 
 use std::sync::Arc;
 
@@ -12,8 +13,8 @@ use types::{ChainId, ClusterId, Generation, Hash, NodeId, Position, Revision, Un
 use wire::internal::{SubscribeDown, subscribe_down::Message};
 
 use crate::harness::{
-    CLUSTER, CONTROL, Edge, TestCluster, START_MS, at, batch, checkpoint, delete, fault_of, next_set, other_key, position_and_state_root, put,
-    record, signing_key, take,
+    CLUSTER, CONTROL, Edge, START_MS, TestCluster, at, batch, checkpoint, delete, fault_of, next_set, other_key,
+    position_and_state_root, put, record, signing_key, take,
 };
 
 /// A plane at revision 5, and an edge that has followed up to revision 3.
@@ -58,19 +59,43 @@ pub(crate) fn stream_that_is_wrong_is_rejected_by_name_never_shown_and_healed() 
         Arc::new(ChangeSet::from_claims(set.header, vec![put(1, "another")], set.hash))
     };
     let left_out = Arc::new(ChangeSet::from_claims(cluster.sets[3].header, vec![], cluster.sets[3].hash));
-    let other_branch =
-        Arc::new(ChangeSet::new(ChainId::new(0), at(4), UnixMillis::new(START_MS), Hash::from_bytes([8; 32]), vec![put(1, "x")]));
-    let control_only =
-        Arc::new(next_set(&held, START_MS, vec![state::Change { key: TypedKey::Totals.encode(), value: Some(Bytes::from_static(b"1")) }]));
-    let other_chain = Arc::new(ChangeSet::new(ChainId::new(3), at(4), UnixMillis::new(START_MS), held.chain_hash(), vec![put(1, "x")]));
+    let other_branch = Arc::new(ChangeSet::new(
+        ChainId::new(0),
+        at(4),
+        UnixMillis::new(START_MS),
+        Hash::from_bytes([8; 32]),
+        vec![put(1, "x")],
+    ));
+    let control_only = Arc::new(next_set(
+        &held,
+        START_MS,
+        vec![state::Change { key: TypedKey::Totals.encode(), value: Some(Bytes::from_static(b"1")) }],
+    ));
+    let other_chain = Arc::new(ChangeSet::new(
+        ChainId::new(3),
+        at(4),
+        UnixMillis::new(START_MS),
+        held.chain_hash(),
+        vec![put(1, "x")],
+    ));
     let generation = Position::new(Generation::new(2), Revision::new(4));
-    let other_generation =
-        Arc::new(ChangeSet::new(ChainId::new(0), generation, UnixMillis::new(START_MS), held.chain_hash(), vec![put(1, "x")]));
-    let no_settings = Arc::new(next_set(&held, START_MS, vec![state::Change { key: TypedKey::Settings.encode(), value: None }]));
+    let other_generation = Arc::new(ChangeSet::new(
+        ChainId::new(0),
+        generation,
+        UnixMillis::new(START_MS),
+        held.chain_hash(),
+        vec![put(1, "x")],
+    ));
+    let no_settings =
+        Arc::new(next_set(&held, START_MS, vec![state::Change { key: TypedKey::Settings.encode(), value: None }]));
     let set_two = {
         let mut settings = SettingsRecord::defaults(CLUSTER);
         settings.signer_set = 2;
-        Arc::new(next_set(&held, START_MS, vec![state::Change { key: TypedKey::Settings.encode(), value: Some(settings.encode()) }]))
+        Arc::new(next_set(
+            &held,
+            START_MS,
+            vec![state::Change { key: TypedKey::Settings.encode(), value: Some(settings.encode()) }],
+        ))
     };
     let mut bad_bit = good;
     bad_bit.signature[10] ^= 1;
@@ -101,11 +126,19 @@ pub(crate) fn stream_that_is_wrong_is_rejected_by_name_never_shown_and_healed() 
             batch(both, Some(&signed_again(good, |s| s.cluster = ClusterId::from_bytes([1; 16])))),
             "wrong_cluster",
         ),
-        ("another chain's signature", batch(both, Some(&signed_again(good, |s| s.chain = ChainId::new(1)))), "wrong_chain"),
+        (
+            "another chain's signature",
+            batch(both, Some(&signed_again(good, |s| s.chain = ChainId::new(1)))),
+            "wrong_chain",
+        ),
         ("another chain hash", batch(both, Some(&signed_again(good, |s| s.chain_hash = wrong))), "sealed_chain_hash"),
         ("another state root", batch(both, Some(&signed_again(good, |s| s.state_root = wrong))), "sealed_state_root"),
         ("no change sets", batch(&[], Some(&good)), "protocol"),
-        ("a signer set from nowhere", batch(std::slice::from_ref(&set_two), Some(&signed_after(&held, &set_two))), "untrusted_signer_set"),
+        (
+            "a signer set from nowhere",
+            batch(std::slice::from_ref(&set_two), Some(&signed_after(&held, &set_two))),
+            "untrusted_signer_set",
+        ),
         (
             "no settings any more",
             batch(std::slice::from_ref(&no_settings), Some(&signed_after(&held, &no_settings))),
@@ -118,13 +151,20 @@ pub(crate) fn stream_that_is_wrong_is_rejected_by_name_never_shown_and_healed() 
     for (case, message, fault) in cases {
         assert_eq!(fault_of(core.handle(vec![message])), fault, "{case}");
         core.forget_stream();
-        assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), before, "{case}: nothing is shown");
+        assert_eq!(
+            edge.seen.served().map(|served| position_and_state_root(&served)),
+            before,
+            "{case}: nothing is shown"
+        );
         assert_eq!(core.synced().map(|synced| synced.position), Some(at(3)), "{case}: nothing is held");
     }
     // The good stream continues from here.
     let handled = take(&mut core, batch(both, Some(&good)));
     assert_eq!(handled.acknowledge.map(|synced| synced.position), Some(at(5)));
-    assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((at(5), cluster.propagated().state_root())));
+    assert_eq!(
+        edge.seen.served().map(|served| position_and_state_root(&served)),
+        Some((at(5), cluster.propagated().state_root()))
+    );
     // The disk has the same state after a restart.
     core.close().unwrap();
     assert_eq!(edge.open().synced().map(|synced| synced.position), Some(at(5)));
@@ -156,7 +196,11 @@ fn unsigned_change_sets_wait_for_their_signature_and_are_dropped_with_the_stream
     // If the unsigned sets were still held, this batch would be rejected as a repeat.
     take(&mut core, batch(&cluster.sets[3..4], None));
     let handled = take(&mut core, batch(&cluster.sets[4..5], Some(&cluster.sign())));
-    assert_eq!(handled.acknowledge.map(|synced| synced.position), Some(at(5)), "parts of one batch are signed by its last");
+    assert_eq!(
+        handled.acknowledge.map(|synced| synced.position),
+        Some(at(5)),
+        "parts of one batch are signed by its last"
+    );
 }
 
 #[test]
@@ -200,13 +244,19 @@ pub(crate) fn checkpoint_forged_is_rejected_older_is_passed_over_and_only_a_newe
         ("another chain's", change(|s| s.chain = ChainId::new(9)), "wrong_chain"),
         ("another root", change(|s| s.state_root = Hash::from_bytes([1; 32])), "checkpoint_fork"),
         ("another hash", change(|s| s.chain_hash = Hash::from_bytes([1; 32])), "checkpoint_fork"),
-        ("another generation", change(|s| s.position = Position::new(Generation::new(2), Revision::new(5))), "wrong_generation"),
+        (
+            "another generation",
+            change(|s| s.position = Position::new(Generation::new(2), Revision::new(5))),
+            "wrong_generation",
+        ),
         ("a position not sent", cluster.checkpoint(START_MS + 9000), "checkpoint_ahead"),
     ];
     for (case, forged, fault) in cases {
         assert_eq!(fault_of(core.handle(vec![checkpoint(&forged)])), fault, "{case}");
     }
-    for (case, old) in [("the same again", good), ("an older one", change(|s| s.time = UnixMillis::new(START_MS + 1000)))] {
+    for (case, old) in
+        [("the same again", good), ("an older one", change(|s| s.time = UnixMillis::new(START_MS + 1000)))]
+    {
         let handled = take(&mut core, checkpoint(&old));
         assert_eq!(handled.passed_over.iter().map(feed::Fault::name).collect::<Vec<_>>(), ["old_checkpoint"], "{case}");
         assert!(!handled.fresh, "{case} is no sign of life");
@@ -218,7 +268,8 @@ pub(crate) fn checkpoint_forged_is_rejected_older_is_passed_over_and_only_a_newe
 
 #[test]
 fn change_set_with_a_fork_in_it_is_rejected_though_signed() {
-    // A control node signs a history that differs from the edge's. The edge rejects it because of the chain, though the signature is good.
+    // A control node signs a history that differs from the edge's. The edge rejects it because of the chain, though the
+    // signature is good.
     let (cluster, edge, mut core) = fixture();
     let branch = Arc::new(next_set(&cluster.history[2], START_MS, vec![delete(1), put(2, "other")]));
     let signed = signed_after(&cluster.history[2], &branch);
@@ -264,11 +315,18 @@ fn signer_set_that_its_predecessor_signed_takes_over_also_through_a_snapshot_and
         next.accept(set).unwrap();
         other_key().sign(next.batch_statement(CLUSTER), CONTROL, 2)
     };
-    assert_eq!(fault_of(core.handle(vec![batch(&[Arc::new(unsigned.clone())], Some(&signed(&cluster, &unsigned)))])), "untrusted_signer_set");
+    assert_eq!(
+        fault_of(core.handle(vec![batch(&[Arc::new(unsigned.clone())], Some(&signed(&cluster, &unsigned)))])),
+        "untrusted_signer_set"
+    );
     second.signatures = vec![feed::sign_signer_set(&signing_key(), CONTROL, CLUSTER, &second)];
     cluster.commit(set_changes(&second));
     let old = cluster.sign_with(&signing_key(), 1);
-    assert_eq!(fault_of(core.handle(vec![batch(&cluster.sets[5..], Some(&old))])), "wrong_signer_set", "the old set signs no more");
+    assert_eq!(
+        fault_of(core.handle(vec![batch(&cluster.sets[5..], Some(&old))])),
+        "wrong_signer_set",
+        "the old set signs no more"
+    );
     take(&mut core, batch(&cluster.sets[5..], Some(&cluster.sign_with(&other_key(), 2))));
     assert_eq!(edge.seen.position(), Some(at(6)));
     assert_eq!(fault_of(core.handle(vec![checkpoint(&cluster.checkpoint(START_MS + 1))])), "wrong_signer_set");
@@ -278,7 +336,8 @@ fn signer_set_that_its_predecessor_signed_takes_over_also_through_a_snapshot_and
     let fresh = Edge::new(&cluster.clock);
     let mut core = fresh.open();
     let cut = feed::Cut::new(cluster.propagated().clone(), cluster.sign_with(&other_key(), 2).encode(), None, 1 << 20);
-    let chunks = (0..cut.chunks()).map(|index| crate::harness::down(Message::SnapshotChunk(cut.make_chunk(index).unwrap())));
+    let chunks =
+        (0..cut.chunks()).map(|index| crate::harness::down(Message::SnapshotChunk(cut.make_chunk(index).unwrap())));
     let begin = crate::harness::down(Message::SnapshotBegin(cut.begin(0)));
     let end = crate::harness::down(Message::SnapshotEnd(wire::internal::SnapshotEnd {}));
     core.handle([begin].into_iter().chain(chunks).chain([end]).collect()).unwrap();
@@ -320,7 +379,8 @@ fn signer_whose_node_is_revoked_signs_no_more_though_it_stands_in_the_set() {
     assert_eq!(fault_of(core.handle(vec![batch(&[Arc::new(revoked)], Some(&own_statement))])), "revoked_signer");
     let cut = feed::Cut::new(next, own_statement.encode(), None, 1 << 20);
     let fresh = Edge::new(&cluster.clock);
-    let chunks = (0..cut.chunks()).map(|index| crate::harness::down(Message::SnapshotChunk(cut.make_chunk(index).unwrap())));
+    let chunks =
+        (0..cut.chunks()).map(|index| crate::harness::down(Message::SnapshotChunk(cut.make_chunk(index).unwrap())));
     let begin = crate::harness::down(Message::SnapshotBegin(cut.begin(0)));
     let end = crate::harness::down(Message::SnapshotEnd(wire::internal::SnapshotEnd {}));
     let all = [begin].into_iter().chain(chunks).chain([end]).collect();
@@ -331,7 +391,10 @@ fn signer_whose_node_is_revoked_signs_no_more_though_it_stands_in_the_set() {
 #[test]
 fn change_sets_of_no_bytes_count_against_the_bound() {
     let (_, _, mut core) = fixture();
-    let empty = wire::internal::Batch { change_sets_encoded: vec![Bytes::new(); (64 << 20) / 64 + 1], seal_encoded: Bytes::new() };
+    let empty = wire::internal::Batch {
+        change_sets_encoded: vec![Bytes::new(); (64 << 20) / 64 + 1],
+        seal_encoded: Bytes::new(),
+    };
     assert_eq!(fault_of(core.handle(vec![crate::harness::down(Message::Batch(empty))])), "too_large");
 }
 

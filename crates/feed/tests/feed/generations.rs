@@ -102,7 +102,11 @@ fn generation_is_rejected_where_anything_is_less_than_it_must_be() {
     let bad = statement(&mut cluster, &other_key());
     assert_eq!(fault_of(core.handle(vec![begun(&bad)])), "untrusted_generation", "of another key");
     assert_eq!(fault_of(core.handle(snapshot(&cluster))), "wrong_generation", "without a statement");
-    assert_eq!(fault_of(core.handle(vec![batch(&cluster.sets[40..], Some(&cluster.sign()))])), "wrong_generation", "as change sets");
+    assert_eq!(
+        fault_of(core.handle(vec![batch(&cluster.sets[40..], Some(&cluster.sign()))])),
+        "wrong_generation",
+        "as change sets"
+    );
     let cut_off = GenerationBegun { signed_encoded: bad.encode().slice(..100) };
     assert_eq!(fault_of(core.handle(vec![down(Message::Generation(cut_off))])), "malformed");
 
@@ -153,7 +157,11 @@ fn new_edge_believes_a_later_generation_by_the_set_or_the_key_that_it_has_pinned
     let first = Edge::new(&cluster.clock).anchor;
     let cases = [
         ("the first set", first, None),
-        ("the first set and the recovery key", Anchor { recovery: Some(recovery_key().public()), ..first }, Some(second(43))),
+        (
+            "the first set and the recovery key",
+            Anchor { recovery: Some(recovery_key().public()), ..first },
+            Some(second(43)),
+        ),
         ("the first set and another key", Anchor { recovery: Some(other_key().public()), ..first }, None),
         ("the generation's own set", Anchor::from_signer_set(CLUSTER, &set), Some(second(43))),
     ];

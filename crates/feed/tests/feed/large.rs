@@ -9,7 +9,9 @@ use wire::internal::{SnapshotEnd, subscribe_down::Message};
 
 use crate::{
     crashes::seeds,
-    harness::{CLUSTER, CONTROL, Edge, TestCluster, at, batch, checkpoint, delete, down, put, signing_key, take, value_key},
+    harness::{
+        CLUSTER, CONTROL, Edge, TestCluster, at, batch, checkpoint, delete, down, put, signing_key, take, value_key,
+    },
 };
 
 const LARGE: usize = 64 << 10;
@@ -275,7 +277,9 @@ fn large_value_in_a_file_that_is_missing_or_cut_short_comes_back_with_the_next_s
     type Spoil = fn(&Edge);
     let cases: [(&str, Spoil); 3] = [
         ("missing", |edge| edge.disk.remove_file(&edge.files("edge/values")[1]).unwrap()),
-        ("cut short", |edge| edge.disk.open(&edge.files("edge/values")[1], OpenMode::Write).unwrap().set_len(9).unwrap()),
+        ("cut short", |edge| {
+            edge.disk.open(&edge.files("edge/values")[1], OpenMode::Write).unwrap().set_len(9).unwrap()
+        }),
         ("all missing", |edge| edge.remove_files("edge/values")),
     ];
     for (case, spoil) in cases {
@@ -360,9 +364,9 @@ fn large_values_of_a_snapshot_that_was_given_up_leave_the_table() {
     assert_eq!(edge.table.large(), 29);
 }
 
-/// Runs one seed: writes, deletes, snapshots, all kinds of crashes, and sometimes damage to the table. In half of the seeds the table may
-/// lose any number of its newest batches in a crash, even between the values and the records that name them. In half of them large values
-/// lie in files, and a crash takes from these what the disk had not synced.
+/// Runs one seed: writes, deletes, snapshots, all kinds of crashes, and sometimes damage to the table. In half of the
+/// seeds the table may lose any number of its newest batches in a crash, even between the values and the records that
+/// name them. In half of them large values lie in files, and a crash takes from these what the disk had not synced.
 fn run(seed: u64) {
     let entropy = SimEntropy::new(seed);
     let pick = |below: u64| entropy.number() % below;
@@ -374,7 +378,9 @@ fn run(seed: u64) {
     let mut core = Some(core);
     for turn in 1..60 {
         match pick(10) {
-            0..=3 => drop(cluster.commit(vec![put(pick(8), bytes_of(pick(8), turn, 1000 + pick(LARGE as u64 - 1000) as usize))])),
+            0..=3 => drop(
+                cluster.commit(vec![put(pick(8), bytes_of(pick(8), turn, 1000 + pick(LARGE as u64 - 1000) as usize))]),
+            ),
             4 => drop(cluster.commit(vec![delete(pick(8)), put(20 + pick(3), "small")])),
             5 => {
                 let open = core.as_mut().unwrap();
@@ -394,11 +400,18 @@ fn run(seed: u64) {
                     0 => edge.table.clear(),
                     1 => edge.table.tamper(|records| drop(records.pop_last())),
                     2 => edge.table.tamper(|records| records.values_mut().for_each(|value| value[0] ^= 1)),
-                    3 => edge.files("edge/values").iter().step_by(2).for_each(|path| drop(edge.disk.corrupt(path, pick(300), 1))),
+                    3 => edge
+                        .files("edge/values")
+                        .iter()
+                        .step_by(2)
+                        .for_each(|path| drop(edge.disk.corrupt(path, pick(300), 1))),
                     _ => {}
                 }
                 core = Some(edge.open());
-                assert!(core.as_ref().unwrap().published() >= edge.seen.position(), "seed {seed}: an undamaged log shows all at once");
+                assert!(
+                    core.as_ref().unwrap().published() >= edge.seen.position(),
+                    "seed {seed}: an undamaged log shows all at once"
+                );
             }
             _ => follow(&cluster, core.as_mut().unwrap()),
         }
@@ -425,7 +438,8 @@ fn large_values_survive_crashes_and_corruption_to_the_table_by_seed() {
 
 #[test]
 fn large_values_behind_a_thread_are_served_at_every_moment() {
-    // This test uses real threads. The writer lingers, so a new value is read from memory first and from the table later.
+    // This test uses real threads. The writer lingers, so a new value is read from memory first and from the table
+    // later.
     let mut cluster = TestCluster::new();
     let mut edge = Edge::new(&cluster.clock);
     edge.inline_bytes_max = state::LARGE_VALUE_BYTES;
@@ -454,8 +468,8 @@ fn large_values_in_a_table_that_the_log_has_left_behind_are_taken_from_the_snaps
         core.cut_log().unwrap();
     }
     core.close().unwrap();
-    // Put the old table back. It is intact but of no use, because the log does not reach back to it. The snapshot file also has two of the
-    // values that the table holds.
+    // Put the old table back. It is intact but of no use, because the log does not reach back to it. The snapshot file
+    // also has two of the values that the table holds.
     edge.table.tamper(|records| *records = old);
     let core = edge.open();
     assert_eq!((core.published(), edge.table.resets()), (Some(cluster.position()), 1));

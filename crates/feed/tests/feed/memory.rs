@@ -1,4 +1,5 @@
-//! Measures the memory that large values take, on real files and sled. Each test runs in a process of its own, so nothing else counts.
+//! Measures the memory that large values take, on real files and sled. Each test runs in a process of its own, so
+//! nothing else counts.
 
 use std::{
     fs,
@@ -6,7 +7,9 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use feed::{CoreOptions, CoreParts, FollowerCore, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, Tables, VerifiedCheckpoint};
+use feed::{
+    CoreOptions, CoreParts, FollowerCore, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, Tables, VerifiedCheckpoint,
+};
 use runtime::RealDisk;
 use seams::{Entropy, Table, TableError, sim::SimEntropy};
 use state::ServedState;
@@ -18,7 +21,8 @@ const VALUES: u64 = 1200;
 const VALUE_BYTES: usize = 32 << 10;
 /// The number of values in one change set.
 const RUN: u64 = 8;
-/// The process may grow by this much. The values are 37 MiB, and sled alone once took more than that with a cache limit of 8 MiB.
+/// The process may grow by this much. The values are 37 MiB, and sled alone once took more than that with a cache limit
+/// of 8 MiB.
 const GROWTH_KIB: u64 = 24 << 10;
 
 /// The table in the form that an edge uses.
@@ -73,7 +77,8 @@ fn open(dir: &Path, cluster: &TestCluster) -> (FollowerCore, Arc<Newest>) {
         publish: newest.clone(),
         keys: Arc::new(NoKeys),
     };
-    // A start reads one log segment at a time into memory. The segments are small here, so that the values make the difference.
+    // A start reads one log segment at a time into memory. The segments are small here, so that the values make the
+    // difference.
     let options = CoreOptions { segment_bytes: 2 << 20, ..CoreOptions::new(CLUSTER, anchor(), dir.join("feed")) };
     (FollowerCore::open(options, parts).unwrap(), newest)
 }
@@ -143,6 +148,11 @@ fn large_values_take_no_memory_while_they_come_at_a_start_and_as_they_are_read()
     }
     assert_eq!(read, VALUES);
     let most = growth.most;
-    eprintln!("grown by at most {come} KiB while they came, {started} KiB after the start, {most} KiB when all were read");
-    assert!(most < GROWTH_KIB, "{come} KiB while they came, {started} KiB after the start, {most} KiB when all were read");
+    eprintln!(
+        "grown by at most {come} KiB while they came, {started} KiB after the start, {most} KiB when all were read"
+    );
+    assert!(
+        most < GROWTH_KIB,
+        "{come} KiB while they came, {started} KiB after the start, {most} KiB when all were read"
+    );
 }

@@ -18,7 +18,9 @@ use storage::Drive;
 use types::{Generation, NodeId, Position, Revision};
 use wire::internal::{GenerationBegun, SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
-use crate::harness::{CLUSTER, Edge, TestCluster, anchor, at, batch, checkpoint, down, position_and_state_root, recovery_key, take};
+use crate::harness::{
+    CLUSTER, Edge, TestCluster, anchor, at, batch, checkpoint, down, position_and_state_root, recovery_key, take,
+};
 
 /// A disk that makes a number of syncs and then fails.
 #[derive(Clone)]
@@ -144,7 +146,10 @@ fn power_lost_at_any_step_of_a_snapshots_installation_leaves_an_edge_that_serves
         let served = core.published().unwrap_or_else(|| panic!("dark after {syncs} syncs"));
         assert!(served == at(21) || served == at(41), "after {syncs} syncs");
         let revision = served.revision.get() as usize;
-        assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((served, cluster.history[revision].state_root())));
+        assert_eq!(
+            edge.seen.served().map(|served| position_and_state_root(&served)),
+            Some((served, cluster.history[revision].state_root()))
+        );
     }
     assert!(installed, "the steps went on to the end");
 }

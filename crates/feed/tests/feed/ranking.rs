@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use types::UnixMillis;
 use wire::internal::{SubscribeDown, SubscribeUp, Welcome, subscribe_down::Message, subscribe_up::Message as Up};
 
-use crate::harness::{CLUSTER, EDGE, Edge, Line, TestCluster, START_MS, batch, checkpoint, down, line};
+use crate::harness::{CLUSTER, EDGE, Edge, Line, START_MS, TestCluster, batch, checkpoint, down, line};
 
 const NAMES: [&str; 3] = ["first", "second", "control"];
 const STEP_MS: u64 = 50;
@@ -181,10 +181,18 @@ async fn relay_that_is_late_or_silent_is_left_within_three_seconds_whatever_the_
     for (skew_ms, delay_ms) in [(0, 2000), (3_600_000, 2000), (-3_600_000, 2000), (0, 3_600_000)] {
         let mut tree = Tree::start(skew_ms);
         tree.pass(10).await;
-        assert_eq!(tree.count(|upstream| upstream.streams), [1, 0, 0], "a wrong clock is no reason to leave: {skew_ms}");
+        assert_eq!(
+            tree.count(|upstream| upstream.streams),
+            [1, 0, 0],
+            "a wrong clock is no reason to leave: {skew_ms}"
+        );
         tree.change(0, |first| first.delay_ms = delay_ms);
         assert!(tree.pass(40).await < 3000, "{skew_ms}, {delay_ms}");
-        assert_eq!((tree.upstream().as_str(), tree.count(|upstream| upstream.streams)), ("second", [1, 1, 0]), "{skew_ms}, {delay_ms}");
+        assert_eq!(
+            (tree.upstream().as_str(), tree.count(|upstream| upstream.streams)),
+            ("second", [1, 1, 0]),
+            "{skew_ms}, {delay_ms}"
+        );
     }
 }
 

@@ -1,4 +1,5 @@
-//! Tests an edge that starts without a control plane. It serves what it can prove, sets corrupt data aside, and never goes back.
+//! Tests an edge that starts without a control plane. It serves what it can prove, sets corrupt data aside, and never
+//! goes back.
 
 use std::{sync::Arc, time::Duration};
 
@@ -99,7 +100,9 @@ fn restart_with_the_table_gone_or_corrupt_serves_at_once_from_the_log() {
             let (_, value) = records.pop_last().unwrap();
             *records.values_mut().last().unwrap() = value;
         }),
-        ("a record added", |records| drop(records.insert(crate::harness::value_key(999).as_bytes().to_vec(), b"x".to_vec()))),
+        ("a record added", |records| {
+            drop(records.insert(crate::harness::value_key(999).as_bytes().to_vec(), b"x".to_vec()))
+        }),
         ("the head missing", |records| drop(records.remove(&[0][..]))),
         ("the head of garbage", |records| drop(records.insert(vec![0], b"garbage".to_vec()))),
     ];
@@ -119,11 +122,13 @@ fn restart_with_the_table_gone_or_corrupt_serves_at_once_from_the_log() {
 
 #[test]
 fn restart_with_the_statement_in_the_table_forged_falls_back() {
-    // An attacker who can write to the disk stores matching records and a matching state root, and signs them with a key of his own.
+    // An attacker who can write to the disk stores matching records and a matching state root, and signs them with a
+    // key of his own.
     let (cluster, edge) = fixture();
     let mut forged = cluster.propagated().clone();
     forged.accept(&cluster.next_set(vec![crate::harness::put(1, "forged")])).unwrap();
-    let signed = crate::harness::other_key().sign(forged.batch_statement(crate::harness::CLUSTER), crate::harness::CONTROL, 1);
+    let signed =
+        crate::harness::other_key().sign(forged.batch_statement(crate::harness::CLUSTER), crate::harness::CONTROL, 1);
     edge.table.tamper(|records| {
         for (key, content) in forged.records() {
             let inline = [&[0], &content.bytes(key).unwrap()[..]].concat();
@@ -312,7 +317,8 @@ fn lost_log_is_not_made_up_for_by_a_node_that_lags() {
     drop(core);
     edge.remove_files("edge/log");
     edge.table.clear();
-    // A lagging node confirms old ticks, and rightly so. They belong to positions before the one that was shown, so the edge hides them.
+    // A lagging node confirms old ticks, and rightly so. They belong to positions before the one that was shown, so the
+    // edge hides them.
     let mut core = edge.open();
     for (to, (revision, time)) in (1..31).zip(cluster.ticks.clone()) {
         assert_eq!(revision, to);

@@ -12,12 +12,15 @@ use state::{
 };
 use types::{KekEpoch, KeyDomain, NodeId, UnixMillis};
 use wire::internal::{
-    Envelope, Hello, KeyEpoch, KeysWanted, Queued, RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up,
+    Envelope, Hello, KeyEpoch, KeysWanted, Queued, RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message,
+    subscribe_up,
 };
 
 use crate::{
     following::{Running, start, start_relaying},
-    harness::{CLUSTER, CONTROL, EDGE, Edge, TestCluster, control_node, line, options, put, recovery_key, served, settle},
+    harness::{
+        CLUSTER, CONTROL, EDGE, Edge, TestCluster, control_node, line, options, put, recovery_key, served, settle,
+    },
     serving::revoke,
 };
 
@@ -59,7 +62,11 @@ impl Relaying {
     /// Starts a relay with a stream from `upstream`, if there is one.
     async fn start(cluster: &TestCluster, machine: &Edge, node: NodeId, upstream: Option<Source>) -> Self {
         let options = RelayOptions { stream: PublisherOptions { node, ..options() }, dir: "edge".into() };
-        let parts = RelayParts { clock: cluster.clock.clone(), offload: Arc::new(Inline), disk: Arc::new(machine.disk.clone()) };
+        let parts = RelayParts {
+            clock: cluster.clock.clone(),
+            offload: Arc::new(Inline),
+            disk: Arc::new(machine.disk.clone()),
+        };
         let relay = Relay::open(options, parts);
         let running = start_relaying(cluster, machine.open(), node, &relay);
         if let Some(upstream) = upstream {
@@ -83,7 +90,8 @@ impl Relaying {
 
 async fn subscribe(source: &(impl Clone + Into<Source>), node: NodeId, room: usize, hello: Hello) -> Stream {
     let (mut link, _) = served(source, node, room);
-    let hello = Hello { cluster: Bytes::copy_from_slice(CLUSTER.as_bytes()), node: node.get(), feature_level: 1, ..hello };
+    let hello =
+        Hello { cluster: Bytes::copy_from_slice(CLUSTER.as_bytes()), node: node.get(), feature_level: 1, ..hello };
     link.sender.send(SubscribeUp { message: Some(subscribe_up::Message::Hello(hello)) }).await.unwrap();
     settle().await;
     link
@@ -123,7 +131,9 @@ async fn pass(cluster: &TestCluster, millis: u64) {
 
 fn has_envelope_for(messages: &[Message], node: NodeId) -> bool {
     let name = node.to_string();
-    messages.iter().any(|message| matches!(message, Message::Envelopes(sent) if sent.envelopes.iter().any(|one| one.envelope == name)))
+    messages.iter().any(
+        |message| matches!(message, Message::Envelopes(sent) if sent.envelopes.iter().any(|one| one.envelope == name)),
+    )
 }
 
 #[tokio::test]
@@ -169,8 +179,13 @@ async fn relay_without_the_envelope_for_a_new_epoch_leaves_a_working_copy_alone(
     let held = at_head(&cluster);
     let domain = KeyDomain::global();
     let epoch = KekEpoch::new(1);
-    let record =
-        KekEpochRecord { domain: domain.clone(), n: epoch, commitment: [0; 32], state: KekState::Active, created: UnixMillis::new(1) };
+    let record = KekEpochRecord {
+        domain: domain.clone(),
+        n: epoch,
+        commitment: [0; 32],
+        state: KekState::Active,
+        created: UnixMillis::new(1),
+    };
     cluster.commit(vec![Change { key: TypedKey::KekEpoch { domain, epoch }.encode(), value: Some(record.encode()) }]);
     let Relaying { relay, running, .. } = Relaying::below(&cluster, UPPER, cluster.publisher.clone()).await;
     running.end().await;
@@ -215,7 +230,10 @@ async fn revoked_subscriber_gets_a_proof_and_no_change_also_when_it_comes_back_a
     let held = at_head(&cluster);
     let mut expect_proof = |mut messages: Vec<Message>| {
         let rejection = messages.split_off(messages.len() - 1);
-        assert!(!messages.iter().any(|message| matches!(message, Message::Batch(_) | Message::SnapshotBegin(_))), "{messages:?}");
+        assert!(
+            !messages.iter().any(|message| matches!(message, Message::Batch(_) | Message::SnapshotBegin(_))),
+            "{messages:?}"
+        );
         assert!(matches!(core.handle(wrap(rejection)), Err(feed::FeedError::Revoked { node: EDGE, .. })));
     };
     revoke(&mut cluster, EDGE);
@@ -246,8 +264,12 @@ async fn subscriber_that_is_newer_than_the_relays_copy_gets_in_when_its_record_c
 async fn relay_gets_the_keys_of_edges_only() {
     let cluster = cluster_with_relays();
     let below = KeysWanted { added: vec![CONTROL.get(), EDGE.get(), 999], dropped: Vec::new() };
-    let messages = drain(&mut subscribe(&cluster.publisher, UPPER, 64, Hello { below: Some(below), ..at_head(&cluster) }).await).await;
-    let responses = messages.iter().filter_map(|message| if let Message::KeysBelow(below) = message { Some(&below.nodes) } else { None });
+    let messages =
+        drain(&mut subscribe(&cluster.publisher, UPPER, 64, Hello { below: Some(below), ..at_head(&cluster) }).await)
+            .await;
+    let responses = messages
+        .iter()
+        .filter_map(|message| if let Message::KeysBelow(below) = message { Some(&below.nodes) } else { None });
     assert_eq!(responses.flatten().map(|keys| keys.node).collect::<Vec<_>>(), [EDGE.get()]);
 }
 
@@ -262,7 +284,10 @@ async fn relays_that_call_each_other_make_no_loop() {
     }
     for _ in 0..20 {
         pass(&cluster, 100).await;
-        assert!(relays.iter().map(|relay| relay.relay.path().len()).sum::<usize>() <= 3, "at most one follows the other");
+        assert!(
+            relays.iter().map(|relay| relay.relay.path().len()).sum::<usize>() <= 3,
+            "at most one follows the other"
+        );
     }
 }
 
@@ -271,7 +296,11 @@ async fn ring_of_three_relays_carries_no_change_and_opens_with_the_next_message(
     let mut cluster = cluster_with_relays();
     let third = NodeId::new(22);
     register(&mut cluster, third, NodeRole::Relay);
-    let relays = [Relaying::alone(&cluster, UPPER).await, Relaying::alone(&cluster, LOWER).await, Relaying::alone(&cluster, third).await];
+    let relays = [
+        Relaying::alone(&cluster, UPPER).await,
+        Relaying::alone(&cluster, LOWER).await,
+        Relaying::alone(&cluster, third).await,
+    ];
     let mut namespaces = Vec::new();
     for (caller, called) in relays.iter().zip(relays.iter().cycle().skip(1)) {
         let (link, follower) = line(64);
@@ -282,13 +311,16 @@ async fn ring_of_three_relays_carries_no_change_and_opens_with_the_next_message(
     for (follower, server) in &mut namespaces {
         server.sender.send(follower.receiver.try_recv().unwrap()).await.unwrap();
     }
-    // The test carries the messages, so that all three are welcomed before any of them knows it. Each round takes one step.
+    // The test carries the messages, so that all three are welcomed before any of them knows it. Each round takes one
+    // step.
     for path_length in [2, 1] {
         let mut under_way = Vec::new();
         for (_, server) in &mut namespaces {
             under_way.push(drain(server).await);
         }
-        assert!(!under_way.iter().flatten().any(|message| matches!(message, Message::Batch(_) | Message::SnapshotBegin(_))));
+        assert!(
+            !under_way.iter().flatten().any(|message| matches!(message, Message::Batch(_) | Message::SnapshotBegin(_)))
+        );
         for ((follower, _), messages) in namespaces.iter().zip(under_way) {
             wrap(messages).into_iter().for_each(|message| follower.sender.try_send(message).unwrap());
         }
@@ -309,7 +341,10 @@ async fn relay_waits_a_moment_for_what_its_subscriber_has_already() {
     cluster.write(1);
     let mut ahead = subscribe(&relay.relay, LOWER, 64, at_head(&cluster)).await;
     pass(&cluster, 600).await;
-    assert!(matches!(&drain(&mut ahead).await[..], [.., Message::Refused(rejected)] if rejected.kind() == RefusedKind::Behind));
+    assert!(matches!(
+        &drain(&mut ahead).await[..],
+        [.., Message::Refused(rejected)] if rejected.kind() == RefusedKind::Behind
+    ));
 }
 
 #[tokio::test]
@@ -336,7 +371,8 @@ async fn change_leaves_at_once_after_a_pause_and_with_others_under_load() {
     let mut cluster = TestCluster::with(PublisherOptions { pause_max: Duration::from_millis(5), ..options() });
     let mut link = subscribe(&cluster.publisher, EDGE, 64, at_head(&cluster)).await;
     let mut sizes = async || -> Vec<usize> {
-        let size = |message| if let Message::Batch(batch) = message { Some(batch.change_sets_encoded.len()) } else { None };
+        let size =
+            |message| if let Message::Batch(batch) = message { Some(batch.change_sets_encoded.len()) } else { None };
         drain(&mut link).await.into_iter().filter_map(size).collect()
     };
     cluster.clock.advance(Duration::from_millis(5));
@@ -356,7 +392,8 @@ async fn large_state_without_streams_is_signed_for_the_first_subscriber_and_an_e
     let mut core = behind.open();
     let held = at_head(&cluster);
     core.handle(vec![crate::harness::batch(&cluster.sets, Some(&cluster.sign()))]).unwrap();
-    cluster.commit_run((1..=4).map(|part| (0..2_500).map(|number| put(part * 2_500 + number, "x")).collect()).collect());
+    cluster
+        .commit_run((1..=4).map(|part| (0..2_500).map(|number| put(part * 2_500 + number, "x")).collect()).collect());
     cluster.tick();
     core.handle(wrap(drain(&mut subscribe(&cluster.publisher, EDGE, 64, held).await).await)).unwrap();
     assert_eq!(core.published(), Some(cluster.position()));

@@ -1,19 +1,19 @@
-//! Golden scripts. A script gives commands to a control plane and to edges, or sends messages to an edge itself, and records all that
-//! happens. To write the expected output anew, set `UPDATE_GOLDENFILES=1` and review the difference.
+//! Golden scripts. A script gives commands to a control plane and to edges, or sends messages to an edge itself, and
+//! records all that happens. To write the expected output anew, set `UPDATE_GOLDENFILES=1` and review the difference.
 //!
-//! Commands to the control plane: `commit NUMBER...`, `write N` (N change sets, applied one by one), `run N` (applied as one run), `tick
-//! [N]`, `stale-tick 2s`, `pass 10s`, `clock 5s`, `restart [window=N] [chain-points=0]`, `restore REVISION`, `chain-points`, `acks`,
-//! `signed`, `control NODE`, `signers NODE... [by=NODE]`, `recovery-key`, `recover REVISION [by-other-key] [above=N] [node=N]`,
-//! `forget-generation`.
+//! Commands to the control plane: `commit NUMBER...`, `write N` (N change sets, applied one by one), `run N` (applied
+//! as one run), `tick [N]`, `stale-tick 2s`, `pass 10s`, `clock 5s`, `restart [window=N] [chain-points=0]`,
+//! `restore REVISION`, `chain-points`, `acks`, `signed`, `control NODE`, `signers NODE... [by=NODE]`, `recovery-key`,
+//! `recover REVISION [by-other-key] [above=N] [node=N]`, `forget-generation`.
 //!
-//! Commands to edges: `open a`, `connect a [room=N] [reads=N]`, `disconnect a`, `hold a`, `release a`, `copy a`, `close a`, `crash a SEED`,
-//! `damage a PART`, `wipe a PART`, `fail-syncs a`, `mend a`, `age a`.
+//! Commands to edges: `open a`, `connect a [room=N] [reads=N]`, `disconnect a`, `hold a`, `release a`, `copy a`,
+//! `close a`, `crash a SEED`, `damage a PART`, `wipe a PART`, `fail-syncs a`, `mend a`, `age a`.
 //!
 //! Messages from the script itself: `connect a hand`, then `send a WHAT`. `hand.rs` lists them.
 //!
-//! Time passes only with `tick` and `pass`, and is printed as the time since the start. The script carries control's messages to one edge
-//! after the other, in the order of their names, until nothing moves. So the output is the same in each run. Counters that an alarm would
-//! watch are printed when they move.
+//! Time passes only with `tick` and `pass`, and is printed as the time since the start. The script carries control's
+//! messages to one edge after the other, in the order of their names, until nothing moves. So the output is the same in
+//! each run. Counters that an alarm would watch are printed when they move.
 
 mod counters;
 mod hand;
@@ -31,7 +31,7 @@ use state::{Change, TypedKey};
 use types::{NodeId, UnixMillis};
 
 use self::{counters::Counters, node::Node};
-use crate::harness::{EDGE, TestCluster, START_MS, at, delete, options, other_key, put, recovery_key, settle};
+use crate::harness::{EDGE, START_MS, TestCluster, at, delete, options, other_key, put, recovery_key, settle};
 
 type Failure = Box<dyn Error>;
 
@@ -70,13 +70,26 @@ struct Script {
 impl Script {
     fn new(counters: &Counters) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        Self { runtime, stage: Stage { cluster: TestCluster::new(), nodes: BTreeMap::new(), counters: counters.clone(), out: String::new() } }
+        Self {
+            runtime,
+            stage: Stage {
+                cluster: TestCluster::new(),
+                nodes: BTreeMap::new(),
+                counters: counters.clone(),
+                out: String::new(),
+            },
+        }
     }
 }
 
 impl Runner for Script {
     fn run(&mut self, line: &Line) -> Result<String, Failure> {
-        let words: Vec<_> = line.args.iter().filter(|argument| argument.key.is_none()).map(|argument| argument.value.as_str()).collect();
+        let words: Vec<_> = line
+            .args
+            .iter()
+            .filter(|argument| argument.key.is_none())
+            .map(|argument| argument.value.as_str())
+            .collect();
         let mut args = Args(line.consume_args(), words.join(" "));
         self.runtime.block_on(self.stage.run(&line.name, &mut args))?;
         args.0.reject_rest()?;
@@ -146,10 +159,13 @@ impl Stage {
             "pass" => self.cluster.clock.advance(Duration::from_millis(args.millis()?)),
             "clock" => self.set_clock(&args.next()?)?,
             "restart" | "restore" => self.restart(command, args)?,
-            "control" | "signers" | "recovery-key" | "recover" | "forget-generation" => self.membership(command, args)?,
+            "control" | "signers" | "recovery-key" | "recover" | "forget-generation" => {
+                self.membership(command, args)?
+            }
             "signed" => writeln!(self.out, "{}", self.counters.signed())?,
             "chain-points" => {
-                let chain_points: Vec<_> = self.cluster.publisher.chain_points().iter().map(|(position, _)| position.to_string()).collect();
+                let chain_points: Vec<_> =
+                    self.cluster.publisher.chain_points().iter().map(|(position, _)| position.to_string()).collect();
                 writeln!(self.out, "chain points at {}", chain_points.join(" "))?;
             }
             "acks" => self.acks()?,
@@ -230,8 +246,12 @@ impl Stage {
             }
             "signers" => {
                 let by = args.key("by")?.map_or(self.cluster.node, NodeId::new);
-                let members: Vec<NodeId> =
-                    args.0.rest_pos().iter().map(|argument| argument.value.parse().map(NodeId::new)).collect::<Result<_, _>>()?;
+                let members: Vec<NodeId> = args
+                    .0
+                    .rest_pos()
+                    .iter()
+                    .map(|argument| argument.value.parse().map(NodeId::new))
+                    .collect::<Result<_, _>>()?;
                 self.cluster.adopt(&members, &[by]);
             }
             "recovery-key" => self.cluster.name_recovery_key(&recovery_key()),
@@ -259,7 +279,8 @@ impl Stage {
             let name = self.nodes.iter().find(|(_, node)| node.id == row.node).map_or("?", |(name, _)| name);
             let holds = row.durable.map_or("nothing".into(), |position| position.to_string());
             let unseen = row.unseen_for.unwrap_or_default();
-            let since = if row.connected { "connected".into() } else { format!("gone for {}", words::duration(unseen)) };
+            let since =
+                if row.connected { "connected".into() } else { format!("gone for {}", words::duration(unseen)) };
             writeln!(self.out, "{name} holds {holds}, {since}")?;
         }
         let tip = self.cluster.position();

@@ -1,4 +1,5 @@
-//! Tests a publisher on whole streams: what it sends to subscribers and which of them it rejects. The test moves the clock.
+//! Tests a publisher on whole streams: what it sends to subscribers and which of them it rejects. The test moves the
+//! clock.
 
 use std::{
     sync::{Arc, Mutex},
@@ -12,8 +13,8 @@ use seams::Link;
 use state::{Change, State, TypedKey};
 use types::{Hash, NodeId, Position, UnixMillis};
 use wire::internal::{
-    Ack, ChainMark, Envelope, FeedPosition, Hello, RefusedKind, SnapshotResume, SubscribeDown, SubscribeUp, subscribe_down::Message,
-    subscribe_up::Message as Up,
+    Ack, ChainMark, Envelope, FeedPosition, Hello, RefusedKind, SnapshotResume, SubscribeDown, SubscribeUp,
+    subscribe_down::Message, subscribe_up::Message as Up,
 };
 
 use crate::{
@@ -43,7 +44,11 @@ async fn subscriber_that_does_not_read_slows_nobody_and_falls_to_a_snapshot() {
     let mut core = slow_edge.open();
     core.handle(vec![batch(
         &cluster.sets[..5],
-        Some(&crate::harness::signing_key().sign(cluster.history[5].batch_statement(CLUSTER), crate::harness::CONTROL, 1)),
+        Some(&crate::harness::signing_key().sign(
+            cluster.history[5].batch_statement(CLUSTER),
+            crate::harness::CONTROL,
+            1,
+        )),
     )])
     .unwrap();
     let mut snapshots = 0;
@@ -53,7 +58,10 @@ async fn subscriber_that_does_not_read_slows_nobody_and_falls_to_a_snapshot() {
         core.handle(vec![message]).unwrap();
     }
     assert_eq!(snapshots, 1);
-    assert_eq!(slow_edge.seen.served().map(|served| served.state.state_root()), Some(cluster.propagated().state_root()));
+    assert_eq!(
+        slow_edge.seen.served().map(|served| served.state.state_root()),
+        Some(cluster.propagated().state_root())
+    );
     quick.end().await;
 }
 
@@ -105,8 +113,12 @@ fn out(position: Position) -> FeedPosition {
 }
 
 fn ack(position: Position, hash: Hash) -> SubscribeUp {
-    let ack =
-        Ack { position: Some(out(position)), chain_hash: Bytes::copy_from_slice(hash.as_bytes()), feature_level: 1, ..Ack::default() };
+    let ack = Ack {
+        position: Some(out(position)),
+        chain_hash: Bytes::copy_from_slice(hash.as_bytes()),
+        feature_level: 1,
+        ..Ack::default()
+    };
     SubscribeUp { message: Some(Up::Ack(ack)) }
 }
 
@@ -138,7 +150,8 @@ async fn subscription_that_cannot_be_served_is_rejected_by_its_own_kind() {
     let marked = |held, position: Position, hash: Hash| {
         let mut up = hello(held);
         if let Some(Up::Hello(hello)) = &mut up.message {
-            hello.marks = vec![ChainMark { position: Some(out(position)), chain_hash: Bytes::copy_from_slice(hash.as_bytes()) }];
+            hello.marks =
+                vec![ChainMark { position: Some(out(position)), chain_hash: Bytes::copy_from_slice(hash.as_bytes()) }];
         }
         up
     };
@@ -403,7 +416,10 @@ pub(crate) async fn what_was_sent_is_no_receipt_before_it_is_acknowledged() {
     cluster.write(3);
     let (mut link, _serving) = served(&cluster.publisher, EDGE, 64);
     link.sender.send(hello(None)).await.unwrap();
-    while !matches!(link.receiver.recv().await.unwrap().message, Some(Message::Batch(batch)) if !batch.seal_encoded.is_empty()) {}
+    while !matches!(
+        link.receiver.recv().await.unwrap().message,
+        Some(Message::Batch(batch)) if !batch.seal_encoded.is_empty()
+    ) {}
     settle().await;
     let durable = || cluster.publisher.acks().rows()[0].durable;
     assert_eq!(durable(), None, "all of it is there, and nothing is known to be durable");

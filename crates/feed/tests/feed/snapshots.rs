@@ -10,7 +10,8 @@ use types::ClusterId;
 use wire::internal::{SnapshotBegin, SnapshotChunk, SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
 use crate::harness::{
-    CLUSTER, CONTROL, Edge, TestCluster, at, batch, delete, down, fault_of, other_key, position_and_state_root, signing_key, take, value_key,
+    CLUSTER, CONTROL, Edge, TestCluster, at, batch, delete, down, fault_of, other_key, position_and_state_root,
+    signing_key, take, value_key,
 };
 
 fn begin(begin: SnapshotBegin) -> SubscribeDown {
@@ -52,7 +53,10 @@ fn snapshot_is_installed_shown_acknowledged_and_there_after_a_restart() {
     assert!(cut.chunks() > 2, "the scene has several chunks: {}", cut.chunks());
     let handled = send(&mut core, &cut);
     assert_eq!(handled.acknowledge.map(|synced| synced.position), Some(at(41)));
-    assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((at(41), cluster.propagated().state_root())));
+    assert_eq!(
+        edge.seen.served().map(|served| position_and_state_root(&served)),
+        Some((at(41), cluster.propagated().state_root()))
+    );
     // The change sets after the snapshot follow.
     cluster.write(1);
     take(&mut core, batch(&cluster.sets[41..], Some(&cluster.sign())));
@@ -114,7 +118,8 @@ pub(crate) fn snapshot_chunk_that_is_not_proven_is_rejected_by_name_and_healed()
     for (case, bad) in cases {
         take(&mut core, begin(cut.begin(0)));
         take(&mut core, chunk(cut.make_chunk(0).unwrap()));
-        // A chunk that leaves out a whole bucket is valid for the buckets that it lists. Only the check at the end can reject it.
+        // A chunk that leaves out a whole bucket is valid for the buckets that it lists. Only the check at the end can
+        // reject it.
         let name = if case == "a bucket's records and its listing missing" {
             take(&mut core, chunk(bad));
             for index in 2..cut.chunks() {
@@ -135,7 +140,8 @@ pub(crate) fn snapshot_chunk_that_is_not_proven_is_rejected_by_name_and_healed()
 
 fn without_first_bucket(good: &SnapshotChunk, records: &[(Vec<u8>, Vec<u8>)]) -> SnapshotChunk {
     let first = u16::from_le_bytes([good.proof[0], good.proof[1]]);
-    let rest: Vec<_> = records.iter().filter(|(key, _)| bucket_of(&state::Key::from_bytes(key)) != first).cloned().collect();
+    let rest: Vec<_> =
+        records.iter().filter(|(key, _)| bucket_of(&state::Key::from_bytes(key)) != first).cloned().collect();
     SnapshotChunk { records: encode(&rest), proof: good.proof.slice(2..), ..good.clone() }
 }
 
@@ -254,10 +260,14 @@ fn snapshot_after_a_snapshot_sends_only_what_differs() {
     let first = cut(&cluster);
     send(&mut core, &first);
     cluster.commit(vec![delete(3), delete(4), crate::harness::put(60, "new")]);
-    let second = Cut::new(cluster.propagated().clone(), cluster.sign().encode(), Some((first.position(), first.state())), 2000);
+    let second =
+        Cut::new(cluster.propagated().clone(), cluster.sign().encode(), Some((first.position(), first.state())), 2000);
     assert_eq!(second.chunks(), 1);
     send(&mut core, &second);
-    assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((at(42), cluster.propagated().state_root())));
+    assert_eq!(
+        edge.seen.served().map(|served| position_and_state_root(&served)),
+        Some((at(42), cluster.propagated().state_root()))
+    );
     // The table has taken over the difference too.
     core.close().unwrap();
     edge.remove_files("edge/snapshots");
@@ -267,13 +277,16 @@ fn snapshot_after_a_snapshot_sends_only_what_differs() {
 
 #[test]
 pub(crate) fn snapshot_complete_takes_away_what_was_deleted_since() {
-    // Regression test, found by the simulation with seed 1: an edge that held a record in a bucket rejected every complete snapshot in which
-    // this bucket was empty.
+    // Regression test, found by the simulation with seed 1: an edge that held a record in a bucket rejected every
+    // complete snapshot in which this bucket was empty.
     let (mut cluster, edge, mut core) = fixture();
     send(&mut core, &cut(&cluster));
     cluster.commit((0..20).map(delete).collect());
     send(&mut core, &cut(&cluster));
-    assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((at(42), cluster.propagated().state_root())));
+    assert_eq!(
+        edge.seen.served().map(|served| position_and_state_root(&served)),
+        Some((at(42), cluster.propagated().state_root()))
+    );
 }
 
 #[test]
@@ -353,7 +366,11 @@ fn snapshot_too_large_is_rejected_at_its_beginning_or_at_the_first_chunk_too_man
     let mut core = edge.open_bounded(storage::Drive::Inline, 1500);
     assert_eq!(fault_of(core.handle(vec![begin(cut.begin(0))])), "index_full");
     take(&mut core, begin(SnapshotBegin { memory_bytes: 10, ..cut.begin(0) }));
-    assert_eq!(fault_of(core.handle(vec![chunk(cut.make_chunk(0).unwrap())])), "index_full", "it announced less than it sends");
+    assert_eq!(
+        fault_of(core.handle(vec![chunk(cut.make_chunk(0).unwrap())])),
+        "index_full",
+        "it announced less than it sends"
+    );
     assert_eq!(core.resume(), None);
 }
 
@@ -364,7 +381,10 @@ fn snapshot_signed_by_nobody_known_is_rejected_at_its_beginning_and_a_stale_one_
     cluster.write(1);
     let cut = cut(&cluster);
     let signed = other_key().sign(cluster.sign().statement, CONTROL, 1);
-    assert_eq!(fault_of(core.handle(vec![begin(SnapshotBegin { seal_encoded: signed.encode(), ..cut.begin(0) })])), "bad_signature");
+    assert_eq!(
+        fault_of(core.handle(vec![begin(SnapshotBegin { seal_encoded: signed.encode(), ..cut.begin(0) })])),
+        "bad_signature"
+    );
     take(&mut core, begin(cut.begin(0)));
     core.forget_stream();
     assert!(core.resume().is_some());

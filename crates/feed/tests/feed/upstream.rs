@@ -32,7 +32,8 @@ struct Nodes {
 impl Nodes {
     fn of(nodes: &[(&'static str, &Arc<Publisher>)]) -> Self {
         let all = Self::default();
-        *all.nodes.lock().unwrap() = nodes.iter().map(|(name, publisher)| (*name, Some(Arc::clone(publisher)))).collect();
+        *all.nodes.lock().unwrap() =
+            nodes.iter().map(|(name, publisher)| (*name, Some(Arc::clone(publisher)))).collect();
         all
     }
 
@@ -52,7 +53,10 @@ impl Dial<SubscribeUp, SubscribeDown> for Nodes {
         let (name, publisher) = &nodes[peer];
         let dialled = match publisher {
             Some(publisher) => Ok(Link { peer: (*name).into(), ..served(publisher, EDGE, 64).0 }),
-            None => Err(DialError { peer: (*name).into(), source: Box::new(io::Error::from(io::ErrorKind::ConnectionRefused)) }),
+            None => Err(DialError {
+                peer: (*name).into(),
+                source: Box::new(io::Error::from(io::ErrorKind::ConnectionRefused)),
+            }),
         };
         Box::pin(async move { dialled })
     }

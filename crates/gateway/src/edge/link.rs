@@ -1,11 +1,12 @@
 //! One connection to the edge, in frames ([`wire::frames`]), which all requests of a thread share.
 //!
-//! A task owns the connection. It writes the questions that have queued up with one system call, and hands each reply to its asker by the
-//! tag. So the busier the gateway is, the less a question costs. The edge knows the gateway by its user id, or by the token
-//! with which the connection begins. When the edge rejects that token, the connection ends, and the next one reads the file again.
+//! A task owns the connection. It writes the questions that have queued up with one system call, and hands each reply
+//! to its asker by the tag. So the busier the gateway is, the less a question costs. The edge knows the gateway by its
+//! user id, or by the token with which the connection begins. When the edge rejects that token, the connection ends,
+//! and the next one reads the file again.
 //!
-//! **Failure**: when the connection ends, all who wait for a reply get its error. Repeating a question does no harm, so each is asked again
-//! on a new connection. If nobody listens at the socket, the question fails at once.
+//! **Failure**: when the connection ends, all who wait for a reply get its error. Repeating a question does no harm, so
+//! each is asked again on a new connection. If nobody listens at the socket, the question fails at once.
 
 use std::{
     collections::HashMap,
@@ -72,7 +73,9 @@ async fn keep_connected(
 ) {
     while let Some(first) = questions.recv().await {
         let mut session = match token_file.as_deref().map(read_token).transpose() {
-            Ok(token) => Session::new(&Zeroizing::new(token.map(|token| format!("Bearer {}", token.trim())).unwrap_or_default())),
+            Ok(token) => {
+                Session::new(&Zeroizing::new(token.map(|token| format!("Bearer {}", token.trim())).unwrap_or_default()))
+            }
             Err(error) => {
                 let _ = first.1.send(Err(error));
                 continue;
@@ -88,17 +91,22 @@ async fn keep_connected(
 }
 
 pub(super) fn read_token(file: &Path) -> Result<Zeroizing<String>, PublicError> {
-    let unread = |error| PublicError::new(ErrorKind::Unavailable, format!("cannot read token_file {}: {error}", file.display()));
+    let unread =
+        |error| PublicError::new(ErrorKind::Unavailable, format!("cannot read token_file {}: {error}", file.display()));
     let text = Zeroizing::new(std::fs::read_to_string(file).map_err(unread)?);
     if text.trim().starts_with(types::prefixes::OPERATOR_TOKEN) {
-        return Err(PublicError::new(ErrorKind::Unauthenticated, "token_file holds an operator token, which is never sent to an edge"));
+        return Err(PublicError::new(
+            ErrorKind::Unauthenticated,
+            "token_file holds an operator token, which is never sent to an edge",
+        ));
     }
     Ok(text)
 }
 
 /// The edge's rejection of a caller's token is part of an identity, so such an error is about the gateway's own.
 fn rejects_token(error: &PublicError) -> bool {
-    matches!(error.kind, ErrorKind::Revoked | ErrorKind::Unauthenticated) || error.reason == wire::reason::SIGNING_KEY_UNKNOWN
+    matches!(error.kind, ErrorKind::Revoked | ErrorKind::Unauthenticated)
+        || error.reason == wire::reason::SIGNING_KEY_UNKNOWN
 }
 
 /// The state of one connection.
@@ -134,7 +142,8 @@ impl Session {
                     let (Some(question), is_first) = (question, self.unsent.is_empty()) else { return Ok(()) };
                     self.enqueue(question);
                     if is_first {
-                        // tokio runs this task right after its asker. Let the other requests that are ready ask too, before the write.
+                        // tokio runs this task right after its asker. Let the other requests that are ready ask too,
+                        // before the write.
                         tokio::task::yield_now().await;
                     }
                 }
@@ -171,7 +180,12 @@ impl Session {
             }
             let Some(asker) = self.waiting.remove(&reply.tag) else {
                 // The edge says why it ends the connection.
-                return Err(reply.outcome.unwrap_or_default().into_result().err().unwrap_or_else(|| report_loss("unexpected response")));
+                return Err(reply
+                    .outcome
+                    .unwrap_or_default()
+                    .into_result()
+                    .err()
+                    .unwrap_or_else(|| report_loss("unexpected response")));
             };
             // The asker is gone if its caller has left.
             let _ = asker.send(Ok(reply));
@@ -181,7 +195,8 @@ impl Session {
 }
 
 fn find_error(reply: &v1::StreamReply) -> Option<PublicError> {
-    let outcome = reply.outcome.as_ref().filter(|outcome| matches!(outcome.outcome, Some(v1::outcome::Outcome::Error(_))))?;
+    let outcome =
+        reply.outcome.as_ref().filter(|outcome| matches!(outcome.outcome, Some(v1::outcome::Outcome::Error(_))))?;
     outcome.clone().into_result().err()
 }
 

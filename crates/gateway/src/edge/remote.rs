@@ -23,13 +23,17 @@ impl RemoteLink {
     pub(crate) fn new(config: &GatewayConfig, port: u16) -> Result<Option<Arc<Self>>, String> {
         let Some(urls) = config.edge_urls() else { return Ok(None) };
         let find = |file: &Option<PathBuf>, key: &str, variable: &str| {
-            file.clone().or_else(|| runtime::variable(variable).map(Into::into)).ok_or_else(|| format!("HTTPS needs {key} or {variable}"))
+            file.clone()
+                .or_else(|| runtime::variable(variable).map(Into::into))
+                .ok_or_else(|| format!("HTTPS needs {key} or {variable}"))
         };
         let ca_file = find(&config.edge_ca_file, "edge_ca_file", "CINNABAR_CA_FILE")?;
         let token_file = find(&config.token_file, "token_file", "CINNABAR_CONSUMER_TOKEN_FILE")?;
         let edges = Config::edges(client::parse_edge_urls(urls)?, move || fs::read_to_string(&ca_file));
         let instance = format!("{}:{port}", rustix::system::uname().nodename().to_string_lossy());
-        let edges = edges.map_err(|error| format!("cannot read the CA certificate: {error}"))?.reader(ReaderKind::Requests, instance);
+        let edges = edges
+            .map_err(|error| format!("cannot read the CA certificate: {error}"))?
+            .reader(ReaderKind::Requests, instance);
         let client = Client::new(edges.timeout(RESPONSE_TIMEOUT)).map_err(|error| types::with_causes(&error))?;
         Ok(Some(Arc::new(Self { client, token_file, calls: Semaphore::new(CALLS_MAX) })))
     }
@@ -38,8 +42,8 @@ impl RemoteLink {
     pub(super) async fn ask(&self, request: v1::StreamRequest) -> Result<v1::StreamReply, PublicError> {
         let busy = |_| PublicError::new(ErrorKind::Unavailable, "too many requests are waiting for the edge");
         let _permit = tokio::time::timeout(RESPONSE_TIMEOUT, self.calls.acquire()).await.map_err(busy)?;
-        let token =
-            Token::for_edge(&read_token(&self.token_file)?).map_err(|message| PublicError::new(ErrorKind::Unauthenticated, message))?;
+        let token = Token::for_edge(&read_token(&self.token_file)?)
+            .map_err(|message| PublicError::new(ErrorKind::Unauthenticated, message))?;
         let client = self.client.token(token);
         let result = request.result();
         let get = request.get.unwrap_or_default();
@@ -47,8 +51,12 @@ impl RemoteLink {
         let to_public = |failed: ClientError| failed.error;
         match (request.identify, result, request.failure) {
             (Some(identify), ..) => reply.identity = Some(client.identify(identify).await.map_err(to_public)??),
-            (None, v1::UseResult::Unspecified, None) => reply.outcome = Some(client.get(get).await.map_err(to_public).into()),
-            (None, result, failure) => client.report_result(get, result, failure.as_deref()).await.map_err(to_public)?,
+            (None, v1::UseResult::Unspecified, None) => {
+                reply.outcome = Some(client.get(get).await.map_err(to_public).into())
+            }
+            (None, result, failure) => {
+                client.report_result(get, result, failure.as_deref()).await.map_err(to_public)?
+            }
         }
         Ok(reply)
     }

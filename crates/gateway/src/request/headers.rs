@@ -1,7 +1,7 @@
 //! Finds the caller's token, and removes from a request all that must not reach an upstream.
 //!
-//! One list, [`KEY_HEADERS`], names the headers that are read and those that are removed. With two lists, a token would pass as soon as
-//! they differ. Any other header with a token of ours in it is removed too.
+//! One list, [`KEY_HEADERS`], names the headers that are read and those that are removed. With two lists, a token would
+//! pass as soon as they differ. Any other header with a token of ours in it is removed too.
 
 use std::borrow::Cow;
 
@@ -12,14 +12,16 @@ use hyper::{
 };
 use types::prefixes;
 
-/// The token is looked for here first. A caller that uses this header may send a provider's key of its own in another one.
+/// The token is looked for here first. A caller that uses this header may send a provider's key of its own in another
+/// one.
 const GATEWAY_AUTHORIZATION: &str = "cf-aig-authorization";
 /// SDKs send their API key in these headers.
 const KEY_HEADERS: [&str; 4] = ["authorization", "x-api-key", "x-goog-api-key", "api-key"];
 pub(crate) const ALIAS: &str = "cf-aig-byok-alias";
 
 /// These describe one connection, and not the message.
-const HOP_BY_HOP: [&str; 8] = ["connection", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade", "expect"];
+const HOP_BY_HOP: [&str; 8] =
+    ["connection", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade", "expect"];
 /// These tell who called, or make some servers act on another method or path than the one that was allowed.
 const NEVER_SENT: [&str; 11] = [
     "cookie",
@@ -40,7 +42,8 @@ const NEVER_SENT_PREFIXES: [&str; 3] = ["cf-aig-", "x-forwarded-", "proxy-"];
 /// These choose who pays, so they pass only with the caller's own key.
 const PAYER: [&str; 3] = ["openai-organization", "openai-project", "x-goog-user-project"];
 
-const TOKEN_PREFIXES: [&str; 4] = [prefixes::CONSUMER_TOKEN, prefixes::OPERATOR_TOKEN, prefixes::JOIN_TOKEN, prefixes::RECOVERY_KEY];
+const TOKEN_PREFIXES: [&str; 4] =
+    [prefixes::CONSUMER_TOKEN, prefixes::OPERATOR_TOKEN, prefixes::JOIN_TOKEN, prefixes::RECOVERY_KEY];
 /// A prefix counts as a token if this many letters and digits follow. Words such as `aes_cbc_mode` do not.
 const TOKEN_CHARACTERS_MIN: usize = 20;
 
@@ -82,12 +85,13 @@ fn is_ours(credential: &str) -> bool {
     TOKEN_PREFIXES.iter().any(|prefix| credential.starts_with(prefix)) || has_signed_token(credential.as_bytes())
 }
 
-/// Tells if the text has the claims of a signed token for a cluster, such as a pod's. Other signed tokens may be a provider's key, or a user's
-/// sign-in.
+/// Tells if the text has the claims of a signed token for a cluster, such as a pod's. Other signed tokens may be a
+/// provider's key, or a user's sign-in.
 fn has_signed_token(text: &[u8]) -> bool {
     let audience = prefixes::AUDIENCE.as_bytes();
     let names_cluster = |claims: Vec<u8>| claims.split(|byte| *byte == b'"').any(|value| value.starts_with(audience));
-    let mut parts = text.split(|byte| *byte == b'.').skip(1).filter(|part| part.starts_with(prefixes::SIGNED_TOKEN.as_bytes()));
+    let mut parts =
+        text.split(|byte| *byte == b'.').skip(1).filter(|part| part.starts_with(prefixes::SIGNED_TOKEN.as_bytes()));
     parts.any(|part| URL_SAFE_NO_PAD.decode(part).is_ok_and(names_cluster))
 }
 
@@ -104,7 +108,8 @@ pub(crate) fn has_token(text: &[u8]) -> bool {
 
 /// Tells if only the gateway's HTTP client may set this header.
 pub(crate) fn is_for_transport(name: &HeaderName) -> bool {
-    HOP_BY_HOP.contains(&name.as_str()) || [header::HOST, header::CONTENT_LENGTH, header::ACCEPT_ENCODING].contains(name)
+    HOP_BY_HOP.contains(&name.as_str())
+        || [header::HOST, header::CONTENT_LENGTH, header::ACCEPT_ENCODING].contains(name)
 }
 
 /// Returns the name of a header as servers in the tradition of CGI read it. They cannot tell `_` from `-`.
@@ -131,7 +136,11 @@ pub(crate) fn clean_headers(headers: &mut HeaderMap, keys: KeyHeaders) {
 
 /// Removes the headers that describe one connection, and also each header for which `is_unwanted` holds.
 pub(crate) fn remove_hop_headers(headers: &mut HeaderMap, is_unwanted: impl Fn(&str, &HeaderValue) -> bool) {
-    let listed = headers.get_all(header::CONNECTION).iter().filter_map(|value| value.to_str().ok()).flat_map(|text| text.split(','));
+    let listed = headers
+        .get_all(header::CONNECTION)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|text| text.split(','));
     let listed: Vec<&str> = listed.map(str::trim).collect();
     // A length beside chunks is not the length of the body.
     let is_chunked = headers.contains_key(header::TRANSFER_ENCODING);

@@ -22,7 +22,8 @@ impl<'a> SafePath<'a> {
         let decoded = percent_decode_str(raw).decode_utf8().ok()?;
         // A `%` that is left comes from `%25` or a broken escape. So decoding a second time changes nothing.
         let is_ambiguous = decoded.contains(|c: char| c.is_control() || matches!(c, '%' | '\\' | '?' | '#'));
-        (raw.starts_with('/') && !is_ambiguous && !decoded.split('/').any(is_dot_segment)).then_some(Self { raw, decoded })
+        (raw.starts_with('/') && !is_ambiguous && !decoded.split('/').any(is_dot_segment))
+            .then_some(Self { raw, decoded })
     }
 
     /// The upstream gets this form, because clients rely on `%2F` in the names of models.
@@ -35,11 +36,15 @@ impl<'a> SafePath<'a> {
     }
 }
 
-/// Tells if a parameter makes some servers act on another method than the one that was allowed, or bill another project.
+/// Tells if a parameter makes some servers act on another method than the one that was allowed, or bill another
+/// project.
 pub(crate) fn has_override(query: &str) -> bool {
     query.split(['&', ';']).any(|parameter| {
-        let name = percent_decode_str(parameter.split('=').next().unwrap_or_default()).decode_utf8_lossy().to_ascii_lowercase();
-        // Frameworks mark these names with `_` or `$`, and PHP reads a `.` as `_`. A plain `method` is an ordinary parameter.
+        let name = percent_decode_str(parameter.split('=').next().unwrap_or_default())
+            .decode_utf8_lossy()
+            .to_ascii_lowercase();
+        // Frameworks mark these names with `_` or `$`, and PHP reads a `.` as `_`. A plain `method` is an ordinary
+        // parameter.
         let is_marked = !name.starts_with(|c: char| c.is_ascii_alphanumeric());
         match name.replace(|c: char| !c.is_ascii_alphanumeric(), "").as_str() {
             "method" | "httpmethod" | "userproject" => is_marked,
@@ -63,7 +68,8 @@ mod tests {
 
     /// Resolves a path as the most lenient server would, and tells if it ever goes up.
     fn goes_up(path: &str) -> bool {
-        let decoded = (0..3).fold(path.to_owned(), |path, _| percent_decode_str(&path).decode_utf8_lossy().into_owned());
+        let decoded =
+            (0..3).fold(path.to_owned(), |path, _| percent_decode_str(&path).decode_utf8_lossy().into_owned());
         decoded.split(['/', '\\']).any(|segment| segment.split([';', '?', '#', '\0']).next().unwrap().trim() == "..")
     }
 

@@ -1,7 +1,7 @@
 //! The body of a response on its way to the caller. It passes chunk by chunk, through the masker.
 //!
-//! When the upstream breaks, this body fails, and hyper cuts the caller's connection. The SDKs would take a clean end for a whole answer.
-//! When the caller leaves, hyper drops this body, and that closes the connection to the upstream.
+//! When the upstream breaks, this body fails, and hyper cuts the caller's connection. The SDKs would take a clean end
+//! for a whole answer. When the caller leaves, hyper drops this body, and that closes the connection to the upstream.
 
 use std::{
     pin::Pin,
@@ -35,7 +35,12 @@ enum Stage {
 }
 
 impl Download {
-    pub(crate) fn begin(answer: Filtered, mut record: Record, activity: Activity, idle_timeout: Duration) -> Response<Self> {
+    pub(crate) fn begin(
+        answer: Filtered,
+        mut record: Record,
+        activity: Activity,
+        idle_timeout: Duration,
+    ) -> Response<Self> {
         let Filtered { response, masker } = answer;
         record.status = Some(response.status());
         activity.note();

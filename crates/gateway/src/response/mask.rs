@@ -6,11 +6,12 @@
 //! out:     "bad key: "        "*************!"
 //! ```
 //!
-//! Upstreams repeat a caller's text, for example the name of an unknown model. If a part of a key were treated differently from other text,
-//! a caller could begin with a well-known prefix and find the key byte by byte.
+//! Upstreams repeat a caller's text, for example the name of an unknown model. If a part of a key were treated
+//! differently from other text, a caller could begin with a well-known prefix and find the key byte by byte.
 //!
 //! **Invariants**
-//! 1. Only a whole key is masked. Neither the bytes that are held back nor the time of a comparison show how much of a guess was right.
+//! 1. Only a whole key is masked. Neither the bytes that are held back nor the time of a comparison show how much of a
+//!    guess was right.
 //! 2. The output does not depend on where the chunks were cut.
 //! 3. An event of a stream ends in a line break and no key has one, so it passes at once.
 //! 4. Case is ignored, because the names of headers arrive in lower case.
@@ -54,7 +55,12 @@ impl Masker {
         matches.extend((self.held_masked > 0).then_some(0..self.held_masked));
         let cut = if is_last { text.len() } else { self.find_open_end(&text) };
         self.held = text[cut..].to_vec();
-        self.held_masked = matches.iter().filter(|found| found.start <= cut).map(|found| found.end.saturating_sub(cut)).max().unwrap_or(0);
+        self.held_masked = matches
+            .iter()
+            .filter(|found| found.start <= cut)
+            .map(|found| found.end.saturating_sub(cut))
+            .max()
+            .unwrap_or(0);
         self.has_masked |= !matches.is_empty();
         if matches.is_empty() { text } else { overwrite(&text, &matches).into() }.slice(..cut)
     }
@@ -80,10 +86,12 @@ impl Masker {
         matches
     }
 
-    /// Returns the first place from which the rest of the text could begin any key of this length and kind, or the length of the text.
+    /// Returns the first place from which the rest of the text could begin any key of this length and kind, or the
+    /// length of the text.
     fn find_open_end(&self, text: &[u8]) -> usize {
         let held_max = self.keys.iter().map(|key| key.expose().len() - 1).max().unwrap_or(0);
-        let may_be_in_key = |byte: &&u8| if self.has_usual_keys { is_usual_in_keys(byte) } else { !byte.is_ascii_control() };
+        let may_be_in_key =
+            |byte: &&u8| if self.has_usual_keys { is_usual_in_keys(byte) } else { !byte.is_ascii_control() };
         text.len() - text.iter().rev().take(held_max).take_while(may_be_in_key).count()
     }
 }
@@ -101,12 +109,16 @@ fn read_start(text: &[u8]) -> u16 {
 /// Tells if any two neighbours are this start. It never stops early, so the processor can check many at once.
 fn has_start(text: &[u8], start: u16) -> bool {
     let [first, second] = start.to_le_bytes();
-    text.iter().zip(&text[1..]).fold(false, |found, (left, right)| found | ((left | 0x20 == first) & (right | 0x20 == second)))
+    text.iter()
+        .zip(&text[1..])
+        .fold(false, |found, (left, right)| found | ((left | 0x20 == first) & (right | 0x20 == second)))
 }
 
 /// Reads all bytes, wherever the first difference is.
 fn is_same_text(left: &[u8], right: &[u8]) -> bool {
-    left.iter().zip(right).fold(0_u8, |differences, (left, right)| differences | (left.to_ascii_lowercase() ^ right.to_ascii_lowercase()))
+    left.iter()
+        .zip(right)
+        .fold(0_u8, |differences, (left, right)| differences | (left.to_ascii_lowercase() ^ right.to_ascii_lowercase()))
         == 0
 }
 

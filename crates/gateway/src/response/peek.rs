@@ -51,7 +51,9 @@ impl Body for PeekedBody {
     type Error = hyper::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        self.peeked.pop_front().map_or_else(|| Pin::new(&mut self.rest).poll_frame(cx), |frame| Poll::Ready(Some(frame)))
+        self.peeked
+            .pop_front()
+            .map_or_else(|| Pin::new(&mut self.rest).poll_frame(cx), |frame| Poll::Ready(Some(frame)))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -59,6 +61,9 @@ impl Body for PeekedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.rest.size_hint().exact().map_or_else(SizeHint::default, |left| SizeHint::with_exact(left + self.count_bytes() as u64))
+        self.rest
+            .size_hint()
+            .exact()
+            .map_or_else(SizeHint::default, |left| SizeHint::with_exact(left + self.count_bytes() as u64))
     }
 }

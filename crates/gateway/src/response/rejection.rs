@@ -1,7 +1,8 @@
 //! The gateway's own errors, in the one form whose message all official SDKs print.
 //!
-//! The SDKs repeat a request after 429 and after any 5xx. So a fault that only a person can mend has another status, or tells them not to.
-//! No message repeats a part of the request or of the upstream's response, except for a vetted error code.
+//! The SDKs repeat a request after 429 and after any 5xx. So a fault that only a person can mend has another status, or
+//! tells them not to. No message repeats a part of the request or of the upstream's response, except for a vetted error
+//! code.
 
 use std::time::Duration;
 
@@ -26,7 +27,10 @@ pub(crate) enum RequestError {
     NoToken,
     #[error("the gateway rejected the token: {reason}")]
     BadToken { reason: String },
-    #[error("no upstream matches this path: use {prefix}UPSTREAM/..., with the name of an [[upstream]] in the gateway's configuration")]
+    #[error(
+        "no upstream matches this path: use {prefix}UPSTREAM/..., with the name of an [[upstream]] in the \
+         gateway's configuration"
+    )]
     NoUpstream { prefix: String },
     #[error("this socket is no longer in the gateway's configuration")]
     SocketRemoved,
@@ -38,7 +42,10 @@ pub(crate) enum RequestError {
     TokenInAddress,
     #[error("a query parameter such as _method overrides the method or billing account: remove it")]
     OverrideInQuery,
-    #[error("this method and path are not allowed for this upstream: add them to `allow_extra` in the gateway's configuration")]
+    #[error(
+        "this method and path are not allowed for this upstream: add them to `allow_extra` in the gateway's \
+         configuration"
+    )]
     PathNotAllowed,
     #[error("the alias in cf-aig-byok-alias is not listed in this upstream's `aliases` in the gateway's configuration")]
     UnknownAlias,
@@ -50,10 +57,14 @@ pub(crate) enum RequestError {
     TooManyOpen { max: u32 },
     #[error("this caller has exceeded {max} requests per minute (the gateway's limits.requests_per_minute)")]
     TooFast { max: u32, wait: Duration },
-    #[error("the gateway has no secret {secret} with the scope ai_gateway: `cinnabar secret create {secret} --scope ai_gateway`")]
+    #[error(
+        "the gateway has no secret {secret} with the scope ai_gateway: `cinnabar secret create {secret} --scope \
+         ai_gateway`"
+    )]
     KeyMissing { secret: String },
     #[error(
-        "the secret {secret} cannot be sent in a header: it must be one line of at least {KEY_BYTES_MIN} bytes, without control characters"
+        "the secret {secret} cannot be sent in a header: it must be one line of at least {KEY_BYTES_MIN} bytes, \
+         without control characters"
     )]
     KeyUnusable { secret: String },
     #[error("the gateway may not read its store: `cinnabar bind gateway/{gateway} --store {store}`")]
@@ -65,7 +76,8 @@ pub(crate) enum RequestError {
     #[error("{}. The rest of the response is withheld because it may contain part of the key", describe_denial(*status, code.as_deref()))]
     KeyRejected { status: StatusCode, code: Option<String> },
     #[error(
-        "the upstream returned {status}, which the gateway does not follow or forward: check the request path and the configured `url`"
+        "the upstream returned {status}, which the gateway does not follow or forward: check the request path and \
+         the configured `url`"
     )]
     Redirected { status: StatusCode },
     #[error("the upstream sent a compressed or partial response, which the gateway cannot scan for the key")]
@@ -75,7 +87,9 @@ pub(crate) enum RequestError {
     #[error("the upstream closed the connection during the upload: the body may be too large")]
     UploadCut,
     #[error(
-        "the gateway does not trust the upstream's certificate: see the gateway's log. Add a private CA or self-signed certificate to `ca_file`. A self-signed certificate must not be marked as a CA: create it with `openssl req -x509 -addext basicConstraints=CA:FALSE ...`"
+        "the gateway does not trust the upstream's certificate: see the gateway's log. Add a private CA or \
+         self-signed certificate to `ca_file`. A self-signed certificate must not be marked as a CA: create it \
+         with `openssl req -x509 -addext basicConstraints=CA:FALSE ...`"
     )]
     BadCertificate,
     #[error("the upstream did not respond within the gateway's limits.idle_timeout")]
@@ -124,7 +138,8 @@ impl RequestError {
         if let Self::KeyRejected { code: Some(code), .. } = &self {
             error["upstream_code"] = code.as_str().into();
         }
-        let mut response = Response::new(Full::from(format!("{}\n", serde_json::json!({ "type": "error", "error": error }))));
+        let mut response =
+            Response::new(Full::from(format!("{}\n", serde_json::json!({ "type": "error", "error": error }))));
         *response.status_mut() = status;
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -141,7 +156,10 @@ impl RequestError {
 fn describe_denial(status: StatusCode, code: Option<&str>) -> String {
     let code = code.map(|code| format!(" ({code})")).unwrap_or_default();
     if status == StatusCode::FORBIDDEN {
-        format!("the upstream denied this request with {status}{code}: check your permissions for this model or resource at the provider")
+        format!(
+            "the upstream denied this request with {status}{code}: check your permissions for this model or \
+             resource at the provider"
+        )
     } else {
         format!("the upstream rejected the stored key with {status}{code}: store a valid one")
     }

@@ -3,7 +3,8 @@
 use hyper::Method;
 
 /// `*` stands for these. TRACE is missing because it echoes the key, and CONNECT because it would choose a host.
-const METHODS: [Method; 7] = [Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::PATCH, Method::DELETE, Method::OPTIONS];
+const METHODS: [Method; 7] =
+    [Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::PATCH, Method::DELETE, Method::OPTIONS];
 
 pub(super) struct AllowRule {
     methods: Vec<Method>,
@@ -12,14 +13,18 @@ pub(super) struct AllowRule {
 
 impl AllowRule {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let wrong = || format!(r#"{text:?} is not a rule: use a method and a path, such as "POST /invoices" or "* /invoices/*""#);
+        let wrong = || {
+            format!(r#"{text:?} is not a rule: use a method and a path, such as "POST /invoices" or "* /invoices/*""#)
+        };
         let (method, path) = text.split_once(' ').ok_or_else(wrong)?;
         let methods: Vec<_> = METHODS.into_iter().filter(|known| method == "*" || known == method).collect();
         if methods.is_empty() || !path.starts_with('/') {
             return Err(wrong());
         }
         if path.split('/').any(|segment| segment != "*" && segment.contains(['*', '%', '?', '#', ' '])) {
-            return Err(format!("{text:?} would never match: a * must be a whole segment, and a path cannot contain %, ?, # or spaces"));
+            return Err(format!(
+                "{text:?} would never match: a * must be a whole segment, and a path cannot contain %, ?, # or spaces"
+            ));
         }
         Ok(Self { methods, path: path.to_owned() })
     }
@@ -28,8 +33,8 @@ impl AllowRule {
         self.methods.contains(method) && (self.path == "/*" || self.matches_path(path))
     }
 
-    /// Tells if the rule names an API of a whole Azure resource, such as `/openai/responses`. The exceptions can mean a deployment that
-    /// is called `openai`.
+    /// Tells if the rule names an API of a whole Azure resource, such as `/openai/responses`. The exceptions can mean a
+    /// deployment that is called `openai`.
     pub(super) fn is_for_azure_resource(&self) -> bool {
         let api = self.path.strip_prefix("/openai/").and_then(|rest| rest.split('/').next());
         api.is_some_and(|api| !matches!(api, "*" | "chat" | "completions" | "embeddings" | "images" | "audio"))
@@ -37,7 +42,9 @@ impl AllowRule {
 
     fn matches_path(&self, path: &str) -> bool {
         let mut segments = path.split('/');
-        let fits = |wanted| segments.next().is_some_and(|segment| if wanted == "*" { !segment.is_empty() } else { segment == wanted });
+        let fits = |wanted| {
+            segments.next().is_some_and(|segment| if wanted == "*" { !segment.is_empty() } else { segment == wanted })
+        };
         self.path.split('/').all(fits) && (self.path.ends_with('*') || segments.next().is_none())
     }
 }

@@ -1,15 +1,23 @@
 //! Decides what an upstream's response says about a key that is being rolled out.
 //!
-//! A success is evidence, and a response that rejects the key itself fails it. Some other errors may be due to the key or to the
-//! caller, so the edge waits for a series of them. The rest says nothing, and neither does an error that the old key kept getting.
+//! A success is evidence, and a response that rejects the key itself fails it. Some other errors may be due to the key
+//! or to the caller, so the edge waits for a series of them. The rest says nothing, and neither does an error that the
+//! old key kept getting.
 
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 
 use hyper::StatusCode;
 use wire::v1::UseResult;
 
-const GOOGLE: &[&str] =
-    &["400 API_KEY_INVALID", "400 API_KEY_EXPIRED", "400 API key", "403 API_KEY_", "403 API key", "403 CONSUMER_", "403 SERVICE_DISABLED"];
+const GOOGLE: &[&str] = &[
+    "400 API_KEY_INVALID",
+    "400 API_KEY_EXPIRED",
+    "400 API key",
+    "403 API_KEY_",
+    "403 API key",
+    "403 CONSUMER_",
+    "403 SERVICE_DISABLED",
+];
 const AMBIGUOUS: [u16; 4] = [400, 402, 403, 429];
 const ERRORS_MIN: u8 = 3;
 
@@ -25,7 +33,10 @@ impl KeyHealth {
         let of_preset = if upstream == "google-ai-studio" { GOOGLE } else { &[] };
         let parse = |rule: &str| {
             let (status, text) = rule.split_once(' ').unwrap_or((rule, ""));
-            Some((status.parse().ok().filter(|status: &StatusCode| (200..600).contains(&status.as_u16()))?, text.trim().to_owned()))
+            Some((
+                status.parse().ok().filter(|status: &StatusCode| (200..600).contains(&status.as_u16()))?,
+                text.trim().to_owned(),
+            ))
         };
         let rules = ["401"].iter().chain(of_preset).copied().chain(configured.iter().map(String::as_str));
         Some(Self { key_errors: rules.map(parse).collect::<Option<_>>()?, old_key_errors: Default::default() })
@@ -33,7 +44,9 @@ impl KeyHealth {
 
     pub(crate) fn note_old_key(&self, status: StatusCode) {
         for (known, count) in AMBIGUOUS.into_iter().zip(&self.old_key_errors) {
-            let next = |count: u8| if status == known { (count < 2 * ERRORS_MIN).then_some(count + 1) } else { count.checked_sub(1) };
+            let next = |count: u8| {
+                if status == known { (count < 2 * ERRORS_MIN).then_some(count + 1) } else { count.checked_sub(1) }
+            };
             let _ = count.fetch_update(Relaxed, Relaxed, next);
         }
     }
@@ -47,7 +60,9 @@ impl KeyHealth {
         let is_new_error = |(known, count): (u16, &AtomicU8)| status == known && count.load(Relaxed) < ERRORS_MIN;
         let body = String::from_utf8_lossy(body);
         match self.key_errors.iter().find(|(known, text)| *known == status && body.contains(text)) {
-            Some((_, text)) => Some(Err(format!("the upstream returned {} {text}", status.as_u16()).trim_end().to_owned())),
+            Some((_, text)) => {
+                Some(Err(format!("the upstream returned {} {text}", status.as_u16()).trim_end().to_owned()))
+            }
             None if status.is_success() || status == StatusCode::NOT_MODIFIED => Some(Ok(UseResult::Success)),
             None => AMBIGUOUS.into_iter().zip(&self.old_key_errors).any(is_new_error).then_some(Ok(UseResult::Error)),
         }
@@ -61,8 +76,12 @@ mod tests {
     #[test]
     fn only_a_rejection_of_the_key_fails_it_at_once() {
         let health = KeyHealth::new("google-ai-studio", &["200 invalid_auth".to_owned()]).unwrap();
-        let judge = |status, body: &str| health.judge(StatusCode::from_u16(status).unwrap(), body.as_bytes()).map(Result::ok);
-        assert_eq!([judge(401, ""), judge(400, r#"{"reason":"API_KEY_INVALID"}"#), judge(200, "invalid_auth")], [Some(None); 3]);
+        let judge =
+            |status, body: &str| health.judge(StatusCode::from_u16(status).unwrap(), body.as_bytes()).map(Result::ok);
+        assert_eq!(
+            [judge(401, ""), judge(400, r#"{"reason":"API_KEY_INVALID"}"#), judge(200, "invalid_auth")],
+            [Some(None); 3]
+        );
         assert_eq!([judge(400, "bad model"), judge(403, ""), judge(429, "")], [Some(Some(UseResult::Error)); 3]);
         assert_eq!([judge(200, ""), judge(503, "")], [Some(Some(UseResult::Success)), None]);
         (0..3).for_each(|_| health.note_old_key(StatusCode::TOO_MANY_REQUESTS));

@@ -1,7 +1,8 @@
 //! The providers that need no more than a name, which is the one that Cloudflare's AI Gateway uses.
 //!
-//! A preset allows inference and the list of models. It leaves out the management of keys, and also files and the results of batches,
-//! which all callers of one key would share. A background result can be fetched by its id, but not listed.
+//! A preset allows inference and the list of models. It leaves out the management of keys, and also files and the
+//! results of batches, which all callers of one key would share. A background result can be fetched by its id, but not
+//! listed.
 
 pub(super) struct Preset {
     name: &'static str,
@@ -60,7 +61,8 @@ const MISTRAL: &[&str] = &[
     "POST /conversations",
     "POST /conversations/*",
 ];
-const AZURE_DEPLOYMENT: &[&str] = &["POST /chat/completions", "POST /completions", "POST /embeddings", "POST /images/*", "POST /audio/*"];
+const AZURE_DEPLOYMENT: &[&str] =
+    &["POST /chat/completions", "POST /completions", "POST /embeddings", "POST /images/*", "POST /audio/*"];
 
 static PRESETS: [Preset; 8] = [
     Preset { name: "openai", url: Some("https://api.openai.com/v1"), header: BEARER, allow: &[("", LIKE_OPENAI)] },
@@ -82,10 +84,20 @@ static PRESETS: [Preset; 8] = [
         header: ("api-key", "{key}"),
         allow: &[("/*", AZURE_DEPLOYMENT), ("/openai", LIKE_OPENAI), ("/openai/v1", LIKE_OPENAI)],
     },
-    Preset { name: "mistral", url: Some("https://api.mistral.ai/v1"), header: BEARER, allow: &[("", LIKE_OPENAI), ("", MISTRAL)] },
+    Preset {
+        name: "mistral",
+        url: Some("https://api.mistral.ai/v1"),
+        header: BEARER,
+        allow: &[("", LIKE_OPENAI), ("", MISTRAL)],
+    },
     Preset { name: "groq", url: Some("https://api.groq.com/openai/v1"), header: BEARER, allow: &[("", LIKE_OPENAI)] },
     Preset { name: "deepseek", url: Some("https://api.deepseek.com/v1"), header: BEARER, allow: &[("", LIKE_OPENAI)] },
-    Preset { name: "openrouter", url: Some("https://openrouter.ai/api/v1"), header: BEARER, allow: &[("", LIKE_OPENAI)] },
+    Preset {
+        name: "openrouter",
+        url: Some("https://openrouter.ai/api/v1"),
+        header: BEARER,
+        allow: &[("", LIKE_OPENAI)],
+    },
 ];
 
 impl Preset {
@@ -98,11 +110,14 @@ impl Preset {
     }
 
     pub(super) fn list_rules(&self) -> Vec<String> {
-        self.allow.iter().flat_map(|(prefix, rules)| rules.iter().map(move |rule| rule.replace(' ', &format!(" {prefix}")))).collect()
+        self.allow
+            .iter()
+            .flat_map(|(prefix, rules)| rules.iter().map(move |rule| rule.replace(' ', &format!(" {prefix}"))))
+            .collect()
     }
 
-    /// Returns the beginnings of a path that clients may send although the URL has them already: each end of the URL's path, such as
-    /// `/openai/v1` and `/v1`, and the name of Azure's resource.
+    /// Returns the beginnings of a path that clients may send although the URL has them already: each end of the URL's
+    /// path, such as `/openai/v1` and `/v1`, and the name of Azure's resource.
     pub(super) fn list_optional_prefixes(&self, host: &str) -> Vec<String> {
         let url = self.url.map_or(AZURE_DEPLOYMENTS, |url| url.trim_start_matches("https://"));
         let resource = host.split('.').next().filter(|_| self.url.is_none()).map(|resource| format!("/{resource}"));

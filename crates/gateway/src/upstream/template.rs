@@ -37,9 +37,15 @@ impl HeaderRule {
         let mut placeholders = Vec::new();
         for (name, template) in headers {
             let header = name.parse().ok().filter(|header| !is_for_transport(header));
-            let header = header.ok_or_else(|| ("upstream.headers", format!("{name:?} is not a header that a rule may set")))?;
+            let header =
+                header.ok_or_else(|| ("upstream.headers", format!("{name:?} is not a header that a rule may set")))?;
             // The template is not repeated, because someone may have put a key into it.
-            let wrong = || ("upstream.headers", format!("{name} must be one line of text, with braces only around the name of a secret"));
+            let wrong = || {
+                (
+                    "upstream.headers",
+                    format!("{name} must be one line of text, with braces only around the name of a secret"),
+                )
+            };
             templates.push((header, parse_template(template, &mut placeholders).ok_or_else(wrong)?));
         }
         if !aliases.is_empty() && !placeholders.iter().any(|name| name.as_str() == KEY) {
@@ -48,9 +54,14 @@ impl HeaderRule {
         let mut secrets = BTreeMap::new();
         for alias in [DEFAULT_ALIAS].into_iter().chain(aliases.iter().map(String::as_str)) {
             let key = format!("{prefix}_{alias}");
-            let names = placeholders.iter().map(|name| if name.as_str() == KEY { key.parse() } else { Ok(name.clone()) });
-            let wrong =
-                |error| (if alias == DEFAULT_ALIAS { "name" } else { "upstream.aliases" }, format!("{key} is not a valid name: {error}"));
+            let names =
+                placeholders.iter().map(|name| if name.as_str() == KEY { key.parse() } else { Ok(name.clone()) });
+            let wrong = |error| {
+                (
+                    if alias == DEFAULT_ALIAS { "name" } else { "upstream.aliases" },
+                    format!("{key} is not a valid name: {error}"),
+                )
+            };
             secrets.insert(alias.to_owned(), names.collect::<Result<_, _>>().map_err(wrong)?);
         }
         Ok(Self { templates, secrets })
@@ -61,9 +72,12 @@ impl HeaderRule {
         self.secrets.get(alias.map_or(Some(DEFAULT_ALIAS), |alias| alias.to_str().ok())?).map(Vec::as_slice)
     }
 
-    /// Sets the headers, in place of any that the caller sent. `keys` are the values of [`HeaderRule::list_secrets`], in that order.
+    /// Sets the headers, in place of any that the caller sent. `keys` are the values of [`HeaderRule::list_secrets`],
+    /// in that order.
     pub(crate) fn set_headers(&self, keys: &[Key], headers: &mut HeaderMap) -> Result<(), InvalidHeaderValue> {
-        let is_ours = |sent: &&HeaderName| self.templates.iter().any(|(name, _)| read_name(name.as_str()) == read_name(sent.as_str()));
+        let is_ours = |sent: &&HeaderName| {
+            self.templates.iter().any(|(name, _)| read_name(name.as_str()) == read_name(sent.as_str()))
+        };
         let forged: Vec<HeaderName> = headers.keys().filter(is_ours).cloned().collect();
         for name in forged {
             headers.remove(name);

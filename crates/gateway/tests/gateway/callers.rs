@@ -5,19 +5,28 @@ use std::{os::unix::fs::MetadataExt, sync::Arc};
 use rustls::{ServerConfig, pki_types::PrivateKeyDer};
 use tokio::net::{TcpStream, UnixStream};
 
-use crate::fixture::{BLOG, CHAT, CHUNKED, KEY, SHOP, Fixture, Wire};
+use crate::fixture::{BLOG, CHAT, CHUNKED, Fixture, KEY, SHOP, Wire};
 
-const BILLING: &str = "[[upstream]]\nname = 'billing'\nurl = 'http://127.0.0.1:PORT/api'\nallow = ['GET /invoices/*']\n\
-                       headers = { cf-access-client-id = '{ID}', cf-access-client-secret = 'v1 {SECRET}' }\ncallers = ['container/shop']\n";
+const BILLING: &str = "[[upstream]]\nname = 'billing'\nurl = 'http://127.0.0.1:PORT/api'\nallow = ['GET /invoices/*']\nheaders = { \
+     cf-access-client-id = '{ID}', cf-access-client-secret = 'v1 {SECRET}' }\ncallers = ['container/shop']\n";
 
 #[tokio::test]
 async fn caller_needs_a_valid_token_and_a_place_among_the_callers() {
     let fixture = Fixture::start(BILLING).await;
-    for headers in ["", "authorization: Bearer sk-own\r\n", "cf-aig-authorization: Bearer \r\n", &format!("x-api-key: {SHOP:0<9000}\r\n")] {
+    for headers in [
+        "",
+        "authorization: Bearer sk-own\r\n",
+        "cf-aig-authorization: Bearer \r\n",
+        &format!("x-api-key: {SHOP:0<9000}\r\n"),
+    ] {
         fixture.call_with("GET /nothing", headers).await.expect_rejection(401, "no_token").await;
     }
     fixture.call(CHAT, "cf-aig-authorization: Bearer cbc_wrong\r\n").await.expect_rejection(401, "bad_token").await;
-    fixture.call_with("GET /billing/invoices/1", &format!("x-api-key: {BLOG}\r\n")).await.expect_rejection(403, "caller_not_allowed").await;
+    fixture
+        .call_with("GET /billing/invoices/1", &format!("x-api-key: {BLOG}\r\n"))
+        .await
+        .expect_rejection(403, "caller_not_allowed")
+        .await;
     fixture.call("GET /nothing/models", "").await.expect_rejection(404, "no_upstream").await;
     let mut old = Wire::new(TcpStream::connect(fixture.gateway.http).await.unwrap());
     old.send("GET / HTTP/1.0\r\n\r\n").await;
@@ -31,7 +40,8 @@ async fn token_of_a_pod_goes_to_the_edge_and_never_to_an_upstream() {
     const POD: &str = "eyJhbGciOiJFUzI1NiJ9.eyJhdWQiOlsiY2lubmFiYXI6MTpsb29rdXAiXX0.c2ln";
     let fixture = Fixture::start("").await;
     fixture.call_with(CHAT, &format!("x-api-key: {POD}\r\n")).await.expect_rejection(401, "bad_token").await;
-    let headers = format!("cf-aig-authorization: Bearer {SHOP}\r\nauthorization: Bearer {POD}\r\nx-note: was {POD}\r\n");
+    let headers =
+        format!("cf-aig-authorization: Bearer {SHOP}\r\nauthorization: Bearer {POD}\r\nx-note: was {POD}\r\n");
     let _caller = fixture.call_with(CHAT, &headers).await;
     let (_, head) = fixture.accept().await;
     assert!(head.contains(KEY) && !head.contains(POD), "{head}");
@@ -52,7 +62,9 @@ async fn alias_chooses_among_listed_keys_and_an_own_key_replaces_them() {
         let _caller = fixture.call_with(CHAT, &format!("{headers}openai-project: own\r\n")).await;
         let (_, head) = fixture.accept().await;
         assert!(
-            head.contains(&format!("authorization: Bearer {key}\r\n")) && !head.contains("cbc_") && !head.contains("api-key"),
+            head.contains(&format!("authorization: Bearer {key}\r\n"))
+                && !head.contains("cbc_")
+                && !head.contains("api-key"),
             "{head}"
         );
         assert_eq!(head.contains("openai-project"), is_payer_sent, "{head}");
@@ -71,8 +83,8 @@ async fn header_rule_answers_at_its_socket_without_a_token_and_masks_each_secret
     assert_eq!((file.mode() & 0o777, file.gid()), (0o660, group));
     let call = async |path: &str| {
         let mut caller = Wire::new(UnixStream::connect(&socket).await.unwrap());
-        let headers =
-            "connection: close\r\ncf-access-client-id: forged\r\ncf_access_client_id: forged\r\nauthorization: Basic dXNlcg==\r\n";
+        let headers = "connection: close\r\ncf-access-client-id: forged\r\ncf_access_client_id: forged\r\nauthorization: \
+             Basic dXNlcg==\r\n";
         caller.send(&format!("GET {path} HTTP/1.1\r\n{headers}\r\n")).await;
         caller
     };
@@ -80,7 +92,9 @@ async fn header_rule_answers_at_its_socket_without_a_token_and_masks_each_secret
     let caller = call("/invoices/7").await;
     let (mut upstream, head) = fixture.accept().await;
     let secret = format!("cf-access-client-secret: v1 {KEY}\r\n");
-    for line in ["GET /api/invoices/7 ", "cf-access-client-id: first-value\r\n", &secret, "authorization: Basic dXNlcg==\r\n"] {
+    for line in
+        ["GET /api/invoices/7 ", "cf-access-client-id: first-value\r\n", &secret, "authorization: Basic dXNlcg==\r\n"]
+    {
         assert!(head.contains(line) && !head.contains("forged"), "{head}");
     }
     upstream.answer("200 OK", &format!("content-length: {}\r\n", head.len())).await;
@@ -117,8 +131,11 @@ async fn request_stays_open_while_its_upload_goes_on_after_the_answer() {
 
 #[tokio::test]
 async fn preset_takes_the_paths_of_its_providers_own_sdk() {
-    let table = |name: &str, base: &str| format!("[[upstream]]\nname = '{name}'\nurl = 'http://127.0.0.1:PORT{base}'\ncallers = ['*']\n");
-    let fixture = Fixture::start(&[table("groq", "/openai/v1"), table("azure-openai", "/openai/deployments")].concat()).await;
+    let table = |name: &str, base: &str| {
+        format!("[[upstream]]\nname = '{name}'\nurl = 'http://127.0.0.1:PORT{base}'\ncallers = ['*']\n")
+    };
+    let fixture =
+        Fixture::start(&[table("groq", "/openai/v1"), table("azure-openai", "/openai/deployments")].concat()).await;
     for (name, sent, arrives) in [
         ("groq", "/openai/v1", "/openai/v1"),
         ("groq", "", "/openai/v1"),
@@ -166,9 +183,11 @@ async fn upstream_gets_the_key_over_tls_1_2_but_only_with_a_trusted_certificate(
     fixture.store("ID", "first-value");
     fixture.store("SECRET", KEY);
     let greet = async |made: &rcgen::CertifiedKey<rcgen::KeyPair>| {
-        let config = ServerConfig::builder_with_provider(runtime::tls::provider()).with_protocol_versions(&[&rustls::version::TLS12]);
+        let config = ServerConfig::builder_with_provider(runtime::tls::provider())
+            .with_protocol_versions(&[&rustls::version::TLS12]);
         let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
-        let config = config.unwrap().with_no_client_auth().with_single_cert(vec![made.cert.der().clone()], key).unwrap();
+        let config =
+            config.unwrap().with_no_client_auth().with_single_cert(vec![made.cert.der().clone()], key).unwrap();
         tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(fixture.upstream.accept().await.unwrap().0).await
     };
     let caller = fixture.call("GET /billing/invoices/1", "").await;

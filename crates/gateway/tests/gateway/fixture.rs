@@ -35,7 +35,8 @@ pub(crate) struct Fixture {
 }
 
 impl Fixture {
-    /// The preset `openai` leads to the test's upstream. In `more`, `PORT` stands for its port, and `DIR` for a temporary directory.
+    /// The preset `openai` leads to the test's upstream. In `more`, `PORT` stands for its port, and `DIR` for a
+    /// temporary directory.
     pub(crate) async fn start(more: &str) -> Self {
         Self::start_with(None, more).await
     }
@@ -44,11 +45,12 @@ impl Fixture {
         let dir = TempDir::new().unwrap();
         let upstream = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let text = format!(
-            "listen = '127.0.0.1:0'\nhealth = '127.0.0.1:0'\nedge = 'FOLDER/edge'\n\
-             [[upstream]]\nname = 'openai'\nurl = 'http://127.0.0.1:PORT/v1'\ncallers = ['container/*']\naliases = ['team']\n{more}"
+            "listen = '127.0.0.1:0'\nhealth = '127.0.0.1:0'\nedge = 'FOLDER/edge'\n[[upstream]]\nname = 'openai'\n\
+             url = 'http://127.0.0.1:PORT/v1'\ncallers = ['container/*']\naliases = ['team']\n{more}"
         );
-        let text =
-            text.replace("PORT", &upstream.local_addr().unwrap().port().to_string()).replace("FOLDER", dir.path().to_str().unwrap());
+        let text = text
+            .replace("PORT", &upstream.local_addr().unwrap().port().to_string())
+            .replace("FOLDER", dir.path().to_str().unwrap());
         let mut config: GatewayConfig = runtime::config::parse("gateway.toml".as_ref(), &text).unwrap();
         config.ca_file = ca_file.map(Path::to_owned);
         let secrets = Secrets::new(Mutex::new([("main_openai_default".to_owned(), KEY.to_owned())].into()));
@@ -162,7 +164,10 @@ pub(crate) fn assert_rejection(answer: &str, status: u16, code: &str) {
     assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{status} {code}: {answer}");
     let json: serde_json::Value = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
     let error = &json["error"];
-    assert!(json["type"] == "error" && error["code"] == code && error["type"].is_string() && error["message"].is_string(), "{answer}");
+    assert!(
+        json["type"] == "error" && error["code"] == code && error["type"].is_string() && error["message"].is_string(),
+        "{answer}"
+    );
 }
 
 async fn play_edge(listener: UnixListener, secrets: Secrets) {
@@ -177,9 +182,16 @@ async fn answer_gateway(mut stream: UnixStream, secrets: Secrets) {
     while let Some(request) = read_frame(&mut stream).await {
         let mut reply = v1::StreamReply { tag: request.tag, ..Default::default() };
         if let Some(v1::IdentifyRequest { consumer, token }) = request.identify {
-            let name = token.strip_prefix("cbc_").filter(|name| name.ends_with('0')).map(|name| name.trim_end_matches('0').to_owned());
+            let name = token
+                .strip_prefix("cbc_")
+                .filter(|name| name.ends_with('0'))
+                .map(|name| name.trim_end_matches('0').to_owned());
             let owner = |name| v1::ConsumerRef { kind: v1::ConsumerKind::Container.into(), name, ..consumer.unwrap() };
-            reply.identity = Some(v1::Identity { consumer: name.map(owner), refusal: "this token is unknown".to_owned(), position: None });
+            reply.identity = Some(v1::Identity {
+                consumer: name.map(owner),
+                refusal: "this token is unknown".to_owned(),
+                position: None,
+            });
         } else if request.failure.is_some() {
             secrets.lock().insert(request.get.unwrap().wanted.unwrap().secret, KEY.to_owned());
         } else {

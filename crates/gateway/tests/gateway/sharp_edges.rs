@@ -1,9 +1,10 @@
-//! Each test is a fault that another gateway has had. That no key reaches a log needs a process, so it is in the crate `tests`.
+//! Each test is a fault that another gateway has had. That no key reaches a log needs a process, so it is in the crate
+//! `tests`.
 
 use futures::FutureExt;
 use tokio::net::TcpListener;
 
-use crate::fixture::{CANDIDATE, CHAT, CHUNKED, KEY, OUTGOING, SHOP, Fixture, assert_rejection};
+use crate::fixture::{CANDIDATE, CHAT, CHUNKED, Fixture, KEY, OUTGOING, SHOP, assert_rejection};
 
 fn has_piece_of_key(text: &str) -> bool {
     let text = text.to_lowercase();
@@ -16,19 +17,28 @@ async fn key_that_an_error_echoes_is_in_no_body_header_or_reason_phrase() {
     let fixture = Fixture::start("").await;
     let piece = &KEY[5..15];
     for status in [401, 403, 407] {
-        let answer = fixture.relay(&format!("{status} {piece}"), &format!("x-hint: {piece}\r\n"), "wrong key sk-Q...H8mB").await;
+        let answer =
+            fixture.relay(&format!("{status} {piece}"), &format!("x-hint: {piece}\r\n"), "wrong key sk-Q...H8mB").await;
         assert_rejection(&answer, status, "key_refused");
         assert!(!has_piece_of_key(&answer) && !answer.contains("H8mB"), "{answer}");
     }
     let headers = format!("x-echo: Bearer {KEY}\r\n{KEY}: 1\r\nset-cookie: session=1\r\nx-request-id: 7\r\n");
     let answer = fixture.relay(&format!("402 {KEY}"), &headers, &format!("{KEY} has no credit")).await;
-    assert!(answer.starts_with("HTTP/1.1 402 Payment Required\r\n") && answer.ends_with("**** has no credit"), "{answer}");
-    assert!(!has_piece_of_key(&answer) && !answer.contains("set-cookie") && answer.contains("x-request-id: 7"), "{answer}");
+    assert!(
+        answer.starts_with("HTTP/1.1 402 Payment Required\r\n") && answer.ends_with("**** has no credit"),
+        "{answer}"
+    );
+    assert!(
+        !has_piece_of_key(&answer) && !answer.contains("set-cookie") && answer.contains("x-request-id: 7"),
+        "{answer}"
+    );
 }
 
 #[tokio::test]
 async fn only_a_401_for_a_candidate_is_reported_as_its_failure() {
-    for (key, status, next) in [(CANDIDATE, "401 No", KEY), (CANDIDATE, "403 No", CANDIDATE), ("sk-ordinary", "401 No", "sk-ordinary")] {
+    for (key, status, next) in
+        [(CANDIDATE, "401 No", KEY), (CANDIDATE, "403 No", CANDIDATE), ("sk-ordinary", "401 No", "sk-ordinary")]
+    {
         let fixture = Fixture::start("").await;
         fixture.store("main_openai_default", key);
         fixture.relay(status, "", "").await;
@@ -116,15 +126,27 @@ async fn redirect_is_neither_followed_nor_passed_on() {
 #[tokio::test]
 async fn path_cannot_leave_what_is_allowed_however_it_is_encoded() {
     let fixture = Fixture::start("").await;
-    for escape in
-        ["../keys", "%2e%2E/keys", "a%2f..%2f..%2fkeys", "%252e%252e/keys", "..%5ckeys", "a\\b", "..;/keys", "%c0%ae", "a%00", "%"]
-    {
+    for escape in [
+        "../keys",
+        "%2e%2E/keys",
+        "a%2f..%2f..%2fkeys",
+        "%252e%252e/keys",
+        "..%5ckeys",
+        "a\\b",
+        "..;/keys",
+        "%c0%ae",
+        "a%00",
+        "%",
+    ] {
         fixture.call(&format!("GET /openai/models/{escape}"), "").await.expect_rejection(400, "bad_path").await;
     }
-    for line in ["GET /openai/organization/admin_api_keys", "DELETE /openai/models/a", "POST /openai/chat%2Fcompletions"] {
+    for line in
+        ["GET /openai/organization/admin_api_keys", "DELETE /openai/models/a", "POST /openai/chat%2Fcompletions"]
+    {
         fixture.call(line, "").await.expect_rejection(403, "path_not_allowed").await;
     }
-    let _caller = fixture.call("GET /openai/v1/models/meta%2Fllama:3?a=%2F", "x-http-method-override: DELETE\r\n").await;
+    let _caller =
+        fixture.call("GET /openai/v1/models/meta%2Fllama:3?a=%2F", "x-http-method-override: DELETE\r\n").await;
     let (_, head) = fixture.accept().await;
     assert!(head.starts_with("GET /v1/models/meta%2Fllama:3?a=%2F HTTP/1.1\r\n") && !head.contains("DELETE"), "{head}");
 }
@@ -132,15 +154,25 @@ async fn path_cannot_leave_what_is_allowed_however_it_is_encoded() {
 #[tokio::test]
 async fn no_parameter_and_no_spelling_of_a_header_changes_the_method() {
     let fixture = Fixture::start("").await;
-    for query in
-        ["_method=PUT", "a=1&%24HTTPMethod=PUT", "a=1;_HttpMethod=PUT", ".method=PUT", "x-http-method-override=PUT", "$userProject=a"]
-    {
+    for query in [
+        "_method=PUT",
+        "a=1&%24HTTPMethod=PUT",
+        "a=1;_HttpMethod=PUT",
+        ".method=PUT",
+        "x-http-method-override=PUT",
+        "$userProject=a",
+    ] {
         fixture.call(&format!("GET /openai/models?{query}"), "").await.expect_rejection(400, "bad_path").await;
     }
     let headers = "x_http_method_override: PUT\r\nx_forwarded-for: PUT\r\nopenai_project: PUT\r\nsession_id: 7\r\n";
     let _caller = fixture.call("GET /openai/models?method=card&a=_method", headers).await;
     let (_, head) = fixture.accept().await;
-    assert!(head.starts_with("GET /v1/models?method=card&a=_method ") && head.contains("session_id: 7") && !head.contains("PUT"), "{head}");
+    assert!(
+        head.starts_with("GET /v1/models?method=card&a=_method ")
+            && head.contains("session_id: 7")
+            && !head.contains("PUT"),
+        "{head}"
+    );
 }
 
 #[tokio::test]
@@ -261,15 +293,19 @@ async fn caller_who_leaves_cancels_the_upstream_before_and_after_the_first_byte(
 async fn token_is_read_from_each_key_header_and_reaches_the_upstream_in_none() {
     let fixture = Fixture::start("").await;
     let others = format!(
-        "x-copy: token={SHOP}\r\ncookie: a=1\r\ncf-aig-metadata: 1\r\nx-forwarded-for: 1\r\nopenai-organization: 1\r\nopenai-project: 1\r\n\
-         connection: x-hop\r\nx-hop: 1\r\nx-cipher: aes_cbc_mode\r\n"
+        "x-copy: token={SHOP}\r\ncookie: a=1\r\ncf-aig-metadata: 1\r\nx-forwarded-for: 1\r\nopenai-organization: \
+         1\r\nopenai-project: 1\r\nconnection: x-hop\r\nx-hop: 1\r\nx-cipher: aes_cbc_mode\r\n"
     );
     for name in ["cf-aig-authorization: Bearer", "authorization: Bearer", "x-api-key:", "x-goog-api-key:", "api-key:"] {
         let _caller = fixture.call_with(CHAT, &format!("{name} {SHOP}\r\n{others}")).await;
         let (_, head) = fixture.accept().await;
         let mut lines: Vec<_> = head.trim_end().lines().skip(1).filter(|line| !line.starts_with("host: ")).collect();
         lines.sort_unstable();
-        assert_eq!(lines, ["accept-encoding: identity", &format!("authorization: Bearer {KEY}"), "x-cipher: aes_cbc_mode"], "{name}");
+        assert_eq!(
+            lines,
+            ["accept-encoding: identity", &format!("authorization: Bearer {KEY}"), "x-cipher: aes_cbc_mode"],
+            "{name}"
+        );
     }
 }
 
@@ -277,7 +313,8 @@ async fn token_is_read_from_each_key_header_and_reaches_the_upstream_in_none() {
 async fn token_in_the_address_is_rejected_and_no_key_is_put_there() {
     let fixture = Fixture::start("").await;
     for address in [format!("?key={SHOP}"), format!("/{}", SHOP.replace('_', "%5F"))] {
-        let answer = fixture.call(&format!("GET /openai/models{address}"), "").await.expect_rejection(400, "bad_path").await;
+        let answer =
+            fixture.call(&format!("GET /openai/models{address}"), "").await.expect_rejection(400, "bad_path").await;
         assert!(!answer.contains("shop0"), "{answer}");
     }
     fixture.assert_upstream_untouched().await;
@@ -300,7 +337,10 @@ async fn stored_key_loses_its_line_break_and_may_have_no_other_control_byte() {
 async fn permanent_fault_has_a_status_that_clients_do_not_retry() {
     let fixture = Fixture::start("").await;
     let answer = fixture.call(CHAT, "cf-aig-byok-alias: team\r\n").await.expect_rejection(424, "key_missing").await;
-    assert!(answer.contains("x-should-retry: false") && answer.contains("secret create default/main_openai_team --scope ai_gateway"));
+    assert!(
+        answer.contains("x-should-retry: false")
+            && answer.contains("secret create default/main_openai_team --scope ai_gateway")
+    );
 
     fixture.call("GET /openai/responses", "upgrade: websocket\r\n").await.expect_rejection(400, "websocket").await;
 
@@ -331,9 +371,13 @@ async fn error_code_of_a_denial_passes_only_if_it_consists_of_known_words() {
         (r#""code": "invalid_key_H8mB", "type": "permission_error""#, "permission_error"),
         (r#""code": "invalid_key_wxyz", "type": "permission_error""#, "permission_error"),
     ] {
-        let answer = fixture.relay("403 Forbidden", "", &format!(r#"{{"error": {{{error}, "message": "sk-...H8mB"}}}}"#)).await;
+        let answer =
+            fixture.relay("403 Forbidden", "", &format!(r#"{{"error": {{{error}, "message": "sk-...H8mB"}}}}"#)).await;
         assert_rejection(&answer, 403, "key_refused");
-        assert!(answer.contains(&format!(r#""upstream_code":"{code}""#)) && answer.contains(&format!("({code})")), "{answer}");
+        assert!(
+            answer.contains(&format!(r#""upstream_code":"{code}""#)) && answer.contains(&format!("({code})")),
+            "{answer}"
+        );
         assert!(!answer.contains("H8mB") && !answer.contains("stored key"), "{answer}");
     }
 }
@@ -343,7 +387,8 @@ async fn extended_preset_keeps_its_rules_and_sends_the_header_of_each_path() {
     let table = "[[upstream]]\nname = 'google-ai-studio'\nurl = 'http://127.0.0.1:PORT'\ncallers = ['*']";
     let fixture = Fixture::start(&format!("{table}\nallow_extra = ['POST /v1beta/cachedContents']")).await;
     fixture.store("main_google-ai-studio_default", KEY);
-    for (path, header) in [("cachedContents", "x-goog-api-key:"), ("openai/chat/completions", "authorization: Bearer")] {
+    for (path, header) in [("cachedContents", "x-goog-api-key:"), ("openai/chat/completions", "authorization: Bearer")]
+    {
         let _caller = fixture.call(&format!("POST /google-ai-studio/v1beta/{path}"), "").await;
         let (_, head) = fixture.accept().await;
         assert!(head.contains(&format!("{header} {KEY}")) && head.matches(KEY).count() == 1, "{head}");

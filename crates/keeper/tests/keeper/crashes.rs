@@ -1,4 +1,5 @@
-//! The process dies before each single operation of the disk. Whether or not the power fails too, the next start has all keys.
+//! The process dies before each single operation of the disk. Whether or not the power fails too, the next start has
+//! all keys.
 
 use std::{
     io,
@@ -17,7 +18,8 @@ use seams::{
 
 use crate::fixture::{Fixture, is_complete, recovery_key};
 
-/// Counts the operations that a process has left. After the last one nothing reaches the disk, not even its attempts to clean up.
+/// Counts the operations that a process has left. After the last one nothing reaches the disk, not even its attempts to
+/// clean up.
 #[derive(Clone)]
 struct Life(Arc<AtomicI64>);
 
@@ -80,8 +82,9 @@ impl DiskFile for Dying<Box<dyn DiskFile>> {
     }
 }
 
-/// Kills `work` at each of its steps, and returns their number. The work gets a store with the keeper `old`, whose file is already locked
-/// if `is_locked`. The next start has the keepers `old` and `new`, as an operator keeps them until a rotation is over.
+/// Kills `work` at each of its steps, and returns their number. The work gets a store with the keeper `old`, whose file
+/// is already locked if `is_locked`. The next start has the keepers `old` and `new`, as an operator keeps them until a
+/// rotation is over.
 async fn kill_at_each_step(is_locked: bool, work: impl AsyncFn(&Fixture, KeyStore) -> Result<(), KeeperError>) -> i64 {
     let mut fixture = Fixture::new();
     let old = fixture.file_keeper("old");
@@ -150,12 +153,20 @@ async fn adding_keys_killed_at_any_step_loses_no_key() {
             fixture.reset_disk();
             let before = fixture.store(&keeper).open().await.unwrap();
             let dying = Dying(fixture.disk.clone(), Life(Arc::new(AtomicI64::new(steps))));
-            is_done = async { fixture.store(&keeper).with_disk(Arc::new(dying)).open().await?.add_keys(&new).await }.await.is_ok();
+            is_done = async { fixture.store(&keeper).with_disk(Arc::new(dying)).open().await?.add_keys(&new).await }
+                .await
+                .is_ok();
             if seed > 0 {
                 fixture.disk.crash(&SimEntropy::new(seed));
             }
             let after = fixture.store(&keeper).open().await.unwrap();
-            assert!(names.iter().all(|name| after.get(*name).unwrap().expose().ends_with(before.get(*name).unwrap().expose())));
+            assert!(
+                names.iter().all(|name| after
+                    .get(*name)
+                    .unwrap()
+                    .expose()
+                    .ends_with(before.get(*name).unwrap().expose()))
+            );
             let are_new = names.map(|name| after.get(name).unwrap().expose().starts_with(b"new "));
             assert!(are_new == [true; 3] || !is_done && !are_new[0], "step {steps}, seed {seed}: {are_new:?}");
             assert_eq!(after.report().is_protected, are_new[0] && !keeper.is_empty());

@@ -67,7 +67,8 @@ impl Fixture {
         format!("[[keeper]]\nname = '{name}'\nkind = 'file'\npath = '{}'\n", self.at(name).display())
     }
 
-    /// Returns the section of a `command` keeper. The script runs in the test's directory, and each call adds a line to the file `calls`.
+    /// Returns the section of a `command` keeper. The script runs in the test's directory, and each call adds a line to
+    /// the file `calls`.
     pub(crate) fn script_keeper(&self, script: &str) -> String {
         fs::write(self.at("script"), format!("cd \"$FOLDER\"; echo \"$*\" >>calls\n{script}")).unwrap();
         let script = self.at("script");
@@ -83,14 +84,17 @@ impl Fixture {
     }
 
     pub(crate) fn configure(&self, keepers: &str) {
-        fs::write(self.at("control.toml"), format!("[node]\nname = 'control-1'\ndata_dir = '/data'\n{keepers}")).unwrap();
+        fs::write(self.at("control.toml"), format!("[node]\nname = 'control-1'\ndata_dir = '/data'\n{keepers}"))
+            .unwrap();
     }
 
     /// Returns the store of a node that starts with these keepers.
     pub(crate) fn store(&self, keepers: &str) -> KeyStore {
         self.configure(keepers);
         let file = self.at("control.toml");
-        KeyStore::control(&config::load::<ControlConfig>(&file).unwrap()).with_config_file(&file).with_disk(Arc::new(self.disk.clone()))
+        KeyStore::control(&config::load::<ControlConfig>(&file).unwrap())
+            .with_config_file(&file)
+            .with_disk(Arc::new(self.disk.clone()))
     }
 
     /// Returns the message of a start that must fail.
@@ -100,7 +104,11 @@ impl Fixture {
 
     /// Lists the files in which a key can be read.
     pub(crate) fn clear_files(&self) -> Vec<PathBuf> {
-        self.disk.files().into_iter().filter(|file| String::from_utf8_lossy(&self.disk.read(file).unwrap()).contains(MARK)).collect()
+        self.disk
+            .files()
+            .into_iter()
+            .filter(|file| String::from_utf8_lossy(&self.disk.read(file).unwrap()).contains(MARK))
+            .collect()
     }
 
     pub(crate) fn locked(&self) -> Option<Vec<u8>> {

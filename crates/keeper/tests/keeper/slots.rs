@@ -153,15 +153,19 @@ async fn corruption_never_opens_as_other_keys_and_a_running_node_mends_it() {
 async fn bootstrap_is_gone_from_the_file_once_it_is_forgotten() {
     let fixture = Fixture::new();
     for keepers in [String::new(), fixture.file_keeper("a")] {
-        let store = fixture.store(&keepers).with_new_keys(PrivateKeys::default().with(KeyName::Bootstrap, b"the CA's key"));
+        let store =
+            fixture.store(&keepers).with_new_keys(PrivateKeys::default().with(KeyName::Bootstrap, b"the CA's key"));
         let running = store.open().await.unwrap();
         assert!(running.get(KeyName::Bootstrap).is_ok());
         running.forget_bootstrap().await.unwrap();
-        assert!(running.get(KeyName::Bootstrap).is_err() && store.read().await.unwrap().get(KeyName::Bootstrap).is_none());
+        assert!(
+            running.get(KeyName::Bootstrap).is_err() && store.read().await.unwrap().get(KeyName::Bootstrap).is_none()
+        );
     }
 }
 
-/// `cluster init` wrote the fixture for a cluster that never ran. It never changes, because nodes have files of this format.
+/// `cluster init` wrote the fixture for a cluster that never ran. It never changes, because nodes have files of this
+/// format.
 #[tokio::test]
 async fn file_of_format_1_opens_with_its_keeper_and_with_the_recovery_key() {
     let fixture = Fixture::new();

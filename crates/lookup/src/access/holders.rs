@@ -1,4 +1,5 @@
-//! Remembers which instances still hold which versions. A service may read a value once and use it for months, so nothing expires by age.
+//! Remembers which instances still hold which versions. A service may read a value once and use it for months, so
+//! nothing expires by age.
 //!
 //! | instance | holder | until |
 //! |---|---|---|
@@ -6,7 +7,8 @@
 //! | a unit, a pod or rendered files | uncertain | the same instance reads another version, or the version is destroyed |
 //! | an exited process, or a remote address | uncertain | the version is destroyed |
 //!
-//! Exited processes merge into one holder per credential. A gateway or Worker leaves nothing behind, and a supervisor reports its exit.
+//! Exited processes merge into one holder per credential. A gateway or Worker leaves nothing behind, and a supervisor
+//! reports its exit.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -20,7 +22,8 @@ use super::{Origin, Reader, ServedValue};
 use crate::VersionChoice;
 
 const HOLDINGS_MAX: usize = 100_000;
-/// Beyond this, the uncertain holders that were seen longest ago lose their names and addresses. Most of them are deleted pods.
+/// Beyond this, the uncertain holders that were seen longest ago lose their names and addresses. Most of them are
+/// deleted pods.
 const UNCERTAIN_MAX: usize = 1000;
 const REPORT_VALID_FOR: Duration = Duration::from_secs(30);
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
@@ -102,7 +105,8 @@ pub(crate) struct Holding {
 pub(crate) struct CandidateHistory {
     /// The consumer got the candidate, and must show that it works.
     pub(crate) needs_proof: bool,
-    /// Its plain `exec` was seen running with the old value for the soak time. So an early exit is a crash, and not the end of a job.
+    /// Its plain `exec` was seen running with the old value for the soak time. So an early exit is a crash, and not the
+    /// end of a job.
     pub(crate) is_service: bool,
 }
 
@@ -111,12 +115,17 @@ impl Holding {
         Self { store, version, tag, last_seen, is_pinned: false, working_since: None, reread_at: None, sequence: 0 }
     }
 
-    /// Tells if the version is current, or returns `None` if it was destroyed. A deleted secret may be undeleted, so its holders stay.
+    /// Tells if the version is current, or returns `None` if it was destroyed. A deleted secret may be undeleted, so
+    /// its holders stay.
     fn is_current(&self, state: &Propagated, key: &Reader, secret: SecretId) -> Option<bool> {
         let Ok(Some(record)) = state.secret(self.store, secret) else { return Some(true) };
         // Nobody has destroyed a version that a restore has lost, or that newer ones have pushed out.
-        let was_pruned = key.origin.is_identified() && record.versions.len() >= VERSIONS_MAX && self.version < record.versions[0].version;
-        let retained = record.version(self.version).map(|entry| entry.value_id.tag() == self.tag && record.current == self.version);
+        let was_pruned = key.origin.is_identified()
+            && record.versions.len() >= VERSIONS_MAX
+            && self.version < record.versions[0].version;
+        let retained = record
+            .version(self.version)
+            .map(|entry| entry.value_id.tag() == self.tag && record.current == self.version);
         retained.or((self.version > record.newest || was_pruned).then_some(false))
     }
 }
@@ -153,7 +162,11 @@ impl Holder {
 
 /// Returns the key for a reader at another origin.
 fn make_key(reader: &Reader, origin: Origin) -> Reader {
-    Reader { consumer: reader.consumer.clone(), token: reader.token.clone().filter(|_| !origin.is_identified()), origin }
+    Reader {
+        consumer: reader.consumer.clone(),
+        token: reader.token.clone().filter(|_| !origin.is_identified()),
+        origin,
+    }
 }
 
 /// Returns the key under which the reader's earlier processes are remembered.
@@ -179,8 +192,12 @@ impl Holders {
         let mut is_reread = *kind == ReaderKind::Requests;
         let own = (make_key(reader, reader.origin.clone()), reader.origin.is_identified());
         for (key, is_same_instance) in [own, (make_exited_key(reader), instance.is_some())] {
-            let Some(held) = self.instances.get_mut(&key).and_then(|holder| holder.secrets.get_mut(&secret)) else { continue };
-            is_reread |= held.iter().any(|old| (1..=60).contains(&now.wall.since(old.last_seen).as_secs()) || old.reread_at.is_some());
+            let Some(held) = self.instances.get_mut(&key).and_then(|holder| holder.secrets.get_mut(&secret)) else {
+                continue;
+            };
+            is_reread |= held
+                .iter()
+                .any(|old| (1..=60).contains(&now.wall.since(old.last_seen).as_secs()) || old.reread_at.is_some());
             if is_same_instance && !reports && !is_pinned {
                 // Rows are drained in any order.
                 if held.iter().any(|other| other.tag != value.tag && !other.is_pinned && other.sequence > sequence) {
@@ -190,7 +207,8 @@ impl Holders {
             }
         }
         let reread_at = (is_reread && !reports).then_some(now.monotonic);
-        let holding = Holding { is_pinned, reread_at, sequence, ..Holding::new(value.store, value.version, value.tag, now.wall) };
+        let holding =
+            Holding { is_pinned, reread_at, sequence, ..Holding::new(value.store, value.version, value.tag, now.wall) };
         self.changes += u64::from(self.open(reader).add(secret, holding));
     }
 
@@ -199,13 +217,16 @@ impl Holders {
         let mut has_changed = replaces_exited && self.instances.remove(&make_exited_key(reader)).is_some();
         let holder = self.open(reader);
         let is_identified = reader.origin.is_identified();
-        has_changed |= holder.remove(|_, old| is_identified && !report.is_partial && !report.tags.contains_key(&old.tag));
+        has_changed |=
+            holder.remove(|_, old| is_identified && !report.is_partial && !report.tags.contains_key(&old.tag));
         for (secret, new) in report.values {
             let old = holder.secrets.get(&secret).and_then(|held| held.iter().find(|old| old.tag == new.tag));
-            let working_since = report.tags[&new.tag].then(|| old.and_then(|old| old.working_since).unwrap_or(now.monotonic));
+            let working_since =
+                report.tags[&new.tag].then(|| old.and_then(|old| old.working_since).unwrap_or(now.monotonic));
             has_changed |= holder.add(secret, Holding { working_since, ..new });
         }
-        (holder.has_reported, holder.is_following, holder.reported_at) = (is_identified, report.is_following, now.monotonic);
+        (holder.has_reported, holder.is_following, holder.reported_at) =
+            (is_identified, report.is_following, now.monotonic);
 
         self.changes += u64::from(has_changed);
     }
@@ -213,7 +234,8 @@ impl Holders {
     /// Turns the processes that are gone into uncertain holders.
     pub fn retire_exited(&mut self) {
         let Some(is_running) = self.is_running else { return };
-        let exited: Vec<_> = self.instances.extract_if(.., |key, _| key.origin.pid.is_some_and(|pid| !is_running(pid))).collect();
+        let exited: Vec<_> =
+            self.instances.extract_if(.., |key, _| key.origin.pid.is_some_and(|pid| !is_running(pid))).collect();
         for (key, holder) in exited {
             self.changes += 1;
 
@@ -236,8 +258,11 @@ impl Holders {
             self.prune_at = now.monotonic + PRUNE_INTERVAL;
 
             let mut uncertain = Vec::new();
-            for (key, holder) in self.instances.iter_mut().filter(|(key, holder)| !holder.is_certain(key, now.monotonic)) {
-                self.changes += u64::from(holder.remove(|secret, holding| holding.is_current(state, key, secret).is_none()));
+            for (key, holder) in
+                self.instances.iter_mut().filter(|(key, holder)| !holder.is_certain(key, now.monotonic))
+            {
+                self.changes +=
+                    u64::from(holder.remove(|secret, holding| holding.is_current(state, key, secret).is_none()));
                 uncertain.push((holder.last_seen, key.clone()));
             }
             uncertain.sort();
@@ -261,7 +286,12 @@ impl Holders {
     }
 
     /// Lists either the holders of current versions, or all others.
-    pub(super) fn list(&self, state: &Propagated, now: Duration, current: bool) -> impl Iterator<Item = (SecretId, v1::SecretHolder)> {
+    pub(super) fn list(
+        &self,
+        state: &Propagated,
+        now: Duration,
+        current: bool,
+    ) -> impl Iterator<Item = (SecretId, v1::SecretHolder)> {
         self.instances.iter().flat_map(move |(key, holder)| {
             let all = holder.secrets.iter().flat_map(|(secret, held)| held.iter().map(|holding| (*secret, holding)));
             all.filter_map(move |(secret, holding)| {

@@ -25,7 +25,10 @@ pub(super) struct NameFinder(BTreeMap<AccountId, BTreeSet<BindingName>>);
 impl NameFinder {
     pub(super) fn find(&mut self, state: &Propagated, access: &Access) -> Result<KnownName, RecordError> {
         let Some(consumer) = &access.reader.consumer else { return Ok(KnownName::default()) };
-        let mut known = KnownName { account_name: state.account(consumer.account)?.map(|it| it.name.to_string()), ..KnownName::default() };
+        let mut known = KnownName {
+            account_name: state.account(consumer.account)?.map(|it| it.name.to_string()),
+            ..KnownName::default()
+        };
         let secret = match &access.outcome {
             AccessOutcome::Read(value) => Some((value.store, value.secret, value.name.clone())),
             AccessOutcome::Denied { wanted: None, .. } => None,
@@ -37,17 +40,21 @@ impl NameFinder {
             }
         };
         if let Some((store, id, name)) = secret {
-            let store = state.store_even_deleting(store)?.map_or_else(|| store.to_string(), |store| store.name.to_string());
+            let store =
+                state.store_even_deleting(store)?.map_or_else(|| store.to_string(), |store| store.name.to_string());
             (known.id, known.secret) = (Some(id), Some(format!("{store}/{name}")));
         }
         Ok(known)
     }
 
     fn list_bindings(&mut self, state: &Propagated, account: AccountId) -> Result<&BTreeSet<BindingName>, RecordError> {
-        let bindings = read_all_pages(|after| state.bindings_of_account(account, after, PAGE_MAX, |_| true)).take(SEARCHED_BINDINGS_MAX);
+        let bindings = read_all_pages(|after| state.bindings_of_account(account, after, PAGE_MAX, |_| true))
+            .take(SEARCHED_BINDINGS_MAX);
         Ok(match self.0.entry(account) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(bindings.map(|found| found.map(|(_, name, _)| name)).collect::<Result<_, _>>()?),
+            Entry::Vacant(new) => {
+                new.insert(bindings.map(|found| found.map(|(_, name, _)| name)).collect::<Result<_, _>>()?)
+            }
         })
     }
 }
@@ -63,8 +70,9 @@ fn find_denied_secret(
         Some(BindingTarget::Store { store, .. }) => vec![store],
         None => {
             let stores = state.stores(consumer.account, None, PAGE_MAX, |_| true)?.items.into_iter();
-            let named = stores
-                .filter(|(_, store)| wanted.secret.is_none() || types::name_store_binding(store.name.as_str()) == wanted.binding.as_str());
+            let named = stores.filter(|(_, store)| {
+                wanted.secret.is_none() || types::name_store_binding(store.name.as_str()) == wanted.binding.as_str()
+            });
             named.map(|(id, _)| id).collect()
         }
     };

@@ -23,9 +23,13 @@ pub struct Origin {
 impl Origin {
     /// Ignores a name that is long, is not printable, or may contain a token.
     pub fn parse_instance(name: &[u8]) -> Option<Arc<str>> {
-        let is_plain = (1..=INSTANCE_BYTES_MAX).contains(&name.len()) && name.iter().all(|byte| (b' '..=b'~').contains(byte));
+        let is_plain =
+            (1..=INSTANCE_BYTES_MAX).contains(&name.len()) && name.iter().all(|byte| (b' '..=b'~').contains(byte));
         let tokens = [prefixes::CONSUMER_TOKEN, prefixes::OPERATOR_TOKEN, prefixes::JOIN_TOKEN, prefixes::SIGNED_TOKEN];
-        str::from_utf8(name).ok().filter(|name| is_plain && !tokens.iter().any(|prefix| name.contains(prefix))).map(Into::into)
+        str::from_utf8(name)
+            .ok()
+            .filter(|name| is_plain && !tokens.iter().any(|prefix| name.contains(prefix)))
+            .map(Into::into)
     }
 
     /// Tells if this is a single instance. Replicas share a uid or an address.

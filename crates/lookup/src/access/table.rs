@@ -1,7 +1,7 @@
 //! The bounded table of counters that lookups write to, with one row for each distinct [`Access`].
 //!
-//! Reads and denials have separate limits, so unauthenticated clients cannot push out a read. A consumer with over a quarter of the rows
-//! gets coarser ones. What still finds no room is counted as lost.
+//! Reads and denials have separate limits, so unauthenticated clients cannot push out a read. A consumer with over a
+//! quarter of the rows gets coarser ones. What still finds no room is counted as lost.
 //!
 //! **Concurrency**: a repeated lookup has its row already. Others hold the lock of one shard for a hash lookup.
 
@@ -91,7 +91,8 @@ impl Shard {
             return Some(row.clone());
         }
         if self.rows_by_consumer.get(&access.reader.consumer).is_some_and(|rows| *rows >= rows_max / 4) {
-            access.reader.origin = Origin { uid: access.reader.origin.uid, kind: access.reader.origin.kind, ..Origin::default() };
+            access.reader.origin =
+                Origin { uid: access.reader.origin.uid, kind: access.reader.origin.kind, ..Origin::default() };
             if let AccessOutcome::Denied { wanted, .. } = &mut access.outcome {
                 *wanted = None;
             }
@@ -100,7 +101,8 @@ impl Shard {
             return self.rows.get(&access).cloned();
         }
         *self.rows_by_consumer.entry(access.reader.consumer.clone()).or_default() += 1;
-        let row = Arc::new(Row { access: Arc::new(access), count: 0.into(), sequence: 0.into(), is_watched: false.into() });
+        let row =
+            Arc::new(Row { access: Arc::new(access), count: 0.into(), sequence: 0.into(), is_watched: false.into() });
         self.rows.insert(row.access.clone(), row.clone());
         self.new_rows.push(row.clone());
         Some(row)
@@ -174,7 +176,9 @@ impl AccessTable {
             return false;
         }
         shard.rows.remove(&row.access);
-        if let Some((consumer, rows)) = shard.rows_by_consumer.remove_entry(&row.access.reader.consumer).filter(|(_, rows)| *rows > 1) {
+        if let Some((consumer, rows)) =
+            shard.rows_by_consumer.remove_entry(&row.access.reader.consumer).filter(|(_, rows)| *rows > 1)
+        {
             shard.rows_by_consumer.insert(consumer, rows - 1);
         }
         true

@@ -20,7 +20,7 @@ use wire::ReaderKind;
 
 use crate::access::{
     Reader,
-    holders::{Holder, Holders, Holding, Moment, CandidateHistory},
+    holders::{CandidateHistory, Holder, Holders, Holding, Moment},
 };
 
 /// A single error may be the fault of its request, so a series needs this many.
@@ -72,7 +72,8 @@ impl Soak {
     fn add_instance(&self, all: &mut Instances, key: &Reader, holder: &Holder, held: &[Holding]) {
         let now = self.now.monotonic;
         let is_running = key.origin.pid.is_some();
-        let working_since = held.iter().find(|holding| Some(holding.tag) == self.tag).and_then(|holding| holding.working_since);
+        let working_since =
+            held.iter().find(|holding| Some(holding.tag) == self.tag).and_then(|holding| holding.working_since);
         if holder.is_following(now) {
             let state = working_since.map_or(ReaderState::Following, |since| self.judge(since, holder.reported_at));
             all.slowest_follower = Some(all.slowest_follower.map_or(state, |other| other.min(state)));
@@ -96,16 +97,24 @@ impl Soak {
         }
     }
 
-    fn judge_consumer(&self, instances: &Instances, trial: CandidateUse, history: &mut CandidateHistory) -> Option<ReaderState> {
+    fn judge_consumer(
+        &self,
+        instances: &Instances,
+        trial: CandidateUse,
+        history: &mut CandidateHistory,
+    ) -> Option<ReaderState> {
         history.needs_proof |= trial.needs_proof;
         // A long job that has outlived the soak time with the candidate may finish.
-        history.is_service = (history.is_service || instances.has_service) && instances.best != Some(ReaderState::Proven);
+        history.is_service =
+            (history.is_service || instances.has_service) && instances.best != Some(ReaderState::Proven);
         if trial.errors >= ERRORS_MIN {
             return Some(ReaderState::Trying);
         }
         let needs_proof = history.needs_proof || trial.was_executed && history.is_service;
         let since = trial.succeeded_at.or(trial.read_at.filter(|_| !needs_proof));
-        let tried = since.map(|since| self.judge(since, self.now.monotonic)).or(needs_proof.then_some(ReaderState::Unconfirmed));
+        let tried = since
+            .map(|since| self.judge(since, self.now.monotonic))
+            .or(needs_proof.then_some(ReaderState::Unconfirmed));
         let at_most = if instances.rereads { ReaderState::Proven } else { ReaderState::ProvenOnce };
         instances.slowest_follower.or(instances.best.max(tried).min(Some(at_most)))
     }
@@ -150,11 +159,17 @@ pub(super) fn gather(
 }
 
 /// A consumer that has lost its access will never get the candidate.
-fn may_read(state: &Propagated, consumer: &ConsumerRef, id: SecretId, record: &SecretRecord) -> Result<bool, RecordError> {
+fn may_read(
+    state: &Propagated,
+    consumer: &ConsumerRef,
+    id: SecretId,
+    record: &SecretRecord,
+) -> Result<bool, RecordError> {
     let leads_there = |binding: &BindingRecord| match binding.target {
         BindingTarget::Secret { secret, .. } => secret == id,
         BindingTarget::Store { store, .. } => store == record.store,
     };
-    let binding = state::read_all_pages(|after| state.bindings(consumer, after, PAGE_MAX, leads_there)).next().transpose()?;
+    let binding =
+        state::read_all_pages(|after| state.bindings(consumer, after, PAGE_MAX, leads_there)).next().transpose()?;
     Ok(binding.is_some() && state.scopes_of(record)?.admits(consumer.kind))
 }

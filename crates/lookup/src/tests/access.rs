@@ -16,7 +16,10 @@ pub(super) fn read(fixture: &Fixture, caller: &Caller) -> u64 {
 }
 
 pub(super) fn report_use(fixture: &Fixture, caller: &Caller, tag: u64, following: bool) {
-    fixture.lookup.report_use(caller, &v1::ReportUseRequest { tags: vec![tag], following, ..Default::default() }).unwrap();
+    fixture
+        .lookup
+        .report_use(caller, &v1::ReportUseRequest { tags: vec![tag], following, ..Default::default() })
+        .unwrap();
 }
 
 fn rotate(fixture: &mut Fixture) {
@@ -26,7 +29,9 @@ fn rotate(fixture: &mut Fixture) {
 
 fn list_holders(fixture: &Fixture) -> Vec<String> {
     let holders = fixture.serving.report_holders().unwrap().holders.into_iter().filter_map(|entry| entry.holder);
-    holders.map(|it| format!("v{}{} {}", it.version, if it.certain { "" } else { "?" }, it.instance).trim().to_owned()).collect()
+    holders
+        .map(|it| format!("v{}{} {}", it.version, if it.certain { "" } else { "?" }, it.instance).trim().to_owned())
+        .collect()
 }
 
 #[test]
@@ -38,7 +43,10 @@ fn read_of_one_replica_clears_no_other_even_after_that_has_exited() {
     }
     rotate(&mut fixture);
     read(&fixture, &two);
-    fixture.lookup.get(&two, &LookupTarget { which: VersionChoice::Previous, ..wanted("API_KEY") }, unbounded()).unwrap();
+    fixture
+        .lookup
+        .get(&two, &LookupTarget { which: VersionChoice::Previous, ..wanted("API_KEY") }, unbounded())
+        .unwrap();
     assert_eq!(list_holders(&fixture), ["v1 pid=1", "v2 pid=2"]);
     fixture.serving.collect_accesses().holders.is_running = Some(|pid| pid != 1);
     read(&fixture, &certified("worker/web"));
@@ -82,8 +90,12 @@ fn flood_of_denials_is_counted_within_bounds_and_pushes_out_no_read() {
         read(&fixture, &process(number, ReaderKind::Unmarked, None));
     }
     let (events, lost) = fixture.serving.take_access_events(INTERVAL);
-    let (reads, denials): (Vec<_>, Vec<_>) = events.iter().partition(|event| matches!(event.access.outcome, AccessOutcome::Read(_)));
-    assert_eq!((reads.iter().map(|event| event.count).sum::<u64>(), reads.len(), denials.len(), lost), (3000, 1025, 1000, 2000));
+    let (reads, denials): (Vec<_>, Vec<_>) =
+        events.iter().partition(|event| matches!(event.access.outcome, AccessOutcome::Read(_)));
+    assert_eq!(
+        (reads.iter().map(|event| event.count).sum::<u64>(), reads.len(), denials.len(), lost),
+        (3000, 1025, 1000, 2000)
+    );
     assert!(denials.iter().all(|event| event.binding.is_none() && event.secret.is_none()));
     fixture.advance(INTERVAL);
     fixture.serving.take_access_events(INTERVAL);

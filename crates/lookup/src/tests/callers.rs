@@ -5,7 +5,10 @@ use state::TypedKey;
 use types::AccountName;
 use wire::{ErrorKind, parse::IdOrName};
 
-use crate::{Authenticator, Caller, ConsumerTarget, FreshnessTarget, LocalUserRule, LookupError, PeerPattern, ProvenPeer, fixture::*};
+use crate::{
+    Authenticator, Caller, ConsumerTarget, FreshnessTarget, LocalUserRule, LookupError, PeerPattern, ProvenPeer,
+    fixture::*,
+};
 
 fn get(fixture: &Fixture, caller: &Caller) -> Result<(String, u64), LookupError> {
     opened(fixture.lookup.get(caller, &wanted("API_KEY"), unbounded()))
@@ -20,7 +23,10 @@ fn token_reads_until_it_is_removed() {
     assert_eq!(get(&fixture, &caller), Ok(("first".to_owned(), 1)));
     fixture.remove(TypedKey::ConsumerToken { hash: token.hash() });
     let position = fixture.publish();
-    assert_eq!(get(&fixture, &caller), Err(LookupError::Revoked { what: "this token is unknown".to_owned(), position }));
+    assert_eq!(
+        get(&fixture, &caller),
+        Err(LookupError::Revoked { what: "this token is unknown".to_owned(), position })
+    );
 }
 
 #[test]
@@ -63,13 +69,15 @@ fn token_of_a_bad_form_is_rejected_without_repeating_it() {
 
 #[test]
 fn caller_without_any_proof_is_unauthenticated() {
-    let error = Authenticator::default().verify_caller(&ProvenPeer::default(), None, Some(target("worker/web"))).unwrap_err();
+    let error =
+        Authenticator::default().verify_caller(&ProvenPeer::default(), None, Some(target("worker/web"))).unwrap_err();
     assert_eq!(error, LookupError::Unauthenticated);
 }
 
 #[test]
 fn token_that_is_sent_decides_alone() {
-    let connection = ProvenPeer { identity: Some(consumer("worker/web")), not_after: None, uid: Some(0), ..Default::default() };
+    let connection =
+        ProvenPeer { identity: Some(consumer("worker/web")), not_after: None, uid: Some(0), ..Default::default() };
     assert!(Authenticator::default().verify_caller(&connection, Some("cbc_bad"), None).is_err());
 }
 
@@ -101,12 +109,14 @@ fn caller_named_in_the_request_must_be_whom_the_credential_proves() {
     fixture.consumer("worker/other");
     let token = fixture.token("worker/web", None);
     let name = AccountName::new("Acme").unwrap();
-    let account = state::record::AccountRecord { name: name.clone(), created: START, current_dek: None, previous_dek: None };
+    let account =
+        state::record::AccountRecord { name: name.clone(), created: START, current_dek: None, previous_dek: None };
     fixture.put(TypedKey::Account { account: ACCOUNT }, account.encode());
     fixture.publish();
     let get_as = |act_as: ConsumerTarget| {
         let text = token.text();
-        let caller = Authenticator::default().verify_caller(&ProvenPeer::default(), Some(text.expose()), Some(act_as)).unwrap();
+        let caller =
+            Authenticator::default().verify_caller(&ProvenPeer::default(), Some(text.expose()), Some(act_as)).unwrap();
         get(&fixture, &caller)
     };
     let by_id = |account| Some(IdOrName { id: Some(account), name: None });
@@ -146,8 +156,9 @@ fn uid_acts_as_the_consumers_that_the_rules_allow() {
         )?;
         get(&fixture, &caller).map(|_| ())
     };
-    let in_account =
-        |account, text: &str| Some(ConsumerTarget { account: Some(IdOrName { id: Some(account), name: None }), ..target(text) });
+    let in_account = |account, text: &str| {
+        Some(ConsumerTarget { account: Some(IdOrName { id: Some(account), name: None }), ..target(text) })
+    };
     let kind = |outcome: Result<(), LookupError>| outcome.map_err(|error| error.kind());
     let cases = [
         (1000, None, Ok(())),

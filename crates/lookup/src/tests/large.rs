@@ -1,4 +1,5 @@
-//! Large values are on a disk. A lookup must read them outside the async threads, and must never return corrupt or wrong data.
+//! Large values are on a disk. A lookup must read them outside the async threads, and must never return corrupt or
+//! wrong data.
 
 use std::thread;
 
@@ -15,7 +16,12 @@ async fn large_value_is_read_and_opened_off_the_async_threads_and_a_small_one_in
     let here = thread::current().id();
     let small = fixture.lookup.fetch(&caller, &wanted("API_KEY"), unbounded()).await;
     assert_eq!((opened(small), disk.readers()), (Ok(("first".to_owned(), 1)), vec![]));
-    assert!(fixture.lookup.allow_at_once(&Query { caller: &caller, wanted: &wanted("LARGE"), freshness: unbounded() }).is_none());
+    assert!(
+        fixture
+            .lookup
+            .allow_at_once(&Query { caller: &caller, wanted: &wanted("LARGE"), freshness: unbounded() })
+            .is_none()
+    );
     assert_eq!(disk.readers(), []);
     let large = fixture.lookup.fetch(&caller, &wanted("LARGE"), unbounded()).await;
     assert_eq!(opened(large), Ok((value.clone(), 1)));
@@ -34,7 +40,10 @@ async fn large_values_among_many_keep_their_order_and_see_one_state() {
     let positions: Vec<_> = outcomes.iter().flatten().map(|found| found.position).collect();
     assert_eq!(positions, [at(2); 3]);
     let outcomes: Vec<_> = outcomes.into_iter().map(|outcome| opened(outcome).map_err(|error| error.kind())).collect();
-    assert_eq!(outcomes, [Ok((value.clone(), 1)), Err(ErrorKind::NotBound), Ok(("first".to_owned(), 1)), Ok((value, 1))]);
+    assert_eq!(
+        outcomes,
+        [Ok((value.clone(), 1)), Err(ErrorKind::NotBound), Ok(("first".to_owned(), 1)), Ok((value, 1))]
+    );
 }
 
 #[tokio::test]
@@ -69,7 +78,10 @@ async fn large_value_that_is_missing_or_changed_is_unavailable_and_never_another
         let outcome = opened(fixture.lookup.fetch(&caller, &wanted("LARGE"), unbounded()).await);
         assert_eq!(outcome, Err(LookupError::Unreadable));
         assert_eq!(std::mem::take(&mut disk.0.lock().unwrap().corrupt), corrupt);
-        assert!(fixture.lookup.fetch(&caller, &wanted("API_KEY"), unbounded()).await.is_ok(), "what is small is served on");
+        assert!(
+            fixture.lookup.fetch(&caller, &wanted("API_KEY"), unbounded()).await.is_ok(),
+            "what is small is served on"
+        );
         disk.change(|values| *values = kept.clone());
         assert_eq!(opened(fixture.lookup.fetch(&caller, &wanted("LARGE"), unbounded()).await), Ok((value.clone(), 1)));
     }

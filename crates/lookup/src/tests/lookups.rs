@@ -55,10 +55,15 @@ pub(super) fn lookup_before_the_first_state_says_not_synced_and_never_absent() {
     let empty = Serving::new(fixture.clock.clone(), fixture.serving.keys().clone());
     let lookup = std::sync::Arc::new(crate::Lookup::new(empty.into(), &"edge-1".parse().unwrap()));
     for name in ["API_KEY", "NOTHING"] {
-        assert_eq!(opened(lookup.get(&certified("worker/web"), &wanted(name), unbounded())), Err(LookupError::NotSynced));
+        assert_eq!(
+            opened(lookup.get(&certified("worker/web"), &wanted(name), unbounded())),
+            Err(LookupError::NotSynced)
+        );
     }
     assert_eq!(
-        lookup.fetch_many(&certified("worker/web"), &[wanted("API_KEY")], unbounded()).now_or_never().unwrap()[0].as_ref().err(),
+        lookup.fetch_many(&certified("worker/web"), &[wanted("API_KEY")], unbounded()).now_or_never().unwrap()[0]
+            .as_ref()
+            .err(),
         Some(&LookupError::NotSynced)
     );
     assert_eq!(LookupError::NotSynced.kind(), ErrorKind::NotSynced);
@@ -80,8 +85,16 @@ fn lookup_rejections_are_distinct() {
         ),
         (
             "scope removed",
-            |fixture| fixture.edit(fixture.first(), |record| record.scopes = ["dex".parse::<Scope>().unwrap()].into_iter().collect()),
-            LookupError::ScopeNotAllowed { consumer: consumer.clone(), binding: binding.clone(), scope: "workers".parse().unwrap() },
+            |fixture| {
+                fixture.edit(fixture.first(), |record| {
+                    record.scopes = ["dex".parse::<Scope>().unwrap()].into_iter().collect()
+                })
+            },
+            LookupError::ScopeNotAllowed {
+                consumer: consumer.clone(),
+                binding: binding.clone(),
+                scope: "workers".parse().unwrap(),
+            },
             ErrorKind::ScopeNotAllowed,
         ),
         (
@@ -145,7 +158,10 @@ fn lookup_of_a_value_that_was_moved_or_lost_in_this_copy_is_corruption_not_absen
     let a = fixture.first();
     let b = fixture.secret("OTHER", "workers", "other");
     let value_of = |fixture: &Fixture, id| {
-        let record = state::record::SecretRecord::decode(&fixture.records[&TypedKey::Secret { store: STORE, secret: id }.encode()]).unwrap();
+        let record = state::record::SecretRecord::decode(
+            &fixture.records[&TypedKey::Secret { store: STORE, secret: id }.encode()],
+        )
+        .unwrap();
         TypedKey::Value { secret: id, value: record.current_entry().unwrap().value_id }
     };
     let of_a = value_of(&fixture, a);
@@ -176,7 +192,11 @@ fn lookup_through_a_store_finds_by_name_and_does_not_tell_what_it_may_not() {
     assert_eq!(get(&fixture, "SECRET"), Ok(("first".to_owned(), 1)));
     let hidden = get(&fixture, "HIDDEN").unwrap_err();
     let unknown = get(&fixture, "UNKNOWN").unwrap_err();
-    assert_eq!(hidden.to_string().replace("HIDDEN", "UNKNOWN"), unknown.to_string(), "what may not be read is as if it did not exist");
+    assert_eq!(
+        hidden.to_string().replace("HIDDEN", "UNKNOWN"),
+        unknown.to_string(),
+        "what may not be read is as if it did not exist"
+    );
     assert_eq!((hidden.kind(), unknown.kind()), (ErrorKind::Absent, ErrorKind::Absent));
     fixture.remove(TypedKey::Store { store: STORE });
     fixture.publish();
@@ -192,7 +212,10 @@ fn lookup_of_the_wrong_sort_of_binding_says_what_to_send() {
     let named = LookupTarget { secret: Some("SECRET".parse().unwrap()), ..wanted("API_KEY") };
     let cases = [
         (named, "field `wanted.secret`: must be empty, because API_KEY is bound to a single secret"),
-        (wanted("STORE"), "field `wanted.secret`: is missing: STORE is bound to a store, so specify a secret in that store"),
+        (
+            wanted("STORE"),
+            "field `wanted.secret`: is missing: STORE is bound to a store, so specify a secret in that store",
+        ),
     ];
     for (wanted, text) in cases {
         let error = opened(fixture.lookup.get(&caller, &wanted, unbounded())).unwrap_err();
@@ -205,19 +228,27 @@ fn lookup_in_another_account_finds_nothing_through_a_forged_binding() {
     let mut fixture = Fixture::new();
     let id = fixture.first();
     let outsider = types::ConsumerRef { account: OTHER_ACCOUNT, ..consumer("worker/web") };
-    fixture.put(TypedKey::Consumer { consumer: outsider.clone() }, state::record::ConsumerRecord { created: START }.encode());
+    fixture.put(
+        TypedKey::Consumer { consumer: outsider.clone() },
+        state::record::ConsumerRecord { created: START }.encode(),
+    );
     let key = TypedKey::Binding { consumer: outsider.clone(), name: binding("API_KEY") };
     fixture.put(key, state::record::BindingRecord { target: fixture.to_secret(id), created: START }.encode());
     fixture.publish();
     let connection = crate::ProvenPeer { identity: Some(outsider), not_after: None, uid: None, ..Default::default() };
     let caller = crate::Authenticator::default().verify_caller(&connection, None, None).unwrap();
-    assert!(matches!(opened(fixture.lookup.get(&caller, &wanted("API_KEY"), unbounded())), Err(LookupError::Deleted { .. })));
+    assert!(matches!(
+        opened(fixture.lookup.get(&caller, &wanted("API_KEY"), unbounded())),
+        Err(LookupError::Deleted { .. })
+    ));
 }
 
 #[test]
 pub(super) fn lookup_freshness_is_rejected_by_position_by_max_age_and_by_the_cluster() {
     let mut fixture = Fixture::new();
-    let get = |fixture: &Fixture, freshness| opened(fixture.lookup.get(&certified("worker/web"), &wanted("API_KEY"), freshness));
+    let get = |fixture: &Fixture, freshness| {
+        opened(fixture.lookup.get(&certified("worker/web"), &wanted("API_KEY"), freshness))
+    };
     let max_age = |ms| FreshnessTarget { max_age: Some(Duration::from_millis(ms)), ..unbounded() };
     let min_position = |revision| FreshnessTarget { min_position: Some(at(revision)), ..unbounded() };
 
@@ -225,13 +256,16 @@ pub(super) fn lookup_freshness_is_rejected_by_position_by_max_age_and_by_the_clu
     assert_eq!(get(&fixture, min_position(2)), Err(LookupError::BehindPosition { position: at(1), wanted: at(2) }));
     fixture.advance(Duration::from_millis(500));
     assert!(get(&fixture, max_age(500)).is_ok());
-    let stale = |age, allowed, bound| Err(LookupError::TooStale { age: Age::Known(Duration::from_millis(age)), allowed, bound });
+    let stale = |age, allowed, bound| {
+        Err(LookupError::TooStale { age: Age::Known(Duration::from_millis(age)), allowed, bound })
+    };
     assert_eq!(get(&fixture, max_age(499)), stale(500, 499, "max_age"));
 
     let bound = Duration::from_secs(3600);
     fixture.put(
         TypedKey::Settings,
-        SettingsRecord { edge_offline_max_ms: Some(bound.as_millis() as u64), ..SettingsRecord::defaults(CLUSTER) }.encode(),
+        SettingsRecord { edge_offline_max_ms: Some(bound.as_millis() as u64), ..SettingsRecord::defaults(CLUSTER) }
+            .encode(),
     );
     fixture.publish();
     fixture.advance(bound - Duration::from_millis(500));
@@ -242,7 +276,10 @@ pub(super) fn lookup_freshness_is_rejected_by_position_by_max_age_and_by_the_clu
     fixture.checkpoint();
     assert!(get(&fixture, unbounded()).is_ok(), "the next checkpoint mends it");
 
-    fixture.put(TypedKey::Settings, SettingsRecord { edge_offline_max_ms: None, ..SettingsRecord::defaults(CLUSTER) }.encode());
+    fixture.put(
+        TypedKey::Settings,
+        SettingsRecord { edge_offline_max_ms: None, ..SettingsRecord::defaults(CLUSTER) }.encode(),
+    );
     fixture.publish();
     fixture.advance(Duration::from_secs(365 * 86_400));
     assert!(get(&fixture, unbounded()).is_ok(), "never means never");
@@ -251,7 +288,10 @@ pub(super) fn lookup_freshness_is_rejected_by_position_by_max_age_and_by_the_clu
 #[test]
 fn lookup_of_unknown_age_is_within_no_bound_but_served_where_there_is_none() {
     let mut fixture = Fixture::new();
-    fixture.put(TypedKey::Settings, SettingsRecord { edge_offline_max_ms: None, ..SettingsRecord::defaults(CLUSTER) }.encode());
+    fixture.put(
+        TypedKey::Settings,
+        SettingsRecord { edge_offline_max_ms: None, ..SettingsRecord::defaults(CLUSTER) }.encode(),
+    );
     let served = fixture.served();
     let restarted = std::sync::Arc::new(Serving::new(fixture.clock.clone(), fixture.serving.keys().clone()));
     restarted.publish(served);
@@ -303,8 +343,10 @@ fn get_many_answers_each_in_order_from_one_state() {
 fn staged_lookup_finds_the_same_and_reports_its_stages() {
     let fixture = Fixture::new();
     let mut stages = Vec::new();
-    let found =
-        fixture.lookup.get_staged(&certified("worker/web"), &wanted("API_KEY"), unbounded(), &mut |stage| stages.push(stage)).unwrap();
+    let found = fixture
+        .lookup
+        .get_staged(&certified("worker/web"), &wanted("API_KEY"), unbounded(), &mut |stage| stages.push(stage))
+        .unwrap();
     assert_eq!(found.version.get(), 1);
     assert_eq!(stages, [Stage::Find, Stage::Prepare, Stage::Fresh, Stage::Open]);
 }
@@ -329,7 +371,9 @@ fn list_says_which_bindings_cannot_be_read() {
     fixture.edit(fixture.first(), |record| record.scopes = ["dex".parse::<Scope>().unwrap()].into_iter().collect());
     fixture.publish();
     let listed = fixture.lookup.list(&certified("worker/web"), unbounded()).unwrap();
-    let [(name, LookupError::ScopeNotAllowed { .. })] = &listed.unreadable[..] else { panic!("{:?}", listed.unreadable) };
+    let [(name, LookupError::ScopeNotAllowed { .. })] = &listed.unreadable[..] else {
+        panic!("{:?}", listed.unreadable)
+    };
     assert!(name.as_str() == "API_KEY" && !listed.bound.iter().any(|bound| bound.binding == *name));
 }
 
@@ -341,7 +385,8 @@ fn list_that_is_too_long_is_rejected_and_not_cut() {
         fixture.bind("worker/web", &format!("B{number}"), secret.clone());
     }
     fixture.publish();
-    let list = |fixture: &Fixture| fixture.lookup.list(&certified("worker/web"), unbounded()).map(|listed| listed.bound.len());
+    let list =
+        |fixture: &Fixture| fixture.lookup.list(&certified("worker/web"), unbounded()).map(|listed| listed.bound.len());
     assert_eq!(list(&fixture), Ok(10_000));
     fixture.bind("worker/web", "ONE_MORE", secret);
     fixture.publish();

@@ -1,4 +1,5 @@
-//! These tests check that the tests of lookups can fail. Each deliberate bug must be caught by the test of the rule that it breaks.
+//! These tests check that the tests of lookups can fail. Each deliberate bug must be caught by the test of the rule
+//! that it breaks.
 
 use std::panic::catch_unwind;
 

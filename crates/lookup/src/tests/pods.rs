@@ -19,7 +19,15 @@ fn name_rule(name: &str) -> TypedKey {
 
 fn sign(signer: &LocalIssuer, subject: &str, purpose: Purpose) -> String {
     let seconds = START.get() / 1000;
-    signer.sign(&json!({"iss": URL, "sub": subject, "aud": [purpose.audience(CLUSTER)], "iat": seconds, "exp": seconds + 600})).unwrap()
+    signer
+        .sign(&json!({
+            "iss": URL,
+            "sub": subject,
+            "aud": [purpose.audience(CLUSTER)],
+            "iat": seconds,
+            "exp": seconds + 600
+        }))
+        .unwrap()
 }
 
 impl Fixture {
@@ -35,7 +43,10 @@ impl Fixture {
             scopes: vec![],
         };
         let published = IssuerKeys { keys: oidc::read_keys(signer.keys_json().as_bytes()).unwrap(), endpoints: None };
-        self.put(TypedKey::Issuer { issuer: "cluster".parse().unwrap() }, IssuerRecord { settings, published, modified: START }.encode());
+        self.put(
+            TypedKey::Issuer { issuer: "cluster".parse().unwrap() },
+            IssuerRecord { settings, published, modified: START }.encode(),
+        );
         self.publish_edition(edition);
         signer
     }
@@ -53,8 +64,11 @@ impl Fixture {
 
     /// Looks up three times: the first checks the token, the second is prepared, and the third repeats that.
     fn read_as_pod(&self, token: &str, named: Option<&str>) -> Result<(), ErrorKind> {
-        let caller = Authenticator::default().verify_caller(&ProvenPeer::default(), Some(token), named.map(target)).unwrap();
-        let outcomes = [(); 3].map(|()| self.lookup.get(&caller, &wanted("API_KEY"), unbounded()).map(drop).map_err(|error| error.kind()));
+        let caller =
+            Authenticator::default().verify_caller(&ProvenPeer::default(), Some(token), named.map(target)).unwrap();
+        let outcomes = [(); 3].map(|()| {
+            self.lookup.get(&caller, &wanted("API_KEY"), unbounded()).map(drop).map_err(|error| error.kind())
+        });
         assert_eq!(outcomes, [outcomes[0]; 3]);
         assert_eq!(self.lookup.allow_again(&caller, (&wanted("API_KEY")).into()).is_some(), outcomes[0].is_ok());
         outcomes[0]
@@ -95,7 +109,10 @@ fn pod_gets_only_what_its_own_signed_claims_match() {
     assert_eq!(fixture.read_as_pod(&web, None), Err(ErrorKind::NotBound));
     assert_eq!(fixture.read_as_pod(&web, Some("worker/third")), Err(ErrorKind::Denied));
     assert_eq!(fixture.read_as_pod(&shop, Some("worker/web")), Err(ErrorKind::Revoked));
-    assert_eq!(fixture.read_as_pod(&sign(&signer, "web", Purpose::Admission), Some("worker/web")), Err(ErrorKind::Unauthenticated));
+    assert_eq!(
+        fixture.read_as_pod(&sign(&signer, "web", Purpose::Admission), Some("worker/web")),
+        Err(ErrorKind::Unauthenticated)
+    );
     // This one is found under the same hash as the known token.
     let mixed = format!("{}.{}", shop.rsplit_once('.').unwrap().0, web.rsplit_once('.').unwrap().1);
     assert_eq!(fixture.read_as_pod(&mixed, Some("worker/web")), Err(ErrorKind::Unauthenticated));

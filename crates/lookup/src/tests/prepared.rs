@@ -8,7 +8,10 @@ use crate::fixture::*;
 impl Fixture {
     fn is_prepared(&self) -> bool {
         let view = self.serving.view();
-        self.serving.prepared().find(&self.serving, view.as_ref().unwrap(), &certified("worker/web"), (&wanted("API_KEY")).into()).is_some()
+        self.serving
+            .prepared()
+            .find(&self.serving, view.as_ref().unwrap(), &certified("worker/web"), (&wanted("API_KEY")).into())
+            .is_some()
     }
 }
 

@@ -48,7 +48,9 @@ pub(super) fn make_edge() -> Fixture {
     fixture.checkpoint();
     let secret = fixture.first();
     let candidate = fixture.set(secret, "second");
-    fixture.edit(secret, |record| (record.current, record.previous, record.candidate) = (Version::new(1), None, Some(candidate)));
+    fixture.edit(secret, |record| {
+        (record.current, record.previous, record.candidate) = (Version::new(1), None, Some(candidate))
+    });
     fixture
 }
 
@@ -82,7 +84,10 @@ fn kept_lookups_lists_and_watches_have_the_candidate_only_while_a_stage_has_thei
         assert_eq!((fixture.get(), told(&mut watch)), (current.clone(), Some(current)));
         assert_eq!(fixture.lookup.list(&caller, unbounded()).unwrap().bound[0].version.get(), version);
         for which in [VersionChoice::Exact(candidate), VersionChoice::Previous] {
-            assert_eq!(fixture.lookup.get(&caller, &LookupTarget { which, ..wanted("API_KEY") }, unbounded()).is_ok(), version == 2);
+            assert_eq!(
+                fixture.lookup.get(&caller, &LookupTarget { which, ..wanted("API_KEY") }, unbounded()).is_ok(),
+                version == 2
+            );
         }
     };
 
@@ -149,7 +154,11 @@ fn exit_of_a_plain_exec_blocks_only_if_it_came_sooner_than_with_the_old_value() 
         let fixture = make_canary();
         let [old, new] = [1, 2].map(|pid| process(pid, ReaderKind::Exec, None));
         if was_running {
-            let previous = fixture.lookup.get(&old, &LookupTarget { which: VersionChoice::Previous, ..wanted("API_KEY") }, unbounded());
+            let previous = fixture.lookup.get(
+                &old,
+                &LookupTarget { which: VersionChoice::Previous, ..wanted("API_KEY") },
+                unbounded(),
+            );
             report_use(&fixture, &old, previous.unwrap().tag.0, false);
             assert_eq!(soak(&fixture), Some(ReaderState::Holding));
         }
@@ -184,7 +193,9 @@ fn requests_need_a_success_and_only_a_series_of_errors_fails_them() {
 fn suspicion_fails_only_a_rollout_of_feature_level_8() {
     let mut fixture = make_canary();
     let caller = certified("worker/web");
-    for failure in [None, Some(HealthOutcome::Failed { consumer: consumer("worker/web"), reason: r"no\nlogin".to_owned() })] {
+    for failure in
+        [None, Some(HealthOutcome::Failed { consumer: consumer("worker/web"), reason: r"no\nlogin".to_owned() })]
+    {
         if failure.is_some() {
             fixture.remove(TypedKey::Selection { rollout: at(2) });
             fixture.publish();

@@ -78,8 +78,8 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// A lookup succeeds exactly when consumer, binding, secret and scope are all there, whatever happened before. It then returns the
-    /// newest value.
+    /// A lookup succeeds exactly when consumer, binding, secret and scope are all there, whatever happened before. It
+    /// then returns the newest value.
     #[test]
     fn lookup_succeeds_exactly_when_every_condition_holds(steps in prop::collection::vec(step(), 1..24)) {
         let mut fixture = Fixture::new();

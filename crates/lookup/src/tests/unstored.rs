@@ -27,12 +27,20 @@ fn each_kind_of_revocation_denies_cached_lookups_and_watches() {
         },
         |fixture| {
             fixture.set(fixture.first(), "second");
-            let granted_again = BindingRecord { target: fixture.to_secret(fixture.first()), created: UnixMillis::default() };
-            fixture.put(TypedKey::Binding { consumer: consumer("worker/web"), name: binding("API_KEY") }, granted_again.encode());
+            let granted_again =
+                BindingRecord { target: fixture.to_secret(fixture.first()), created: UnixMillis::default() };
+            fixture.put(
+                TypedKey::Binding { consumer: consumer("worker/web"), name: binding("API_KEY") },
+                granted_again.encode(),
+            );
         },
         |fixture| fixture.unbind("worker/web", "API_KEY"),
         |fixture| fixture.remove(TypedKey::Consumer { consumer: consumer("worker/web") }),
-        |fixture| fixture.edit(fixture.first(), |secret| secret.scopes = ["ai-gateway".parse::<Scope>().unwrap()].into_iter().collect()),
+        |fixture| {
+            fixture.edit(fixture.first(), |secret| {
+                secret.scopes = ["ai-gateway".parse::<Scope>().unwrap()].into_iter().collect()
+            })
+        },
         |fixture| {
             let other = fixture.secret("OTHER", "workers", "other");
             fixture.bind("worker/web", "API_KEY", fixture.to_secret(other));
@@ -118,7 +126,13 @@ fn value_moved_to_a_foreign_key_domain_is_denied() {
     let foreign = KeyDomain::new("eu").unwrap();
     label_edge(&mut fixture, "false");
     for domain in [domain(), foreign.clone()] {
-        let record = KekEpochRecord { domain: domain.clone(), n: epoch(), commitment: [0; 32], state: KekState::Active, created: START };
+        let record = KekEpochRecord {
+            domain: domain.clone(),
+            n: epoch(),
+            commitment: [0; 32],
+            state: KekState::Active,
+            created: START,
+        };
         fixture.put(TypedKey::KekEpoch { domain, epoch: epoch() }, record.encode());
     }
     fixture.publish();
@@ -140,7 +154,9 @@ async fn vault_listing_omits_deleted_and_unscoped_secrets() {
     let unscoped = fixture.secret("UNSCOPED", "workers", "value");
     fixture.bind("worker/web", "ALL", fixture.to_store());
     fixture.publish();
-    let list = async |fixture: &Fixture| fixture.lookup.with_tree(certified("worker/web"), |tree| tree.list("default")).await.unwrap();
+    let list = async |fixture: &Fixture| {
+        fixture.lookup.with_tree(certified("worker/web"), |tree| tree.list("default")).await.unwrap()
+    };
     assert_eq!(list(&fixture).await.len(), 3);
 
     fixture.remove(TypedKey::Secret { store: STORE, secret: deleted });

@@ -1,4 +1,5 @@
-//! Appends lines to numbered files, such as `edge-000007.jsonl`, or to stdout. Files are never renamed, so collectors can follow a glob.
+//! Appends lines to numbered files, such as `edge-000007.jsonl`, or to stdout. Files are never renamed, so collectors
+//! can follow a glob.
 
 use std::{
     fs::{self, File, Permissions},
@@ -25,7 +26,13 @@ pub(super) struct Sink {
 
 impl Sink {
     pub(super) fn new((path, directory_mode): (PathBuf, u32), role: &str, bytes_max: u64) -> Self {
-        Self { path, prefix: format!("{role}-"), file_bytes_max: bytes_max / FILES_MAX as u64, directory_mode, number: 0 }
+        Self {
+            path,
+            prefix: format!("{role}-"),
+            file_bytes_max: bytes_max / FILES_MAX as u64,
+            directory_mode,
+            number: 0,
+        }
     }
 
     /// Writes some of the lines, at least one, and returns how many. An error means that none was written.
@@ -44,8 +51,8 @@ impl Sink {
         written.map(|()| count).inspect_err(|_| drop(file.set_len(length)))
     }
 
-    /// Opens the newest file by its name, so that one that was deleted or moved is noticed. A restart continues it, because a crash loop
-    /// would otherwise push out all others.
+    /// Opens the newest file by its name, so that one that was deleted or moved is noticed. A restart continues it,
+    /// because a crash loop would otherwise push out all others.
     fn open_file(&mut self, needed: u64) -> io::Result<(File, u64)> {
         if !self.path.is_dir() {
             fs::create_dir_all(&self.path)?;
@@ -55,7 +62,9 @@ impl Sink {
         if room.free_bytes < FREE_BYTES_MIN.min(room.bytes / 10) {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk is nearly full"));
         }
-        let parse = |entry: fs::DirEntry| entry.file_name().to_str()?.strip_prefix(&self.prefix)?.strip_suffix(".jsonl")?.parse().ok();
+        let parse = |entry: fs::DirEntry| {
+            entry.file_name().to_str()?.strip_prefix(&self.prefix)?.strip_suffix(".jsonl")?.parse().ok()
+        };
         let mut numbers: Vec<u64> = fs::read_dir(&self.path)?.flatten().filter_map(parse).collect();
         numbers.sort_unstable();
         self.number = self.number.max(numbers.last().copied().unwrap_or_default());
@@ -90,7 +99,8 @@ mod tests {
         let path = top.path().join("log");
         let lines = vec!["123456789\n".to_owned(); 5];
         let restart = || Sink::new((path.clone(), 0o750), "edge", 16 * 30);
-        let list = || fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().metadata().unwrap().len()).collect::<Vec<_>>();
+        let list =
+            || fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().metadata().unwrap().len()).collect::<Vec<_>>();
         assert_eq!([restart().append(&lines[..1]).unwrap(), restart().append(&lines).unwrap()], [1, 2]);
         let mut sink = restart();
         (0..40).for_each(|_| assert_eq!(sink.append(&lines).unwrap(), 3));

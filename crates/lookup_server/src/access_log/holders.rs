@@ -1,7 +1,7 @@
 //! Saves a node's holders, and decides when to report them.
 //!
-//! A clean shutdown saves them under another name, which the next start removes. Without that file, the node has crashed or was upgraded,
-//! so it may have served values to holders that it does not know.
+//! A clean shutdown saves them under another name, which the next start removes. Without that file, the node has
+//! crashed or was upgraded, so it may have served values to holders that it does not know.
 
 use std::{
     path::{Path, PathBuf},
@@ -46,7 +46,8 @@ impl HolderFile {
             let served_until = served_until.or(running.exists().then(|| serving.clock().wall())).unwrap_or_default();
             holders.incomplete_until = holders.incomplete_until.max(served_until);
         }
-        // After a reboot, the pids belong to other processes. A step of the clock looks the same, and only makes holders uncertain.
+        // After a reboot, the pids belong to other processes. A step of the clock looks the same, and only makes
+        // holders uncertain.
         if boot.abs_diff(read_boot_time(serving)) > 10 {
             holders.is_running = Some(|_| false);
             holders.retire_exited();
@@ -64,7 +65,9 @@ impl HolderFile {
             drop(accesses);
             runtime::write_checked_file(if is_last { &self.stopped } else { &self.running }, &bytes)?;
             self.saved_changes.store(changes, Ordering::Relaxed);
-            return Ok(Outcome::RunAgainIn(Duration::from_secs((bytes.len() as u64 / SAVED_BYTES_PER_SECOND).clamp(1, 60))));
+            return Ok(Outcome::RunAgainIn(Duration::from_secs(
+                (bytes.len() as u64 / SAVED_BYTES_PER_SECOND).clamp(1, 60),
+            )));
         }
         Ok(Outcome::Done)
     }
@@ -103,17 +106,26 @@ impl HolderReports {
     }
 
     /// One run of the job.
-    pub async fn send_if_due<F: Future<Output = Result<(), String>>>(&mut self, send: impl FnOnce(UsageReport) -> F) -> JobResult {
+    pub async fn send_if_due<F: Future<Output = Result<(), String>>>(
+        &mut self,
+        send: impl FnOnce(UsageReport) -> F,
+    ) -> JobResult {
         let serving = self.serving.clone();
         let sent = self.sent;
         let now = self.serving.clock().monotonic();
         let build = move || {
             let basis = (serving.collect_accesses().holders.changes, serving.position());
-            sent.is_none_or(|(known, due)| known != basis || now >= due).then(|| Some((basis, serving.report_holders()?)))?
+            sent.is_none_or(|(known, due)| known != basis || now >= due)
+                .then(|| Some((basis, serving.report_holders()?)))?
         };
         let Some((basis, holders)) = tokio::task::spawn_blocking(build).await? else { return Ok(Outcome::Skipped) };
-        // Large reports are sent less often, to spare slow links. So are all, if the operator has raised `every` above its default.
-        let pause = self.serving.report_interval().unwrap_or_default().max(Duration::from_millis(30) * holders.holders.len() as u32);
+        // Large reports are sent less often, to spare slow links. So are all, if the operator has raised `every` above
+        // its default.
+        let pause = self
+            .serving
+            .report_interval()
+            .unwrap_or_default()
+            .max(Duration::from_millis(30) * holders.holders.len() as u32);
         let pause = pause.mul_f64((self.every.as_secs_f64() / 60.0).max(1.0)).min(self.every);
         // A control node that restarts knows nothing until the report is repeated.
         let repeat = self.every.min(pause * 3);

@@ -1,4 +1,5 @@
-//! Formats the lines of the access log, and accounts for the lookups that are missing from it. `docs/reference/access-log.md` has the format.
+//! Formats the lines of the access log, and accounts for the lookups that are missing from it.
+//! `docs/reference/access-log.md` has the format.
 
 use std::{
     collections::BTreeMap,
@@ -59,7 +60,11 @@ impl Losses {
     }
 
     fn remember(&self, cause: &'static str, new: (u64, UnixMillis, UnixMillis)) {
-        self.unlogged.lock().entry(cause).and_modify(|old| *old = (old.0 + new.0, old.1.min(new.1), old.2.max(new.2))).or_insert(new);
+        self.unlogged
+            .lock()
+            .entry(cause)
+            .and_modify(|old| *old = (old.0 + new.0, old.1.min(new.1), old.2.max(new.2)))
+            .or_insert(new);
     }
 
     pub(super) fn describe_problem(&self) -> Option<String> {
@@ -79,7 +84,8 @@ pub(super) struct Writer {
     /// The number of lines written. A gap therefore means that a line was lost afterwards.
     sequence: u64,
     every: Duration,
-    /// Denials may take a tenth of the log per day, so that they cannot push out reads. This is the number of lines per hour.
+    /// Denials may take a tenth of the log per day, so that they cannot push out reads. This is the number of lines per
+    /// hour.
     denials_max: u64,
     /// The current hour, and its lines of denials.
     denials: (u64, u64),
@@ -89,7 +95,16 @@ impl Writer {
     pub(super) fn new(sink: Sink, config: &AccessLogConfig, node: &Node, losses: Arc<Losses>) -> Self {
         let run = format!("{:016x}", OsEntropy.number());
         let denials_max = (config.bytes_max.bytes() / (10 * 24 * 256)).max(250);
-        Self { sink, losses, node: node.name.to_string(), run, sequence: 0, every: config.every, denials_max, denials: (0, 0) }
+        Self {
+            sink,
+            losses,
+            node: node.name.to_string(),
+            run,
+            sequence: 0,
+            every: config.every,
+            denials_max,
+            denials: (0, 0),
+        }
     }
 
     pub(super) fn run(mut self, batches: &Receiver<Batch>) {
@@ -119,7 +134,8 @@ impl Writer {
         let hour = now.as_secs() / 3600;
         let logged = if self.denials.0 == hour { self.denials.1 } else { 0 };
         // Unauthenticated clients must leave room for the denials of known consumers.
-        let has_room = logged < if event.access.reader.consumer.is_some() { self.denials_max } else { self.denials_max / 2 };
+        let has_room =
+            logged < if event.access.reader.consumer.is_some() { self.denials_max } else { self.denials_max / 2 };
         self.denials = (hour, logged + u64::from(has_room));
         has_room
     }
@@ -141,9 +157,13 @@ impl Writer {
     fn write_lines(&mut self, lines: impl Iterator<Item = Fields>) -> usize {
         let time = date(self.losses.clock.wall().get());
         let format_line = |(fields, sequence): (Fields, u64)| {
-            let head = [("time", json!(time)), ("node", json!(self.node)), ("run", json!(self.run)), ("seq", json!(sequence))];
+            let head =
+                [("time", json!(time)), ("node", json!(self.node)), ("run", json!(self.run)), ("seq", json!(sequence))];
             let present = head.into_iter().chain(fields).filter(|(_, value)| !value.is_null());
-            format!("{{{}}}\n", present.map(|(name, value)| format!("\"{name}\":{value}")).collect::<Vec<_>>().join(","))
+            format!(
+                "{{{}}}\n",
+                present.map(|(name, value)| format!("\"{name}\":{value}")).collect::<Vec<_>>().join(",")
+            )
         };
         let lines: Vec<String> = lines.zip(self.sequence + 1..).map(format_line).collect();
         let mut written = 0;
@@ -162,7 +182,9 @@ impl Writer {
 fn describe_event(event: &AccessEvent) -> Fields {
     let Reader { consumer, token, origin } = &event.access.reader;
     let (name, outcome) = match &event.access.outcome {
-        AccessOutcome::Denied { kind, .. } => ("denied", vec![("binding", json!(event.binding)), ("error", json!(kind.name()))]),
+        AccessOutcome::Denied { kind, .. } => {
+            ("denied", vec![("binding", json!(event.binding)), ("error", json!(kind.name()))])
+        }
         AccessOutcome::Read(value) => {
             let selector = match value.which {
                 VersionChoice::Current => None,
@@ -171,7 +193,11 @@ fn describe_event(event: &AccessEvent) -> Fields {
             };
             (
                 "read",
-                vec![("version", json!(value.version.get())), ("tag", json!(format!("{:016x}", value.tag))), ("selector", json!(selector))],
+                vec![
+                    ("version", json!(value.version.get())),
+                    ("tag", json!(format!("{:016x}", value.tag))),
+                    ("selector", json!(selector)),
+                ],
             )
         }
     };

@@ -1,7 +1,7 @@
 //! These limits say how much memory a request may use before its sender is known.
 //!
-//! tonic allocates the memory for a message as soon as its length has arrived, and decodes the message before the handler can check the
-//! caller. So the sender is checked before that, by headers and connection alone:
+//! tonic allocates the memory for a message as soon as its length has arrived, and decodes the message before the
+//! handler can check the caller. So the sender is checked before that, by headers and connection alone:
 //!
 //! | sender | largest message |
 //! |---|---|
@@ -9,8 +9,8 @@
 //! | not known in this copy, for example with a new token | 2 KiB, and only a limited number of calls at the same time |
 //! | known | 16 KiB, or 256 KiB for calls that may name many secrets |
 //!
-//! A reply is limited too: it stays in memory after its handler has finished, until its reader has taken it. So the handler puts a
-//! [`Permit`] into the extensions of the reply, and this layer moves it into the body.
+//! A reply is limited too: it stays in memory after its handler has finished, until its reader has taken it. So the
+//! handler puts a [`Permit`] into the extensions of the reply, and this layer moves it into the body.
 
 use std::{
     convert::Infallible,
@@ -71,14 +71,20 @@ impl BoundedRequests {
 }
 
 impl Bounded {
-    /// Returns the server with the size limit for this sender. An unknown sender also gets a permit, to hold during its call.
-    fn choose_server<B>(&self, request: &http::Request<B>) -> Result<(&LookupServer<Service>, Option<OwnedSemaphorePermit>), LookupError> {
+    /// Returns the server with the size limit for this sender. An unknown sender also gets a permit, to hold during its
+    /// call.
+    fn choose_server<B>(
+        &self,
+        request: &http::Request<B>,
+    ) -> Result<(&LookupServer<Service>, Option<OwnedSemaphorePermit>), LookupError> {
         let may_be_large = MANY_NAMES.iter().any(|call| request.uri().path().ends_with(call));
         let connection = request.extensions().get::<ProvenPeer>();
         if !may_be_large && connection.is_some_and(|connection| connection.has_called) {
             return Ok((&self.usual, None));
         }
-        let known = match Credential::from_head(request.headers(), request.extensions()).verify_caller(&self.service.authenticator, None) {
+        let known = match Credential::from_head(request.headers(), request.extensions())
+            .verify_caller(&self.service.authenticator, None)
+        {
             Ok(caller) => self.service.lookup.whoami(&caller).is_ok(),
             // This user of the same machine names its consumer in the request.
             Err(LookupError::PeerAmbiguous { .. }) => true,
@@ -88,7 +94,11 @@ impl Bounded {
             (true, true) => Ok((&self.large, None)),
             (true, false) => Ok((&self.usual, None)),
             (false, _) => {
-                let busy = LookupError::Busy { what: "concurrent unauthenticated requests", whose: "on this edge", max: UNKNOWN_CALLS_MAX };
+                let busy = LookupError::Busy {
+                    what: "concurrent unauthenticated requests",
+                    whose: "on this edge",
+                    max: UNKNOWN_CALLS_MAX,
+                };
                 Ok((&self.small, Some(Arc::clone(&self.unknown_calls).try_acquire_owned().map_err(|_| busy)?)))
             }
         }
@@ -122,7 +132,11 @@ where
             Err(error) => {
                 let call_id = CallId::from_headers(request.headers()).text();
                 let credential = Credential::from_head(request.headers(), request.extensions());
-                let rejection = self.0.service.report_error("head", call_id, &self.0.service.reject(&credential, error)).into_http();
+                let rejection = self
+                    .0
+                    .service
+                    .report_error("head", call_id, &self.0.service.reject(&credential, error))
+                    .into_http();
                 return Box::pin(async move { Ok(rejection) });
             }
         };

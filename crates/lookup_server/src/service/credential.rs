@@ -35,13 +35,16 @@ impl Credential {
             connection: extensions.get::<ProvenPeer>().cloned().unwrap_or_default(),
             bearer: headers.get("authorization").map(|value| parse_bearer(value.as_bytes())),
             timeout: wire::read_grpc_timeout(headers),
-            kind: headers.get(wire::READER_METADATA).map(|name| ReaderKind::from_name(name.as_bytes())).unwrap_or_default(),
+            kind: headers
+                .get(wire::READER_METADATA)
+                .map(|name| ReaderKind::from_name(name.as_bytes()))
+                .unwrap_or_default(),
             instance: headers.get(wire::INSTANCE_METADATA).and_then(|name| Origin::parse_instance(name.as_bytes())),
         }
     }
 
-    /// Creates the credential of a connection in frames. `authorization` is the text that gRPC sends as metadata. It is empty if the caller
-    /// has no token.
+    /// Creates the credential of a connection in frames. `authorization` is the text that gRPC sends as metadata. It is
+    /// empty if the caller has no token.
     pub(crate) fn in_frames(connection: ProvenPeer, authorization: &[u8]) -> Self {
         let bearer = (!authorization.is_empty()).then(|| parse_bearer(authorization));
         Self { connection, bearer, timeout: None, kind: ReaderKind::Unmarked, instance: None }
@@ -57,7 +60,11 @@ impl Credential {
     }
 
     /// Verifies who calls. If the request names a consumer, the caller acts as that one.
-    pub fn verify_caller(&self, authenticator: &Authenticator, consumer: Option<ConsumerTarget>) -> Result<Caller, LookupError> {
+    pub fn verify_caller(
+        &self,
+        authenticator: &Authenticator,
+        consumer: Option<ConsumerTarget>,
+    ) -> Result<Caller, LookupError> {
         let bearer = self.bearer.as_ref().map(|bearer| bearer.as_ref().map_err(LookupError::clone)).transpose()?;
         let caller = authenticator.verify_caller(&self.connection, bearer.map(|text| text.as_str()), consumer)?;
         Ok(caller.with_mark(self.kind, self.instance.clone()))
@@ -70,7 +77,8 @@ impl Credential {
     }
 }
 
-/// The id of a call in the logs of both sides. The metadata value is shared and not copied, because only a failed call reads it.
+/// The id of a call in the logs of both sides. The metadata value is shared and not copied, because only a failed call
+/// reads it.
 pub(crate) struct CallId(Option<HeaderValue>);
 
 /// The longest id that is taken from a caller. Control nodes have the same limit.
@@ -84,7 +92,9 @@ impl CallId {
     /// Returns the id, or none if it is missing or could break a log line.
     pub(crate) fn text(&self) -> Option<String> {
         let text = self.0.as_ref()?.to_str().ok()?;
-        let usable = !text.is_empty() && text.len() <= LABEL_BYTES_MAX && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+        let usable = !text.is_empty()
+            && text.len() <= LABEL_BYTES_MAX
+            && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
         usable.then(|| text.to_owned())
     }
 }

@@ -1,9 +1,10 @@
-//! This module serves the pipelined stream in frames ([`wire::frames`]) to callers on the same machine. It saves the cost of HTTP/2 for
-//! each lookup. The permission checks are the same as on any other stream.
+//! This module serves the pipelined stream in frames ([`wire::frames`]) to callers on the same machine. It saves the
+//! cost of HTTP/2 for each lookup. The permission checks are the same as on any other stream.
 //!
-//! One loop answers all complete frames that have arrived, writes all replies at once, and then waits. It reads no further requests while
-//! the caller does not take its replies, or while too many lookups wait for a position. So a connection holds at most the bytes of one
-//! read, [`WRITE_AT`] bytes of replies and one reply more, and `stream_waiting_max` waiting lookups.
+//! One loop answers all complete frames that have arrived, writes all replies at once, and then waits. It reads no
+//! further requests while the caller does not take its replies, or while too many lookups wait for a position. So a
+//! connection holds at most the bytes of one read, [`WRITE_AT`] bytes of replies and one reply more, and
+//! `stream_waiting_max` waiting lookups.
 
 use std::{io, time::Duration};
 
@@ -62,8 +63,8 @@ impl From<FrameError> for End {
 }
 
 impl Service {
-    /// Serves a connection until it ends. The preface was read before. `connection` has the identity that the transport has proved. `known`
-    /// is called once the caller is identified.
+    /// Serves a connection until it ends. The preface was read before. `connection` has the identity that the transport
+    /// has proved. `known` is called once the caller is identified.
     pub(crate) async fn serve_frames<S: AsyncRead + AsyncWrite + Unpin>(
         self,
         mut io: S,
@@ -77,7 +78,11 @@ impl Service {
             Err(End::WithError(error)) => error,
         };
         tracing::debug!(node = %self.node, error = %end, "closing a framed connection");
-        let reply = v1::StreamReply { tag: frames::TAG_OF_CONNECTION, outcome: Some(self.encode_outcome(Err(end))), identity: None };
+        let reply = v1::StreamReply {
+            tag: frames::TAG_OF_CONNECTION,
+            outcome: Some(self.encode_outcome(Err(end))),
+            identity: None,
+        };
         frames::append(&reply, &mut out);
         // If the other side no longer reads, it does not get the error.
         let _ = self.flush(&mut io, &mut out, limits.write_timeout).await;
@@ -136,7 +141,12 @@ impl Service {
     }
 
     /// Writes the replies, and wipes the buffer, because it holds values.
-    pub(super) async fn flush<S: AsyncWrite + Unpin>(&self, io: &mut S, out: &mut Vec<u8>, timeout: Duration) -> Result<(), End> {
+    pub(super) async fn flush<S: AsyncWrite + Unpin>(
+        &self,
+        io: &mut S,
+        out: &mut Vec<u8>,
+        timeout: Duration,
+    ) -> Result<(), End> {
         if out.is_empty() {
             return Ok(());
         }
@@ -157,7 +167,11 @@ impl Service {
 }
 
 /// Reads the first frame, which says who calls.
-async fn read_hello<S: AsyncRead + Unpin>(io: &mut S, received: &mut BytesMut, connection: ProvenPeer) -> Result<Credential, End> {
+async fn read_hello<S: AsyncRead + Unpin>(
+    io: &mut S,
+    received: &mut BytesMut,
+    connection: ProvenPeer,
+) -> Result<Credential, End> {
     loop {
         if let Some((hello, rest)) = frames::split(received, frames::REQUEST_BYTES_MAX)? {
             let credential = Credential::in_frames(connection, hello);
@@ -227,6 +241,9 @@ fn write_reply(service: &Service, (tag, outcome): Decided, found: &mut v1::Found
     });
     if let Err(error) = opened {
         out.truncate(begin);
-        frames::append(&v1::StreamReply { tag, outcome: Some(service.encode_outcome(Err(error))), identity: None }, out);
+        frames::append(
+            &v1::StreamReply { tag, outcome: Some(service.encode_outcome(Err(error))), identity: None },
+            out,
+        );
     }
 }

@@ -9,14 +9,15 @@
 //! | `POST /v1/secrets/DB?failure=REASON` | nothing: the caller reports that the candidate of a rollout has failed |
 //! | `POST /v1/secrets/DB?result=success` | nothing: the caller reports the result of one request with the candidate |
 //!
-//! The path says what to read. The headers and the connection say who reads. So a request needs no body. The same code as for gRPC checks
-//! the permission.
+//! The path says what to read. The headers and the connection say who reads. So a request needs no body. The same code
+//! as for gRPC checks the permission.
 //!
 //! **Invariants**
 //! 1. A response with status 200 has the whole value. Errors have another status, and a body in JSON.
 //! 2. No cache may keep a response, and scripts of other sites cannot read one.
 //!
-//! tonic ends a request after the `request_timeout` of its connection, or after its header `grpc-timeout`, with an empty answer and status
+//! tonic ends a request after the `request_timeout` of its connection, or after its header `grpc-timeout`, with an
+//! empty answer and status
 //! 200. A service would take that for an empty secret. So each request ends earlier here, with status 504.
 
 use std::time::Duration;
@@ -72,8 +73,13 @@ impl UrlTarget {
 }
 
 impl Service {
-    /// Answers a request. It does not read the body. `proven` is called when a known caller begins to wait for another value.
-    pub(crate) async fn answer_http<B>(&self, request: &http::Request<B>, proven: &(dyn Fn() + Sync)) -> http::Response<Body> {
+    /// Answers a request. It does not read the body. `proven` is called when a known caller begins to wait for another
+    /// value.
+    pub(crate) async fn answer_http<B>(
+        &self,
+        request: &http::Request<B>,
+        proven: &(dyn Fn() + Sync),
+    ) -> http::Response<Body> {
         let credential = Credential::from_head(request.headers(), request.extensions());
         let call_id = CallId::from_headers(request.headers()).text();
         let limit = self.choose_time_limit(request.headers());
@@ -89,13 +95,16 @@ impl Service {
             Err(HttpError::Request(error)) => build_error_response(&error.with_request_id(call_id.unwrap_or_default())),
             Err(HttpError::Method) => {
                 let message = "only GET is allowed: to change a secret, use `cinnabar secret set STORE/NAME`";
-                let mut response =
-                    build_error_response(&PublicError::new(ErrorKind::Unsupported, message).with_request_id(call_id.unwrap_or_default()));
+                let mut response = build_error_response(
+                    &PublicError::new(ErrorKind::Unsupported, message).with_request_id(call_id.unwrap_or_default()),
+                );
                 *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
                 response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
                 response
             }
-            Err(HttpError::Lookup(error)) => build_error_response(&PublicError::from_status(&self.report_error("http", call_id, &error))),
+            Err(HttpError::Lookup(error)) => {
+                build_error_response(&PublicError::from_status(&self.report_error("http", call_id, &error)))
+            }
         };
         forbid_caching(response)
     }
@@ -133,7 +142,8 @@ impl Service {
             let wait = wait.min(limit - self.options.patience.min(limit / 10));
             let deny = |error| self.lookup.deny(&caller, Some(wanted), error);
             let reader = self.lookup.identify_reader(&caller, target.freshness).map_err(deny)?;
-            // The response may take long. Until then the caller would count as a stranger, and lose its connection to others.
+            // The response may take long. Until then the caller would count as a stranger, and lose its connection to
+            // others.
             proven();
             let _permit = self.watches.take(|| Holder::Consumer(reader), 1)?;
             let query = Query { caller: &caller, wanted, freshness: target.freshness };
@@ -164,8 +174,10 @@ impl Service {
         target: &UrlTarget,
         result: CandidateResult<'_>,
     ) -> Result<http::Response<Body>, HttpError> {
-        let wanted =
-            target.wanted.as_ref().ok_or_else(|| FieldError::new("failure", "needs a secret in the path, as in /v1/secrets/NAME"))?;
+        let wanted = target
+            .wanted
+            .as_ref()
+            .ok_or_else(|| FieldError::new("failure", "needs a secret in the path, as in /v1/secrets/NAME"))?;
         let caller = self.find_http_caller(credential, target).await?;
         self.lookup.report_result(&caller, wanted, result)?;
         let mut response = http::Response::new(Body::empty());
@@ -173,8 +185,9 @@ impl Service {
         Ok(response)
     }
 
-    /// Finds the caller, and waits for the position that `freshness` demands. If a user may act as several consumers and names none, the
-    /// caller is the only one of them that has the binding, or any binding for a list. It must belong to the account in the path.
+    /// Finds the caller, and waits for the position that `freshness` demands. If a user may act as several consumers
+    /// and names none, the caller is the only one of them that has the binding, or any binding for a list. It must
+    /// belong to the account in the path.
     async fn find_http_caller(&self, credential: &Credential, target: &UrlTarget) -> Result<Caller, HttpError> {
         let account = target.account.as_ref();
         let freshness = target.freshness;
@@ -197,29 +210,35 @@ impl Service {
             Err(uid) => uid,
         };
         let may = |consumer: &ConsumerRef| self.authenticator.may_act_as(uid, consumer);
-        let readers = self.lookup.list_readers(&self.authenticator.list_accounts(uid), account, binding, may, freshness);
+        let readers =
+            self.lookup.list_readers(&self.authenticator.list_accounts(uid), account, binding, may, freshness);
         let readers = readers.map_err(|error| self.reject(credential, error))?;
         let Some(first) = readers.first() else {
             let what = binding.map_or_else(|| "any binding".to_owned(), |binding| format!("a binding {binding}"));
             let within = account.map(|account| format!(" in account {account}")).unwrap_or_default();
             let message = format!(
-                "no consumer{within} that uid {uid} may act as has {what}: bind the secret with `cinnabar bind KIND/NAME VAR=STORE/NAME`"
+                "no consumer{within} that uid {uid} may act as has {what}: bind the secret with `cinnabar bind \
+                 KIND/NAME VAR=STORE/NAME`"
             );
             self.lookup.deny_unidentified(credential.origin(), ErrorKind::NotBound);
             return Err(HttpError::Request(PublicError::new(ErrorKind::NotBound, message)));
         };
         if readers.len() > 1 {
             let ConsumerRef { kind, name, .. } = first;
-            let message = format!("uid {uid} may act as several consumers: specify one, as in /v1/consumers/{kind}/{name}/secrets");
+            let message = format!(
+                "uid {uid} may act as several consumers: specify one, as in /v1/consumers/{kind}/{name}/secrets"
+            );
             return Err(HttpError::Request(PublicError::new(ErrorKind::InvalidArgument, message)));
         }
         let account = Some(IdOrName { id: Some(first.account), name: None });
-        Ok(self.verify_caller(credential, Some(ConsumerTarget { account, kind: first.kind, name: first.name.clone() }))?)
+        Ok(self
+            .verify_caller(credential, Some(ConsumerTarget { account, kind: first.kind, name: first.name.clone() }))?)
     }
 
     async fn list_names(&self, credential: &Credential, target: &UrlTarget) -> Result<http::Response<Body>, HttpError> {
         let caller = self.find_http_caller(credential, target).await?;
-        let listed = self.lookup.list(&caller, target.freshness).map_err(|error| self.lookup.deny(&caller, None, error))?;
+        let listed =
+            self.lookup.list(&caller, target.freshness).map_err(|error| self.lookup.deny(&caller, None, error))?;
         let row = |bound: &BoundName| {
             let name = join_name(&bound.binding, bound.secret.as_ref());
             // Names have no characters that need escaping in JSON.
@@ -227,7 +246,11 @@ impl Service {
         };
         let rows: Vec<String> = listed.bound.iter().map(row).collect();
         let ConsumerRef { kind, name, .. } = &listed.consumer;
-        let text = format!("{{\"consumer\":\"{kind}/{name}\",\"position\":\"{}\",\"secrets\":[{}]}}\n", listed.position, rows.join(","));
+        let text = format!(
+            "{{\"consumer\":\"{kind}/{name}\",\"position\":\"{}\",\"secrets\":[{}]}}\n",
+            listed.position,
+            rows.join(",")
+        );
         let permit = self.take_reply_permit(&caller, text.len())?;
         Ok(json_response(StatusCode::OK, held_body(text.into(), permit)))
     }
@@ -279,7 +302,9 @@ pub(super) fn read_path(path: &str) -> Result<UrlTarget, HttpError> {
         ["secrets"] => return Ok(UrlTarget { account, consumer, ..UrlTarget::default() }),
         ["secrets", binding] => ((*binding).to_owned(), None),
 
-        ["secrets", store, secret] => (types::name_store_binding(store), Some(parse::name("secret", (*secret).to_owned())?)),
+        ["secrets", store, secret] => {
+            (types::name_store_binding(store), Some(parse::name("secret", (*secret).to_owned())?))
+        }
         _ => return Err(unknown()),
     };
     let wanted = LookupTarget { binding: parse::name("binding", binding)?, secret, which: VersionChoice::Current };
@@ -300,14 +325,18 @@ fn read_query(target: &mut UrlTarget, query: &str) -> Result<(), HttpError> {
                 target.set_version(VersionChoice::Exact(Version::new(number)))?;
             }
             "max_age" => target.freshness.max_age = Some(duration()?),
-            "min_position" => target.freshness.min_position = Some(value.parse().map_err(|error| FieldError::new("min_position", error))?),
+            "min_position" => {
+                target.freshness.min_position =
+                    Some(value.parse().map_err(|error| FieldError::new("min_position", error))?)
+            }
             "wait" => target.wait = Some(duration()?.min(WAIT_MAX)),
             "failure" => target.failure = Some(value.to_string()),
             "result" if value == "success" => target.result = Some(CandidateResult::Success),
             "result" if value == "error" => target.result = Some(CandidateResult::Error),
             "result" => return Err(FieldError::new("result", "must be success or error").into()),
             _ => {
-                let reason = "has an unknown parameter: use previous, version, max_age, min_position, wait, failure or result";
+                let reason =
+                    "has an unknown parameter: use previous, version, max_age, min_position, wait, failure or result";
                 return Err(FieldError::new("query", reason).into());
             }
         }
@@ -323,7 +352,8 @@ pub(super) fn wants_json(accept: &[u8]) -> bool {
 /// Tells if the caller already has the value with this tag.
 fn matches_etag(headers: &HeaderMap, tag: Tag) -> bool {
     let own = format!("\"{:016x}\"", tag.0);
-    let sent = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|line| std::str::from_utf8(line.as_bytes()).ok());
+    let sent =
+        headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|line| std::str::from_utf8(line.as_bytes()).ok());
     sent.flat_map(|line| line.split(',')).map(str::trim).any(|one| one == "*" || one.trim_start_matches("W/") == own)
 }
 
@@ -357,13 +387,21 @@ fn encode_json(wanted: &LookupTarget, found: &OpenedValue) -> Bytes {
     let value = found.value.expose();
     let (field, text) = match std::str::from_utf8(value) {
         Ok(text) => ("text", zeroize::Zeroizing::new(serde_json::to_string(text).unwrap_or_default())),
-        Err(_) => ("base64", zeroize::Zeroizing::new(format!("\"{}\"", base64::Engine::encode(&base64::prelude::BASE64_STANDARD, value)))),
+        Err(_) => (
+            "base64",
+            zeroize::Zeroizing::new(format!(
+                "\"{}\"",
+                base64::Engine::encode(&base64::prelude::BASE64_STANDARD, value)
+            )),
+        ),
     };
     let age = found.age.millis().map_or_else(|| "null".to_owned(), |age| age.to_string());
     let version = found.version;
     let position = found.position;
-    let json =
-        format!("{{\"name\":\"{name}\",\"{field}\":{},\"version\":{version},\"position\":\"{position}\",\"age_ms\":{age}}}\n", *text);
+    let json = format!(
+        "{{\"name\":\"{name}\",\"{field}\":{},\"version\":{version},\"position\":\"{position}\",\"age_ms\":{age}}}\n",
+        *text
+    );
     json.into()
 }
 
@@ -384,7 +422,9 @@ pub fn build_error_response(error: &PublicError) -> http::Response<Body> {
     let status = StatusCode::from_u16(error.kind.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     // The default advice for these kinds is for operators. Consumers have no roles or contexts.
     let next = match error.kind {
-        ErrorKind::Denied | ErrorKind::Unauthenticated => "Check the consumer's token, or the `[[peer]]` rule for this user in edge.toml.",
+        ErrorKind::Denied | ErrorKind::Unauthenticated => {
+            "Check the consumer's token, or the `[[peer]]` rule for this user in edge.toml."
+        }
         kind => kind.advice(),
     };
     let mut json = serde_json::json!({ "kind": error.kind.name(), "message": error.message, "next": next });

@@ -15,7 +15,8 @@ use super::Service;
 const TRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Service {
-    /// Returns the current value for a consumer that the transport has proved. It waits at most `patience` while the error is temporary.
+    /// Returns the current value for a consumer that the transport has proved. It waits at most `patience` while the
+    /// error is temporary.
     pub(crate) async fn fetch_patiently(
         &self,
         consumer: ConsumerRef,
@@ -24,15 +25,18 @@ impl Service {
         patience: Duration,
     ) -> Result<OpenedValue, LookupError> {
         let connection = ProvenPeer { identity: Some(consumer), ..ProvenPeer::default() };
-        let caller = self.authenticator.verify_caller(&connection, None, None)?.with_mark(ReaderKind::Unmarked, Some(unit.into()));
+        let caller = self
+            .authenticator
+            .verify_caller(&connection, None, None)?
+            .with_mark(ReaderKind::Unmarked, Some(unit.into()));
         let query = Query { caller: &caller, wanted, freshness: FreshnessTarget::default() };
         let is_temporary = |error: LookupError| error.kind().retryable() && !error.is_final();
         self.wait_while(patience, TRY_INTERVAL, || Ok(self.lookup.peek(&query).is_err_and(is_temporary))).await?;
         self.lookup.fetch(&caller, wanted, query.freshness).await
     }
 
-    /// Waits while `condition` holds, for at most `patience`, and no longer when the node stops. It checks with each new state and with
-    /// new rules, and after `interval` without either.
+    /// Waits while `condition` holds, for at most `patience`, and no longer when the node stops. It checks with each
+    /// new state and with new rules, and after `interval` without either.
     pub(super) async fn wait_while(
         &self,
         patience: Duration,

@@ -1,4 +1,5 @@
-//! Permits limit a resource for the whole node and for each caller, so that one caller cannot take it away from all others.
+//! Permits limit a resource for the whole node and for each caller, so that one caller cannot take it away from all
+//! others.
 
 use std::{
     collections::HashMap,
@@ -16,8 +17,8 @@ use types::ConsumerRef;
 
 /// One caller gets at most one in four permits, so it takes four greedy callers to fill a node.
 const SHARE: usize = 4;
-/// One in so many permits of a share is free for all. That saves a lock and the name of the caller at nearly every lookup, and lets one
-/// caller have this much more than its share.
+/// One in so many permits of a share is free for all. That saves a lock and the name of the caller at nearly every
+/// lookup, and lets one caller have this much more than its share.
 const FREE_FOR_ALL: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -57,10 +58,17 @@ impl Permits {
     }
 
     /// Takes `weight` permits for the holder.
-    pub(super) fn take(self: &Arc<Self>, holder: impl FnOnce() -> Holder, weight: usize) -> Result<Permit, LookupError> {
+    pub(super) fn take(
+        self: &Arc<Self>,
+        holder: impl FnOnce() -> Holder,
+        weight: usize,
+    ) -> Result<Permit, LookupError> {
         let busy = |whose, max| LookupError::Busy { what: self.what, whose, max };
         let sum = |taken: usize| taken.checked_add(weight).filter(|sum| *sum <= self.max);
-        let before = self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, sum).map_err(|_| busy("on this edge", self.max))?;
+        let before = self
+            .taken
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, sum)
+            .map_err(|_| busy("on this edge", self.max))?;
         if before + weight <= self.free_for_all {
             return Ok(Permit { permits: Arc::clone(self), holder: None, weight });
         }
@@ -81,7 +89,8 @@ impl Permits {
     }
 }
 
-/// Returns a body that holds `permit` until it is dropped, which is after its last frame was sent, or when the call is cancelled.
+/// Returns a body that holds `permit` until it is dropped, which is after its last frame was sent, or when the call is
+/// cancelled.
 pub(super) fn hold_until_sent(body: Body, permit: Arc<Permit>) -> Body {
     // The closure only owns the permit. Unlike `map_frame`, `map_err` passes on the length of the body.
     Body::new(body.map_err(move |error| {

@@ -85,13 +85,14 @@ impl StreamLookups {
         self.waiting.len() < self.service.options.stream_waiting_max
     }
 
-    /// Answers a lookup at once if possible. Otherwise the lookup waits for its position or for the disk, and this returns none. `consumer`
-    /// is how the request had its consumer encoded, if that is known.
+    /// Answers a lookup at once if possible. Otherwise the lookup waits for its position or for the disk, and this
+    /// returns none. `consumer` is how the request had its consumer encoded, if that is known.
     pub(super) fn begin(&mut self, request: v1::StreamRequest, consumer: Option<&[u8]>) -> Option<Decided> {
         let tag = request.tag;
         let parsed = GetTarget::try_from(request.get.unwrap_or_default()).map_err(LookupError::from);
         let Self { service, callers, waiting } = self;
-        let parsed = parsed.and_then(|get| Ok((callers.caller(service, get.consumer, consumer)?, get.wanted, get.freshness)));
+        let parsed =
+            parsed.and_then(|get| Ok((callers.caller(service, get.consumer, consumer)?, get.wanted, get.freshness)));
         let (caller, wanted, freshness) = match parsed {
             Ok(parsed) => parsed,
             Err(error) => return Some((tag, Err(service.reject(&callers.credential, error)))),
@@ -128,7 +129,9 @@ impl StreamLookups {
         };
         let Self { service, callers, .. } = self;
         let get = GetTarget::try_from(get.unwrap_or_default()).map_err(LookupError::from);
-        let taken = get.and_then(|get| service.lookup.report_result(callers.caller(service, get.consumer, None)?, &get.wanted, result));
+        let taken = get.and_then(|get| {
+            service.lookup.report_result(callers.caller(service, get.consumer, None)?, &get.wanted, result)
+        });
         v1::StreamReply { tag, outcome: taken.err().map(|error| service.encode_outcome(Err(error))), identity: None }
     }
 
@@ -144,9 +147,15 @@ impl StreamLookups {
     }
 
     /// A bad token is a response and no rejection, because it is not the fault of the proxy that asks.
-    fn identify(&mut self, request: v1::IdentifyRequest, wanted: Option<Position>) -> Result<v1::Identity, LookupError> {
+    fn identify(
+        &mut self,
+        request: v1::IdentifyRequest,
+        wanted: Option<Position>,
+    ) -> Result<v1::Identity, LookupError> {
         let Self { service, callers, .. } = self;
-        if let Some((position, wanted)) = service.lookup.serving().position().zip(wanted).filter(|(position, wanted)| position < wanted) {
+        if let Some((position, wanted)) =
+            service.lookup.serving().position().zip(wanted).filter(|(position, wanted)| position < wanted)
+        {
             return Err(LookupError::BehindPosition { position, wanted });
         }
         let named = request.consumer.map(ConsumerTarget::try_from).transpose()?;
@@ -160,20 +169,28 @@ impl StreamLookups {
         };
         let (consumer, rejection) = match owner {
             Ok(owner) => (Some(owner.into()), String::new()),
-            Err(LookupError::UnknownSigningKey { .. }) => return Err(LookupError::UnknownSigningKey { is_callers: false }),
+            Err(LookupError::UnknownSigningKey { .. }) => {
+                return Err(LookupError::UnknownSigningKey { is_callers: false });
+            }
             // The usual advice is about lookups, which the token's owner does not make.
             Err(LookupError::Revoked { what, .. }) => (None, what),
-            Err(error) if matches!(error.kind(), ErrorKind::Unauthenticated | ErrorKind::Revoked) => (None, error.to_string()),
+            Err(error) if matches!(error.kind(), ErrorKind::Unauthenticated | ErrorKind::Revoked) => {
+                (None, error.to_string())
+            }
             Err(error) => return Err(error),
         };
         Ok(v1::Identity { consumer, refusal: rejection, position: service.lookup.serving().position().map(Into::into) })
     }
 
-    /// Answers a request that was answered before, without decoding it. Returns none if [`StreamLookups::begin`] has to look at it.
+    /// Answers a request that was answered before, without decoding it. Returns none if [`StreamLookups::begin`] has to
+    /// look at it.
     pub(super) fn repeat(&self, request: BorrowedRequest<'_>) -> Option<Decided> {
         let edition = self.service.authenticator.edition();
-        let known =
-            self.callers.last.as_ref().filter(|known| known.edition == edition && known.encoded.as_deref() == Some(request.consumer))?;
+        let known = self
+            .callers
+            .last
+            .as_ref()
+            .filter(|known| known.edition == edition && known.encoded.as_deref() == Some(request.consumer))?;
         let target = RawTarget { binding: request.binding, secret: request.secret, which: VersionChoice::Current };
         Some((request.tag, Ok(self.service.lookup.allow_again(&known.caller, target)?)))
     }
@@ -196,7 +213,12 @@ struct LastCaller {
 }
 
 impl CallerCache {
-    fn caller(&mut self, service: &Service, named: Option<ConsumerTarget>, encoded: Option<&[u8]>) -> Result<&Caller, LookupError> {
+    fn caller(
+        &mut self,
+        service: &Service,
+        named: Option<ConsumerTarget>,
+        encoded: Option<&[u8]>,
+    ) -> Result<&Caller, LookupError> {
         let edition = service.authenticator.edition();
         let mut last = match self.last.take().filter(|last| last.edition == edition && last.named == named) {
             Some(last) => last,

@@ -1,8 +1,9 @@
-//! The short way for the most common request: a plain `GET` of one value, in HTTP/1.1. The HTTP server and its layers cost several times
-//! as much as the lookup.
+//! The short way for the most common request: a plain `GET` of one value, in HTTP/1.1. The HTTP server and its layers
+//! cost several times as much as the lookup.
 //!
-//! This module only ever answers with a value. At the first request of any other kind, and at the first that would be rejected, it hands
-//! the connection to the HTTP server for good. So all errors, waits and bodies are handled in one place, `http.rs`.
+//! This module only ever answers with a value. At the first request of any other kind, and at the first that would be
+//! rejected, it hands the connection to the HTTP server for good. So all errors, waits and bodies are handled in one
+//! place, `http.rs`.
 //!
 //! **Invariant**: a response from here has the same status, headers and body as the one from there.
 
@@ -43,9 +44,11 @@ struct PlainGet<'a> {
 }
 
 impl Service {
-    /// Serves a connection of which `first` was read already. `known` gets the `authorization` header of each request that succeeds.
+    /// Serves a connection of which `first` was read already. `known` gets the `authorization` header of each request
+    /// that succeeds.
     ///
-    /// Returns the bytes that were read and not answered, if the HTTP server must go on. Returns none if the connection has ended.
+    /// Returns the bytes that were read and not answered, if the HTTP server must go on. Returns none if the connection
+    /// has ended.
     pub(crate) async fn serve_plain_gets<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         first: &[u8],
@@ -71,7 +74,9 @@ impl Service {
             };
             while !received.is_empty() {
                 let request = PlainGet::read(&received).filter(|_| clock.monotonic() < young_until);
-                let Some(request) = request.filter(|request| self.write_response(request, connection, &mut out).is_some()) else {
+                let Some(request) =
+                    request.filter(|request| self.write_response(request, connection, &mut out).is_some())
+                else {
                     return Some(received);
                 };
                 known(request.authorization);
@@ -85,7 +90,9 @@ impl Service {
 
     /// Returns none, and counts no rejection, if the request is not allowed or its value is on the disk.
     fn allow_plain_get(&self, request: &PlainGet<'_>, connection: &ProvenPeer) -> Option<Allowed> {
-        let UrlTarget { account: None, consumer, wanted, freshness, .. } = read_path(request.path).ok()? else { return None };
+        let UrlTarget { account: None, consumer, wanted, freshness, .. } = read_path(request.path).ok()? else {
+            return None;
+        };
         let mut credential = Credential::in_frames(connection.clone(), request.authorization.unwrap_or_default());
         credential.kind = request.kind.map(ReaderKind::from_name).unwrap_or_default();
         credential.instance = request.instance.and_then(Origin::parse_instance);
@@ -115,7 +122,9 @@ impl Service {
         if let Some(age) = found.age_ms {
             write!(out, "cinnabar-age-ms: {age}\r\n").ok()?;
         }
-        out.extend_from_slice(b"content-type: application/octet-stream\r\ncache-control: no-store\r\nx-content-type-options: nosniff\r\n");
+        out.extend_from_slice(
+            b"content-type: application/octet-stream\r\ncache-control: no-store\r\nx-content-type-options: nosniff\r\n",
+        );
         write!(out, "content-length: {length}\r\ndate: {date}\r\n\r\n").ok()?;
         let head = out.len();
         out.resize(head + length, 0);
@@ -145,7 +154,15 @@ impl<'a> PlainGet<'a> {
                 return None;
             }
         }
-        let find = |name: &str| request.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name)).map(|header| header.value);
-        Some(Self { path, authorization, kind: find(wire::READER_METADATA), instance: find(wire::INSTANCE_METADATA), bytes })
+        let find = |name: &str| {
+            request.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name)).map(|header| header.value)
+        };
+        Some(Self {
+            path,
+            authorization,
+            kind: find(wire::READER_METADATA),
+            instance: find(wire::INSTANCE_METADATA),
+            bytes,
+        })
     }
 }

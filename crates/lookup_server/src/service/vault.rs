@@ -1,11 +1,11 @@
-//! Serves Vault's KV read API, so that its clients can read from an edge. It has a listener of its own, because a mount can have any name.
-//! [`lookup::Tree`] decides every read.
+//! Serves Vault's KV read API, so that its clients can read from an edge. It has a listener of its own, because a mount
+//! can have any name. [`lookup::Tree`] decides every read.
 //!
 //! **Invariants**
-//! 1. A login stores nothing: it returns the credential as the token, and each request verifies that again. So a token works at every
-//!    edge, and no edge can create one.
-//! 2. Only a ready edge returns 404, and only for a path that the caller could read. Clients delete their copy when they get it. After a
-//!    start, the edge first tries to catch up.
+//! 1. A login stores nothing: it returns the credential as the token, and each request verifies that again. So a token
+//!    works at every edge, and no edge can create one.
+//! 2. Only a ready edge returns 404, and only for a path that the caller could read. Clients delete their copy when
+//!    they get it. After a start, the edge first tries to catch up.
 
 mod request;
 mod response;
@@ -84,12 +84,15 @@ impl VaultApi {
         let health = || response::encode_health(self.is_ready(), self.service.lookup.serving().now());
         let authenticate = || Ok::<_, Rejection>(self.authenticate(&head, &Login::from_headers(&head.headers))?);
         request::check_headers(&head.headers)?;
-        // A client whose token has expired cannot learn a mount's version, and tries the wrong route. It must be told to log in again.
+        // A client whose token has expired cannot learn a mount's version, and tries the wrong route. It must be told
+        // to log in again.
         let route = Route::parse(&head.method, &head.uri, &self.mounts).or_else(|rejection| {
             if head.headers.contains_key("x-vault-token") { authenticate().and(Err(rejection)) } else { Err(rejection) }
         });
         let (caller, text) = match route? {
-            Route::Health { active, sealed } => return Ok(build_response(if self.is_ready() { active } else { sealed }, &health())),
+            Route::Health { active, sealed } => {
+                return Ok(build_response(if self.is_ready() { active } else { sealed }, &health()));
+            }
             Route::SealStatus => return Ok(build_response(StatusCode::OK, &health())),
             Route::Leader => return Ok(build_response(StatusCode::OK, &json!({ "ha_enabled": false }))),
             Route::RevokeSelf => return authenticate().map(|_| json_response(StatusCode::NO_CONTENT, Body::empty())),
@@ -97,9 +100,10 @@ impl VaultApi {
             Route::RenewSelf => authenticate().map(|(caller, lease)| (caller, lease.encode_login()))?,
             Route::LookupSelf => authenticate().map(|(caller, lease)| (caller, lease.encode_lookup()))?,
             // Every mount exists for every caller: after an error, Spring would fall back to KV version 1.
-            Route::Mount { path, version } => {
-                (authenticate()?.0, wrap_data(json!({ "path": path, "type": "kv", "options": { "version": version.to_string() } })))
-            }
+            Route::Mount { path, version } => (
+                authenticate()?.0,
+                wrap_data(json!({ "path": path, "type": "kv", "options": { "version": version.to_string() } })),
+            ),
             Route::Kv(read, path) => {
                 let (caller, _) = authenticate()?;
                 (caller.clone(), self.service.lookup.with_tree(caller, move |tree| read_kv(tree, &read, &path)).await?)
@@ -115,7 +119,9 @@ impl VaultApi {
             whose: "on this edge",
             max: BODIES_MAX,
         })?;
-        let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await.map_err(|_| Rejection::invalid("the login is too long or incomplete"));
+        let body = axum::body::to_bytes(body, BODY_BYTES_MAX)
+            .await
+            .map_err(|_| Rejection::invalid("the login is too long or incomplete"));
         let origin = Credential::from_head(&head.headers, &head.extensions).origin();
         let login = body
             .and_then(|body| Login::from_body(&body))
@@ -126,7 +132,8 @@ impl VaultApi {
     /// Counts a failure in the metrics and the access log.
     fn authenticate(&self, head: &Parts, login: &Login) -> Result<(Caller, Lease), LookupError> {
         let credential = Credential::from_head(&head.headers, &head.extensions).with_token(&login.secret);
-        let verified = self.verify_login(&credential, login).map_err(|error| self.service.reject(&credential, error))?;
+        let verified =
+            self.verify_login(&credential, login).map_err(|error| self.service.reject(&credential, error))?;
         if let Some(peer) = head.extensions.get::<Peer>() {
             peer.keep_slot_of(Some(login.secret.as_bytes()));
         }
@@ -138,7 +145,8 @@ impl VaultApi {
         let mut caller = credential.verify_caller(authenticator, None)?;
         lookup.vouch_for(&caller)?;
         if let Some(rule) = &login.rule {
-            caller = credential.verify_caller(authenticator, Some(caller.find_consumer_of_rule(lookup.serving(), rule.as_str())?))?;
+            caller = credential
+                .verify_caller(authenticator, Some(caller.find_consumer_of_rule(lookup.serving(), rule.as_str())?))?;
         }
         let (consumer, expires) = lookup.whoami(&caller)?;
         if login.role_id.as_ref().is_some_and(|name| name != consumer.name.as_str() && *name != consumer.to_string()) {
@@ -150,7 +158,9 @@ impl VaultApi {
 
 fn read_kv(tree: &Tree<'_>, read: &KvRead, path: &str) -> Result<String, LookupError> {
     Ok(match read {
-        KvRead::Unversioned => wrap_data(response::encode_fields(tree.read(path, VersionChoice::Current)?.value.expose())),
+        KvRead::Unversioned => {
+            wrap_data(response::encode_fields(tree.read(path, VersionChoice::Current)?.value.expose()))
+        }
         KvRead::Data(which) => wrap_data(response::encode_data(&tree.read(path, *which)?, &tree.read_history(path)?)),
         KvRead::Metadata => wrap_data(response::encode_metadata(&tree.read_history(path)?)),
         KvRead::List => wrap_data(json!({ "keys": tree.list(path)? })),

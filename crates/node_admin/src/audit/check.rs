@@ -1,4 +1,5 @@
-//! Checks the lines of an export, one after the other, against their own stored bytes and against the lines around them.
+//! Checks the lines of an export, one after the other, against their own stored bytes and against the lines around
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,8 @@ use types::{ClusterId, Hash, LogIndex, NodeId, UnixMillis, from_hex, to_hex};
 const GAPS_MAX: usize = 10_000;
 /// Keep the text of at most this many faults, and only count the others.
 const FAULTS_SHOWN: usize = 100;
-/// Remember at most this many entries for which a fault was reported. If a file has more, an entry may be reported twice.
+/// Remember at most this many entries for which a fault was reported. If a file has more, an entry may be reported
+/// twice.
 const NAMED_MAX: usize = 10_000;
 
 /// The result of a check.
@@ -68,11 +70,13 @@ pub struct Checker {
     last: Option<Link>,
     /// This entry does not continue the one before it. The next entry will show which of the two was changed.
     broken: Option<Link>,
-    /// The stored bytes of the last entry could not be decoded. Its hash is unknown, so the next entry cannot be checked against it.
+    /// The stored bytes of the last entry could not be decoded. Its hash is unknown, so the next entry cannot be
+    /// checked against it.
     unread: bool,
     /// The ranges of numbers that are missing so far, from the first to the last.
     gaps: BTreeMap<u64, u64>,
-    /// The entries for which a fault was reported. A changed entry also breaks the chain, and must not be reported twice.
+    /// The entries for which a fault was reported. A changed entry also breaks the chain, and must not be reported
+    /// twice.
     named: BTreeSet<u64>,
     noted_seen: Option<Hash>,
     faults: Findings,
@@ -131,24 +135,29 @@ impl Checker {
             Ok(AuditLine::Begin(begin)) if self.lines == 1 => {
                 if begin.format != AUDIT_EXPORT_FORMAT {
                     return Err(Failure::usage(format!(
-                        "the file has format {}, but this version of cinnabar reads {AUDIT_EXPORT_FORMAT}: use the version that wrote it",
+                        "the file has format {}, but this version of cinnabar reads {AUDIT_EXPORT_FORMAT}: use \
+                         the version that wrote it",
                         begin.format
                     )));
                 }
                 if !begin.whole {
                     return Err(Failure::usage(
-                        "this file cannot be verified, because a filter or missing permissions excluded some entries. Export the whole \
-                         log with a Super Administrator token",
+                        "this file cannot be verified, because a filter or missing permissions excluded some \
+                         entries. Export the whole log with a Super Administrator token",
                     ));
                 }
                 self.begin = Some(begin);
             }
             _ if self.begin.is_none() => {
-                return Err(Failure::usage("this is not a file from `cinnabar audit export`: its first line cannot be parsed"));
+                return Err(Failure::usage(
+                    "this is not a file from `cinnabar audit export`: its first line cannot be parsed",
+                ));
             }
             Ok(AuditLine::Entry(entry)) => self.check_entry(entry),
             Ok(AuditLine::End(end)) if self.end.is_none() => self.end = Some(end),
-            Ok(AuditLine::Begin(_) | AuditLine::End(_)) => self.fault("the export has a second opening or closing line"),
+            Ok(AuditLine::Begin(_) | AuditLine::End(_)) => {
+                self.fault("the export has a second opening or closing line")
+            }
             Err(_) => self.fault("this line cannot be parsed: it was changed or truncated"),
         }
         Ok(())
@@ -181,8 +190,9 @@ impl Checker {
         self.entry = Some(entry);
     }
 
-    /// Returns whether a line has the fields that its stored bytes give. The hash does not cover the wording of a reason, and another
-    /// build may have chosen other words. So a different wording is no fault, but the report names the entry.
+    /// Returns whether a line has the fields that its stored bytes give. The hash does not cover the wording of a
+    /// reason, and another build may have chosen other words. So a different wording is no fault, but the report names
+    /// the entry.
     fn compare_fields(&mut self, mut expected: AuditEntryLine, mut line: AuditEntryLine) -> bool {
         if expected.reason.is_none() {
             return line == expected;
@@ -226,7 +236,8 @@ impl Checker {
         } else if unread || previous == last.hash {
             self.report_broken_entry(Some(true));
         } else {
-            // If the entry before this one is broken too, then that one was changed. Otherwise the next entry will tell.
+            // If the entry before this one is broken too, then that one was changed. Otherwise the next entry will
+            // tell.
             let settled = self.report_broken_entry(Some(false));
             if !settled {
                 self.broken = Some(link);
@@ -235,22 +246,32 @@ impl Checker {
         self.last = Some(link);
     }
 
-    /// Reports a broken entry, one that did not continue the entry before it. `goes_on` says whether the entry behind it continues it, or
-    /// is `None` if nobody can tell. Returns whether there was a broken entry.
+    /// Reports a broken entry, one that did not continue the entry before it. `goes_on` says whether the entry behind
+    /// it continues it, or is `None` if nobody can tell. Returns whether there was a broken entry.
     fn report_broken_entry(&mut self, goes_on: Option<bool>) -> bool {
         let Some(Link { sequence, .. }) = self.broken.take() else { return false };
         match goes_on {
             // The next entry confirms this one, so the one before it was changed.
-            Some(true) => self.name(sequence - 1, format!("entry {} was changed: entry {sequence} does not link to it", sequence - 1)),
-            Some(false) => self.name(sequence, format!("entry {sequence} was changed: the hash chain breaks before and after it")),
-            None => self.name(sequence, format!("entry {sequence} does not link to entry {}: one of them was changed", sequence - 1)),
+            Some(true) => self.name(
+                sequence - 1,
+                format!("entry {} was changed: entry {sequence} does not link to it", sequence - 1),
+            ),
+            Some(false) => {
+                self.name(sequence, format!("entry {sequence} was changed: the hash chain breaks before and after it"))
+            }
+            None => self.name(
+                sequence,
+                format!("entry {sequence} does not link to entry {}: one of them was changed", sequence - 1),
+            ),
         }
         true
     }
 
     /// Removes a number from the gaps, because its entry has turned up. Returns whether the number was missing.
     fn take_gap(&mut self, sequence: u64) -> bool {
-        let Some((&from, &to)) = self.gaps.range(..=sequence).next_back().filter(|(_, to)| **to >= sequence) else { return false };
+        let Some((&from, &to)) = self.gaps.range(..=sequence).next_back().filter(|(_, to)| **to >= sequence) else {
+            return false;
+        };
         self.gaps.remove(&from);
         if from < sequence {
             self.gaps.insert(from, sequence - 1);
@@ -268,7 +289,12 @@ impl Checker {
         let held = begin.held_from;
         match &begin.cut {
             Some(cut) if cut.sequence + 1 == sequence && cut.hash != previous.to_string() => {
-                self.name(sequence, format!("entry {sequence} or the truncation record before it was changed: their hashes do not match"));
+                self.name(
+                    sequence,
+                    format!(
+                        "entry {sequence} or the truncation record before it was changed: their hashes do not match"
+                    ),
+                );
             }
             _ if sequence == 1 && previous != Hash::ZERO => {
                 self.name(1, "entry 1 was changed: it links to an earlier entry, but it is the first");
@@ -297,7 +323,8 @@ impl Checker {
         if !self.reworded.shown.is_empty() {
             let more = if self.reworded.more > 0 { format!(" and {} more", self.reworded.more) } else { String::new() };
             not_checked.push(format!(
-                "the message of entries {}{more}: it differs from this build's wording, and the hash covers only the reason and its arguments",
+                "the message of entries {}{more}: it differs from this build's wording, and the hash covers only \
+                 the reason and its arguments",
                 self.reworded.shown.join(", ")
             ));
         }
@@ -306,7 +333,8 @@ impl Checker {
         self.check_noted(reached, &mut checked, &mut not_checked);
         let signed_by = match self.end.take() {
             None => {
-                self.faults.push(format!("the file is truncated: it ends after entry {reached}, without its closing line"));
+                self.faults
+                    .push(format!("the file is truncated: it ends after entry {reached}, without its closing line"));
                 None
             }
             Some(end) => self.check_end(&begin, &end, last, &mut checked, &mut not_checked),
@@ -319,11 +347,20 @@ impl Checker {
 
     fn check_noted(&mut self, reached: u64, checked: &mut Vec<String>, not_checked: &mut Vec<String>) {
         match (self.noted, self.noted_seen) {
-            (None, _) => not_checked.push("the end of the log against a head that you recorded earlier (--head)".to_owned()),
-            (Some((sequence, hash)), Some(seen)) if seen == hash => checked.push(format!("entry {sequence} matches --head")),
-            (Some((sequence, _)), Some(_)) => self.faults.push(format!("entry {sequence} does not match --head: this is a different log")),
+            (None, _) => {
+                not_checked.push("the end of the log against a head that you recorded earlier (--head)".to_owned())
+            }
+            (Some((sequence, hash)), Some(seen)) if seen == hash => {
+                checked.push(format!("entry {sequence} matches --head"))
+            }
+            (Some((sequence, _)), Some(_)) => {
+                self.faults.push(format!("entry {sequence} does not match --head: this is a different log"))
+            }
             (Some((sequence, _)), None) if sequence > reached => {
-                self.faults.push(format!("entries {} to {sequence} are missing at the end: the log was truncated", reached + 1));
+                self.faults.push(format!(
+                    "entries {} to {sequence} are missing at the end: the log was truncated",
+                    reached + 1
+                ));
             }
             (Some((sequence, _)), None) => {
                 self.faults.push(format!("entry {sequence} (from --head) is not in the file"));
@@ -334,8 +371,10 @@ impl Checker {
     /// Verifies a node's signature. If it is valid, returns the node and its key as text.
     fn verify_signature(&self, begin: &AuditBegin, node: NodeId, bytes: &[u8], signature: &[u8; 64]) -> Option<String> {
         let from_file = begin.signers.iter().filter_map(|one| Some((NodeId::new(one.node), from_hex(&one.key)?)));
-        let keys: Vec<(NodeId, [u8; 32])> = if self.pinned.is_empty() { from_file.collect() } else { self.pinned.clone() };
-        let (_, key) = keys.into_iter().find(|(of, key)| *of == node && feed::is_valid_signature(key, bytes, signature))?;
+        let keys: Vec<(NodeId, [u8; 32])> =
+            if self.pinned.is_empty() { from_file.collect() } else { self.pinned.clone() };
+        let (_, key) =
+            keys.into_iter().find(|(of, key)| *of == node && feed::is_valid_signature(key, bytes, signature))?;
         Some(format!("{node}:{}", to_hex(&key)))
     }
 
@@ -349,11 +388,19 @@ impl Checker {
     ) -> Option<String> {
         let last = last.unwrap_or((0, Hash::ZERO));
         if end.sequence > last.0 {
-            self.faults.push(format!("entries {} to {} are missing at the end: they were removed", last.0 + 1, end.sequence));
+            self.faults.push(format!(
+                "entries {} to {} are missing at the end: they were removed",
+                last.0 + 1,
+                end.sequence
+            ));
         } else if (end.sequence, end.hash.as_str()) != (last.0, last.1.to_string().as_str()) {
-            self.faults.push(format!("the last entry, {}, does not match the closing line: it was changed or inserted", last.0));
+            self.faults.push(format!(
+                "the last entry, {}, does not match the closing line: it was changed or inserted",
+                last.0
+            ));
         }
-        let (Ok(cluster), Some(signature)) = (begin.cluster.parse::<ClusterId>(), from_hex::<[u8; 64]>(&end.signature)) else {
+        let (Ok(cluster), Some(signature)) = (begin.cluster.parse::<ClusterId>(), from_hex::<[u8; 64]>(&end.signature))
+        else {
             self.faults.push("the signature in the closing line cannot be parsed".to_owned());
             return None;
         };
@@ -366,7 +413,10 @@ impl Checker {
             Some(_) => checked.push(format!("the range of entries is signed by node {node}")),
         }
         if self.pinned.is_empty() {
-            not_checked.push("whether the signer's key belongs to the cluster: the key comes from the file itself (--signer)".to_owned());
+            not_checked.push(
+                "whether the signer's key belongs to the cluster: the key comes from the file itself (--signer)"
+                    .to_owned(),
+            );
         }
         by
     }
@@ -375,18 +425,30 @@ impl Checker {
         let first = self.first.map_or(0, |first| first.sequence);
         let Some(cut) = &begin.cut else {
             if first > 1 {
-                not_checked.push(format!("entries before {first}: the node became a member later, or the export was limited by time"));
+                not_checked.push(format!(
+                    "entries before {first}: the node became a member later, or the export was limited by time"
+                ));
             }
             return;
         };
-        let signature = from_hex(&cut.signature).map(|signature| CutSignature { node: NodeId::new(cut.node), signature });
+        let signature =
+            from_hex(&cut.signature).map(|signature| CutSignature { node: NodeId::new(cut.node), signature });
         let (Ok(hash), Ok(cluster)) = (cut.hash.parse(), begin.cluster.parse::<ClusterId>()) else {
             return self.faults.push("the truncation record cannot be parsed: it was changed".to_owned());
         };
-        let record =
-            AuditCut { sequence: cut.sequence, hash, index: LogIndex::new(cut.index), time: UnixMillis::new(cut.time_ms), signature };
-        match record.verify(cluster, |node, bytes, signature| self.verify_signature(begin, node, bytes, signature).is_some()) {
-            Ok(()) => checked.push(format!("the truncation record at entry {} is signed by node {}", cut.sequence, cut.node)),
+        let record = AuditCut {
+            sequence: cut.sequence,
+            hash,
+            index: LogIndex::new(cut.index),
+            time: UnixMillis::new(cut.time_ms),
+            signature,
+        };
+        match record
+            .verify(cluster, |node, bytes, signature| self.verify_signature(begin, node, bytes, signature).is_some())
+        {
+            Ok(()) => {
+                checked.push(format!("the truncation record at entry {} is signed by node {}", cut.sequence, cut.node))
+            }
             Err(fault) => self.faults.push(fault.to_string()),
         }
     }

@@ -1,4 +1,5 @@
-//! Runs `audit export --from-data`, which writes the audit log of a stopped node. The file is signed, and can be verified like any other.
+//! Runs `audit export --from-data`, which writes the audit log of a stopped node. The file is signed, and can be
+//! verified like any other.
 //!
 //! The node stores entries up to a second after their commands. The last ones are made again from its Raft log.
 
@@ -34,7 +35,12 @@ pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Re
         held_from: if arguments.filters.since.is_none() { run.start } else { 0 },
         whole: true,
         cut: log.cut().map(|cut| show_cut(&stopped, cut)),
-        signers: stopped.signers.keys.iter().map(|member| AuditSignerLine { node: member.node.get(), key: to_hex(&member.key) }).collect(),
+        signers: stopped
+            .signers
+            .keys
+            .iter()
+            .map(|member| AuditSignerLine { node: member.node.get(), key: to_hex(&member.key) })
+            .collect(),
     }))?;
     let mut first = None;
     let mut last = (0, Hash::ZERO);
@@ -43,22 +49,34 @@ pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Re
         last = (entry.sequence, AuditEntry::hash_of(stored));
         write(AuditLine::Entry(control::exported_audit_entry(stored).map_err(failed)?.into()))
     })?;
-    let signature =
-        stopped.key.sign_bytes(&audit_head_signing_bytes(stopped.cluster, stopped.node, first.unwrap_or((0, Hash::ZERO)), last));
+    let signature = stopped.key.sign_bytes(&audit_head_signing_bytes(
+        stopped.cluster,
+        stopped.node,
+        first.unwrap_or((0, Hash::ZERO)),
+        last,
+    ));
     let (sequence, hash) = last;
     let entries = run.end - run.start;
     write(AuditLine::End(AuditEnd { sequence, hash: hash.to_string(), signature: to_hex(&signature), entries }))?;
     file.finish()?;
 
     out.say(&format!("{entries} entries up to {sequence}, {hash}"));
-    out.say(&format!("verify it at its destination: cinnabar audit verify {} --head {sequence}:{hash}", destination.name_for_advice()));
+    out.say(&format!(
+        "verify it at its destination: cinnabar audit verify {} --head {sequence}:{hash}",
+        destination.name_for_advice()
+    ));
     stopped.warn_of_its_end(out);
     Ok(())
 }
 
-/// Returns the numbers of the newest entries within `times` that have no gap. A node that once caught up by a snapshot lacks entries, and
-/// a file across that gap would look as if somebody had removed them.
-fn find_last_run(out: Output, stopped: &StoppedNode, log: &AuditLog, times: &Range<u64>) -> Result<Range<u64>, Failure> {
+/// Returns the numbers of the newest entries within `times` that have no gap. A node that once caught up by a snapshot
+/// lacks entries, and a file across that gap would look as if somebody had removed them.
+fn find_last_run(
+    out: Output,
+    stopped: &StoppedNode,
+    log: &AuditLog,
+    times: &Range<u64>,
+) -> Result<Range<u64>, Failure> {
     let mut run = 0..0;
     let mut held = 0..0;
     visit_entries(stopped, log, 1..u64::MAX, |entry, _| {
@@ -73,7 +91,8 @@ fn find_last_run(out: Output, stopped: &StoppedNode, log: &AuditLog, times: &Ran
                 let to = entry.sequence - 1;
                 let time = runtime::date_in_millis(entry.time.get());
                 out.warn(&format!(
-                    "this node never received entries {from} to {to}. Export the earlier entries to another file with --before {time}"
+                    "this node never received entries {from} to {to}. Export the earlier entries to another file \
+                     with --before {time}"
                 ));
             }
             run.start = entry.sequence;
@@ -99,7 +118,8 @@ fn visit_entries(
         next = last + 1;
         entries.iter().try_for_each(|(_, stored)| visit(&AuditEntry::decode(stored).map_err(failed)?, stored))?;
     }
-    let mut unstored = stopped.salvaged.audit.iter().filter(|entry| entry.sequence >= stored_end && numbers.contains(&entry.sequence));
+    let mut unstored =
+        stopped.salvaged.audit.iter().filter(|entry| entry.sequence >= stored_end && numbers.contains(&entry.sequence));
     unstored.try_for_each(|entry| visit(entry, &entry.encode()))
 }
 

@@ -121,7 +121,9 @@ impl Export {
     #[track_caller]
     fn names(&self, what: &str) {
         let mut faults = self.faults();
-        faults.retain(|fault| !fault.contains("does not have a valid signature") && !fault.contains("does not match the closing line"));
+        faults.retain(|fault| {
+            !fault.contains("does not have a valid signature") && !fault.contains("does not match the closing line")
+        });
         assert!(faults.len() == 1 && faults[0].contains(what), "{what}: {faults:?}");
     }
 }
@@ -162,9 +164,11 @@ fn entries_that_were_removed_changed_moved_or_doubled_are_named() {
     // Change the readable part, the stored bytes, or both together with the entry's own hash.
     at(|entries| entries[5].action = "delete-store".into()).names("entry 6 was changed: its readable fields");
     at(|entries| entries[5].hash = "0".repeat(64)).names("entry 6 was changed");
-    at(|entries| entries[5].stored = Some("AAAA".into())).names("entry 6 was changed: its stored bytes cannot be decoded");
+    at(|entries| entries[5].stored = Some("AAAA".into()))
+        .names("entry 6 was changed: its stored bytes cannot be decoded");
     at(|entries| entries[5] = changed(&entries[5])).names("entry 6 was changed: entry 7 does not link to it");
-    at(|entries| entries[18] = changed(&entries[18])).names("entry 20 does not link to entry 19: one of them was changed");
+    at(|entries| entries[18] = changed(&entries[18]))
+        .names("entry 20 does not link to entry 19: one of them was changed");
     let last = at(|entries| entries[19] = changed(&entries[19])).faults();
     assert!(last.iter().any(|fault| fault.contains("the last entry, 20, does not match the closing line")), "{last:?}");
 }
@@ -205,7 +209,8 @@ fn log_that_was_cut_for_its_age_goes_on_from_the_signed_record() {
     let mut export = Export::new(chain(9, 20, hash), Some(cut));
     let checked = export.check(Checker::new(None, vec![(NODE, export.key.public())])).unwrap();
     assert!(
-        checked.faults.is_empty() && checked.checked.iter().any(|done| done.contains("truncation record at entry 8 is signed by node 7"))
+        checked.faults.is_empty()
+            && checked.checked.iter().any(|done| done.contains("truncation record at entry 8 is signed by node 7"))
     );
     // Remove one more entry than the record of the cut says, and then change the record to match.
     export.entries.remove(0);
@@ -213,7 +218,12 @@ fn log_that_was_cut_for_its_age_goes_on_from_the_signed_record() {
     export.begin.held_from = 10;
     let record = export.begin.cut.as_mut().unwrap();
     (record.sequence, record.hash) = (9, export.entries[0].previous.clone());
-    assert!(export.faults().iter().any(|fault| fault.contains("up to 9 were removed, but the truncation record has no valid signature")));
+    assert!(
+        export
+            .faults()
+            .iter()
+            .any(|fault| fault.contains("up to 9 were removed, but the truncation record has no valid signature"))
+    );
     assert!(export.faults().iter().any(|fault| fault.contains("the range of entries does not have a valid signature")));
 }
 
@@ -224,7 +234,10 @@ fn file_that_is_no_whole_export_is_rejected_as_such() {
     let newer = Export { begin: AuditBegin { format: 2, ..export().begin }, ..export() };
     assert_eq!(newer.check(Checker::new(None, Vec::new())).err().unwrap().code(), 2);
     for text in ["", "nonsense", "{}"] {
-        assert_eq!(super::check_lines(text.as_bytes(), Checker::new(None, Vec::new()), "a test", drop).err().unwrap().code(), 2);
+        assert_eq!(
+            super::check_lines(text.as_bytes(), Checker::new(None, Vec::new()), "a test", drop).err().unwrap().code(),
+            2
+        );
     }
 }
 
@@ -254,7 +267,11 @@ fn rejection_in_other_words_is_reported_but_only_another_reason_or_argument_is_a
     };
     assert_eq!(check(|_| {}), (0, false));
     assert_eq!(check(|line| line.message = Some("other words".into())), (0, true));
-    assert_eq!(check(|line| (line.reason, line.arguments) = Default::default()), (0, false), "as an older build exports it");
+    assert_eq!(
+        check(|line| (line.reason, line.arguments) = Default::default()),
+        (0, false),
+        "as an older build exports it"
+    );
     assert_eq!(check(|line| line.reason = Some("store_in_use".into())), (1, false));
     assert_eq!(check(|line| drop(line.arguments.insert("store".into(), "db".into()))), (1, false));
     assert_eq!(check(|line| line.reason = None), (1, false), "arguments without a reason");

@@ -1,5 +1,5 @@
-//! Runs `snapshot save --from-data`, which makes a backup of a stopped node's state. The node's own key signs it, so it is a backup
-//! like any other.
+//! Runs `snapshot save --from-data`, which makes a backup of a stopped node's state. The node's own key signs it, so it
+//! is a backup like any other.
 
 use std::{io, path::Path};
 
@@ -17,7 +17,8 @@ pub(super) fn save(global: &Global, dir: &Path, arguments: &SnapshotSave) -> Res
     let node = stopped.node;
     let first_signers = state.first_signer_set().map_err(failed)?.ok_or(BackupError::Empty).map_err(failed)?;
     let sign = |statement| Some(stopped.key.sign(statement, node, stopped.signers.version));
-    let draft = Draft::prepare(state.clone(), Identity { node, now: RealClock::new().wall() }, &OsEntropy, &sign).map_err(failed)?;
+    let draft = Draft::prepare(state.clone(), Identity { node, now: RealClock::new().wall() }, &OsEntropy, &sign)
+        .map_err(failed)?;
     let records = draft.header().records;
 
     let mut file = destination.open()?;

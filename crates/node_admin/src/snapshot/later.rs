@@ -1,9 +1,10 @@
 //! Reads from exports of the audit log what happened after a backup was saved.
 //!
-//! An export counts only if it has no faults, a control node of the backup has signed it, and it does not contradict the backup's own
-//! head of the audit chain. Otherwise somebody could leave a revocation out, or make one up.
+//! An export counts only if it has no faults, a control node of the backup has signed it, and it does not contradict
+//! the backup's own head of the audit chain. Otherwise somebody could leave a revocation out, or make one up.
 //!
-//! Two exports may continue the backup in different ways, for example from before and after an earlier restore. Then both histories count.
+//! Two exports may continue the backup in different ways, for example from before and after an earlier restore. Then
+//! both histories count.
 
 use std::{collections::BTreeMap, ops::RangeInclusive, path::Path};
 
@@ -85,14 +86,15 @@ fn require_sound(
         "is the audit log of another cluster".to_owned()
     } else if trusted.iter().all(|(node, _)| node.get() != begin.node) {
         format!(
-            "is signed by node {}, which was not a control node when the backup was saved. If you trust the file, add --audit-signer with \
-             the `signed by` value from `cinnabar audit verify {shown}`",
+            "is signed by node {}, which was not a control node when the backup was saved. If you trust the file, \
+             add --audit-signer with the `signed by` value from `cinnabar audit verify {shown}`",
             begin.node
         )
     } else if has_other_key {
         format!(
-            "is signed by node {} with a different key from the one in the backup, as happens after a key replacement. If you trust the \
-             file, add --audit-signer with the `signed by` value from `cinnabar audit verify {shown}`",
+            "is signed by node {} with a different key from the one in the backup, as happens after a key \
+             replacement. If you trust the file, add --audit-signer with the `signed by` value from `cinnabar \
+             audit verify {shown}`",
             begin.node
         )
     } else if !checked.faults.is_empty() {

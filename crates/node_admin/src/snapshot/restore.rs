@@ -1,27 +1,30 @@
-//! Runs `snapshot restore`, which makes the data directory of a new control node from a backup and the recovery key. That node then
-//! continues the cluster without the former ones.
+//! Runs `snapshot restore`, which makes the data directory of a new control node from a backup and the recovery key.
+//! That node then continues the cluster without the former ones.
 //!
-//! The restored state moves into the next generation, above any revision that an edge may hold. The recovery key signs a statement about
-//! this, and edges leave the chain that they hold only for such a statement. The new node is the only voter and the only signer. The former
-//! control nodes are marked as revoked: whatever becomes of their machines, they must neither vote nor sign.
+//! The restored state moves into the next generation, above any revision that an edge may hold. The recovery key signs
+//! a statement about this, and edges leave the chain that they hold only for such a statement. The new node is the only
+//! voter and the only signer. The former control nodes are marked as revoked: whatever becomes of their machines, they
+//! must neither vote nor sign.
 //!
-//! The recovery key opens the key epochs, and they are sealed again for the new node. In the same cluster, this is also done with the key
-//! of the certificate authority. Everything that is written from then on is sealed under new epochs, which no former control node can open.
-//! If there are already as many open epochs as a node can hold, the operator is told to rotate them later.
+//! The recovery key opens the key epochs, and they are sealed again for the new node. In the same cluster, this is also
+//! done with the key of the certificate authority. Everything that is written from then on is sealed under new epochs,
+//! which no former control node can open. If there are already as many open epochs as a node can hold, the operator is
+//! told to rotate them later.
 //!
-//! Edges that are [shut out](super::withdrawals) get none of the new epochs. They and the other withdrawals are applied last, as the first
-//! commands of the new generation.
+//! Edges that are [shut out](super::withdrawals) get none of the new epochs. They and the other withdrawals are applied
+//! last, as the first commands of the new generation.
 //!
-//! After an earlier restore, edges are in a generation and trust a CA that the backup does not know. `--supersede` names a backup of that
-//! control plane. It supplies the CA, the revoked nodes, and the numbers that are used up, but no secrets or tokens.
+//! After an earlier restore, edges are in a generation and trust a CA that the backup does not know. `--supersede`
+//! names a backup of that control plane. It supplies the CA, the revoked nodes, and the numbers that are used up, but
+//! no secrets or tokens.
 //!
-//! `--new-cluster` makes a separate copy of a cluster that may still run. The copy has another certificate authority and none of the former
-//! nodes. It keeps the cluster's id, because all wrapped data keys and all commitments are bound to it. The former edges can neither reach
-//! nor trust the new control plane.
+//! `--new-cluster` makes a separate copy of a cluster that may still run. The copy has another certificate authority
+//! and none of the former nodes. It keeps the cluster's id, because all wrapped data keys and all commitments are bound
+//! to it. The former edges can neither reach nor trust the new control plane.
 //!
-//! **Order**: First, everything is opened and verified. Then the root key's file is made, unless it exists or the node has a keeper. Then
-//! follow the node's keys, the state, and last the certificate, without which the node does not start. After an interruption, remove the data directory and run
-//! the command again.
+//! **Order**: First, everything is opened and verified. Then the root key's file is made, unless it exists or the node
+//! has a keeper. Then follow the node's keys, the state, and last the certificate, without which the node does not
+//! start. After an interruption, remove the data directory and run the command again.
 
 use std::{
     collections::BTreeMap,
@@ -44,8 +47,8 @@ use seal::{FileRoot, KekName, NodePublicKey, RecoveryKey, RootProvider};
 use seams::{Clock, Disk, Entropy as _};
 use serde::Serialize;
 use state::{
-    AuditEntry, EnvelopeHolder, FEATURE_LEVEL_MAX, GenerationPlan, Key, Keyspace, NewGeneration, NewNode, REVISIONS_SPARED, State,
-    TypedKey, Write,
+    AuditEntry, EnvelopeHolder, FEATURE_LEVEL_MAX, GenerationPlan, Key, Keyspace, NewGeneration, NewNode,
+    REVISIONS_SPARED, State, TypedKey, Write,
     limits::{OPEN_EPOCHS_MAX, PAGE_MAX},
     record::{AuthorityRecord, EnvelopeRecord, KekEpochRecord, KekState, MemberKey, NodeRecord, NodeRole, TrustRecord},
 };
@@ -108,7 +111,8 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     check_recovery_key(&opened.state, &recovery).map_err(failed)?;
     let cluster = opened.checked.header.cluster;
     let now = RealClock::new().wall();
-    let superseded = arguments.supersede.as_deref().map(|file| open_superseded(file, arguments, &recovery, &opened)).transpose()?;
+    let superseded =
+        arguments.supersede.as_deref().map(|file| open_superseded(file, arguments, &recovery, &opened)).transpose()?;
     let followed = superseded.as_ref().unwrap_or(&opened.state);
     let plan = Plan {
         config: &config,
@@ -122,21 +126,24 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     let (mut withdrawals, known_until) = gather_withdrawals(&opened, arguments)?;
     withdrawals.add_later_state(&opened.state, followed).map_err(failed)?;
     let made = make_node(&plan, &opened, &mut withdrawals).map_err(failed)?;
-    let to_check = describe_newer_backup(&config, &opened).into_iter().chain(withdrawals.left).chain(withdrawals.left_of_secrets);
-    let rotated = "rotated passwords in this backup may be revoked by now. Before edges connect, start the node on another port and run \
-                   `cinnabar rotator run --once`: see docs/reference/rotator.md#restores";
+    let to_check =
+        describe_newer_backup(&config, &opened).into_iter().chain(withdrawals.left).chain(withdrawals.left_of_secrets);
+    let rotated = "rotated passwords in this backup may be revoked by now. Before edges connect, start the node on another \
+         port and run `cinnabar rotator run --once`: see docs/reference/rotator.md#restores";
     let to_check = to_check.chain((!opened.state.list_rotators().is_empty()).then(|| rotated.to_owned()));
     let review = Review::new(&opened.state, &made.begun.state, to_check.collect(), now).map_err(failed)?;
     let warn_of_later = || {
         out.warn(&format!(
-            "this restore has no record of changes after {}. Edges, node keys, tokens, roles, bindings and scopes revoked since then are \
-             valid again. To keep them revoked, restore with a newer --audit export, --revoke or --revoke-token before you start the node",
+            "this restore has no record of changes after {}. Edges, node keys, tokens, roles, bindings and scopes \
+             revoked since then are valid again. To keep them revoked, restore with a newer --audit export, \
+             --revoke or --revoke-token before you start the node",
             runtime::date(known_until.get())
         ));
         if !arguments.new_cluster {
             out.warn(
-                "once edges have followed a restore, any later restore needs --supersede BACKUP. Create that backup before you \
-                discard a restored node's data: `cinnabar snapshot save BACKUP --from-data DIR --config FILE`",
+                "once edges have followed a restore, any later restore needs --supersede BACKUP. Create that \
+                 backup before you discard a restored node's data: `cinnabar snapshot save BACKUP --from-data DIR \
+                 --config FILE`",
             );
         }
     };
@@ -147,7 +154,10 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     }
     let store = store.with_new_keys(made.keys.encode_for_control()).with_recovery_slot(recovery.public().opening);
     write_node(&config, &layout, &store, &made).map_err(|error| {
-        Failure::failed(format!("{error:#}. The data in {} is incomplete: remove it and restore again", config.node.data_dir.display()))
+        Failure::failed(format!(
+            "{error:#}. The data in {} is incomplete: remove it and restore again",
+            config.node.data_dir.display()
+        ))
     })?;
     let restored = Restored {
         cluster: opened.checked.header.cluster.to_string(),
@@ -173,21 +183,31 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
         describe_keepers(&config)
             .map_or_else(|| ("root key", restored.root_key.clone().unwrap_or_default()), |keepers| ("keeper", keepers)),
         ("signers", restored.signers.clone()),
-        ("operator", format!("a new token, valid until {}, in {}", runtime::date(made.way_in.ends.get()), restored.operator_token_file)),
+        (
+            "operator",
+            format!(
+                "a new token, valid until {}, in {}",
+                runtime::date(made.way_in.ends.get()),
+                restored.operator_token_file
+            ),
+        ),
     ];
     out.record(&restored, &[&fields[..], &restored.review.summarize()].concat())?;
     warn_of_later();
     if opened.origin == Origin::Unproven {
-        // The public half of the recovery key is not secret. Anybody who has it can forge a backup that opens with the key.
+        // The public half of the recovery key is not secret. Anybody who has it can forge a backup that opens with the
+        // key.
         out.say(&format!(
-            "this backup is not verified to be from your cluster. Its first signer set is {}: compare this with the hash printed by \
-             `cluster init` or `snapshot save`",
+            "this backup is not verified to be from your cluster. Its first signer set is {}: compare this with \
+             the hash printed by `cluster init` or `snapshot save`",
             opened.anchor.first_signer_set
         ));
     }
     out.say(&format!("start the node: cinnabar control --config {}", arguments.config.display()));
-    let administrators =
-        way_in::administrators(&opened.state, &made.begun.state, now).map_err(failed)?.into_iter().map(|(name, ends)| match ends {
+    let administrators = way_in::administrators(&opened.state, &made.begun.state, now)
+        .map_err(failed)?
+        .into_iter()
+        .map(|(name, ends)| match ends {
             Some(ends) => format!("{name} (until {})", runtime::date(ends.get())),
             None => format!("{name} (never expires)"),
         });
@@ -198,7 +218,8 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
         format!("these Super Administrator tokens from the backup are also valid: {known}")
     };
     out.say(&format!(
-        "then log in with the new operator token: `cinnabar login < {}` (without a context, use `cinnabar context add`); {known}",
+        "then log in with the new operator token: `cinnabar login < {}` (without a context, use `cinnabar context \
+         add`); {known}",
         restored.operator_token_file
     ));
     out.say(&if arguments.new_cluster {
@@ -207,19 +228,31 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
             .to_owned()
     } else {
         format!(
-            "edges resume replication if their `control.endpoints` includes {}. Existing contexts can use their tokens at this address. \
-             Add control nodes with `cinnabar node token create control` and `cinnabar join`",
+            "edges resume replication if their `control.endpoints` includes {}. Existing contexts can use their \
+             tokens at this address. Add control nodes with `cinnabar node token create control` and `cinnabar \
+             join`",
             restored.address
         )
     });
     Ok(())
 }
 
-fn open_superseded(file: &Path, arguments: &SnapshotRestore, recovery: &RecoveryKey, restored: &OpenedBackup) -> Result<State, Failure> {
+fn open_superseded(
+    file: &Path,
+    arguments: &SnapshotRestore,
+    recovery: &RecoveryKey,
+    restored: &OpenedBackup,
+) -> Result<State, Failure> {
     let origin = choose_origin(None, arguments.trust_archive, Some(recovery.public().signing))?;
-    let opened = backup::open(open_backup(file)?, recovery.opening(), origin).map_err(|error| explain_rejection(file, &error))?;
-    if opened.checked.header.cluster != restored.checked.header.cluster || opened.state.position() <= restored.state.position() {
-        return Err(Failure::usage(format!("--supersede: {} is not a later backup of the same cluster", file.display())));
+    let opened = backup::open(open_backup(file)?, recovery.opening(), origin)
+        .map_err(|error| explain_rejection(file, &error))?;
+    if opened.checked.header.cluster != restored.checked.header.cluster
+        || opened.state.position() <= restored.state.position()
+    {
+        return Err(Failure::usage(format!(
+            "--supersede: {} is not a later backup of the same cluster",
+            file.display()
+        )));
     }
     Ok(opened.state)
 }
@@ -231,8 +264,12 @@ fn describe_newer_backup(config: &ControlConfig, opened: &OpenedBackup) -> Optio
     Some(format!("{} is newer than this backup", newer.display()))
 }
 
-/// Collects what must stay withdrawn. Also returns the time up to which the backup and the exports know the cluster's history.
-fn gather_withdrawals(opened: &OpenedBackup, arguments: &SnapshotRestore) -> Result<(Withdrawals, UnixMillis), Failure> {
+/// Collects what must stay withdrawn. Also returns the time up to which the backup and the exports know the cluster's
+/// history.
+fn gather_withdrawals(
+    opened: &OpenedBackup,
+    arguments: &SnapshotRestore,
+) -> Result<(Withdrawals, UnixMillis), Failure> {
     let state = &opened.state;
     let mut withdrawals = Withdrawals::default();
     let later = read_exports(state, opened.checked.header.cluster, arguments)?;
@@ -249,7 +286,8 @@ fn gather_withdrawals(opened: &OpenedBackup, arguments: &SnapshotRestore) -> Res
 /// The choices of the operator, the cluster of the backup, and the time of the restore.
 struct Plan<'a> {
     config: &'a ControlConfig,
-    /// The newest known state of the control plane that edges follow. Without `--supersede`, this is the restored state.
+    /// The newest known state of the control plane that edges follow. Without `--supersede`, this is the restored
+    /// state.
     followed: &'a State,
     recovery: &'a RecoveryKey,
     new_cluster: bool,
@@ -273,8 +311,8 @@ struct RestoredNode {
     way_in: WayIn,
 }
 
-/// Rejects a data directory that is not empty, because it may hold data that is newer than the backup. Also refuses to replace a node's keys
-/// and certificates elsewhere.
+/// Rejects a data directory that is not empty, because it may hold data that is newer than the backup. Also refuses to
+/// replace a node's keys and certificates elsewhere.
 fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Result<(), Failure> {
     let data = &config.node.data_dir;
     let shown = data.display();
@@ -287,48 +325,58 @@ fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Resu
     }
     if let Some(entry) = entry {
         return Err(Failure::usage(format!(
-            "{shown} is not empty: it contains {}, which may be newer than the backup. Choose an empty directory, or move the old data \
-             elsewhere. If the data is from an earlier restore, first save it with `cinnabar snapshot save BACKUP --from-data {shown} \
-             --config FILE`, then add --supersede BACKUP",
+            "{shown} is not empty: it contains {}, which may be newer than the backup. Choose an empty directory, \
+             or move the old data elsewhere. If the data is from an earlier restore, first save it with `cinnabar \
+             snapshot save BACKUP --from-data {shown} --config FILE`, then add --supersede BACKUP",
             entry.display()
         )));
     }
     let signing = layout.signing_key.iter();
-    let mut files = [&layout.tls.cert, &layout.tls.key, &layout.tls.ca, &layout.envelope_key].into_iter().chain(signing);
+    let mut files =
+        [&layout.tls.cert, &layout.tls.key, &layout.tls.ca, &layout.envelope_key].into_iter().chain(signing);
     match files.find(|file| file.exists()) {
         Some(file) => Err(Failure::usage(format!(
-            "{} already exists, but the restored node needs new keys: move the old files elsewhere, or set different paths in \
-             [tls] and [keys]",
+            "{} already exists, but the restored node needs new keys: move the old files elsewhere, or set \
+             different paths in [tls] and [keys]",
             file.display()
         ))),
         None => Ok(()),
     }
 }
 
-/// Checks that this is the recovery key of the backup's cluster. Edges follow a new generation only if that key, which they know, has
-/// signed its statement.
+/// Checks that this is the recovery key of the backup's cluster. Edges follow a new generation only if that key, which
+/// they know, has signed its statement.
 fn check_recovery_key(state: &State, recovery: &RecoveryKey) -> Result<()> {
     let public = recovery.public();
-    let record =
-        state.recovery()?.context("the backup's cluster has no recovery key, so its edges would not trust a restored control node")?;
+    let record = state
+        .recovery()?
+        .context("the backup's cluster has no recovery key, so its edges would not trust a restored control node")?;
     let is_same = record.signing_key == public.signing && record.envelope_key == public.opening.encode();
-    ensure!(is_same, "this is not the recovery key of the backup's cluster, so its edges would reject the restore: use the correct key");
+    ensure!(
+        is_same,
+        "this is not the recovery key of the backup's cluster, so its edges would reject the restore: use the \
+         correct key"
+    );
     Ok(())
 }
 
-/// Makes the keys, the certificates and the first state of the new generation. It writes nothing to the disk but a missing root key.
+/// Makes the keys, the certificates and the first state of the new generation. It writes nothing to the disk but a
+/// missing root key.
 fn make_node(plan: &Plan<'_>, opened: &OpenedBackup, withdrawals: &mut Withdrawals) -> Result<RestoredNode> {
     let state = &opened.state;
     let registry: Vec<_> = state.each_node().collect::<Result<_, _>>().context("cannot read the node registry")?;
     let node = next_id(&registry)?.max(next_id(&plan.followed.each_node().collect::<Result<Vec<_>, _>>()?)?);
     let keys = OwnKeys::generate()?;
     let OwnKeys { identity: tls_key, envelope: envelope_key, signing: signing_key } = &keys;
-    let authority = if plan.new_cluster { Authority::create(plan.cluster)? } else { open_authority(plan, plan.followed)? };
+    let authority =
+        if plan.new_cluster { Authority::create(plan.cluster)? } else { open_authority(plan, plan.followed)? };
     let certificate = authority.certify_control(plan.config, plan.cluster, node, tls_key)?;
     // Open the key epochs before the root key's file is made, because that file stays behind after an error.
     let mut epochs = open_epochs(plan, state).context("cannot decrypt the key epochs with the recovery key")?;
-    let mut writes = replace_active_epochs(plan, state, &registry, &mut epochs, withdrawals).context("cannot create new key epochs")?;
-    let root = if plan.is_dry { None } else { open_or_create_root_key(plan.config).context("cannot use the root key")? };
+    let mut writes = replace_active_epochs(plan, state, &registry, &mut epochs, withdrawals)
+        .context("cannot create new key epochs")?;
+    let root =
+        if plan.is_dry { None } else { open_or_create_root_key(plan.config).context("cannot use the root key")? };
     let own = (node, envelope_key.public());
     writes.extend(seal_epochs(plan, own, root.as_ref(), &epochs).context("cannot wrap the KEKs for the new node")?);
     if root.is_some() && state.root_key_retired()?.is_some() {
@@ -336,19 +384,21 @@ fn make_node(plan: &Plan<'_>, opened: &OpenedBackup, withdrawals: &mut Withdrawa
         writes.push(Write { key: TypedKey::RootKeyRetired.encode(), value: None });
     }
     writes.push(seal_authority(plan, own, &authority).context("cannot encrypt the CA key")?);
-    // Remove all join tokens. They name former signers or a former authority. And a token that was used up or revoked after the backup was
-    // saved must not work again.
-    let of_join_tokens =
-        |key: &Key| matches!(key.keyspace(), Some(Keyspace::JoinToken | Keyspace::JoinTokenId | Keyspace::JoinTokenDomains));
+    // Remove all join tokens. They name former signers or a former authority. And a token that was used up or revoked
+    // after the backup was saved must not work again.
+    let of_join_tokens = |key: &Key| {
+        matches!(key.keyspace(), Some(Keyspace::JoinToken | Keyspace::JoinTokenId | Keyspace::JoinTokenDomains))
+    };
     writes.extend(state.records().filter(|(key, _)| of_join_tokens(key)).map(|(key, _)| Write { key, value: None }));
     writes.extend(withdrawals.forget_machines());
     let way_in = WayIn::make(&OsEntropy, plan.now, state).context("cannot create an operator token")?;
     writes.extend(way_in.writes.clone());
     if plan.new_cluster {
-        // Remove the records of trusted authorities, and of which authority certified which node. They would make nodes trust the former
-        // authorities, and not the new one.
+        // Remove the records of trusted authorities, and of which authority certified which node. They would make nodes
+        // trust the former authorities, and not the new one.
         let of_authorities = |key: &Key| matches!(key.keyspace(), Some(Keyspace::Trust | Keyspace::Certified));
-        writes.extend(state.records().filter(|(key, _)| of_authorities(key)).map(|(key, _)| Write { key, value: None }));
+        writes
+            .extend(state.records().filter(|(key, _)| of_authorities(key)).map(|(key, _)| Write { key, value: None }));
     } else {
         writes.extend(mark_authority_exposed(plan, &registry, &authority, plan.followed)?);
     }
@@ -372,33 +422,37 @@ fn make_node(plan: &Plan<'_>, opened: &OpenedBackup, withdrawals: &mut Withdrawa
         threshold: 1,
         writes,
     };
-    let mut begun =
-        state::begin_generation(state, &beginning, |bytes| plan.recovery.sign(bytes)).context("cannot begin a new generation")?;
+    let mut begun = state::begin_generation(state, &beginning, |bytes| plan.recovery.sign(bytes))
+        .context("cannot begin a new generation")?;
     let withdrawn = withdrawals.apply(&mut begun.state, node, way_in.hash(), plan.now)?;
     Ok(RestoredNode { node, begun, withdrawn, keys, authority: authority.certificate_pem(), certificate, way_in })
 }
 
-/// Returns a number for the new node. It is far above all numbers in the backup, because nodes may have joined after the backup was
-/// saved, and no number is ever given twice.
+/// Returns a number for the new node. It is far above all numbers in the backup, because nodes may have joined after
+/// the backup was saved, and no number is ever given twice.
 fn next_id(registry: &[(NodeId, NodeRecord)]) -> Result<NodeId> {
-    // An autoscaler can use up thousands in a day, and edges reject a control node whose number they know as that of an edge.
+    // An autoscaler can use up thousands in a day, and edges reject a control node whose number they know as that of an
+    // edge.
     const SPARED: u64 = 1_000_000;
     let highest = registry.iter().map(|(node, _)| node.get()).max().unwrap_or_default();
     highest.checked_add(SPARED).map(NodeId::new).context("node ids are exhausted")
 }
 
 fn open_authority(plan: &Plan<'_>, state: &State) -> Result<Authority> {
-    let record = state.authority()?.context("the backup contains no CA: restore it as a separate cluster with --new-cluster")?;
-    let envelope = record
-        .envelope(EnvelopeHolder::Recovery)
-        .context("the backup's CA key is not encrypted for the recovery key: restore it as a separate cluster with --new-cluster")?;
+    let record =
+        state.authority()?.context("the backup contains no CA: restore it as a separate cluster with --new-cluster")?;
+    let envelope = record.envelope(EnvelopeHolder::Recovery).context(
+        "the backup's CA key is not encrypted for the recovery key: restore it as a separate cluster with \
+             --new-cluster",
+    )?;
     let key = seal::open_authority(plan.cluster, seal::Recipient::Recovery, plan.recovery.opening(), &envelope.bytes)
         .context("cannot decrypt the CA key")?;
     Ok(Authority { issuer: Issuer::open(&record.certificate, key.expose())?, key })
 }
 
-/// Marks the certificate authority as exposed, as any other revocation of a control node does. Each former control node could open the
-/// authority's key, and nobody knows where their disks are. So the first thing that the restored node does is to replace the authority.
+/// Marks the certificate authority as exposed, as any other revocation of a control node does. Each former control node
+/// could open the authority's key, and nobody knows where their disks are. So the first thing that the restored node
+/// does is to replace the authority.
 ///
 /// The authority that older versions made for `cinnabar dev` is not marked, because control nodes refuse to replace it.
 fn mark_authority_exposed(
@@ -435,8 +489,8 @@ fn seal_authority(plan: &Plan<'_>, (node, to): (NodeId, &NodePublicKey), authori
     Ok(Write { key: TypedKey::Authority.encode(), value: Some(record.encode()) })
 }
 
-/// A key epoch with its key, unless the epoch was destroyed. The key was either made here, or opened with the recovery key and then checked
-/// against the commitment of its epoch.
+/// A key epoch with its key, unless the epoch was destroyed. The key was either made here, or opened with the recovery
+/// key and then checked against the commitment of its epoch.
 struct Epoch {
     record: KekEpochRecord,
     kek: Option<seal::Kek>,
@@ -453,20 +507,28 @@ fn open_epochs(plan: &Plan<'_>, state: &State) -> Result<Vec<Epoch>> {
         let name = KekName { cluster: plan.cluster, domain: &epoch.domain, epoch: epoch.n };
         let envelope = state.envelope(&epoch.domain, epoch.n, EnvelopeHolder::Recovery)?;
         let envelope = envelope.with_context(|| {
-            format!("key epoch {} of {} is not wrapped for the recovery key, so its values cannot be restored", epoch.n, epoch.domain)
+            format!(
+                "key epoch {} of {} is not wrapped for the recovery key, so its values cannot be restored",
+                epoch.n, epoch.domain
+            )
         })?;
         let kek = seal::open_envelope(&name, seal::Recipient::Recovery, plan.recovery.opening(), &envelope.bytes)?;
         let commitment = seal::commitment(&name, &kek)?;
         let is_announced = *commitment.as_bytes() == epoch.commitment;
-        ensure!(is_announced, "key epoch {} of {} does not match its commitment in the change chain", epoch.n, epoch.domain);
+        ensure!(
+            is_announced,
+            "key epoch {} of {} does not match its commitment in the change chain",
+            epoch.n,
+            epoch.domain
+        );
         epochs.push(Epoch { record: epoch, kek: Some(kek) });
     }
     Ok(epochs)
 }
 
-/// Replaces each active epoch by a new one. The former control nodes could open the active ones, and nobody knows where their disks are.
-/// Each new epoch is sealed for those edges of its domain that stay, up to [`EDGES_AT_ONCE`]. The others get it from the new node once it
-/// leads.
+/// Replaces each active epoch by a new one. The former control nodes could open the active ones, and nobody knows where
+/// their disks are. Each new epoch is sealed for those edges of its domain that stay, up to [`EDGES_AT_ONCE`]. The
+/// others get it from the new node once it leads.
 fn replace_active_epochs(
     plan: &Plan<'_>,
     state: &State,
@@ -475,14 +537,18 @@ fn replace_active_epochs(
     withdrawals: &mut Withdrawals,
 ) -> Result<Vec<Write>> {
     let stays = |record: &NodeRecord| !plan.new_cluster && record.role == NodeRole::Edge && record.revoked.is_none();
-    let edges = registry.iter().filter(|(edge, record)| stays(record) && !withdrawals.nodes.contains(edge)).take(EDGES_AT_ONCE);
-    let mut recipients = vec![(EnvelopeHolder::Recovery, seal::Recipient::Recovery, plan.recovery.opening().public().clone())];
+    let edges =
+        registry.iter().filter(|(edge, record)| stays(record) && !withdrawals.nodes.contains(edge)).take(EDGES_AT_ONCE);
+    let mut recipients =
+        vec![(EnvelopeHolder::Recovery, seal::Recipient::Recovery, plan.recovery.opening().public().clone())];
     recipients.extend(edges.filter_map(|(edge, record)| {
-        let key = NodePublicKey::decode(withdrawals.keys.get(edge).map_or(&record.envelope_key, |new| &new.envelope_key)).ok()?;
+        let key =
+            NodePublicKey::decode(withdrawals.keys.get(edge).map_or(&record.envelope_key, |new| &new.envelope_key))
+                .ok()?;
         Some((EnvelopeHolder::Node(*edge), seal::Recipient::Node(*edge), key))
     }));
-    // Leave out a random count of numbers. An edge that has a key accepts no other key for the same number. The cluster may have used the
-    // next numbers after the backup was saved, in a revocation or in another restore.
+    // Leave out a random count of numbers. An edge that has a key accepts no other key for the same number. The cluster
+    // may have used the next numbers after the backup was saved, in a revocation or in another restore.
     let [one, two, ..] = OsEntropy.id();
     let spared = 1000 + u32::from(u16::from_le_bytes([one, two]));
     let mut writes = Vec::new();
@@ -492,21 +558,28 @@ fn replace_active_epochs(
         if before.state != KekState::Active {
             continue;
         }
-        // A node cannot hold one more open epoch. The leader will remove epochs that nothing needs, and then there is room.
+        // A node cannot hold one more open epoch. The leader will remove epochs that nothing needs, and then there is
+        // room.
         if open >= OPEN_EPOCHS_MAX {
             let domain = &before.domain;
             withdrawals.left.insert(format!(
-                "key domain {domain} got no new KEK because the key epoch limit is reached: run `cinnabar key rotate kek` before you write"
+                "key domain {domain} got no new KEK because the key epoch limit is reached: run `cinnabar key \
+                 rotate kek` before you write"
             ));
             // A node that holds an active epoch could not be revoked without a new one.
-            let envelope =
-                |node: &NodeId| TypedKey::Envelope { domain: domain.clone(), epoch: before.n, recipient: EnvelopeHolder::Node(*node) };
+            let envelope = |node: &NodeId| TypedKey::Envelope {
+                domain: domain.clone(),
+                epoch: before.n,
+                recipient: EnvelopeHolder::Node(*node),
+            };
             writes.extend(withdrawals.nodes.iter().map(|node| Write { key: envelope(node).encode(), value: None }));
             continue;
         }
-        let newest = epochs.iter().filter(|epoch| epoch.record.domain == before.domain).map(|epoch| epoch.record.n.get()).max();
+        let newest =
+            epochs.iter().filter(|epoch| epoch.record.domain == before.domain).map(|epoch| epoch.record.n.get()).max();
         let followed = plan.followed.active_kek_epoch(&before.domain)?.map(|epoch| epoch.n.get());
-        let n = newest.max(followed).unwrap_or_default().checked_add(spared).context("key epoch numbers are exhausted")?;
+        let n =
+            newest.max(followed).unwrap_or_default().checked_add(spared).context("key epoch numbers are exhausted")?;
         let n = KekEpoch::new(n);
         let kek = seal::Kek::generate(&OsEntropy);
         let name = KekName { cluster: plan.cluster, domain: &before.domain, epoch: n };
@@ -532,7 +605,12 @@ fn replace_active_epochs(
     Ok(writes)
 }
 
-fn seal_epochs(plan: &Plan<'_>, (node, to): (NodeId, &NodePublicKey), root: Option<&FileRoot>, epochs: &[Epoch]) -> Result<Vec<Write>> {
+fn seal_epochs(
+    plan: &Plan<'_>,
+    (node, to): (NodeId, &NodePublicKey),
+    root: Option<&FileRoot>,
+    epochs: &[Epoch],
+) -> Result<Vec<Write>> {
     let mut writes = Vec::new();
     for Epoch { record, kek } in epochs {
         let Some(kek) = kek else { continue };
@@ -542,7 +620,10 @@ fn seal_epochs(plan: &Plan<'_>, (node, to): (NodeId, &NodePublicKey), root: Opti
         let for_node = seal::seal_envelope(&OsEntropy, &name, node, to, kek)?;
         let mut envelopes = vec![(EnvelopeHolder::Node(node), for_node)];
         if let Some(root) = root {
-            envelopes.push((EnvelopeHolder::Root(root.root_key_id()), root.wrap_kek(&OsEntropy, &name, kek)?.as_bytes().to_vec()));
+            envelopes.push((
+                EnvelopeHolder::Root(root.root_key_id()),
+                root.wrap_kek(&OsEntropy, &name, kek)?.as_bytes().to_vec(),
+            ));
         }
         for (recipient, bytes) in envelopes {
             let key = TypedKey::Envelope { domain: domain.clone(), epoch: number, recipient };
@@ -552,7 +633,8 @@ fn seal_epochs(plan: &Plan<'_>, (node, to): (NodeId, &NodePublicKey), root: Opti
     Ok(writes)
 }
 
-/// Writes everything, with the certificate last. Without it the node does not start, so it can never run from an incomplete directory.
+/// Writes everything, with the certificate last. Without it the node does not start, so it can never run from an
+/// incomplete directory.
 fn write_node(config: &ControlConfig, layout: &Layout, store: &KeyStore, made: &RestoredNode) -> Result<()> {
     let data = &config.node.data_dir;
     RealDisk.create_dir_all(data).context("cannot write to the data directory")?;
@@ -564,13 +646,20 @@ fn write_node(config: &ControlConfig, layout: &Layout, store: &KeyStore, made: &
     write_checked_file(&layout.signers, format!("{}\n", made.begun.signed.statement.signer_set_hash).as_bytes())?;
     Peers::default().write(&layout.peers)?;
     begin_audit_log(config, made).context("cannot write the audit log")?;
-    consensus::seed(Arc::new(RealDisk), &data.join("raft"), made.node, &config.advertise().to_string(), &made.begun.state)
-        .context("cannot write the state")?;
+    consensus::seed(
+        Arc::new(RealDisk),
+        &data.join("raft"),
+        made.node,
+        &config.advertise().to_string(),
+        &made.begun.state,
+    )
+    .context("cannot write the state")?;
     Ok(write_checked_file(&layout.tls.cert, made.certificate.as_bytes())?)
 }
 
-/// Begins the audit log of the restored node. Its first entry is the new generation, and the withdrawals follow. The entries must be
-/// durable before the state that counts them. Older entries are in the logs of other nodes, and in exported files.
+/// Begins the audit log of the restored node. Its first entry is the new generation, and the withdrawals follow. The
+/// entries must be durable before the state that counts them. Older entries are in the logs of other nodes, and in
+/// exported files.
 fn begin_audit_log(config: &ControlConfig, made: &RestoredNode) -> Result<()> {
     let kept = AuditOptions {
         dir: config.node.data_dir.join("audit"),

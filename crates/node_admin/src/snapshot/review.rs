@@ -58,7 +58,9 @@ impl Review {
         let withdrawn = self.withdrawn.iter().map(|access| ("withdrawn", access));
         let rows: Vec<_> = self.trusted.iter().map(|access| ("trusted", access)).chain(withdrawn).collect();
         out.rows(&["will be", "kind", "name", "id", "reach"], &rows, |(fate, access)| {
-            [*fate, access.kind, &access.name, access.id.as_deref().unwrap_or("-"), &access.reach].map(str::to_owned).into()
+            [*fate, access.kind, &access.name, access.id.as_deref().unwrap_or("-"), &access.reach]
+                .map(str::to_owned)
+                .into()
         })?;
         self.to_check.iter().try_for_each(|change| out.line(&format!("to check: {change}")))
     }
@@ -81,7 +83,11 @@ fn count_kinds(all: &[Access]) -> String {
         let named = if kind == EDGE { format!(" ({})", join_first(&names, NAMED_MAX)) } else { String::new() };
         (!names.is_empty()).then(|| format!("{} {kind}{}{named}", names.len(), if names.len() == 1 { "" } else { "s" }))
     };
-    if all.is_empty() { "nothing".to_owned() } else { KINDS.into_iter().filter_map(count).collect::<Vec<_>>().join(", ") }
+    if all.is_empty() {
+        "nothing".to_owned()
+    } else {
+        KINDS.into_iter().filter_map(count).collect::<Vec<_>>().join(", ")
+    }
 }
 
 fn list_access(state: &State, now: UnixMillis) -> Result<Vec<Access>> {
@@ -94,16 +100,25 @@ fn list_access(state: &State, now: UnixMillis) -> Result<Vec<Access>> {
         let (node, record) = node?;
         if record.role != NodeRole::Control && record.revoked.is_none() {
             let domains: Vec<_> = state.domains_of_node(node)?.iter().map(ToString::to_string).collect();
-            all.push(Access { kind: edge, name: record.name.to_string(), id: Some(node.to_string()), reach: domains.join(", ") });
+            all.push(Access {
+                kind: edge,
+                name: record.name.to_string(),
+                id: Some(node.to_string()),
+                reach: domains.join(", "),
+            });
         }
     }
-    for Operator { token, rights, .. } in list_operators(state)?.into_iter().filter(|operator| is_valid(operator.token.expires)) {
+    for Operator { token, rights, .. } in
+        list_operators(state)?.into_iter().filter(|operator| is_valid(operator.token.expires))
+    {
         let grants = rights.grants().iter().map(|grant| names.grant(grant)).collect::<Result<Vec<_>>>()?;
         all.push(of_token(operator_token, token.name.to_string(), token.token_id, grants.join(", ")));
     }
     for key in list_keys(state, Keyspace::Member) {
         let TypedKey::Member { member } = key else { continue };
-        let name = member.account.map_or_else(|| Ok(member.name.to_string()), |account| names.within(&member.name, account))?;
+        let name = member
+            .account
+            .map_or_else(|| Ok(member.name.to_string()), |account| names.within(&member.name, account))?;
         for grant in state.member(&member)?.map(|record| record.grants).unwrap_or_default() {
             all.push(Access { kind: role, name: name.clone(), id: None, reach: names.grant(&grant)? });
         }
@@ -150,7 +165,10 @@ pub(super) struct Names<'a>(pub(super) &'a State);
 
 impl Names<'_> {
     fn within(self, name: impl std::fmt::Display, account: AccountId) -> Result<String> {
-        Ok(format!("{name} in {}", self.0.account(account)?.map_or_else(|| account.to_string(), |record| record.name.to_string())))
+        Ok(format!(
+            "{name} in {}",
+            self.0.account(account)?.map_or_else(|| account.to_string(), |record| record.name.to_string())
+        ))
     }
 
     fn store(self, store: StoreId) -> Result<String> {
@@ -175,7 +193,9 @@ impl Names<'_> {
         let Some(record) = self.0.store(store)? else { return Ok(None) };
         let name = match secret {
             None => Some(format!("store {}", record.name)),
-            Some(secret) => self.0.secret(store, secret)?.map(|secret| format!("secret {}/{}", record.name, secret.name)),
+            Some(secret) => {
+                self.0.secret(store, secret)?.map(|secret| format!("secret {}/{}", record.name, secret.name))
+            }
         };
         name.map(|name| self.within(name, record.account)).transpose()
     }

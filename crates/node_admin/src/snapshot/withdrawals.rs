@@ -1,18 +1,19 @@
 //! Keeps withdrawals of access across a restore.
 //!
-//! A backup knows nothing of what was revoked after it. The operator names such edges and tokens, or gives the audit log since then. Each
-//! becomes an ordinary command, which is applied to the restored state before that is written. So the node never serves a state without
-//! them, and its audit log shows them.
+//! A backup knows nothing of what was revoked after it. The operator names such edges and tokens, or gives the audit
+//! log since then. Each becomes an ordinary command, which is applied to the restored state before that is written. So
+//! the node never serves a state without them, and its audit log shows them.
 //!
-//! An audit entry names what a command was about, but not always what it did: it has no scopes and no values. Such changes are listed for
-//! the operator to repeat. So are deletions of secrets, because a restore should not destroy data by itself.
+//! An audit entry names what a command was about, but not always what it did: it has no scopes and no values. Such
+//! changes are listed for the operator to repeat. So are deletions of secrets, because a restore should not destroy
+//! data by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail};
 use state::{
-    AuditEntry, Command, CommandBody, CommandKind, NodePublicKeys, Origin, Principal, RejectionKind, RolloutAction, RuleRef, State, TypedKey,
-    Write,
+    AuditEntry, Command, CommandBody, CommandKind, NodePublicKeys, Origin, Principal, RejectionKind, RolloutAction,
+    RuleRef, State, TypedKey, Write,
     record::{BoundTo, NodeRole, RolloutEvent},
 };
 use types::{ConsumerRef, LogIndex, NodeId, TokenId, UnixMillis};
@@ -37,7 +38,8 @@ pub(super) struct Withdrawals {
     with_new_tokens: BTreeSet<ConsumerRef>,
     /// These edges have joined by a pod's token after the backup, so the restored state does not know their machines.
     admitted_later: BTreeSet<NodeId>,
-    /// This is true from the entry on at which the exports differ. The next entry may then be of another history than the last.
+    /// This is true from the entry on at which the exports differ. The next entry may then be of another history than
+    /// the last.
     is_forked: bool,
 }
 
@@ -46,11 +48,14 @@ impl Withdrawals {
     pub(super) fn add_nodes(&mut self, state: &State, names: &[String]) -> Result<()> {
         let registry: Vec<_> = state.each_node().collect::<Result<_, _>>()?;
         for name in names {
-            let mut named = registry.iter().filter(|(node, record)| record.name.as_str() == name || node.to_string() == *name).peekable();
+            let mut named = registry
+                .iter()
+                .filter(|(node, record)| record.name.as_str() == name || node.to_string() == *name)
+                .peekable();
             if named.peek().is_none() {
                 bail!(
-                    "--revoke: the backup has no node {name}. Nodes that joined after the backup are rejected anyway. List the \
-                     edges with --dry-run"
+                    "--revoke: the backup has no node {name}. Nodes that joined after the backup are rejected \
+                     anyway. List the edges with --dry-run"
                 );
             }
             named.try_for_each(|(node, _)| self.add_revoked_node(state, *node))?;
@@ -58,13 +63,15 @@ impl Withdrawals {
         Ok(())
     }
 
-    /// Adds the nodes that a later state has revoked or removed, or that have new keys there. An audit export tells a revocation from a
-    /// removal, so it takes precedence.
+    /// Adds the nodes that a later state has revoked or removed, or that have new keys there. An audit export tells a
+    /// revocation from a removal, so it takes precedence.
     pub(super) fn add_later_state(&mut self, state: &State, later: &State) -> Result<()> {
         for node in state.each_node() {
             let (node, record) = node?;
             if let Some(later) = later.node(node)?.filter(|later| later.public_key != record.public_key) {
-                self.keys.entry(node).or_insert(NodePublicKeys { public_key: later.public_key, envelope_key: later.envelope_key });
+                self.keys
+                    .entry(node)
+                    .or_insert(NodePublicKeys { public_key: later.public_key, envelope_key: later.envelope_key });
             }
             let is_revoked = later.node_even_former(node)?.is_some_and(|later| later.revoked.is_some());
             if is_revoked && record.revoked.is_none() && !self.nodes.contains(&node) {
@@ -86,12 +93,16 @@ impl Withdrawals {
         self.add_node(state, node)
     }
 
-    /// A restore also revokes the edges that have only left. That must not bar their machines, so it forgets those first.
+    /// A restore also revokes the edges that have only left. That must not bar their machines, so it forgets those
+    /// first.
     pub(super) fn forget_machines(&self) -> impl Iterator<Item = Write> {
-        self.nodes.difference(&self.revoked).map(|node| Write { key: TypedKey::NodeMachine { node: *node }.encode(), value: None })
+        self.nodes
+            .difference(&self.revoked)
+            .map(|node| Write { key: TypedKey::NodeMachine { node: *node }.encode(), value: None })
     }
 
-    /// Adds the tokens that `--revoke-token` names. An error does not repeat the argument, which may be the token itself.
+    /// Adds the tokens that `--revoke-token` names. An error does not repeat the argument, which may be the token
+    /// itself.
     pub(super) fn add_tokens(&mut self, state: &State, names: &[String]) -> Result<()> {
         if names.is_empty() {
             return Ok(());
@@ -101,15 +112,22 @@ impl Withdrawals {
         for (place, name) in names.iter().enumerate() {
             let id = name.parse::<TokenId>().ok();
             let before = self.commands.len();
-            for operator in operators.iter().filter(|operator| Some(operator.token.token_id) == id || operator.token.name.as_str() == name)
+            for operator in operators
+                .iter()
+                .filter(|operator| Some(operator.token.token_id) == id || operator.token.name.as_str() == name)
             {
                 self.commands.push(CommandBody::RevokeOperatorToken { token: operator.token.token_id });
             }
             for token in consumers.iter().filter(|token| Some(token.token_id) == id) {
-                self.commands.push(CommandBody::RevokeConsumerToken { consumer: token.consumer.clone(), token: token.token_id });
+                self.commands
+                    .push(CommandBody::RevokeConsumerToken { consumer: token.consumer.clone(), token: token.token_id });
             }
             if self.commands.len() == before {
-                bail!("--revoke-token number {}: the backup has no token with this id or name. List the tokens with --dry-run", place + 1);
+                bail!(
+                    "--revoke-token number {}: the backup has no token with this id or name. List the tokens with \
+                     --dry-run",
+                    place + 1
+                );
             }
         }
         Ok(())
@@ -124,9 +142,9 @@ impl Withdrawals {
                 gap.end()
             ));
         }
-        self.left.extend(
-            later.fork.map(|fork| format!("the exports diverge at audit entry {fork}: revocations from every history are reapplied")),
-        );
+        self.left.extend(later.fork.map(|fork| {
+            format!("the exports diverge at audit entry {fork}: revocations from every history are reapplied")
+        }));
         for entry in later.done.values() {
             self.is_forked = later.fork.is_some_and(|fork| entry.sequence >= fork);
             self.add_withdrawal(state, entry)?;
@@ -158,9 +176,13 @@ impl Withdrawals {
                 self.cancel(role.map(|(member, grant)| CommandBody::RevokeRole { member, grant }).as_ref());
                 None
             }
-            CommandKind::DeleteIssuer => detail.identity.map(|identity| CommandBody::DeleteIssuer { issuer: identity.issuer }),
+            CommandKind::DeleteIssuer => {
+                detail.identity.map(|identity| CommandBody::DeleteIssuer { issuer: identity.issuer })
+            }
             CommandKind::DeleteRule => {
-                let rule = detail.identity.and_then(|identity| Some(RuleRef { issuer: identity.issuer, name: identity.rule? }));
+                let rule = detail
+                    .identity
+                    .and_then(|identity| Some(RuleRef { issuer: identity.issuer, name: identity.rule? }));
                 rule.map(|rule| CommandBody::DeleteRule { rule })
             }
             CommandKind::RevokeReadGrant => {
@@ -186,7 +208,8 @@ impl Withdrawals {
             CommandKind::Unbind | CommandKind::Bind => {
                 let Some((consumer, name)) = consumer.zip(target.binding.clone()) else { return Ok(()) };
                 let Some(saved) = state.binding(&consumer, &name)? else { return Ok(()) };
-                let bound = target.secrets.first().map(|secret| BoundTo::Secret(*secret)).or(target.store.map(BoundTo::Store));
+                let bound =
+                    target.secrets.first().map(|secret| BoundTo::Secret(*secret)).or(target.store.map(BoundTo::Store));
                 let unbind = Some(CommandBody::Unbind { consumer, name });
                 if bound == Some(saved.target.bound_to()) {
                     self.cancel(unbind.as_ref());
@@ -200,14 +223,17 @@ impl Withdrawals {
         Ok(())
     }
 
-    /// Stops the backup's rollouts that were taken back or paused later. Otherwise they would go on, and promote their values.
+    /// Stops the backup's rollouts that were taken back or paused later. Otherwise they would go on, and promote their
+    /// values.
     fn add_rollout_stops(&mut self, state: &State, entry: &AuditEntry) -> Result<()> {
         let Some(account) = entry.target.account else { return Ok(()) };
         for event in entry.detail.iter().flat_map(|detail| &detail.rollouts) {
             let (rollout, action, holds) = match event {
                 RolloutEvent::Ended { rollout, end } if !end.is_promotion() => (*rollout, RolloutAction::Abort, true),
                 RolloutEvent::Paused { rollout, .. } => (*rollout, RolloutAction::Pause, true),
-                RolloutEvent::Resumed { rollout, .. } | RolloutEvent::Ended { rollout, .. } => (*rollout, RolloutAction::Pause, false),
+                RolloutEvent::Resumed { rollout, .. } | RolloutEvent::Ended { rollout, .. } => {
+                    (*rollout, RolloutAction::Pause, false)
+                }
                 _ => continue,
             };
             let Some(record) = state.rollout(account, rollout)? else { continue };
@@ -227,19 +253,23 @@ impl Withdrawals {
         for (account, rollout) in state.list_running_rollouts() {
             let Some(record) = state.rollout(account, rollout)? else { continue };
             let place = Names(state).place(record.store, record.secrets.first().map(|(secret, _)| *secret))?;
-            self.left.extend(place.map(|place| format!("{place} is in a rollout: abort it if its value was rolled back after the backup")));
+            self.left.extend(place.map(|place| {
+                format!("{place} is in a rollout: abort it if its value was rolled back after the backup")
+            }));
         }
         Ok(())
     }
 
-    /// Drops a withdrawal, because the same access was given again later. One history must not cancel a withdrawal of another.
+    /// Drops a withdrawal, because the same access was given again later. One history must not cancel a withdrawal of
+    /// another.
     fn cancel(&mut self, withdrawal: Option<&CommandBody>) {
         if !self.is_forked {
             self.commands.retain(|body| Some(body) != withdrawal);
         }
     }
 
-    /// Below feature level 8, the entry of a roll names only the new token. So the old one is known only if the consumer had no other.
+    /// Below feature level 8, the entry of a roll names only the new token. So the old one is known only if the
+    /// consumer had no other.
     fn find_replaced_token(&mut self, state: &State, consumer: ConsumerRef) -> Result<Option<CommandBody>> {
         let revoke = |token| CommandBody::RevokeConsumerToken { consumer: consumer.clone(), token };
         let mut held: Vec<_> = state.consumer_tokens(&consumer)?.iter().map(|token| revoke(token.token_id)).collect();
@@ -249,8 +279,9 @@ impl Withdrawals {
         }
         if !held.is_empty() {
             let name = Names(state).consumer(&consumer)?;
-            self.left
-                .insert(format!("a token of {name} was rolled, but the audit log does not record which: specify it with --revoke-token"));
+            self.left.insert(format!(
+                "a token of {name} was rolled, but the audit log does not record which: specify it with --revoke-token"
+            ));
         }
         Ok(None)
     }
@@ -260,9 +291,10 @@ impl Withdrawals {
         let target = &entry.target;
         let names = Names(state);
         let change = match entry.action {
-            CommandKind::EditSecret | CommandKind::EditWithReminder | CommandKind::ChangeSecret | CommandKind::EditStore => {
-                "was edited: check its scopes"
-            }
+            CommandKind::EditSecret
+            | CommandKind::EditWithReminder
+            | CommandKind::ChangeSecret
+            | CommandKind::EditStore => "was edited: check its scopes",
             CommandKind::SetValue
             | CommandKind::SetValues
             | CommandKind::SetValuesByPlan
@@ -272,23 +304,30 @@ impl Withdrawals {
             CommandKind::DeleteSecrets | CommandKind::DeleteStore => "was deleted after the backup and is restored",
             CommandKind::Destroy => "or one of its versions was destroyed after the backup and is restored",
             CommandKind::MoveStore => "was moved to another key domain: move it again before you write to it",
-            CommandKind::DeployWorker | CommandKind::DeployKeepingSecrets | CommandKind::ChangeWorker | CommandKind::DeleteWorker => {
-                let workers = target.consumer.iter().map(|worker| names.consumer(worker)).collect::<Result<Vec<_>>>()?;
-                self.left.extend(
-                    workers.iter().map(|worker| format!("{worker} was deployed or deleted after the backup and has its previous bindings")),
-                );
+            CommandKind::DeployWorker
+            | CommandKind::DeployKeepingSecrets
+            | CommandKind::ChangeWorker
+            | CommandKind::DeleteWorker => {
+                let workers =
+                    target.consumer.iter().map(|worker| names.consumer(worker)).collect::<Result<Vec<_>>>()?;
+                self.left.extend(workers.iter().map(|worker| {
+                    format!("{worker} was deployed or deleted after the backup and has its previous bindings")
+                }));
                 return Ok(());
             }
             CommandKind::PutIssuer | CommandKind::EditIssuer => {
-                let issuer = entry.detail.iter().filter_map(|detail| detail.identity.as_ref()).map(|identity| &identity.issuer);
-                self.left.extend(
-                    issuer.map(|issuer| format!("the issuer {issuer} was added or replaced: check its keys, client secret and options")),
-                );
+                let issuer =
+                    entry.detail.iter().filter_map(|detail| detail.identity.as_ref()).map(|identity| &identity.issuer);
+                self.left.extend(issuer.map(|issuer| {
+                    format!("the issuer {issuer} was added or replaced: check its keys, client secret and options")
+                }));
                 return Ok(());
             }
             CommandKind::CreateRule | CommandKind::DeleteRule => {
                 let identity = entry.detail.as_ref().and_then(|detail| detail.identity.as_ref());
-                let Some((issuer, rule)) = identity.and_then(|identity| Some((&identity.issuer, identity.rule.as_ref()?))) else {
+                let Some((issuer, rule)) =
+                    identity.and_then(|identity| Some((&identity.issuer, identity.rule.as_ref()?)))
+                else {
                     return Ok(());
                 };
                 let note = format!("the rule {issuer}/{rule} was created after the backup: create it again");
@@ -304,26 +343,33 @@ impl Withdrawals {
                 self.admitted_later.extend(target.node.filter(|_| entry.action == CommandKind::AdmitEdge));
                 return Ok(());
             }
-            CommandKind::RevokeNode | CommandKind::RevokeLostNode | CommandKind::RemoveNode | CommandKind::LeaveCluster => {
+            CommandKind::RevokeNode
+            | CommandKind::RevokeLostNode
+            | CommandKind::RemoveNode
+            | CommandKind::LeaveCluster => {
                 if let Some(node) = target.node {
                     self.left.remove(&describe_join(node));
                     if entry.action == CommandKind::RevokeNode && self.admitted_later.contains(&node) {
                         self.left.insert(format!(
-                            "node {node} joined after the backup and was revoked, but its machine can join again: delete its \
-                             node in Kubernetes"
+                            "node {node} joined after the backup and was revoked, but its machine can join again: \
+                             delete its node in Kubernetes"
                         ));
                     }
                 }
                 return Ok(());
             }
             CommandKind::RotateAuthority => {
-                self.left.insert("the CA was rotated after the backup: edges that no longer trust the previous CA must rejoin".to_owned());
+                self.left.insert(
+                    "the CA was rotated after the backup: edges that no longer trust the previous CA must rejoin"
+                        .to_owned(),
+                );
                 return Ok(());
             }
             _ => return Ok(()),
         };
         let Some(store) = target.store else { return Ok(()) };
-        let secrets: Vec<_> = if target.secrets.is_empty() { vec![None] } else { target.secrets.iter().copied().map(Some).collect() };
+        let secrets: Vec<_> =
+            if target.secrets.is_empty() { vec![None] } else { target.secrets.iter().copied().map(Some).collect() };
         for secret in secrets {
             let left = if secret.is_some() { &mut self.left_of_secrets } else { &mut self.left };
             left.extend(names.place(store, secret)?.map(|place| format!("{place} {change}")));
@@ -333,10 +379,15 @@ impl Withdrawals {
 
     fn add_key_replacements(&mut self, state: &State) -> Result<()> {
         for (node, NodePublicKeys { public_key, envelope_key }) in std::mem::take(&mut self.keys) {
-            let Some(record) = state.node(node)?.filter(|record| record.revoked.is_none() && !self.nodes.contains(&node)) else { continue };
+            let Some(record) =
+                state.node(node)?.filter(|record| record.revoked.is_none() && !self.nodes.contains(&node))
+            else {
+                continue;
+            };
             if state.feature_level()? < CommandKind::ReplaceNodeKeys.level() {
                 self.left.insert(
-                    "nodes replaced their keys after the backup: the old keys are valid again until you run `cinnabar cluster level raise`"
+                    "nodes replaced their keys after the backup: the old keys are valid again until you run \
+                     `cinnabar cluster level raise`"
                         .to_owned(),
                 );
             } else if record.public_key != public_key {
@@ -352,27 +403,49 @@ impl Withdrawals {
         Ok(())
     }
 
-    /// Applies the withdrawals to the restored state, as its control node or the holder of the token with this hash. Returns their audit entries.
-    pub(super) fn apply(&mut self, state: &mut State, own: NodeId, token: [u8; 32], now: UnixMillis) -> Result<Vec<AuditEntry>> {
+    /// Applies the withdrawals to the restored state, as its control node or the holder of the token with this hash.
+    /// Returns their audit entries.
+    pub(super) fn apply(
+        &mut self,
+        state: &mut State,
+        own: NodeId,
+        token: [u8; 32],
+        now: UnixMillis,
+    ) -> Result<Vec<AuditEntry>> {
         self.add_key_replacements(state)?;
         // These nodes have no envelope of an active epoch, so their revocation needs no new one.
-        let nodes = self.nodes.iter().map(|node| CommandBody::RevokeNode { node: *node, epochs: Vec::new(), signer_set: None });
+        let nodes =
+            self.nodes.iter().map(|node| CommandBody::RevokeNode { node: *node, epochs: Vec::new(), signer_set: None });
         let bodies: Vec<_> = nodes.chain(self.commands.drain(..)).collect();
         let mut entries = Vec::new();
         for body in bodies {
-            let principal =
-                if body.kind() == CommandKind::ReplaceNodeKeys { Principal::Node { node: own } } else { Principal::Operator { token } };
+            let principal = if body.kind() == CommandKind::ReplaceNodeKeys {
+                Principal::Node { node: own }
+            } else {
+                Principal::Operator { token }
+            };
             match state.rehearse_body(principal, &body, now)? {
                 Ok(()) => {}
                 // It came after the backup, or an earlier withdrawal has taken it along.
                 Err(rejection) if rejection.kind == RejectionKind::NotFound => continue,
                 // Another history has ended the rollout, too.
-                Err(rejection) if rejection.kind == RejectionKind::Precondition && body.kind() == CommandKind::SteerRollout => continue,
+                Err(rejection)
+                    if rejection.kind == RejectionKind::Precondition && body.kind() == CommandKind::SteerRollout =>
+                {
+                    continue;
+                }
                 Err(rejection) => bail!("cannot reapply {}: {rejection}", body.kind()),
             }
             let origin = Origin { peer: "offline".to_owned(), request: String::new() };
-            let command =
-                Command { level: state.feature_level()?, principal, stamp: now, request: None, origin, modifiers: Vec::new(), body };
+            let command = Command {
+                level: state.feature_level()?,
+                principal,
+                stamp: now,
+                request: None,
+                origin,
+                modifiers: Vec::new(),
+                body,
+            };
             let applied = state.apply(LogIndex::new(state.applied_index().get() + 1), &command)?;
             applied.result.ok().with_context(|| format!("cannot reapply {}", command.body.kind()))?;
             entries.extend(applied.audit);

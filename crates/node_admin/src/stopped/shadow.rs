@@ -1,7 +1,8 @@
 //! A disk that reads real files, and keeps every change in memory.
 //!
-//! Opening a log repairs it: it cuts a torn end, writes its last block again, and removes leftovers. The last copy of a cluster must not be
-//! changed by the command that rescues it, and may lie on a disk that is mounted read-only. So the usual code opens it through this disk.
+//! Opening a log repairs it: it cuts a torn end, writes its last block again, and removes leftovers. The last copy of a
+//! cluster must not be changed by the command that rescues it, and may lie on a disk that is mounted read-only. So the
+//! usual code opens it through this disk.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -100,7 +101,10 @@ impl DiskFile for ShadowFile {
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let content = self.0.lock();
-        let end = offset.checked_add(buffer.len() as u64).filter(|end| *end <= content.len).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let end = offset
+            .checked_add(buffer.len() as u64)
+            .filter(|end| *end <= content.len)
+            .ok_or(io::ErrorKind::UnexpectedEof)?;
         let (of_real, beyond) = buffer.split_at_mut(content.real_len.min(end).saturating_sub(offset) as usize);
         content.real.iter().try_for_each(|real| real.read_exact_at(of_real, offset))?;
         beyond.fill(0);
@@ -108,7 +112,8 @@ impl DiskFile for ShadowFile {
             let from = offset.max(*at);
             let to = end.min(at + bytes.len() as u64);
             if from < to {
-                buffer[(from - offset) as usize..(to - offset) as usize].copy_from_slice(&bytes[(from - at) as usize..(to - at) as usize]);
+                buffer[(from - offset) as usize..(to - offset) as usize]
+                    .copy_from_slice(&bytes[(from - at) as usize..(to - at) as usize]);
             }
         }
         Ok(())

@@ -12,8 +12,8 @@ use super::{ByteSize, Fault, check_range, check_range_ms, units::duration};
 pub struct AccessLogConfig {
     /// Write the access log if this node serves lookups. `secret usage` and rollouts work without it.
     pub enabled: bool,
-    /// Directory for the log files, or `"-"` for stdout. Defaults to the systemd unit's `LogsDirectory`, or else to `access-log` in
-    /// `node.data_dir`.
+    /// Directory for the log files, or `"-"` for stdout. Defaults to the systemd unit's `LogsDirectory`, or else to
+    /// `access-log` in `node.data_dir`.
     ///
     /// Example: `"/var/log/cinnabar-edge"`
     #[serde(skip_serializing_if = "Option::is_none")]

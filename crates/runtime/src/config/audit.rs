@@ -10,8 +10,8 @@ use super::{ByteSize, DurationOrNever, Fault, check_range};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AuditConfig {
-    /// Maximum size of the audit log. Above it, the oldest entries are deleted, one sixteenth of the log at a time. 1 GiB holds about three
-    /// million entries.
+    /// Maximum size of the audit log. Above it, the oldest entries are deleted, one sixteenth of the log at a time. 1
+    /// GiB holds about three million entries.
     pub bytes_max: ByteSize,
     /// Maximum age of an entry. With `"never"`, only the size limit applies.
     pub age_max: DurationOrNever,

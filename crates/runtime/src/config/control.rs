@@ -11,8 +11,9 @@ use serde::{Deserialize, Serialize};
 use types::{NodeId, NodeName};
 
 use super::{
-    AccessLogConfig, AuditConfig, ByteSize, Checks, ConnectionLimits, DashboardConfig, DurationOrNever, Fault, HostPort, Join,
-    KeeperConfig, LogConfig, Node, PeerRule, Rates, Shutdown, SnapshotsConfig, TlsFiles, UnixListen, check_range, check_range_ms,
+    AccessLogConfig, AuditConfig, ByteSize, Checks, ConnectionLimits, DashboardConfig, DurationOrNever, Fault,
+    HostPort, Join, KeeperConfig, LogConfig, Node, PeerRule, Rates, Shutdown, SnapshotsConfig, TlsFiles, UnixListen,
+    check_range, check_range_ms,
     keepers::check_keepers,
     sections::{check_names, identity_path, resolve_paths},
     units::duration,
@@ -55,7 +56,8 @@ pub struct ControlConfig {
     pub key_source: Vec<KeySource>,
 }
 
-/// Fetches an issuer's keys from a URL that requires a bearer token, such as the Kubernetes API server, instead of through OIDC discovery.
+/// Fetches an issuer's keys from a URL that requires a bearer token, such as the Kubernetes API server, instead of
+/// through OIDC discovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KeySource {
@@ -78,8 +80,8 @@ pub struct KeySource {
     pub ca_file: Option<PathBuf>,
 }
 
-/// Set `lookups.unix` or `lookups.grpc` to serve lookups from this control node. If the node loses contact with the quorum, the same
-/// staleness limits apply as on an edge.
+/// Set `lookups.unix` or `lookups.grpc` to serve lookups from this control node. If the node loses contact with the
+/// quorum, the same staleness limits apply as on an edge.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ControlLookups {
@@ -133,7 +135,8 @@ impl Default for ControlLookups {
     }
 }
 
-/// A node to add to the registry at startup, unless it is already registered. Not needed for nodes that join with a token.
+/// A node to add to the registry at startup, unless it is already registered. Not needed for nodes that join with a
+/// token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Registered {
@@ -153,7 +156,8 @@ pub struct Registered {
     ///
     /// Example: `"/etc/cinnabar/nodes/edge-1.pem"`
     pub certificate: PathBuf,
-    /// Public key used to wrap key-encryption keys (KEKs) for the node. Required for an edge, and not allowed for a relay.
+    /// Public key used to wrap key-encryption keys (KEKs) for the node. Required for an edge, and not allowed for a
+    /// relay.
     ///
     /// Example: `"/etc/cinnabar/nodes/edge-1.pub"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -172,14 +176,17 @@ pub enum RegisteredRole {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ControlListen {
-    /// TLS listener (gRPC and REST) for operators, edges and other control nodes. Clients authenticate with a certificate or a token.
+    /// TLS listener (gRPC and REST) for operators, edges and other control nodes. Clients authenticate with a
+    /// certificate or a token.
     pub grpc: SocketAddr,
-    /// Address that other nodes and clients use to reach this node. Defaults to `listen.grpc`. Use a DNS name if the IP address may change.
+    /// Address that other nodes and clients use to reach this node. Defaults to `listen.grpc`. Use a DNS name if the IP
+    /// address may change.
     ///
     /// Example: `"control-1.example:7400"`
     #[serde(skip_serializing_if = "Option::is_none")]
     pub advertise: Option<HostPort>,
-    /// Plain HTTP listener for `/livez`, `/readyz` and `/metrics`. It is unauthenticated, so keep it on loopback or a private network.
+    /// Plain HTTP listener for `/livez`, `/readyz` and `/metrics`. It is unauthenticated, so keep it on loopback or a
+    /// private network.
     pub health: SocketAddr,
 }
 
@@ -189,17 +196,18 @@ pub struct ControlCertificates {
     /// Lifetime of the certificates that this node issues. Nodes renew a certificate after two thirds of its lifetime.
     #[serde(with = "duration")]
     pub lifetime: Duration,
-    /// Additional DNS names and IP addresses (SANs) for this node's certificate. The host in `listen.advertise` is always included.
+    /// Additional DNS names and IP addresses (SANs) for this node's certificate. The host in `listen.advertise` is
+    /// always included.
     pub names: Vec<String>,
 }
 
-/// Key files, which must all have mode 0600. Relative paths are resolved against `node.data_dir`. With a `[[keeper]]`, `keys.signing` and
-/// `keys.node` are stored in the encrypted key file instead.
+/// Key files, which must all have mode 0600. Relative paths are resolved against `node.data_dir`. With a `[[keeper]]`,
+/// `keys.signing` and `keys.node` are stored in the encrypted key file instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ControlKeys {
-    /// Root key, which encrypts the other keys. It exists only on the node that bootstrapped or restored the cluster, and is not created
-    /// with a `[[keeper]]`. It can decrypt every value, so move it offline after the first start.
+    /// Root key, which encrypts the other keys. It exists only on the node that bootstrapped or restored the cluster,
+    /// and is not created with a `[[keeper]]`. It can decrypt every value, so move it offline after the first start.
     pub root: PathBuf,
     /// Private key that signs everything sent to edges.
     pub signing: PathBuf,
@@ -210,30 +218,31 @@ pub struct ControlKeys {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Voters {
-    /// Interval between leader heartbeats. It must exceed the round-trip time between any two control nodes. Use the same value on all of
-    /// them. A leader that is silent for three intervals is replaced.
+    /// Interval between leader heartbeats. It must exceed the round-trip time between any two control nodes. Use the
+    /// same value on all of them. A leader that is silent for three intervals is replaced.
     #[serde(with = "duration")]
     pub heartbeat: Duration,
-    /// Interval between background checks of this node's Raft log and snapshot files, from 1 second to 30 days. A check reads 8 MiB per
-    /// second on average, and replaces corrupt files.
+    /// Interval between background checks of this node's Raft log and snapshot files, from 1 second to 30 days. A check
+    /// reads 8 MiB per second on average, and replaces corrupt files.
     #[serde(with = "duration")]
     pub scrub_every: Duration,
-    /// Address overrides for other control nodes, by name. Needed only if so many addresses have changed that the nodes cannot find each
-    /// other. Remove it once `cinnabar cluster status` shows the new addresses.
+    /// Address overrides for other control nodes, by name. Needed only if so many addresses have changed that the nodes
+    /// cannot find each other. Remove it once `cinnabar cluster status` shows the new addresses.
     ///
     /// Example: `{ control-2 = "10.0.0.12:7400", control-3 = "10.0.0.13:7400" }`
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub moved: BTreeMap<NodeName, HostPort>,
 }
 
-/// These settings are read once, by the node that bootstraps the cluster. Changing them later or on another node has no effect.
+/// These settings are read once, by the node that bootstraps the cluster. Changing them later or on another node has no
+/// effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct NewCluster {
     /// How long an edge keeps serving lookups while the control plane is unreachable. `"never"` means no limit.
     pub edge_offline_max: DurationOrNever,
-    /// How long a control node keeps accepting operator tokens after losing contact with the quorum. During this time it shows only local
-    /// information and rejects writes.
+    /// How long a control node keeps accepting operator tokens after losing contact with the quorum. During this time
+    /// it shows only local information and rejects writes.
     #[serde(with = "duration")]
     pub lease: Duration,
 }
@@ -251,8 +260,8 @@ pub struct ControlLimits {
     pub snapshots_sent_max: usize,
     /// Size of each Raft log segment file.
     pub log_segment_bytes: ByteSize,
-    /// Number of log entries between Raft snapshots. Each snapshot contains the whole state, so the interval is up to eight times longer
-    /// when the state is large. It is shorter when the log grows quickly in bytes.
+    /// Number of log entries between Raft snapshots. Each snapshot contains the whole state, so the interval is up to
+    /// eight times longer when the state is large. It is shorter when the log grows quickly in bytes.
     pub snapshot_entries: u64,
     /// Maximum number of decrypted data keys cached in memory.
     pub deks_cached_max: usize,
@@ -276,7 +285,12 @@ const HEALTH_PORT: u16 = 7401;
 impl Default for ControlConfig {
     fn default() -> Self {
         Self {
-            node: Node { id: None, name: node_name("control-1"), data_dir: "/var/lib/cinnabar/control".into(), cluster: None },
+            node: Node {
+                id: None,
+                name: node_name("control-1"),
+                data_dir: "/var/lib/cinnabar/control".into(),
+                cluster: None,
+            },
             listen: ControlListen::default(),
             join: Join::default(),
             tls: TlsFiles::default(),
@@ -317,15 +331,20 @@ impl ControlConfig {
         let mut own = self.clone();
         let host = self.advertise().host().to_owned();
         // A URL with this node's host does not lead to the others.
-        let is_own =
-            |url: &mut String| url.split(['/', '[', ']']).chain(url.split(['/', ':'])).any(|part| part.eq_ignore_ascii_case(&host));
+        let is_own = |url: &mut String| {
+            url.split(['/', '[', ']']).chain(url.split(['/', ':'])).any(|part| part.eq_ignore_ascii_case(&host))
+        };
         own.dashboard.iter_mut().for_each(|dashboard| drop(dashboard.url.take_if(is_own)));
         let mut shared = flatten(&own);
         let defaults = flatten(&Self::default());
         shared.retain(|section, keys| {
-            let Some(keys) = keys.as_table_mut().filter(|_| Self::SHARED_SECTIONS.contains(&section)) else { return false };
+            let Some(keys) = keys.as_table_mut().filter(|_| Self::SHARED_SECTIONS.contains(&section)) else {
+                return false;
+            };
             let defaults = defaults.get(section);
-            keys.retain(|key, value| !LOCAL_KEYS.contains(&key) && defaults.and_then(|defaults| defaults.get(key)) != Some(value));
+            keys.retain(|key, value| {
+                !LOCAL_KEYS.contains(&key) && defaults.and_then(|defaults| defaults.get(key)) != Some(value)
+            });
             !keys.is_empty()
         });
         shared.to_string()
@@ -371,7 +390,11 @@ impl Default for ControlListen {
 
 impl Default for ControlKeys {
     fn default() -> Self {
-        Self { root: identity_path("root.key"), signing: identity_path("signing.key"), node: identity_path("envelope.key") }
+        Self {
+            root: identity_path("root.key"),
+            signing: identity_path("signing.key"),
+            node: identity_path("envelope.key"),
+        }
     }
 }
 
@@ -415,12 +438,15 @@ pub(super) const LOG_SEGMENT_BYTES_MAX: ByteSize = ByteSize::from_mib(2048);
 pub(super) const CHANGE_SET_BYTES_MAX: u64 = 8 << 20;
 
 impl Checks for ControlConfig {
-    const NEEDED: Option<(&'static str, &'static str)> =
-        Some(("node", "is missing. Add a [node] section with `name` and `data_dir`, as in the sample deploy/control.toml"));
+    const NEEDED: Option<(&'static str, &'static str)> = Some((
+        "node",
+        "is missing. Add a [node] section with `name` and `data_dir`, as in the sample deploy/control.toml",
+    ));
 
     fn doubts(&self) -> Vec<String> {
         let cannot_join = self.join.token_file.is_some() && self.join.endpoints.is_empty();
-        let doubt = "join.endpoints is empty, so this node cannot join a cluster: list existing control nodes as HOST:PORT";
+        let doubt =
+            "join.endpoints is empty, so this node cannot join a cluster: list existing control nodes as HOST:PORT";
         cannot_join.then(|| doubt.to_owned()).into_iter().chain(super::peers::find_unknown_users(&self.peer)).collect()
     }
 
@@ -442,7 +468,8 @@ impl Checks for ControlConfig {
         if self.listen.grpc.ip().is_unspecified() && self.listen.advertise.is_none() {
             return Err((
                 "listen.advertise",
-                "is required because listen.grpc is a wildcard address: set it to the HOST:PORT that other nodes use to reach this node"
+                "is required because listen.grpc is a wildcard address: set it to the HOST:PORT that other nodes \
+                 use to reach this node"
                     .into(),
             ));
         }
@@ -454,7 +481,10 @@ impl Checks for ControlConfig {
         if let Some(offline) = self.cluster.edge_offline_max.duration()
             && offline < self.cluster.lease
         {
-            return Err(("cluster.edge_offline_max", "is shorter than cluster.lease; it must be at least as long".into()));
+            return Err((
+                "cluster.edge_offline_max",
+                "is shorter than cluster.lease; it must be at least as long".into(),
+            ));
         }
         let limits = &self.limits;
         check_range("limits.proposals_queued_max", limits.proposals_queued_max, 1, 1 << 20)?;
@@ -466,7 +496,12 @@ impl Checks for ControlConfig {
         )?;
         check_range("limits.subscribers_max", limits.subscribers_max, 1, 1 << 20)?;
         check_range("limits.snapshots_sent_max", limits.snapshots_sent_max, 1, 1 << 10)?;
-        check_range("limits.log_segment_bytes", limits.log_segment_bytes, ByteSize::from_mib(1), LOG_SEGMENT_BYTES_MAX)?;
+        check_range(
+            "limits.log_segment_bytes",
+            limits.log_segment_bytes,
+            ByteSize::from_mib(1),
+            LOG_SEGMENT_BYTES_MAX,
+        )?;
         check_range("limits.snapshot_entries", limits.snapshot_entries, 100, 1 << 32)?;
         check_range("limits.deks_cached_max", limits.deks_cached_max, 1, 1 << 24)?;
         for node in &self.register {

@@ -9,18 +9,20 @@ use serde::{Deserialize, Serialize};
 
 use super::{Fault, units::is_host};
 
-/// Add this section to enable the dashboard. Provide your own TLS certificate: browsers do not trust the cluster CA, and you must not add
-/// it to their trust stores. The `[connections]` limits also apply to this listener.
+/// Add this section to enable the dashboard. Provide your own TLS certificate: browsers do not trust the cluster CA,
+/// and you must not add it to their trust stores. The `[connections]` limits also apply to this listener.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DashboardConfig {
-    /// Dashboard listen address. Without `cert`, it serves plain HTTP and must be a loopback address, for use behind a proxy or `ssh -L`.
+    /// Dashboard listen address. Without `cert`, it serves plain HTTP and must be a loopback address, for use behind a
+    /// proxy or `ssh -L`.
     ///
     /// Example: `"0.0.0.0:7443"`
     pub listen: SocketAddr,
-    /// External URL of the dashboard, without a path. Requests for any other origin are rejected. Use the same URL on all control nodes so
-    /// that sessions survive a failover. Use a dedicated host name, because browsers send the session cookie to every port on the host.
-    /// Required with TLS; otherwise it defaults to `http://` followed by `listen`.
+    /// External URL of the dashboard, without a path. Requests for any other origin are rejected. Use the same URL on
+    /// all control nodes so that sessions survive a failover. Use a dedicated host name, because browsers send the
+    /// session cookie to every port on the host. Required with TLS; otherwise it defaults to `http://` followed by
+    /// `listen`.
     ///
     /// Example: `"https://secrets.example.com:7443"`
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -48,33 +50,44 @@ impl DashboardConfig {
         let url = self.url.clone().unwrap_or_else(|| format!("http://{bound}"));
         let reject = |problem: &str| ("dashboard.url", problem.to_owned());
         let url = WebOrigin::parse(&url).ok_or_else(|| {
-            reject("must be https://HOST or https://HOST:PORT without a path, such as \"https://secrets.example.com:7443\"")
+            reject(
+                "must be https://HOST or https://HOST:PORT without a path, such as \
+                 \"https://secrets.example.com:7443\"",
+            )
         })?;
         match (url.is_https, self.cert.is_some()) {
             (false, true) => Err(reject("must begin with https://, because dashboard.cert is set")),
-            (false, false) if !url.is_loopback => {
-                Err(reject("may begin with http:// only for localhost or a loopback address; behind a proxy, use the proxy's https:// URL"))
-            }
+            (false, false) if !url.is_loopback => Err(reject(
+                "may begin with http:// only for localhost or a loopback address; behind a proxy, use the proxy's \
+                 https:// URL",
+            )),
             _ => Ok(url.text),
         }
     }
 
     /// `taken` are the node's other addresses.
     pub(super) fn check(&self, taken: impl IntoIterator<Item = SocketAddr>) -> Result<(), Fault> {
-        let overlaps =
-            |other: SocketAddr| other.ip() == self.listen.ip() || other.ip().is_unspecified() || self.listen.ip().is_unspecified();
+        let overlaps = |other: SocketAddr| {
+            other.ip() == self.listen.ip() || other.ip().is_unspecified() || self.listen.ip().is_unspecified()
+        };
         if taken.into_iter().any(|other| other.port() != 0 && other.port() == self.listen.port() && overlaps(other)) {
-            return Err(("dashboard.listen", "conflicts with listen.grpc, listen.health or lookups.grpc; use another port".into()));
+            return Err((
+                "dashboard.listen",
+                "conflicts with listen.grpc, listen.health or lookups.grpc; use another port".into(),
+            ));
         }
         let (key, problem) = match (&self.cert, &self.key) {
             (Some(_), None) => ("dashboard.key", "is missing: set it to the private key for dashboard.cert"),
             (None, Some(_)) => ("dashboard.cert", "is missing: set it to the certificate for dashboard.key"),
             (Some(cert), _) if !cert.is_absolute() => ("dashboard.cert", "must be an absolute path"),
             (_, Some(key)) if !key.is_absolute() => ("dashboard.key", "must be an absolute path"),
-            (Some(_), _) if self.url.is_none() => ("dashboard.url", "is missing: set it to the https:// URL that matches the certificate"),
-            (None, None) if !self.listen.ip().is_loopback() => {
-                ("dashboard.listen", "is not on loopback, so it needs TLS: set dashboard.cert and dashboard.key, or listen on 127.0.0.1")
+            (Some(_), _) if self.url.is_none() => {
+                ("dashboard.url", "is missing: set it to the https:// URL that matches the certificate")
             }
+            (None, None) if !self.listen.ip().is_loopback() => (
+                "dashboard.listen",
+                "is not on loopback, so it needs TLS: set dashboard.cert and dashboard.key, or listen on 127.0.0.1",
+            ),
             // The port is not known yet, and only a port of 0 could be refused.
             _ => return self.origin(SocketAddr::new(self.listen.ip(), 1)).map(drop),
         };
@@ -103,7 +116,9 @@ impl WebOrigin {
             None => (rest, usual_port),
         };
         let (host, is_loopback) = match host.strip_prefix('[') {
-            Some(inside) => inside.strip_suffix(']')?.parse::<Ipv6Addr>().ok().map(|ip| (format!("[{ip}]"), ip.is_loopback()))?,
+            Some(inside) => {
+                inside.strip_suffix(']')?.parse::<Ipv6Addr>().ok().map(|ip| (format!("[{ip}]"), ip.is_loopback()))?
+            }
             None if host.contains(':') || !is_host(host) => return None,
             None => {
                 let is_local_name = host == "localhost" || host.ends_with(".localhost");
@@ -145,7 +160,16 @@ mod tests {
 
     #[test]
     fn dashboard_that_is_unsafe_or_incomplete_is_rejected_by_key() {
-        for url in ["a.example", "ftp://a", "https://", "https://a/b", "https://a?b", "https://u@a", "https://a:0", "http://a.example"] {
+        for url in [
+            "a.example",
+            "ftp://a",
+            "https://",
+            "https://a/b",
+            "https://a?b",
+            "https://u@a",
+            "https://a:0",
+            "http://a.example",
+        ] {
             assert_eq!(judge(&format!("{LOCAL}url = '{url}'")), "dashboard.url", "{url}");
         }
         for (text, key) in [

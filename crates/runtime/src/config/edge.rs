@@ -10,8 +10,9 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccessLogConfig, ByteSize, Checks, ConnectionLimits, ConsumerPattern, DurationOrNever, Fault, FileMode, HostPort, Join, KeeperConfig,
-    LogConfig, Node, PeerRule, RelayConfig, Shutdown, TlsFiles, UnitRule, UnixListen, check_range, check_range_ms,
+    AccessLogConfig, ByteSize, Checks, ConnectionLimits, ConsumerPattern, DurationOrNever, Fault, FileMode, HostPort,
+    Join, KeeperConfig, LogConfig, Node, PeerRule, RelayConfig, Shutdown, TlsFiles, UnitRule, UnixListen, check_range,
+    check_range_ms,
     control::{CHANGE_SET_BYTES_MAX, LOG_SEGMENT_BYTES_MAX, node_name, without_last_dot},
     keepers::check_keepers,
     sections::{MAX_WAIT_MS, check_names, identity_path, resolve_paths, socket_mode},
@@ -51,13 +52,14 @@ pub struct EdgeConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ControlPlane {
-    /// Control node addresses, tried in order. The edge checks each server against its replica of the node registry. If `relays` is set,
-    /// these addresses are only a fallback and this key has no default.
+    /// Control node addresses, tried in order. The edge checks each server against its replica of the node registry. If
+    /// `relays` is set, these addresses are only a fallback and this key has no default.
     pub endpoints: Vec<HostPort>,
-    /// Also connect to the other control nodes in the edge's replica, at the addresses they advertise. Disable this if the edge must use
-    /// only `endpoints`, such as a load balancer. It has no effect if `endpoints` is empty.
+    /// Also connect to the other control nodes in the edge's replica, at the addresses they advertise. Disable this if
+    /// the edge must use only `endpoints`, such as a load balancer. It has no effect if `endpoints` is empty.
     pub discover: bool,
-    /// Relay addresses, in order of preference. The edge replicates from the first working relay and reaches the control nodes through it.
+    /// Relay addresses, in order of preference. The edge replicates from the first working relay and reaches the
+    /// control nodes through it.
     pub relays: Vec<HostPort>,
     /// Initial reconnect delay. It doubles after each failed attempt, with jitter.
     #[serde(with = "duration")]
@@ -65,8 +67,8 @@ pub struct ControlPlane {
     /// Maximum reconnect delay.
     #[serde(with = "duration")]
     pub reconnect_max: Duration,
-    /// The edge fails over from an unresponsive or lagging upstream within this time, if another upstream has newer data. A healthy
-    /// upstream sends a checkpoint every second.
+    /// The edge fails over from an unresponsive or lagging upstream within this time, if another upstream has newer
+    /// data. A healthy upstream sends a checkpoint every second.
     #[serde(with = "duration")]
     pub silence_max: Duration,
     /// How often the edge reports who reads and holds which secrets. `"never"` disables these reports.
@@ -78,13 +80,14 @@ pub struct ControlPlane {
 pub struct EdgeListen {
     /// UNIX socket for local services.
     pub unix: UnixListen,
-    /// UNIX socket from which systemd loads credentials. Without its socket unit, it is created only once a `[[unit]]` rule exists. It
-    /// serves only root, but that includes root in a container, so never mount its directory into one. If you include this section, also
-    /// set `mode`, which otherwise becomes 0660.
+    /// UNIX socket from which systemd loads credentials. Without its socket unit, it is created only once a `[[unit]]`
+    /// rule exists. It serves only root, but that includes root in a container, so never mount its directory into one.
+    /// If you include this section, also set `mode`, which otherwise becomes 0660.
     pub credentials: UnixListen,
     /// TLS listener (HTTP and gRPC) for services on other machines.
     pub grpc: SocketAddr,
-    /// Plain HTTP listener for `/livez`, `/readyz` and `/metrics`. It is unauthenticated, so keep it on loopback or a private network.
+    /// Plain HTTP listener for `/livez`, `/readyz` and `/metrics`. It is unauthenticated, so keep it on loopback or a
+    /// private network.
     pub health: SocketAddr,
     /// TLS listener for Vault's read-only KV API. It is off by default. Example: `"127.0.0.1:8200"`
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -109,15 +112,17 @@ impl VaultMounts {
             }
         }
         let both = self.kv2_mounts.iter().find(|mount| self.kv1_mounts.contains(mount));
-        both.map_or(Ok(()), |mount| Err(("vault.kv2_mounts", format!("contains {mount:?}, which is also in kv1_mounts"))))
+        both.map_or(Ok(()), |mount| {
+            Err(("vault.kv2_mounts", format!("contains {mount:?}, which is also in kv1_mounts")))
+        })
     }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct EdgeCertificates {
-    /// Additional DNS names and IP addresses (SANs) that services use to reach this edge. The certificate always includes the `listen.grpc`
-    /// address.
+    /// Additional DNS names and IP addresses (SANs) that services use to reach this edge. The certificate always
+    /// includes the `listen.grpc` address.
     pub names: Vec<String>,
 }
 
@@ -125,11 +130,11 @@ pub struct EdgeCertificates {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct EdgeKeys {
-    /// Private key that unwraps this edge's key-encryption keys (KEKs). The edge generates it before joining. The file must have mode 0600.
-    /// With a `[[keeper]]`, the key is stored in the encrypted key file instead.
+    /// Private key that unwraps this edge's key-encryption keys (KEKs). The edge generates it before joining. The file
+    /// must have mode 0600. With a `[[keeper]]`, the key is stored in the encrypted key file instead.
     pub node: PathBuf,
-    /// The control plane's initial public signing keys, which are the only ones that the edge trusts on first start. The edge writes this
-    /// file when it joins.
+    /// The control plane's initial public signing keys, which are the only ones that the edge trusts on first start.
+    /// The edge writes this file when it joins.
     pub signers: PathBuf,
 }
 
@@ -138,7 +143,8 @@ pub struct EdgeKeys {
 pub struct EdgeLimits {
     /// Memory limit for the replica's index. At the limit, the edge stays at its current position and raises an alert.
     pub index_bytes_max: ByteSize,
-    /// Memory limit for change sets received but not yet applied. At the limit, the edge pauses reading the replication stream.
+    /// Memory limit for change sets received but not yet applied. At the limit, the edge pauses reading the replication
+    /// stream.
     pub received_bytes_max: ByteSize,
     /// Size of each log segment file.
     pub log_segment_bytes: ByteSize,
@@ -170,7 +176,12 @@ const HEALTH_PORT: u16 = 7501;
 impl Default for EdgeConfig {
     fn default() -> Self {
         Self {
-            node: Node { id: None, name: node_name("edge-1"), data_dir: "/var/lib/cinnabar/edge".into(), cluster: None },
+            node: Node {
+                id: None,
+                name: node_name("edge-1"),
+                data_dir: "/var/lib/cinnabar/edge".into(),
+                cluster: None,
+            },
             control: ControlPlane::default(),
             listen: EdgeListen::default(),
             relay: None,
@@ -197,7 +208,10 @@ impl EdgeConfig {
     pub fn certificate_names(&self) -> Vec<String> {
         let addresses = BTreeSet::from_iter(self.listen.vault.iter().chain([&self.listen.grpc]).map(SocketAddr::ip));
         // Every certificate includes the loopback names, so they need not be requested.
-        let own = addresses.iter().filter(|address| !address.is_unspecified() && !address.is_loopback()).map(ToString::to_string);
+        let own = addresses
+            .iter()
+            .filter(|address| !address.is_unspecified() && !address.is_loopback())
+            .map(ToString::to_string);
         own.chain(self.certificates.names.iter().cloned()).map(without_last_dot).collect()
     }
 
@@ -264,7 +278,8 @@ impl Default for EdgeLimits {
             index_bytes_max: ByteSize::from_mib(1024),
             // 32 MiB, the size of four change sets of the maximum size.
             received_bytes_max: ByteSize::from_mib(32),
-            // An edge writes less than a voter. A purge deletes only whole segments, so at most this much is freed late.
+            // An edge writes less than a voter. A purge deletes only whole segments, so at most this much is freed
+            // late.
             log_segment_bytes: ByteSize::from_mib(16),
             // Replaying it at the start takes a few seconds at most.
             log_bytes_max: ByteSize::from_mib(256),
@@ -279,18 +294,22 @@ impl Default for EdgeLimits {
 }
 
 impl Checks for EdgeConfig {
-    const NEEDED: Option<(&'static str, &'static str)> =
-        Some(("node", "is missing. Add a [node] section with `name` and `data_dir`, as in the sample deploy/edge.toml"));
+    const NEEDED: Option<(&'static str, &'static str)> = Some((
+        "node",
+        "is missing. Add a [node] section with `name` and `data_dir`, as in the sample deploy/edge.toml",
+    ));
 
     fn drop_defaults(&mut self, file: &toml::Table) {
-        if !self.control.relays.is_empty() && file.get("control").and_then(|control| control.get("endpoints")).is_none() {
+        if !self.control.relays.is_empty() && file.get("control").and_then(|control| control.get("endpoints")).is_none()
+        {
             self.control.endpoints.clear();
         }
     }
 
     fn doubts(&self) -> Vec<String> {
         let default = ControlPlane::default().endpoints;
-        let doubt = || format!("control.endpoints is the default, so this edge looks for a control node at {}", default[0]);
+        let doubt =
+            || format!("control.endpoints is the default, so this edge looks for a control node at {}", default[0]);
         let rules = super::peers::find_unknown_users(&self.peer).chain(super::peers::find_shared_gateways(&self.peer));
         (self.control.endpoints == default).then(doubt).into_iter().chain(rules).collect()
     }
@@ -315,7 +334,11 @@ impl Checks for EdgeConfig {
             return Err(("listen.health", "conflicts with listen.grpc; use another port".into()));
         }
         self.relay.as_ref().map_or(Ok(()), |relay| relay.check(self))?;
-        if self.listen.vault.is_some_and(|vault| vault.port() != 0 && [self.listen.grpc, self.listen.health].contains(&vault)) {
+        if self
+            .listen
+            .vault
+            .is_some_and(|vault| vault.port() != 0 && [self.listen.grpc, self.listen.health].contains(&vault))
+        {
             return Err(("listen.vault", "conflicts with listen.grpc or listen.health; use another port".into()));
         }
         self.vault.check()?;
@@ -325,7 +348,10 @@ impl Checks for EdgeConfig {
             if !matches!(rule.consumer, ConsumerPattern::One(..)) {
                 return Err((
                     "unit.consumer",
-                    format!("is {} for {}; specify a single consumer, such as \"worker/shop\"", rule.consumer, rule.name),
+                    format!(
+                        "is {} for {}; specify a single consumer, such as \"worker/shop\"",
+                        rule.consumer, rule.name
+                    ),
                 ));
             }
         }
@@ -345,11 +371,14 @@ impl EdgeConfig {
     fn check_control(&self) -> Result<(), Fault> {
         let control = &self.control;
         if control.endpoints.is_empty() && control.relays.is_empty() {
-            let message = "is empty; list at least one control node, such as \"control-1.example:7400\", or a relay in control.relays";
+            let message = "is empty; list at least one control node, such as \"control-1.example:7400\", or a relay in \
+                 control.relays";
             return Err(("control.endpoints", message.into()));
         }
         let upstreams = control.upstreams();
-        if let Some(twice) = control.relays.iter().find(|relay| upstreams.iter().filter(|other| other == relay).count() > 1) {
+        if let Some(twice) =
+            control.relays.iter().find(|relay| upstreams.iter().filter(|other| other == relay).count() > 1)
+        {
             return Err((
                 "control.relays",
                 format!("contains {twice}, which is repeated here or in control.endpoints; remove the duplicate"),
@@ -369,10 +398,18 @@ impl EdgeConfig {
         let mib = ByteSize::from_mib(1);
         let most = ByteSize::from_bytes(1 << 40);
         check_range("limits.index_bytes_max", limits.index_bytes_max, mib, most)?;
-        check_range("limits.received_bytes_max", limits.received_bytes_max, ByteSize::from_bytes(2 * CHANGE_SET_BYTES_MAX), most)?;
+        check_range(
+            "limits.received_bytes_max",
+            limits.received_bytes_max,
+            ByteSize::from_bytes(2 * CHANGE_SET_BYTES_MAX),
+            most,
+        )?;
         check_range("limits.log_segment_bytes", limits.log_segment_bytes, mib, LOG_SEGMENT_BYTES_MAX)?;
         if limits.log_bytes_max < limits.log_segment_bytes {
-            return Err(("limits.log_bytes_max", "is smaller than limits.log_segment_bytes; it must fit at least one segment".into()));
+            return Err((
+                "limits.log_bytes_max",
+                "is smaller than limits.log_segment_bytes; it must fit at least one segment".into(),
+            ));
         }
         check_range("limits.table_cache_bytes", limits.table_cache_bytes, mib, most)?;
         check_range("limits.deks_cached_max", limits.deks_cached_max, 1, 1 << 24)?;

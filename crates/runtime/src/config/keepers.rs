@@ -11,31 +11,33 @@ use serde::{Deserialize, Serialize};
 
 use super::{Fault, check_range_ms, units::duration};
 
-/// Auto-unseal. A keeper encrypts the node's private keys at rest in `identity/keys.locked`, so that a stolen disk reveals no values.
-/// Without a keeper, the keys are stored unencrypted. After you add one, the next start encrypts the keys and deletes the plaintext files.
-/// Multiple keepers are tried in order, and any one of them can decrypt the file. `cinnabar keeper test` checks them without starting the
-/// node.
+/// Auto-unseal. A keeper encrypts the node's private keys at rest in `identity/keys.locked`, so that a stolen disk
+/// reveals no values. Without a keeper, the keys are stored unencrypted. After you add one, the next start encrypts the
+/// keys and deletes the plaintext files. Multiple keepers are tried in order, and any one of them can decrypt the file.
+/// `cinnabar keeper test` checks them without starting the node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KeeperConfig {
-    /// Identifies the keeper in the encrypted key file, logs and metrics. It may contain letters, digits, `-`, `_` and `.`.
+    /// Identifies the keeper in the encrypted key file, logs and metrics. It may contain letters, digits, `-`, `_` and
+    /// `.`.
     ///
     /// Example: `"hsm"`
     pub name: String,
-    /// `"pkcs11"` uses a key in an HSM. `"command"` runs a program that calls a TPM or KMS. `"file"` reads a key stored outside the data
-    /// disk.
+    /// `"pkcs11"` uses a key in an HSM. `"command"` runs a program that calls a TPM or KMS. `"file"` reads a key stored
+    /// outside the data disk.
     ///
     /// Example: `"pkcs11"`
     pub kind: KeeperKind,
-    /// For `"file"`: a file containing at least 32 random bytes, raw or as text. It must be readable only by the node's user; a mounted
-    /// file may also be group-readable. It must not be on the data disk.
+    /// For `"file"`: a file containing at least 32 random bytes, raw or as text. It must be readable only by the node's
+    /// user; a mounted file may also be group-readable. It must not be on the data disk.
     ///
     /// Example: `"/run/credentials/cinnabar-edge.service/keeper"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<PathBuf>,
-    /// For `"command"`: the program and its arguments. The node appends `wrap` or `unwrap` and a context of 32 hex digits. `wrap` reads 32
-    /// bytes from stdin and prints up to 4 KiB; `unwrap` does the reverse. Exit code 77 means that the credentials were rejected, and
-    /// disables retries until the node restarts. The last line of stderr appears in the log and in `/readyz`.
+    /// For `"command"`: the program and its arguments. The node appends `wrap` or `unwrap` and a context of 32 hex
+    /// digits. `wrap` reads 32 bytes from stdin and prints up to 4 KiB; `unwrap` does the reverse. Exit code 77 means
+    /// that the credentials were rejected, and disables retries until the node restarts. The last line of stderr
+    /// appears in the log and in `/readyz`.
     ///
     /// Example: `["/usr/share/cinnabar/keepers/tpm"]`
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -55,14 +57,14 @@ pub struct KeeperConfig {
     /// Example: `"root-1"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// For `"pkcs11"`: a file containing the user PIN, with mode 0600. If the token rejects the PIN, the node does not retry until the PIN
-    /// in the file changes.
+    /// For `"pkcs11"`: a file containing the user PIN, with mode 0600. If the token rejects the PIN, the node does not
+    /// retry until the PIN in the file changes.
     ///
     /// Example: `"/run/credentials/cinnabar-control.service/pin"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pin_file: Option<PathBuf>,
-    /// For `"command"` and `"pkcs11"`: environment variables to set in addition to the node's own. `config show` prints them, so pass
-    /// secrets by file path, never by value.
+    /// For `"command"` and `"pkcs11"`: environment variables to set in addition to the node's own. `config show` prints
+    /// them, so pass secrets by file path, never by value.
     ///
     /// Example: `{ SOFTHSM2_CONF = "/etc/cinnabar/softhsm2.conf" }`
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -100,7 +102,10 @@ const NAME_BYTES_MAX: usize = 63;
 
 pub(super) fn check_keepers(keepers: &[KeeperConfig], data_dir: &Path) -> Result<(), Fault> {
     if keepers.len() > KEEPERS_MAX {
-        return Err(("keeper", format!("appears {} times, but a node can have at most {KEEPERS_MAX} keepers", keepers.len())));
+        return Err((
+            "keeper",
+            format!("appears {} times, but a node can have at most {KEEPERS_MAX} keepers", keepers.len()),
+        ));
     }
     for (index, keeper) in keepers.iter().enumerate() {
         keeper.check_name()?;
@@ -127,21 +132,35 @@ impl KeeperConfig {
         let keys = [
             ("keeper.path", KeeperKind::File, self.path.as_ref().is_some_and(|path| !path.as_os_str().is_empty())),
             ("keeper.command", KeeperKind::Command, self.command.first().is_some_and(|program| !program.is_empty())),
-            ("keeper.module", KeeperKind::Pkcs11, self.module.as_ref().is_some_and(|path| !path.as_os_str().is_empty())),
+            (
+                "keeper.module",
+                KeeperKind::Pkcs11,
+                self.module.as_ref().is_some_and(|path| !path.as_os_str().is_empty()),
+            ),
             ("keeper.token", KeeperKind::Pkcs11, self.token.as_ref().is_some_and(|label| !label.is_empty())),
             ("keeper.key", KeeperKind::Pkcs11, self.key.as_ref().is_some_and(|label| !label.is_empty())),
-            ("keeper.pin_file", KeeperKind::Pkcs11, self.pin_file.as_ref().is_some_and(|path| !path.as_os_str().is_empty())),
+            (
+                "keeper.pin_file",
+                KeeperKind::Pkcs11,
+                self.pin_file.as_ref().is_some_and(|path| !path.as_os_str().is_empty()),
+            ),
         ];
         for (key, belongs_to, is_set) in keys {
             if is_set && belongs_to != *kind {
-                return Err((key, format!("is only for the kind \"{belongs_to}\", but keeper {name} has the kind \"{kind}\"")));
+                return Err((
+                    key,
+                    format!("is only for the kind \"{belongs_to}\", but keeper {name} has the kind \"{kind}\""),
+                ));
             }
             if !is_set && belongs_to == *kind {
                 return Err((key, format!("is missing for keeper {name}: the kind \"{kind}\" needs it")));
             }
         }
         if *kind == KeeperKind::File && !self.env.is_empty() {
-            return Err(("keeper.env", format!("has no effect for keeper {name}, because the kind \"file\" runs no program")));
+            return Err((
+                "keeper.env",
+                format!("has no effect for keeper {name}, because the kind \"file\" runs no program"),
+            ));
         }
         Ok(())
     }
@@ -149,14 +168,21 @@ impl KeeperConfig {
     fn check_values(&self, data_dir: &Path) -> Result<(), Fault> {
         let name = &self.name;
         if self.env.keys().any(|variable| variable.is_empty() || variable.contains(['=', '\0'])) {
-            return Err(("keeper.env", format!("has a variable for keeper {name} whose name is empty or contains `=`")));
+            return Err((
+                "keeper.env",
+                format!("has a variable for keeper {name} whose name is empty or contains `=`"),
+            ));
         }
-        if let (Some(Ok(path)), Ok(data_dir)) = (self.path.as_ref().map(std::path::absolute), std::path::absolute(data_dir))
+        if let (Some(Ok(path)), Ok(data_dir)) =
+            (self.path.as_ref().map(std::path::absolute), std::path::absolute(data_dir))
             && path.starts_with(data_dir)
         {
             return Err((
                 "keeper.path",
-                format!("is inside node.data_dir for keeper {name}, so a copy of the data would include it: move it to another disk"),
+                format!(
+                    "is inside node.data_dir for keeper {name}, so a copy of the data would include it: move it \
+                     to another disk"
+                ),
             ));
         }
         check_range_ms("keeper.timeout", self.timeout, 100, 600_000)
@@ -189,7 +215,10 @@ mod tests {
             ("name = 'a'; kind = 'command'; command = ['tpm']; timeout = '0s'", Some("keeper.timeout")),
             ("name = 'a'; kind = 'file'; path = '/data/key'", Some("keeper.path")),
             ("name = 'a b'; kind = 'file'; path = '/run/key'", Some("keeper.name")),
-            ("name = 'a'; kind = 'file'; path = '/a'; [[keeper]]; name = 'a'; kind = 'file'; path = '/b'", Some("keeper.name")),
+            (
+                "name = 'a'; kind = 'file'; path = '/a'; [[keeper]]; name = 'a'; kind = 'file'; path = '/b'",
+                Some("keeper.name"),
+            ),
         ];
         for (keepers, expected) in cases {
             assert_eq!(wrong_key(keepers), expected, "{keepers}");

@@ -9,7 +9,8 @@ use types::{AccountId, ConsumerKind, ConsumerName, ParseConsumerError};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PeerRule {
-    /// Name of the local user, looked up at startup and on reload. If the user does not exist yet, the rule applies once it does.
+    /// Name of the local user, looked up at startup and on reload. If the user does not exist yet, the rule applies
+    /// once it does.
     ///
     /// Example: `"shop"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -24,8 +25,8 @@ pub struct PeerRule {
     /// Example: `"00112233445566778899aabbccddeeff"`
     #[serde(serialize_with = "show_account", deserialize_with = "parse_account")]
     pub account: AccountId,
-    /// Each entry is an app's name, `KIND/NAME`, `KIND/*` for every consumer of a kind, or `*` for every consumer in the account. A
-    /// consumer's bindings determine which secrets it can read.
+    /// Each entry is an app's name, `KIND/NAME`, `KIND/*` for every consumer of a kind, or `*` for every consumer in
+    /// the account. A consumer's bindings determine which secrets it can read.
     ///
     /// Example: `["worker/web", "container/*"]`
     pub consumers: Vec<ConsumerPattern>,
@@ -38,7 +39,9 @@ impl PeerRule {
     }
 
     fn describe_user(&self) -> String {
-        self.user.as_ref().map_or_else(|| format!("uid {}", self.uid.unwrap_or_default()), |name| format!("user {name:?}"))
+        self.user
+            .as_ref()
+            .map_or_else(|| format!("uid {}", self.uid.unwrap_or_default()), |name| format!("user {name:?}"))
     }
 
     pub(super) fn check(&self) -> Result<(), super::Fault> {
@@ -46,7 +49,10 @@ impl PeerRule {
             return Err(("peer.user", "each rule needs either `user` or `uid`, but not both".into()));
         }
         if self.consumers.is_empty() {
-            return Err(("peer.consumers", format!("is empty for {}; list consumers, or remove the rule", self.describe_user())));
+            return Err((
+                "peer.consumers",
+                format!("is empty for {}; list consumers, or remove the rule", self.describe_user()),
+            ));
         }
         Ok(())
     }
@@ -82,7 +88,9 @@ impl UnitRule {
     pub fn is_for(&self, unit: &str) -> bool {
         let is_instance = |(template, suffix): (&str, &str)| {
             suffix.starts_with('.')
-                && unit.split_once('@').is_some_and(|(name, instance)| name == template && instance.ends_with(suffix) && instance != suffix)
+                && unit.split_once('@').is_some_and(|(name, instance)| {
+                    name == template && instance.ends_with(suffix) && instance != suffix
+                })
         };
         self.name == unit || self.name.split_once('@').is_some_and(is_instance)
     }
@@ -109,7 +117,8 @@ impl ConsumerPattern {
     }
 }
 
-/// Warns of each gateway that several users may read as. All of them can read the keys that the gateway hides from applications.
+/// Warns of each gateway that several users may read as. All of them can read the keys that the gateway hides from
+/// applications.
 pub(super) fn find_shared_gateways(rules: &[PeerRule]) -> Vec<String> {
     let mut doubts = Vec::new();
     for (rule, pattern) in rules.iter().flat_map(|rule| rule.consumers.iter().map(move |pattern| (rule, pattern))) {
@@ -178,7 +187,8 @@ mod tests {
 
     #[test]
     fn unit_rule_is_for_one_unit_or_all_instances_of_a_template() {
-        let rule = |name: &str| UnitRule { name: name.into(), account: ACCOUNT, consumer: "worker/web".parse().unwrap() };
+        let rule =
+            |name: &str| UnitRule { name: name.into(), account: ACCOUNT, consumer: "worker/web".parse().unwrap() };
         for (name, unit, fits) in [
             ("shop.service", "shop.service", true),
             ("shop.service", "shop2.service", false),
@@ -195,11 +205,20 @@ mod tests {
 
     #[test]
     fn second_user_who_may_read_as_a_gateway_is_doubted() {
-        let rule =
-            |uid, pattern: &str| PeerRule { user: None, uid: Some(uid), account: ACCOUNT, consumers: vec![pattern.parse().unwrap()] };
-        assert!(find_shared_gateways(&[rule(1, "gateway/main"), rule(2, "worker/*"), rule(3, "gateway/other")]).is_empty());
+        let rule = |uid, pattern: &str| PeerRule {
+            user: None,
+            uid: Some(uid),
+            account: ACCOUNT,
+            consumers: vec![pattern.parse().unwrap()],
+        };
+        assert!(
+            find_shared_gateways(&[rule(1, "gateway/main"), rule(2, "worker/*"), rule(3, "gateway/other")]).is_empty()
+        );
         let doubts = find_shared_gateways(&[rule(1, "gateway/main"), rule(2, "*")]);
-        assert_eq!(doubts, ["besides uid 1, uid 2 may read as gateway/main, which gives it access to that gateway's keys"]);
+        assert_eq!(
+            doubts,
+            ["besides uid 1, uid 2 may read as gateway/main, which gives it access to that gateway's keys"]
+        );
     }
 
     #[test]

@@ -10,12 +10,13 @@ use super::{ByteSize, EdgeConfig, Fault, check_range, control::CHANGE_SET_BYTES_
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RelayConfig {
-    /// Listener for downstream edges, which list it in `control.relays`. Unless `nodes_only` is set, it also exposes the control plane API.
+    /// Listener for downstream edges, which list it in `control.relays`. Unless `nodes_only` is set, it also exposes
+    /// the control plane API.
     ///
     /// Example: `"0.0.0.0:7600"`
     pub listen: SocketAddr,
-    /// Run as a dedicated relay, which joins with a token for the role `relay`, receives no decryption keys and serves no lookups. This
-    /// cannot be changed after the node has joined.
+    /// Run as a dedicated relay, which joins with a token for the role `relay`, receives no decryption keys and serves
+    /// no lookups. This cannot be changed after the node has joined.
     #[serde(default)]
     pub only: bool,
     /// Maximum number of edges and relays replicating from this node.
@@ -24,12 +25,13 @@ pub struct RelayConfig {
     /// Memory for buffering recent change sets. An edge that lags beyond this buffer receives a snapshot.
     #[serde(default = "window_bytes")]
     pub window_bytes: ByteSize,
-    /// Maximum number of connections tunnelled to control nodes. At the limit, a new connection replaces the oldest. With 0, downstream
-    /// edges need another route to the control nodes; otherwise their certificates expire and rollouts stall.
+    /// Maximum number of connections tunnelled to control nodes. At the limit, a new connection replaces the oldest.
+    /// With 0, downstream edges need another route to the control nodes; otherwise their certificates expire and
+    /// rollouts stall.
     #[serde(default = "tunnels_max")]
     pub tunnels_max: usize,
-    /// Forward only requests from nodes, and block the operator API (gRPC and REST). Control nodes and downstream edges must run a release
-    /// that supports this setting.
+    /// Forward only requests from nodes, and block the operator API (gRPC and REST). Control nodes and downstream edges
+    /// must run a release that supports this setting.
     #[serde(default)]
     pub nodes_only: bool,
 }
@@ -70,13 +72,21 @@ impl RelayConfig {
             return Err(("relay.listen", "conflicts with listen.grpc or listen.health; use another port".into()));
         }
         if self.only && !(edge.peer.is_empty() && edge.unit.is_empty()) {
-            return Err(("relay.only", "is true, so this node serves no lookups: remove the [[peer]] and [[unit]] rules".into()));
+            return Err((
+                "relay.only",
+                "is true, so this node serves no lookups: remove the [[peer]] and [[unit]] rules".into(),
+            ));
         }
         if edge.listen.vault.is_some_and(|vault| self.only || vault.port() != 0 && vault == self.listen) {
             return Err(("listen.vault", "needs a port other than relay.listen, and a node without relay.only".into()));
         }
         check_range("relay.subscribers_max", self.subscribers_max, 1, 1 << 20)?;
         check_range("relay.tunnels_max", self.tunnels_max, 0, 1 << 20)?;
-        check_range("relay.window_bytes", self.window_bytes, ByteSize::from_bytes(2 * CHANGE_SET_BYTES_MAX), ByteSize::from_bytes(1 << 40))
+        check_range(
+            "relay.window_bytes",
+            self.window_bytes,
+            ByteSize::from_bytes(2 * CHANGE_SET_BYTES_MAX),
+            ByteSize::from_bytes(1 << 40),
+        )
     }
 }

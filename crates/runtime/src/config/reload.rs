@@ -1,5 +1,5 @@
-//! A running server reads its configuration again after SIGHUP. Only the rules take effect: `[[peer]]`, `[[unit]]` and a gateway's
-//! `[[upstream]]`. The log, a metric and `systemctl status` say how it went.
+//! A running server reads its configuration again after SIGHUP. Only the rules take effect: `[[peer]]`, `[[unit]]` and
+//! a gateway's `[[upstream]]`. The log, a metric and `systemctl status` say how it went.
 
 use std::{
     collections::BTreeSet,
@@ -22,7 +22,8 @@ pub fn has_reload_failed() -> bool {
     HAS_FAILED.load(Ordering::Relaxed)
 }
 
-/// Reads the file again, and calls `apply` if it is valid as a whole. `started` is the configuration with which the server started.
+/// Reads the file again, and calls `apply` if it is valid as a whole. `started` is the configuration with which the
+/// server started.
 pub fn reload<C: Checks>(path: &Path, started: &C, apply: impl FnOnce(&C)) {
     let loaded = load_again::<C>(path);
     HAS_FAILED.store(loaded.is_err(), Ordering::Relaxed);
@@ -30,7 +31,10 @@ pub fn reload<C: Checks>(path: &Path, started: &C, apply: impl FnOnce(&C)) {
     let config = match loaded {
         Ok(config) => config,
         Err(error) => {
-            tracing::error!(error = types::with_causes(&error), "cannot reload the configuration; the old rules remain in effect");
+            tracing::error!(
+                error = types::with_causes(&error),
+                "cannot reload the configuration; the old rules remain in effect"
+            );
             return notify_status("serving with the old rules because the reload failed: see the log");
         }
     };
@@ -55,7 +59,8 @@ fn load_again<C: Checks>(path: &Path) -> Result<C, ConfigError> {
 
 /// Lists the keys that differ and need a restart.
 fn list_changed_keys<C: Checks>(old: &C, new: &C) -> Vec<String> {
-    let mut changed = compare_tables(&Table::try_from(old).unwrap_or_default(), &Table::try_from(new).unwrap_or_default());
+    let mut changed =
+        compare_tables(&Table::try_from(old).unwrap_or_default(), &Table::try_from(new).unwrap_or_default());
     changed.retain(|key| !RELOADED.contains(&key.as_str()));
     changed
 }

@@ -30,8 +30,8 @@ pub struct Node {
     pub id: Option<NodeId>,
     /// Human-readable node name.
     pub name: NodeName,
-    /// Directory for all of the node's data, including encrypted values and their keys. Without a `[[keeper]]`, anyone who can read this
-    /// directory can decrypt every value. It is created with mode 0700 if missing.
+    /// Directory for all of the node's data, including encrypted values and their keys. Without a `[[keeper]]`, anyone
+    /// who can read this directory can decrypt every value. It is created with mode 0700 if missing.
     pub data_dir: PathBuf,
     /// Cluster id. Defaults to the id in the node's certificate.
     ///
@@ -76,13 +76,16 @@ mod hex_id {
     }
 }
 
-/// PEM files for mTLS: the node's certificate, private key and trusted CAs. Relative paths are resolved against `node.data_dir`.
+/// PEM files for mTLS: the node's certificate, private key and trusted CAs. Relative paths are resolved against
+/// `node.data_dir`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TlsFiles {
-    /// Node certificate, followed by any intermediate certificates. It must have exactly one URI SAN, `spiffe://CLUSTER/node/ID`.
+    /// Node certificate, followed by any intermediate certificates. It must have exactly one URI SAN,
+    /// `spiffe://CLUSTER/node/ID`.
     pub cert: PathBuf,
-    /// Private key for the certificate, with mode 0600. With a `[[keeper]]`, it is stored in the encrypted key file instead.
+    /// Private key for the certificate, with mode 0600. With a `[[keeper]]`, it is stored in the encrypted key file
+    /// instead.
     pub key: PathBuf,
     /// CA certificates used to verify other nodes.
     pub ca: PathBuf,
@@ -112,32 +115,35 @@ pub(super) fn resolve_paths<'a>(data_dir: &Path, paths: impl IntoIterator<Item =
     }
 }
 
-/// How the node joins a cluster and obtains its first certificate. Only `voter` applies once the node has a certificate.
+/// How the node joins a cluster and obtains its first certificate. Only `voter` applies once the node has a
+/// certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Join {
-    /// File containing the join token, with mode 0600. If it is missing or empty, the node waits for it. Delete it after joining, because
-    /// an attacker could join with a token that has uses left. The environment variable `CINNABAR_JOIN_TOKEN_FILE` overrides this path.
+    /// File containing the join token, with mode 0600. If it is missing or empty, the node waits for it. Delete it
+    /// after joining, because an attacker could join with a token that has uses left. The environment variable
+    /// `CINNABAR_JOIN_TOKEN_FILE` overrides this path.
     ///
     /// Example: `"/etc/cinnabar/join.token"`
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token_file: Option<PathBuf>,
     /// Addresses of existing control nodes, tried in order.
     pub endpoints: Vec<HostPort>,
-    /// Control nodes only: become a learner after joining, and a voter once caught up, without `cluster add` and `cluster promote`. A
-    /// node that was removed does not add itself again. Requires feature level 9.
+    /// Control nodes only: become a learner after joining, and a voter once caught up, without `cluster add` and
+    /// `cluster promote`. A node that was removed does not add itself again. Requires feature level 9.
     pub voter: bool,
-    /// Edges only: replace a registered edge with the same name, for example when a machine is rebuilt. The new edge waits until the old
-    /// one has been unreachable for a minute, then removes it. Both must have the same labels and key domains.
+    /// Edges only: replace a registered edge with the same name, for example when a machine is rebuilt. The new edge
+    /// waits until the old one has been unreachable for a minute, then removes it. Both must have the same labels and
+    /// key domains.
     pub replace: bool,
-    /// Kubernetes edges only: file containing the pod's service account token. If it matches an issuer rule, the edge joins without a join
-    /// token. Requires `pin_file`.
+    /// Kubernetes edges only: file containing the pod's service account token. If it matches an issuer rule, the edge
+    /// joins without a join token. Requires `pin_file`.
     ///
     /// Example: `"/run/cinnabar-identity/token"`
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_token_file: Option<PathBuf>,
-    /// File containing the pin printed by `cinnabar issuer audiences`. The edge joins only a cluster whose CA and initial signers match the
-    /// pin. While the file is missing, the edge uses `token_file`, or waits if there is none.
+    /// File containing the pin printed by `cinnabar issuer audiences`. The edge joins only a cluster whose CA and
+    /// initial signers match the pin. While the file is missing, the edge uses `token_file`, or waits if there is none.
     ///
     /// Example: `"/etc/cinnabar/pin"`
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -155,8 +161,12 @@ impl Join {
     /// Checks the keys for a pod's token, which can admit only an edge.
     pub(super) fn check(&self, is_edge: bool) -> Result<(), Fault> {
         match (&self.pod_token_file, &self.pin_file) {
-            (Some(_), _) if !is_edge => Err(("join.pod_token_file", "is only for edges; this node needs join.token_file".into())),
-            (Some(_), None) => Err(("join.pin_file", "is missing; the edge needs it to verify the cluster's identity".into())),
+            (Some(_), _) if !is_edge => {
+                Err(("join.pod_token_file", "is only for edges; this node needs join.token_file".into()))
+            }
+            (Some(_), None) => {
+                Err(("join.pin_file", "is missing; the edge needs it to verify the cluster's identity".into()))
+            }
             (None, Some(_)) => Err(("join.pod_token_file", "is missing, but join.pin_file requires it".into())),
             _ => Ok(()),
         }
@@ -191,7 +201,10 @@ impl UnixListen {
     pub fn check(&self, key: &'static str) -> Result<(), Fault> {
         match self.path.as_os_str().len() {
             0..=SOCKET_PATH_MAX => Ok(()),
-            length => Err((key, format!("has {length} bytes, but socket paths are limited to {SOCKET_PATH_MAX}: choose a shorter one"))),
+            length => Err((
+                key,
+                format!("has {length} bytes, but socket paths are limited to {SOCKET_PATH_MAX}: choose a shorter one"),
+            )),
         }
     }
 }
@@ -205,22 +218,24 @@ pub(super) const fn socket_mode() -> FileMode {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConnectionLimits {
-    /// Maximum number of open connections. At the limit, a new connection evicts the oldest one that has not made a successful request, or
-    /// else one from an address or client that holds more than a quarter of all connections. If there is neither, the new connection is
-    /// closed.
+    /// Maximum number of open connections. At the limit, a new connection evicts the oldest one that has not made a
+    /// successful request, or else one from an address or client that holds more than a quarter of all connections. If
+    /// there is neither, the new connection is closed.
     pub connections_max: usize,
-    /// Maximum number of concurrent TLS handshakes. At the limit, a new handshake evicts the oldest once that is a second old.
+    /// Maximum number of concurrent TLS handshakes. At the limit, a new handshake evicts the oldest once that is a
+    /// second old.
     pub handshakes_max: usize,
     /// Timeout for the TLS handshake, measured from when the connection is accepted.
     #[serde(with = "duration")]
     pub handshake_timeout: Duration,
-    /// Timeout for a request, including its upload. Slower requests fail with `deadline_exceeded`. Uploads also need at least 32 kbit/s.
+    /// Timeout for a request, including its upload. Slower requests fail with `deadline_exceeded`. Uploads also need at
+    /// least 32 kbit/s.
     #[serde(with = "duration")]
     pub request_timeout: Duration,
     /// Maximum number of concurrent requests per connection.
     pub streams_max: u32,
-    /// Maximum connection age, after which the client must reconnect and present its certificate again. An edge's replication stream from a
-    /// control node is exempt, and lasts until the edge's certificate expires.
+    /// Maximum connection age, after which the client must reconnect and present its certificate again. An edge's
+    /// replication stream from a control node is exempt, and lasts until the edge's certificate expires.
     #[serde(with = "duration")]
     pub connection_age_max: Duration,
 }
@@ -230,8 +245,9 @@ impl Default for ConnectionLimits {
         Self {
             // An idle connection costs about 50 KiB, with its HTTP/2 windows.
             connections_max: 4096,
-            // A handshake costs about 1 ms of a core, and as much memory as an open connection. A few cores cannot do this many in a
-            // second. So someone who sends only half a handshake has to open more than this many in a second to get in anyone's way.
+            // A handshake costs about 1 ms of a core, and as much memory as an open connection. A few cores cannot do
+            // this many in a second. So someone who sends only half a handshake has to open more than this many in a
+            // second to get in anyone's way.
             handshakes_max: 1024,
             // A handshake takes two round trips. A client that needs more than 5 s only blocks a place.
             handshake_timeout: Duration::from_secs(5),
@@ -275,7 +291,8 @@ pub enum LogFormat {
 pub struct LogConfig {
     /// `"json"` for structured logs, or `"pretty"` for human-readable text.
     pub format: LogFormat,
-    /// Log level, with optional per-module overrides such as `"info,feed=debug"`. Uses the `EnvFilter` syntax of the tracing crate.
+    /// Log level, with optional per-module overrides such as `"info,feed=debug"`. Uses the `EnvFilter` syntax of the
+    /// tracing crate.
     pub filter: String,
 }
 
@@ -285,7 +302,8 @@ impl LogConfig {
     }
 }
 
-/// At `info`, the consensus library describes its inner work at length. Everything that concerns an operator is a warning.
+/// At `info`, the consensus library describes its inner work at length. Everything that concerns an operator is a
+/// warning.
 const USUAL_FILTER: &str = "info,openraft=warn";
 
 impl Default for LogConfig {

@@ -6,18 +6,20 @@ use serde::{Deserialize, Serialize};
 
 use super::{DurationOrNever, Fault, check_range, check_range_ms};
 
-/// Scheduled backups. The leader writes a full backup and verifies it by reading it back. Any control node can become the leader, so use
-/// the same settings on all of them.
+/// Scheduled backups. The leader writes a full backup and verifies it by reading it back. Any control node can become
+/// the leader, so use the same settings on all of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SnapshotsConfig {
-    /// Backup directory, created with mode 0700 if missing. Mount a separate disk there, and also copy the backups elsewhere. The systemd
-    /// unit allows writes only to the default directory; to use another, add `ReadWritePaths=` with `systemctl edit cinnabar-control`.
+    /// Backup directory, created with mode 0700 if missing. Mount a separate disk there, and also copy the backups
+    /// elsewhere. The systemd unit allows writes only to the default directory; to use another, add `ReadWritePaths=`
+    /// with `systemctl edit cinnabar-control`.
     pub folder: PathBuf,
-    /// Backup interval. A restore loses up to one interval of changes. An extra backup is taken immediately after a revocation or CA
-    /// rotation. `"never"` disables scheduled backups.
+    /// Backup interval. A restore loses up to one interval of changes. An extra backup is taken immediately after a
+    /// revocation or CA rotation. `"never"` disables scheduled backups.
     pub every: DurationOrNever,
-    /// Number of backups to keep. With hourly backups, 168 cover a week. The oldest is deleted after a new one has been verified.
+    /// Number of backups to keep. With hourly backups, 168 cover a week. The oldest is deleted after a new one has been
+    /// verified.
     pub keep: u32,
 }
 
@@ -51,7 +53,11 @@ mod tests {
 
     #[test]
     fn snapshots_are_saved_only_where_and_when_one_said() {
-        let config = |every: &str, folder: &str, keep| SnapshotsConfig { folder: folder.into(), every: every.parse().unwrap(), keep };
+        let config = |every: &str, folder: &str, keep| SnapshotsConfig {
+            folder: folder.into(),
+            every: every.parse().unwrap(),
+            keep,
+        };
         assert_eq!(SnapshotsConfig::default().every.duration(), None);
         assert!(config("1h", "/backup", 3).check().is_ok());
         assert_eq!(config("1h", "backup", 3).check().unwrap_err().0, "snapshots.folder");

@@ -10,8 +10,8 @@ fn parsed<C: Checks>(text: &str) -> Result<C, String> {
     parse(Path::new("x.toml"), text).map_err(|error| error.to_string())
 }
 
-/// The sample with its optional keys turned on. These are the lines that begin with `#` and no space. Its `[[keeper]]` shows the keys of
-/// all kinds, so those of other kinds than its own go into keepers of their own.
+/// The sample with its optional keys turned on. These are the lines that begin with `#` and no space. Its `[[keeper]]`
+/// shows the keys of all kinds, so those of other kinds than its own go into keepers of their own.
 fn uncommented(sample: &str) -> String {
     let mut text = String::new();
     let mut keepers = String::new();
@@ -22,7 +22,9 @@ fn uncommented(sample: &str) -> String {
             section = line;
         }
         match [("path =", "file"), ("command =", "command")].into_iter().find(|(key, _)| line.starts_with(key)) {
-            Some((_, kind)) if section == "[[keeper]]" => keepers += &format!("[[keeper]]\nname = '{kind}'\nkind = '{kind}'\n{line}\n"),
+            Some((_, kind)) if section == "[[keeper]]" => {
+                keepers += &format!("[[keeper]]\nname = '{kind}'\nkind = '{kind}'\n{line}\n")
+            }
             _ => text += &format!("{line}\n"),
         }
     }
@@ -33,7 +35,9 @@ fn uncommented(sample: &str) -> String {
 fn keys(value: &toml::Value, path: &str, found: &mut BTreeSet<String>) {
     match value {
         toml::Value::Table(table) => table.iter().for_each(|(key, value)| keys(value, &format!("{path}.{key}"), found)),
-        toml::Value::Array(list) if list.iter().any(toml::Value::is_table) => list.iter().for_each(|value| keys(value, path, found)),
+        toml::Value::Array(list) if list.iter().any(toml::Value::is_table) => {
+            list.iter().for_each(|value| keys(value, path, found))
+        }
         _ => {
             found.insert(path.to_owned());
         }
@@ -88,7 +92,11 @@ fn workers_with_an_unknown_network_host_or_route_are_rejected() {
         let text = format!("[[account]]\nid = \"{}\"\nhosts = [{hosts}]\n", "0".repeat(32));
         assert!(parsed::<WorkersConfig>(&text).unwrap_err().contains("account.hosts"), "{hosts}");
     }
-    assert!(parsed::<WorkersConfig>("[[route]]\npattern = \"a.*.com\"\nworker = \"a\"\n").unwrap_err().contains("route.pattern"));
+    assert!(
+        parsed::<WorkersConfig>("[[route]]\npattern = \"a.*.com\"\nworker = \"a\"\n")
+            .unwrap_err()
+            .contains("route.pattern")
+    );
 }
 
 #[test]
@@ -113,7 +121,9 @@ fn config_empty_is_the_default() {
 
 #[test]
 fn config_with_relays_has_only_the_control_nodes_that_it_names() {
-    let upstreams = |more: &str| parsed::<EdgeConfig>(&format!("[control]\nrelays = [\"r:1\"]\n{more}")).unwrap().control.upstreams().len();
+    let upstreams = |more: &str| {
+        parsed::<EdgeConfig>(&format!("[control]\nrelays = [\"r:1\"]\n{more}")).unwrap().control.upstreams().len()
+    };
     assert_eq!([upstreams(""), upstreams("endpoints = [\"127.0.0.1:7400\"]")], [1, 2]);
 }
 
@@ -121,10 +131,17 @@ fn config_with_relays_has_only_the_control_nodes_that_it_names() {
 fn config_paths_of_the_identity_are_below_the_data_directory_unless_they_are_absolute() {
     let text = "[node]\nname = \"e\"\ndata_dir = \"/data\"\n[tls]\nkey = \"own/x.key\"\nca = \"/etc/ca.pem\"\n";
     let edge: EdgeConfig = parsed(text).unwrap();
-    let paths = [&edge.tls.cert, &edge.tls.key, &edge.tls.ca, &edge.keys.node, &edge.keys.signers].map(|path| path.to_str().unwrap());
+    let paths = [&edge.tls.cert, &edge.tls.key, &edge.tls.ca, &edge.keys.node, &edge.keys.signers]
+        .map(|path| path.to_str().unwrap());
     assert_eq!(
         paths,
-        ["/data/identity/node.pem", "/data/own/x.key", "/etc/ca.pem", "/data/identity/envelope.key", "/data/identity/signers"]
+        [
+            "/data/identity/node.pem",
+            "/data/own/x.key",
+            "/etc/ca.pem",
+            "/data/identity/envelope.key",
+            "/data/identity/signers"
+        ]
     );
     let relative: ControlConfig = parsed("[node]\nname = \"c\"\ndata_dir = \"data\"\n").unwrap();
     assert!(relative.keys.signing.is_absolute() && relative.keys.signing.ends_with("data/identity/signing.key"));
@@ -134,21 +151,37 @@ fn config_paths_of_the_identity_are_below_the_data_directory_unless_they_are_abs
 #[test]
 fn config_mistake_is_reported_with_line_column_and_key() {
     let cases = [
-        ("[limits]\nwindow_byte = \"1MiB\"\n", "x.toml:2:1: limits.window_byte: unknown field `window_byte`, expected one of"),
+        (
+            "[limits]\nwindow_byte = \"1MiB\"\n",
+            "x.toml:2:1: limits.window_byte: unknown field `window_byte`, expected one of",
+        ),
         ("\n\n[logs]\n", "x.toml:3:2: unknown field `logs`"),
         ("[limits]\n  window_bytes = \"64MB\"\n", "x.toml:2:18: limits.window_bytes: \"64MB\" is not a size such as"),
-        ("[limits]\nwindow_bytes = 64\n", "x.toml:2:16: limits.window_bytes: is a number, but must be a string in quotes"),
+        (
+            "[limits]\nwindow_bytes = 64\n",
+            "x.toml:2:16: limits.window_bytes: is a number, but must be a string in quotes",
+        ),
         ("[cluster]\nlease = \"soon\"\n", "x.toml:2:9: cluster.lease: \"soon\" is not a duration such as"),
         ("[listen]\ngrpc = \"localhost\"\n", "x.toml:2:8: listen.grpc: "),
-        ("[node]\nid = 1\nname = \"Control 1\"\ndata_dir = \"d\"\n", "x.toml:3:8: node.name: a node name has 'C' at position 1"),
+        (
+            "[node]\nid = 1\nname = \"Control 1\"\ndata_dir = \"d\"\n",
+            "x.toml:3:8: node.name: a node name has 'C' at position 1",
+        ),
         ("[node]\nid = -1\nname = \"c\"\ndata_dir = \"d\"\n", "x.toml:2:6: node.id: is out of range"),
-        ("[node]\nname = \"c\"\ndata_dir = 7\n", "x.toml:3:12: node.data_dir: is a number, but must be a string in quotes"),
+        (
+            "[node]\nname = \"c\"\ndata_dir = 7\n",
+            "x.toml:3:12: node.data_dir: is a number, but must be a string in quotes",
+        ),
         ("[node]\nid = 1\nname = \"c\"\n", "x.toml:1:1: `data_dir` is missing in this section"),
-        ("[log]\nformat = \"xml\"\n", "x.toml:2:10: log.format: `xml` is not a valid value, expected `json` or `pretty`"),
+        (
+            "[log]\nformat = \"xml\"\n",
+            "x.toml:2:10: log.format: `xml` is not a valid value, expected `json` or `pretty`",
+        ),
         ("[log\n", "x.toml:1:5: "),
         (
             "[log]\nfilter =\u{a0}\"info\"\n",
-            "x.toml:2:9: log.filter: missing opening quote, expected `\"`. This line contains the invisible character \\u{a0}",
+            "x.toml:2:9: log.filter: missing opening quote, expected `\"`. This line contains the invisible \
+             character \\u{a0}",
         ),
         ("[node]\nid = 1\nid = 2\n", "x.toml:3:1: node.id: duplicate key"),
         ("[log]\n[limits]\n[log]\n", "x.toml:3:2: there is already a section [log] above"),
@@ -173,11 +206,20 @@ fn config_that_contradicts_itself_is_rejected_by_key() {
             "[[peer]]\nuid = 5\naccount = \"00112233445566778899aabbccddeeff\"\nconsumers = [\"*\"]",
             "x.toml:1: peer: has rules, but no socket is configured",
         ),
-        ("[lookups]\nreads_every = \"0s\"", "x.toml:2: lookups.reads_every: is 0, must be 100 to 2592000000 milliseconds"),
+        (
+            "[lookups]\nreads_every = \"0s\"",
+            "x.toml:2: lookups.reads_every: is 0, must be 100 to 2592000000 milliseconds",
+        ),
         ("[listen]\ngrpc = \"0.0.0.0:7400\"", "x.toml:1: listen.advertise: is required"),
-        ("[certificates]\nlifetime = \"1ms\"", "x.toml:2: certificates.lifetime: is 1, must be 1000 to 31536000000 milliseconds"),
+        (
+            "[certificates]\nlifetime = \"1ms\"",
+            "x.toml:2: certificates.lifetime: is 1, must be 1000 to 31536000000 milliseconds",
+        ),
         ("[certificates]\nnames = [\"a b\"]", "x.toml:2: certificates.names: contains \"a b\""),
-        ("[certificates]\nnames = [\"control_1\", \"https://a\"]", "x.toml:2: certificates.names: contains \"https://a\""),
+        (
+            "[certificates]\nnames = [\"control_1\", \"https://a\"]",
+            "x.toml:2: certificates.names: contains \"https://a\"",
+        ),
         ("[shutdown]\ndeadline = \"0s\"", "x.toml:2: shutdown.deadline: is 0"),
         ("[node]\nname = \"c\"\ndata_dir = \"\"", "x.toml:3: node.data_dir: is empty"),
         ("[log]\nfilter = \"info,feed=loud\"", "x.toml:2: log.filter: "),
@@ -188,11 +230,20 @@ fn config_that_contradicts_itself_is_rejected_by_key() {
     }
     let edge = [
         ("[control]\nendpoints = []", "x.toml:2: control.endpoints: is empty"),
-        ("[control]\nrelays = [\"a:1\"]\nendpoints = [\"a:1\"]", "x.toml:2: control.relays: contains a:1, which is repeated"),
-        ("[listen]\nvault = '127.0.0.1:8200'\n[relay]\nlisten = '127.0.0.1:8200'", "x.toml:2: listen.vault: needs a port other"),
+        (
+            "[control]\nrelays = [\"a:1\"]\nendpoints = [\"a:1\"]",
+            "x.toml:2: control.relays: contains a:1, which is repeated",
+        ),
+        (
+            "[listen]\nvault = '127.0.0.1:8200'\n[relay]\nlisten = '127.0.0.1:8200'",
+            "x.toml:2: listen.vault: needs a port other",
+        ),
         ("[relay]\nlisten = \"127.0.0.1:7500\"", "x.toml:2: relay.listen: conflicts with listen.grpc"),
         ("[control]\nreconnect_min = \"1m\"", "x.toml:1: control.reconnect_max: is shorter"),
-        ("[control]\nreads_every = \"1ms\"", "x.toml:2: control.reads_every: is 1, must be 100 to 2592000000 milliseconds"),
+        (
+            "[control]\nreads_every = \"1ms\"",
+            "x.toml:2: control.reads_every: is 1, must be 100 to 2592000000 milliseconds",
+        ),
         ("[limits]\nlog_bytes_max = \"1MiB\"", "x.toml:2: limits.log_bytes_max: is smaller"),
         (
             "[[peer]]\nuid = 5\naccount = \"00112233445566778899aabbccddeeff\"\nconsumers = []",
@@ -212,8 +263,9 @@ fn config_that_contradicts_itself_is_rejected_by_key() {
 
 #[test]
 fn config_with_several_mistakes_names_all_in_the_words_of_the_samples() {
-    let text = "[node]\nname = \"e\"\ndata_dir = \"x\"\n[control]\nendpoints = \"127.0.0.1:7400\"\n[logs]\nx = 1\n[listen]\n\
-        grpc = \"localhost:7500\"\nhaelth = [\n  1,\n]\n[limits]\nwatches_max = \"7\"\n[peer]\nuid = 1\n";
+    let text = "[node]\nname = \"e\"\ndata_dir = \"x\"\n[control]\nendpoints = \"127.0.0.1:7400\"\n[logs]\nx = 1\n\
+         [listen]\ngrpc = \"localhost:7500\"\nhaelth = [\n  1,\n]\n[limits]\nwatches_max = \"7\"\n[peer]\nuid = \
+         1\n";
     let error = parsed::<EdgeConfig>(text).unwrap_err();
     assert!(error.starts_with("the configuration x.toml has 6 errors:\n"), "{error}");
     for part in [
@@ -254,10 +306,14 @@ fn config_absent_file_is_named_with_the_remedy() {
 
 #[test]
 fn dashboard_url_is_shared_unless_it_names_this_node() {
-    for (advertise, url, is_shared) in
-        [("c1.example", "c1.example:7443", false), ("[fd00::1]", "[fd00::1]", false), ("c1.example", "ui.example", true)]
-    {
-        let text = format!("[listen]\nadvertise = '{advertise}:7400'\n[dashboard]\nlisten = '127.0.0.1:7443'\nurl = 'https://{url}'");
+    for (advertise, url, is_shared) in [
+        ("c1.example", "c1.example:7443", false),
+        ("[fd00::1]", "[fd00::1]", false),
+        ("c1.example", "ui.example", true),
+    ] {
+        let text = format!(
+            "[listen]\nadvertise = '{advertise}:7400'\n[dashboard]\nlisten = '127.0.0.1:7443'\nurl = 'https://{url}'"
+        );
         assert_eq!(parsed::<ControlConfig>(&text).unwrap().render_shared_settings().contains(url), is_shared, "{url}");
     }
 }

@@ -86,7 +86,8 @@ impl From<std::net::SocketAddr> for HostPort {
     }
 }
 
-/// Returns true if the text can be the name or the address of a machine. `_` is allowed, because container networks have such names.
+/// Returns true if the text can be the name or the address of a machine. `_` is allowed, because container networks
+/// have such names.
 pub(super) fn is_host(text: &str) -> bool {
     if text.parse::<IpAddr>().is_ok() {
         return true;
@@ -107,7 +108,12 @@ pub(super) fn is_host(text: &str) -> bool {
 impl FromStr for HostPort {
     type Err = UnitError;
     fn from_str(text: &str) -> Result<Self, UnitError> {
-        let reject = || UnitError::new("an address of the form HOST:PORT, such as \"control-1.example:7400\" or \"[::1]:7400\"", text);
+        let reject = || {
+            UnitError::new(
+                "an address of the form HOST:PORT, such as \"control-1.example:7400\" or \"[::1]:7400\"",
+                text,
+            )
+        };
         let (host, port) = text.rsplit_once(':').ok_or_else(reject)?;
         let port = port.parse().ok().filter(|port| *port != 0).ok_or_else(reject)?;
         let host = match host.strip_prefix('[').map(|rest| rest.strip_suffix(']')) {
@@ -124,7 +130,11 @@ impl FromStr for HostPort {
 
 impl fmt::Display for HostPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.host.contains(':') { write!(f, "[{}]:{}", self.host, self.port) } else { write!(f, "{}:{}", self.host, self.port) }
+        if self.host.contains(':') {
+            write!(f, "[{}]:{}", self.host, self.port)
+        } else {
+            write!(f, "{}:{}", self.host, self.port)
+        }
     }
 }
 
@@ -149,7 +159,9 @@ impl FromStr for FileMode {
     fn from_str(text: &str) -> Result<Self, UnitError> {
         let octal = text.len() <= 4 && text.bytes().all(|digit| digit.is_ascii_digit());
         let bits = if octal { u32::from_str_radix(text, 8).ok() } else { None };
-        bits.filter(|bits| *bits <= 0o777).map(Self).ok_or_else(|| UnitError::new("a file mode in octal such as \"0660\"", text))
+        bits.filter(|bits| *bits <= 0o777)
+            .map(Self)
+            .ok_or_else(|| UnitError::new("a file mode in octal such as \"0660\"", text))
     }
 }
 
@@ -214,7 +226,8 @@ impl fmt::Display for DurationOrNever {
     }
 }
 
-/// Lets serde read and write a [`Duration`] as `500ms`, `30s`, `5m`, `2h` or `7d`. It also reads sums, such as `1h 30m`.
+/// Lets serde read and write a [`Duration`] as `500ms`, `30s`, `5m`, `2h` or `7d`. It also reads sums, such as
+/// `1h 30m`.
 pub mod duration {
     use std::time::Duration;
 
@@ -222,7 +235,8 @@ pub mod duration {
 
     use super::UnitError;
 
-    /// Units in milliseconds. The largest unit comes first, so that a duration is shown in the largest unit that divides it.
+    /// Units in milliseconds. The largest unit comes first, so that a duration is shown in the largest unit that
+    /// divides it.
     const UNITS: [(&str, u128); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
 
     pub(crate) fn parse(text: &str) -> Result<Duration, UnitError> {
@@ -237,7 +251,8 @@ pub mod duration {
 
     pub(crate) fn show(duration: Duration) -> String {
         let ms = duration.as_millis();
-        let (unit, factor) = UNITS.iter().find(|(_, factor)| ms >= *factor && ms.is_multiple_of(*factor)).copied().unwrap_or(("ms", 1));
+        let (unit, factor) =
+            UNITS.iter().find(|(_, factor)| ms >= *factor && ms.is_multiple_of(*factor)).copied().unwrap_or(("ms", 1));
         format!("{}{unit}", ms / factor)
     }
 
@@ -267,9 +282,15 @@ mod tests {
 
     #[test]
     fn byte_size_round_trips_and_rejects_what_is_ambiguous() {
-        for (text, bytes) in
-            [("0B", 0), ("1B", 1), ("1023B", 1023), ("64KiB", 65_536), ("64MiB", 64 << 20), ("3GiB", 3 << 30), ("1TiB", 1 << 40)]
-        {
+        for (text, bytes) in [
+            ("0B", 0),
+            ("1B", 1),
+            ("1023B", 1023),
+            ("64KiB", 65_536),
+            ("64MiB", 64 << 20),
+            ("3GiB", 3 << 30),
+            ("1TiB", 1 << 40),
+        ] {
             assert_eq!(text.parse::<ByteSize>().unwrap().bytes(), bytes);
             assert_eq!(ByteSize::from_bytes(bytes).to_string(), text);
         }
@@ -281,9 +302,15 @@ mod tests {
 
     #[test]
     fn duration_round_trips_in_the_largest_unit() {
-        for (text, ms) in
-            [("0ms", 0), ("500ms", 500), ("30s", 30_000), ("90s", 90_000), ("5m", 300_000), ("2h", 7_200_000), ("7d", 604_800_000)]
-        {
+        for (text, ms) in [
+            ("0ms", 0),
+            ("500ms", 500),
+            ("30s", 30_000),
+            ("90s", 90_000),
+            ("5m", 300_000),
+            ("2h", 7_200_000),
+            ("7d", 604_800_000),
+        ] {
             assert_eq!(duration::parse(text).unwrap().as_millis(), ms, "{text}");
             assert_eq!(duration::show(Duration::from_millis(ms as u64)), text);
         }
@@ -303,13 +330,23 @@ mod tests {
 
     #[test]
     fn host_port_round_trips_and_rejects_urls() {
-        for (text, host, port) in [("localhost:7400", "localhost", 7400), ("10.0.0.1:1", "10.0.0.1", 1), ("[::1]:7400", "::1", 7400)] {
+        for (text, host, port) in
+            [("localhost:7400", "localhost", 7400), ("10.0.0.1:1", "10.0.0.1", 1), ("[::1]:7400", "::1", 7400)]
+        {
             let parsed: HostPort = text.parse().unwrap();
             assert_eq!((parsed.host(), parsed.port(), parsed.to_string().as_str()), (host, port, text));
         }
-        for bad in
-            ["", "localhost", ":7400", "localhost:0", "localhost:70000", "https://localhost:7400", "::1:7400", "[localhost]:1", "a b:1"]
-        {
+        for bad in [
+            "",
+            "localhost",
+            ":7400",
+            "localhost:0",
+            "localhost:70000",
+            "https://localhost:7400",
+            "::1:7400",
+            "[localhost]:1",
+            "a b:1",
+        ] {
             assert!(bad.parse::<HostPort>().is_err(), "{bad}");
         }
     }

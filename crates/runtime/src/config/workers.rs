@@ -28,8 +28,8 @@ pub struct WorkersConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct WorkersEdge {
-    /// UNIX socket of the local edge, which supplies the Workers to run. The edge needs a `[[peer]]` rule for the runner's user, with
-    /// `consumers = ["worker/*"]`.
+    /// UNIX socket of the local edge, which supplies the Workers to run. The edge needs a `[[peer]]` rule for the
+    /// runner's user, with `consumers = ["worker/*"]`.
     pub socket: PathBuf,
 }
 
@@ -47,11 +47,11 @@ pub struct WorkersListen {
 pub struct Workerd {
     /// The Workers runtime binary, from the npm package `workerd`. A name without a slash is looked up in `PATH`.
     pub program: PathBuf,
-    /// Networks that `fetch()` and `connect()` can reach: `"public"`, `"private"`, `"local"` (loopback), or CIDR ranges such as
-    /// `"10.0.0.0/8"`. `"private"` does not include `"local"`.
+    /// Networks that `fetch()` and `connect()` can reach: `"public"`, `"private"`, `"local"` (loopback), or CIDR ranges
+    /// such as `"10.0.0.0/8"`. `"private"` does not include `"local"`.
     pub network: Vec<String>,
-    /// HTTP proxy for `fetch()`. The proxy receives absolute URLs, even for https, and must open the TLS connection to the target. workerd
-    /// sends it no `Host` header, which some proxies require.
+    /// HTTP proxy for `fetch()`. The proxy receives absolute URLs, even for https, and must open the TLS connection to
+    /// the target. workerd sends it no `Host` header, which some proxies require.
     ///
     /// Example: `"proxy.internal:3128"`
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -69,7 +69,8 @@ pub struct WorkersLimits {
     /// A process that is unresponsive for this long is restarted, and its clients get 502.
     #[serde(with = "duration")]
     pub busy_max: Duration,
-    /// Grace period for open streams and WebSockets when a Worker's process is replaced because a Worker that it calls has changed.
+    /// Grace period for open streams and WebSockets when a Worker's process is replaced because a Worker that it calls
+    /// has changed.
     #[serde(with = "duration")]
     pub drain_max: Duration,
 }
@@ -159,11 +160,17 @@ impl WorkersConfig {
     fn check_accounts(&self) -> Result<(), Fault> {
         let of_routes = self.route.iter().filter_map(|route| Some(("route.account", route.account.as_ref()?)));
         for (key, id) in self.account.iter().map(|account| ("account.id", &account.id)).chain(of_routes) {
-            id.parse::<AccountId>().map_err(|error| (key, format!("{error}; `cinnabar account list` shows the ids")))?;
+            id.parse::<AccountId>()
+                .map_err(|error| (key, format!("{error}; `cinnabar account list` shows the ids")))?;
         }
         let mut seen = Vec::new();
         for host in self.account.iter().flat_map(|account| &account.hosts) {
-            let wrong = || ("account.hosts", format!("{host:?} is not a host: use a name such as \"example.com\" or \"*.example.com\""));
+            let wrong = || {
+                (
+                    "account.hosts",
+                    format!("{host:?} is not a host: use a name such as \"example.com\" or \"*.example.com\""),
+                )
+            };
             let pattern = HostPattern::parse(host).ok_or_else(wrong)?;
             if seen.contains(&pattern) {
                 return Err(("account.hosts", format!("has {host:?} twice; assign it to one account")));

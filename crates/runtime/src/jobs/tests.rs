@@ -108,7 +108,9 @@ async fn shutdown_waits_only_for_a_run_that_writes_files() {
 async fn changed_error_is_logged_at_most_once_a_minute() {
     let node = Node::new();
     let mut streak = None;
-    for (error, logged_at) in [("disk full", 0), ("read-only", 0), ("read-only", 80), ("read-only", 80), ("read-only", 80)] {
+    for (error, logged_at) in
+        [("disk full", 0), ("read-only", 0), ("read-only", 80), ("read-only", 80), ("read-only", 80)]
+    {
         node.jobs.record_failure(&Job::new("backup", SECOND), &mut streak, error.to_owned());
         assert_eq!(streak.as_ref().unwrap().logged.as_ref().unwrap().0, SECOND * logged_at);
         node.clock.advance(SECOND * 40);

@@ -20,7 +20,11 @@ pub async fn bind_tcp(key: &'static str, address: SocketAddr) -> Result<(TcpList
     let failed = |source| BindError { key, address: address.to_string(), source };
     let listener = match TcpListener::bind(address).await {
         Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable && crate::process::is_systemd_service() => {
-            tracing::warn!(key, %address, "this machine does not have this address yet; the listener is unreachable until it does");
+            tracing::warn!(
+                key,
+                %address,
+                "this machine does not have this address yet; the listener is unreachable until it does"
+            );
             bind_unassigned(address)
         }
         bound => bound,

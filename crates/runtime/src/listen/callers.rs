@@ -1,7 +1,8 @@
 //! Notices which clients have made a successful call. They keep their slot: see [`slots`](super::slots).
 //!
-//! It also tells clients of HTTP/1 when their connection is about to end. HTTP/2 has a message for that. In HTTP/1, only a response can say
-//! so. Without that, a client may send its next request just when the server closes the connection, and get no response.
+//! It also tells clients of HTTP/1 when their connection is about to end. HTTP/2 has a message for that. In HTTP/1,
+//! only a response can say so. Without that, a client may send its next request just when the server closes the
+//! connection, and get no response.
 
 use std::{
     sync::Arc,
@@ -16,8 +17,8 @@ use tower::{Layer, Service};
 
 use super::Peer;
 
-/// The paths of calls that count, in gRPC and in plain HTTP. Calls that anyone may make do not count, such as those to the standard health
-/// service.
+/// The paths of calls that count, in gRPC and in plain HTTP. Calls that anyone may make do not count, such as those to
+/// the standard health service.
 const OWN_CALLS: [&str; 2] = ["/cinnabar.", "/v1/"];
 /// These calls succeed without authentication.
 const OPEN_CALLS: [&str; 2] = ["/cinnabar.v1.Logins/Describe", "/v1/sys/"];
@@ -87,7 +88,9 @@ where
             if ends {
                 response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
-            if let Some(peer) = stranger.filter(|_| response.status().is_success() && !response.headers().contains_key(STATUS)) {
+            if let Some(peer) =
+                stranger.filter(|_| response.status().is_success() && !response.headers().contains_key(STATUS))
+            {
                 peer.keep_slot_of(token.as_ref().map(|token| token.as_bytes()));
             }
             Ok(response)

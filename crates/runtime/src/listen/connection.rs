@@ -30,8 +30,8 @@ pub type BrowserConnection = Connection<Either<tokio_rustls::server::TlsStream<T
 
 pub type UnixConnection = Connection<UnixStream>;
 
-/// The peer of a connection, as the transport has established it. A tonic service gets it with `request.extensions().get::<Peer>()`. Clones
-/// are cheap.
+/// The peer of a connection, as the transport has established it. A tonic service gets it with
+/// `request.extensions().get::<Peer>()`. Clones are cheap.
 #[derive(Clone, Debug)]
 pub struct Peer(Arc<(Transport, SlotHandle)>);
 
@@ -52,13 +52,14 @@ impl Peer {
         self.0.1.age()
     }
 
-    /// Records that a call of this peer has succeeded. From now on, its connection loses its slot only if its address or its caller holds
-    /// more than a share of all slots.
+    /// Records that a call of this peer has succeeded. From now on, its connection loses its slot only if its address
+    /// or its caller holds more than a share of all slots.
     pub fn keep_slot(&self) {
         self.keep_slot_of(None);
     }
 
-    /// Like [`Peer::keep_slot`], for a call with a token. The token identifies the caller. Without one, the certificate does.
+    /// Like [`Peer::keep_slot`], for a call with a token. The token identifies the caller. Without one, the certificate
+    /// does.
     pub fn keep_slot_of(&self, token: Option<&[u8]>) {
         self.0.1.keep_slot(|| {
             let shown = token.or_else(|| self.certificate().map(|certificate| certificate.public_key.as_slice()))?;
@@ -74,7 +75,8 @@ impl Peer {
         }
     }
 
-    /// True if the handshake has restricted the connection to the calls of nodes. That does not prove that the peer is a node.
+    /// True if the handshake has restricted the connection to the calls of nodes. That does not prove that the peer is
+    /// a node.
     pub fn is_nodes_only(&self) -> bool {
         matches!(self.0.0, Transport::Tcp { is_nodes_only: true, .. })
     }
@@ -143,7 +145,15 @@ impl<S> Connection<S> {
     pub(super) fn new(stream: S, transport: Transport, slot: Slot, dropped: Option<CancellationToken>) -> Self {
         let displaced = Box::pin(slot.cut().clone().cancelled_owned());
         let dropped = dropped.map(|token| Box::pin(token.cancelled_owned()));
-        Self { stream, peer: Peer(Arc::new((transport, slot.handle()))), _slot: slot, displaced, cut: None, dropped, is_cut: false }
+        Self {
+            stream,
+            peer: Peer(Arc::new((transport, slot.handle()))),
+            _slot: slot,
+            displaced,
+            cut: None,
+            dropped,
+            is_cut: false,
+        }
     }
 
     /// Makes the connection break when `token` is cancelled. This also ends a stream that its client leaves open.
@@ -164,7 +174,8 @@ impl<S> Connection<S> {
 }
 
 impl BrowserConnection {
-    /// Lets the runtime of this thread watch a plain socket, so that the runtime that accepted it need not wake this one.
+    /// Lets the runtime of this thread watch a plain socket, so that the runtime that accepted it need not wake this
+    /// one.
     pub fn move_here(self) -> io::Result<Self> {
         let Either::Right(stream) = self.stream else { return Ok(self) };
         Ok(Self { stream: Either::Right(TcpStream::from_std(stream.into_std()?)?), ..self })
@@ -189,8 +200,8 @@ impl UnixConnection {
         Ok(Self { stream: UnixStream::from_std(self.stream.into_std()?)?, ..self })
     }
 
-    /// The name of the other end's socket in the abstract namespace, without the leading zero byte. It proves nothing, because anyone can
-    /// take any free name.
+    /// The name of the other end's socket in the abstract namespace, without the leading zero byte. It proves nothing,
+    /// because anyone can take any free name.
     pub fn abstract_name(&self) -> Option<Vec<u8>> {
         self.stream.peer_addr().ok()?.as_abstract_name().map(<[u8]>::to_vec)
     }
@@ -205,7 +216,8 @@ impl<S> Connected for Connection<S> {
 }
 
 impl<S: Unpin> Connection<S> {
-    /// Fails once the connection is cut. Only the task that polled last is woken for that, so one task must both read and write.
+    /// Fails once the connection is cut. Only the task that polled last is woken for that, so one task must both read
+    /// and write.
     fn check_cut(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         // A future must not be polled again after it has completed.
         self.is_cut = self.is_cut
@@ -219,8 +231,8 @@ impl<S: Unpin> Connection<S> {
         Ok(())
     }
 
-    /// A server does not read while its write is blocked, so the write must notice a cut. One that does not block still succeeds, which
-    /// lets TLS send its closing alert.
+    /// A server does not read while its write is blocked, so the write must notice a cut. One that does not block still
+    /// succeeds, which lets TLS send its closing alert.
     fn write_unless_cut<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -254,7 +266,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Connection<S> {
         self.write_unless_cut(cx, AsyncWrite::poll_shutdown)
     }
 
-    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         self.write_unless_cut(cx, |stream, cx| stream.poll_write_vectored(cx, slices))
     }
 

@@ -1,7 +1,8 @@
-//! Sockets that systemd holds, and passes to each start of a server (`LISTEN_FDS`). They stay open while the server restarts, so callers
-//! wait in the kernel's queue and do not fail.
+//! Sockets that systemd holds, and passes to each start of a server (`LISTEN_FDS`). They stay open while the server
+//! restarts, so callers wait in the kernel's queue and do not fail.
 //!
-//! A server finds its sockets by the addresses in its configuration. So their order and their names in the socket units do not matter.
+//! A server finds its sockets by the addresses in its configuration. So their order and their names in the socket units
+//! do not matter.
 //!
 //! **Invariant**: no program that the server starts inherits one of these sockets, or the variables that announce them.
 
@@ -29,7 +30,8 @@ pub struct PassedSockets {
 }
 
 impl PassedSockets {
-    /// Takes over the sockets of this process. Call it before the first thread starts, because it removes variables from the environment.
+    /// Takes over the sockets of this process. Call it before the first thread starts, because it removes variables
+    /// from the environment.
     pub fn from_environment() -> io::Result<Self> {
         let mut passed = ListenFd::from_env();
         let mut sockets = Self::default();
@@ -58,16 +60,19 @@ impl PassedSockets {
         // `/var/run` is usually a link to `/run`.
         let resolve = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         let is_there = |listener: &Arc<UnixListener>| {
-            listener.local_addr().is_ok_and(|bound| bound.as_pathname().is_some_and(|bound| resolve(bound) == resolve(path)))
+            listener
+                .local_addr()
+                .is_ok_and(|bound| bound.as_pathname().is_some_and(|bound| resolve(bound) == resolve(path)))
         };
         self.unix.iter().position(is_there).map(|index| self.unix.remove(index).try_clone()).transpose()
     }
 
-    /// Takes the socket that is bound to this address, if there is one. `0.0.0.0` and `[::]` count as the same, because systemd binds the
-    /// second for a bare port.
+    /// Takes the socket that is bound to this address, if there is one. `0.0.0.0` and `[::]` count as the same, because
+    /// systemd binds the second for a bare port.
     pub fn take_tcp(&mut self, address: SocketAddr) -> io::Result<Option<TcpListener>> {
         let is_same = |bound: SocketAddr| {
-            bound.port() == address.port() && (bound.ip() == address.ip() || bound.ip().is_unspecified() && address.ip().is_unspecified())
+            bound.port() == address.port()
+                && (bound.ip() == address.ip() || bound.ip().is_unspecified() && address.ip().is_unspecified())
         };
         let is_there = |listener: &Arc<TcpListener>| listener.local_addr().is_ok_and(is_same);
         self.tcp.iter().position(is_there).map(|index| self.tcp.remove(index).try_clone()).transpose()
@@ -76,7 +81,8 @@ impl PassedSockets {
     /// Lists the paths and addresses, for the log.
     pub fn list_addresses(&self) -> Vec<String> {
         let unix = self.unix.iter().filter_map(|listener| listener.local_addr().ok());
-        let unix = unix.map(|bound| bound.as_pathname().map_or_else(|| format!("{bound:?}"), |path| path.display().to_string()));
+        let unix = unix
+            .map(|bound| bound.as_pathname().map_or_else(|| format!("{bound:?}"), |path| path.display().to_string()));
         unix.chain(self.tcp.iter().filter_map(|listener| Some(listener.local_addr().ok()?.to_string()))).collect()
     }
 
@@ -96,7 +102,10 @@ fn check_listens(socket: impl AsFd) -> io::Result<()> {
 }
 
 fn not_a_listener() -> io::Error {
-    io::Error::other("LISTEN_FDS includes a descriptor that is not a listening socket: a socket unit needs ListenStream= and Accept=no")
+    io::Error::other(
+        "LISTEN_FDS includes a descriptor that is not a listening socket: a socket unit needs ListenStream= and \
+         Accept=no",
+    )
 }
 
 #[cfg(test)]

@@ -1,19 +1,20 @@
 //! The one port of a relay. The client's first TLS message, the ClientHello, decides what happens to its connection.
 //!
-//! If the client offers the feed's protocol, the relay ends TLS itself. Any other connection goes into a *tunnel*: the relay passes its
-//! bytes on to an upstream, which is a control node or the next relay. TLS then ends at the control node, so the relay can neither read nor
-//! change what is said.
+//! If the client offers the feed's protocol, the relay ends TLS itself. Any other connection goes into a *tunnel*: the
+//! relay passes its bytes on to an upstream, which is a control node or the next relay. TLS then ends at the control
+//! node, so the relay can neither read nor change what is said.
 //!
 //! **Invariants**
 //! 1. A tunnel leads only to a configured upstream. The client has no say in that.
-//! 2. A connection passes each relay at most once, however the relays are configured. A ClientHello holds random bytes, and a relay rejects
-//!    one that it has passed on before.
-//! 3. The number of tunnels is limited. When all are in use, a new one replaces the oldest, by the rules for strangers in `slots.rs`.
-//! 4. With `nodes_only`, the ClientHello offers no protocol but that for the calls of nodes. A control node that is too old to enforce the
-//!    restriction does not know that protocol, and rejects the handshake.
+//! 2. A connection passes each relay at most once, however the relays are configured. A ClientHello holds random bytes,
+//!    and a relay rejects one that it has passed on before.
+//! 3. The number of tunnels is limited. When all are in use, a new one replaces the oldest, by the rules for strangers
+//!    in `slots.rs`.
+//! 4. With `nodes_only`, the ClientHello offers no protocol but that for the calls of nodes. A control node that is too
+//!    old to enforce the restriction does not know that protocol, and rejects the handshake.
 //!
-//! **Failure**: a client sends nothing more until its ClientHello is answered. So if an upstream is silent or closes, the relay tries the
-//! next one with the same bytes.
+//! **Failure**: a client sends nothing more until its ClientHello is answered. So if an upstream is silent or closes,
+//! the relay tries the next one with the same bytes.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -58,7 +59,8 @@ const BUFFER_BYTES: usize = 8 << 10;
 /// An upstream must answer within this time, unless it is the last one to try. A client waits for 5 s in all.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A tunnel is looked at this often, and closed if nothing has passed since the last look. Our own clients send a probe every second.
+/// A tunnel is looked at this often, and closed if nothing has passed since the last look. Our own clients send a probe
+/// every second.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// A loop brings a ClientHello back long before this many others have come.
 const HELLOS_REMEMBERED: usize = 16_384;
@@ -72,8 +74,8 @@ pub struct Tunnels {
     pub list_upstreams: Box<dyn Fn() -> Vec<HostPort> + Send + Sync>,
 }
 
-/// Accepts connections until the token of `tasks` is cancelled. It returns those for the feed, and serves the others as tunnels. `tls` must
-/// [offer the feed](ServerTls::with_feed).
+/// Accepts connections until the token of `tasks` is cancelled. It returns those for the feed, and serves the others as
+/// tunnels. `tls` must [offer the feed](ServerTls::with_feed).
 pub fn accept_at_relay(
     listener: TcpListener,
     tls: ServerTls,
@@ -81,9 +83,16 @@ pub fn accept_at_relay(
     tunnels: Tunnels,
     tasks: &TokioSpawn,
 ) -> impl Stream<Item = TlsConnection> + Send + Unpin + use<> {
-    let slots = Slots::new(&AcceptLimits { connections_max: tunnels.max, entrance: Entrance::default(), ..limits.clone() });
-    let port =
-        Arc::new(RelayPort { tls, tunnels, slots, hellos: Mutex::default(), is_failing: AtomicBool::new(false), tasks: tasks.clone() });
+    let slots =
+        Slots::new(&AcceptLimits { connections_max: tunnels.max, entrance: Entrance::default(), ..limits.clone() });
+    let port = Arc::new(RelayPort {
+        tls,
+        tunnels,
+        slots,
+        hellos: Mutex::default(),
+        is_failing: AtomicBool::new(false),
+        tasks: tasks.clone(),
+    });
     accept_tcp(listener, limits, tasks, move |stream, address, slot| port.clone().greet(stream, address, slot))
         .filter_map(|greeted| greeted.ok().flatten())
 }
@@ -101,7 +110,12 @@ struct RelayPort {
 
 impl RelayPort {
     /// Returns a connection for the feed, or none if it has become a tunnel.
-    async fn greet(self: Arc<Self>, mut stream: TcpStream, address: SocketAddr, slot: Slot) -> io::Result<Option<TlsConnection>> {
+    async fn greet(
+        self: Arc<Self>,
+        mut stream: TcpStream,
+        address: SocketAddr,
+        slot: Slot,
+    ) -> io::Result<Option<TlsConnection>> {
         stream.set_nodelay(true)?;
         stream.readable().await?;
         slot.begin_handshake().await;
@@ -113,7 +127,9 @@ impl RelayPort {
         slot.finish_handshake();
         if self.tunnels.max == 0 {
             count_tunnel("off");
-        } else if self.tunnels.nodes_only && !accepted.client_hello().alpn().is_some_and(|offered| offered.eq([ALPN_NODE])) {
+        } else if self.tunnels.nodes_only
+            && !accepted.client_hello().alpn().is_some_and(|offered| offered.eq([ALPN_NODE]))
+        {
             count_tunnel("denied");
         } else if !self.hellos.lock().add(sha256(&hello)) {
             count_tunnel("loop");
@@ -127,7 +143,10 @@ impl RelayPort {
         let passing = async {
             let Some(mut upstream) = self.find_upstream(hello).await else { return };
             if self.tunnels.nodes_only
-                && !matches!(timeout(LAST_RESPONSE_TIMEOUT, pass_server_hello(&mut upstream, &mut client)).await, Ok(Ok(())))
+                && !matches!(
+                    timeout(LAST_RESPONSE_TIMEOUT, pass_server_hello(&mut upstream, &mut client)).await,
+                    Ok(Ok(()))
+                )
             {
                 return count_tunnel("denied");
             }
@@ -147,7 +166,8 @@ impl RelayPort {
         let mut attempts = Vec::new();
         for (number, to) in upstreams.iter().enumerate() {
             let within = if number + 1 == upstreams.len() { LAST_RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT };
-            match timeout(within, send_hello(to, &hello)).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+            match timeout(within, send_hello(to, &hello)).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+            {
                 Ok(upstream) => {
                     count_tunnel("opened");
                     if self.is_failing.swap(false, Ordering::Relaxed) {
@@ -203,9 +223,14 @@ async fn send_hello(to: &HostPort, hello: &[u8]) -> io::Result<TcpStream> {
     }
 }
 
-/// Passes the start of the server's response on, unless it is a HelloRetryRequest: a second ClientHello could offer other protocols.
-async fn pass_server_hello(upstream: &mut (impl AsyncRead + Unpin), client: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
-    // Record header (5), handshake header (4), version (2) and the random field (32), which marks a retry (RFC 8446, section 4.1.3).
+/// Passes the start of the server's response on, unless it is a HelloRetryRequest: a second ClientHello could offer
+/// other protocols.
+async fn pass_server_hello(
+    upstream: &mut (impl AsyncRead + Unpin),
+    client: &mut (impl AsyncWrite + Unpin),
+) -> io::Result<()> {
+    // Record header (5), handshake header (4), version (2) and the random field (32), which marks a retry (RFC 8446,
+    // section 4.1.3).
     let mut start = [0; 43];
     upstream.read_exact(&mut start).await?;
     if start.ends_with(sha256(b"HelloRetryRequest").as_bytes()) {
@@ -219,7 +244,10 @@ async fn pass_both_ways(client: &mut TcpStream, upstream: &mut TcpStream) -> io:
     let (from_client, to_client) = client.split();
     let (from_upstream, to_upstream) = upstream.split();
     let has_moved = AtomicBool::new(true);
-    let passing = futures::future::try_join(pass_on(from_client, to_upstream, &has_moved), pass_on(from_upstream, to_client, &has_moved));
+    let passing = futures::future::try_join(
+        pass_on(from_client, to_upstream, &has_moved),
+        pass_on(from_upstream, to_client, &has_moved),
+    );
     let mut passing = std::pin::pin!(passing);
     while has_moved.swap(false, Ordering::Relaxed) {
         if let Ok(ended) = timeout(IDLE_POLL_INTERVAL, &mut passing).await {

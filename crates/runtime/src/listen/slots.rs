@@ -1,19 +1,22 @@
 //! The slots of a listener, and the rules for who loses one when all are taken.
 //!
-//! Anyone may connect. So a client keeps its slot only after it has proved useful. Until it has made a successful call, it is a
-//! *stranger*. A [`Peer`](super::Peer) that [made one](SlotHandle::keep_slot) keeps its slot. When all slots are taken, the stranger that
-//! has waited longest loses its slot to the newcomer, but not before it has had [`GRACE`]. So an attacker who opens thousands of silent
-//! connections only displaces itself. An honest client only has to be faster than that.
+//! Anyone may connect. So a client keeps its slot only after it has proved useful. Until it has made a successful call,
+//! it is a *stranger*. A [`Peer`](super::Peer) that [made one](SlotHandle::keep_slot) keeps its slot. When all slots
+//! are taken, the stranger that has waited longest loses its slot to the newcomer, but not before it has had [`GRACE`].
+//! So an attacker who opens thousands of silent connections only displaces itself. An honest client only has to be
+//! faster than that.
 //!
-//! If there are no strangers, the newcomer gets a slot of whoever holds the most. That is an address (on a UNIX socket, a user), or a
-//! caller, identified by its token or certificate. It loses its oldest slot if it holds more than a [share](SHARES) of all slots. So a
-//! service that leaks connections locks out nobody, not even itself, because its old connections make room for its new ones. While there
-//! are free slots, there is no limit per client.
+//! If there are no strangers, the newcomer gets a slot of whoever holds the most. That is an address (on a UNIX socket,
+//! a user), or a caller, identified by its token or certificate. It loses its oldest slot if it holds more than a
+//! [share](SHARES) of all slots. So a service that leaks connections locks out nobody, not even itself, because its old
+//! connections make room for its new ones. While there are free slots, there is no limit per client.
 //!
 //! **Invariants**
 //! 1. There are never more than `connections_max` rows, nor more than `handshakes_max` handshakes.
-//! 2. A client that has made a successful call keeps its slot while neither its address nor its caller holds more than a share.
-//! 3. A connection from an address with more than a share can displace strangers and connections of that address, but no other clients.
+//! 2. A client that has made a successful call keeps its slot while neither its address nor its caller holds more than
+//!    a share.
+//! 3. A connection from an address with more than a share can displace strangers and connections of that address, but
+//!    no other clients.
 //!
 //! **Concurrency**: one lock protects the table, and is held only briefly. Dropping a slot frees it.
 
@@ -33,16 +36,20 @@ use tokio_util::sync::CancellationToken;
 
 use super::AcceptLimits;
 
-/// The least time that a stranger gets for its handshake and first call. It is enough for several round trips around the earth.
+/// The least time that a stranger gets for its handshake and first call. It is enough for several round trips around
+/// the earth.
 const GRACE: Duration = if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(1) };
 
-/// If many strangers come from one address, each gets less time. Otherwise others would have to wait for each of them in turn.
+/// If many strangers come from one address, each gets less time. Otherwise others would have to wait for each of them
+/// in turn.
 const GRACE_IN_A_CROWD: Duration = Duration::from_millis(GRACE.as_millis() as u64 / 20);
 
-/// How long `/readyz` reports that callers were turned away. While they are, the log mentions one of them in each such time.
+/// How long `/readyz` reports that callers were turned away. While they are, the log mentions one of them in each such
+/// time.
 const REPORT_FOR: Duration = Duration::from_secs(60);
 
-/// An address or caller may hold one in this many slots. Above that share, it has to give one up when all slots are taken.
+/// An address or caller may hold one in this many slots. Above that share, it has to give one up when all slots are
+/// taken.
 const SHARES: usize = 4;
 
 /// The number of file descriptors that connections must leave for files and for the node's own calls.
@@ -98,13 +105,19 @@ impl Entrance {
     /// Returns advice for people if callers were turned away within the last minute.
     pub fn describe_recent_rejections(&self) -> Option<&'static str> {
         let last = self.crowded.lock().last;
-        last.is_some_and(|last| last.elapsed() < REPORT_FOR)
-            .then_some("clients were rejected in the last minute because all connections or file descriptors are in use. Look for a service that leaks connections, or raise `connections_max` or `LimitNOFILE`")
+        last.is_some_and(|last| last.elapsed() < REPORT_FOR).then_some(
+            "clients were rejected in the last minute because all connections or file descriptors are in use. \
+                 Look for a service that leaks connections, or raise `connections_max` or `LimitNOFILE`",
+        )
     }
 
     fn record_rejection(&self, from: Holder) {
         if self.crowded.lock().record(Instant::now()) {
-            tracing::warn!(%from, "all connections are in use; rejecting or closing this client's connections. If it holds many, look for a leak; otherwise raise connections_max");
+            tracing::warn!(
+                %from,
+                "all connections are in use; rejecting or closing this client's connections. If it holds many, \
+                 look for a leak; otherwise raise connections_max"
+            );
         }
     }
 }
@@ -120,11 +133,12 @@ struct Shared {
     entrance: Entrance,
 }
 
-/// The owner of a slot, for counting shares. A caller is stored as a hash, so that nothing here can be used as a credential.
+/// The owner of a slot, for counting shares. A caller is stored as a hash, so that nothing here can be used as a
+/// credential.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Holder {
-    /// The address from which the client connects. For IPv6, this is the network of 64 bits, because anyone with one address in it can use
-    /// all of them.
+    /// The address from which the client connects. For IPv6, this is the network of 64 bits, because anyone with one
+    /// address in it can use all of them.
     Network(IpAddr),
     User(u32),
     /// The caller that made a successful call on the connection.
@@ -168,7 +182,8 @@ struct Occupant {
 #[derive(Default)]
 struct Table {
     next: u64,
-    /// Connections in the order in which they came, so the first one is the oldest. The same is true for the sets below.
+    /// Connections in the order in which they came, so the first one is the oldest. The same is true for the sets
+    /// below.
     rows: BTreeMap<u64, Occupant>,
     handshakes: BTreeSet<u64>,
     strangers: BTreeSet<u64>,
@@ -197,8 +212,8 @@ impl Slots {
         }))
     }
 
-    /// Returns a slot for a new connection, or `None` if all slots are taken by clients that may keep them. It waits if the strangers
-    /// have only just come.
+    /// Returns a slot for a new connection, or `None` if all slots are taken by clients that may keep them. It waits if
+    /// the strangers have only just come.
     pub(super) async fn admit(&self, from: Holder) -> Option<Slot> {
         loop {
             // Create this future before looking. Then it also completes if a slot is freed in between.
@@ -250,8 +265,8 @@ impl Slots {
         }
     }
 
-    /// Notes that a caller could not be accepted for lack of a file descriptor. A later look would miss that, because a displaced stranger
-    /// has left one free.
+    /// Notes that a caller could not be accepted for lack of a file descriptor. A later look would miss that, because a
+    /// displaced stranger has left one free.
     pub(super) fn record_lack_of_descriptors(&self) {
         self.0.entrance.crowded.lock().last = Some(Instant::now());
     }
@@ -290,8 +305,8 @@ impl Table {
         }
     }
 
-    /// Finds somebody with more than `share` slots: the newcomer's own address, or else whoever holds the most. Returns the owner and its
-    /// oldest slot, or `None` if nobody has that many.
+    /// Finds somebody with more than `share` slots: the newcomer's own address, or else whoever holds the most. Returns
+    /// the owner and its oldest slot, or `None` if nobody has that many.
     fn find_largest_holder(&self, share: usize, newcomer: Holder) -> Option<(Holder, u64)> {
         let too_many = |(_, slots): &(&Holder, &BTreeSet<u64>)| slots.len() > share;
         let own = self.kept.get_key_value(&newcomer).filter(too_many);
@@ -348,19 +363,23 @@ impl Slot {
         &self.0.cut
     }
 
-    /// Waits until this connection may start its handshake. Call it when the client has sent its first bytes, so that silent clients use up
-    /// no handshakes.
+    /// Waits until this connection may start its handshake. Call it when the client has sent its first bytes, so that
+    /// silent clients use up no handshakes.
     pub(super) async fn begin_handshake(&self) {
         loop {
             let freed = self.0.shared.freed.notified();
             let then = {
                 let mut table = self.0.shared.lock();
-                let oldest = table.handshakes.first().copied().filter(|_| table.handshakes.len() >= self.0.shared.handshakes_max);
+                let oldest = table
+                    .handshakes
+                    .first()
+                    .copied()
+                    .filter(|_| table.handshakes.len() >= self.0.shared.handshakes_max);
                 match oldest.map_or(Ok(()), |oldest| table.displace_after_grace(oldest)) {
                     Err(then) => then,
                     Ok(()) => {
-                        // This connection may have been displaced meanwhile. Its handshake must not be added then, because nothing would
-                        // remove it.
+                        // This connection may have been displaced meanwhile. Its handshake must not be added then,
+                        // because nothing would remove it.
                         if table.rows.contains_key(&self.0.number) {
                             table.handshakes.insert(self.0.number);
                         }
@@ -404,8 +423,8 @@ impl SlotHandle {
         self.0.kept.load(Ordering::Relaxed)
     }
 
-    /// Keeps the slot, so that it can be lost only for holding more than a share. The first successful call decides who the caller is, so
-    /// `caller` runs only for that one.
+    /// Keeps the slot, so that it can be lost only for holding more than a share. The first successful call decides who
+    /// the caller is, so `caller` runs only for that one.
     pub(super) fn keep_slot(&self, caller: impl FnOnce() -> Option<[u8; 32]>) {
         if !self.0.kept.swap(true, Ordering::Relaxed) {
             self.0.shared.lock().keep_slot(self.0.number, caller().map(Holder::Caller));
@@ -427,7 +446,11 @@ mod tests {
     const TICK: Duration = Duration::from_millis(50);
 
     fn slots(connections_max: usize, handshakes_max: usize) -> Slots {
-        Slots::new(&AcceptLimits { connections_max, handshakes_max, ..AcceptLimits::from(&crate::config::ConnectionLimits::default()) })
+        Slots::new(&AcceptLimits {
+            connections_max,
+            handshakes_max,
+            ..AcceptLimits::from(&crate::config::ConnectionLimits::default())
+        })
     }
 
     /// Each call uses another address.
@@ -570,9 +593,13 @@ mod tests {
 
     #[test]
     fn connections_leave_descriptors_for_files() {
-        for (wanted, files, got) in
-            [(4096, None, 4096), (4096, Some(1 << 20), 4096), (4096, Some(1024), 256), (4096, Some(64), 16), (8, Some(64), 8)]
-        {
+        for (wanted, files, got) in [
+            (4096, None, 4096),
+            (4096, Some(1 << 20), 4096),
+            (4096, Some(1024), 256),
+            (4096, Some(64), 16),
+            (8, Some(64), 8),
+        ] {
             assert_eq!(limit_to_descriptors(wanted, files), got, "{files:?}");
         }
     }

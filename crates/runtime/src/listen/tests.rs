@@ -22,7 +22,12 @@ fn tasks() -> TokioSpawn {
 }
 
 fn limits(connections_max: usize) -> AcceptLimits {
-    AcceptLimits { connections_max, handshakes_max: 2, handshake_timeout: Duration::from_secs(60), entrance: Entrance::default() }
+    AcceptLimits {
+        connections_max,
+        handshakes_max: 2,
+        handshake_timeout: Duration::from_secs(60),
+        entrance: Entrance::default(),
+    }
 }
 
 fn unix_listen(dir: &tempfile::TempDir) -> UnixListen {
@@ -84,7 +89,10 @@ async fn cut_fails_a_blocked_write_and_every_later_read() {
     // This test has one thread, so the write is blocked by the time its first byte is read.
     client.read_exact(&mut [0; 5]).await.unwrap();
     cut.cancel();
-    assert_eq!(writing.await.unwrap().map(|result| result.unwrap_err().kind()), [std::io::ErrorKind::ConnectionAborted; 3]);
+    assert_eq!(
+        writing.await.unwrap().map(|result| result.unwrap_err().kind()),
+        [std::io::ErrorKind::ConnectionAborted; 3]
+    );
 }
 
 #[tokio::test]
@@ -95,7 +103,8 @@ async fn unix_connection_is_handed_out_or_reset_when_the_server_stops() {
         let listen = unix_listen(&temporary);
         let tasks = tasks();
         let mut stream = accept_unix(bind_unix(&listen).unwrap(), &limits(slots), &tasks);
-        let clients: Vec<_> = (0..handed_out + 2).map(|_| std::os::unix::net::UnixStream::connect(&listen.path).unwrap()).collect();
+        let clients: Vec<_> =
+            (0..handed_out + 2).map(|_| std::os::unix::net::UnixStream::connect(&listen.path).unwrap()).collect();
         while stream.as_ref().len() < handed_out {
             tokio::task::yield_now().await;
         }
@@ -170,7 +179,11 @@ async fn passed_socket_gets_its_mode_and_outlives_the_server_unless_its_file_is_
     held.set_nonblocking(true).unwrap();
     drop(adopt_unix(held.try_clone().unwrap(), &listen).unwrap());
     assert_eq!(fs::metadata(&listen.path).unwrap().permissions().mode() & 0o777, 0o660);
-    assert_eq!(held.accept().unwrap_err().kind(), io::ErrorKind::WouldBlock, "the check of the file left no connection behind");
+    assert_eq!(
+        held.accept().unwrap_err().kind(),
+        io::ErrorKind::WouldBlock,
+        "the check of the file left no connection behind"
+    );
 
     // A server has made the file anew, and was killed.
     fs::remove_file(&listen.path).unwrap();
@@ -215,7 +228,8 @@ async fn tls_connection_comes_out_only_after_its_handshake() {
 #[tokio::test]
 async fn tls_handshake_that_takes_too_long_frees_its_slot() {
     let temporary = tempfile::tempdir().unwrap();
-    let pki = TestPki::ensure(&temporary.path().join("pki"), ClusterId::from_bytes([1; 16]), RealClock::new().wall()).unwrap();
+    let pki = TestPki::ensure(&temporary.path().join("pki"), ClusterId::from_bytes([1; 16]), RealClock::new().wall())
+        .unwrap();
     let server = ServerTls::load(&pki.node(NodeId::new(1)).unwrap(), ClientCertificates::Optional).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

@@ -1,5 +1,5 @@
-//! UNIX sockets. The file appears with its final mode, so that nobody else can connect even for a moment. It is removed when the server
-//! stops, unless systemd holds the socket.
+//! UNIX sockets. The file appears with its final mode, so that nobody else can connect even for a moment. It is removed
+//! when the server stops, unless systemd holds the socket.
 
 use std::{
     fs, io,
@@ -64,7 +64,8 @@ impl Drop for SocketFile {
 }
 
 impl UnixSocket {
-    /// Creates the socket again if something has removed its file, as programs that clean up directories do. Returns false if that failed.
+    /// Creates the socket again if something has removed its file, as programs that clean up directories do. Returns
+    /// false if that failed.
     fn restore(&mut self) -> bool {
         if self.file.is_there() {
             self.is_lost = false;
@@ -80,7 +81,11 @@ impl UnixSocket {
             Err(error) => {
                 // This is tried every few seconds, so log only the first failure.
                 if !std::mem::replace(&mut self.is_lost, true) {
-                    tracing::error!(path, %error, "the UNIX socket file is missing and cannot be recreated; local services cannot connect");
+                    tracing::error!(
+                        path,
+                        %error,
+                        "the UNIX socket file is missing and cannot be recreated; local services cannot connect"
+                    );
                 }
                 false
             }
@@ -91,10 +96,11 @@ impl UnixSocket {
 /// How often the server checks that the file still exists.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Binds a socket with the configured mode. It replaces a file that a dead server left, but not one on which a server answers.
+/// Binds a socket with the configured mode. It replaces a file that a dead server left, but not one on which a server
+/// answers.
 ///
-/// The socket is created under a temporary name, gets its mode, and is then renamed. So at no moment can anyone connect whom the mode
-/// excludes.
+/// The socket is created under a temporary name, gets its mode, and is then renamed. So at no moment can anyone connect
+/// whom the mode excludes.
 ///
 /// # Errors
 /// `AddrInUse` if another server answers there, and otherwise those of the operating system.
@@ -102,17 +108,28 @@ pub fn bind_unix(listen: &UnixListen) -> io::Result<UnixSocket> {
     bind_unix_for_group(listen, None)
 }
 
-/// Like [`bind_unix`], but gives the socket to `group`, if there is one. The user of this process must be a member of it.
+/// Like [`bind_unix`], but gives the socket to `group`, if there is one. The user of this process must be a member of
+/// it.
 pub fn bind_unix_for_group(listen: &UnixListen, group: Option<u32>) -> io::Result<UnixSocket> {
     let path = &listen.path;
     let named = |error: io::Error| {
-        let reason = if error.kind() == io::ErrorKind::NotFound { "its directory does not exist".to_owned() } else { error.to_string() };
+        let reason = if error.kind() == io::ErrorKind::NotFound {
+            "its directory does not exist".to_owned()
+        } else {
+            error.to_string()
+        };
         io::Error::new(error.kind(), format!("cannot bind the socket {}: {reason}", path.display()))
     };
     match connect_at_once(path) {
-        Ok(()) => return Err(io::Error::new(io::ErrorKind::AddrInUse, format!("another server is listening on {}", path.display()))),
+        Ok(()) => {
+            return Err(io::Error::new(
+                io::ErrorKind::AddrInUse,
+                format!("another server is listening on {}", path.display()),
+            ));
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        // Connecting to a regular file fails like connecting to a dead socket. So check the type, because other files must not be replaced.
+        // Connecting to a regular file fails like connecting to a dead socket. So check the type, because other files
+        // must not be replaced.
         Err(_) => reject_other_files(path)?,
     }
     let mut beside = path.clone().into_os_string();
@@ -130,8 +147,8 @@ pub fn bind_unix_for_group(listen: &UnixListen, group: Option<u32>) -> io::Resul
     Ok(UnixSocket { file, listener, listen: listen.clone(), group, is_lost: false })
 }
 
-/// Serves a socket that systemd has passed, and gives its file the configured mode. If the file no longer leads to the socket, this binds
-/// a new one.
+/// Serves a socket that systemd has passed, and gives its file the configured mode. If the file no longer leads to the
+/// socket, this binds a new one.
 ///
 /// # Errors
 /// Those of [`bind_unix`].
@@ -139,26 +156,39 @@ pub fn adopt_unix(listener: std::os::unix::net::UnixListener, listen: &UnixListe
     let path = &listen.path;
     let mode = listen.mode;
     if !is_bound(path)? {
-        tracing::warn!(path = %path.display(), "the systemd socket file is missing, so lookups will fail during restarts: restart the socket unit");
+        tracing::warn!(
+            path = %path.display(),
+            "the systemd socket file is missing, so lookups will fail during restarts: restart the socket unit"
+        );
         return bind_unix(listen);
     }
     if fs::metadata(path)?.mode() & 0o777 != mode.bits() {
         fs::set_permissions(path, fs::Permissions::from_mode(mode.bits())).map_err(|error| {
-            io::Error::new(error.kind(), format!("cannot set the socket mode to {mode}: {error}; set SocketMode={mode} in its socket unit"))
+            io::Error::new(
+                error.kind(),
+                format!("cannot set the socket mode to {mode}: {error}; set SocketMode={mode} in its socket unit"),
+            )
         })?;
     }
     let file = SocketFile { path: path.clone(), identity: identity(path)?, is_passed: true };
-    Ok(UnixSocket { file, listener: UnixListener::from_std(listener)?, listen: listen.clone(), group: None, is_lost: false })
+    Ok(UnixSocket {
+        file,
+        listener: UnixListener::from_std(listener)?,
+        listen: listen.clone(),
+        group: None,
+        is_lost: false,
+    })
 }
 
-/// Tells if a live socket is behind the path, without putting a connection into its queue. The kernel reports a wrong type only then.
+/// Tells if a live socket is behind the path, without putting a connection into its queue. The kernel reports a wrong
+/// type only then.
 fn is_bound(path: &Path) -> io::Result<bool> {
     let probe = rustix::net::socket_with(AddressFamily::UNIX, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
     Ok(!matches!(rustix::net::connect(&probe, &SocketAddrUnix::new(path)?), Err(Errno::NOENT | Errno::CONNREFUSED)))
 }
 
-/// Checks that a server answers on a socket. This also succeeds if the server's queue is full. An ordinary `connect` would then wait until
-/// the server accepts somebody, which may never happen.
+/// Checks that a server answers on a socket. This also succeeds if the server's queue is full. An ordinary `connect`
+/// would then wait until the server accepts somebody, which may never happen.
 fn connect_at_once(path: &Path) -> io::Result<()> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
@@ -181,10 +211,14 @@ fn reject_other_files(path: &Path) -> io::Result<()> {
 
 /// Accepts connections on a UNIX socket until the token of `tasks` is cancelled.
 ///
-/// A connection that was accepted is handed out even if the server stops meanwhile. Otherwise its client would see an orderly end, which
-/// systemd takes for an empty credential. Clients that still wait in the kernel's queue see a reset, or wait for the next server if
-/// systemd holds the socket.
-pub fn accept_unix(socket: UnixSocket, limits: &AcceptLimits, tasks: &TokioSpawn) -> ReceiverStream<io::Result<UnixConnection>> {
+/// A connection that was accepted is handed out even if the server stops meanwhile. Otherwise its client would see an
+/// orderly end, which systemd takes for an empty credential. Clients that still wait in the kernel's queue see a reset,
+/// or wait for the next server if systemd holds the socket.
+pub fn accept_unix(
+    socket: UnixSocket,
+    limits: &AcceptLimits,
+    tasks: &TokioSpawn,
+) -> ReceiverStream<io::Result<UnixConnection>> {
     let (ready, taken) = mpsc::channel(READY_MAX);
     let slots = Slots::new(limits);
     let entrance = limits.entrance.clone();
@@ -193,7 +227,9 @@ pub fn accept_unix(socket: UnixSocket, limits: &AcceptLimits, tasks: &TokioSpawn
         // Move the whole socket into the task, not only its listener. So its file is removed when the loop ends.
         let mut socket = socket;
         while let Some(Ok(permit)) = cancel.run_until_cancelled(ready.reserve()).await {
-            let next = tokio::time::timeout(POLL_INTERVAL, accept_with_retries(&cancel, &slots, || socket.listener.accept())).await;
+            let next =
+                tokio::time::timeout(POLL_INTERVAL, accept_with_retries(&cancel, &slots, || socket.listener.accept()))
+                    .await;
             let stream = match next {
                 Ok(Some((stream, _))) => stream,
                 Ok(None) => break,
@@ -208,7 +244,11 @@ pub fn accept_unix(socket: UnixSocket, limits: &AcceptLimits, tasks: &TokioSpawn
             let Ok(credentials) = stream.peer_cred() else { continue };
             // This waits only for the grace of one stranger, so it does not hold up a stop.
             let Some(slot) = slots.admit(Holder::User(credentials.uid())).await else {
-                count_rejection("full", &format_args!("unix uid={}", credentials.uid()), &io::Error::other("all connections are in use"));
+                count_rejection(
+                    "full",
+                    &format_args!("unix uid={}", credentials.uid()),
+                    &io::Error::other("all connections are in use"),
+                );
                 continue;
             };
             slot.finish_handshake();

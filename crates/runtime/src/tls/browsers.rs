@@ -1,5 +1,5 @@
-//! TLS for browsers. The certificate is the operator's own, so it names no identity in the cluster. No client is asked for a certificate,
-//! because a browser may answer that with a dialog.
+//! TLS for browsers. The certificate is the operator's own, so it names no identity in the cluster. No client is asked
+//! for a certificate, because a browser may answer that with a dialog.
 
 use std::{
     path::{Path, PathBuf},
@@ -58,7 +58,8 @@ impl BrowserTls {
         Ok(Self { files, config: Arc::new(config) })
     }
 
-    /// Reads both files again if the certificate has changed, and returns true if it has. After an error, the old one stays in use.
+    /// Reads both files again if the certificate has changed, and returns true if it has. After an error, the old one
+    /// stays in use.
     pub fn reload_if_renewed(&self) -> Result<bool, TlsError> {
         let chain = read_chain(&self.files.cert)?;
         if self.files.loaded.load().as_ref().is_some_and(|loaded| loaded.cert == chain) {
@@ -81,7 +82,9 @@ impl ResolvesServerCert for Files {
 
 fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     load_certificates(path).map_err(|error| match error {
-        TlsError::NoPem { path, .. } => TlsError::OwnFile { path, problem: "contains no certificate in PEM format", source: None },
+        TlsError::NoPem { path, .. } => {
+            TlsError::OwnFile { path, problem: "contains no certificate in PEM format", source: None }
+        }
         other => other,
     })
 }
@@ -131,7 +134,8 @@ mod tests {
         let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
         let browser = TlsConnector::from(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()));
         let (near, far) = tokio::io::duplex(1 << 16);
-        let (connected, accepted) = tokio::join!(browser.connect(HOST.try_into().unwrap(), near), tls.acceptor().accept(far));
+        let (connected, accepted) =
+            tokio::join!(browser.connect(HOST.try_into().unwrap(), near), tls.acceptor().accept(far));
         connected.is_ok() && accepted.is_ok()
     }
 

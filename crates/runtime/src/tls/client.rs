@@ -22,7 +22,8 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use types::{ClusterId, Hash, NodeId};
 
 use super::{
-    ALPN_FEED, ALPN_H2, ALPN_NODE, CertifiedRole, PeerCertificate, TlsError, TlsIdentity, authority_fingerprint, client_provider,
+    ALPN_FEED, ALPN_H2, ALPN_NODE, CertifiedRole, PeerCertificate, TlsError, TlsIdentity, authority_fingerprint,
+    client_provider,
     expiry::{has_expired, last_moment, millis},
     material,
 };
@@ -30,25 +31,28 @@ use crate::config::HostPort;
 
 pub type ClientTlsStream = tokio_rustls::client::TlsStream<TcpStream>;
 
-/// The time limit for connecting and the handshake together. A control node that takes longer is as good as down, and there may be others.
+/// The time limit for connecting and the handshake together. A control node that takes longer is as good as down, and
+/// there may be others.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A connection is probed when nothing was received for this long. This detects a broken connection that was never closed, even if only one
-/// direction is broken. Otherwise a leader that cannot hear its followers could keep them from holding an election.
+/// A connection is probed when nothing was received for this long. This detects a broken connection that was never
+/// closed, even if only one direction is broken. Otherwise a leader that cannot hear its followers could keep them from
+/// holding an election.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// If a probe is not answered in this time, the connection ends.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The kernel queues at most this much for sending. Behind megabytes on a slow link, a probe would time out and end a working connection.
+/// The kernel queues at most this much for sending. Behind megabytes on a slow link, a probe would time out and end a
+/// working connection.
 const UNSENT_BYTES_MAX: u32 = 16 << 10;
 /// The flow-control window of a stream, 1 MiB. With a round trip of 10 ms, that allows 100 MB/s.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// The flow-control window of a connection. It allows four streams at full speed.
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
-/// Decides in each handshake if a server is accepted. The handshake proves that the server holds its certificate's key. The decision must
-/// not block.
+/// Decides in each handshake if a server is accepted. The handshake proves that the server holds its certificate's key.
+/// The decision must not block.
 pub trait ServerCheck: Send + Sync {
-    /// Accepts or rejects a server. `expired` is true if its certificate is no longer valid, because it has expired or because its CA is
-    /// not trusted. Then accept the server only if its key is known.
+    /// Accepts or rejects a server. `expired` is true if its certificate is no longer valid, because it has expired or
+    /// because its CA is not trusted. Then accept the server only if its key is known.
     ///
     /// # Errors
     /// The reason for the log.
@@ -66,9 +70,10 @@ pub enum Expect {
         /// The node's number in the registry.
         node: NodeId,
     },
-    /// Any control node of the cluster whose chain contains the CA with this fingerprint. This is for a client that has a join token, but no
-    /// CA certificate yet. The dialled host may be a relay, so its name counts only if the certificate names no role. Other nodes have
-    /// neither the role nor the names of a control node, so they cannot obtain the token.
+    /// Any control node of the cluster whose chain contains the CA with this fingerprint. This is for a client that has
+    /// a join token, but no CA certificate yet. The dialled host may be a relay, so its name counts only if the
+    /// certificate names no role. Other nodes have neither the role nor the names of a control node, so they cannot
+    /// obtain the token.
     Authority {
         cluster: ClusterId,
         /// The SHA-256 of the CA's `SubjectPublicKeyInfo`.
@@ -94,7 +99,8 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
-    /// Returns whether one side takes the other's certificate for expired or not yet valid. Usually a clock is wrong then.
+    /// Returns whether one side takes the other's certificate for expired or not yet valid. Usually a clock is wrong
+    /// then.
     pub fn is_about_time(&self) -> bool {
         use rustls::CertificateError::{NotValidYet, NotValidYetContext};
         let Self::Handshake { source, .. } = self else { return false };
@@ -141,13 +147,21 @@ impl ClientTls {
     /// Creates a client for a node with a join token. It has no certificate, and knows only the fingerprint of the CA.
     pub fn joining(cluster: ClusterId, fingerprint: Hash) -> Result<Self, TlsError> {
         let roots = Arc::new(RootCertStore::empty());
-        Self::build(Material { own: None, roots }, Path::new("(the join token)"), Expect::Authority { cluster, fingerprint })
+        Self::build(
+            Material { own: None, roots },
+            Path::new("(the join token)"),
+            Expect::Authority { cluster, fingerprint },
+        )
     }
 
     fn build(material: Material, ca: &Path, expect: Expect) -> Result<Self, TlsError> {
         let current = Arc::new(ArcSwap::from_pointee(material));
         let provider = client_provider();
-        let handshaker = Arc::new(Handshaker { current: current.clone(), expect, algorithms: provider.signature_verification_algorithms });
+        let handshaker = Arc::new(Handshaker {
+            current: current.clone(),
+            expect,
+            algorithms: provider.signature_verification_algorithms,
+        });
         let builder = ClientConfig::builder_with_provider(provider);
         let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(TlsError::unusable(ca))?;
         let builder = builder.dangerous().with_custom_certificate_verifier(handshaker.clone());
@@ -188,7 +202,12 @@ impl ClientTls {
         self.connect_timeout(to, &[ALPN_FEED, ALPN_H2], limit).await
     }
 
-    async fn connect_timeout(&self, to: &HostPort, protocols: &[&[u8]], limit: Duration) -> Result<ClientTlsStream, ConnectError> {
+    async fn connect_timeout(
+        &self,
+        to: &HostPort,
+        protocols: &[&[u8]],
+        limit: Duration,
+    ) -> Result<ClientTlsStream, ConnectError> {
         let timed_out = |_| ConnectError::Timeout { address: to.to_string(), limit };
         tokio::time::timeout(limit, self.dial(to, protocols)).await.map_err(timed_out)?
     }
@@ -228,8 +247,8 @@ pub fn channel_over(stream: ClientTlsStream, to: &HostPort) -> Channel {
     endpoint(&to.to_string()).connect_with_connector_lazy(connector)
 }
 
-/// The connector decides where to connect. The URI only sets the `:authority` header. Its scheme is `http`, because we do TLS ourselves,
-/// not tonic.
+/// The connector decides where to connect. The URI only sets the `:authority` header. Its scheme is `http`, because we
+/// do TLS ourselves, not tonic.
 fn endpoint(authority: &str) -> Endpoint {
     let uri = Uri::builder().scheme("http").authority(authority).path_and_query("/").build().unwrap_or_default();
     Endpoint::from(uri)
@@ -247,7 +266,8 @@ impl fmt::Debug for ClientTls {
     }
 }
 
-/// Verifies the server's certificate chain with the current CAs, and then its identity. Presents our certificate if the server asks.
+/// Verifies the server's certificate chain with the current CAs, and then its identity. Presents our certificate if the
+/// server asks.
 struct Handshaker {
     current: Arc<ArcSwap<Material>>,
     expect: Expect,
@@ -278,7 +298,9 @@ impl Handshaker {
             (Some(got), Expect::Authority { .. }) if !peer.may_control() => {
                 reject(format!("the server is node {got}, which is not a control node; check the address"))
             }
-            (Some(got), Expect::Node { node, .. }) if got != *node => reject(format!("the server is node {got}, not node {node}")),
+            (Some(got), Expect::Node { node, .. }) if got != *node => {
+                reject(format!("the server is node {got}, not node {node}"))
+            }
             _ => Ok(()),
         }
     }
@@ -287,7 +309,14 @@ impl Handshaker {
     fn find_pinned_authority(&self, between: &[CertificateDer<'_>]) -> Result<Option<Arc<RootCertStore>>, Error> {
         let Expect::Authority { fingerprint, .. } = &self.expect else { return Ok(None) };
         let authority = between.iter().find(|shown| authority_fingerprint(shown) == Some(*fingerprint));
-        let authority = authority.ok_or_else(|| Error::General("the server has no CA with the join token's fingerprint: it belongs to another cluster, or its CA was rotated after the token was created. Create a new token for that cluster: `cinnabar -c CONTEXT node token create`".into()))?;
+        let authority = authority.ok_or_else(|| {
+            Error::General(
+                "the server has no CA with the join token's fingerprint: it belongs to another cluster, or its CA was \
+             rotated after the token was created. Create a new token for that cluster: `cinnabar -c CONTEXT node \
+             token create`"
+                    .into(),
+            )
+        })?;
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
         Ok(Some(Arc::new(roots)))
@@ -315,13 +344,16 @@ impl ServerCertVerifier for Handshaker {
     ) -> Result<ServerCertVerified, Error> {
         let roots = self.find_pinned_authority(between)?.unwrap_or_else(|| self.current.load().roots.clone());
         let parsed = ParsedCertificate::try_from(end)?;
-        let peer =
-            PeerCertificate::read(end).map_err(|error| Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error)))))?;
+        let peer = PeerCertificate::read(end)
+            .map_err(|error| Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error)))))?;
         let check = |now| verify_server_cert_signed_by_trust_anchor(&parsed, &roots, between, now, self.algorithms.all);
         // A judge may know a server by its key. Then the server does not need a valid certificate.
         let mut ended = peer.is_expired(millis(now));
         match check(now) {
-            Err(error) if matches!(self.expect, Expect::AcceptedBy(_)) && (!has_expired(&error) || check(last_moment(&peer)).is_err()) => {
+            Err(error)
+                if matches!(self.expect, Expect::AcceptedBy(_))
+                    && (!has_expired(&error) || check(last_moment(&peer)).is_err()) =>
+            {
                 ended = true;
                 self.check_identity(&peer, ended).map_err(|verdict| match verdict {
                     Error::General(verdict) => Error::General(format!("{verdict} ({error})")),

@@ -1,8 +1,9 @@
 //! Lets peers recognise a node after it has replaced its identity key.
 //!
-//! Each previous key signs the new one, and the node's certificates carry these signatures. A peer whose registry still has an old key,
-//! such as an edge that was offline, accepts the key that it endorses. A peer that knows the new key accepts no old one, because
-//! endorsements only point forward. None of this depends on the CA, whose key an old disk may hold.
+//! Each previous key signs the new one, and the node's certificates carry these signatures. A peer whose registry still
+//! has an old key, such as an edge that was offline, accepts the key that it endorses. A peer that knows the new key
+//! accepts no old one, because endorsements only point forward. None of this depends on the CA, whose key an old disk
+//! may hold.
 
 use rcgen::CustomExtension;
 use x509_parser::{certificate::X509Certificate, der_parser::der::parse_der_octetstring};
@@ -48,7 +49,9 @@ impl Endorsements {
     }
 
     pub(super) fn read(certificate: &X509Certificate<'_>) -> Self {
-        let found = certificate.iter_extensions().find(|extension| extension.oid.iter().is_some_and(|arcs| arcs.eq(OID.iter().copied())));
+        let found = certificate
+            .iter_extensions()
+            .find(|extension| extension.oid.iter().is_some_and(|arcs| arcs.eq(OID.iter().copied())));
         let mut all = found.and_then(|extension| take_octets(&mut { extension.value })).unwrap_or_default();
         Self::new(std::iter::from_fn(|| take_octets(&mut all)))
     }

@@ -8,7 +8,8 @@ use x509_parser::{
     prelude::{FromDer, X509Certificate},
 };
 
-/// The identity of a node or consumer, written as a SPIFFE id. The trust domain is the cluster id, as 32 hex digits in lower case.
+/// The identity of a node or consumer, written as a SPIFFE id. The trust domain is the cluster id, as 32 hex digits in
+/// lower case.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PeerIdentity {
     /// `spiffe://<cluster>/node/<id>`
@@ -55,8 +56,8 @@ impl CertifiedRole {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerCertificate {
     pub identity: PeerIdentity,
-    /// The role for which the CA certified the node. A consumer has none. For a node without a role, only the registry decides. If the
-    /// registry does not know the node either, any role is accepted.
+    /// The role for which the CA certified the node. A consumer has none. For a node without a role, only the registry
+    /// decides. If the registry does not know the node either, any role is accepted.
     pub role: Option<CertifiedRole>,
     /// The public key as DER `SubjectPublicKeyInfo` (RFC 5280, section 4.1.2.7). The node registry compares it.
     pub public_key: Vec<u8>,
@@ -64,7 +65,8 @@ pub struct PeerCertificate {
     /// The DNS names and addresses in the certificate.
     pub names: Vec<String>,
     pub not_before: UnixMillis,
-    /// The end of its validity. It is zero if the registry vouches for the certificate, but no trusted CA does: see [`super::Registered`].
+    /// The end of its validity. It is zero if the registry vouches for the certificate, but no trusted CA does: see
+    /// [`super::Registered`].
     pub not_after: UnixMillis,
 }
 
@@ -82,7 +84,10 @@ pub enum IdentityError {
         /// The text of the unit, cut after 200 characters.
         got: String,
     },
-    #[error("{got:?} is not an identity; it must look like spiffe://CLUSTER/node/ID or spiffe://CLUSTER/account/ACCOUNT/KIND/NAME")]
+    #[error(
+        "{got:?} is not an identity; it must look like spiffe://CLUSTER/node/ID or \
+         spiffe://CLUSTER/account/ACCOUNT/KIND/NAME"
+    )]
     Form {
         /// The URI, cut after 200 characters.
         got: String,
@@ -104,7 +109,8 @@ impl PeerIdentity {
         }
     }
 
-    /// Parses a SPIFFE id. It accepts only the exact form that [`fmt::Display`] writes, so that ids can be compared as text.
+    /// Parses a SPIFFE id. It accepts only the exact form that [`fmt::Display`] writes, so that ids can be compared as
+    /// text.
     pub fn parse(uri: &str) -> Result<Self, IdentityError> {
         let reject = || IdentityError::Form { got: uri.chars().take(200).collect() };
         let parts: Vec<&str> = uri.strip_prefix("spiffe://").ok_or_else(reject)?.split('/').collect();
@@ -143,12 +149,14 @@ impl PeerCertificate {
         self.endorsements.link(known, &self.public_key)
     }
 
-    /// True if the CA allows the holder to be a control node. A node with another role is not one, whatever names its certificate contains.
+    /// True if the CA allows the holder to be a control node. A node with another role is not one, whatever names its
+    /// certificate contains.
     pub fn may_control(&self) -> bool {
         self.role.is_none_or(|role| role == CertifiedRole::Control)
     }
 
-    /// True if the certificate has expired. Check this at each call, because a connection may outlive the certificate that opened it.
+    /// True if the certificate has expired. Check this at each call, because a connection may outlive the certificate
+    /// that opened it.
     pub fn is_expired(&self, now: UnixMillis) -> bool {
         self.not_after <= now
     }
@@ -166,13 +174,16 @@ impl PeerCertificate {
         }
         let names = certificate.subject_alternative_name().map_err(|_| IdentityError::NotX509)?;
         let names = names.map_or(&[][..], |extension| extension.value.general_names.as_slice());
-        let uris: Vec<&str> = names.iter().filter_map(|name| if let GeneralName::URI(uri) = name { Some(*uri) } else { None }).collect();
+        let uris: Vec<&str> =
+            names.iter().filter_map(|name| if let GeneralName::URI(uri) = name { Some(*uri) } else { None }).collect();
         let [uri] = uris.as_slice() else {
             return Err(IdentityError::UriNames { got: uris.len() });
         };
         let identity = PeerIdentity::parse(uri)?;
         let role = read_role(&identity, &certificate)?;
-        let millis = |time: x509_parser::time::ASN1Time| UnixMillis::new(u64::try_from(time.timestamp()).unwrap_or(0).saturating_mul(1000));
+        let millis = |time: x509_parser::time::ASN1Time| {
+            UnixMillis::new(u64::try_from(time.timestamp()).unwrap_or(0).saturating_mul(1000))
+        };
         Ok(Self {
             identity,
             role,
@@ -186,11 +197,15 @@ impl PeerCertificate {
 }
 
 /// Reads the role from a node's certificate. The subject of a consumer's certificate is ignored.
-fn read_role(identity: &PeerIdentity, certificate: &X509Certificate<'_>) -> Result<Option<CertifiedRole>, IdentityError> {
+fn read_role(
+    identity: &PeerIdentity,
+    certificate: &X509Certificate<'_>,
+) -> Result<Option<CertifiedRole>, IdentityError> {
     if identity.node().is_none() {
         return Ok(None);
     }
-    let units: Vec<&str> = certificate.subject().iter_organizational_unit().map(|unit| unit.as_str().unwrap_or_default()).collect();
+    let units: Vec<&str> =
+        certificate.subject().iter_organizational_unit().map(|unit| unit.as_str().unwrap_or_default()).collect();
     match units.as_slice() {
         [] => Ok(None),
         [unit] if CertifiedRole::from_name(unit).is_some() => Ok(CertifiedRole::from_name(unit)),

@@ -6,8 +6,8 @@ use std::{
 };
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, SanType,
-    SubjectPublicKeyInfo, string::Ia5String,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+    KeyUsagePurpose, SanType, SubjectPublicKeyInfo, string::Ia5String,
 };
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use time::OffsetDateTime;
@@ -35,7 +35,8 @@ pub struct Validity {
     pub not_after: UnixMillis,
 }
 
-/// The lifetime of a cluster's authority. Nobody checks it, because nodes trust the authority's key, which is replaced by a command.
+/// The lifetime of a cluster's authority. Nobody checks it, because nodes trust the authority's key, which is replaced
+/// by a command.
 pub const AUTHORITY_LIFETIME: Duration = Duration::from_secs(30 * 365 * 86_400);
 /// 2020-01-01.
 const AUTHORITY_NOT_BEFORE: UnixMillis = UnixMillis::new(1_577_836_800_000);
@@ -46,12 +47,16 @@ impl Validity {
     /// Reads the validity period of a DER certificate.
     pub fn read(certificate: &[u8]) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
-        let convert = |time: x509_parser::time::ASN1Time| UnixMillis::new(u64::try_from(time.timestamp()).unwrap_or(0) * 1000);
-        Some(Self { not_before: convert(certificate.validity().not_before), not_after: convert(certificate.validity().not_after) })
+        let convert =
+            |time: x509_parser::time::ASN1Time| UnixMillis::new(u64::try_from(time.timestamp()).unwrap_or(0) * 1000);
+        Some(Self {
+            not_before: convert(certificate.validity().not_before),
+            not_after: convert(certificate.validity().not_after),
+        })
     }
 
-    /// Starts now and lasts for `lifetime`. Because clocks differ, the start is moved back by a tenth of the lifetime, but at most by an
-    /// hour.
+    /// Starts now and lasts for `lifetime`. Because clocks differ, the start is moved back by a tenth of the lifetime,
+    /// but at most by an hour.
     pub fn lease(now: UnixMillis, lifetime: Duration) -> Self {
         let backdated = (lifetime / 10).min(BACKDATED_MAX).as_millis() as u64;
         Self { not_before: UnixMillis::new(now.get().saturating_sub(backdated)), not_after: now.plus(lifetime) }
@@ -78,7 +83,8 @@ pub struct LeafExtras {
     pub is_server_only: bool,
 }
 
-/// The certificate of a CA with its key. It does not implement Debug. The key leaves it only in the bytes that [`Issuer::create`] returns.
+/// The certificate of a CA with its key. It does not implement Debug. The key leaves it only in the bytes that
+/// [`Issuer::create`] returns.
 pub struct Issuer {
     certificate: CertificateDer<'static>,
     fingerprint: Hash,
@@ -127,8 +133,8 @@ impl Issuer {
         self.fingerprint
     }
 
-    /// Returns a DER certificate by which this authority vouches for its successor. So a node that trusts this authority also trusts the
-    /// next one.
+    /// Returns a DER certificate by which this authority vouches for its successor. So a node that trusts this
+    /// authority also trusts the next one.
     pub fn cross_sign(&self, next: &Self, validity: Validity) -> Result<Vec<u8>, IssueError> {
         let (_, certificate) = X509Certificate::from_der(&next.certificate).map_err(|_| IssueError::NoAuthority)?;
         let name = read_common_name(&certificate).ok_or(IssueError::NoAuthority)?;
@@ -203,7 +209,9 @@ pub fn trust_version(text: &str) -> u32 {
 /// The first certificate of a PEM file, in DER form.
 pub fn first_certificate(path: &std::path::Path) -> std::io::Result<Vec<u8>> {
     use rustls::pki_types::pem::PemObject;
-    CertificateDer::from_pem_slice(&crate::read_checked_file(path)?).map(|der| der.to_vec()).map_err(std::io::Error::other)
+    CertificateDer::from_pem_slice(&crate::read_checked_file(path)?)
+        .map(|der| der.to_vec())
+        .map_err(std::io::Error::other)
 }
 
 /// True if the certificate names the CA's key as its issuer's key. This does not check the signature.
@@ -234,7 +242,9 @@ fn read_common_name<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a str>
 }
 
 fn certificate_params(common_name: &str, validity: Validity) -> CertificateParams {
-    let date = |time: UnixMillis| OffsetDateTime::from_unix_timestamp((time.get() / 1000) as i64).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let date = |time: UnixMillis| {
+        OffsetDateTime::from_unix_timestamp((time.get() / 1000) as i64).unwrap_or(OffsetDateTime::UNIX_EPOCH)
+    };
     let mut params = CertificateParams::default();
     (params.not_before, params.not_after) = (date(validity.not_before), date(validity.not_after));
     params.distinguished_name = DistinguishedName::new();
@@ -244,7 +254,8 @@ fn certificate_params(common_name: &str, validity: Validity) -> CertificateParam
 
 fn authority_params(name: &str, validity: Validity) -> CertificateParams {
     // Some clients check a CA's dates, and a CA that was made under a wrong clock is never renewed.
-    let mut params = certificate_params(name, Validity { not_before: validity.not_before.min(AUTHORITY_NOT_BEFORE), ..validity });
+    let mut params =
+        certificate_params(name, Validity { not_before: validity.not_before.min(AUTHORITY_NOT_BEFORE), ..validity });
     // The path length is unlimited, because an authority also signs the certificate of its successor.
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -258,7 +269,8 @@ mod tests {
     use super::*;
     use crate::tls::PeerCertificate;
 
-    const VALIDITY: Validity = Validity { not_before: UnixMillis::new(1_800_000_000_000), not_after: UnixMillis::new(1_800_086_400_000) };
+    const VALIDITY: Validity =
+        Validity { not_before: UnixMillis::new(1_800_000_000_000), not_after: UnixMillis::new(1_800_086_400_000) };
 
     #[test]
     fn issuer_opened_again_signs_for_the_same_authority() {
@@ -270,10 +282,14 @@ mod tests {
         let identity = PeerIdentity::Node { cluster: ClusterId::from_bytes([1; 16]), node: NodeId::new(7) };
         let public_key = rcgen::PublicKeyData::subject_public_key_info(&holder);
         let names = ["control-1.example".to_owned(), "10.0.0.1".to_owned()];
-        let leaf = |role| Leaf { identity: &identity, role, public_key: &public_key, names: &names, validity: VALIDITY };
+        let leaf =
+            |role| Leaf { identity: &identity, role, public_key: &public_key, names: &names, validity: VALIDITY };
         for role in [CertifiedRole::Control, CertifiedRole::Edge, CertifiedRole::Relay] {
             let peer = PeerCertificate::read(&opened.issue(&leaf(Some(role))).unwrap()).unwrap();
-            assert_eq!((&peer.identity, peer.role, peer.may_control()), (&identity, Some(role), role == CertifiedRole::Control));
+            assert_eq!(
+                (&peer.identity, peer.role, peer.may_control()),
+                (&identity, Some(role), role == CertifiedRole::Control)
+            );
         }
         // Older certificates do not contain a role.
         let peer = PeerCertificate::read(&opened.issue(&leaf(None)).unwrap()).unwrap();

@@ -32,7 +32,10 @@ pub enum TlsError {
     /// The file does not contain the expected kind of PEM data.
     #[error("{path} contains no {what} in PEM format: restore the file, or revoke the node and rejoin")]
     NoPem { path: PathBuf, what: &'static str },
-    #[error("the certificate in {path} does not identify a node or consumer: restore the file, or revoke the node and rejoin")]
+    #[error(
+        "the certificate in {path} does not identify a node or consumer: restore the file, or revoke the node and \
+         rejoin"
+    )]
     Identity { path: PathBuf, source: IdentityError },
     /// Key, certificate and CA do not match, or the TLS library rejects them.
     #[error("the certificate, key or CA at {path} is not usable: restore the file, or revoke the node and rejoin")]
@@ -49,8 +52,8 @@ impl TlsError {
     }
 }
 
-/// The files of a certificate and its CAs, and its private key. A node has the key in memory, because its disk may have only a locked copy.
-/// An identity that is made [from files](TlsFiles) reads the key each time.
+/// The files of a certificate and its CAs, and its private key. A node has the key in memory, because its disk may have
+/// only a locked copy. An identity that is made [from files](TlsFiles) reads the key each time.
 #[derive(Clone)]
 pub struct TlsIdentity {
     pub files: TlsFiles,
@@ -109,33 +112,43 @@ pub(super) struct OwnCertificate {
 pub(super) fn load_own(identity: &TlsIdentity) -> Result<OwnCertificate, TlsError> {
     let files = &identity.files;
     let chain = load_certificates(&files.cert)?;
-    let certificate = PeerCertificate::read(&chain[0]).map_err(|source| TlsError::Identity { path: files.cert.clone(), source })?;
+    let certificate =
+        PeerCertificate::read(&chain[0]).map_err(|source| TlsError::Identity { path: files.cert.clone(), source })?;
     // During a key replacement, the certificate may still be for the previous key.
-    let key = identity.load_keys()?.into_iter().map(|key| CertifiedKey::new(chain.clone(), key)).find(|key| key.keys_match().is_ok());
-    let key = key.ok_or(rustls::Error::from(rustls::InconsistentKeys::KeyMismatch)).map_err(TlsError::unusable(&files.key))?;
+    let key = identity
+        .load_keys()?
+        .into_iter()
+        .map(|key| CertifiedKey::new(chain.clone(), key))
+        .find(|key| key.keys_match().is_ok());
+    let key = key
+        .ok_or(rustls::Error::from(rustls::InconsistentKeys::KeyMismatch))
+        .map_err(TlsError::unusable(&files.key))?;
     Ok(OwnCertificate { key: Arc::new(key), certificate })
 }
 
-/// An edge's listeners present the certificate in this file. It is for server authentication only, and outlasts a control plane outage.
+/// An edge's listeners present the certificate in this file. It is for server authentication only, and outlasts a
+/// control plane outage.
 pub fn serving_certificate_path(files: &TlsFiles) -> PathBuf {
     files.cert.with_added_extension("serving")
 }
 
 impl TlsFiles {
-    /// Returns the serving certificate as DER, if it was issued together with `own`. An older release renews only the node certificate.
+    /// Returns the serving certificate as DER, if it was issued together with `own`. An older release renews only the
+    /// node certificate.
     pub fn read_serving_certificate(&self, own: &PeerCertificate) -> Option<Vec<u8>> {
         let der = super::first_certificate(&serving_certificate_path(self)).ok()?;
         (PeerCertificate { not_after: own.not_after, ..PeerCertificate::read(&der).ok()? } == *own).then_some(der)
     }
 }
 
-/// Like [`load_own`], but the chain includes the CA. A joining node knows only the fingerprint of the CA, so the server has to show it the
-/// certificate.
+/// Like [`load_own`], but the chain includes the CA. A joining node knows only the fingerprint of the CA, so the server
+/// has to show it the certificate.
 pub(super) fn load_own_with_authority(identity: &TlsIdentity) -> Result<OwnCertificate, TlsError> {
     let mut own = load_own(identity)?;
     let last = own.key.cert.last().cloned();
     let authorities = load_certificates(&identity.files.ca)?;
-    let above = last.and_then(|last| authorities.into_iter().find(|authority| authority != &last && signed_by(&last, authority)));
+    let above = last
+        .and_then(|last| authorities.into_iter().find(|authority| authority != &last && signed_by(&last, authority)));
     let chain = &mut Arc::make_mut(&mut own.key).cert;
     chain.extend(above);
     if let Some(serving) = identity.files.read_serving_certificate(&own.certificate) {
@@ -144,12 +157,15 @@ pub(super) fn load_own_with_authority(identity: &TlsIdentity) -> Result<OwnCerti
     Ok(own)
 }
 
-/// True if a certificate names the authority as its issuer. This does not check the signature, because the other side verifies the chain
-/// itself.
+/// True if a certificate names the authority as its issuer. This does not check the signature, because the other side
+/// verifies the chain itself.
 fn signed_by(certificate: &CertificateDer<'_>, authority: &CertificateDer<'_>) -> bool {
     let certificate = X509Certificate::from_der(certificate);
     let authority = X509Certificate::from_der(authority);
-    matches!((certificate, authority), (Ok((_, one)), Ok((_, other))) if one.issuer() == other.subject() && one.subject() != one.issuer())
+    matches!(
+        (certificate, authority),
+        (Ok((_, one)), Ok((_, other))) if one.issuer() == other.subject() && one.subject() != one.issuer()
+    )
 }
 
 pub(super) fn load_roots(path: &Path) -> Result<Arc<RootCertStore>, TlsError> {
@@ -157,7 +173,10 @@ pub(super) fn load_roots(path: &Path) -> Result<Arc<RootCertStore>, TlsError> {
 }
 
 /// `path` appears only in errors.
-pub(super) fn build_root_store(authorities: Vec<CertificateDer<'_>>, path: &Path) -> Result<Arc<RootCertStore>, TlsError> {
+pub(super) fn build_root_store(
+    authorities: Vec<CertificateDer<'_>>,
+    path: &Path,
+) -> Result<Arc<RootCertStore>, TlsError> {
     let mut store = RootCertStore::empty();
     for certificate in authorities {
         store.add(certificate).map_err(TlsError::unusable(path))?;

@@ -36,8 +36,8 @@ pub enum ClientCertificates {
     Optional,
 }
 
-/// A registry that knows nodes by their keys. A node in it can connect with any certificate for its key, even one from a CA that was
-/// replaced. The certificate is then treated as expired.
+/// A registry that knows nodes by their keys. A node in it can connect with any certificate for its key, even one from
+/// a CA that was replaced. The certificate is then treated as expired.
 pub trait Registered: Send + Sync {
     /// True if the registry has this node with the key of the certificate. The call must not block.
     fn is_registered(&self, node: &PeerCertificate) -> bool;
@@ -46,7 +46,8 @@ pub trait Registered: Send + Sync {
 /// A client that has connected with a certificate.
 pub(crate) struct VerifiedClient {
     pub(crate) certificate: PeerCertificate,
-    /// Cancelled when the CA behind the certificate is no longer trusted. `None` if the registry vouches for the client instead.
+    /// Cancelled when the CA behind the certificate is no longer trusted. `None` if the registry vouches for the client
+    /// instead.
     pub(crate) dropped: Option<CancellationToken>,
 }
 
@@ -61,10 +62,15 @@ impl ServerTls {
     /// Reads the files and builds the configuration. It opens no port.
     pub fn load(identity: impl Into<TlsIdentity>, clients: ClientCertificates) -> Result<Self, TlsError> {
         let identity = identity.into();
-        let current =
-            Arc::new(Handshaker { material: ArcSwap::from_pointee(Material::load(&identity, &[])?), clients, registered: OnceLock::new() });
+        let current = Arc::new(Handshaker {
+            material: ArcSwap::from_pointee(Material::load(&identity, &[])?),
+            clients,
+            registered: OnceLock::new(),
+        });
         let builder = ServerConfig::builder_with_provider(provider());
-        let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(TlsError::unusable(&identity.files.cert))?;
+        let builder = builder
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .map_err(TlsError::unusable(&identity.files.cert))?;
         let mut config = builder.with_client_cert_verifier(current.clone()).with_cert_resolver(current.clone());
         config.alpn_protocols = vec![ALPN_H2.to_vec()];
         config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -80,7 +86,8 @@ impl ServerTls {
         self
     }
 
-    /// Accepts connections that are restricted to the calls of nodes. The server must enforce [`crate::listen::Peer::is_nodes_only`].
+    /// Accepts connections that are restricted to the calls of nodes. The server must enforce
+    /// [`crate::listen::Peer::is_nodes_only`].
     #[must_use]
     pub fn with_node_calls(mut self) -> Self {
         Arc::make_mut(&mut self.config).alpn_protocols.push(ALPN_NODE.to_vec());
@@ -100,15 +107,18 @@ impl ServerTls {
         let _ = self.current.registered.set(registered);
     }
 
-    /// Reads the files again. New handshakes use them. Open connections continue, except those for which only a CA vouched that is no
-    /// longer in the files. These are cut.
+    /// Reads the files again. New handshakes use them. Open connections continue, except those for which only a CA
+    /// vouched that is no longer in the files. These are cut.
     /// After an error, the old files stay in use.
     pub fn reload(&self, identity: impl Into<TlsIdentity>) -> Result<(), TlsError> {
         let before = self.current.material.load_full();
         let material = Arc::new(Material::load(&identity.into(), &before.authorities)?);
         self.current.material.store(material.clone());
         for authority in before.authorities.iter().filter(|before| material.authority(&before.fingerprint).is_none()) {
-            tracing::warn!(authority = %authority.fingerprint, "a CA certificate is no longer trusted; closed the connections that depended on it");
+            tracing::warn!(
+                authority = %authority.fingerprint,
+                "a CA certificate is no longer trusted; closed the connections that depended on it"
+            );
             authority.dropped.cancel();
         }
         Ok(())
@@ -124,9 +134,10 @@ impl ServerTls {
         let vouches = |authority: &&Authority| authority.verifier.verify_client_cert(end, between, at).is_ok();
         match material.authorities.iter().find(vouches) {
             Some(authority) => Ok(Some(VerifiedClient { certificate: peer, dropped: Some(authority.dropped.clone()) })),
-            None if self.current.is_in_registry(&peer, &material) => {
-                Ok(Some(VerifiedClient { certificate: PeerCertificate { not_after: UnixMillis::new(0), ..peer }, dropped: None }))
-            }
+            None if self.current.is_in_registry(&peer, &material) => Ok(Some(VerifiedClient {
+                certificate: PeerCertificate { not_after: UnixMillis::new(0), ..peer },
+                dropped: None,
+            })),
             None => Err(Error::General("the CA that signed the client's certificate is no longer trusted".into())),
         }
     }
@@ -172,8 +183,11 @@ impl Material {
     fn load(identity: &TlsIdentity, before: &[Authority]) -> Result<Self, TlsError> {
         let own = material::load_own_with_authority(identity)?;
         let files = &identity.files;
-        let verifier =
-            |roots| WebPkiClientVerifier::builder_with_provider(roots, provider()).build().map_err(TlsError::unusable(&files.ca));
+        let verifier = |roots| {
+            WebPkiClientVerifier::builder_with_provider(roots, provider())
+                .build()
+                .map_err(TlsError::unusable(&files.ca))
+        };
         let mut authorities: Vec<Authority> = Vec::new();
         for certificate in material::load_certificates(&files.ca)? {
             let roots = material::build_root_store(vec![certificate.clone()], &files.ca)?;
@@ -239,8 +253,8 @@ impl ClientCertVerifier for Handshaker {
         let material = self.material.load();
         let checked = material.verifier.verify_client_cert(end, between, now);
         let peer = PeerCertificate::read(end).map_err(|error| Error::Other(OtherError(Arc::new(error))))?;
-        // A node may connect with an expired certificate, or one from a CA that was replaced, so that voters and renewals keep working. At
-        // each call, the registry decides what the node may do.
+        // A node may connect with an expired certificate, or one from a CA that was replaced, so that voters and
+        // renewals keep working. At each call, the registry decides what the node may do.
         let ended = |error: &Error| {
             let once = || material.verifier.verify_client_cert(end, between, last_moment(&peer)).is_ok();
             peer.identity.node().is_some() && has_expired(error) && once()

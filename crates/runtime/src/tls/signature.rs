@@ -1,6 +1,8 @@
-//! Signatures by a node's identity key, for messages that reach a control node through relays and so have no TLS from end to end.
+//! Signatures by a node's identity key, for messages that reach a control node through relays and so have no TLS from
+//! end to end.
 //!
-//! The same key signs TLS handshakes and requests for certificates. So callers must begin their bytes with a label that neither has.
+//! The same key signs TLS handshakes and requests for certificates. So callers must begin their bytes with a label that
+//! neither has.
 
 use arc_swap::ArcSwap;
 use rustls::{
@@ -51,6 +53,7 @@ impl NodeSigner {
 pub fn is_signed_by_node(public_key: &[u8], bytes: &[u8], signature: &[u8]) -> bool {
     let Ok((_, key)) = SubjectPublicKeyInfo::from_der(public_key) else { return false };
     let mapping = provider().signature_verification_algorithms.mapping;
-    let mut algorithms = SCHEMES.iter().filter_map(|scheme| mapping.iter().find(|(known, _)| known == scheme)?.1.first());
+    let mut algorithms =
+        SCHEMES.iter().filter_map(|scheme| mapping.iter().find(|(known, _)| known == scheme)?.1.first());
     algorithms.any(|algorithm| algorithm.verify_signature(&key.subject_public_key.data, bytes, signature).is_ok())
 }

@@ -41,7 +41,9 @@ impl ServerCheck for Nodes {
     fn check_server(&self, server: &PeerCertificate, expired: bool) -> Result<(), String> {
         match (&server.identity, expired) {
             (_, true) if !self.expired => Err("the server's certificate has expired".to_owned()),
-            (PeerIdentity::Node { cluster, node }, _) if *cluster == CLUSTER && self.numbers.contains(&node.get()) => Ok(()),
+            (PeerIdentity::Node { cluster, node }, _) if *cluster == CLUSTER && self.numbers.contains(&node.get()) => {
+                Ok(())
+            }
             (other, _) => Err(format!("the server is {other}, which is not one of those expected")),
         }
     }
@@ -58,7 +60,8 @@ async fn meet(server: &ServerTls, client: &ClientTls, host: &str) -> Result<Opti
     let to: HostPort = format!("{host}:{}", listener.local_addr().unwrap().port()).parse().unwrap();
     let acceptor = server.acceptor();
     let accepting = tokio::spawn(async move {
-        let mut stream = acceptor.accept(listener.accept().await.unwrap().0).await.map_err(|error| format!("server: {error}"))?;
+        let mut stream =
+            acceptor.accept(listener.accept().await.unwrap().0).await.map_err(|error| format!("server: {error}"))?;
         stream.write_all(b"hello").await.map_err(|error| error.to_string())?;
         stream.flush().await.map_err(|error| error.to_string())?;
         let (_, session) = stream.get_ref();
@@ -122,7 +125,10 @@ async fn tls_consumer_certificate_names_the_consumer_and_is_no_server() {
     let files = pki.consumer(&consumer).unwrap();
     let client = ClientTls::load(&files, expect_nodes(&[101])).unwrap();
     let edge = server(&pki.node(node(101)).unwrap(), ClientCertificates::Optional);
-    assert_eq!(meet(&edge, &client, "127.0.0.1").await, Ok(Some(PeerIdentity::Consumer { cluster: CLUSTER, consumer })));
+    assert_eq!(
+        meet(&edge, &client, "127.0.0.1").await,
+        Ok(Some(PeerIdentity::Consumer { cluster: CLUSTER, consumer }))
+    );
     let false_server = server(&files, ClientCertificates::Optional);
     let client = ClientTls::without_certificate(&pki.ca(), Expect::Host { cluster: Some(CLUSTER) }).unwrap();
     let error = meet(&false_server, &client, "localhost").await.unwrap_err();
@@ -136,7 +142,8 @@ async fn tls_client_rejects_another_node_of_the_same_ca() {
     let client = ClientTls::load(&pki.node(node(102)).unwrap(), expect_nodes(&[1])).unwrap();
     let error = meet(&edge, &client, "localhost").await.unwrap_err();
     assert!(error.contains("node/101, which is not one of those expected"), "{error}");
-    let client = ClientTls::load(&pki.node(node(102)).unwrap(), Expect::Node { cluster: CLUSTER, node: node(1) }).unwrap();
+    let client =
+        ClientTls::load(&pki.node(node(102)).unwrap(), Expect::Node { cluster: CLUSTER, node: node(1) }).unwrap();
     let error = meet(&edge, &client, "localhost").await.unwrap_err();
     assert!(error.contains("the server is node 101, not node 1"), "{error}");
 }
@@ -157,7 +164,10 @@ async fn tls_both_sides_reject_another_ca_and_another_cluster() {
     let mixed = TlsFiles { ca: ours.ca(), ..their_files.clone() };
     let client = ClientTls::load(&mixed, expect_nodes(&[1])).unwrap();
     let error = meet(&server(&our_files, required), &client, "localhost").await.unwrap_err();
-    assert!(error.contains("UnknownCA") || error.contains("DecryptError") || error.contains("BadCertificate"), "{error}");
+    assert!(
+        error.contains("UnknownCA") || error.contains("DecryptError") || error.contains("BadCertificate"),
+        "{error}"
+    );
 
     // Both CAs are trusted, but the cluster is another one.
     let both = both_cas(&ours, &theirs);
@@ -166,7 +176,10 @@ async fn tls_both_sides_reject_another_ca_and_another_cluster() {
     assert!(meet(&trusting, &client, "localhost").await.is_err());
     let client = ClientTls::load(&TlsFiles { ca: both, ..our_files }, expect_nodes(&[1])).unwrap();
     let error = meet(&server(&their_files, ClientCertificates::Optional), &client, "localhost").await.unwrap_err();
-    assert!(error.contains("spiffe://02020202020202020202020202020202/node/1, which is not one of those expected"), "{error}");
+    assert!(
+        error.contains("spiffe://02020202020202020202020202020202/node/1, which is not one of those expected"),
+        "{error}"
+    );
 }
 
 fn both_cas(ours: &TestPki, theirs: &TestPki) -> PathBuf {
@@ -193,7 +206,8 @@ async fn tls_reload_takes_effect_at_the_next_handshake() {
 /// Certificates that expired long ago.
 fn expired_pki() -> (TempDir, TestPki) {
     let temporary = tempfile::tempdir().unwrap();
-    let pki = TestPki::ensure(&temporary.path().join("pki"), CLUSTER, types::UnixMillis::new(1_600_000_000_000)).unwrap();
+    let pki =
+        TestPki::ensure(&temporary.path().join("pki"), CLUSTER, types::UnixMillis::new(1_600_000_000_000)).unwrap();
     (temporary, pki)
 }
 
@@ -254,7 +268,8 @@ async fn tls_joining_believes_the_authority_of_its_fingerprint_alone() {
     let joining = ClientTls::joining(CLUSTER, fingerprint).unwrap();
     assert_eq!(meet(&right, &joining, "127.0.0.1").await, Ok(None));
 
-    // Another node with a certificate from this CA, such as an edge that answers at a control node's address, does not get the token.
+    // Another node with a certificate from this CA, such as an edge that answers at a control node's address, does not
+    // get the token.
     let error = meet(&right, &joining, "127.0.0.2").await.unwrap_err();
     assert!(error.contains("not valid for name"), "{error}");
 

@@ -1,9 +1,16 @@
-//! Checks invariant 1: everything sealed or wrapped is bound to its whole context. Nothing opens if any field or byte was changed.
+//! Checks invariant 1: everything sealed or wrapped is bound to its whole context. Nothing opens if any field or byte
+//! was changed.
 
 use proptest::{prelude::*, test_runner::RngSeed};
-use seal::{DekName, DekWrap, Kek, KekName, KeyRing, NodeKeyPair, Recipient, RootKey, SealError, ValueContext, WrappedKek, commitment};
+use seal::{
+    DekName, DekWrap, Kek, KekName, KeyRing, NodeKeyPair, Recipient, RootKey, SealError, ValueContext, WrappedKek,
+    commitment,
+};
 use seams::sim::SimEntropy;
-use types::{AccountId, ClusterId, DekId, KekEpoch, KeyDomain, NodeId, RootKeyId, SealedValue, SecretId, SecretName, StoreId, ValueId};
+use types::{
+    AccountId, ClusterId, DekId, KekEpoch, KeyDomain, NodeId, RootKeyId, SealedValue, SecretId, SecretName, StoreId,
+    ValueId,
+};
 
 fn kek() -> Kek {
     Kek::take(&mut [0x5e; 32])
@@ -36,7 +43,14 @@ struct Location {
 fn location() -> impl Strategy<Value = Location> {
     let domain = prop_oneof![Just("global"), Just("zone")];
     (any::<[u8; 16]>(), any::<[u8; 16]>(), any::<[u8; 16]>(), "[A-Za-z0-9_-]{1,255}", any::<[u8; 16]>(), domain)
-        .prop_map(|(account, store, secret, name, value, domain)| Location { account, store, secret, name, value, domain })
+        .prop_map(|(account, store, secret, name, value, domain)| Location {
+            account,
+            store,
+            secret,
+            name,
+            value,
+            domain,
+        })
 }
 
 fn flipped(id: &[u8; 16], at: usize, mask: u8) -> [u8; 16] {
@@ -83,7 +97,10 @@ proptest! {
         for (field, other) in &others {
             // Try a ring that has cached the DEK under the right name, and a ring with an empty cache.
             for ring in [&ring, &self::ring(ClusterId::from_bytes([1; 16]))] {
-                let rejected = matches!(ring.open_value(other, wrap, &sealed).err(), Some(SealError::NotAuthentic { .. }));
+                let rejected = matches!(
+                    ring.open_value(other, wrap, &sealed).err(),
+                    Some(SealError::NotAuthentic { .. })
+                );
                 prop_assert!(rejected, "{} was changed", field);
             }
         }
@@ -93,7 +110,10 @@ proptest! {
         bytes[at] ^= mask;
         match SealedValue::from_bytes(bytes) {
             Ok(changed) => {
-                let rejected = matches!(ring.open_value(&context, wrap, &changed).err(), Some(SealError::NotAuthentic { .. }));
+                let rejected = matches!(
+                    ring.open_value(&context, wrap, &changed).err(),
+                    Some(SealError::NotAuthentic { .. })
+                );
                 prop_assert!(rejected, "byte {}", at);
             }
             Err(_) => prop_assert_eq!(at, 0),
@@ -169,7 +189,10 @@ proptest! {
         let other_id = RootKeyId::from_bytes(flipped(&[4; 16], at, mask));
         let rejected = matches!(root.unwrap_kek(other_id, &name, &wrapped).err(), Some(SealError::OtherRoot { .. }));
         prop_assert!(rejected);
-        let rejected = matches!(RootKey::generate(&entropy).unwrap_kek(id, &name, &wrapped).err(), Some(SealError::NotAuthentic { .. }));
+        let rejected = matches!(
+            RootKey::generate(&entropy).unwrap_kek(id, &name, &wrapped).err(),
+            Some(SealError::NotAuthentic { .. })
+        );
         prop_assert!(rejected);
 
         let mut changed = wrapped.as_bytes().to_vec();
@@ -207,7 +230,10 @@ proptest! {
             (name, node, &other_pair),
         ];
         for (name, recipient, pair) in &others {
-            let rejected = matches!(seal::open_envelope(name, *recipient, pair, &envelope).err(), Some(SealError::NotAuthentic { .. }));
+            let rejected = matches!(
+                seal::open_envelope(name, *recipient, pair, &envelope).err(),
+                Some(SealError::NotAuthentic { .. })
+            );
             prop_assert!(rejected, "{:?} {:?}", name, recipient);
         }
         let mut changed = envelope.clone();

@@ -1,21 +1,23 @@
 //! Checks every format byte for byte: the output under a fixed seed equals the fixture, and the fixture still opens.
 //!
-//! If a fixture does not match, a stored or sent format has changed. That needs a new format number and a migration, not a new fixture.
-//! `CINNABAR_WRITE_FIXTURES=1` writes missing fixtures and never replaces one.
+//! If a fixture does not match, a stored or sent format has changed. That needs a new format number and a migration,
+//! not a new fixture. `CINNABAR_WRITE_FIXTURES=1` writes missing fixtures and never replaces one.
 
 use std::{fs, path::Path, sync::LazyLock};
 
 use proptest::{prelude::*, test_runner::RngSeed};
 use seal::{
-    ConsumerToken, DekWrap, FileRoot, JoinToken, Kek, KekName, KeyRing, NodeKeyPair, NodePublicKey, OperatorToken, Recipient, RecoveryKey,
-    RootProvider, SealError, ValueContext, WrappedDek, WrappedKek, commitment, open_authority, open_envelope, open_value, seal_authority,
-    seal_envelope, seal_value,
+    ConsumerToken, DekWrap, FileRoot, JoinToken, Kek, KekName, KeyRing, NodeKeyPair, NodePublicKey, OperatorToken,
+    Recipient, RecoveryKey, RootProvider, SealError, ValueContext, WrappedDek, WrappedKek, commitment, open_authority,
+    open_envelope, open_value, seal_authority, seal_envelope, seal_value,
 };
 use seams::{
     Disk, OpenMode,
     sim::{SimDisk, SimEntropy},
 };
-use types::{AccountId, ClusterId, DekId, Hash, KekEpoch, KeyDomain, NodeId, SealedValue, SecretId, SecretName, StoreId, ValueId};
+use types::{
+    AccountId, ClusterId, DekId, Hash, KekEpoch, KeyDomain, NodeId, SealedValue, SecretId, SecretName, StoreId, ValueId,
+};
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([0xc1; 16]);
 const ACCOUNT: AccountId = AccountId::from_bytes([0xa1; 16]);
@@ -51,13 +53,17 @@ fn context<'a>(domain: &'a KeyDomain, name: &'a SecretName, dek: DekId) -> Value
 /// Compares `bytes` with the fixture, and returns the fixture.
 fn fixture(name: &str, bytes: &[u8]) -> Vec<u8> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(format!("{name}.hex"));
-    let lines: Vec<String> = bytes.chunks(32).map(|line| line.iter().map(|byte| format!("{byte:02x}")).collect()).collect();
+    let lines: Vec<String> =
+        bytes.chunks(32).map(|line| line.iter().map(|byte| format!("{byte:02x}")).collect()).collect();
     if !path.exists() && std::env::var_os("CINNABAR_WRITE_FIXTURES").is_some() {
         fs::write(&path, lines.join("\n") + "\n").unwrap();
     }
-    let digits: String =
-        fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display())).split_whitespace().collect();
-    let stored: Vec<u8> = (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap()).collect();
+    let digits: String = fs::read_to_string(&path)
+        .unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+        .split_whitespace()
+        .collect();
+    let stored: Vec<u8> =
+        (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap()).collect();
     assert!(stored == bytes, "{name}: what is written now differs from the fixture");
     stored
 }
@@ -91,7 +97,9 @@ fn node_key_and_envelope_of_format_1_are_written_and_read() {
 
     let domain = KeyDomain::global();
     let name = KekName { cluster: CLUSTER, domain: &domain, epoch: EPOCH };
-    for (file, recipient) in [("envelope_node_1", Recipient::Node(NodeId::new(3))), ("envelope_recovery_1", Recipient::Recovery)] {
+    for (file, recipient) in
+        [("envelope_node_1", Recipient::Node(NodeId::new(3))), ("envelope_recovery_1", Recipient::Recovery)]
+    {
         let envelope = seal_envelope(&entropy(4), &name, recipient, pair.public(), &kek()).unwrap();
         let stored = fixture(file, &envelope);
         assert!(open_envelope(&name, recipient, &read, &stored).unwrap() == kek());
@@ -160,7 +168,8 @@ fn recovery_key_is_written_and_derived_as_it_was() {
 fn authority_key_opens_for_its_recipient_alone_and_never_as_an_epoch() {
     let pair = NodeKeyPair::generate(&entropy(3)).unwrap();
     let key = [0x5a; 138];
-    let sealed = fixture("authority_key_1", &seal_authority(&entropy(4), CLUSTER, NodeId::new(3), pair.public(), &key).unwrap());
+    let sealed =
+        fixture("authority_key_1", &seal_authority(&entropy(4), CLUSTER, NodeId::new(3), pair.public(), &key).unwrap());
     assert!(open_authority(CLUSTER, NodeId::new(3), &pair, &sealed).unwrap().expose() == key);
     let mut changed = sealed.clone();
     *changed.last_mut().unwrap() ^= 1;
@@ -185,7 +194,10 @@ fn authority_key_opens_for_its_recipient_alone_and_never_as_an_epoch() {
     let short = seal_authority(&entropy(4), CLUSTER, NodeId::new(3), pair.public(), &[1; 32]).unwrap();
     assert!(matches!(open_envelope(&name, NodeId::new(3), &pair, &short).err(), Some(SealError::NotAuthentic { .. })));
     let epoch = seal_envelope(&entropy(4), &name, NodeId::new(3), pair.public(), &kek()).unwrap();
-    assert!(matches!(open_authority(CLUSTER, NodeId::new(3), &pair, &epoch).err(), Some(SealError::NotAuthentic { .. })));
+    assert!(matches!(
+        open_authority(CLUSTER, NodeId::new(3), &pair, &epoch).err(),
+        Some(SealError::NotAuthentic { .. })
+    ));
 }
 
 #[test]
@@ -208,7 +220,8 @@ fn newer_formats_are_rejected_by_their_number() {
     let other = SimDisk::new();
     other.open(path, OpenMode::CreateNew).unwrap().write_all_at(&root_file, 0).unwrap();
     let wrapped_kek = newer(root.wrap_kek(&entropy(2), &name, &kek()).unwrap().as_bytes(), 0);
-    let wrapped_dek = newer(ring(&domain).mint_dek(&entropy(5), &domain, EPOCH, ACCOUNT).unwrap().wrapped.as_bytes(), 0);
+    let wrapped_dek =
+        newer(ring(&domain).mint_dek(&entropy(5), &domain, EPOCH, ACCOUNT).unwrap().wrapped.as_bytes(), 0);
     let envelope = newer(&seal_envelope(&entropy(4), &name, NodeId::new(3), pair.public(), &kek()).unwrap(), 0);
     let key_file = newer(&pair.to_file_bytes(), 8);
 
@@ -223,9 +236,10 @@ fn newer_formats_are_rejected_by_their_number() {
         let error = error.expect("refused");
         assert!(matches!(error, SealError::NewerFormat { got: 2, newest: 1, .. }), "{error}");
         assert!(
-            error
-                .to_string()
-                .ends_with("has format 2, but this version reads only formats up to 1. Run the newer Cinnabar version that wrote it"),
+            error.to_string().ends_with(
+                "has format 2, but this version reads only formats up to 1. Run the newer Cinnabar version \
+                     that wrote it"
+            ),
             "{error}"
         );
     }
@@ -245,7 +259,10 @@ fn other_algorithms_are_rejected_by_their_number() {
     }
     let mut public = pair.public().encode();
     public[1] ^= 1;
-    assert!(matches!(NodePublicKey::decode(&public), Err(SealError::UnknownAlgorithm { got: 0x647b, known: 0x647a, .. })));
+    assert!(matches!(
+        NodePublicKey::decode(&public),
+        Err(SealError::UnknownAlgorithm { got: 0x647b, known: 0x647a, .. })
+    ));
 }
 
 #[test]

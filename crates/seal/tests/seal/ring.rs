@@ -7,11 +7,13 @@ use std::{
 };
 
 use seal::{
-    DekName, DekWrap, FileRoot, Kek, KekName, KeyRing, MintedDek, NodeKeyPair, SealError, ValueContext, commitment, fingerprint_epoch,
+    DekName, DekWrap, FileRoot, Kek, KekName, KeyRing, MintedDek, NodeKeyPair, SealError, ValueContext, commitment,
+    fingerprint_epoch,
 };
 use seams::sim::{SimDisk, SimEntropy};
 use types::{
-    AccountId, ClusterId, Hash, KekEpoch, KeyDomain, NodeId, SealedValue, SecretId, SecretName, StoreId, VALUE_BYTES_MAX, ValueId,
+    AccountId, ClusterId, Hash, KekEpoch, KeyDomain, NodeId, SealedValue, SecretId, SecretName, StoreId,
+    VALUE_BYTES_MAX, ValueId,
 };
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
@@ -33,7 +35,8 @@ impl Fixture {
     }
 
     fn announced(&self, epoch: u32) -> Hash {
-        commitment(&KekName { cluster: CLUSTER, domain: &self.domain, epoch: KekEpoch::new(epoch) }, &kek(epoch)).unwrap()
+        commitment(&KekName { cluster: CLUSTER, domain: &self.domain, epoch: KekEpoch::new(epoch) }, &kek(epoch))
+            .unwrap()
     }
 
     fn mint(&self, ring: &KeyRing, epoch: u32) -> MintedDek {
@@ -78,10 +81,13 @@ fn ring_without_the_epoch_names_what_is_missing() {
     let minted = fixture.mint(&unlocked, 3);
     let sealed = fixture.seal(&unlocked, &minted, b"text");
     let error = fixture.open(&locked, &minted, &sealed).unwrap_err();
-    assert!(matches!(&error, SealError::KeyUnavailable { domain, epoch } if domain.as_str() == "global" && epoch.get() == 3));
+    assert!(
+        matches!(&error, SealError::KeyUnavailable { domain, epoch } if domain.as_str() == "global" && epoch.get() == 3)
+    );
     assert_eq!(
         error.to_string(),
-        "this node lacks key epoch 3 of key domain global. Connect it to an unlocked control node to receive the key; `cinnabar status` shows which are unlocked"
+        "this node lacks key epoch 3 of key domain global. Connect it to an unlocked control node to receive the \
+         key; `cinnabar status` shows which are unlocked"
     );
     assert!(locked.fingerprint(&fixture.domain, KekEpoch::new(3), &[]).is_err());
     assert!(locked.mint_dek(&fixture.entropy, &fixture.domain, KekEpoch::new(3), ACCOUNT).is_err());
@@ -175,7 +181,8 @@ fn dek_rewrapped_opens_the_same_values_in_another_epoch_and_domain() {
     let context = fixture.context(&minted);
     let wrap = DekWrap { epoch: KekEpoch::new(2), bytes: rewrapped.as_bytes() };
     assert!(ring.open_value(&context, wrap, &sealed).unwrap().expose() == b"text", "a KEK rotation touches no value");
-    // The zone can unwrap the DEK, and opens values that were sealed for the zone. Values for `global` still do not open there.
+    // The zone can unwrap the DEK, and opens values that were sealed for the zone. Values for `global` still do not
+    // open there.
     let wrap = DekWrap { epoch: KekEpoch::new(1), bytes: in_zone.as_bytes() };
     let for_zone = ValueContext { domain: &zone, ..context };
     assert!(ring.open_value(&for_zone, wrap, &sealed).is_err());
@@ -193,7 +200,8 @@ fn forged_wrap_is_rejected_though_the_dek_is_cached() {
     assert!(fixture.open(&ring, &minted, &sealed).is_ok());
     let mut forged = minted.wrapped.as_bytes().to_vec();
     forged[20] ^= 1;
-    let rejected = ring.open_value(&fixture.context(&minted), DekWrap { epoch: minted.epoch, bytes: &forged }, &sealed).err();
+    let rejected =
+        ring.open_value(&fixture.context(&minted), DekWrap { epoch: minted.epoch, bytes: &forged }, &sealed).err();
     assert!(matches!(rejected, Some(SealError::NotAuthentic { .. })));
     assert!(fixture.open(&ring, &minted, &sealed).is_ok());
 }
@@ -208,7 +216,8 @@ fn value_bounds_are_checked_when_it_is_sealed() {
         let plain = vec![0xa5; len];
         assert_eq!(fixture.open(&ring, &minted, &fixture.seal(&ring, &minted, &plain)).unwrap(), plain);
     }
-    let rejected = ring.seal_value(&fixture.entropy, &fixture.context(&minted), wrap(&minted), &vec![0; VALUE_BYTES_MAX + 1]);
+    let rejected =
+        ring.seal_value(&fixture.entropy, &fixture.context(&minted), wrap(&minted), &vec![0; VALUE_BYTES_MAX + 1]);
     assert_eq!(rejected.unwrap_err().to_string(), "the value has 65537 bytes, but at most 65536 are allowed");
 }
 
@@ -249,7 +258,8 @@ fn kek_leaves_the_ring_only_wrapped_and_comes_back_the_same() {
 
     let pair = NodeKeyPair::generate(&fixture.entropy).unwrap();
     let epoch = KekEpoch::new(1);
-    let envelope = control.seal_envelope(&fixture.entropy, &fixture.domain, epoch, NodeId::new(4), pair.public()).unwrap();
+    let envelope =
+        control.seal_envelope(&fixture.entropy, &fixture.domain, epoch, NodeId::new(4), pair.public()).unwrap();
     let name = KekName { cluster: CLUSTER, domain: &fixture.domain, epoch };
     edge.open_envelope(NodeId::new(4), &pair, &fixture.domain, epoch, &fixture.announced(1), &envelope).unwrap();
     assert_eq!(fixture.open(&edge, &minted, &sealed).unwrap(), b"text");
@@ -262,7 +272,14 @@ fn kek_leaves_the_ring_only_wrapped_and_comes_back_the_same() {
 
     // HPKE's base mode does not authenticate the sender. The commitment stops a KEK that a stranger has sealed.
     let forged = seal::seal_envelope(&fixture.entropy, &name, NodeId::new(4), pair.public(), &kek(66)).unwrap();
-    let rejected = KeyRing::new(CLUSTER).open_envelope(NodeId::new(4), &pair, &fixture.domain, epoch, &fixture.announced(1), &forged);
+    let rejected = KeyRing::new(CLUSTER).open_envelope(
+        NodeId::new(4),
+        &pair,
+        &fixture.domain,
+        epoch,
+        &fixture.announced(1),
+        &forged,
+    );
     assert!(matches!(rejected, Err(SealError::CommitmentMismatch { .. })));
 }
 

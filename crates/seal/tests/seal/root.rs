@@ -37,7 +37,10 @@ fn root_file_is_never_written_over() {
     FileRoot::create(&disk, &entropy, path()).unwrap();
     let before = disk.read(path());
     let error = FileRoot::create(&disk, &entropy, path()).err().unwrap();
-    assert!(matches!(&error, SealError::RootFile { operation: "create", source, .. } if source.kind() == io::ErrorKind::AlreadyExists));
+    assert!(matches!(
+        &error,
+        SealError::RootFile { operation: "create", source, .. } if source.kind() == io::ErrorKind::AlreadyExists
+    ));
     assert_eq!(error.to_string(), "cannot create the root key file keys/root");
     assert_eq!(disk.read(path()), before);
 }
@@ -67,7 +70,10 @@ fn root_file_corrupt_anywhere_is_rejected() {
         assert!(matches!(error, SealError::Corrupt { .. } | SealError::NewerFormat { .. }), "byte {at}: {error}");
     }
     for len in 0..good.len() {
-        assert!(matches!(FileRoot::open(&write(&good[..len]), path()).err(), Some(SealError::Corrupt { .. })), "cut to {len}");
+        assert!(
+            matches!(FileRoot::open(&write(&good[..len]), path()).err(), Some(SealError::Corrupt { .. })),
+            "cut to {len}"
+        );
     }
     let longer = [&good[..], b"x"].concat();
     assert!(matches!(FileRoot::open(&write(&longer), path()).err(), Some(SealError::Corrupt { .. })));
@@ -144,5 +150,8 @@ fn root_of_another_file_is_named_in_the_rejection() {
     let name = KekName { cluster: ClusterId::from_bytes([1; 16]), domain: &domain, epoch: KekEpoch::new(1) };
     let wrapped = one.wrap_kek(&entropy, &name, &Kek::generate(&entropy)).unwrap();
     let error = two.unwrap_kek(&name, &wrapped).err().unwrap().to_string();
-    assert!(error.contains(&one.root_key_id().to_string()) && error.contains(&two.root_key_id().to_string()), "{error}");
+    assert!(
+        error.contains(&one.root_key_id().to_string()) && error.contains(&two.root_key_id().to_string()),
+        "{error}"
+    );
 }

@@ -54,7 +54,9 @@ fn token_shape_is_what_scanners_look_for() {
     let consumer = ConsumerToken::generate(&SimEntropy::new(1)).text();
     let join = JoinToken::generate(&SimEntropy::new(1), CLUSTER, Hash::ZERO, Hash::ZERO).text();
     let recovery = RecoveryKey::generate(&SimEntropy::new(1)).unwrap().text();
-    for (text, prefix, len) in [(operator, "cbo_", 60), (consumer, "cbc_", 60), (join, "cbj_", 188), (recovery, "cbr_", 60)] {
+    for (text, prefix, len) in
+        [(operator, "cbo_", 60), (consumer, "cbc_", 60), (join, "cbj_", 188), (recovery, "cbr_", 60)]
+    {
         assert!(text.expose().starts_with(prefix));
         assert_eq!(text.expose().len(), len);
         assert!(text.expose()[4..].bytes().all(|c| matches!(c, b'a'..=b'z' | b'2'..=b'7')));

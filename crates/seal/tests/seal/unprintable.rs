@@ -1,8 +1,12 @@
-//! Checks invariant 3 at compile time: a type that holds a secret cannot be printed or copied, and is wiped when dropped.
+//! Checks invariant 3 at compile time: a type that holds a secret cannot be printed or copied, and is wiped when
+//! dropped.
 
 use std::fmt::{Debug, Display};
 
-use seal::{ConsumerToken, Dek, FileRoot, JoinToken, Kek, KeyRing, NodeKeyPair, OperatorToken, Plaintext, RecoveryKey, RootKey, TokenText};
+use seal::{
+    ConsumerToken, Dek, FileRoot, JoinToken, Kek, KeyRing, NodeKeyPair, OperatorToken, Plaintext, RecoveryKey, RootKey,
+    TokenText,
+};
 use serde::Serialize;
 use zeroize::ZeroizeOnDrop;
 

@@ -223,7 +223,8 @@ impl Disk for SimDisk {
         inner.syncs += 1;
         // Renaming a directory moves the files in it. So a sync of the directory counts for everything below it.
         inner.durable.retain(|path, _| !path.starts_with(dir));
-        let below: Vec<_> = inner.now.iter().filter(|(path, _)| path.starts_with(dir)).map(|(p, c)| (p.clone(), c.clone())).collect();
+        let below: Vec<_> =
+            inner.now.iter().filter(|(path, _)| path.starts_with(dir)).map(|(p, c)| (p.clone(), c.clone())).collect();
         inner.durable.extend(below);
         inner.renamed.iter_mut().for_each(|renamed| renamed.names.retain(|(path, _)| !path.starts_with(dir)));
         inner.renamed.retain(|renamed| !renamed.names.is_empty());
@@ -244,7 +245,8 @@ impl SimFile {
             return Err(io::ErrorKind::ReadOnlyFilesystem.into());
         }
         if let Some(capacity) = inner.faults.capacity {
-            let others: u64 = inner.now.values().filter(|c| !Arc::ptr_eq(c, &self.content)).map(|c| lock(c).now.len() as u64).sum();
+            let others: u64 =
+                inner.now.values().filter(|c| !Arc::ptr_eq(c, &self.content)).map(|c| lock(c).now.len() as u64).sum();
             let end = match &change {
                 Unsynced::Write(offset, bytes) => offset + bytes.len() as u64,
                 Unsynced::Len(len) => *len,

@@ -1,5 +1,11 @@
-//! Runs many seeds of the simulation on all cores, or repeats one seed with its trace. Started by `scripts/simulate`. See `docs/internals/testing.md`.
-#![allow(clippy::print_stdout, clippy::print_stderr, clippy::expect_used, reason = "what it finds is what it is run for")]
+//! Runs many seeds of the simulation on all cores, or repeats one seed with its trace. Started by `scripts/simulate`.
+//! See `docs/internals/testing.md`.
+#![allow(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    clippy::expect_used,
+    reason = "what it finds is what it is run for"
+)]
 
 use std::{
     collections::BTreeMap,
@@ -48,7 +54,8 @@ const STACK_BYTES: usize = 32 << 20;
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let wanted = arguments.mutation.as_ref();
-    let mutation = wanted.and_then(|name| Mutation::ALL.iter().copied().find(|mutation| format!("{mutation:?}") == *name));
+    let mutation =
+        wanted.and_then(|name| Mutation::ALL.iter().copied().find(|mutation| format!("{mutation:?}") == *name));
     if wanted.is_some() && mutation.is_none() {
         eprintln!("there is no such mutation. Choose one of {:?}", Mutation::ALL);
         return ExitCode::from(2);
@@ -71,7 +78,8 @@ fn main() -> ExitCode {
 /// Runs one seed. A panic of the run itself counts as a broken promise too.
 fn one(seed: u64, plan: Plan, mutation: Option<Mutation>, trace: bool) -> Report {
     let seeded = || run(seed, plan, trace);
-    let ran = catch_unwind(AssertUnwindSafe(|| mutation.map_or_else(seeded, |mutation| mutation::with(mutation, seeded))));
+    let ran =
+        catch_unwind(AssertUnwindSafe(|| mutation.map_or_else(seeded, |mutation| mutation::with(mutation, seeded))));
     ran.unwrap_or_else(|_| Report {
         seed,
         hash: String::new(),
@@ -84,7 +92,8 @@ fn one(seed: u64, plan: Plan, mutation: Option<Mutation>, trace: bool) -> Report
 
 fn replay(seed: u64, plan: Plan, mutation: Option<Mutation>) -> bool {
     // The nodes' own warnings often say why a promise broke. They go to stderr while the run goes on.
-    runtime::telemetry::init_logging(&LogConfig { format: LogFormat::Pretty, filter: "warn,openraft=off".into() }).expect("a logger");
+    runtime::telemetry::init_logging(&LogConfig { format: LogFormat::Pretty, filter: "warn,openraft=off".into() })
+        .expect("a logger");
     let running = move || one(seed, plan, mutation, true);
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(running).expect("a thread");
     let report = thread.join().expect("a panic is caught");

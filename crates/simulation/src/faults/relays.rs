@@ -3,13 +3,20 @@
 use super::{EdgeFault, Lane};
 use crate::{FAULTS, Lie, clock::until, tree::RELAYS};
 
-const DEATHS: [EdgeFault; 6] =
-    [EdgeFault::Crash, EdgeFault::LosePower, EdgeFault::Restart, EdgeFault::RestartAlone, EdgeFault::LoseTable, EdgeFault::FullDisk];
+const DEATHS: [EdgeFault; 6] = [
+    EdgeFault::Crash,
+    EdgeFault::LosePower,
+    EdgeFault::Restart,
+    EdgeFault::RestartAlone,
+    EdgeFault::LoseTable,
+    EdgeFault::FullDisk,
+];
 
 impl Lane<'_> {
     pub(super) async fn crash_all_relays(&self) {
         // A relay without a state feeds nobody.
-        until(|| self.sim.relays().all(|relay| relay.status().is_some_and(|status| status.durable.is_some())), FAULTS).await;
+        until(|| self.sim.relays().all(|relay| relay.status().is_some_and(|status| status.durable.is_some())), FAULTS)
+            .await;
         self.sim.relays().for_each(|relay| self.sim.crash_edge(relay, &self.entropy));
         for relay in self.sim.relays() {
             self.sim.start_edge(relay).await;

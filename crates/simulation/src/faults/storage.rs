@@ -1,7 +1,7 @@
 //! Voters that lose data: wiped logs, old disk images, and corrupt or truncated files.
 //!
-//! These faults stay within what P1 promises to survive. A quorum of voters is always intact, and every rollback is known to the peers.
-//! The lane does not wait for a repair, so its next fault usually strikes during one.
+//! These faults stay within what P1 promises to survive. A quorum of voters is always intact, and every rollback is
+//! known to the peers. The lane does not wait for a repair, so its next fault usually strikes during one.
 
 use std::{
     path::PathBuf,
@@ -119,8 +119,9 @@ impl Lane<'_> {
         let image = voter.disk.image();
         self.pause(1_000).await;
 
-        let knows_more =
-            |peer: &Arc<Voter>| peer.status().is_some_and(|status| status.log_ends.get(&voter.node) > Some(&(last.get() + 10)));
+        let knows_more = |peer: &Arc<Voter>| {
+            peer.status().is_some_and(|status| status.log_ends.get(&voter.node) > Some(&(last.get() + 10)))
+        };
         if !until(|| sim.fleet.alive().iter().all(knows_more), REPORT_TIMEOUT).await {
             return;
         }
@@ -132,7 +133,8 @@ impl Lane<'_> {
         sim.start_voter(voter).await;
 
         // The peers would forget the rollback if the next fault crashed them first.
-        let has_noticed = || voter.status().is_some_and(|status| status.data_fault.is_some() || status.last_log > Some(last));
+        let has_noticed =
+            || voter.status().is_some_and(|status| status.data_fault.is_some() || status.last_log > Some(last));
         until(has_noticed, 5 * REPORT_TIMEOUT).await;
     }
 
@@ -157,10 +159,15 @@ impl Lane<'_> {
 
 impl Simulation {
     pub(crate) fn list_unrepaired(&self) -> Vec<Arc<Voter>> {
-        self.fleet.alive().into_iter().filter(|voter| voter.status().is_none_or(|status| status.data_fault.is_some())).collect()
+        self.fleet
+            .alive()
+            .into_iter()
+            .filter(|voter| voter.status().is_none_or(|status| status.data_fault.is_some()))
+            .collect()
     }
 
-    /// Splits the other voters into two halves. Each has a quorum only together with `voter`. The leader is in the second.
+    /// Splits the other voters into two halves. Each has a quorum only together with `voter`. The leader is in the
+    /// second.
     pub(crate) fn split_others(&self, voter: &Voter) -> (Vec<Arc<Voter>>, Vec<Arc<Voter>>) {
         let leader = self.fleet.leader().map(|(_, leader)| leader.node);
         let mut first: Vec<_> = self.fleet.running().into_iter().filter(|other| other.node != voter.node).collect();

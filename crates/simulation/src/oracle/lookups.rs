@@ -1,10 +1,11 @@
 //! Judges the responses of lookups at an edge against the state that the cluster had at the position of the reply.
 //!
 //! - P3, P6: The value is the one that was current at that position, for a token and a binding that were valid there.
-//! - P5: An edge calls something absent, unbound or revoked only if its copy says so. It keeps to the position or the age that the caller
-//!   demands, or rejects the lookup. It rejects a lookup for no other reason. The age that it reports is not younger than the oldest change
-//!   that it lacks.
-//! - P7: A revoked token and a revoked edge serve nothing after the bound in force, one second, and the skew of the clocks.
+//! - P5: An edge calls something absent, unbound or revoked only if its copy says so. It keeps to the position or the
+//!   age that the caller demands, or rejects the lookup. It rejects a lookup for no other reason. The age that it
+//!   reports is not younger than the oldest change that it lacks.
+//! - P7: A revoked token and a revoked edge serve nothing after the bound in force, one second, and the skew of the
+//!   clocks.
 //! - P9: An edge serves the candidate of a rollout if, and only if, one of the stages at that position has the edge.
 
 use std::time::Duration;
@@ -72,14 +73,20 @@ impl Books {
         Duration::from_millis(self.skews.1.abs_diff(self.skews.0))
     }
 
-    /// Returns the bound that an age exceeds. A caller's demand counts as exceeded unless it is proven to be kept. The cluster's bound
-    /// counts only if it is surely exceeded.
+    /// Returns the bound that an age exceeds. A caller's demand counts as exceeded unless it is proven to be kept. The
+    /// cluster's bound counts only if it is surely exceeded.
     fn passed_bound(&self, ask: &Ask, age: Age) -> Option<Duration> {
         let demand = ask.freshness.max_age.filter(|bound| !age.within(*bound));
         demand.or(self.offline_max.filter(|bound| !age.may_be_within(*bound)))
     }
 
-    fn found(&self, edge: NodeId, ask: &Ask, told: &Told, (value, version, position, age): (&[u8], Version, Position, Age)) -> Judged {
+    fn found(
+        &self,
+        edge: NodeId,
+        ask: &Ask,
+        told: &Told,
+        (value, version, position, age): (&[u8], Version, Position, Age),
+    ) -> Judged {
         if told.shown != Some(position) {
             return Err(("P3", format!("it answers from {position}")));
         }
@@ -88,7 +95,9 @@ impl Books {
             Ok((_, at)) if at != version && ask.secret.as_ref().is_some_and(|name| STAGED.contains(&name.as_str())) => {
                 return Err(("P9", format!("it answers with version {version}; at its stage, version {at} is right")));
             }
-            Ok((_, at)) => return Err(("P3", format!("it answers with version {version}, or other bytes; version {at} is right"))),
+            Ok((_, at)) => {
+                return Err(("P3", format!("it answers with version {version}, or other bytes; version {at} is right")));
+            }
             Err(kind) => return Err(("P6", format!("it answers with a value; {kind:?} is right"))),
         }
         if self.is_revoked(edge, position) {
@@ -101,9 +110,11 @@ impl Books {
             return Err(("P5", format!("it answers at an age of {age}, and {bound:?} was the bound")));
         }
         if let Age::Known(age) = age {
-            let by_then = elapsed().saturating_sub(age).saturating_sub(self.skew()).saturating_sub(Duration::from_millis(2));
+            let by_then =
+                elapsed().saturating_sub(age).saturating_sub(self.skew()).saturating_sub(Duration::from_millis(2));
             let known = self.acknowledgements.partition_point(|(when, _)| *when <= by_then);
-            let due = known.checked_sub(1).and_then(|last| self.acknowledgements.get(last)).map(|(_, highest)| *highest);
+            let due =
+                known.checked_sub(1).and_then(|last| self.acknowledgements.get(last)).map(|(_, highest)| *highest);
             if due > Some(position) {
                 return Err(("P5", format!("it says that its age is {age:?}, and lacks {due:?}, acknowledged before")));
             }
@@ -129,7 +140,9 @@ impl Books {
         let was_shown = self.edges.get(&edge).filter(|shown| !shown.lost).and_then(|shown| shown.published);
         let wrong = |what: &str| Err(("P5", format!("{what}: {error}")));
         match error.kind() {
-            ErrorKind::NotSynced if told.shown.is_none() && was_shown.is_some() => wrong("it has forgotten what it showed"),
+            ErrorKind::NotSynced if told.shown.is_none() && was_shown.is_some() => {
+                wrong("it has forgotten what it showed")
+            }
             ErrorKind::NotSynced if told.shown.is_none() || behind => Ok(()),
             ErrorKind::NotSynced => wrong("it shows what was asked for"),
             ErrorKind::TooStale => {
@@ -140,7 +153,11 @@ impl Books {
                 }
             }
             ErrorKind::Unavailable if matches!(error, LookupError::NodeRevoked) => {
-                if told.shown.is_some_and(|at| self.is_revoked(edge, at)) { Ok(()) } else { wrong("nobody has revoked it") }
+                if told.shown.is_some_and(|at| self.is_revoked(edge, at)) {
+                    Ok(())
+                } else {
+                    wrong("nobody has revoked it")
+                }
             }
             ErrorKind::Unavailable if told.disk_fails => Ok(()),
             kind @ (ErrorKind::Absent | ErrorKind::NotBound | ErrorKind::Revoked | ErrorKind::ScopeNotAllowed) => {
@@ -159,7 +176,8 @@ impl Books {
     }
 
     fn is_revoked(&self, edge: NodeId, at: Position) -> bool {
-        self.known(at).is_some_and(|state| state.node(edge).is_ok_and(|node| node.is_some_and(|node| node.revoked.is_some())))
+        self.known(at)
+            .is_some_and(|state| state.node(edge).is_ok_and(|node| node.is_some_and(|node| node.revoked.is_some())))
     }
 
     fn known(&self, at: Position) -> Option<&Propagated> {
@@ -179,7 +197,9 @@ impl Books {
             (BindingTarget::Secret { store, secret, .. }, None) => {
                 (state.secret(*store, *secret).map_err(corrupt)?.map(|record| (*secret, record)), false)
             }
-            (BindingTarget::Store { store, .. }, Some(name)) => (state.secret_by_name(*store, name).map_err(corrupt)?, true),
+            (BindingTarget::Store { store, .. }, Some(name)) => {
+                (state.secret_by_name(*store, name).map_err(corrupt)?, true)
+            }
             _ => return Err(ErrorKind::InvalidArgument),
         };
         let (id, secret) = secret.ok_or(ErrorKind::Absent)?;

@@ -57,18 +57,29 @@ impl Simulation {
             let node = edge.node;
             if newest.node(node).is_ok_and(|record| record.is_some_and(|record| record.revoked.is_some())) {
                 // An edge that has lost its disk knows no signer, so it can verify no proof.
-                let has_learnt = || edge.knows_revocation() || edge.status().is_some_and(|status| status.durable.is_none());
+                let has_learnt =
+                    || edge.knows_revocation() || edge.status().is_some_and(|status| status.durable.is_none());
                 if !until(has_learnt, RECEIPT_MAX).await {
-                    self.history.violated("P7", format_args!("edge {node} does not learn that it was revoked: {:?}", edge.status()));
+                    self.history.violated(
+                        "P7",
+                        format_args!("edge {node} does not learn that it was revoked: {:?}", edge.status()),
+                    );
                 }
             } else if !edge.may_be_revoked() {
                 if !until(|| edge.held_epochs().iter().any(|held| Some(held.epoch) == epoch), HEAL_MAX).await {
                     self.history.violated("healing", format_args!("edge {node} gets no envelope for epoch {epoch:?}"));
                 }
-                let is_counted =
-                    || self.fleet.running().iter().any(|voter| voter.acks().and_then(|acks| acks.row(node)?.durable) >= Some(at));
+                let is_counted = || {
+                    self.fleet
+                        .running()
+                        .iter()
+                        .any(|voter| voter.acks().and_then(|acks| acks.row(node)?.durable) >= Some(at))
+                };
                 if !until(is_counted, RECEIPT_MAX).await {
-                    self.history.violated("healing", format_args!("no voter learns that edge {node} holds {at}: {:?}", edge.status()));
+                    self.history.violated(
+                        "healing",
+                        format_args!("no voter learns that edge {node} holds {at}: {:?}", edge.status()),
+                    );
                 }
             }
         }

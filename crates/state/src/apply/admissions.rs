@@ -4,7 +4,7 @@
 //! 1. A token admits one edge. Its id is remembered until it expires.
 //! 2. Once an edge was revoked, its machine is never admitted again. [`nodes::revoke`] bars it.
 
-use super::{Halt, Verdict, View, authorities, enrolment, logins, nodes, reject, registry, split_rejection};
+use super::{Halt, Verdict, View, authorities, enrolment, logins, nodes, registry, reject, split_rejection};
 use crate::{
     Admission, EnrolNode, Keyspace, Prefix, Reason, Rejection, ReplyBody, State, key,
     limits::LOGINS_SWEPT_MAX,
@@ -15,7 +15,8 @@ use crate::{
 pub(super) fn admit(view: &mut View<'_>, admission: &Admission, enrol: &EnrolNode) -> Verdict<ReplyBody> {
     let node = enrol.node.id;
     let machine = admission.machine;
-    let (RuleResult::Edge(domains), NodeRole::Edge) = (logins::find_result(view, &admission.matched)?, enrol.node.role) else {
+    let (RuleResult::Edge(domains), NodeRole::Edge) = (logins::find_result(view, &admission.matched)?, enrol.node.role)
+    else {
         return reject(Reason::NoRule { rule: admission.matched.rule.clone() });
     };
     if let Some(node) = view.state.find_admitted_node(machine, &enrol.node.public_key)? {
@@ -49,12 +50,16 @@ pub(super) fn sweep(view: &mut View<'_>) {
     let all = Prefix::keyspace(Keyspace::SpentToken);
     let state = view.state;
     let now = view.time;
-    state.keys_of::<key::SpentToken>(&all).take(LOGINS_SWEPT_MAX).take_while(|key| key.until <= now).for_each(|key| view.delete(key));
+    state
+        .keys_of::<key::SpentToken>(&all)
+        .take(LOGINS_SWEPT_MAX)
+        .take_while(|key| key.until <= now)
+        .for_each(|key| view.delete(key));
 }
 
 impl State {
-    /// Returns the rejection that `apply` would give because of the machine or the token. Nodes ask this before they remove the edge whose name
-    /// the new one takes.
+    /// Returns the rejection that `apply` would give because of the machine or the token. Nodes ask this before they
+    /// remove the edge whose name the new one takes.
     pub fn judge_admission(&self, admission: &Admission, token: [u8; 32]) -> Result<Result<(), Rejection>, Halt> {
         split_rejection(check_admissible(&View::new(self, self.applied, self.time), admission, token))
     }

@@ -1,5 +1,5 @@
-//! The replacement of the certificate authority. A new one issues certificates, the former ones stay trusted for a while, and
-//! then they are dropped.
+//! The replacement of the certificate authority. A new one issues certificates, the former ones stay trusted for a
+//! while, and then they are dropped.
 
 use std::time::Duration;
 
@@ -22,8 +22,8 @@ fn read_authorities(view: &View<'_>) -> Verdict<(TrustRecord, AuthorityRecord)> 
     Ok((trust, authority))
 }
 
-/// Lets a new authority take over. The proposer has made and checked the certificates. Here it is only checked for whom the key
-/// was encrypted.
+/// Lets a new authority take over. The proposer has made and checked the certificates. Here it is only checked for whom
+/// the key was encrypted.
 pub(super) fn rotate(view: &mut View<'_>, identity: &Identity, new: &RotateAuthority) -> Verdict<ReplyBody> {
     view.settings()?;
     let (mut trust, before) = read_authorities(view)?;
@@ -65,8 +65,8 @@ pub(super) fn rotate(view: &mut View<'_>, identity: &Identity, new: &RotateAutho
     Ok(ReplyBody::AuthorityRotated { authority: new.number })
 }
 
-/// The new key must be encrypted for everyone who had the old one. Apart from the recovery key, only control nodes in good
-/// standing may get it.
+/// The new key must be encrypted for everyone who had the old one. Apart from the recovery key, only control nodes in
+/// good standing may get it.
 fn check_recipients(view: &View<'_>, before: &AuthorityRecord, new: &AuthorityRecord) -> Verdict<()> {
     for (recipient, _) in &new.envelopes {
         match recipient {
@@ -84,8 +84,8 @@ fn check_recipients(view: &View<'_>, before: &AuthorityRecord, new: &AuthorityRe
     }
 }
 
-/// Revokes the join tokens, because they pin the old authority. With its stolen key, somebody could pose as the cluster and take
-/// the token from a joining node.
+/// Revokes the join tokens, because they pin the old authority. With its stolen key, somebody could pose as the cluster
+/// and take the token from a joining node.
 fn void_join_tokens(view: &mut View<'_>) -> Verdict<()> {
     for key in view.state.keys_of::<key::JoinToken>(&Prefix::keyspace(Keyspace::JoinToken)) {
         if let Some(token) = view.read(key.clone())?

@@ -13,7 +13,8 @@ pub(super) fn note_newest(view: &mut View<'_>, secret: SecretId, record: &Secret
     if let Some(author) = view.author.filter(|author| known.runs.last().is_none_or(|(_, last)| last != *author))
         && view.level()? >= Modifier::LEVEL
     {
-        let mut runs: Vec<_> = record.versions.iter().filter_map(|entry| known.find_run(entry.version)).cloned().collect();
+        let mut runs: Vec<_> =
+            record.versions.iter().filter_map(|entry| known.find_run(entry.version)).cloned().collect();
         runs.dedup();
         runs.push((record.newest, author.clone()));
         view.put(key::Authors { secret }, &AuthorsRecord { runs });

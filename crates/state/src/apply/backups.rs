@@ -1,8 +1,8 @@
-//! Remembers the newest backup, and the last change that outdates backups. So every control node can say how old the cluster's backup
-//! is, and whether it is still safe to restore.
+//! Remembers the newest backup, and the last change that outdates backups. So every control node can say how old the
+//! cluster's backup is, and whether it is still safe to restore.
 //!
-//! A restore from an outdated backup would give back access that was withdrawn, or bring back values that were deleted. Edges would not
-//! trust a certificate authority that was replaced.
+//! A restore from an outdated backup would give back access that was withdrawn, or bring back values that were deleted.
+//! Edges would not trust a certificate authority that was replaced.
 
 use types::LogIndex;
 
@@ -28,8 +28,8 @@ pub(super) fn outdate(view: &mut View<'_>) -> Result<(), Halt> {
     Ok(())
 }
 
-/// Lists the commands that always outdate backups. The removal of a scope and the replacement of a binding call [`outdate`] themselves.
-/// A new root is not among them, because the recovery key alone opens a backup.
+/// Lists the commands that always outdate backups. The removal of a scope and the replacement of a binding call
+/// [`outdate`] themselves. A new root is not among them, because the recovery key alone opens a backup.
 pub(super) const fn always_outdates(kind: CommandKind) -> bool {
     use CommandKind as Kind;
     matches!(

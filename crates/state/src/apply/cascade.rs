@@ -1,8 +1,8 @@
 //! Deletions, which may be too large for one change set.
 //!
-//! A deletion takes effect at once. Records that do not fit are marked, and readers treat marked records as gone. A background
-//! job then removes them in steps. The job has no cursor, because removed records are gone from the state. So each step starts
-//! with what is left, whichever node proposes it.
+//! A deletion takes effect at once. Records that do not fit are marked, and readers treat marked records as gone. A
+//! background job then removes them in steps. The job has no cursor, because removed records are gone from the state.
+//! So each step starts with what is left, whichever node proposes it.
 
 use std::collections::BTreeSet;
 
@@ -51,7 +51,9 @@ pub(super) fn delete_secrets(
     for &secret in secrets {
         let at = SecretRef { account, store, secret };
         let record = find_secret(view, at)?;
-        if !force && let Some(Users { bindings, more, draining, standing_in }) = find_users(view, BoundTo::Secret(secret))? {
+        if !force
+            && let Some(Users { bindings, more, draining, standing_in }) = find_users(view, BoundTo::Secret(secret))?
+        {
             return reject(Reason::SecretInUse { secret: record.name, bindings, more, draining, standing_in });
         }
         release_secret(view, at, &record, Some(&mut trash))?;
@@ -61,13 +63,17 @@ pub(super) fn delete_secrets(
     Ok(ReplyBody::SecretsDeleted { job })
 }
 
-/// Destroys own secrets of one worker, and keeps no copies. A job removes all their values, because the command may be large already.
+/// Destroys own secrets of one worker, and keeps no copies. A job removes all their values, because the command may be
+/// large already.
 pub(super) fn destroy_secrets(view: &mut View<'_>, secrets: Vec<(SecretRef, SecretRecord)>) -> Result<(), Halt> {
     let Some(&(SecretRef { account, store, .. }, _)) = secrets.first() else { return Ok(()) };
     let kind = JobKind::ClearSecrets { store, secrets: secrets.iter().map(|(at, _)| at.secret).collect() };
     for (at, record) in secrets {
         release_secret(view, at, &record, None)?;
-        view.put(key::Secret { store, secret: at.secret }, &SecretRecord { deleting: true, modified: view.time, ..record });
+        view.put(
+            key::Secret { store, secret: at.secret },
+            &SecretRecord { deleting: true, modified: view.time, ..record },
+        );
     }
     let job = JobId::new(view.index);
     view.put(key::Job { job }, &JobRecord { account, kind });
@@ -101,7 +107,12 @@ fn find_users(view: &View<'_>, target: BoundTo) -> Result<Option<Users>, Halt> {
         bound.push(format!("{consumer} as {name}"));
     }
     let (bindings, more) = List::first(&bound, NAMED_MAX);
-    Ok((!bound.is_empty()).then(|| Users { bindings, more, draining: List::new(draining), standing_in: List::new(standing_in) }))
+    Ok((!bound.is_empty()).then(|| Users {
+        bindings,
+        more,
+        draining: List::new(draining),
+        standing_in: List::new(standing_in),
+    }))
 }
 
 /// Runs the first step at once, and leaves a job if more is to be done.
@@ -160,7 +171,8 @@ fn clear_records(view: &mut View<'_>, record: JobRecord) -> Result<Option<JobRec
     Ok(kind.map(|kind| JobRecord { account: record.account, kind }))
 }
 
-/// The first secrets, or deleted secrets, under a prefix. One step cannot remove as many, because each takes several changes.
+/// The first secrets, or deleted secrets, under a prefix. One step cannot remove as many, because each takes several
+/// changes.
 fn first_secrets(view: &View<'_>, prefix: &Prefix) -> Vec<SecretId> {
     let secrets = view.state.keys(prefix).filter_map(|key| match key {
         TypedKey::Secret { secret, .. } | TypedKey::Deleted { secret, .. } => Some(secret),
@@ -174,9 +186,15 @@ fn is_marked(view: &View<'_>, store: StoreId, secret: SecretId) -> Result<bool, 
     Ok(view.read(key::Secret { store, secret })?.is_some_and(|record| record.deleting))
 }
 
-/// Removes a secret with all its versions, if the remaining changes suffice. Returns whether the secret is gone. If it was not
-/// deleted before, `trash` keeps a copy.
-fn remove_secret(view: &mut View<'_>, store: StoreId, secret: SecretId, trash: Option<&mut Trash>, left: &mut usize) -> Result<bool, Halt> {
+/// Removes a secret with all its versions, if the remaining changes suffice. Returns whether the secret is gone. If it
+/// was not deleted before, `trash` keeps a copy.
+fn remove_secret(
+    view: &mut View<'_>,
+    store: StoreId,
+    secret: SecretId,
+    trash: Option<&mut Trash>,
+    left: &mut usize,
+) -> Result<bool, Halt> {
     let key = key::Secret { store, secret };
     let Some(record) = view.read(key.clone())? else { return Ok(true) };
     let changes = record.versions.len() + 2;
@@ -198,7 +216,12 @@ fn remove_secret(view: &mut View<'_>, store: StoreId, secret: SecretId, trash: O
 
 /// Frees the name of a secret and its place in the quota, ends its rollout, and removes its reminder and its readers.
 /// `trash` keeps a copy.
-fn release_secret(view: &mut View<'_>, at: SecretRef, record: &SecretRecord, trash: Option<&mut Trash>) -> Result<(), Halt> {
+fn release_secret(
+    view: &mut View<'_>,
+    at: SecretRef,
+    record: &SecretRecord,
+    trash: Option<&mut Trash>,
+) -> Result<(), Halt> {
     let owner = key::SecretOwner { secret: at.secret };
     let usage = key::Usage { account: record.account };
     // An own secret of a worker has no place in the quota.

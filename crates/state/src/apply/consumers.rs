@@ -11,7 +11,9 @@ use super::{
 use crate::{
     CommandKind, GrantScope, Prefix, Reason, ReplyBody, TypedKey, key,
     limits::{BINDINGS_PER_CONSUMER_MAX, CONSUMERS_PER_ACCOUNT_MAX, TOKENS_PER_CONSUMER_MAX},
-    record::{BindingRecord, BindingTarget, BoundTo, ConsumerRecord, ConsumerTokenRecord, ConsumerUsageRecord, RuleResult},
+    record::{
+        BindingRecord, BindingTarget, BoundTo, ConsumerRecord, ConsumerTokenRecord, ConsumerUsageRecord, RuleResult,
+    },
 };
 
 /// The level since which a binding cannot take the place of a secret in a store that is beyond the caller's reach.
@@ -98,9 +100,15 @@ pub(super) fn create_token(
 }
 
 /// Ends a token, at once or at a later time.
-pub(super) fn retire_token(view: &mut View<'_>, consumer: &ConsumerRef, token: TokenId, until: Option<UnixMillis>) -> Verdict<()> {
+pub(super) fn retire_token(
+    view: &mut View<'_>,
+    consumer: &ConsumerRef,
+    token: TokenId,
+    until: Option<UnixMillis>,
+) -> Verdict<()> {
     let by_id = key::ConsumerTokenId { consumer: consumer.clone(), token };
-    let hash: [u8; 32] = view.require(by_id.clone(), || Reason::NoConsumerToken { consumer: consumer.clone(), token })?;
+    let hash: [u8; 32] =
+        view.require(by_id.clone(), || Reason::NoConsumerToken { consumer: consumer.clone(), token })?;
     let key = key::ConsumerToken { hash };
     match (until.filter(|until| *until > view.time), view.read(key.clone())?) {
         (Some(until), Some(record)) => {
@@ -154,7 +162,11 @@ pub(super) fn bind(
         }
         Some(bound) => {
             // The old target may be in another store than the new one.
-            gate::permit(identity, CommandKind::Unbind.right(), GrantScope::Store(consumer.account, bound.target.store()))?;
+            gate::permit(
+                identity,
+                CommandKind::Unbind.right(),
+                GrantScope::Store(consumer.account, bound.target.store()),
+            )?;
             remove_binding(view, consumer, name)?;
             super::backups::outdate(view)?;
         }
@@ -174,14 +186,16 @@ pub(super) fn bind(
     Ok(ReplyBody::Bound { target })
 }
 
-/// Programs get the secrets of a bound store as variables, and a binding of the same name goes before them. So such a binding replaces a
-/// secret of that store, and needs the right to do that.
+/// Programs get the secrets of a bound store as variables, and a binding of the same name goes before them. So such a
+/// binding replaces a secret of that store, and needs the right to do that.
 fn check_shadowing(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef, name: &BindingName) -> Verdict<()> {
     let variable = name.as_str().replace('$', "_");
-    let is_shadowed = |key| matches!(key, TypedKey::SecretName { name, .. } if name.as_str().replace('-', "_") == variable);
+    let is_shadowed =
+        |key| matches!(key, TypedKey::SecretName { name, .. } if name.as_str().replace('-', "_") == variable);
     for key in view.state.keys_of::<key::Binding>(&Prefix::bindings(consumer)) {
         let Some(BindingRecord { target: BindingTarget::Store { store, .. }, .. }) = view.read(key)? else { continue };
-        let may_replace = gate::permit(identity, CommandKind::Unbind.right(), GrantScope::Store(consumer.account, store)).is_ok();
+        let may_replace =
+            gate::permit(identity, CommandKind::Unbind.right(), GrantScope::Store(consumer.account, store)).is_ok();
         if !may_replace && view.state.keys(&Prefix::secret_names(store)).any(is_shadowed) {
             return reject(Reason::BindingShadows { consumer: consumer.clone(), binding: name.clone() });
         }
@@ -189,8 +203,14 @@ fn check_shadowing(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef,
     Ok(())
 }
 
-/// Finds the target and its name, and checks that the consumer may use it. For a whole store, lookups check the scopes of each secret.
-pub(super) fn resolve_target(view: &View<'_>, consumer: &ConsumerRef, store: StoreId, target: BoundTo) -> Verdict<BindingTarget> {
+/// Finds the target and its name, and checks that the consumer may use it. For a whole store, lookups check the scopes
+/// of each secret.
+pub(super) fn resolve_target(
+    view: &View<'_>,
+    consumer: &ConsumerRef,
+    store: StoreId,
+    target: BoundTo,
+) -> Verdict<BindingTarget> {
     let account = consumer.account;
     let record = view.store(account, store)?;
     match target {

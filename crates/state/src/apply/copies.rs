@@ -1,7 +1,7 @@
 //! Copies secrets. The proposer has encrypted each value again for its copy.
 //!
-//! Other people may bind a copy in another store, and other edges may decrypt it. So that takes the right to bind the source, and the right
-//! to choose key domains if the domains differ.
+//! Other people may bind a copy in another store, and other edges may decrypt it. So that takes the right to bind the
+//! source, and the right to choose key domains if the domains differ.
 
 use types::{AccountId, ConsumerKind, Scope, StoreId, Version};
 

@@ -42,7 +42,8 @@ pub(super) fn count_use(view: &mut View<'_>, account: AccountId, store: StoreId,
     Ok(())
 }
 
-/// Installs the data key that a command brings with its value. If another key has become current meanwhile, the sealer must use that one.
+/// Installs the data key that a command brings with its value. If another key has become current meanwhile, the sealer
+/// must use that one.
 pub(super) fn install_if_new(view: &mut View<'_>, account: AccountId, new_dek: Option<&NewDek>) -> Verdict<()> {
     match new_dek {
         Some(dek) => install(view, account, dek, true, RejectionKind::Reseal),
@@ -55,7 +56,8 @@ pub(super) fn mint(view: &mut View<'_>, account: AccountId, dek: &NewDek, grace:
     Ok(ReplyBody::DekMinted { dek: dek.id })
 }
 
-/// Makes a data key current. `stale` is the kind of rejection for a proposer that did not know the newest data key or epoch.
+/// Makes a data key current. `stale` is the kind of rejection for a proposer that did not know the newest data key or
+/// epoch.
 fn install(view: &mut View<'_>, account: AccountId, new: &NewDek, grace: bool, stale: RejectionKind) -> Verdict<()> {
     let has_domains = view.level()? >= domains::LEVEL;
     let domain = new.wraps.first().filter(|_| has_domains).map_or_else(KeyDomain::global, |wrap| wrap.domain.clone());
@@ -74,8 +76,14 @@ fn install(view: &mut View<'_>, account: AccountId, new: &NewDek, grace: bool, s
     }
     let after = replace_current(view, account, before, new, grace)?;
     put_current(view, account, domain, after)?;
-    let dek =
-        DekRecord { account, id: new.id, wraps: new.wraps.clone(), created: view.time, state: DekState::Active, era: settings.dek_era };
+    let dek = DekRecord {
+        account,
+        id: new.id,
+        wraps: new.wraps.clone(),
+        created: view.time,
+        state: DekState::Active,
+        era: settings.dek_era,
+    };
     view.put(key, &dek);
     Ok(())
 }
@@ -113,7 +121,10 @@ fn replace_current(
             view.put(key, &DekRecord { state: DekState::Retired, ..old });
         }
     }
-    Ok(CurrentDeksRecord { current: Some(new.id), previous: kept.map(|dek| PreviousDek { dek, until: view.time.plus(DEK_GRACE) }) })
+    Ok(CurrentDeksRecord {
+        current: Some(new.id),
+        previous: kept.map(|dek| PreviousDek { dek, until: view.time.plus(DEK_GRACE) }),
+    })
 }
 
 fn check_wraps(view: &View<'_>, wraps: &[WrappedDek], max: usize, stale: RejectionKind) -> Verdict<()> {
@@ -151,7 +162,8 @@ fn epoch_uses_key(wrap: &WrappedDek) -> key::EpochUses {
     key::EpochUses { domain: wrap.domain.clone(), epoch: wrap.epoch }
 }
 
-/// Wraps data keys again. An item is skipped if its key is not wrapped by the epoch that it names, because somebody else has done the work.
+/// Wraps data keys again. An item is skipped if its key is not wrapped by the epoch that it names, because somebody
+/// else has done the work.
 pub(super) fn rewrap(view: &mut View<'_>, items: &[Rewrap]) -> Verdict<ReplyBody> {
     if items.is_empty() || items.len() > ITEMS_MAX {
         return reject(Reason::DataKeyCount { count: items.len(), max: ITEMS_MAX });
@@ -161,7 +173,10 @@ pub(super) fn rewrap(view: &mut View<'_>, items: &[Rewrap]) -> Verdict<ReplyBody
         check_wrap(view, &item.wrap, RejectionKind::Precondition)?;
         let key = key::Dek { account: item.account, dek: item.dek };
         let mut dek: DekRecord = view.require(key.clone(), || Reason::NoDataKey { key: item.dek })?;
-        let Some(wrap) = dek.wraps.iter_mut().find(|wrap| wrap.domain == item.wrap.domain && wrap.epoch == item.from) else { continue };
+        let Some(wrap) = dek.wraps.iter_mut().find(|wrap| wrap.domain == item.wrap.domain && wrap.epoch == item.from)
+        else {
+            continue;
+        };
         view.change_count(epoch_uses_key(wrap), |uses| uses.checked_sub(1))?;
         view.change_count(epoch_uses_key(&item.wrap), |uses| uses.checked_add(1))?;
         *wrap = item.wrap.clone();

@@ -1,15 +1,15 @@
 //! Keeps deleted secrets and stores for a while, undeletes them, and destroys them.
 //!
-//! A deleted secret disappears from edges and consumers at once. Control nodes keep copies of its record and its sealed values,
-//! and put them back to undelete it. A reseal covers these copies too. They can still be opened after any rotation, because their
-//! data keys are kept, and a KEK epoch is destroyed only when it wraps none of them. If a revoked node could open the values, the
-//! secret is listed as exposed again.
+//! A deleted secret disappears from edges and consumers at once. Control nodes keep copies of its record and its sealed
+//! values, and put them back to undelete it. A reseal covers these copies too. They can still be opened after any
+//! rotation, because their data keys are kept, and a KEK epoch is destroyed only when it wraps none of them. If a
+//! revoked node could open the values, the secret is listed as exposed again.
 //!
-//! A secret is kept for a limited time, in log time. Each account may also keep only so many secrets and bytes, and its oldest
-//! secrets are destroyed first.
+//! A secret is kept for a limited time, in log time. Each account may also keep only so many secrets and bytes, and its
+//! oldest secrets are destroyed first.
 //!
-//! A deleted store is remembered as long as any of its secrets is kept. The store must be undeleted first. It gets its old id, so
-//! grants and bindings work again. Then each of its secrets can be undeleted.
+//! A deleted store is remembered as long as any of its secrets is kept. The store must be undeleted first. It gets its
+//! old id, so grants and bindings work again. Then each of its secrets can be undeleted.
 
 use std::collections::VecDeque;
 
@@ -27,7 +27,8 @@ use crate::{
     state::trim_to_fit,
 };
 
-/// The level since which stores can be undeleted. Below it, the deleted secrets of a store are destroyed with the store.
+/// The level since which stores can be undeleted. Below it, the deleted secrets of a store are destroyed with the
+/// store.
 const STORES_LEVEL: FeatureLevel = FeatureLevel::new(4);
 
 /// Keeps copies of the secrets that one command deletes.
@@ -44,13 +45,15 @@ pub(super) struct Trash {
 impl Trash {
     pub(super) fn new(view: &View<'_>, account: AccountId) -> Result<Self, Halt> {
         let limits = match view.level()? >= limits::LEVEL {
-            true => Some(view.state.limits(account)?).filter(|limits| limits.undelete_window_ms > 0 && limits.undelete_secrets > 0),
+            true => Some(view.state.limits(account)?)
+                .filter(|limits| limits.undelete_window_ms > 0 && limits.undelete_secrets > 0),
             false => None,
         };
         Ok(Self { account, limits, after: None, kept: VecDeque::new() })
     }
 
-    /// Keeps a secret that is being deleted, if it fits. If not all versions fit, only the current and the previous one are kept.
+    /// Keeps a secret that is being deleted, if it fits. If not all versions fit, only the current and the previous one
+    /// are kept.
     pub(super) fn keep_secret(
         &mut self,
         view: &mut View<'_>,
@@ -60,10 +63,14 @@ impl Trash {
     ) -> Result<(), Halt> {
         let Some(limits) = self.limits else { return Ok(()) };
         let SecretRef { account, store, secret } = at;
-        let bytes_of = |value| view.stored(&TypedKey::Value { secret, value }.encode()).map_or(0, |bytes| bytes.len() as u64);
+        let bytes_of =
+            |value| view.stored(&TypedKey::Value { secret, value }.encode()).map_or(0, |bytes| bytes.len() as u64);
         let Some((copy, bytes)) = trim_to_fit(record, limits.undelete_bytes, bytes_of) else { return Ok(()) };
         for entry in &copy.versions {
-            view.copy_record(key::Value { secret, value: entry.value_id }, key::DeletedValue { secret, value: entry.value_id });
+            view.copy_record(
+                key::Value { secret, value: entry.value_id },
+                key::DeletedValue { secret, value: entry.value_id },
+            );
         }
         let until = view.time.plus(std::time::Duration::from_millis(limits.undelete_window_ms));
         let deleted = view.time;
@@ -82,7 +89,9 @@ impl Trash {
 
     /// Destroys the oldest copies while there are too many.
     fn make_room(&mut self, view: &mut View<'_>, limits: Limits) -> Result<(), Halt> {
-        let full = |held: &HoldingsRecord| held.deleted_secrets > limits.undelete_secrets || held.deleted_bytes > limits.undelete_bytes;
+        let full = |held: &HoldingsRecord| {
+            held.deleted_secrets > limits.undelete_secrets || held.deleted_bytes > limits.undelete_bytes
+        };
         while full(&limits::holdings(view, self.account)?) {
             let all = Prefix::deleted_of(self.account);
             if let Some((key, _)) = view.state.scan_control_after(&all, self.after.clone().as_ref()).next() {
@@ -135,8 +144,8 @@ pub(super) fn keep_store(view: &mut View<'_>, store: StoreId, record: &StoreReco
     Ok(())
 }
 
-/// Returns whether a store that is being removed can be undeleted. This depends on the level at which it was deleted, not on the
-/// current one.
+/// Returns whether a store that is being removed can be undeleted. This depends on the level at which it was deleted,
+/// not on the current one.
 pub(super) fn is_store_kept(view: &View<'_>, account: AccountId, store: StoreId) -> bool {
     view.has(key::DeletedStore { account, store })
 }
@@ -164,7 +173,11 @@ pub(super) fn remove_store(view: &mut View<'_>, account: AccountId, store: Store
 }
 
 /// Undeletes a store, under its own name or another one. Its secrets stay deleted.
-pub(super) fn undelete_store(view: &mut View<'_>, (account, store): (AccountId, StoreId), name: Option<&StoreName>) -> Verdict<ReplyBody> {
+pub(super) fn undelete_store(
+    view: &mut View<'_>,
+    (account, store): (AccountId, StoreId),
+    name: Option<&StoreName>,
+) -> Verdict<ReplyBody> {
     view.account(account)?;
     let key = key::DeletedStore { account, store };
     let record = match view.read(key.clone())? {
@@ -223,7 +236,10 @@ pub(super) fn undelete(view: &mut View<'_>, at: SecretRef) -> Verdict<ReplyBody>
     }
     reserve_quota(view, account, 1)?;
     for entry in &record.secret.versions {
-        view.copy_record(key::DeletedValue { secret, value: entry.value_id }, key::Value { secret, value: entry.value_id });
+        view.copy_record(
+            key::DeletedValue { secret, value: entry.value_id },
+            key::Value { secret, value: entry.value_id },
+        );
     }
     let back = SecretRecord { modified: view.time, ..record.secret };
     view.put(by_name, &secret);
@@ -234,7 +250,11 @@ pub(super) fn undelete(view: &mut View<'_>, at: SecretRef) -> Verdict<ReplyBody>
 }
 
 /// Destroys a deleted secret, or one version of a secret that exists.
-pub(super) fn destroy_secret_or_version(view: &mut View<'_>, at: SecretRef, version: Option<Version>) -> Verdict<ReplyBody> {
+pub(super) fn destroy_secret_or_version(
+    view: &mut View<'_>,
+    at: SecretRef,
+    version: Option<Version>,
+) -> Verdict<ReplyBody> {
     let Some(version) = version else {
         if let Err(missing) = find_deleted(view, at) {
             // A secret must be deleted first, because destroying it cannot be undone.

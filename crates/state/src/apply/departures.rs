@@ -1,7 +1,8 @@
 //! Edges and relays that leave in good faith, since feature level 8.
 //!
-//! An autoscaler removes machines all day, and a new KEK costs an envelope for every node. So a departure ends the node's identity at once,
-//! but only notes that its epochs must be replaced. The leader does that once for all nodes that have left meanwhile.
+//! An autoscaler removes machines all day, and a new KEK costs an envelope for every node. So a departure ends the
+//! node's identity at once, but only notes that its epochs must be replaced. The leader does that once for all nodes
+//! that have left meanwhile.
 //!
 //! | when | registry, which edges hold too | only at control nodes |
 //! |---|---|---|
@@ -11,21 +12,23 @@
 //!
 //! **Invariants**
 //! 1. Edges and relays see no difference between a departure and a revocation.
-//! 2. The node with the highest id stays in the registry. So a restore, and whoever else takes the next id from there, gives none twice.
+//! 2. The node with the highest id stays in the registry. So a restore, and whoever else takes the next id from there,
+//!    gives none twice.
 //! 3. Control nodes stay in the registry, because edges must reject the signatures of revoked ones.
 
 use std::collections::BTreeMap;
 
 use types::{KekEpoch, KeyDomain, NodeId, UnixMillis};
 
-use super::{Halt, Verdict, View, deks, nodes, reject, registry, rotators};
+use super::{Halt, Verdict, View, deks, nodes, registry, reject, rotators};
 use crate::{
     NewEpoch, Reason, ReplyBody, key,
     limits::{FORMER_NODES_LISTED_FOR, ITEMS_MAX},
     record::{Departure, DeparturesRecord, FormerNodeRecord, LastRevokedRecord, NodeRecord, NodeRole},
 };
 
-/// Ends the identity of an edge or relay. A node that is gone already stays as it is, because shutdown hooks may run twice.
+/// Ends the identity of an edge or relay. A node that is gone already stays as it is, because shutdown hooks may run
+/// twice.
 pub(super) fn remove(view: &mut View<'_>, node: NodeId) -> Verdict<ReplyBody> {
     if view.has(key::FormerNode { node }) {
         return Ok(ReplyBody::NodeRemoved { node });
@@ -68,14 +71,22 @@ fn put_former(view: &mut View<'_>, node: NodeId, record: NodeRecord, departure: 
 pub(super) fn note_replacement(view: &mut View<'_>, domain: &KeyDomain, active: KekEpoch) -> Result<(), Halt> {
     for (epoch, departures) in view.state.list_waiting_departures(domain)? {
         if epoch < active {
-            view.put(key::Departures { domain: domain.clone(), epoch }, &DeparturesRecord { replaced: Some(view.time), ..departures });
+            view.put(
+                key::Departures { domain: domain.clone(), epoch },
+                &DeparturesRecord { replaced: Some(view.time), ..departures },
+            );
         }
     }
     Ok(())
 }
 
 /// Revokes a node that has left. The epochs that it knows are replaced now, if the leader has not done that yet.
-pub(super) fn revoke(view: &mut View<'_>, node: NodeId, mut former: FormerNodeRecord, epochs: &[NewEpoch]) -> Verdict<ReplyBody> {
+pub(super) fn revoke(
+    view: &mut View<'_>,
+    node: NodeId,
+    mut former: FormerNodeRecord,
+    epochs: &[NewEpoch],
+) -> Verdict<ReplyBody> {
     let Some(departure) = former.departure.as_mut().filter(|departure| departure.revoked.is_none()) else {
         return reject(Reason::NodeRevokedAlready { node });
     };
@@ -107,7 +118,10 @@ pub(super) fn unlist(view: &mut View<'_>, nodes: &[NodeId]) -> Verdict<ReplyBody
     let highest = registry::complete_indexes(view)?.highest;
     let mut count = 0;
     for &node in nodes.iter().take(ITEMS_MAX).filter(|node| **node != highest) {
-        let Some(record) = view.read(key::Node { node })?.filter(|record| record.is_due_to_be_unlisted(view.time)) else { continue };
+        let Some(record) = view.read(key::Node { node })?.filter(|record| record.is_due_to_be_unlisted(view.time))
+        else {
+            continue;
+        };
         if !view.has(key::FormerNode { node }) {
             put_former(view, node, record, None)?;
             note_revoked(view, node)?;

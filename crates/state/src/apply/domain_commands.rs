@@ -1,4 +1,5 @@
-//! The commands that create a key domain, or choose one for a store or a join token. [`domains`](super::domains) has the invariants.
+//! The commands that create a key domain, or choose one for a store or a join token. [`domains`](super::domains) has
+//! the invariants.
 
 use types::{AccountId, KeyDomain, StoreId, StoreName};
 
@@ -36,7 +37,12 @@ pub(super) fn create_store(
     Ok(reply)
 }
 
-pub(super) fn move_store(view: &mut View<'_>, account: AccountId, store: StoreId, domain: &KeyDomain) -> Verdict<ReplyBody> {
+pub(super) fn move_store(
+    view: &mut View<'_>,
+    account: AccountId,
+    store: StoreId,
+    domain: &KeyDomain,
+) -> Verdict<ReplyBody> {
     let record = view.store(account, store)?;
     if read_store_domain(view, store)? != *domain {
         assign(view, key::StoreDomain { store }, domain)?;

@@ -1,6 +1,8 @@
-//! Key domains, since feature level 8. A store belongs to one domain, and an edge holds the domains that its join token named.
+//! Key domains, since feature level 8. A store belongs to one domain, and an edge holds the domains that its join token
+//! named.
 //!
-//! A domain exists as soon as it has an epoch. `global` is the default for stores, accounts and edges, and needs no record.
+//! A domain exists as soon as it has an epoch. `global` is the default for stores, accounts and edges, and needs no
+//! record.
 //!
 //! **Invariants**
 //! 1. A node gets envelopes only of the domains that it holds ([`keks`](super::keks)).
@@ -23,7 +25,8 @@ pub(super) fn check_exists(view: &View<'_>, domain: &KeyDomain) -> Verdict<()> {
     if view.state.has_domain(domain) { Ok(()) } else { reject(Reason::NoDomain { domain: domain.clone() }) }
 }
 
-/// Like [`State::domain_of_store`](crate::State::domain_of_store), but also knows a store that this command has created or moved.
+/// Like [`State::domain_of_store`](crate::State::domain_of_store), but also knows a store that this command has created
+/// or moved.
 pub(super) fn read_store_domain(view: &View<'_>, store: StoreId) -> Result<KeyDomain, Halt> {
     Ok(view.read(key::StoreDomain { store })?.unwrap_or_else(KeyDomain::global))
 }

@@ -1,7 +1,8 @@
 //! Retains dropped candidates for the undelete window, because a provider may have shown the value only once.
 //!
-//! Such a candidate stays among its secret's versions, so reseals, exposure reports and `Destroy` treat it like any other. A
-//! [`DroppedRecord`] hides it from lookups. That record may outlive its version until the next purge: version numbers are not reused.
+//! Such a candidate stays among its secret's versions, so reseals, exposure reports and `Destroy` treat it like any
+//! other. A [`DroppedRecord`] hides it from lookups. That record may outlive its version until the next purge: version
+//! numbers are not reused.
 
 use std::time::Duration;
 
@@ -26,7 +27,11 @@ pub(super) fn retain(view: &mut View<'_>, at: SecretRef, version: Version) -> Re
     let state = view.state;
     let window = Duration::from_millis(view.state.limits(at.account)?.undelete_window_ms);
     // Edges forget the uncertain holders of a destroyed version, so only retirement may destroy a rotated one.
-    let window = if view.has(key::Rotated { secret: at.secret }) { Duration::from_millis(ROTATE_INTERVAL_MAX_MS) } else { window };
+    let window = if view.has(key::Rotated { secret: at.secret }) {
+        Duration::from_millis(ROTATE_INTERVAL_MAX_MS)
+    } else {
+        window
+    };
     if view.level()? < rollouts::EVIDENCE_LEVEL || window.is_zero() {
         return Ok(false);
     }
@@ -35,24 +40,40 @@ pub(super) fn retain(view: &mut View<'_>, at: SecretRef, version: Version) -> Re
         Some(staged) => state.rollout(at.account, staged.rollout)?.map(|record| (staged.rollout, record.plan)),
         None => None,
     };
-    view.put(key::Dropped { secret: at.secret, version }, &DroppedRecord { store: at.store, until: view.time.plus(window), rollout });
+    view.put(
+        key::Dropped { secret: at.secret, version },
+        &DroppedRecord { store: at.store, until: view.time.plus(window), rollout },
+    );
     Ok(true)
 }
 
-/// Starts a new rollout of a dropped candidate, together with the others of its old rollout whose secrets were not written since.
-pub(super) fn retry(view: &mut View<'_>, at: SecretRef, version: Option<Version>, plan: Option<&RolloutPlan>) -> Verdict<ReplyBody> {
+/// Starts a new rollout of a dropped candidate, together with the others of its old rollout whose secrets were not
+/// written since.
+pub(super) fn retry(
+    view: &mut View<'_>,
+    at: SecretRef,
+    version: Option<Version>,
+    plan: Option<&RolloutPlan>,
+) -> Verdict<ReplyBody> {
     let record = secrets::find_secret(view, at)?;
     let version = version.unwrap_or(record.newest);
-    let Some(dropped) = view.read(key::Dropped { secret: at.secret, version })?.filter(|_| record.version(version).is_some()) else {
+    let Some(dropped) =
+        view.read(key::Dropped { secret: at.secret, version })?.filter(|_| record.version(version).is_some())
+    else {
         return reject(Reason::NothingToRetry { secret: record.name, version });
     };
-    let Some(plan) = rollouts::choose_plan(view, at.store, plan.or(dropped.rollout.as_ref().map(|(_, plan)| plan)))? else {
+    let Some(plan) = rollouts::choose_plan(view, at.store, plan.or(dropped.rollout.as_ref().map(|(_, plan)| plan)))?
+    else {
         return reject(Reason::RetryNeedsPlan { secret: record.name });
     };
     let mut values = vec![(at.secret, version)];
     for (secret, version, other) in view.state.list_dropped()? {
         let is_sibling = secret != at.secret && other.rollout.is_some() && other.rollout == dropped.rollout;
-        if is_sibling && view.live_secret(at.store, secret)?.is_some_and(|it| it.newest == version && it.version(version).is_some()) {
+        if is_sibling
+            && view
+                .live_secret(at.store, secret)?
+                .is_some_and(|it| it.newest == version && it.version(version).is_some())
+        {
             values.push((secret, version));
         }
     }

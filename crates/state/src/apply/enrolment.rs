@@ -2,14 +2,22 @@
 
 use types::{NodeId, TokenId};
 
-use super::{Halt, Identity, Verdict, View, authorities, keks, nodes, reject, registry};
+use super::{Halt, Identity, Verdict, View, authorities, keks, nodes, registry, reject};
 use crate::{
     EnrolNode, EnvelopeHolder, Keyspace, NewJoinToken, NewNode, Prefix, Reason, ReplyBody, key,
-    limits::{JOIN_TOKEN_AGE_MAX, JOIN_TOKEN_KEPT, JOIN_TOKEN_NODES_LISTED, JOIN_TOKEN_USES_MAX, JOIN_TOKENS_MAX, WRAP_BYTES_MAX},
+    limits::{
+        JOIN_TOKEN_AGE_MAX, JOIN_TOKEN_KEPT, JOIN_TOKEN_NODES_LISTED, JOIN_TOKEN_USES_MAX, JOIN_TOKENS_MAX,
+        WRAP_BYTES_MAX,
+    },
     record::{AuthorityRecord, EnvelopeRecord, JoinTokenRecord, KekState, NodeKeyRecord, NodeRole},
 };
 
-pub(super) fn create_token(view: &mut View<'_>, identity: &Identity, new: &NewJoinToken, hash: [u8; 32]) -> Verdict<ReplyBody> {
+pub(super) fn create_token(
+    view: &mut View<'_>,
+    identity: &Identity,
+    new: &NewJoinToken,
+    hash: [u8; 32],
+) -> Verdict<ReplyBody> {
     view.settings()?;
     let Identity::Operator(creator) = identity else {
         return reject(Reason::JoinTokenNeedsOperator);
@@ -84,8 +92,9 @@ pub(super) fn revoke_token(view: &mut View<'_>, token: TokenId) -> Verdict<Reply
     Ok(ReplyBody::JoinTokenRevoked)
 }
 
-/// Lets a node join in one command: it uses the token, and gives the node its registration, its envelopes and its place in the
-/// signer set. If a node missed the response and asks again, it gets the same answer, and the token is not used again.
+/// Lets a node join in one command: it uses the token, and gives the node its registration, its envelopes and its place
+/// in the signer set. If a node missed the response and asks again, it gets the same answer, and the token is not used
+/// again.
 pub(super) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody> {
     let key = key::JoinToken { hash: enrol.token };
     let Some(mut token) = view.read(key.clone())? else { return reject_token() };
@@ -118,13 +127,17 @@ pub(super) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody
     Ok(ReplyBody::NodeEnrolled { node: enrol.node.id })
 }
 
-/// The response for every invalid token, whether it is unknown, used up, expired or revoked. A stranger learns nothing from it.
+/// The response for every invalid token, whether it is unknown, used up, expired or revoked. A stranger learns nothing
+/// from it.
 fn reject_token<T>() -> Verdict<T> {
     reject(Reason::JoinTokenInvalid)
 }
 
 fn check_node_matches_token(token: &JoinTokenRecord, node: &NewNode) -> Verdict<()> {
-    if node.role != token.role || token.name.as_ref().is_some_and(|name| *name != node.name) || node.labels != token.labels {
+    if node.role != token.role
+        || token.name.as_ref().is_some_and(|name| *name != node.name)
+        || node.labels != token.labels
+    {
         return reject(Reason::NodeDiffersFromToken);
     }
     Ok(())
@@ -180,7 +193,10 @@ pub(super) fn put_authority(view: &mut View<'_>, mut authority: AuthorityRecord)
     authority.envelopes.sort_by_key(|(recipient, _)| *recipient);
     let fits = |bytes: &[u8]| !bytes.is_empty() && bytes.len() <= WRAP_BYTES_MAX;
     let distinct = authority.envelopes.is_sorted_by(|(one, _), (next, _)| one < next);
-    if !fits(&authority.certificate) || !authority.envelopes.iter().all(|(_, envelope)| fits(&envelope.bytes)) || !distinct {
+    if !fits(&authority.certificate)
+        || !authority.envelopes.iter().all(|(_, envelope)| fits(&envelope.bytes))
+        || !distinct
+    {
         return reject(Reason::AuthorityMalformed { max_bytes: WRAP_BYTES_MAX });
     }
     view.put(key::Authority, &authority);

@@ -4,9 +4,9 @@ use types::{AccountId, ConsumerRef, FeatureLevel, PrincipalName};
 
 use super::{Halt, Identity, View, identity_entry, operators};
 use crate::{
-    AccountEdit, AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, Command, CommandBody, CommandKind, Grant,
-    GrantScope, MemberRef, Modifier, NewEpoch, NodePublicKeys, Origin, Permission, Principal, Rejection, Reply, ReplyBody, RotatorStep,
-    TokenHolder, key,
+    AccountEdit, AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, Command, CommandBody,
+    CommandKind, Grant, GrantScope, MemberRef, Modifier, NewEpoch, NodePublicKeys, Origin, Permission, Principal,
+    Rejection, Reply, ReplyBody, RotatorStep, TokenHolder, key,
     limits::{DOMAINS_MAX, GRANTS_MAX, REACH_MAX},
     record::{AuditHeadRecord, BoundTo, OperatorTokenRecord, RuleResult},
     state::{member_of, own_account},
@@ -18,11 +18,13 @@ const TEXT_BYTES_MAX: usize = 128;
 const ROLLOUT_EVENTS_MAX: usize = 100;
 /// The level since which entries list rights.
 const RIGHTS_LEVEL: FeatureLevel = FeatureLevel::new(4);
-/// The level since which the entry of a consumer's roll names the old token. A restore needs that to repeat the withdrawal.
+/// The level since which the entry of a consumer's roll names the old token. A restore needs that to repeat the
+/// withdrawal.
 const ROLLED_CONSUMER_TOKEN_LEVEL: FeatureLevel = FeatureLevel::new(8);
 
-/// Builds the entry and moves the head of the audit chain. There is no entry for a tick, a report of reads, trials or a backup, a step
-/// of a reseal or the retirement of a worker's versions that succeeds, because these change nothing that people manage.
+/// Builds the entry and moves the head of the audit chain. There is no entry for a tick, a report of reads, trials or a
+/// backup, a step of a reseal or the retirement of a worker's versions that succeeds, because these change nothing that
+/// people manage.
 pub(super) fn append_audit_entry(
     view: &mut View<'_>,
     identity: Option<&Identity>,
@@ -67,7 +69,10 @@ pub(super) fn append_audit_entry(
         identity.claims.extend(command.modifiers.iter().flat_map(identity_entry::describe_modifier));
     }
     if !view.rollout_events.is_empty() {
-        detail = Some(AuditDetail { rollouts: copy_at_most(&view.rollout_events, ROLLOUT_EVENTS_MAX), ..detail.unwrap_or_default() });
+        detail = Some(AuditDetail {
+            rollouts: copy_at_most(&view.rollout_events, ROLLOUT_EVENTS_MAX),
+            ..detail.unwrap_or_default()
+        });
     }
     if let (
         CommandBody::SteerRollout { account, rollout, .. }
@@ -77,9 +82,12 @@ pub(super) fn append_audit_entry(
     ) = (&command.body, result)
         && let Some(record) = view.state.rollout(*account, *rollout)?
     {
-        (target.store, target.secrets) = (Some(record.store), record.secrets.iter().map(|(secret, _)| *secret).collect());
+        (target.store, target.secrets) =
+            (Some(record.store), record.secrets.iter().map(|(secret, _)| *secret).collect());
     }
-    if let (CommandBody::RetryRollout { .. }, Ok(Reply { body: ReplyBody::RolloutStarted { values, .. }, .. })) = (&command.body, result) {
+    if let (CommandBody::RetryRollout { .. }, Ok(Reply { body: ReplyBody::RolloutStarted { values, .. }, .. })) =
+        (&command.body, result)
+    {
         target.secrets = values.iter().map(|(secret, _)| *secret).collect();
     }
     if let (
@@ -95,7 +103,10 @@ pub(super) fn append_audit_entry(
     }
     // The auditors of an account see when its tokens sign in and out.
     if let (
-        CommandBody::CreateSignInCode { .. } | CommandBody::StartSession { .. } | CommandBody::LogOut | CommandBody::EndSession { .. },
+        CommandBody::CreateSignInCode { .. }
+        | CommandBody::StartSession { .. }
+        | CommandBody::LogOut
+        | CommandBody::EndSession { .. },
         Some(Identity::Operator(known)),
     ) = (&command.body, identity)
     {
@@ -110,10 +121,15 @@ pub(super) fn append_audit_entry(
         // Programs that follow rollouts in the audit log know this action.
         action: match command.body.kind() {
             CommandKind::DecideRollout => CommandKind::StepRollout,
-            _ if command.modifiers.iter().any(|modifier| matches!(modifier, Modifier::Plain(_))) => CommandKind::SetVariables,
+            _ if command.modifiers.iter().any(|modifier| matches!(modifier, Modifier::Plain(_))) => {
+                CommandKind::SetVariables
+            }
             kind => kind,
         },
-        target: AuditTarget { value_modified: result.as_ref().is_ok_and(|reply| modifies_value(&command.body, reply)), ..target },
+        target: AuditTarget {
+            value_modified: result.as_ref().is_ok_and(|reply| modifies_value(&command.body, reply)),
+            ..target
+        },
         outcome: match result {
             Ok(reply) if let CommandBody::NoteCalls(notes) = &command.body => {
                 AuditOutcome::Noted { position: reply.position, notes: notes.clone() }
@@ -137,13 +153,16 @@ fn describe_caller(view: &View<'_>, identity: Option<&Identity>, command: &Comma
     if let CommandBody::LogIn(login) = &command.body {
         return Ok(AuditPrincipal::Operator { token: login.token, name: login.name.clone() });
     }
-    let operator = |token: &OperatorTokenRecord| AuditPrincipal::Operator { token: token.token_id, name: token.name.clone() };
+    let operator =
+        |token: &OperatorTokenRecord| AuditPrincipal::Operator { token: token.token_id, name: token.name.clone() };
     Ok(match (identity, command.principal) {
         (Some(Identity::Operator(known)), _) => operator(&known.token),
         (Some(Identity::Node(node)), _) => AuditPrincipal::Node { node: *node },
         (None, Principal::Node { node }) => AuditPrincipal::Node { node },
         (Some(Identity::System), _) | (None, Principal::System) => AuditPrincipal::System,
-        (None, Principal::Operator { token }) => view.state.operator_by_token(token)?.as_ref().map_or(AuditPrincipal::Unknown, operator),
+        (None, Principal::Operator { token }) => {
+            view.state.operator_by_token(token)?.as_ref().map_or(AuditPrincipal::Unknown, operator)
+        }
     })
 }
 
@@ -171,7 +190,11 @@ fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
     match body {
         CommandBody::CreateMember { member, grants } => {
             // A single role is named here. If there are more, they are only listed among the rights.
-            Some(AuditDetail { member: Some(member.clone()), grant: grants.first().copied().filter(|_| grants.len() == 1), ..none })
+            Some(AuditDetail {
+                member: Some(member.clone()),
+                grant: grants.first().copied().filter(|_| grants.len() == 1),
+                ..none
+            })
         }
         CommandBody::CreateReadGrant { member, .. }
         | CommandBody::RevokeReadGrant { member, .. }
@@ -194,7 +217,9 @@ fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
             Some(AuditDetail { domains: copy_at_most(domains, DOMAINS_MAX), ..none })
         }
         CommandBody::ChangeAccount { edits, .. } => edits.iter().rev().find_map(|edit| match edit {
-            AccountEdit::DefaultDomain(domain) => Some(AuditDetail { domains: vec![domain.clone()], ..AuditDetail::default() }),
+            AccountEdit::DefaultDomain(domain) => {
+                Some(AuditDetail { domains: vec![domain.clone()], ..AuditDetail::default() })
+            }
             _ => None,
         }),
         CommandBody::CopySecrets { from, items, .. } => {
@@ -202,9 +227,10 @@ fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
         }
         CommandBody::ChangeRotator { change, .. } => Some(AuditDetail { rotation: Some(change.describe()), ..none }),
         CommandBody::StepRotator { step, .. } => Some(AuditDetail { rotation: Some(step.describe()), ..none }),
-        CommandBody::RevokeLogins { user } => {
-            Some(AuditDetail { rights: Some(AuditRights { name: Some(user.clone()), ..AuditRights::default() }), ..none })
-        }
+        CommandBody::RevokeLogins { user } => Some(AuditDetail {
+            rights: Some(AuditRights { name: Some(user.clone()), ..AuditRights::default() }),
+            ..none
+        }),
         _ => identity_entry::describe_detail(body),
     }
 }
@@ -246,14 +272,21 @@ fn copy_at_most<T: Clone>(all: &[T], most: usize) -> Vec<T> {
 /// The rights that a command gives or takes away. They are read from the state before the command.
 fn find_affected_rights(view: &View<'_>, body: &CommandBody) -> Result<Option<AffectedRights>, Halt> {
     let state = view.state;
-    let roles = |member: &MemberRef| state.member(member).map(|record| record.map(|record| record.grants).unwrap_or_default());
+    let roles =
+        |member: &MemberRef| state.member(member).map(|record| record.map(|record| record.grants).unwrap_or_default());
     Ok(Some(match body {
         CommandBody::CreateMember { member, grants } => AffectedRights::from_member(member, grants),
         CommandBody::DeleteMember { member } => AffectedRights::from_member(member, &roles(member)?),
-        CommandBody::CreateOperatorToken { name, grants, .. } => AffectedRights::from_token(name, grants, None, Permission::Edit, &[]),
-        CommandBody::RecoverAccess { .. } => {
-            AffectedRights::from_token(&operators::recovery_name()?, &[operators::RECOVERY_GRANT], None, Permission::Edit, &[])
+        CommandBody::CreateOperatorToken { name, grants, .. } => {
+            AffectedRights::from_token(name, grants, None, Permission::Edit, &[])
         }
+        CommandBody::RecoverAccess { .. } => AffectedRights::from_token(
+            &operators::recovery_name()?,
+            &[operators::RECOVERY_GRANT],
+            None,
+            Permission::Edit,
+            &[],
+        ),
         CommandBody::CreateToken { holder: TokenHolder::Own { name, grants }, permission, reach, .. } => {
             AffectedRights::from_token(name, grants, None, *permission, reach)
         }
@@ -263,9 +296,12 @@ fn find_affected_rights(view: &View<'_>, body: &CommandBody) -> Result<Option<Af
         CommandBody::RevokeOperatorToken { token } | CommandBody::RollOperatorToken { replaces: token, .. } => {
             let Some(record) = state.operator_by_id(*token)? else { return Ok(None) };
             let terms = state.token_terms(*token)?;
-            let (permission, reach) = terms.as_ref().map_or((Permission::Edit, &[][..]), |terms| (terms.permission, &terms.reach));
+            let (permission, reach) =
+                terms.as_ref().map_or((Permission::Edit, &[][..]), |terms| (terms.permission, &terms.reach));
             match member_of(terms.as_ref()) {
-                Some(member) => AffectedRights::from_token(&record.name, &roles(member)?, Some(member), permission, reach),
+                Some(member) => {
+                    AffectedRights::from_token(&record.name, &roles(member)?, Some(member), permission, reach)
+                }
                 None => AffectedRights::from_token(&record.name, &record.grants, None, permission, reach),
             }
         }
@@ -295,10 +331,16 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::SteerRollout { account, store, .. }
         | CommandBody::DeleteStore { account, store, .. }
         | CommandBody::EditStore { account, store, .. }
-        | CommandBody::UndeleteStore { account, store, .. } => AuditTarget { account: Some(*account), store: Some(*store), ..none },
-        CommandBody::CreateSecrets { account, store, items, .. } | CommandBody::CreateWithReminders { account, store, items, .. } => {
-            AuditTarget { account: Some(*account), store: Some(*store), secrets: items.iter().map(|item| item.id).collect(), ..none }
+        | CommandBody::UndeleteStore { account, store, .. } => {
+            AuditTarget { account: Some(*account), store: Some(*store), ..none }
         }
+        CommandBody::CreateSecrets { account, store, items, .. }
+        | CommandBody::CreateWithReminders { account, store, items, .. } => AuditTarget {
+            account: Some(*account),
+            store: Some(*store),
+            secrets: items.iter().map(|item| item.id).collect(),
+            ..none
+        },
         CommandBody::SetValue { account, store, secret, .. }
         | CommandBody::EditSecret { account, store, secret, .. }
         | CommandBody::EditWithReminder { account, store, secret, .. }
@@ -318,15 +360,23 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         CommandBody::DeleteSecrets { account, store, secrets, .. } => {
             AuditTarget { account: Some(*account), store: Some(*store), secrets: secrets.clone(), ..none }
         }
-        CommandBody::ChangeRotator { account, store, secret, .. } | CommandBody::StepRotator { account, store, secret, .. } => {
+        CommandBody::ChangeRotator { account, store, secret, .. }
+        | CommandBody::StepRotator { account, store, secret, .. } => {
             AuditTarget { account: Some(*account), store: Some(*store), secrets: vec![*secret], ..none }
         }
-        CommandBody::CopySecrets { account, store, items, .. } => {
-            AuditTarget { account: Some(*account), store: Some(*store), secrets: items.iter().map(|item| item.copy.id).collect(), ..none }
-        }
-        CommandBody::DuplicateSecret { account, store, source, item, .. } => {
-            AuditTarget { account: Some(*account), store: Some(*store), secrets: vec![item.id], duplicated_from: Some(*source), ..none }
-        }
+        CommandBody::CopySecrets { account, store, items, .. } => AuditTarget {
+            account: Some(*account),
+            store: Some(*store),
+            secrets: items.iter().map(|item| item.copy.id).collect(),
+            ..none
+        },
+        CommandBody::DuplicateSecret { account, store, source, item, .. } => AuditTarget {
+            account: Some(*account),
+            store: Some(*store),
+            secrets: vec![item.id],
+            duplicated_from: Some(*source),
+            ..none
+        },
         CommandBody::CreateConsumer { consumer }
         | CommandBody::DeleteConsumer { consumer }
         | CommandBody::CreateReadGrant { consumer, .. }
@@ -350,9 +400,12 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
             binding: Some(name.clone()),
             ..none
         },
-        CommandBody::Unbind { consumer, name } => {
-            AuditTarget { account: Some(consumer.account), consumer: Some(consumer.clone()), binding: Some(name.clone()), ..none }
-        }
+        CommandBody::Unbind { consumer, name } => AuditTarget {
+            account: Some(consumer.account),
+            consumer: Some(consumer.clone()),
+            binding: Some(name.clone()),
+            ..none
+        },
         CommandBody::ChangeWorker { account, worker, upload } => AuditTarget {
             account: Some(*account),
             store: upload.written_secrets().next().map(|(store, _)| store),
@@ -387,11 +440,15 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         CommandBody::CreateJoinToken { token, .. } | CommandBody::CreateJoinTokenForDomains { token, .. } => {
             AuditTarget { token: Some(token.id), ..none }
         }
-        CommandBody::EnrolNode(enrol) | CommandBody::AdmitEdge { enrol, .. } => AuditTarget { node: Some(enrol.node.id), ..none },
+        CommandBody::EnrolNode(enrol) | CommandBody::AdmitEdge { enrol, .. } => {
+            AuditTarget { node: Some(enrol.node.id), ..none }
+        }
         CommandBody::LogIn(login) => AuditTarget { account: login.member.account, token: Some(login.token), ..none },
         CommandBody::CreateRule { result, .. } => match result {
             RuleResult::Login(terms) => AuditTarget { account: terms.member.account, ..none },
-            RuleResult::Consumer(consumer) => AuditTarget { account: Some(consumer.account), consumer: Some(consumer.clone()), ..none },
+            RuleResult::Consumer(consumer) => {
+                AuditTarget { account: Some(consumer.account), consumer: Some(consumer.clone()), ..none }
+            }
             RuleResult::Edge(_) => none,
         },
         CommandBody::CreateOperatorToken { token: id, .. }

@@ -1,11 +1,12 @@
-//! Checks who the caller is and what they may do. [`CommandKind::right`](crate::CommandKind::right) says which right a command
-//! needs. This module finds the places where the caller must have it.
+//! Checks who the caller is and what they may do. [`CommandKind::right`](crate::CommandKind::right) says which right a
+//! command needs. This module finds the places where the caller must have it.
 
 use types::{AccountId, BindingName, ConsumerRef, NodeId, TokenId, UnixMillis, mutation, mutation::Mutation};
 
 use super::{Stop, Verdict, View, logins, operators, reject};
 use crate::{
-    Command, CommandBody, CommandKind, GrantScope, Modifier, Operator, Principal, Reason, RecordError, Right, State, TokenHolder, key,
+    Command, CommandBody, CommandKind, GrantScope, Modifier, Operator, Principal, Reason, RecordError, Right, State,
+    TokenHolder, key,
     record::RequestOwner,
     state::{managed_within, member_of},
 };
@@ -51,15 +52,17 @@ pub(super) fn identify_principal(state: &State, principal: Principal, now: UnixM
             None => reject(Reason::CallerNotRegistered { node }),
         },
         Principal::Operator { token } => match state.operator(token)? {
-            Some(operator) if operator.token.expires.is_none_or(|expires| now < expires) => Ok(Identity::Operator(Box::new(operator))),
+            Some(operator) if operator.token.expires.is_none_or(|expires| now < expires) => {
+                Ok(Identity::Operator(Box::new(operator)))
+            }
             Some(operator) => reject(Reason::TokenExpired { token: operator.token.token_id }),
             None => reject(Reason::TokenUnknown),
         },
     }
 }
 
-/// Checks that a caller has `right` on `target`. A caller without any rights there gets the same answer as if the target
-/// did not exist.
+/// Checks that a caller has `right` on `target`. A caller without any rights there gets the same answer as if the
+/// target did not exist.
 pub(super) fn permit(identity: &Identity, right: Right, target: GrantScope) -> Verdict<()> {
     match identity {
         Identity::System if right == Right::Housekeep => Ok(()),
@@ -73,13 +76,17 @@ pub(super) fn permit(identity: &Identity, right: Right, target: GrantScope) -> V
                 return Ok(());
             }
             match target {
-                GrantScope::Account(account) if rights.grants().iter().all(|grant| !reaches_into(grant.scope, target)) => {
+                GrantScope::Account(account)
+                    if rights.grants().iter().all(|grant| !reaches_into(grant.scope, target)) =>
+                {
                     reject(Reason::NoAccount { account })
                 }
                 GrantScope::Store(_, store) if rights.grants().iter().all(|grant| !grant.scope.covers(target)) => {
                     reject(Reason::NoStore { store })
                 }
-                _ if right.roles().is_empty() => reject(Reason::OnlyForNodes { principal: name.clone(), operation: right.name() }),
+                _ if right.roles().is_empty() => {
+                    reject(Reason::OnlyForNodes { principal: name.clone(), operation: right.name() })
+                }
                 _ if rights.has_role(right, target) => reject(Reason::TokenOnlyReads {
                     principal: name.clone(),
                     operation: right.name(),
@@ -104,7 +111,8 @@ pub(super) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
         (CommandBody::InitCluster(_), _) => reject(Reason::OnlyBootstrapFounds),
         // A control node with `join.voter` records its own admission.
         (CommandBody::NoteMembership(note), _)
-            if matches!(identity, Identity::Node(node) if note.node == Some(*node)) && view.state.feature_level()?.get() >= 9 =>
+            if matches!(identity, Identity::Node(node) if note.node == Some(*node))
+                && view.state.feature_level()?.get() >= 9 =>
         {
             Ok(())
         }
@@ -114,7 +122,8 @@ pub(super) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
             Err(Stop::Rejected(rejection)),
         ) => match view.state.operator_by_id(*token)? {
             Some(_)
-                if body.kind() == CommandKind::RevokeOperatorToken && is_joined_login_of(view, identity, body.kind().right(), *token)? =>
+                if body.kind() == CommandKind::RevokeOperatorToken
+                    && is_joined_login_of(view, identity, body.kind().right(), *token)? =>
             {
                 Ok(())
             }
@@ -122,7 +131,9 @@ pub(super) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
             Some(_) if may_list(view, identity, *token)? => reject(rejection),
             _ => operators::reject_unknown_token(*token),
         },
-        (_, Ok(())) if let Identity::Operator(caller) = identity => logins::check_new_token(view, caller.token.token_id, body),
+        (_, Ok(())) if let Identity::Operator(caller) = identity => {
+            logins::check_new_token(view, caller.token.token_id, body)
+        }
         (_, permitted) => permitted,
     }
 }
@@ -130,20 +141,26 @@ pub(super) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
 /// Lists the rights that a command needs, each with its reach.
 fn list_needs(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<(Right, GrantScope)>> {
     let own = list_reaches(view, body)?.into_iter().map(|reach| (body.kind().right(), reach));
-    // A worker can read the secrets that it is bound to. So deploying it also needs the right to bind in each of their stores.
+    // A worker can read the secrets that it is bound to. So deploying it also needs the right to bind in each of their
+    // stores.
     let bind_in = |account: AccountId| move |store| (CommandKind::Bind.right(), GrantScope::Store(account, store));
     Ok(match body {
-        CommandBody::UploadWorker { account, content, .. } => own.chain(content.bound_stores().map(bind_in(*account))).collect(),
+        CommandBody::UploadWorker { account, content, .. } => {
+            own.chain(content.bound_stores().map(bind_in(*account))).collect()
+        }
         CommandBody::ChangeWorker { account, worker, upload } => {
             // If the version cannot be built, the handler rejects the command.
             let newest = view.state.newest_worker_version(*account, worker)?;
             let content = upload.build_on(newest.as_ref().map(|(_, newest)| &newest.content));
             let stores = content.iter().flat_map(|content| content.bound_stores());
             // Setting an own secret needs the same right as setting any other.
-            let writes = upload.written_secrets().map(|(store, _)| (CommandKind::SetValue.right(), GrantScope::Store(*account, store)));
+            let writes = upload
+                .written_secrets()
+                .map(|(store, _)| (CommandKind::SetValue.right(), GrantScope::Store(*account, store)));
             own.chain(writes).chain(stores.map(bind_in(*account))).collect()
         }
-        CommandBody::DeployWorker { account, worker, deployment } | CommandBody::DeployKeepingSecrets { account, worker, deployment } => {
+        CommandBody::DeployWorker { account, worker, deployment }
+        | CommandBody::DeployKeepingSecrets { account, worker, deployment } => {
             let mut stores = Vec::new();
             for share in &deployment.shares {
                 let version = view.state.worker_version(*account, worker, share.version)?;
@@ -151,8 +168,11 @@ fn list_needs(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<(Right, GrantS
             }
             own.chain(stores.into_iter().map(bind_in(*account))).collect()
         }
-        // The domain decides which edges get the values, so a tenant cannot choose it. Its rejection is the same for every name.
-        CommandBody::CreateStoreInDomain { account, domain, .. } if *domain != view.state.default_domain(*account)? => {
+        // The domain decides which edges get the values, so a tenant cannot choose it. Its rejection is the same for
+        // every name.
+        CommandBody::CreateStoreInDomain { account, domain, .. }
+            if *domain != view.state.default_domain(*account)? =>
+        {
             own.chain([(Right::ManageDomains, GrantScope::Cluster)]).collect()
         }
         CommandBody::CopySecrets { account, from, .. } => own.chain([bind_in(*account)(*from)]).collect(),
@@ -212,7 +232,8 @@ fn list_reaches(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantScope>>
         | CommandBody::RevokeReadGrant { consumer, .. }
         | CommandBody::RevokeConsumerToken { consumer, .. } => GrantScope::Account(consumer.account),
         // Nobody may give away more than they have, so every grant must lie within the caller's own reach.
-        CommandBody::CreateOperatorToken { grants, .. } | CommandBody::CreateToken { holder: TokenHolder::Own { grants, .. }, .. } => {
+        CommandBody::CreateOperatorToken { grants, .. }
+        | CommandBody::CreateToken { holder: TokenHolder::Own { grants, .. }, .. } => {
             return Ok(managed_within(grants, None));
         }
         CommandBody::RevokeOperatorToken { token } | CommandBody::RollOperatorToken { replaces: token, .. } => {
@@ -231,11 +252,13 @@ fn list_reaches(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantScope>>
 }
 
 impl State {
-    /// Returns where a caller needs the right to remove a binding: in the store that it names, or in the whole account if there is no such
-    /// binding.
+    /// Returns where a caller needs the right to remove a binding: in the store that it names, or in the whole account
+    /// if there is no such binding.
     pub fn reach_of_binding(&self, consumer: &ConsumerRef, name: &BindingName) -> Result<GrantScope, RecordError> {
         let bound = self.binding(consumer, name)?;
-        Ok(bound.map_or(GrantScope::Account(consumer.account), |bound| GrantScope::Store(consumer.account, bound.target.store())))
+        Ok(bound.map_or(GrantScope::Account(consumer.account), |bound| {
+            GrantScope::Store(consumer.account, bound.target.store())
+        }))
     }
 }
 

@@ -10,21 +10,29 @@ use crate::{
 
 pub(super) fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
     Some(match body {
-        CommandBody::PutIssuer { issuer, settings, published, .. } => {
-            describe_issuer(issuer, [("iss".to_owned(), settings.url.clone())].into_iter().chain(list_keys(published)).collect())
+        CommandBody::PutIssuer { issuer, settings, published, .. } => describe_issuer(
+            issuer,
+            [("iss".to_owned(), settings.url.clone())].into_iter().chain(list_keys(published)).collect(),
+        ),
+        CommandBody::NoteIssuerKeys { issuer, published, .. } => {
+            describe_issuer(issuer, list_keys(published).collect())
         }
-        CommandBody::NoteIssuerKeys { issuer, published, .. } => describe_issuer(issuer, list_keys(published).collect()),
         CommandBody::EditIssuer { issuer, edits } => describe_issuer(issuer, edits.iter().map(describe_edit).collect()),
-        CommandBody::ResealClientSecret { issuer, .. } | CommandBody::DeleteIssuer { issuer } => describe_issuer(issuer, Vec::new()),
+        CommandBody::ResealClientSecret { issuer, .. } | CommandBody::DeleteIssuer { issuer } => {
+            describe_issuer(issuer, Vec::new())
+        }
         CommandBody::CreateRule { rule, claims, result } => match (result, describe_rule(rule, claims)) {
             (RuleResult::Login(terms), detail) => AuditDetail { member: Some(terms.member.clone()), ..detail },
-            (RuleResult::Edge(domains), detail) => AuditDetail { domains: domains.iter().take(DOMAINS_MAX).cloned().collect(), ..detail },
+            (RuleResult::Edge(domains), detail) => {
+                AuditDetail { domains: domains.iter().take(DOMAINS_MAX).cloned().collect(), ..detail }
+            }
             (RuleResult::Consumer(_), detail) => detail,
         },
         CommandBody::DeleteRule { rule } => describe_rule(rule, &Claims::new()),
-        CommandBody::LogIn(login) => {
-            AuditDetail { member: Some(login.member.clone()), ..describe_rule(&login.matched.rule, &login.matched.claims) }
-        }
+        CommandBody::LogIn(login) => AuditDetail {
+            member: Some(login.member.clone()),
+            ..describe_rule(&login.matched.rule, &login.matched.claims)
+        },
         CommandBody::AdmitEdge { admission, .. } => describe_rule(&admission.matched.rule, &admission.matched.claims),
         _ => return None,
     })
@@ -33,7 +41,9 @@ pub(super) fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
 pub(super) fn describe_modifier(modifier: &Modifier) -> Vec<(String, String)> {
     match modifier {
         Modifier::EditIssuer(edits) => edits.iter().map(describe_edit).collect(),
-        Modifier::JoinRules(rules) => rules.iter().map(|joined| ("also_rule".to_owned(), joined.rule.name.to_string())).collect(),
+        Modifier::JoinRules(rules) => {
+            rules.iter().map(|joined| ("also_rule".to_owned(), joined.rule.name.to_string())).collect()
+        }
         _ => Vec::new(),
     }
 }
@@ -54,13 +64,17 @@ fn list_keys(published: &IssuerKeys) -> impl Iterator<Item = (String, String)> {
 }
 
 fn describe_issuer(issuer: &IssuerName, claims: Vec<(String, String)>) -> AuditDetail {
-    AuditDetail { identity: Some(AuditIdentity { issuer: issuer.clone(), rule: None, claims }), ..AuditDetail::default() }
+    AuditDetail {
+        identity: Some(AuditIdentity { issuer: issuer.clone(), rule: None, claims }),
+        ..AuditDetail::default()
+    }
 }
 
 /// Limits the size of the entry, because a rejected rule may have more and longer claims than any rule can.
 fn describe_rule(rule: &RuleRef, claims: &Claims) -> AuditDetail {
     let cut = |text: &str| text[..text.floor_char_boundary(CLAIM_BYTES_MAX)].to_owned();
-    let claims = claims.iter().take(CLAIMS_MAX).map(|(pointer, value)| (cut(name_claim(pointer)), cut(value))).collect();
+    let claims =
+        claims.iter().take(CLAIMS_MAX).map(|(pointer, value)| (cut(name_claim(pointer)), cut(value))).collect();
     let identity = AuditIdentity { issuer: rule.issuer.clone(), rule: Some(rule.name.clone()), claims };
     AuditDetail { identity: Some(identity), ..AuditDetail::default() }
 }

@@ -1,4 +1,5 @@
-//! The options of issuers. A client secret counts as a use of its KEK epoch, so rotation moves it before the epoch is destroyed.
+//! The options of issuers. A client secret counts as a use of its KEK epoch, so rotation moves it before the epoch is
+//! destroyed.
 
 use types::{DekId, IssuerName};
 
@@ -16,15 +17,24 @@ impl State {
 
 pub(super) fn edit(view: &mut View<'_>, issuer: &IssuerName, edits: &[IssuerEdit]) -> Verdict<ReplyBody> {
     let key = key::IssuerOptions { issuer: issuer.clone() };
-    let settings = view.require(key::Issuer { issuer: issuer.clone() }, || Reason::NoIssuer { issuer: issuer.clone() })?.settings;
+    let settings =
+        view.require(key::Issuer { issuer: issuer.clone() }, || Reason::NoIssuer { issuer: issuer.clone() })?.settings;
     let mut options = view.read(key.clone())?.unwrap_or_default();
     for edit in edits.iter().cloned() {
         match edit {
-            IssuerEdit::IdentifyingClaims(claims) if settings.preset == Preset::Generic => options.identifying_claims = claims,
-            IssuerEdit::IdentifyingClaims(_) => return reject(Reason::PresetHasOwnClaims { preset: settings.preset.name() }),
+            IssuerEdit::IdentifyingClaims(claims) if settings.preset == Preset::Generic => {
+                options.identifying_claims = claims
+            }
+            IssuerEdit::IdentifyingClaims(_) => {
+                return reject(Reason::PresetHasOwnClaims { preset: settings.preset.name() });
+            }
             _ if settings.client_id.is_none() => return reject(Reason::IssuerNotForPeople { issuer: issuer.clone() }),
             IssuerEdit::ClientSecret(new) => {
-                deks::replace_wrap(view, options.client_secret.as_ref().map(|old| &old.wrap), new.as_ref().map(|new| &new.wrap))?;
+                deks::replace_wrap(
+                    view,
+                    options.client_secret.as_ref().map(|old| &old.wrap),
+                    new.as_ref().map(|new| &new.wrap),
+                )?;
                 options.client_secret = new;
             }
             IssuerEdit::AllRules(all_rules) => options.all_rules = all_rules,
@@ -37,7 +47,12 @@ pub(super) fn edit(view: &mut View<'_>, issuer: &IssuerName, edits: &[IssuerEdit
     Ok(ReplyBody::IssuersChanged)
 }
 
-pub(super) fn reseal(view: &mut View<'_>, issuer: &IssuerName, replaces: DekId, secret: &ClientSecret) -> Verdict<ReplyBody> {
+pub(super) fn reseal(
+    view: &mut View<'_>,
+    issuer: &IssuerName,
+    replaces: DekId,
+    secret: &ClientSecret,
+) -> Verdict<ReplyBody> {
     if view.state.issuer_options(issuer)?.client_secret.is_none_or(|old| old.dek != replaces) {
         return reject(Reason::IssuerChanged { issuer: issuer.clone() });
     }

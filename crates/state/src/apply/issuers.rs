@@ -2,7 +2,8 @@
 //!
 //! **Invariants**
 //! 1. Every rule has a claim that only chosen callers of its issuer can have.
-//! 2. A rule is deleted with its issuer, its member or its consumer. So a later one with the same name inherits nothing.
+//! 2. A rule is deleted with its issuer, its member or its consumer. So a later one with the same name inherits
+//!    nothing.
 //! 3. Every change that could alter an edge's verdict on a token writes a new [`IssuersEdition`].
 
 use types::{IssuerName, UnixMillis, to_millis};
@@ -11,7 +12,9 @@ use super::{Halt, Verdict, View, domains, issuer_options, reject, rule_claims};
 use crate::{
     IssuerEdit, Keyspace, Modifier, Prefix, Reason, ReplyBody, RuleRef, key,
     limits::{ISSUERS_MAX, LOGIN_AGE_MAX, LOGINS_MAX, RULES_MAX},
-    record::{Claims, IssuerKeys, IssuerRecord, IssuerSettings, IssuersEdition, LoginTerms, Preset, RuleRecord, RuleResult},
+    record::{
+        Claims, IssuerKeys, IssuerRecord, IssuerSettings, IssuersEdition, LoginTerms, Preset, RuleRecord, RuleResult,
+    },
 };
 
 pub(super) fn put(
@@ -32,7 +35,9 @@ pub(super) fn put(
         Some(old) if !is_same_use(&old.settings) => {
             return reject(Reason::IssuerDiffers { issuer: issuer.clone() });
         }
-        Some(old) if old.settings.preset != settings.preset => rule_claims::check_existing(view, issuer, settings.preset)?,
+        Some(old) if old.settings.preset != settings.preset => {
+            rule_claims::check_existing(view, issuer, settings.preset)?
+        }
         None if all.len() >= ISSUERS_MAX => return reject(Reason::TooManyIssuers { max: ISSUERS_MAX }),
         _ => {}
     }
@@ -55,15 +60,26 @@ pub(super) fn put(
     Ok(reply)
 }
 
-fn write_issuer(view: &mut View<'_>, issuer: &IssuerName, settings: &IssuerSettings, published: &IssuerKeys) -> ReplyBody {
+fn write_issuer(
+    view: &mut View<'_>,
+    issuer: &IssuerName,
+    settings: &IssuerSettings,
+    published: &IssuerKeys,
+) -> ReplyBody {
     let record = IssuerRecord { settings: settings.clone(), published: published.clone(), modified: view.time };
     view.put(key::Issuer { issuer: issuer.clone() }, &record);
     begin_edition(view);
     ReplyBody::IssuersChanged
 }
 
-/// Stores keys that a node has fetched. A slow fetch must not undo a later change, so the command names the record that it began with.
-pub(super) fn note_keys(view: &mut View<'_>, issuer: &IssuerName, published: &IssuerKeys, modified: UnixMillis) -> Verdict<ReplyBody> {
+/// Stores keys that a node has fetched. A slow fetch must not undo a later change, so the command names the record that
+/// it began with.
+pub(super) fn note_keys(
+    view: &mut View<'_>,
+    issuer: &IssuerName,
+    published: &IssuerKeys,
+    modified: UnixMillis,
+) -> Verdict<ReplyBody> {
     let record = find_issuer(view, issuer)?;
     if record.modified != modified {
         return reject(Reason::IssuerChanged { issuer: issuer.clone() });
@@ -80,7 +96,12 @@ pub(super) fn delete(view: &mut View<'_>, issuer: &IssuerName) -> Verdict<ReplyB
     Ok(ReplyBody::IssuersChanged)
 }
 
-pub(super) fn create_rule(view: &mut View<'_>, rule: &RuleRef, claims: &Claims, result: &RuleResult) -> Verdict<ReplyBody> {
+pub(super) fn create_rule(
+    view: &mut View<'_>,
+    rule: &RuleRef,
+    claims: &Claims,
+    result: &RuleResult,
+) -> Verdict<ReplyBody> {
     let settings = find_issuer(view, &rule.issuer)?.settings;
     rule_claims::check(view, &rule.issuer, &settings, claims)?;
     if settings.client_id.is_some() && matches!(result, RuleResult::Consumer(_)) && view.level()? >= Modifier::LEVEL {
@@ -106,14 +127,21 @@ fn check_result(view: &View<'_>, preset: Preset, result: &RuleResult) -> Verdict
     match result {
         RuleResult::Login(LoginTerms { member, lifetime_ms, logins_max, logins_per_minute }) => {
             let is_count = |count: &u32| (1..=LOGINS_MAX).contains(count);
-            if !(1000..=to_millis(LOGIN_AGE_MAX)).contains(lifetime_ms) || !is_count(logins_max) || !is_count(logins_per_minute) {
-                return reject(Reason::LoginTermsInvalid { max_hours: LOGIN_AGE_MAX.as_secs() / 3600, max: LOGINS_MAX });
+            if !(1000..=to_millis(LOGIN_AGE_MAX)).contains(lifetime_ms)
+                || !is_count(logins_max)
+                || !is_count(logins_per_minute)
+            {
+                return reject(Reason::LoginTermsInvalid {
+                    max_hours: LOGIN_AGE_MAX.as_secs() / 3600,
+                    max: LOGINS_MAX,
+                });
             }
-            view.require(key::Member { member: member.clone() }, || Reason::NoMember { member: member.name.clone() }).map(drop)
+            view.require(key::Member { member: member.clone() }, || Reason::NoMember { member: member.name.clone() })
+                .map(drop)
         }
-        RuleResult::Consumer(consumer) => {
-            view.require(key::Consumer { consumer: consumer.clone() }, || Reason::NoConsumer { consumer: consumer.clone() }).map(drop)
-        }
+        RuleResult::Consumer(consumer) => view
+            .require(key::Consumer { consumer: consumer.clone() }, || Reason::NoConsumer { consumer: consumer.clone() })
+            .map(drop),
         RuleResult::Edge(_) if preset != Preset::Kubernetes => reject(Reason::AdmissionNeedsKubernetes),
         RuleResult::Edge(held) if held.is_empty() => reject(Reason::NoDomainNamed),
         RuleResult::Edge(held) => held.iter().try_for_each(|domain| domains::check_exists(view, domain)),

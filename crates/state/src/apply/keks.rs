@@ -2,14 +2,19 @@
 
 use types::{KekEpoch, KeyDomain};
 
-use super::{Verdict, View, deks, departures, domains, reject, registry, rotation};
+use super::{Verdict, View, deks, departures, domains, registry, reject, rotation};
 use crate::{
     EnvelopeHolder, KekStep, Keyspace, NewEpoch, Prefix, Reason, ReplyBody, key,
     limits::{DESTROYED_EPOCHS_KEPT, ENVELOPES_MAX, ITEMS_MAX, OPEN_EPOCHS_MAX, WRAP_BYTES_MAX},
     record::{EnvelopeRecord, KekEpochRecord, KekState, NodeRole},
 };
 
-pub(super) fn step_epoch(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch, step: &KekStep) -> Verdict<ReplyBody> {
+pub(super) fn step_epoch(
+    view: &mut View<'_>,
+    domain: &KeyDomain,
+    epoch: KekEpoch,
+    step: &KekStep,
+) -> Verdict<ReplyBody> {
     match step {
         KekStep::Announce { commitment, envelopes } => {
             if view.level()? >= domains::LEVEL {
@@ -67,8 +72,13 @@ pub(super) fn announce(view: &mut View<'_>, new: &NewEpoch, state: KekState) -> 
     }
     put_envelopes(view, &new.domain, new.epoch, &new.envelopes)?;
     let created = view.time;
-    let record =
-        KekEpochRecord { domain: new.domain.clone(), n: new.epoch, commitment: new.commitment, state: KekState::Announced, created };
+    let record = KekEpochRecord {
+        domain: new.domain.clone(),
+        n: new.epoch,
+        commitment: new.commitment,
+        state: KekState::Announced,
+        created,
+    };
     match state {
         KekState::Active => activate(view, record),
         _ => {
@@ -98,9 +108,11 @@ fn activate(view: &mut View<'_>, record: KekEpochRecord) -> Verdict<()> {
 
 fn destroy(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch) -> Verdict<()> {
     let is_paced = view.level()? >= registry::LEVEL;
-    // The envelopes of a large fleet go in steps, so that no command takes long. The leader repeats the command until none is left.
+    // The envelopes of a large fleet go in steps, so that no command takes long. The leader repeats the command until
+    // none is left.
     let is_repeatable = is_paced && view.state.has_envelopes(domain, epoch);
-    let states: &[KekState] = if is_repeatable { &[KekState::Retired, KekState::Destroyed] } else { &[KekState::Retired] };
+    let states: &[KekState] =
+        if is_repeatable { &[KekState::Retired, KekState::Destroyed] } else { &[KekState::Retired] };
     let record = find_epoch(view, domain, epoch, states)?;
     let uses = view.read(key::EpochUses { domain: domain.clone(), epoch })?.unwrap_or(0_u64);
     if uses > 0 {
@@ -115,7 +127,8 @@ fn destroy(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch) -> Verdict<
     Ok(())
 }
 
-/// Deletes the records of all but the newest destroyed epochs. Every edge holds these records, and every write scans them.
+/// Deletes the records of all but the newest destroyed epochs. Every edge holds these records, and every write scans
+/// them.
 fn delete_old_records(view: &mut View<'_>, domain: &KeyDomain) -> Verdict<()> {
     let mut destroyed = Vec::new();
     for key in view.state.keys_of::<key::KekEpoch>(&Prefix::kek_epochs(domain)) {
@@ -138,9 +151,11 @@ fn put_epoch(view: &mut View<'_>, record: KekEpochRecord) {
 fn find_epoch(view: &View<'_>, domain: &KeyDomain, epoch: KekEpoch, states: &[KekState]) -> Verdict<KekEpochRecord> {
     match view.read(key::KekEpoch { domain: domain.clone(), epoch })? {
         Some(record) if states.contains(&record.state) => Ok(record),
-        Some(record) => {
-            reject(Reason::EpochInOtherState { epoch, domain: domain.clone(), state: format!("{:?}", record.state).to_lowercase() })
-        }
+        Some(record) => reject(Reason::EpochInOtherState {
+            epoch,
+            domain: domain.clone(),
+            state: format!("{:?}", record.state).to_lowercase(),
+        }),
         None => reject(Reason::NoEpoch { domain: domain.clone(), epoch }),
     }
 }
@@ -169,8 +184,8 @@ pub(super) fn put_envelopes(
     Ok(())
 }
 
-/// Only control nodes and edges in good standing may have key epochs. A node that was revoked a moment ago must not get one, and
-/// neither must an edge of other domains.
+/// Only control nodes and edges in good standing may have key epochs. A node that was revoked a moment ago must not get
+/// one, and neither must an edge of other domains.
 fn check_key_holder(view: &View<'_>, node: types::NodeId, domain: &KeyDomain) -> Verdict<()> {
     let role = match view.read(key::Node { node })? {
         Some(record) if record.revoked.is_none() && record.role != NodeRole::Relay => record.role,

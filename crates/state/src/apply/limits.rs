@@ -7,7 +7,9 @@ use types::{AccountId, FeatureLevel};
 use super::{Halt, Verdict, View, domains, operators, reject, stores};
 use crate::{
     AccountEdit, LimitsEdit, Reason, ReplyBody, key,
-    limits::{UNDELETE_BYTES_MAX, UNDELETE_SECRETS_MAX, UNDELETE_WINDOW_MAX, WORKER_VERSION_BYTES_MAX, WORKER_VERSIONS_MAX},
+    limits::{
+        UNDELETE_BYTES_MAX, UNDELETE_SECRETS_MAX, UNDELETE_WINDOW_MAX, WORKER_VERSION_BYTES_MAX, WORKER_VERSIONS_MAX,
+    },
     record::{HoldingsRecord, LimitsRecord},
     state::own_account,
 };
@@ -21,7 +23,9 @@ pub(super) fn change_account(view: &mut View<'_>, account: AccountId, edits: &[A
     for edit in edits {
         match *edit {
             AccountEdit::WorkerVersionBytes(bytes @ ..=WORKER_VERSION_BYTES_MAX) => workers.version_bytes = bytes,
-            AccountEdit::WorkerVersionBytes(_) => return reject(Reason::VersionLimitTooLarge { max: WORKER_VERSION_BYTES_MAX }),
+            AccountEdit::WorkerVersionBytes(_) => {
+                return reject(Reason::VersionLimitTooLarge { max: WORKER_VERSION_BYTES_MAX });
+            }
             AccountEdit::WorkerVersions(versions @ 2..=WORKER_VERSIONS_MAX) => workers.versions = versions,
             AccountEdit::WorkerVersions(_) => return reject(Reason::KeptVersionCount { max: WORKER_VERSIONS_MAX }),
             AccountEdit::ScriptBytes(bytes) => view.put(key::ScriptQuota { account }, &bytes),
@@ -33,7 +37,8 @@ pub(super) fn change_account(view: &mut View<'_>, account: AccountId, edits: &[A
 }
 
 pub(super) fn edit(view: &mut View<'_>, account: Option<AccountId>, edit: &LimitsEdit) -> Verdict<ReplyBody> {
-    let LimitsEdit { stores, secrets, value_bytes, tokens, undelete_window_ms, undelete_secrets, undelete_bytes } = *edit;
+    let LimitsEdit { stores, secrets, value_bytes, tokens, undelete_window_ms, undelete_secrets, undelete_bytes } =
+        *edit;
     let of_quota = stores.or(secrets).or(value_bytes).is_some();
     let more = tokens.or(undelete_secrets).is_some() || undelete_window_ms.or(undelete_bytes).is_some();
     match account {
@@ -49,8 +54,13 @@ pub(super) fn edit(view: &mut View<'_>, account: Option<AccountId>, edit: &Limit
     if undelete_window_ms.is_some_and(|window| u128::from(window) > UNDELETE_WINDOW_MAX.as_millis()) {
         return reject(Reason::UndeleteWindowTooLong { max_days: UNDELETE_WINDOW_MAX.as_secs() / 86_400 });
     }
-    if undelete_secrets.is_some_and(|most| most > UNDELETE_SECRETS_MAX) || undelete_bytes.is_some_and(|most| most > UNDELETE_BYTES_MAX) {
-        return reject(Reason::UndeleteLimitTooLarge { max_secrets: UNDELETE_SECRETS_MAX, max_bytes: UNDELETE_BYTES_MAX });
+    if undelete_secrets.is_some_and(|most| most > UNDELETE_SECRETS_MAX)
+        || undelete_bytes.is_some_and(|most| most > UNDELETE_BYTES_MAX)
+    {
+        return reject(Reason::UndeleteLimitTooLarge {
+            max_secrets: UNDELETE_SECRETS_MAX,
+            max_bytes: UNDELETE_BYTES_MAX,
+        });
     }
     if let (Some(account), true) = (account, of_quota) {
         stores::edit_quota(view, account, edit)?;
@@ -80,7 +90,9 @@ pub(super) fn reserve_token(view: &mut View<'_>, account: Option<AccountId>) -> 
     }
     let most = view.state.limits(account)?.tokens;
     if holdings(view, account)?.tokens >= most {
-        operators::drop_expired(view, |operator| own_account(&operator.token.grants, operator.member()) == Some(account))?;
+        operators::drop_expired(view, |operator| {
+            own_account(&operator.token.grants, operator.member()) == Some(account)
+        })?;
     }
     let mut held = holdings(view, account)?;
     if held.tokens >= most {

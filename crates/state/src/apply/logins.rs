@@ -1,7 +1,9 @@
-//! Logins, since feature level 8. A login is a short-lived token of a member, which a rule has given for a signed identity.
+//! Logins, since feature level 8. A login is a short-lived token of a member, which a rule has given for a signed
+//! identity.
 //!
 //! **Invariants**
-//! 1. A login counts only against the limits of its rule. So pipelines cannot use up the tokens of a member, an account or the cluster.
+//! 1. A login counts only against the limits of its rule. So pipelines cannot use up the tokens of a member, an account
+//!    or the cluster.
 //! 2. A login ends with its rule, and with a restore. Both delete the [`RuleLoginsRecord`] that counts it.
 //! 3. Soon after a login has expired, none of its records is left.
 //! 4. A login makes no token that outlives it, and nothing that could give such a token later.
@@ -14,7 +16,10 @@ use super::{Halt, Verdict, View, reject};
 use crate::{
     CommandBody, Keyspace, Modifier, NewLogin, Permission, Prefix, Reason, ReplyBody, RuleMatch, RuleRef, key,
     limits::LOGINS_SWEPT_MAX,
-    record::{JoinedRules, LoginRecord, LoginTerms, NodeRole, OperatorTokenRecord, RuleLoginsRecord, RuleResult, TokenTermsRecord},
+    record::{
+        JoinedRules, LoginRecord, LoginTerms, NodeRole, OperatorTokenRecord, RuleLoginsRecord, RuleResult,
+        TokenTermsRecord,
+    },
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -45,11 +50,19 @@ pub(super) fn create(view: &mut View<'_>, login: &NewLogin) -> Verdict<ReplyBody
         view.put(key::JoinedRules { token }, &joined);
     }
     let expires = view.time.plus(Duration::from_millis(lifetime_ms));
-    let record =
-        OperatorTokenRecord { token_id: token, name: login.name.clone(), grants: Vec::new(), created: view.time, expires: Some(expires) };
+    let record = OperatorTokenRecord {
+        token_id: token,
+        name: login.name.clone(),
+        grants: Vec::new(),
+        created: view.time,
+        expires: Some(expires),
+    };
     view.put(key::OperatorToken { hash }, &record);
     view.put(key::OperatorTokenId { token }, &hash);
-    view.put(key::TokenTerms { token }, &TokenTermsRecord { member: Some(terms.member), permission: Permission::Edit, reach: Vec::new() });
+    view.put(
+        key::TokenTerms { token },
+        &TokenTermsRecord { member: Some(terms.member), permission: Permission::Edit, reach: Vec::new() },
+    );
     view.put(key::Login { token }, &LoginRecord { rule: rule.clone(), made: view.index, expires });
     view.put(key::LoginUntil { until: expires, token }, &());
     Ok(ReplyBody::LoggedIn { expires })
@@ -111,12 +124,14 @@ pub(super) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
     expired.try_for_each(|key| remove(view, key.token).map(drop))
 }
 
-/// Rejects a command by which a login would make a token that outlives it. It may make no operator's token at all, because even a short-lived
-/// one could make the next. So could an issuer, a rule or a control node.
+/// Rejects a command by which a login would make a token that outlives it. It may make no operator's token at all,
+/// because even a short-lived one could make the next. So could an issuer, a rule or a control node.
 pub(super) fn check_new_token(view: &View<'_>, caller: TokenId, body: &CommandBody) -> Verdict<()> {
     let reject_login = |reason: Reason| if view.has(key::Login { token: caller }) { reject(reason) } else { Ok(()) };
     let expires: Option<UnixMillis> = match body {
-        CommandBody::CreateOperatorToken { .. } | CommandBody::CreateToken { .. } | CommandBody::RollOperatorToken { .. } => {
+        CommandBody::CreateOperatorToken { .. }
+        | CommandBody::CreateToken { .. }
+        | CommandBody::RollOperatorToken { .. } => {
             return reject_login(Reason::LoginMakesNoToken);
         }
         CommandBody::PutIssuer { .. } | CommandBody::EditIssuer { .. } | CommandBody::CreateRule { .. } => {
@@ -130,14 +145,20 @@ pub(super) fn check_new_token(view: &View<'_>, caller: TokenId, body: &CommandBo
         CommandBody::CreateConsumerToken { expires, .. }
         | CommandBody::RollConsumerToken { expires, .. }
         | CommandBody::CreateReadGrant { expires, .. } => *expires,
-        CommandBody::CreateJoinToken { token, .. } | CommandBody::CreateJoinTokenForDomains { token, .. } => Some(token.expires),
+        CommandBody::CreateJoinToken { token, .. } | CommandBody::CreateJoinTokenForDomains { token, .. } => {
+            Some(token.expires)
+        }
         _ => return Ok(()),
     };
     match view.read(key::Login { token: caller })? {
         Some(login) if expires.is_none_or(|expires| expires > login.expires) => {
             let seconds = login.expires.since(view.time).as_secs();
             let is_grant = matches!(body, CommandBody::CreateReadGrant { .. });
-            reject(if is_grant { Reason::GrantOutlivesLogin { seconds } } else { Reason::TokenOutlivesLogin { seconds } })
+            reject(if is_grant {
+                Reason::GrantOutlivesLogin { seconds }
+            } else {
+                Reason::TokenOutlivesLogin { seconds }
+            })
         }
         _ => Ok(()),
     }

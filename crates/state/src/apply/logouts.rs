@@ -9,7 +9,9 @@ use crate::{Keyspace, Prefix, Reason, ReplyBody, key};
 
 pub(super) fn revoke_own(view: &mut View<'_>, identity: &Identity) -> Verdict<ReplyBody> {
     match identity {
-        Identity::Operator(caller) if view.state.is_login(caller.token.token_id)? => revoke(view, [caller.token.token_id]),
+        Identity::Operator(caller) if view.state.is_login(caller.token.token_id)? => {
+            revoke(view, [caller.token.token_id])
+        }
         _ => reject(Reason::TokenIsNoLogin),
     }
 }
@@ -19,11 +21,14 @@ pub(super) fn revoke_person(view: &mut View<'_>, user: &PrincipalName) -> Verdic
     let mut logins = Vec::new();
     let mut meant = BTreeSet::new();
     for key::Login { token } in view.state.keys_of(&Prefix::keyspace(Keyspace::Login)) {
-        let Some((login, record)) = view.read(key::Login { token })?.zip(view.state.operator_by_id(token)?) else { continue };
+        let Some((login, record)) = view.read(key::Login { token })?.zip(view.state.operator_by_id(token)?) else {
+            continue;
+        };
         let Some(member) = view.state.token_terms(token)?.and_then(|terms| terms.member) else { continue };
         let name = PrincipalName::split_label(record.name.as_str()).map_or(record.name.as_str(), |(_, login)| login);
-        let subject =
-            [member.name.as_str(), PrincipalName::SEVERAL_MEMBERS].iter().find_map(|start| name.strip_prefix(start)?.strip_prefix('/'));
+        let subject = [member.name.as_str(), PrincipalName::SEVERAL_MEMBERS]
+            .iter()
+            .find_map(|start| name.strip_prefix(start)?.strip_prefix('/'));
         let person = (login.rule.issuer, subject.unwrap_or(name).to_owned());
         if record.name.is_called(user.as_str()) || person.1 == user.as_str() {
             meant.insert(person.clone());

@@ -1,7 +1,7 @@
 //! Members, and the roles that they hold.
 //!
-//! All roles of a member lie within its home. So whoever administers the home can give away nothing beyond it. A member's tokens
-//! have the roles that it has at the moment of use, so a change of a role changes only one record.
+//! All roles of a member lie within its home. So whoever administers the home can give away nothing beyond it. A
+//! member's tokens have the roles that it has at the moment of use, so a change of a role changes only one record.
 
 use super::{Verdict, View, issuers, operators, reject};
 use crate::{

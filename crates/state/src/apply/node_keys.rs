@@ -1,11 +1,12 @@
 //! Replaces the registered keys of a node that stays in the cluster, since feature level 9.
 //!
-//! Existing envelopes stay as they are, because the node keeps its previous keys to open them. What they hold counts as exposed: the same
-//! command starts a KEK rotation. The CA waits for an operator, because outside clients must follow its rotation.
+//! Existing envelopes stay as they are, because the node keeps its previous keys to open them. What they hold counts as
+//! exposed: the same command starts a KEK rotation. The CA waits for an operator, because outside clients must follow
+//! its rotation.
 
 use types::NodeId;
 
-use super::{Verdict, View, nodes, reject, registry, rotation};
+use super::{Verdict, View, nodes, registry, reject, rotation};
 use crate::{
     NewSignerSet, Reason, RecordError, ReplyBody, State, key,
     limits::WRAP_BYTES_MAX,
@@ -41,7 +42,8 @@ pub(super) fn replace(
         (NodeRole::Edge | NodeRole::Relay, None) => None,
         _ => return reject(Reason::KeysDoNotFitRole),
     };
-    // The next epoch may already be on its way to the log, sealed for the old key. Only the one after it is certainly safe.
+    // The next epoch may already be on its way to the log, sealed for the old key. Only the one after it is certainly
+    // safe.
     let domains = view.state.domains_of_node(node)?;
     let held = rotation::list_newest_epochs(view).into_iter().filter(|(domain, _)| domains.contains(domain));
     let epochs: Vec<_> = held.map(|(domain, newest)| (domain, newest.next().unwrap_or(newest))).collect();
@@ -51,7 +53,10 @@ pub(super) fn replace(
     // Whoever has taken the identity over must not clear the alert with another replacement.
     let old_key_seen = view.read(key::ReplacedKeys { node })?.and_then(|before| before.old_key_seen);
     view.put(key::ReplacedKeys { node }, &ReplacedKeysRecord { at: view.time, epochs, authority, old_key_seen });
-    view.put(key::Node { node }, &NodeRecord { public_key: public_key.to_vec(), envelope_key: envelope_key.to_vec(), ..record });
+    view.put(
+        key::Node { node },
+        &NodeRecord { public_key: public_key.to_vec(), envelope_key: envelope_key.to_vec(), ..record },
+    );
     view.delete(key::KeysRequested { node });
     Ok(ReplyBody::NodeUpdated)
 }

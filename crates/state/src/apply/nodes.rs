@@ -4,12 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::{FeatureLevel, KekEpoch, KeyDomain, NodeId, VALUE_BYTES_MAX};
 
-use super::{Verdict, View, authorities, deks, departures, enrolment, keks, limits, readers, reject, registry, rotators};
+use super::{
+    Verdict, View, authorities, deks, departures, enrolment, keks, limits, readers, registry, reject, rotators,
+};
 use crate::{
-    CallNotes, ChangePhase, EnvelopeHolder, Grant, GrantScope, InitCluster, Keyspace, MemberChange, MemberNote, NewEpoch, NewNode,
-    NewSignerSet, Prefix, Reason, ReplyBody, Role, key,
+    CallNotes, ChangePhase, EnvelopeHolder, Grant, GrantScope, InitCluster, Keyspace, MemberChange, MemberNote,
+    NewEpoch, NewNode, NewSignerSet, Prefix, Reason, ReplyBody, Role, key,
     limits::{ADDRESS_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX, SIGNERS_MAX, WRAP_BYTES_MAX},
-    record::{DomainSet, KekState, NodeRecord, NodeRole, OperatorTokenRecord, RolloutEvent, SettingsRecord, SignerSetRecord},
+    record::{
+        DomainSet, KekState, NodeRecord, NodeRole, OperatorTokenRecord, RolloutEvent, SettingsRecord, SignerSetRecord,
+    },
 };
 
 /// The most bytes of the reason in a note of a failed change.
@@ -45,7 +49,8 @@ pub(super) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody
     for node in &init.nodes {
         register(view, node)?;
     }
-    let set = SignerSetRecord { version: 1, threshold: init.threshold, keys: init.signers.clone(), signatures: Vec::new() };
+    let set =
+        SignerSetRecord { version: 1, threshold: init.threshold, keys: init.signers.clone(), signatures: Vec::new() };
     check_signers(view, &set)?;
     view.put(key::SignerSet { version: 1 }, &set);
     enrolment::put_authority(view, init.authority.clone())?;
@@ -55,8 +60,12 @@ pub(super) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody
         }
         view.put(key::Recovery, recovery);
     }
-    let epoch =
-        NewEpoch { domain: init.domain.clone(), epoch: KekEpoch::new(1), commitment: init.commitment, envelopes: init.envelopes.clone() };
+    let epoch = NewEpoch {
+        domain: init.domain.clone(),
+        epoch: KekEpoch::new(1),
+        commitment: init.commitment,
+        envelopes: init.envelopes.clone(),
+    };
     keks::announce(view, &epoch, KekState::Active)?;
     let token = OperatorTokenRecord {
         token_id: init.operator_token_id,
@@ -104,7 +113,8 @@ pub(super) fn register(view: &mut View<'_>, node: &NewNode) -> Verdict<ReplyBody
 }
 
 fn check_node(node: &NewNode) -> Verdict<()> {
-    if node.public_key.is_empty() || node.public_key.len() > WRAP_BYTES_MAX || node.envelope_key.len() > WRAP_BYTES_MAX {
+    if node.public_key.is_empty() || node.public_key.len() > WRAP_BYTES_MAX || node.envelope_key.len() > WRAP_BYTES_MAX
+    {
         return reject(Reason::NodeKeyLength { node: node.id });
     }
     check_address(node.role, node.address.as_ref())?;
@@ -128,7 +138,12 @@ fn check_address(role: NodeRole, address: Option<&String>) -> Verdict<()> {
 }
 
 /// Stores what a node reports about itself.
-pub(super) fn update(view: &mut View<'_>, node: NodeId, address: Option<&String>, feature_level: FeatureLevel) -> Verdict<ReplyBody> {
+pub(super) fn update(
+    view: &mut View<'_>,
+    node: NodeId,
+    address: Option<&String>,
+    feature_level: FeatureLevel,
+) -> Verdict<ReplyBody> {
     let record = view.node(node)?;
     if record.revoked.is_some() {
         return reject(Reason::NodeRevoked { node });
@@ -138,7 +153,12 @@ pub(super) fn update(view: &mut View<'_>, node: NodeId, address: Option<&String>
     Ok(ReplyBody::NodeUpdated)
 }
 
-pub(super) fn label(view: &mut View<'_>, node: NodeId, set: &BTreeMap<String, String>, remove: &[String]) -> Verdict<ReplyBody> {
+pub(super) fn label(
+    view: &mut View<'_>,
+    node: NodeId,
+    set: &BTreeMap<String, String>,
+    remove: &[String],
+) -> Verdict<ReplyBody> {
     let mut record = view.node(node)?;
     if record.revoked.is_some() {
         return reject(Reason::NodeRevoked { node });
@@ -160,8 +180,8 @@ pub(super) enum NodeKeys {
     Lost,
 }
 
-/// Revokes a node in one command: its registration ends, its envelopes are deleted, new epochs replace those that it could open,
-/// and the data keys in use seal nothing more.
+/// Revokes a node in one command: its registration ends, its envelopes are deleted, new epochs replace those that it
+/// could open, and the data keys in use seal nothing more.
 pub(super) fn revoke(
     view: &mut View<'_>,
     node: NodeId,
@@ -209,7 +229,12 @@ pub(super) fn check_one_epoch_per_domain(epochs: &[NewEpoch]) -> Verdict<()> {
 }
 
 /// Makes the epochs of a revocation active. There must be one for each domain in `opened`.
-pub(super) fn replace_epochs(view: &mut View<'_>, node: NodeId, epochs: &[NewEpoch], opened: &DomainSet) -> Verdict<()> {
+pub(super) fn replace_epochs(
+    view: &mut View<'_>,
+    node: NodeId,
+    epochs: &[NewEpoch],
+    opened: &DomainSet,
+) -> Verdict<()> {
     for epoch in epochs {
         if epoch.envelopes.iter().any(|(recipient, _)| *recipient == EnvelopeHolder::Node(node)) {
             return reject(Reason::EnvelopeForRevokedNode { node });
@@ -245,8 +270,9 @@ pub(super) fn drop_envelopes(view: &mut View<'_>, node: NodeId) -> Vec<(KeyDomai
     dropped
 }
 
-/// Adopts the next signer set. The proposer has verified the signatures, because that takes keys and time. Here only their number
-/// and their signers are checked. Everyone who follows the chain of signer sets verifies the signatures again.
+/// Adopts the next signer set. The proposer has verified the signatures, because that takes keys and time. Here only
+/// their number and their signers are checked. Everyone who follows the chain of signer sets verifies the signatures
+/// again.
 pub(super) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Verdict<ReplyBody> {
     let NewSignerSet { version, threshold, keys, signatures } = new;
     let mut settings = view.settings()?;
@@ -256,7 +282,12 @@ pub(super) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Verdict<Re
     let Some(before) = view.read(key::SignerSet { version: settings.signer_set })? else {
         return Err(super::Halt::Broken { what: "the current signer set is missing" }.into());
     };
-    let set = SignerSetRecord { version: *version, threshold: *threshold, keys: keys.clone(), signatures: signatures.clone() };
+    let set = SignerSetRecord {
+        version: *version,
+        threshold: *threshold,
+        keys: keys.clone(),
+        signatures: signatures.clone(),
+    };
     check_signers(view, &set)?;
     let members = signatures.iter().filter(|one| before.key_of(one.signer).is_some() && one.signature.len() == 64);
     let signers: BTreeSet<_> = members.map(|one| one.signer).collect();

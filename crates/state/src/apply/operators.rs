@@ -22,7 +22,12 @@ pub(super) struct NewToken {
     pub(super) expires: Option<UnixMillis>,
 }
 
-pub(super) fn create(view: &mut View<'_>, new: &NewToken, name: &PrincipalName, grants: &[Grant]) -> Verdict<ReplyBody> {
+pub(super) fn create(
+    view: &mut View<'_>,
+    new: &NewToken,
+    name: &PrincipalName,
+    grants: &[Grant],
+) -> Verdict<ReplyBody> {
     check_grant_count(grants)?;
     check_expiry(view, new.expires)?;
     check_scopes_exist(view, grants)?;
@@ -105,7 +110,12 @@ pub(super) fn check_scope_exists(view: &View<'_>, scope: GrantScope) -> Verdict<
 }
 
 /// Stores a token under its hash and its id.
-pub(super) fn insert(view: &mut View<'_>, hash: [u8; 32], record: &OperatorTokenRecord, terms: Option<&TokenTermsRecord>) -> Verdict<()> {
+pub(super) fn insert(
+    view: &mut View<'_>,
+    hash: [u8; 32],
+    record: &OperatorTokenRecord,
+    terms: Option<&TokenTermsRecord>,
+) -> Verdict<()> {
     let token = record.token_id;
     let key = key::OperatorToken { hash };
     let by_id = key::OperatorTokenId { token };
@@ -175,8 +185,15 @@ pub(super) fn remove(view: &mut View<'_>, token: TokenId, hash: [u8; 32]) -> Res
 }
 
 /// Creates a token that replaces another one and has the same rights.
-pub(super) fn roll(view: &mut View<'_>, replaces: TokenId, new: &NewToken, old_until: Option<UnixMillis>) -> Verdict<ReplyBody> {
-    let Some(hash) = view.read(key::OperatorTokenId { token: replaces })? else { return reject_unknown_token(replaces) };
+pub(super) fn roll(
+    view: &mut View<'_>,
+    replaces: TokenId,
+    new: &NewToken,
+    old_until: Option<UnixMillis>,
+) -> Verdict<ReplyBody> {
+    let Some(hash) = view.read(key::OperatorTokenId { token: replaces })? else {
+        return reject_unknown_token(replaces);
+    };
     let Some(old) = view.read(key::OperatorToken { hash })? else { return reject_unknown_token(replaces) };
     if view.has(key::Login { token: replaces }) {
         return reject(Reason::LoginCannotBeRolled);
@@ -219,7 +236,8 @@ pub(super) fn list_administrators(view: &View<'_>) -> Result<Vec<TokenId>, Halt>
     Ok(found)
 }
 
-/// Removes the expired tokens among those that `belongs` chooses, as far as they fit into one command. Returns their number.
+/// Removes the expired tokens among those that `belongs` chooses, as far as they fit into one command. Returns their
+/// number.
 pub(super) fn drop_expired(view: &mut View<'_>, belongs: impl Fn(&Operator) -> bool) -> Result<usize, Halt> {
     let mut expired = Vec::new();
     visit_operators(view, |operator| {
@@ -238,8 +256,8 @@ pub(super) fn drop_expired(view: &mut View<'_>, belongs: impl Fn(&Operator) -> b
     Ok(expired.len())
 }
 
-/// Calls `look` for each token that existed before this command. It sees the changes that this command has made to them.
-/// Logins are left out: they count in no limit, and the cluster must stay open when their provider is down.
+/// Calls `look` for each token that existed before this command. It sees the changes that this command has made to
+/// them. Logins are left out: they count in no limit, and the cluster must stay open when their provider is down.
 pub(super) fn visit_operators(view: &View<'_>, mut look: impl FnMut(&Operator)) -> Result<(), Halt> {
     for key in view.state.keys_of::<key::OperatorToken>(&Prefix::keyspace(Keyspace::OperatorToken)) {
         let Some(record) = view.read(key)? else { continue };

@@ -1,15 +1,19 @@
 //! The own secrets of workers, since feature level 8.
 //!
-//! An own secret is a secret in the store `worker-secrets`, so it is sealed, sent and read like any other. A record that names its worker
-//! makes the difference: the secret does not count toward the account's quota, and it lives as long as a kept version of that worker names it.
+//! An own secret is a secret in the store `worker-secrets`, so it is sealed, sent and read like any other. A record
+//! that names its worker makes the difference: the secret does not count toward the account's quota, and it lives as
+//! long as a kept version of that worker names it.
 //!
 //! **Invariants**
 //! 1. A value that a kept version names is never pruned.
-//! 2. A secret that is bound like one of any store, by anybody, is never removed here. It is an ordinary secret from then on.
+//! 2. A secret that is bound like one of any store, by anybody, is never removed here. It is an ordinary secret from
+//!    then on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{Comment, ConsumerRef, FeatureLevel, ScopeSet, SecretId, StoreId, StoreName, Version, WorkerName, WorkerVersionId};
+use types::{
+    Comment, ConsumerRef, FeatureLevel, ScopeSet, SecretId, StoreId, StoreName, Version, WorkerName, WorkerVersionId,
+};
 
 use super::{
     Halt, Verdict, View, cascade, deks, reject,
@@ -35,7 +39,12 @@ pub(super) fn reject_direct_write(view: &View<'_>, body: &CommandBody) -> Verdic
 }
 
 /// Stores the new values of an upload, and puts their versions into `content`.
-pub(super) fn store_values(view: &mut View<'_>, at: WorkerRef<'_>, upload: &WorkerUpload, content: &mut WorkerContent) -> Verdict<()> {
+pub(super) fn store_values(
+    view: &mut View<'_>,
+    at: WorkerRef<'_>,
+    upload: &WorkerUpload,
+    content: &mut WorkerContent,
+) -> Verdict<()> {
     deks::install_if_new(view, at.account, upload.new_dek.as_ref())?;
     for new in &upload.bindings {
         let BindingSource::Value { store, secret, name, value } = &new.source else { continue };
@@ -45,7 +54,11 @@ pub(super) fn store_values(view: &mut View<'_>, at: WorkerRef<'_>, upload: &Work
         let version = match view.read(key::SecretName { store, name: name.clone() })? {
             Some(known) if known == secret => {
                 if let Some(owner) = read_owner(view, secret)?.filter(|owner| owner != at.worker) {
-                    return reject(Reason::SecretOfOtherWorker { secret: name.clone(), worker: owner, binding: new.name.clone() });
+                    return reject(Reason::SecretOfOtherWorker {
+                        secret: name.clone(),
+                        worker: owner,
+                        binding: new.name.clone(),
+                    });
                 }
                 let place = SecretRef { account: at.account, store, secret };
                 secrets::set_value(view, place, value, None, Stage::Current, &[])?;
@@ -53,7 +66,13 @@ pub(super) fn store_values(view: &mut View<'_>, at: WorkerRef<'_>, upload: &Work
             }
             None if !view.has(TypedKey::Secret { store, secret }) && !view.has(TypedKey::Deleted { store, secret }) => {
                 let comment = Comment::new(format!("{} of the worker {}", new.name, at.worker)).unwrap_or_default();
-                let item = NewSecret { id: secret, name: name.clone(), scopes: ScopeSet::WORKERS.into(), comment, value: value.clone() };
+                let item = NewSecret {
+                    id: secret,
+                    name: name.clone(),
+                    scopes: ScopeSet::WORKERS.into(),
+                    comment,
+                    value: value.clone(),
+                };
                 view.put(key::SecretOwner { secret }, at.worker);
                 secrets::insert(view, at.account, store, &item)?
             }
@@ -67,9 +86,11 @@ pub(super) fn store_values(view: &mut View<'_>, at: WorkerRef<'_>, upload: &Work
     Ok(())
 }
 
-/// Creates the store for own secrets if it is missing. If it has another id than the sealer expected, the value must be sealed again.
+/// Creates the store for own secrets if it is missing. If it has another id than the sealer expected, the value must be
+/// sealed again.
 fn prepare_store(view: &mut View<'_>, at: WorkerRef<'_>, store: StoreId) -> Verdict<()> {
-    let name = StoreName::new(OWN_SECRETS_STORE).map_err(|_| Halt::Broken { what: "the store for Worker secrets has an invalid name" })?;
+    let name = StoreName::new(OWN_SECRETS_STORE)
+        .map_err(|_| Halt::Broken { what: "the store for Worker secrets has an invalid name" })?;
     match view.read(key::StoreName { account: at.account, name: name.clone() })? {
         Some(known) if known == store => Ok(()),
         None if !view.has(TypedKey::Store { store }) => stores::create_store(view, at.account, store, &name).map(drop),
@@ -81,7 +102,8 @@ fn read_owner(view: &View<'_>, secret: SecretId) -> Result<Option<WorkerName>, H
     view.read(key::SecretOwner { secret })
 }
 
-/// Gives a worker those of a version's own secrets that nobody owns yet. They come from an older level, or were made or undeleted by hand.
+/// Gives a worker those of a version's own secrets that nobody owns yet. They come from an older level, or were made or
+/// undeleted by hand.
 pub(super) fn adopt(view: &mut View<'_>, at: WorkerRef<'_>, content: &WorkerContent) -> Result<(), Halt> {
     for (_, (store, secret, _)) in content.own_values() {
         if read_owner(view, secret)?.is_none() && view.live_secret(store, secret)?.is_some() {
@@ -100,7 +122,8 @@ fn list_named_values(versions: &[(WorkerVersionId, WorkerVersionRecord)]) -> Nam
     named
 }
 
-/// Rejects a version that takes a worker over its limits. It is the last one in `kept`. A worker that was over them before may stay so.
+/// Rejects a version that takes a worker over its limits. It is the last one in `kept`. A worker that was over them
+/// before may stay so.
 pub(super) fn check_counts(kept: &Versions) -> Verdict<()> {
     let Some(((_, new), older)) = kept.split_last() else { return Ok(()) };
     let count = new.content.own_values().count();
@@ -115,7 +138,12 @@ pub(super) fn check_counts(kept: &Versions) -> Verdict<()> {
 }
 
 /// Removes the own secrets that only `dropped` versions name, and old values that no `kept` version names.
-pub(super) fn remove_unused(view: &mut View<'_>, at: WorkerRef<'_>, kept: &Versions, dropped: &Versions) -> Result<(), Halt> {
+pub(super) fn remove_unused(
+    view: &mut View<'_>,
+    at: WorkerRef<'_>,
+    kept: &Versions,
+    dropped: &Versions,
+) -> Result<(), Halt> {
     let named = list_named_values(kept);
     let mut unused = Vec::new();
     let mut values_left = OWN_VALUES_DROPPED_MAX;
@@ -123,9 +151,13 @@ pub(super) fn remove_unused(view: &mut View<'_>, at: WorkerRef<'_>, kept: &Versi
         let is_owned = read_owner(view, secret)?.as_ref() == Some(at.worker);
         let Some(record) = view.live_secret(store, secret)?.filter(|_| is_owned) else { continue };
         let place = SecretRef { account: at.account, store, secret };
-        let is_bound_as_stored = |target: &WorkerTarget| matches!(target, WorkerTarget::Secret { secret: bound, .. } if *bound == secret);
+        let is_bound_as_stored =
+            |target: &WorkerTarget| matches!(target, WorkerTarget::Secret { secret: bound, .. } if *bound == secret);
         let is_shared = is_bound_by_others(view, at, secret)
-            || kept.iter().flat_map(|(_, version)| &version.content.bindings).any(|binding| is_bound_as_stored(&binding.target));
+            || kept
+                .iter()
+                .flat_map(|(_, version)| &version.content.bindings)
+                .any(|binding| is_bound_as_stored(&binding.target));
         match (named.get(&(store, secret)), is_shared) {
             (Some(_), true) => {}
             (Some(versions), false) => drop_values(view, place, record, versions, &mut values_left),
@@ -140,15 +172,25 @@ pub(super) fn remove_unused(view: &mut View<'_>, at: WorkerRef<'_>, kept: &Versi
 }
 
 fn is_bound_by_others(view: &View<'_>, at: WorkerRef<'_>, secret: SecretId) -> bool {
-    let is_own_version = |consumer: &ConsumerRef| consumer.split_worker_version().is_some_and(|(worker, _)| worker == *at.worker);
+    let is_own_version =
+        |consumer: &ConsumerRef| consumer.split_worker_version().is_some_and(|(worker, _)| worker == *at.worker);
     view.state.bound_by(BoundTo::Secret(secret)).iter().any(|(consumer, _)| !is_own_version(consumer))
 }
 
 /// Deletes values that are older than the newest `named` one and are not needed, but no more than `left`.
-fn drop_values(view: &mut View<'_>, at: SecretRef, mut record: SecretRecord, named: &BTreeSet<Version>, left: &mut usize) {
+fn drop_values(
+    view: &mut View<'_>,
+    at: SecretRef,
+    mut record: SecretRecord,
+    named: &BTreeSet<Version>,
+    left: &mut usize,
+) {
     let pointed = [Some(record.current), record.previous, record.candidate];
-    let is_unused = |version: &Version| Some(version) < named.last() && !named.contains(version) && !pointed.contains(&Some(*version));
-    let unused: Vec<_> = record.versions.iter().filter(|entry| is_unused(&entry.version)).take(*left).copied().collect();
+    let is_unused = |version: &Version| {
+        Some(version) < named.last() && !named.contains(version) && !pointed.contains(&Some(*version))
+    };
+    let unused: Vec<_> =
+        record.versions.iter().filter(|entry| is_unused(&entry.version)).take(*left).copied().collect();
     *left -= unused.len();
     for entry in &unused {
         view.delete(key::Value { secret: at.secret, value: entry.value_id });
@@ -163,7 +205,9 @@ pub(super) fn measure_values(view: &View<'_>, kept: &Versions) -> Result<u64, Ha
     for ((store, secret), named) in list_named_values(kept) {
         let entries = view.live_secret(store, secret)?.map(|record| record.versions).unwrap_or_default();
         for entry in entries.iter().filter(|entry| named.contains(&entry.version)) {
-            bytes += view.stored(&TypedKey::Value { secret, value: entry.value_id }.encode()).map_or(0, |value| value.len() as u64);
+            bytes += view
+                .stored(&TypedKey::Value { secret, value: entry.value_id }.encode())
+                .map_or(0, |value| value.len() as u64);
         }
     }
     Ok(bytes)

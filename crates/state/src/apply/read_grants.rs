@@ -1,10 +1,13 @@
-//! Read grants, since feature level 9. A grant lets the logins of a member read as one consumer, for example on a developer's laptop.
-//! A login exchanges its operator token for a read token, which is a short-lived consumer token. Only that goes to an edge.
+//! Read grants, since feature level 9. A grant lets the logins of a member read as one consumer, for example on a
+//! developer's laptop. A login exchanges its operator token for a read token, which is a short-lived consumer token.
+//! Only that goes to an edge.
 //!
 //! **Invariants**
 //! 1. No role implies a grant. A grant is deleted with its consumer or member.
-//! 2. A read token expires no later than its login or grant, and the command that revokes either also deletes the token.
-//! 3. Read tokens do not count against their consumer's limit. At their own limits the oldest is deleted, and its holder gets another.
+//! 2. A read token expires no later than its login or grant, and the command that revokes either also deletes the
+//!    token.
+//! 3. Read tokens do not count against their consumer's limit. At their own limits the oldest is deleted, and its
+//!    holder gets another.
 
 use types::{ConsumerRef, UnixMillis};
 
@@ -16,7 +19,11 @@ use crate::{
 };
 
 impl State {
-    pub fn read_grant(&self, consumer: &ConsumerRef, member: &MemberRef) -> Result<Option<ReadGrantRecord>, RecordError> {
+    pub fn read_grant(
+        &self,
+        consumer: &ConsumerRef,
+        member: &MemberRef,
+    ) -> Result<Option<ReadGrantRecord>, RecordError> {
         self.read_control(make_key(consumer, member))
     }
 
@@ -35,10 +42,17 @@ fn find_active(view: &View<'_>, consumer: &ConsumerRef, member: &MemberRef) -> R
     Ok(view.read(make_key(consumer, member))?.filter(|grant| grant.expires.is_none_or(|expires| view.time < expires)))
 }
 
-pub(super) fn create(view: &mut View<'_>, consumer: &ConsumerRef, member: &MemberRef, expires: Option<UnixMillis>) -> Verdict<ReplyBody> {
+pub(super) fn create(
+    view: &mut View<'_>,
+    consumer: &ConsumerRef,
+    member: &MemberRef,
+    expires: Option<UnixMillis>,
+) -> Verdict<ReplyBody> {
     consumers::check_consumer_exists(view, consumer)?;
     members::find_member(view, member)?;
-    if view.state.list_read_grants(Some(consumer)).iter().filter(|(_, other)| other != member).count() >= READ_GRANTS_PER_CONSUMER_MAX {
+    if view.state.list_read_grants(Some(consumer)).iter().filter(|(_, other)| other != member).count()
+        >= READ_GRANTS_PER_CONSUMER_MAX
+    {
         return reject(Reason::TooManyReadGrants { consumer: consumer.clone(), max: READ_GRANTS_PER_CONSUMER_MAX });
     }
     match find_active(view, consumer, member)? {
@@ -51,19 +65,28 @@ pub(super) fn create(view: &mut View<'_>, consumer: &ConsumerRef, member: &Membe
 }
 
 pub(super) fn revoke(view: &mut View<'_>, consumer: &ConsumerRef, member: &MemberRef) -> Verdict<ReplyBody> {
-    view.require(make_key(consumer, member), || Reason::NoReadGrant { consumer: consumer.clone(), member: member.name.clone() })?;
+    view.require(make_key(consumer, member), || Reason::NoReadGrant {
+        consumer: consumer.clone(),
+        member: member.name.clone(),
+    })?;
     view.delete(make_key(consumer, member));
     Ok(ReplyBody::ReadGrantChanged { member: member.clone() })
 }
 
-pub(super) fn create_token(view: &mut View<'_>, caller: &Identity, consumer: &ConsumerRef, hash: [u8; 32]) -> Verdict<ReplyBody> {
+pub(super) fn create_token(
+    view: &mut View<'_>,
+    caller: &Identity,
+    consumer: &ConsumerRef,
+    hash: [u8; 32],
+) -> Verdict<ReplyBody> {
     let Identity::Operator(operator) = caller else { return reject(Reason::ReadNeedsLogin) };
     let token_id = operator.token.token_id;
     let Some((login, member)) = view.read(key::Login { token: token_id })?.zip(operator.member()) else {
         return reject(Reason::ReadNeedsLogin);
     };
-    let mut granted =
-        operator.members().filter_map(|member| Some(find_active(view, consumer, member).transpose()?.map(|grant| (member, grant))));
+    let mut granted = operator
+        .members()
+        .filter_map(|member| Some(find_active(view, consumer, member).transpose()?.map(|grant| (member, grant))));
     let Some((member, grant)) = granted.next().transpose()? else {
         return reject(Reason::ReadNotGranted { consumer: consumer.to_string(), member: member.name.clone() });
     };
@@ -73,15 +96,22 @@ pub(super) fn create_token(view: &mut View<'_>, caller: &Identity, consumer: &Co
     tokens.sort_by_key(|(_, record)| std::cmp::Reverse(record.token.created));
     for (key, ReadTokenRecord { token, .. }) in tokens {
         let is_of_login = token.token_id == token_id;
-        if token.expires <= Some(view.time) || kept >= READ_TOKENS_MAX || is_of_login && kept_of_login >= READ_TOKENS_PER_LOGIN_MAX {
+        if token.expires <= Some(view.time)
+            || kept >= READ_TOKENS_MAX
+            || is_of_login && kept_of_login >= READ_TOKENS_PER_LOGIN_MAX
+        {
             view.delete(key);
         } else {
             (kept, kept_of_login) = (kept + 1, kept_of_login + usize::from(is_of_login));
         }
     }
     let expires = view.time.plus(READ_TOKEN_AGE).min(login.expires).min(grant.expires.unwrap_or(login.expires));
-    let token = ConsumerTokenRecord { consumer: consumer.clone(), token_id, created: view.time, expires: Some(expires) };
-    view.put(key::ReadToken { hash }, &ReadTokenRecord { token, member: member.clone(), subject: operator.token.name.clone() });
+    let token =
+        ConsumerTokenRecord { consumer: consumer.clone(), token_id, created: view.time, expires: Some(expires) };
+    view.put(
+        key::ReadToken { hash },
+        &ReadTokenRecord { token, member: member.clone(), subject: operator.token.name.clone() },
+    );
     Ok(ReplyBody::ReadTokenCreated { expires })
 }
 

@@ -1,7 +1,7 @@
 //! Keeps the indexes by which a node joins without a scan of the registry, since feature level 8.
 //!
-//! The first command that needs the indexes builds them. A restore writes nodes without `apply`, and deletes the summary, so that they are
-//! completed again.
+//! The first command that needs the indexes builds them. A restore writes nodes without `apply`, and deletes the
+//! summary, so that they are completed again.
 
 use types::{FeatureLevel, NodeId};
 
@@ -20,7 +20,8 @@ pub(super) fn is_id_taken(view: &View<'_>, node: NodeId) -> bool {
     view.has(key::Node { node }) || view.has(key::FormerNode { node })
 }
 
-/// Checks that the key of a new node was never used, that its name is free, and that there is room. Adds it to the indexes.
+/// Checks that the key of a new node was never used, that its name is free, and that there is room. Adds it to the
+/// indexes.
 pub(super) fn admit(view: &mut View<'_>, node: &NewNode) -> Verdict<()> {
     if view.level()? < LEVEL {
         return check_by_scan(view, node);

@@ -36,7 +36,12 @@ pub(super) fn update_due_time(view: &mut View<'_>, at: SecretRef, secret: &Secre
     edit(view, at, secret, |_| ())
 }
 
-pub(super) fn edit(view: &mut View<'_>, at: SecretRef, secret: &SecretRecord, change: impl FnOnce(&mut Reminder)) -> Result<(), Halt> {
+pub(super) fn edit(
+    view: &mut View<'_>,
+    at: SecretRef,
+    secret: &SecretRecord,
+    change: impl FnOnce(&mut Reminder),
+) -> Result<(), Halt> {
     let mut reminder = take(view, at)?;
     change(&mut reminder);
     put(view, at, secret, reminder);
@@ -45,14 +50,19 @@ pub(super) fn edit(view: &mut View<'_>, at: SecretRef, secret: &SecretRecord, ch
 
 pub(super) fn check_interval(rotate_every_ms: Option<u64>) -> Verdict<()> {
     match rotate_every_ms {
-        Some(every) if !(ROTATE_INTERVAL_MIN_MS..=ROTATE_INTERVAL_MAX_MS).contains(&every) => reject(Reason::RotationOutOfRange),
+        Some(every) if !(ROTATE_INTERVAL_MIN_MS..=ROTATE_INTERVAL_MAX_MS).contains(&every) => {
+            reject(Reason::RotationOutOfRange)
+        }
         _ => Ok(()),
     }
 }
 
 fn make_record(secret: &SecretRecord, reminder: Reminder) -> ReminderRecord {
     let since = secret.current_entry().map_or(secret.created, |entry| entry.created);
-    ReminderRecord { reminder, rotate_due: reminder.rotate_every_ms.map(|every| since.plus(Duration::from_millis(every))) }
+    ReminderRecord {
+        reminder,
+        rotate_due: reminder.rotate_every_ms.map(|every| since.plus(Duration::from_millis(every))),
+    }
 }
 
 /// Adds or removes the entries that find reminders by time.

@@ -1,9 +1,10 @@
-//! Remembers the responses to requests. A retry gets the first answer again, and nobody can use a request id for two different requests.
+//! Remembers the responses to requests. A retry gets the first answer again, and nobody can use a request id for two
+//! different requests.
 //!
-//! The responses of handlers are remembered for 24 hours of log time. The rejections of the gate and of the permission table are not,
-//! because the same request may succeed later. `Reseal` and `NotFound` are not either: the proposer then seals the value again,
-//! or looks up the name again, and tries once more with the same id. If there are too many answers, the oldest are forgotten
-//! first.
+//! The responses of handlers are remembered for 24 hours of log time. The rejections of the gate and of the permission
+//! table are not, because the same request may succeed later. `Reseal` and `NotFound` are not either: the proposer then
+//! seals the value again, or looks up the name again, and tries once more with the same id. If there are too many
+//! answers, the oldest are forgotten first.
 
 use types::{mutation, mutation::Mutation};
 
@@ -15,8 +16,13 @@ use crate::{
     record::{OutcomeRecord, RequestAgeRecord, RequestRecord, SecretOutcome, SecretRecord},
 };
 
-/// Returns the first answer if this is a retry, and `None` if the request is new. Rejects an id that was used for a different request.
-pub(super) fn recall_response(view: &View<'_>, identity: &Identity, command: &Command) -> Verdict<Option<Result<Reply, Rejection>>> {
+/// Returns the first answer if this is a retry, and `None` if the request is new. Rejects an id that was used for a
+/// different request.
+pub(super) fn recall_response(
+    view: &View<'_>,
+    identity: &Identity,
+    command: &Command,
+) -> Verdict<Option<Result<Reply, Rejection>>> {
     let (Some(owner), Some(request)) = (identity.owner(), command.request) else { return Ok(None) };
     let first = view.read(key::Request { owner, request: request.id })?;
     match first.filter(|first| view.time < first.expires) {
@@ -56,13 +62,20 @@ fn read_outcome(view: &View<'_>, body: &CommandBody) -> Result<Option<OutcomeRec
     use CommandBody::*;
     let (&account, &store, ids) = match body {
         EditStore { store, .. } | MoveStore { store, .. } => return Ok(Some(OutcomeRecord::Store(*store))),
-        LabelNode { node, .. } | RevokeNode { node, .. } | RevokeLostNode { node, .. } => return Ok(Some(OutcomeRecord::Node(*node))),
+        LabelNode { node, .. } | RevokeNode { node, .. } | RevokeLostNode { node, .. } => {
+            return Ok(Some(OutcomeRecord::Node(*node)));
+        }
         DeployWorker { account, worker, .. }
         | DeployKeepingSecrets { account, worker, .. }
         | EditWorker { account, worker, .. }
         | ConfigureWorker { account, worker, .. } => {
-            let Some(record) = view.read(key::Worker { account: *account, worker: worker.clone() })? else { return Ok(None) };
-            return Ok(Some(OutcomeRecord::Worker { newest: record.newest, deployment: record.deployments.first().map(|last| last.id) }));
+            let Some(record) = view.read(key::Worker { account: *account, worker: worker.clone() })? else {
+                return Ok(None);
+            };
+            return Ok(Some(OutcomeRecord::Worker {
+                newest: record.newest,
+                deployment: record.deployments.first().map(|last| last.id),
+            }));
         }
         SetValue { account, store, secret, .. }
         | ChangeSecret { account, store, secret, .. }
@@ -100,7 +113,9 @@ pub(super) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
         if view.time < age.expires && totals.requests <= REQUESTS_MAX {
             break;
         }
-        let Ok(age_key) = key.decode() else { return Err(Halt::Broken { what: "a request age record has an invalid key" }) };
+        let Ok(age_key) = key.decode() else {
+            return Err(Halt::Broken { what: "a request age record has an invalid key" });
+        };
         view.delete(age_key);
         let request = key::Request { owner: age.owner, request: age.request };
         // If the id was used again since, the new request has an age record of its own.

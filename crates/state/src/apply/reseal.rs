@@ -1,11 +1,12 @@
 //! Seals values again under current data keys, and deletes the keys that nothing needs any more.
 //!
-//! A reseal is a job with a cursor. The leader opens some values, seals them again, and proposes a step. Each value keeps its id, and the
-//! record of its secret is not touched. So versions, times and tags stay as they are, and readers notice nothing.
+//! A reseal is a job with a cursor. The leader opens some values, seals them again, and proposes a step. Each value
+//! keeps its id, and the record of its secret is not touched. So versions, times and tags stay as they are, and readers
+//! notice nothing.
 //!
 //! **Invariants**
-//! 1. No value escapes a job. Once it has started, new values are rejected unless they are sealed as the job would seal them. A secret that
-//!    is deleted or undeleted keeps its place in the order of the job.
+//! 1. No value escapes a job. Once it has started, new values are rejected unless they are sealed as the job would seal
+//!    them. A secret that is deleted or undeleted keeps its place in the order of the job.
 //! 2. A data key is deleted only if no stored value names it, and no new value may.
 
 use types::{SecretId, StoreId, ValueId};
@@ -116,13 +117,15 @@ fn find_owner(view: &View<'_>, store: StoreId, secret: SecretId, value: ValueId)
 pub(super) fn finish(view: &mut View<'_>, place: ResealCursor) -> Verdict<ReplyBody> {
     let job = find_job(view, place)?;
     let deleted = delete_unused(view)?;
-    // There may be more. The leader proposes this command again, so that nobody hears of the end while old keys are left.
+    // There may be more. The leader proposes this command again, so that nobody hears of the end while old keys are
+    // left.
     if deleted == (ReplyBody::UnusedDeksDeleted { count: ITEMS_MAX as u32 }) {
         return Ok(deleted);
     }
     if place.job.is_none() {
         // This job has counted again what the jobs of stores could not open.
-        let ended = view.state.reseals()?.into_iter().filter(|(_, other)| other.ended.is_some_and(|ended| ended <= job.began));
+        let ended =
+            view.state.reseals()?.into_iter().filter(|(_, other)| other.ended.is_some_and(|ended| ended <= job.began));
         ended.for_each(|(store, _)| view.delete(key::Reseal { store }));
     }
     let key = key::Reseal { store: place.job };

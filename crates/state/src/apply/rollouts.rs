@@ -1,5 +1,5 @@
-//! Rollouts make new values current at a few edges first. All edges get the values at once, as candidates. A record for each secret tells
-//! them which edges serve the candidate instead of the current version:
+//! Rollouts make new values current at a few edges first. All edges get the values at once, as candidates. A record for
+//! each secret tells them which edges serve the candidate instead of the current version:
 //!
 //! ```text
 //! plan      canary=true, 10%                   secret: current 4, candidate 5
@@ -9,11 +9,11 @@
 //! ```
 //!
 //! **Invariants**
-//! 1. A secret has such a record only while its rollout runs, and the record names the secret's candidate. The secrets of a deleted store
-//!    lose theirs when they are cleared away.
+//! 1. A secret has such a record only while its rollout runs, and the record names the secret's candidate. The secrets
+//!    of a deleted store lose theirs when they are cleared away.
 //! 2. The secrets of one rollout reach each stage in one change set, and are promoted or dropped in one.
-//! 3. No change waits for a rollout. One that touches the pointers of a secret ends the rollout first. A store has so few staged
-//!    secrets that there is always room for that in the change set.
+//! 3. No change waits for a rollout. One that touches the pointers of a secret ends the rollout first. A store has so
+//!    few staged secrets that there is always room for that in the change set.
 
 use std::collections::BTreeSet;
 
@@ -26,11 +26,12 @@ use super::{
 use crate::{
     CommandKind, HealthReport, NewValue, Prefix, Reason, ReplyBody, RolloutAction, RolloutDecision, RolloutStep, key,
     limits::{
-        ENDED_ROLLOUTS_KEPT, HEALTH_REPORTS_MAX, LABEL_BYTES_MAX, ROLLOUT_TEXT_BYTES_MAX, SOAK_MAX_DAYS, STAGED_PER_STORE_MAX, STAGES_MAX,
+        ENDED_ROLLOUTS_KEPT, HEALTH_REPORTS_MAX, LABEL_BYTES_MAX, ROLLOUT_TEXT_BYTES_MAX, SOAK_MAX_DAYS,
+        STAGED_PER_STORE_MAX, STAGES_MAX,
     },
     record::{
-        Failures, HealthOutcome, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent, RolloutPlan, RolloutRecord, SelectionRecord,
-        StagedRecord, RolloutHealthRecord,
+        Failures, HealthOutcome, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent, RolloutHealthRecord,
+        RolloutPlan, RolloutRecord, SelectionRecord, StagedRecord,
     },
 };
 
@@ -51,7 +52,9 @@ fn check_plan(plan: &RolloutPlan) -> Verdict<()> {
                 return reject(Reason::StageLabelLength { max_bytes: LABEL_BYTES_MAX });
             }
             PlanStage::Label { .. } => {}
-            PlanStage::Share { percent } if *percent <= share || *percent > 100 => return reject(Reason::SharesNotRising),
+            PlanStage::Share { percent } if *percent <= share || *percent > 100 => {
+                return reject(Reason::SharesNotRising);
+            }
             PlanStage::Share { percent } => share = *percent,
         }
     }
@@ -60,7 +63,8 @@ fn check_plan(plan: &RolloutPlan) -> Verdict<()> {
 
 /// Returns the plan that a write follows, or `None` if its values become current at once.
 pub(super) fn choose_plan(view: &View<'_>, store: StoreId, own: Option<&RolloutPlan>) -> Verdict<Option<RolloutPlan>> {
-    // The labels of a default plan were checked when it was set. If their edges have left, its rollouts wait, and the writes do not fail.
+    // The labels of a default plan were checked when it was set. If their edges have left, its rollouts wait, and the
+    // writes do not fail.
     let Some(plan) = own else { return Ok(view.read(key::DefaultPlan { store })?) };
     if plan.stages.is_empty() {
         return Ok(None);
@@ -69,7 +73,10 @@ pub(super) fn choose_plan(view: &View<'_>, store: StoreId, own: Option<&RolloutP
     let domain = view.state.domain_of_store(store)?;
     for stage in &plan.stages {
         let PlanStage::Label { key, value } = stage else { continue };
-        let first = view.state.each_edge_of(&domain).find(|found| !matches!(found, Ok((_, edge)) if edge.labels.get(key) != Some(value)));
+        let first = view
+            .state
+            .each_edge_of(&domain)
+            .find(|found| !matches!(found, Ok((_, edge)) if edge.labels.get(key) != Some(value)));
         if first.transpose()?.is_none() {
             return reject(Reason::NoEdgeWithLabel { label: stage.to_string(), domain });
         }
@@ -77,7 +84,12 @@ pub(super) fn choose_plan(view: &View<'_>, store: StoreId, own: Option<&RolloutP
     Ok(Some(plan.clone()))
 }
 
-pub(super) fn set_default(view: &mut View<'_>, account: AccountId, store: StoreId, plan: &RolloutPlan) -> Verdict<ReplyBody> {
+pub(super) fn set_default(
+    view: &mut View<'_>,
+    account: AccountId,
+    store: StoreId,
+    plan: &RolloutPlan,
+) -> Verdict<ReplyBody> {
     view.store(account, store)?;
     if choose_plan(view, store, Some(plan))?.is_none() {
         view.delete(key::DefaultPlan { store });
@@ -88,7 +100,8 @@ pub(super) fn set_default(view: &mut View<'_>, account: AccountId, store: StoreI
     Ok(ReplyBody::StoreEdited)
 }
 
-/// Finds the rollout that has these values and this plan already. A job that repeats its write must not send it back to the first stage.
+/// Finds the rollout that has these values and this plan already. A job that repeats its write must not send it back to
+/// the first stage.
 pub(super) fn find_repeated(
     view: &View<'_>,
     (account, store): (AccountId, StoreId),
@@ -99,7 +112,9 @@ pub(super) fn find_repeated(
     let mut found = None;
     for new in values {
         let is_same = match view.read(key::Staged { secret: new.secret })? {
-            Some(staged) => new.same_as == Some(staged.version) && *found.get_or_insert(staged.rollout) == staged.rollout,
+            Some(staged) => {
+                new.same_as == Some(staged.version) && *found.get_or_insert(staged.rollout) == staged.rollout
+            }
             None => view.live_secret(store, new.secret)?.is_some_and(|record| new.same_as == Some(record.current)),
         };
         if !is_same {
@@ -107,7 +122,10 @@ pub(super) fn find_repeated(
         }
     }
     let Some(rollout) = found else { return Ok(None) };
-    Ok(view.read(key::Rollout { account, rollout })?.filter(|record| record.store == store && record.plan == *plan).map(|_| rollout))
+    Ok(view
+        .read(key::Rollout { account, rollout })?
+        .filter(|record| record.store == store && record.plan == *plan)
+        .map(|_| rollout))
 }
 
 /// Starts the rollout of the candidates that this command has written, and returns its id.
@@ -117,15 +135,27 @@ pub(super) fn start(
     secrets: Vec<(SecretId, Version)>,
     plan: RolloutPlan,
 ) -> Verdict<Position> {
-    let count = secrets.len() + list_running(view, account, store)?.iter().map(|(_, other)| other.secrets.len()).sum::<usize>();
+    let count =
+        secrets.len() + list_running(view, account, store)?.iter().map(|(_, other)| other.secrets.len()).sum::<usize>();
     if count > STAGED_PER_STORE_MAX {
         return reject(Reason::TooManyStaged { count, max: STAGED_PER_STORE_MAX });
     }
-    let seed = secrets.iter().map(|(secret, _)| *secret).min().ok_or(Halt::Broken { what: "a rollout has no secrets" })?;
+    let seed =
+        secrets.iter().map(|(secret, _)| *secret).min().ok_or(Halt::Broken { what: "a rollout has no secrets" })?;
     let reach = Reach { domain: view.state.domain_of_store(store)?, seed, stages: Vec::new() };
     let rollout = view.next_position()?;
     let began = view.time;
-    let record = RolloutRecord { store, secrets, plan, reach, began, stage_began: began, is_paused: false, failures: None, end: None };
+    let record = RolloutRecord {
+        store,
+        secrets,
+        plan,
+        reach,
+        began,
+        stage_began: began,
+        is_paused: false,
+        failures: None,
+        end: None,
+    };
     if view.level()? >= EVIDENCE_LEVEL {
         view.put(key::Selection { rollout }, &SelectionRecord::default());
     }
@@ -134,7 +164,11 @@ pub(super) fn start(
 }
 
 /// Lists the rollouts of a store that were running before this command, and still are.
-fn list_running(view: &View<'_>, account: AccountId, store: StoreId) -> Result<Vec<(key::Rollout, RolloutRecord)>, Halt> {
+fn list_running(
+    view: &View<'_>,
+    account: AccountId,
+    store: StoreId,
+) -> Result<Vec<(key::Rollout, RolloutRecord)>, Halt> {
     let all = Prefix::rollouts(account);
     let mut running = Vec::new();
     for at in view.state.keys_of::<key::Rollout>(&all) {
@@ -172,7 +206,8 @@ fn move_on(view: &mut View<'_>, at: key::Rollout, mut record: RolloutRecord) -> 
     Ok(())
 }
 
-/// Finds the place of the last edge in a share. A fixed fraction of all places would often hold no edge of a small fleet, or too many.
+/// Finds the place of the last edge in a share. A fixed fraction of all places would often hold no edge of a small
+/// fleet, or too many.
 fn find_last_place(view: &View<'_>, reach: &Reach, percent: u8) -> Result<u64, Halt> {
     let places = view.state.each_edge_of(&reach.domain).map(|found| found.map(|(edge, _)| reach.place_of(edge)));
     let mut places = places.collect::<Result<Vec<u64>, _>>()?;
@@ -181,8 +216,15 @@ fn find_last_place(view: &View<'_>, reach: &Reach, percent: u8) -> Result<u64, H
     Ok(places.last().copied().unwrap_or_default())
 }
 
-/// Promotes or drops the candidates. It leaves the pointers of `spared` to the caller, who is about to write that secret.
-fn end(view: &mut View<'_>, at: key::Rollout, record: RolloutRecord, why: RolloutEnd, spared: Option<SecretId>) -> Result<(), Halt> {
+/// Promotes or drops the candidates. It leaves the pointers of `spared` to the caller, who is about to write that
+/// secret.
+fn end(
+    view: &mut View<'_>,
+    at: key::Rollout,
+    record: RolloutRecord,
+    why: RolloutEnd,
+    spared: Option<SecretId>,
+) -> Result<(), Halt> {
     let key::Rollout { account, rollout } = at.clone();
     let store = record.store;
     let state = view.state;
@@ -209,7 +251,8 @@ fn end(view: &mut View<'_>, at: key::Rollout, record: RolloutRecord, why: Rollou
     Ok(())
 }
 
-/// Makes room for one more ended rollout. This goes by their ends, because somebody may be waiting for the result of one that began long ago.
+/// Makes room for one more ended rollout. This goes by their ends, because somebody may be waiting for the result of
+/// one that began long ago.
 fn forget_oldest_ends(view: &mut View<'_>, account: AccountId) -> Result<(), Halt> {
     let all = Prefix::ended_rollouts(account);
     let mut ended = Vec::new();
@@ -217,12 +260,16 @@ fn forget_oldest_ends(view: &mut View<'_>, account: AccountId) -> Result<(), Hal
         ended.extend(view.read(at.clone())?.and_then(|record| record.end).map(|(time, _)| (time, at.rollout)));
     }
     ended.sort_unstable();
-    ended.into_iter().rev().skip(ENDED_ROLLOUTS_KEPT - 1).for_each(|(_, rollout)| view.delete(key::EndedRollout { account, rollout }));
+    ended
+        .into_iter()
+        .rev()
+        .skip(ENDED_ROLLOUTS_KEPT - 1)
+        .for_each(|(_, rollout)| view.delete(key::EndedRollout { account, rollout }));
     Ok(())
 }
 
-/// Ends the rollout of a secret that is about to be changed, and returns true if it had one. The caller must then promote or drop this
-/// secret's candidate. Those of the other secrets follow `why`.
+/// Ends the rollout of a secret that is about to be changed, and returns true if it had one. The caller must then
+/// promote or drop this secret's candidate. Those of the other secrets follow `why`.
 pub(super) fn overtake(view: &mut View<'_>, at: SecretRef, why: RolloutEnd) -> Result<bool, Halt> {
     let Some(staged) = view.read(key::Staged { secret: at.secret })? else { return Ok(false) };
     view.delete(key::Staged { secret: at.secret });
@@ -234,11 +281,24 @@ pub(super) fn overtake(view: &mut View<'_>, at: SecretRef, why: RolloutEnd) -> R
 }
 
 /// Ends all rollouts of a store.
-pub(super) fn overtake_all(view: &mut View<'_>, account: AccountId, store: StoreId, why: &RolloutEnd) -> Result<(), Halt> {
-    list_running(view, account, store)?.into_iter().try_for_each(|(at, record)| end(view, at, record, why.clone(), None))
+pub(super) fn overtake_all(
+    view: &mut View<'_>,
+    account: AccountId,
+    store: StoreId,
+    why: &RolloutEnd,
+) -> Result<(), Halt> {
+    list_running(view, account, store)?
+        .into_iter()
+        .try_for_each(|(at, record)| end(view, at, record, why.clone(), None))
 }
 
-pub(super) fn steer(view: &mut View<'_>, at: key::Rollout, store: StoreId, action: RolloutAction, note: &str) -> Verdict<ReplyBody> {
+pub(super) fn steer(
+    view: &mut View<'_>,
+    at: key::Rollout,
+    store: StoreId,
+    action: RolloutAction,
+    note: &str,
+) -> Verdict<ReplyBody> {
     let rollout = at.rollout;
     let note = shorten(note);
     // The caller's rights were checked for this store.
@@ -260,7 +320,8 @@ pub(super) fn steer(view: &mut View<'_>, at: key::Rollout, store: StoreId, actio
     Ok(ReplyBody::RolloutChanged { rollout })
 }
 
-/// Applies the leader's decision. `seen` has the stage, its start and the number of failed edges on which that was based.
+/// Applies the leader's decision. `seen` has the stage, its start and the number of failed edges on which that was
+/// based.
 pub(super) fn decide(
     view: &mut View<'_>,
     at: key::Rollout,
@@ -270,7 +331,8 @@ pub(super) fn decide(
     let rollout = at.rollout;
     let record = view.require(at.clone(), || Reason::RolloutNotRunning { rollout })?;
     let mut selection = view.require(key::Selection { rollout }, || Reason::RolloutNotDue { rollout })?;
-    let is_outdated = record.is_paused || seen != (record.reach.stage(), record.stage_began, record.count_failed_edges());
+    let is_outdated =
+        record.is_paused || seen != (record.reach.stage(), record.stage_began, record.count_failed_edges());
     match (decision, record.failures.clone()) {
         (RolloutDecision::RollBack, Some(failures)) => end(view, at, record, RolloutEnd::Failed(failures), None)?,
         (RolloutDecision::Advance, _) if !is_outdated && view.time >= record.soak_end() => move_on(view, at, record)?,
@@ -284,7 +346,8 @@ pub(super) fn decide(
     Ok(ReplyBody::RolloutChanged { rollout })
 }
 
-/// Takes the step that is due for a rollout of feature level 8. A failure or a pause may have come in since the leader proposed this.
+/// Takes the step that is due for a rollout of feature level 8. A failure or a pause may have come in since the leader
+/// proposed this.
 pub(super) fn step(view: &mut View<'_>, at: key::Rollout) -> Verdict<ReplyBody> {
     let rollout = at.rollout;
     let mut record = view.require(at.clone(), || Reason::RolloutNotRunning { rollout })?;
@@ -316,7 +379,8 @@ pub(super) fn record_rollout_health(view: &mut View<'_>, node: NodeId, trials: &
             *reason = shorten(reason);
             let at = key::Rollout { account, rollout };
             let mut record = view.require(at.clone(), || Reason::RolloutNotRunning { rollout })?;
-            let first = Failures { edges: 0, node: view.node(node)?.name, consumer: consumer.clone(), reason: reason.clone() };
+            let first =
+                Failures { edges: 0, node: view.node(node)?.name, consumer: consumer.clone(), reason: reason.clone() };
             record.failures.get_or_insert(first).edges += 1;
             view.put(at, &record);
             if view.has(key::Selection { rollout }) {

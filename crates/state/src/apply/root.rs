@@ -1,7 +1,8 @@
 //! Rotations of the root, and the end of root key files.
 //!
-//! The root of a node is its keeper, which this crate never sees. So a rotation only records when it was asked for, and each node then
-//! locks its keys anew. A root key file is the older kind of root: it lies on a control node's disk, and opens every epoch.
+//! The root of a node is its keeper, which this crate never sees. So a rotation only records when it was asked for, and
+//! each node then locks its keys anew. A root key file is the older kind of root: it lies on a control node's disk, and
+//! opens every epoch.
 
 use std::time::Duration;
 

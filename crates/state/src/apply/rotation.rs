@@ -1,5 +1,6 @@
-//! Planned rotation of KEKs. The state only remembers that a rotation was requested. The leader then announces and activates epochs, and
-//! wraps data keys again, by the commands for those steps. So any leader can continue where another one stopped.
+//! Planned rotation of KEKs. The state only remembers that a rotation was requested. The leader then announces and
+//! activates epochs, and wraps data keys again, by the commands for those steps. So any leader can continue where
+//! another one stopped.
 
 use types::{FeatureLevel, KekEpoch, KeyDomain};
 
@@ -19,8 +20,13 @@ pub(super) fn change_settings(view: &mut View<'_>, edits: &[KeyEdit]) -> Verdict
     let mut settings = view.read(key::KeySettings)?.unwrap_or_default();
     for edit in edits {
         match *edit {
-            KeyEdit::KekEvery(Some(every)) if !(KEK_INTERVAL_MIN_DAYS * DAY_MS..=KEK_INTERVAL_MAX_DAYS * DAY_MS).contains(&every) => {
-                return reject(Reason::KekInterval { min_days: KEK_INTERVAL_MIN_DAYS, max_days: KEK_INTERVAL_MAX_DAYS });
+            KeyEdit::KekEvery(Some(every))
+                if !(KEK_INTERVAL_MIN_DAYS * DAY_MS..=KEK_INTERVAL_MAX_DAYS * DAY_MS).contains(&every) =>
+            {
+                return reject(Reason::KekInterval {
+                    min_days: KEK_INTERVAL_MIN_DAYS,
+                    max_days: KEK_INTERVAL_MAX_DAYS,
+                });
             }
             KeyEdit::KekEvery(every) => settings.kek_every_ms = every,
             KeyEdit::ResealAfterRotation(reseal) => settings.reseal_after_rotation = reseal,
@@ -36,15 +42,27 @@ pub(super) fn request(view: &mut View<'_>, domains: &[KeyDomain], reseal: bool) 
     if let Some(unknown) = domains.iter().find(|domain| newest.iter().all(|(known, _)| known != *domain)) {
         return reject(Reason::NoDomain { domain: unknown.clone() });
     }
-    replace_epochs(view, newest.into_iter().filter(|(domain, _)| domains.is_empty() || domains.contains(domain)).collect(), reseal)?;
+    replace_epochs(
+        view,
+        newest.into_iter().filter(|(domain, _)| domains.is_empty() || domains.contains(domain)).collect(),
+        reseal,
+    )?;
     Ok(ReplyBody::KekRotationRequested)
 }
 
 /// Starts or extends a rotation, which ends once a later epoch than each of these is active.
-pub(super) fn replace_epochs(view: &mut View<'_>, epochs: Vec<(KeyDomain, KekEpoch)>, reseal: bool) -> Result<(), Halt> {
-    let mut rotation = view.read(key::KekRotation)?.unwrap_or(KekRotationRecord { began: view.time, ..KekRotationRecord::default() });
+pub(super) fn replace_epochs(
+    view: &mut View<'_>,
+    epochs: Vec<(KeyDomain, KekEpoch)>,
+    reseal: bool,
+) -> Result<(), Halt> {
+    let mut rotation =
+        view.read(key::KekRotation)?.unwrap_or(KekRotationRecord { began: view.time, ..KekRotationRecord::default() });
     for (domain, epoch) in epochs {
-        let last = rotation.replaces.extract_if(.., |(other, _)| *other == domain).fold(epoch, |last, (_, other)| last.max(other));
+        let last = rotation
+            .replaces
+            .extract_if(.., |(other, _)| *other == domain)
+            .fold(epoch, |last, (_, other)| last.max(other));
         rotation.replaces.push((domain, last));
     }
     rotation.reseal |= reseal || view.read(key::KeySettings)?.unwrap_or_default().reseal_after_rotation;

@@ -1,4 +1,5 @@
-//! Keeps ordinary commands from leading a rotated secret to a revoked user, or to one user's name with another's password.
+//! Keeps ordinary commands from leading a rotated secret to a revoked user, or to one user's name with another's
+//! password.
 
 use types::{SecretId, Version};
 
@@ -20,7 +21,9 @@ pub(super) fn reject_direct_write(view: &View<'_>, body: &CommandBody) -> Verdic
         SetValues { account, store, values, .. } | SetValuesByPlan { account, store, values, .. } => {
             (account, store, values.iter().map(|new| new.secret).find(is_rotated))
         }
-        CopySecrets { account, from, items, .. } => (account, from, items.iter().map(|item| item.source).find(is_rotated)),
+        CopySecrets { account, from, items, .. } => {
+            (account, from, items.iter().map(|item| item.source).find(is_rotated))
+        }
         DeleteSecrets { account, store, secrets, .. } => (account, store, secrets.iter().copied().find(is_rotated)),
         DeleteStore { account, store, .. } => {
             (account, store, view.state.keys_of::<key::Rotator>(&Prefix::rotators(*store)).next().map(|key| key.secret))
@@ -32,12 +35,19 @@ pub(super) fn reject_direct_write(view: &View<'_>, body: &CommandBody) -> Verdic
 }
 
 /// Moves a secret's pointers, and with them those of its group.
-pub(super) fn move_pointer(view: &mut View<'_>, at: SecretRef, to: PointerMove, expect: Option<Version>) -> Verdict<ReplyBody> {
+pub(super) fn move_pointer(
+    view: &mut View<'_>,
+    at: SecretRef,
+    to: PointerMove,
+    expect: Option<Version>,
+) -> Verdict<ReplyBody> {
     let reply = secrets::move_pointer(view, at, to, expect)?;
     let Some(record) = view.state.rotator(at.store, at.secret)? else { return Ok(reply) };
     let current = (&at.secret, &find_secret(view, at)?.current);
     let mut users = record.users.iter().map(|user| record.secrets.iter().zip(&user.versions));
-    for (&secret, &to) in users.find(|versions| versions.clone().any(|version| version == current)).into_iter().flatten() {
+    for (&secret, &to) in
+        users.find(|versions| versions.clone().any(|version| version == current)).into_iter().flatten()
+    {
         secrets::move_pointer(view, SecretRef { secret, ..at }, PointerMove::Rollback { to }, None)?;
     }
     confirm_served_users(view, at).map(|()| reply)
@@ -49,10 +59,16 @@ pub(super) fn confirm_served_users(view: &mut View<'_>, at: SecretRef) -> Verdic
         return Ok(());
     }
     let mut group = Group::load(view, at)?;
-    let records: Vec<SecretRecord> =
-        group.record.secrets.iter().map(|&secret| find_secret(view, SecretRef { secret, ..at })).collect::<Verdict<_>>()?;
-    let served: [Vec<_>; 2] =
-        [records.iter().map(|record| record.current).collect(), records.iter().filter_map(|record| record.candidate).collect()];
+    let records: Vec<SecretRecord> = group
+        .record
+        .secrets
+        .iter()
+        .map(|&secret| find_secret(view, SecretRef { secret, ..at }))
+        .collect::<Verdict<_>>()?;
+    let served: [Vec<_>; 2] = [
+        records.iter().map(|record| record.current).collect(),
+        records.iter().filter_map(|record| record.candidate).collect(),
+    ];
     for versions in served.iter().filter(|versions| !versions.is_empty()) {
         match group.record.users.iter_mut().find(|user| user.versions == *versions) {
             Some(user) if !user.is_missing && user.generation == view.state.generation() => {

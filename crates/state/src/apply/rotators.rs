@@ -1,12 +1,13 @@
-//! Automatic rotation. A rotator never changes a password: it creates a user, publishes it, and revokes the old one once that is retired.
-//! A crash therefore loses only a password that nobody has, and two rotators need no lock.
+//! Automatic rotation. A rotator never changes a password: it creates a user, publishes it, and revokes the old one
+//! once that is retired. A crash therefore loses only a password that nobody has, and two rotators need no lock.
 //!
 //! ```text
 //! Begin -> pending -> Publish -> issued -> Retire -> retired -> Forget
 //! ```
 //!
 //! **Invariants**
-//! 1. The current versions of a group belong to one issued user, and so do its candidates. `rotator_guard.rs` holds other commands to this.
+//! 1. The current versions of a group belong to one issued user, and so do its candidates. `rotator_guard.rs` holds
+//!    other commands to this.
 //! 2. A retired user has no versions, and is never issued again.
 
 use std::time::Duration;
@@ -19,7 +20,10 @@ use super::{
 };
 use crate::{
     Prefix, Reason, RecordError, ReplyBody, RotatorChange, RotatorStep, SealedInput, Stage, State, UserSurvey, key,
-    record::{LostHolders, NodeRecord, NodeRole, RotatedUser, RotatorRecord, RotatorSchedule, SecretRecord, Urgency, UserState},
+    record::{
+        LostHolders, NodeRecord, NodeRole, RotatedUser, RotatorRecord, RotatorSchedule, SecretRecord, Urgency,
+        UserState,
+    },
 };
 
 const REVOKED_KEPT: usize = 100;
@@ -27,12 +31,15 @@ const REVOKED_KEPT: usize = 100;
 impl State {
     /// Finds the group that a secret belongs to.
     pub fn rotator(&self, store: StoreId, secret: SecretId) -> Result<Option<RotatorRecord>, RecordError> {
-        self.read_control(key::Rotated { secret })?.map_or(Ok(None), |secret| self.read_control(key::Rotator { store, secret }))
+        self.read_control(key::Rotated { secret })?
+            .map_or(Ok(None), |secret| self.read_control(key::Rotator { store, secret }))
     }
 
     /// Lists the first secret of every group.
     pub fn list_rotators(&self) -> Vec<(StoreId, SecretId)> {
-        self.keys_of::<key::Rotator>(&Prefix::keyspace(crate::Keyspace::Rotator)).map(|key| (key.store, key.secret)).collect()
+        self.keys_of::<key::Rotator>(&Prefix::keyspace(crate::Keyspace::Rotator))
+            .map(|key| (key.store, key.secret))
+            .collect()
     }
 }
 
@@ -49,9 +56,9 @@ pub(super) fn change(view: &mut View<'_>, at: SecretRef, change: &RotatorChange)
             record.secrets.into_iter().for_each(|secret| view.delete(key::Rotated { secret }));
             view.delete(key::Rotator { store: first.store, secret: first.secret });
         }
-        RotatorChange::Rotate { is_leaked } => {
-            Group::edit(view, at, |group, view| group.request(view, if *is_leaked { Urgency::Leaked } else { Urgency::Normal }))?
-        }
+        RotatorChange::Rotate { is_leaked } => Group::edit(view, at, |group, view| {
+            group.request(view, if *is_leaked { Urgency::Leaked } else { Urgency::Normal })
+        })?,
         RotatorChange::Retire { user } => Group::edit(view, at, |group, view| group.force_retirement(view, user))?,
     }
     Ok(ReplyBody::RotatorChanged)
@@ -96,7 +103,8 @@ pub(super) fn note_departure(view: &mut View<'_>, node: &NodeRecord) -> Result<(
     }
     // The deadline of a user that is still served has not begun, so one departure stands for all.
     let is_news = |user: &&mut RotatedUser| {
-        user.state == UserState::Issued && user.old_since.map_or(user.lost_holders.is_none(), |since| node.created <= since)
+        user.state == UserState::Issued
+            && user.old_since.map_or(user.lost_holders.is_none(), |since| node.created <= since)
     };
     for (store, secret) in view.state.list_rotators() {
         let Some(before) = view.read(key::Rotator { store, secret })? else { continue };
@@ -118,7 +126,11 @@ fn enable(view: &mut View<'_>, at: SecretRef, others: &[SecretId], schedule: Rot
     secrets.dedup();
     let first = SecretRef { secret: secrets[0], ..at };
     let mut versions = Vec::new();
-    if view.state.rotator(at.store, at.secret)?.is_some_and(|record| secrets.iter().all(|secret| record.secrets.contains(secret))) {
+    if view
+        .state
+        .rotator(at.store, at.secret)?
+        .is_some_and(|record| secrets.iter().all(|secret| record.secrets.contains(secret)))
+    {
         let mut group = Group::load(view, at)?;
         group.record.schedule = schedule;
         group.record.retry_at = group.record.retry_at.min(view.time.plus(Duration::from_millis(schedule.every_ms)));
@@ -140,7 +152,11 @@ fn enable(view: &mut View<'_>, at: SecretRef, others: &[SecretId], schedule: Rot
         view.put(key::Rotated { secret }, &first.secret);
     }
     let users = vec![make_user(view, ORIGINAL_USER, UserState::Issued, versions)];
-    Group { first, record: RotatorRecord { secrets, schedule, users, retry_at: view.time, ..RotatorRecord::default() } }.save(view);
+    Group {
+        first,
+        record: RotatorRecord { secrets, schedule, users, retry_at: view.time, ..RotatorRecord::default() },
+    }
+    .save(view);
     Ok(())
 }
 
@@ -161,7 +177,9 @@ fn make_user(view: &View<'_>, name: &str, state: UserState, versions: Vec<Versio
 impl Group {
     pub(super) fn load(view: &View<'_>, at: SecretRef) -> Verdict<Self> {
         let name = find_secret(view, at)?.name;
-        let Some(mut record) = view.state.rotator(at.store, at.secret)? else { return reject(Reason::SecretNotRotated { secret: name }) };
+        let Some(mut record) = view.state.rotator(at.store, at.secret)? else {
+            return reject(Reason::SecretNotRotated { secret: name });
+        };
         // A user that was pending in a restored backup may be in use. It becomes unmanaged.
         record.users.retain(|user| user.state != UserState::Pending || user.generation == view.state.generation());
         Ok(Self { first: SecretRef { secret: record.secrets[0], ..at }, record })
@@ -171,7 +189,11 @@ impl Group {
         view.put(key::Rotator { store: self.first.store, secret: self.first.secret }, &self.record);
     }
 
-    fn edit(view: &mut View<'_>, at: SecretRef, edit: impl FnOnce(&mut Self, &mut View<'_>) -> Verdict<()>) -> Verdict<()> {
+    fn edit(
+        view: &mut View<'_>,
+        at: SecretRef,
+        edit: impl FnOnce(&mut Self, &mut View<'_>) -> Verdict<()>,
+    ) -> Verdict<()> {
         let mut group = Self::load(view, at)?;
         edit(&mut group, view).map(|()| group.save(view))
     }
@@ -204,7 +226,8 @@ impl Group {
 
     fn begin(&mut self, view: &mut View<'_>, user: &String) -> Verdict<()> {
         let first = self.read_first(view)?;
-        let is_taken = self.is_tracked(user) || self.record.revoked.contains(user) || self.record.unmanaged.contains(user);
+        let is_taken =
+            self.is_tracked(user) || self.record.revoked.contains(user) || self.record.unmanaged.contains(user);
         if is_taken || !self.record.may_begin(&first, view.state.generation(), view.time) {
             return reject(Reason::RotationOvertaken);
         }
@@ -219,14 +242,22 @@ impl Group {
         if !values.iter().map(|(secret, _)| secret).eq(&self.record.secrets) {
             return reject(Reason::RotationOvertaken);
         }
-        let skips_plan = self.record.is_urgent() || self.record.secrets.iter().all(|secret| view.state.is_plan_exempt(*secret));
+        let skips_plan =
+            self.record.is_urgent() || self.record.secrets.iter().all(|secret| view.state.is_plan_exempt(*secret));
         let first = self.first;
         let plan = rollouts::choose_plan(view, self.first.store, None)?.filter(|_| !skips_plan);
         let user = self.find_user(name, UserState::Pending)?;
         let stage = if plan.is_some() { Stage::Candidate } else { Stage::Current };
         user.state = UserState::Issued;
         for (secret, value) in values {
-            user.versions.push(secrets::set_value(view, SecretRef { secret: *secret, ..first }, value, None, stage, &[])?);
+            user.versions.push(secrets::set_value(
+                view,
+                SecretRef { secret: *secret, ..first },
+                value,
+                None,
+                stage,
+                &[],
+            )?);
         }
         if let Some(plan) = plan {
             rollouts::start(
@@ -247,7 +278,8 @@ impl Group {
 
     fn delay_next_attempt(&mut self, view: &View<'_>) {
         let minutes = if self.record.is_urgent() { 1 } else { (30_u64 << self.record.attempts.min(6)).min(24 * 60) };
-        self.record.retry_at = view.time.plus(Duration::from_millis(self.record.schedule.every_ms.min(minutes * 60_000)));
+        self.record.retry_at =
+            view.time.plus(Duration::from_millis(self.record.schedule.every_ms.min(minutes * 60_000)));
     }
 
     fn retire(&mut self, view: &mut View<'_>, is_chosen: impl Fn(&RotatedUser) -> bool) -> Verdict<()> {
@@ -280,12 +312,13 @@ impl Group {
             let is_in_account = view.state.store(store)?.is_some_and(|store| store.account == self.first.account);
             let is_using = |other: RotatorRecord| {
                 let is_unmanaged = other.unmanaged.iter().any(|user| user == name);
-                other
-                    .users
-                    .iter()
-                    .any(|user| user.state != UserState::Retired && (user.name == name || is_unmanaged && user.name == ORIGINAL_USER))
+                other.users.iter().any(|user| {
+                    user.state != UserState::Retired
+                        && (user.name == name || is_unmanaged && user.name == ORIGINAL_USER)
+                })
             };
-            if is_in_account && secret != self.first.secret && view.state.rotator(store, secret)?.is_some_and(is_using) {
+            if is_in_account && secret != self.first.secret && view.state.rotator(store, secret)?.is_some_and(is_using)
+            {
                 return reject(Reason::UserOfOtherGroup);
             }
         }

@@ -12,7 +12,9 @@ use crate::{
 pub(super) fn check(view: &View<'_>, issuer: &IssuerName, settings: &IssuerSettings, claims: &Claims) -> Verdict<()> {
     let has_options = view.level()? >= Modifier::LEVEL;
     let fits = |text: &str| (1..=CLAIM_BYTES_MAX).contains(&text.len()) && !text.contains('*');
-    let is_valid = |(name, value): (&String, &String)| fits(name) && fits(value.strip_suffix('*').filter(|_| has_options).unwrap_or(value));
+    let is_valid = |(name, value): (&String, &String)| {
+        fits(name) && fits(value.strip_suffix('*').filter(|_| has_options).unwrap_or(value))
+    };
     if claims.len() > CLAIMS_MAX || !claims.iter().all(is_valid) {
         return reject(Reason::ClaimsMalformed { max: CLAIMS_MAX, max_bytes: CLAIM_BYTES_MAX });
     }
@@ -24,7 +26,12 @@ pub(super) fn check(view: &View<'_>, issuer: &IssuerName, settings: &IssuerSetti
         if let Some(preset) = find_missing_preset(claims).filter(|_| has_options && settings.client_id.is_none()) {
             return reject(Reason::RuleNeedsPreset { preset: preset.name() });
         }
-        needed.extend(claims.keys().map(String::as_str).filter(|pointer| has_exact(claims, pointer) && names_groups(pointer, has_options)));
+        needed.extend(
+            claims
+                .keys()
+                .map(String::as_str)
+                .filter(|pointer| has_exact(claims, pointer) && names_groups(pointer, has_options)),
+        );
         needed.extend((has_options && has_exact(claims, "/tid")).then_some("/oid"));
         needed.extend((has_options && settings.client_id.is_some()).then_some("/hd"));
     }
@@ -41,7 +48,9 @@ pub(super) fn check(view: &View<'_>, issuer: &IssuerName, settings: &IssuerSetti
 
 pub(super) fn check_existing(view: &View<'_>, issuer: &IssuerName, preset: Preset) -> Verdict<()> {
     let unfit = view.state.rules_of(issuer)?.into_iter().find(|(_, record)| !has_id_of(&record.claims, preset));
-    unfit.map_or(Ok(()), |(rule, _)| reject(Reason::RuleLacksPresetClaim { rule, claims: list_names(preset.identifying_claims()) }))
+    unfit.map_or(Ok(()), |(rule, _)| {
+        reject(Reason::RuleLacksPresetClaim { rule, claims: list_names(preset.identifying_claims()) })
+    })
 }
 
 fn list_names(pointers: &[&str]) -> List {

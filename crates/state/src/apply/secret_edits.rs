@@ -1,4 +1,5 @@
-//! Edits the metadata of a secret. Every command that changes scopes, comment or reminder of an existing secret ends in [`apply_edits`].
+//! Edits the metadata of a secret. Every command that changes scopes, comment or reminder of an existing secret ends in
+//! [`apply_edits`].
 
 use types::{SecretId, SecretScopes};
 
@@ -22,7 +23,12 @@ pub(super) fn edit(view: &mut View<'_>, at: SecretRef, edits: &[SecretEdit]) -> 
 }
 
 /// Changes `record`, which the caller must write. The reminder has a record of its own, and is written here.
-pub(super) fn apply_edits(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord, edits: &[SecretEdit]) -> Verdict<()> {
+pub(super) fn apply_edits(
+    view: &mut View<'_>,
+    at: SecretRef,
+    record: &mut SecretRecord,
+    edits: &[SecretEdit],
+) -> Verdict<()> {
     let scopes_before = view.scopes_of(record)?;
     for edit in edits {
         match edit {
@@ -49,7 +55,9 @@ pub(super) fn apply_edits(view: &mut View<'_>, at: SecretRef, record: &mut Secre
                 record.scopes = scopes.without(*removed).into();
             }
             SecretEdit::SetComment(comment) => record.comment = comment.clone(),
-            SecretEdit::SetExpiry(expires) => reminders::edit(view, at, record, |reminder| reminder.expires = *expires)?,
+            SecretEdit::SetExpiry(expires) => {
+                reminders::edit(view, at, record, |reminder| reminder.expires = *expires)?
+            }
             SecretEdit::SetPlanExempt(true) => view.put(key::PlanExempt { secret: at.secret }, &()),
             SecretEdit::SetPlanExempt(false) => view.delete(key::PlanExempt { secret: at.secret }),
             SecretEdit::SetRotation(every_ms) => {
@@ -65,7 +73,8 @@ pub(super) fn apply_edits(view: &mut View<'_>, at: SecretRef, record: &mut Secre
 }
 
 impl State {
-    /// Returns the scopes that a secret would have after these edits, or the [`Rejection`] of an edit. It changes nothing and checks no rights.
+    /// Returns the scopes that a secret would have after these edits, or the [`Rejection`] of an edit. It changes
+    /// nothing and checks no rights.
     pub fn scopes_after(
         &self,
         secret: SecretId,

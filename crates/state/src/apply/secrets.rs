@@ -2,17 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use types::{AccountId, FeatureLevel, ScopeSet, SecretId, SecretScopes, StoreId, ValueId, Version, mutation, mutation::Mutation};
+use types::{
+    AccountId, FeatureLevel, ScopeSet, SecretId, SecretScopes, StoreId, ValueId, Version, mutation, mutation::Mutation,
+};
 
 use super::{Halt, Verdict, View, authors, deks, dropped, reject, reminders, rollouts, secret_edits, variables};
 use crate::{
-    CommandKind, NewDek, NewSecret, NewValue, PointerMove, Prefix, Reason, Reminder, ReplyBody, SealedInput, SecretEdit, Stage, key,
+    CommandKind, NewDek, NewSecret, NewValue, PointerMove, Prefix, Reason, Reminder, ReplyBody, SealedInput,
+    SecretEdit, Stage, key,
     limits::{DROPPED_MAX, ITEMS_MAX, VERSIONS_MAX},
     record::{RolloutEnd, RolloutPlan, SecretRecord, ValueRecord, VersionEntry},
 };
 
-/// The level since which a secret can follow its store's scopes or have none, and since which a dropped candidate is deleted if
-/// it was never live.
+/// The level since which a secret can follow its store's scopes or have none, and since which a dropped candidate is
+/// deleted if it was never live.
 const LEVEL: FeatureLevel = CommandKind::EditStore.level();
 
 #[derive(Clone, Copy)]
@@ -70,7 +73,12 @@ fn check_count(secrets: usize) -> Verdict<()> {
     Ok(())
 }
 
-fn insert_all(view: &mut View<'_>, account: AccountId, store: StoreId, items: &[NewSecret]) -> Verdict<Vec<(SecretId, Version)>> {
+fn insert_all(
+    view: &mut View<'_>,
+    account: AccountId,
+    store: StoreId,
+    items: &[NewSecret],
+) -> Verdict<Vec<(SecretId, Version)>> {
     items.iter().map(|item| Ok((item.id, insert(view, account, store, item)?))).collect()
 }
 
@@ -134,7 +142,8 @@ fn store_value(view: &mut View<'_>, at: SecretRef, value: &SealedInput) -> Verdi
     if view.has(key.clone()) {
         return reject(Reason::ValueIdTaken { value: value.value_id });
     }
-    let record = ValueRecord { secret: at.secret, dek: value.dek, domain: value.domain.clone(), sealed: value.sealed.clone() };
+    let record =
+        ValueRecord { secret: at.secret, dek: value.dek, domain: value.domain.clone(), sealed: value.sealed.clone() };
     view.put(key, &record);
     Ok(())
 }
@@ -158,24 +167,36 @@ pub(super) fn find_secret(view: &View<'_>, at: SecretRef) -> Verdict<SecretRecor
 fn check_expected_version(record: &SecretRecord, expect: Option<Version>) -> Verdict<()> {
     match expect {
         Some(expect) if expect != record.current && !mutation::is_on(Mutation::ExpectationIgnored) => {
-            reject(Reason::VersionNotExpected { current: record.current, secret: record.name.clone(), expected: expect })
+            reject(Reason::VersionNotExpected {
+                current: record.current,
+                secret: record.name.clone(),
+                expected: expect,
+            })
         }
         _ => Ok(()),
     }
 }
 
-/// A write that would end a rollout must expect the rollout's version. Otherwise two writers who both expect the current version would both
-/// succeed, and the value of the first would be lost.
-fn check_replaced_version(view: &View<'_>, at: SecretRef, record: &SecretRecord, expect: Option<Version>) -> Verdict<()> {
+/// A write that would end a rollout must expect the rollout's version. Otherwise two writers who both expect the
+/// current version would both succeed, and the value of the first would be lost.
+fn check_replaced_version(
+    view: &View<'_>,
+    at: SecretRef,
+    record: &SecretRecord,
+    expect: Option<Version>,
+) -> Verdict<()> {
     let Some(expected) = expect else { return Ok(()) };
     match view.read(key::Staged { secret: at.secret })? {
         None => check_expected_version(record, expect),
         Some(staged) if staged.version == expected => Ok(()),
-        Some(staged) => reject(Reason::StagedVersionNotExpected { staged: staged.version, secret: record.name.clone(), expected }),
+        Some(staged) => {
+            reject(Reason::StagedVersionNotExpected { staged: staged.version, secret: record.name.clone(), expected })
+        }
     }
 }
 
-/// Gives secrets new values and creates others. Each follows the rules of its own command, and one rejection discards them all.
+/// Gives secrets new values and creates others. Each follows the rules of its own command, and one rejection discards
+/// them all.
 pub(super) fn set_values(
     view: &mut View<'_>,
     (account, store): (AccountId, StoreId),
@@ -219,7 +240,14 @@ pub(super) fn set_values(
             same
         } else {
             let is_staged = plan.is_some() && (has_own_plan || !view.state.is_plan_exempt(new.secret));
-            let version = set_value(view, at, &new.value, new.expect, if is_staged { Stage::Candidate } else { Stage::Current }, &edits)?;
+            let version = set_value(
+                view,
+                at,
+                &new.value,
+                new.expect,
+                if is_staged { Stage::Candidate } else { Stage::Current },
+                &edits,
+            )?;
             staged.extend(is_staged.then_some((new.secret, version)));
             modified = true;
             version
@@ -244,8 +272,8 @@ pub(super) fn set_value_by_default_plan(
     stage: Stage,
     edits: &[SecretEdit],
 ) -> Verdict<ReplyBody> {
-    let Some(plan) =
-        rollouts::choose_plan(view, at.store, None)?.filter(|_| stage == Stage::Current && !view.state.is_plan_exempt(at.secret))
+    let Some(plan) = rollouts::choose_plan(view, at.store, None)?
+        .filter(|_| stage == Stage::Current && !view.state.is_plan_exempt(at.secret))
     else {
         return Ok(ReplyBody::ValueSet { version: set_value(view, at, value, expect, stage, edits)? });
     };
@@ -290,8 +318,8 @@ pub(super) fn set_value(
     Ok(version)
 }
 
-/// Drops the candidate, if there is one. If it was never live, its value may have been staged by mistake. So it is hidden or
-/// deleted, because it could still be read by its version number.
+/// Drops the candidate, if there is one. If it was never live, its value may have been staged by mistake. So it is
+/// hidden or deleted, because it could still be read by its version number.
 pub(super) fn drop_candidate(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord) -> Result<(), Halt> {
     let Some(staged) = record.candidate.take() else { return Ok(()) };
     let was_live = staged == record.current || record.previous == Some(staged);
@@ -306,7 +334,12 @@ pub(super) fn drop_candidate(view: &mut View<'_>, at: SecretRef, record: &mut Se
 }
 
 /// Promotes or drops the candidate of a rollout that has ended, and writes the secret.
-pub(super) fn end_candidate(view: &mut View<'_>, at: SecretRef, mut record: SecretRecord, is_promoted: bool) -> Result<(), Halt> {
+pub(super) fn end_candidate(
+    view: &mut View<'_>,
+    at: SecretRef,
+    mut record: SecretRecord,
+    is_promoted: bool,
+) -> Result<(), Halt> {
     if !is_promoted {
         drop_candidate(view, at, &mut record)?;
     } else if let Some(candidate) = record.candidate.take() {
@@ -323,9 +356,14 @@ fn set_current(record: &mut SecretRecord, version: Version) {
     record.current = version;
 }
 
-/// While there are too many versions, drops the oldest one that no pointer and no version of a worker names. Dropped candidates have a
-/// limit of their own, so that they and the versions that were live do not push each other out.
-fn prune_versions(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord, replaced: Option<Version>) -> Result<(), Halt> {
+/// While there are too many versions, drops the oldest one that no pointer and no version of a worker names. Dropped
+/// candidates have a limit of their own, so that they and the versions that were live do not push each other out.
+fn prune_versions(
+    view: &mut View<'_>,
+    at: SecretRef,
+    record: &mut SecretRecord,
+    replaced: Option<Version>,
+) -> Result<(), Halt> {
     if record.versions.len() <= VERSIONS_MAX.min(DROPPED_MAX) {
         return Ok(());
     }
@@ -338,14 +376,21 @@ fn prune_versions(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord,
     for (is_dropped, max) in [(true, DROPPED_MAX), (false, VERSIONS_MAX)] {
         let counts = |entry: &VersionEntry| dropped.contains(&entry.version) == is_dropped;
         let excess = record.versions.iter().filter(|entry| counts(entry)).count().saturating_sub(max);
-        for oldest in record.versions.extract_if(.., |entry| counts(entry) && !needed.contains(&entry.version)).take(excess) {
+        for oldest in
+            record.versions.extract_if(.., |entry| counts(entry) && !needed.contains(&entry.version)).take(excess)
+        {
             view.delete(key::Value { secret: at.secret, value: oldest.value_id });
         }
     }
     Ok(())
 }
 
-pub(super) fn move_pointer(view: &mut View<'_>, at: SecretRef, to: PointerMove, expect: Option<Version>) -> Verdict<ReplyBody> {
+pub(super) fn move_pointer(
+    view: &mut View<'_>,
+    at: SecretRef,
+    to: PointerMove,
+    expect: Option<Version>,
+) -> Verdict<ReplyBody> {
     let mut record = find_secret(view, at)?;
     check_expected_version(&record, expect)?;
     let end = match to {
@@ -388,7 +433,8 @@ pub(super) fn move_pointer(view: &mut View<'_>, at: SecretRef, to: PointerMove, 
             drop_candidate(view, at, &mut record)?;
         }
     }
-    let moved = ReplyBody::PointersMoved { current: record.current, previous: record.previous, candidate: record.candidate };
+    let moved =
+        ReplyBody::PointersMoved { current: record.current, previous: record.previous, candidate: record.candidate };
     if view.read(at.key())?.as_ref() != Some(&record) {
         record.modified = view.time;
         view.put(at.key(), &record);
@@ -398,9 +444,16 @@ pub(super) fn move_pointer(view: &mut View<'_>, at: SecretRef, to: PointerMove, 
 }
 
 /// Replaces the sealed value of a version with the same plaintext, sealed again.
-pub(super) fn reseal(view: &mut View<'_>, at: SecretRef, version: Version, replaces: ValueId, value: &SealedInput) -> Verdict<ReplyBody> {
+pub(super) fn reseal(
+    view: &mut View<'_>,
+    at: SecretRef,
+    version: Version,
+    replaces: ValueId,
+    value: &SealedInput,
+) -> Verdict<ReplyBody> {
     let mut record = find_secret(view, at)?;
-    let Some(entry) = record.versions.iter_mut().find(|entry| entry.version == version && entry.value_id == replaces) else {
+    let Some(entry) = record.versions.iter_mut().find(|entry| entry.version == version && entry.value_id == replaces)
+    else {
         return reject(Reason::ResealedVersionGone { version, secret: record.name });
     };
     entry.value_id = value.value_id;

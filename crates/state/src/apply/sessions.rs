@@ -1,5 +1,5 @@
-//! Sessions in the dashboard. The holder of a token asks for a code, which goes into a link. The browser spends the code, and gets a
-//! session. So neither the link nor the browser ever holds the token.
+//! Sessions in the dashboard. The holder of a token asks for a code, which goes into a link. The browser spends the
+//! code, and gets a session. So neither the link nor the browser ever holds the token.
 //!
 //! **Invariants**
 //! 1. A code starts at most one session, because one command removes the code and stores the session.
@@ -24,7 +24,9 @@ pub(super) fn create_code(view: &mut View<'_>, identity: &Identity, code: [u8; 3
 
 pub(super) fn start(view: &mut View<'_>, identity: &Identity, code: [u8; 32], session: [u8; 32]) -> Verdict<ReplyBody> {
     let token = require_token(identity)?;
-    let is_valid = |found: SessionRecord| found.stage == SessionStage::Code && found.token == token.token_id && view.time < found.expires;
+    let is_valid = |found: SessionRecord| {
+        found.stage == SessionStage::Code && found.token == token.token_id && view.time < found.expires
+    };
     if !view.read(key::Session { hash: code })?.is_some_and(is_valid) {
         return reject(Reason::SignInCodeInvalid);
     }
@@ -50,7 +52,8 @@ pub(super) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
     let all = Prefix::keyspace(Keyspace::SessionUntil);
     let state = view.state;
     let now = view.time;
-    let mut expired = state.keys_of::<key::SessionUntil>(&all).take(SESSIONS_SWEPT_MAX).take_while(|key| key.until <= now);
+    let mut expired =
+        state.keys_of::<key::SessionUntil>(&all).take(SESSIONS_SWEPT_MAX).take_while(|key| key.until <= now);
     expired.try_for_each(|key| remove(view, key.hash))
 }
 
@@ -61,8 +64,8 @@ fn require_token(identity: &Identity) -> Verdict<&OperatorTokenRecord> {
     }
 }
 
-/// Stores a session or a code, and returns when it expires. At the limit the oldest one makes room, so that forgotten browsers cannot lock
-/// anybody out.
+/// Stores a session or a code, and returns when it expires. At the limit the oldest one makes room, so that forgotten
+/// browsers cannot lock anybody out.
 fn insert(
     view: &mut View<'_>,
     token: &OperatorTokenRecord,
@@ -78,7 +81,12 @@ fn insert(
         remove(view, *oldest)?;
     }
     let full = view.time.plus(age);
-    let record = SessionRecord { stage, token: token.token_id, made: view.index, expires: token.expires.map_or(full, |end| end.min(full)) };
+    let record = SessionRecord {
+        stage,
+        token: token.token_id,
+        made: view.index,
+        expires: token.expires.map_or(full, |end| end.min(full)),
+    };
     view.put(key::Session { hash }, &record);
     view.put(key::SessionOf { token: record.token, made: record.made }, &hash);
     view.put(key::SessionUntil { until: record.expires, hash }, &());
@@ -104,9 +112,14 @@ fn list_of_token(view: &View<'_>, token: TokenId) -> Result<Vec<([u8; 32], Sessi
 }
 
 impl State {
-    /// Returns the hash of the token that a session or a code stands for, or `None` if it is unknown or has expired. The later of `now` and
-    /// log time counts. The caller must check that the token itself is still valid.
-    pub fn token_of_session(&self, stage: SessionStage, hash: [u8; 32], now: UnixMillis) -> Result<Option<[u8; 32]>, RecordError> {
+    /// Returns the hash of the token that a session or a code stands for, or `None` if it is unknown or has expired.
+    /// The later of `now` and log time counts. The caller must check that the token itself is still valid.
+    pub fn token_of_session(
+        &self,
+        stage: SessionStage,
+        hash: [u8; 32],
+        now: UnixMillis,
+    ) -> Result<Option<[u8; 32]>, RecordError> {
         match self.read_control(key::Session { hash })? {
             Some(found) if found.stage == stage && now.max(self.last_time()) < found.expires => {
                 self.read_control(key::OperatorTokenId { token: found.token })

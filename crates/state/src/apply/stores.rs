@@ -25,7 +25,12 @@ pub(super) fn create_account(view: &mut View<'_>, account: AccountId, name: &Acc
     Ok(ReplyBody::AccountCreated { account })
 }
 
-pub(super) fn create_store(view: &mut View<'_>, account: AccountId, store: StoreId, name: &StoreName) -> Verdict<ReplyBody> {
+pub(super) fn create_store(
+    view: &mut View<'_>,
+    account: AccountId,
+    store: StoreId,
+    name: &StoreName,
+) -> Verdict<ReplyBody> {
     view.account(account)?;
     // Deleted secrets that can be undeleted are stored under the id of their store.
     if view.has(key::Store { store }) || view.any(&Prefix::deleted(store)) {
@@ -87,7 +92,8 @@ pub(super) fn set_quota(view: &mut View<'_>, account: AccountId, quota: Option<Q
     Ok(ReplyBody::QuotaSet)
 }
 
-/// Changes the named limits of a quota. The others stay as they are now, so two edits of different limits do not undo each other.
+/// Changes the named limits of a quota. The others stay as they are now, so two edits of different limits do not undo
+/// each other.
 pub(super) fn edit_quota(view: &mut View<'_>, account: AccountId, edit: &LimitsEdit) -> Verdict<ReplyBody> {
     let LimitsEdit { stores, secrets, value_bytes, .. } = *edit;
     view.account(account)?;

@@ -1,10 +1,12 @@
 //! Moves log time back after the voters' clocks were ahead, since feature level 9.
 //!
-//! Records written meanwhile have future timestamps. These would stall key rotation and rollouts, extend tokens, and hide values from the
-//! exposure report of a revoked node. A reset corrects them, over several commands if there are many.
+//! Records written meanwhile have future timestamps. These would stall key rotation and rollouts, extend tokens, and
+//! hide values from the exposure report of a revoked node. A reset corrects them, over several commands if there are
+//! many.
 //!
 //! **Invariants**
-//! 1. A command that was stamped before a reset does not move log time after it: each stamp carries the number of resets.
+//! 1. A command that was stamped before a reset does not move log time after it: each stamp carries the number of
+//!    resets.
 //! 2. No revoked credential returns. Revocations do not depend on time, and a rolled token's grace period never grows.
 
 use types::{Generation, Position, Revision, TokenId, UnixMillis};
@@ -39,9 +41,11 @@ impl State {
 }
 
 impl Propagated {
-    /// Returns the position since which log time has only moved forward. A restore or a reset voids the times signed for earlier ones.
+    /// Returns the position since which log time has only moved forward. A restore or a reset voids the times signed
+    /// for earlier ones.
     pub fn time_base(&self) -> Position {
-        let restored = (self.generation() > Generation::new(1)).then(|| Position::new(self.generation(), Revision::default()));
+        let restored =
+            (self.generation() > Generation::new(1)).then(|| Position::new(self.generation(), Revision::default()));
         restored.max(self.time_reset().ok().flatten().map(|reset| reset.position)).unwrap_or_default()
     }
 }
@@ -70,7 +74,10 @@ pub(super) fn reset(view: &mut View<'_>, caller: &Identity) -> Verdict<ReplyBody
     // A data key dated in the future would never be replaced for its age.
     deks::begin_era(view)?;
     let (count, peak) = last.map_or((1, from), |last| (last.count.saturating_add(1), last.peak.max(from)));
-    correct_records(view, TimeResetRecord { count, position: view.next_position()?, from, to, peak, is_complete: false })
+    correct_records(
+        view,
+        TimeResetRecord { count, position: view.next_position()?, from, to, peak, is_complete: false },
+    )
 }
 
 pub(super) fn continue_reset(view: &mut View<'_>) -> Verdict<ReplyBody> {
@@ -85,9 +92,15 @@ fn correct_records(view: &mut View<'_>, reset: TimeResetRecord) -> Verdict<Reply
     let fix = Correction { reset, now: view.time };
     let mut batch = Batch { view, records: 0, bytes: 0 };
 
-    batch.correct_tokens::<key::OperatorToken>(Keyspace::OperatorToken, fix, |it| (it.token_id, &mut it.created, it.expires.as_mut()))?;
-    batch.correct_tokens::<key::JoinToken>(Keyspace::JoinToken, fix, |it| (it.token_id, &mut it.created, Some(&mut it.expires)))?;
-    batch.correct_tokens::<key::ConsumerToken>(Keyspace::ConsumerToken, fix, |it| (it.token_id, &mut it.created, it.expires.as_mut()))?;
+    batch.correct_tokens::<key::OperatorToken>(Keyspace::OperatorToken, fix, |it| {
+        (it.token_id, &mut it.created, it.expires.as_mut())
+    })?;
+    batch.correct_tokens::<key::JoinToken>(Keyspace::JoinToken, fix, |it| {
+        (it.token_id, &mut it.created, Some(&mut it.expires))
+    })?;
+    batch.correct_tokens::<key::ConsumerToken>(Keyspace::ConsumerToken, fix, |it| {
+        (it.token_id, &mut it.created, it.expires.as_mut())
+    })?;
     batch.edit::<key::ReadGrant>(Keyspace::ReadGrant, |grant| {
         grant.expires.iter_mut().filter(|_| grant.created > fix.now).for_each(|end| fix.shift(end));
         fix.clamp([&mut grant.created]);
@@ -101,16 +114,24 @@ fn correct_records(view: &mut View<'_>, reset: TimeResetRecord) -> Verdict<Reply
     batch.edit::<key::RuleLogins>(Keyspace::RuleLogins, |it| fix.clamp([&mut it.minute_began]))?;
     batch.edit::<key::KekEpoch>(Keyspace::KekEpoch, |it| fix.clamp([&mut it.created]))?;
     batch.edit::<key::KekRotation>(Keyspace::KekRotation, |it| fix.clamp([&mut it.began]))?;
-    batch.edit::<key::ReplacedKeys>(Keyspace::ReplacedKeys, |it| fix.clamp(it.old_key_seen.iter_mut().chain([&mut it.at])))?;
+    batch.edit::<key::ReplacedKeys>(Keyspace::ReplacedKeys, |it| {
+        fix.clamp(it.old_key_seen.iter_mut().chain([&mut it.at]))
+    })?;
     batch.edit::<key::Reseal>(Keyspace::Reseal, |it| fix.clamp(it.ended.iter_mut().chain([&mut it.began])))?;
-    batch.edit::<key::Departures>(Keyspace::Departures, |it| fix.clamp(it.replaced.iter_mut().chain([&mut it.first])))?;
+    batch
+        .edit::<key::Departures>(Keyspace::Departures, |it| fix.clamp(it.replaced.iter_mut().chain([&mut it.first])))?;
     batch.edit::<key::LastRevoked>(Keyspace::LastRevoked, |it| fix.clamp([&mut it.until]))?;
     batch.edit::<key::LastBackup>(Keyspace::LastBackup, |it| fix.clamp([&mut it.saved]))?;
     batch.edit::<key::Rollout>(Keyspace::Rollout, |it| fix.clamp([&mut it.began, &mut it.stage_began]))?;
-    batch.edit::<key::WorkerServing>(Keyspace::WorkerServing, |it| fix.clamp(it.replaced.iter_mut().map(|version| &mut version.since)))?;
+    batch.edit::<key::WorkerServing>(Keyspace::WorkerServing, |it| {
+        fix.clamp(it.replaced.iter_mut().map(|version| &mut version.since))
+    })?;
     batch.edit::<key::Rotator>(Keyspace::Rotator, |it| {
         let of_users = it.users.iter_mut().flat_map(|user| {
-            user.old_since.iter_mut().chain(user.lost_holders.iter_mut().map(|lost| &mut lost.at)).chain([&mut user.created])
+            user.old_since
+                .iter_mut()
+                .chain(user.lost_holders.iter_mut().map(|lost| &mut lost.at))
+                .chain([&mut user.created])
         });
         fix.clamp(of_users.chain([&mut it.retry_at]))
     })?;
@@ -138,7 +159,13 @@ impl Correction {
     }
 
     fn clamp_secret(self, secret: &mut SecretRecord) {
-        self.clamp(secret.versions.iter_mut().map(|version| &mut version.created).chain([&mut secret.created, &mut secret.modified]));
+        self.clamp(
+            secret
+                .versions
+                .iter_mut()
+                .map(|version| &mut version.created)
+                .chain([&mut secret.created, &mut secret.modified]),
+        );
     }
 
     /// Moves a deadline so that it keeps the time that it had left.

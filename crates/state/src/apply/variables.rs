@@ -2,7 +2,8 @@
 //!
 //! **Invariants**
 //! 1. Only the command that creates a secret can mark it as plain, and the mark lasts as long as any of its values.
-//! 2. Every later value must be declared plain too. Otherwise somebody could recreate a secret as a variable, and read a job's next write.
+//! 2. Every later value must be declared plain too. Otherwise somebody could recreate a secret as a variable, and read
+//!    a job's next write.
 
 use types::{SecretId, SecretName};
 

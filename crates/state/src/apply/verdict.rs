@@ -4,13 +4,16 @@ use types::{FeatureLevel, LogIndex};
 
 use crate::{RecordError, Rejection};
 
-/// The reason why this node cannot continue. It must stop before it applies the command, and must neither answer callers nor
-/// serve its state as the newest one.
+/// The reason why this node cannot continue. It must stop before it applies the command, and must neither answer
+/// callers nor serve its state as the newest one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Halt {
     #[error("applying index {index}: index {applied} was already applied; the log does not match the state")]
     Order { index: LogIndex, applied: LogIndex },
-    #[error("applying index {index}: it needs feature level {level}, but this node supports up to {known}: upgrade this node")]
+    #[error(
+        "applying index {index}: it needs feature level {level}, but this node supports up to {known}: upgrade \
+         this node"
+    )]
     Level {
         index: LogIndex,
         level: FeatureLevel,

@@ -1,11 +1,12 @@
-//! The state as a command's handler sees it: the state before the command, with everything on top that the handler has written.
+//! The state as a command's handler sees it: the state before the command, with everything on top that the handler has
+//! written.
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use types::{
-    AccountId, FeatureLevel, LogIndex, NodeId, Position, PrincipalName, ScopeSet, SecretId, StoreId, TokenId, UnixMillis, mutation,
-    mutation::Mutation,
+    AccountId, FeatureLevel, LogIndex, NodeId, Position, PrincipalName, ScopeSet, SecretId, StoreId, TokenId,
+    UnixMillis, mutation, mutation::Mutation,
 };
 
 use super::{Halt, Verdict, reject};
@@ -18,7 +19,8 @@ use crate::{
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX, RECORD_BYTES_MAX},
     propagated::decode,
     record::{
-        AccountRecord, AuthorityRecord, NodeRecord, RolloutEvent, SecretRecord, SettingsRecord, StoreRecord, TotalsRecord, UsageRecord,
+        AccountRecord, AuthorityRecord, NodeRecord, RolloutEvent, SecretRecord, SettingsRecord, StoreRecord,
+        TotalsRecord, UsageRecord,
     },
 };
 
@@ -67,7 +69,11 @@ impl<'a> View<'a> {
     }
 
     /// Changes a record, which starts from its default if it does not exist yet.
-    pub(super) fn update<K: RecordKey<Record: Default>>(&mut self, key: K, change: impl FnOnce(&mut K::Record)) -> Result<(), Halt> {
+    pub(super) fn update<K: RecordKey<Record: Default>>(
+        &mut self,
+        key: K,
+        change: impl FnOnce(&mut K::Record),
+    ) -> Result<(), Halt> {
         let mut record = self.read(key.clone())?.unwrap_or_default();
         change(&mut record);
         self.put(key, &record);
@@ -86,8 +92,10 @@ impl<'a> View<'a> {
     /// Returns whether a prefix has any records. It must be a prefix of records that only control nodes hold.
     pub(super) fn any(&self, prefix: &Prefix) -> bool {
         let start = (Bound::Included(prefix.as_bytes()), Bound::Unbounded);
-        let mut written = self.overlay.range::<[u8], _>(start).take_while(|(key, _)| key.as_bytes().starts_with(prefix.as_bytes()));
-        written.any(|(_, value)| value.is_some()) || self.state.scan_control(prefix).any(|(key, _)| !self.overlay.contains_key(key))
+        let mut written =
+            self.overlay.range::<[u8], _>(start).take_while(|(key, _)| key.as_bytes().starts_with(prefix.as_bytes()));
+        written.any(|(_, value)| value.is_some())
+            || self.state.scan_control(prefix).any(|(key, _)| !self.overlay.contains_key(key))
     }
 
     pub(super) fn discard(&mut self) {
@@ -155,7 +163,11 @@ impl<'a> View<'a> {
     }
 
     /// Changes a count. There is no record for a count of zero.
-    pub(super) fn change_count(&mut self, key: impl RecordKey<Record = u64>, change: impl FnOnce(u64) -> Option<u64>) -> Result<(), Halt> {
+    pub(super) fn change_count(
+        &mut self,
+        key: impl RecordKey<Record = u64>,
+        change: impl FnOnce(u64) -> Option<u64>,
+    ) -> Result<(), Halt> {
         let count = self.read(key.clone())?.unwrap_or(0_u64);
         match change(count).ok_or(Halt::Broken { what: "a counter is out of range" })? {
             0 => self.delete(key),
@@ -195,8 +207,11 @@ impl<'a> View<'a> {
         }
         let head = self.state.head();
         let position = self.next_position()?;
-        let position =
-            if mutation::is_on(Mutation::RevisionReused) && position.revision.get().is_multiple_of(16) { head.position } else { position };
+        let position = if mutation::is_on(Mutation::RevisionReused) && position.revision.get().is_multiple_of(16) {
+            head.position
+        } else {
+            position
+        };
         let set = ChangeSet::new(head.chain, position, self.time, head.hash, changes);
         if set.encoded().len() > CHANGE_SET_BYTES_MAX {
             return reject(Reason::ChangesTooLarge { bytes: set.encoded().len(), max: CHANGE_SET_BYTES_MAX });

@@ -1,11 +1,12 @@
 //! Decides which versions of a worker answer requests, and which may read secrets.
 //!
-//! Each running version has an identity of its own: the consumer `worker/NAME.VERSION`, with a binding for each of its secrets. So a lookup by a
-//! worker is judged like any other, two running versions can read different secrets under one name, and a version that no longer runs reads
-//! nothing.
+//! Each running version has an identity of its own: the consumer `worker/NAME.VERSION`, with a binding for each of its
+//! secrets. So a lookup by a worker is judged like any other, two running versions can read different secrets under one
+//! name, and a version that no longer runs reads nothing.
 //!
-//! A replaced version keeps its identity for a while, because it answers until its successor listens. Below feature level 8, that lasts
-//! until the next deployment. Since then the leader retires it, when runners have reported that they do not need it.
+//! A replaced version keeps its identity for a while, because it answers until its successor listens. Below feature
+//! level 8, that lasts until the next deployment. Since then the leader retires it, when runners have reported that
+//! they do not need it.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +24,12 @@ use crate::{
 };
 
 /// Decides which versions answer requests from now on.
-pub(super) fn deploy(view: &mut View<'_>, identity: &Identity, at: WorkerRef<'_>, new: &NewDeployment) -> Verdict<ReplyBody> {
+pub(super) fn deploy(
+    view: &mut View<'_>,
+    identity: &Identity,
+    at: WorkerRef<'_>,
+    new: &NewDeployment,
+) -> Verdict<ReplyBody> {
     let mut record = at.find(view)?;
     if record.deployments.first().is_some_and(|newest| newest.id == new.id) {
         return restore_identities(view, identity, at, new);
@@ -32,8 +38,13 @@ pub(super) fn deploy(view: &mut View<'_>, identity: &Identity, at: WorkerRef<'_>
     let served = at.serving(view, &record)?;
     let answered = record.deployed().collect::<Vec<_>>();
     let ran = record.running(&served);
-    let deployment =
-        Deployment { id: new.id, created: view.time, author: author(identity)?, message: new.message.clone(), shares: new.shares.clone() };
+    let deployment = Deployment {
+        id: new.id,
+        created: view.time,
+        author: author(identity)?,
+        message: new.message.clone(),
+        shares: new.shares.clone(),
+    };
     record.deployments.insert(0, deployment);
     record.deployments.truncate(WORKER_DEPLOYMENTS_KEPT);
     let serving = if view.level()? >= LEVEL {
@@ -57,8 +68,14 @@ pub(super) fn deploy(view: &mut View<'_>, identity: &Identity, at: WorkerRef<'_>
     restore_identities(view, identity, at, new)
 }
 
-/// Somebody may have deleted the identity of a version by hand. Since level 8, deploying the version again brings it back.
-fn restore_identities(view: &mut View<'_>, identity: &Identity, at: WorkerRef<'_>, new: &NewDeployment) -> Verdict<ReplyBody> {
+/// Somebody may have deleted the identity of a version by hand. Since level 8, deploying the version again brings it
+/// back.
+fn restore_identities(
+    view: &mut View<'_>,
+    identity: &Identity,
+    at: WorkerRef<'_>,
+    new: &NewDeployment,
+) -> Verdict<ReplyBody> {
     for share in &new.shares {
         if view.level()? >= LEVEL && !has_identity(view, at, share.version) {
             give_identity(view, identity, at, share.version)?;
@@ -67,7 +84,8 @@ fn restore_identities(view: &mut View<'_>, identity: &Identity, at: WorkerRef<'_
     Ok(ReplyBody::WorkerDeployed)
 }
 
-/// Deploys, unless that would undo a change of own secrets. Only an older version can do that, because a newer one builds on the change.
+/// Deploys, unless that would undo a change of own secrets. Only an older version can do that, because a newer one
+/// builds on the change.
 pub(super) fn deploy_keeping_secrets(
     view: &mut View<'_>,
     identity: &Identity,
@@ -101,14 +119,19 @@ fn check_shares(new: &NewDeployment) -> Verdict<()> {
     if sum != 10_000 {
         return reject(Reason::SharesNotWhole);
     }
-    if new.shares.iter().enumerate().any(|(place, share)| new.shares[..place].iter().any(|before| before.version == share.version)) {
+    if new
+        .shares
+        .iter()
+        .enumerate()
+        .any(|(place, share)| new.shares[..place].iter().any(|before| before.version == share.version))
+    {
         return reject(Reason::VersionNamedTwice);
     }
     Ok(())
 }
 
-/// Moves the versions that have `answered` to the replaced ones. If these become too many, some go. The oldest stays longest, because it
-/// is the last one that is known to start.
+/// Moves the versions that have `answered` to the replaced ones. If these become too many, some go. The oldest stays
+/// longest, because it is the last one that is known to start.
 fn replace_versions(
     view: &View<'_>,
     at: WorkerRef<'_>,
@@ -116,13 +139,17 @@ fn replace_versions(
     answered: &[WorkerVersionId],
     new: &NewDeployment,
 ) -> Verdict<WorkerServingRecord> {
-    let just_replaced = answered.iter().map(|version| ReplacedVersion { version: *version, since: view.time, stands_in: false });
+    let just_replaced =
+        answered.iter().map(|version| ReplacedVersion { version: *version, since: view.time, stands_in: false });
     let mut weighed = Vec::new();
-    for replaced in just_replaced.chain(served.replaced).filter(|old| new.shares.iter().all(|share| share.version != old.version)) {
+    for replaced in
+        just_replaced.chain(served.replaced).filter(|old| new.shares.iter().all(|share| share.version != old.version))
+    {
         let content = find_version(view, at, replaced.version)?.content;
         weighed.push((replaced, content.bindings.iter().filter(|binding| binding.target.secret().is_some()).count()));
     }
-    while weighed.len() > WORKER_REPLACED_MAX || weighed.iter().map(|(_, bindings)| bindings).sum::<usize>() > WORKER_REPLACED_BINDINGS_MAX
+    while weighed.len() > WORKER_REPLACED_MAX
+        || weighed.iter().map(|(_, bindings)| bindings).sum::<usize>() > WORKER_REPLACED_BINDINGS_MAX
     {
         let before_oldest = weighed.len().saturating_sub(1);
         let idle = weighed[..before_oldest].iter().rposition(|(replaced, _)| !replaced.stands_in);
@@ -131,8 +158,8 @@ fn replace_versions(
     Ok(WorkerServingRecord { replaced: weighed.into_iter().map(|(replaced, _)| replaced).collect(), ..served })
 }
 
-/// Notes which replaced versions still answer at some runner, and ends the `retired` ones. The leader may have decided this before a
-/// rollback and another deployment, so a version whose drain is not over stays.
+/// Notes which replaced versions still answer at some runner, and ends the `retired` ones. The leader may have decided
+/// this before a rollback and another deployment, so a version whose drain is not over stays.
 pub(super) fn retire(
     view: &mut View<'_>,
     at: WorkerRef<'_>,

@@ -1,5 +1,5 @@
-//! Adds versions of workers. Since feature level 8, one command stores the values of own secrets, adds the version and deploys it. So a
-//! rejection at any of these steps leaves nothing behind.
+//! Adds versions of workers. Since feature level 8, one command stores the values of own secrets, adds the version and
+//! deploys it. So a rejection at any of these steps leaves nothing behind.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,8 @@ use crate::{
     Keyspace, NewDeployment, Prefix, Reason, ReplyBody, TypedKey, WorkerUpload,
     limits::{OWN_SECRET_BYTES_MAX, WORKER_BINDINGS_MAX, WORKER_MODULES_MAX, WORKERS_PER_ACCOUNT_MAX},
     record::{
-        BoundTo, VersionShare, WorkerContent, WorkerLimitsRecord, WorkerRecord, WorkerTarget, WorkerUsageRecord, WorkerVersionRecord,
+        BoundTo, VersionShare, WorkerContent, WorkerLimitsRecord, WorkerRecord, WorkerTarget, WorkerUsageRecord,
+        WorkerVersionRecord,
     },
 };
 
@@ -34,7 +35,12 @@ pub(super) fn upload(
 }
 
 /// Adds a version that builds on the newest one, and deploys it if the upload asks for that.
-pub(super) fn change(view: &mut View<'_>, identity: &Identity, at: WorkerRef<'_>, upload: &WorkerUpload) -> Verdict<ReplyBody> {
+pub(super) fn change(
+    view: &mut View<'_>,
+    identity: &Identity,
+    at: WorkerRef<'_>,
+    upload: &WorkerUpload,
+) -> Verdict<ReplyBody> {
     view.account(at.account)?;
     let newest = view.state.newest_worker_version(at.account, at.worker)?;
     let mut content = upload.build_on(newest.as_ref().map(|(_, newest)| &newest.content))?;
@@ -50,14 +56,21 @@ pub(super) fn change(view: &mut View<'_>, identity: &Identity, at: WorkerRef<'_>
         // If this version answers alone already, its deployment stays.
         let record = at.find(view)?;
         let id = record.deployments.first().filter(|_| record.deployed().eq([version])).map_or(id, |newest| newest.id);
-        let alone = NewDeployment { id, message: String::new(), shares: vec![VersionShare { version, basis_points: 10_000 }] };
+        let alone =
+            NewDeployment { id, message: String::new(), shares: vec![VersionShare { version, basis_points: 10_000 }] };
         worker_deployments::deploy(view, identity, at, &alone)?;
     }
     Ok(ReplyBody::WorkerChanged { version, number })
 }
 
 /// Stores a version as the newest one, and returns its number.
-fn add_version(view: &mut View<'_>, identity: &Identity, at: WorkerRef<'_>, id: WorkerVersionId, content: WorkerContent) -> Verdict<u32> {
+fn add_version(
+    view: &mut View<'_>,
+    identity: &Identity,
+    at: WorkerRef<'_>,
+    id: WorkerVersionId,
+    content: WorkerContent,
+) -> Verdict<u32> {
     let limits = view.state.worker_limits(at.account)?;
     check_content(&content, &limits)?;
     check_secrets(view, at, &content)?;
@@ -66,7 +79,8 @@ fn add_version(view: &mut View<'_>, identity: &Identity, at: WorkerRef<'_>, id: 
         None => new_record(view, at)?,
     };
     record.newest += 1;
-    let uploaded = WorkerVersionRecord { number: record.newest, created: view.time, author: author(identity)?, content };
+    let uploaded =
+        WorkerVersionRecord { number: record.newest, created: view.time, author: author(identity)?, content };
     let (mut kept, dropped) = drop_old_versions(view, at, &mut record, limits.versions)?;
     view.put(at.version_key(id), &uploaded);
     view.put(at.key(), &record);
@@ -126,7 +140,9 @@ pub(super) fn binding_name(name: &str) -> Verdict<BindingName> {
         reject(match error {
             NameError::Empty { .. } => Reason::BindingNameEmpty,
             NameError::TooLong { got, max, .. } => Reason::BindingNameTooLong { binding, bytes: got, max },
-            NameError::Character { found, place, .. } => Reason::BindingNameInvalid { binding, character: format!("{found:?}"), place },
+            NameError::Character { found, place, .. } => {
+                Reason::BindingNameInvalid { binding, character: format!("{found:?}"), place }
+            }
         })
     })
 }
@@ -159,14 +175,20 @@ pub(super) fn check_secrets_exist(view: &View<'_>, content: &WorkerContent) -> V
     Ok(())
 }
 
-/// Makes room for one more version, and returns the versions that stay and those that go. Running versions stay. A deployment is removed
-/// as soon as one of its versions is.
-fn drop_old_versions(view: &mut View<'_>, at: WorkerRef<'_>, record: &mut WorkerRecord, most: u32) -> Verdict<(Versions, Versions)> {
+/// Makes room for one more version, and returns the versions that stay and those that go. Running versions stay. A
+/// deployment is removed as soon as one of its versions is.
+fn drop_old_versions(
+    view: &mut View<'_>,
+    at: WorkerRef<'_>,
+    record: &mut WorkerRecord,
+    most: u32,
+) -> Verdict<(Versions, Versions)> {
     let mut kept = view.state.worker_versions(at.account, at.worker)?;
     kept.sort_by_key(|(_, stored)| stored.number);
     let running = record.running(&at.serving(view, record)?);
     let excess = (kept.len() + 1).saturating_sub(most as usize);
-    let old: Vec<_> = kept.iter().map(|(version, _)| *version).filter(|version| !running.contains(version)).take(excess).collect();
+    let old: Vec<_> =
+        kept.iter().map(|(version, _)| *version).filter(|version| !running.contains(version)).take(excess).collect();
     for version in &old {
         view.delete(at.version_key(*version));
     }
@@ -174,12 +196,15 @@ fn drop_old_versions(view: &mut View<'_>, at: WorkerRef<'_>, record: &mut Worker
     Ok(kept.into_iter().partition(|(version, _)| !old.contains(version)))
 }
 
-/// Counts the bytes that the kept versions of a worker hold, if the account has room. A worker that does not grow always has room.
+/// Counts the bytes that the kept versions of a worker hold, if the account has room. A worker that does not grow
+/// always has room.
 fn reserve_bytes(view: &mut View<'_>, at: WorkerRef<'_>, kept: &Versions) -> Verdict<()> {
     let before = view.read(at.usage_key())?.unwrap_or_default();
     let after = measure_usage(view, kept)?;
     let account = view.state.worker_usage(at.account)?;
-    let exceeds = |all: u64, before, after, max| Some(all.saturating_sub(before) + after).filter(|total| after > before && *total > max);
+    let exceeds = |all: u64, before, after, max| {
+        Some(all.saturating_sub(before) + after).filter(|total| after > before && *total > max)
+    };
     let max = view.state.script_quota(at.account)?;
     if let Some(bytes) = exceeds(account.script_bytes, before.script_bytes, after.script_bytes, max) {
         return reject(Reason::ScriptQuotaReached { bytes, max });
@@ -193,14 +218,17 @@ fn reserve_bytes(view: &mut View<'_>, at: WorkerRef<'_>, kept: &Versions) -> Ver
 
 /// Adds up the modules and the values that versions name. What several of them share counts once.
 fn measure_usage(view: &View<'_>, kept: &Versions) -> Result<WorkerUsageRecord, Halt> {
-    let modules: BTreeSet<_> =
-        kept.iter().flat_map(|(_, version)| &version.content.modules).map(|module| (module.hash, module.bytes)).collect();
+    let modules: BTreeSet<_> = kept
+        .iter()
+        .flat_map(|(_, version)| &version.content.modules)
+        .map(|module| (module.hash, module.bytes))
+        .collect();
     let script_bytes = modules.into_iter().map(|(_, bytes)| bytes).sum();
     Ok(WorkerUsageRecord { script_bytes, secret_bytes: own_secrets::measure_values(view, kept)?, returned_to: None })
 }
 
-/// Brings the workers of older levels up to level 8: they get their own secrets, and their bytes are counted. No limit rejects anything
-/// here, and edges see no change.
+/// Brings the workers of older levels up to level 8: they get their own secrets, and their bytes are counted. No limit
+/// rejects anything here, and edges see no change.
 pub(super) fn migrate_workers(view: &mut View<'_>) -> Result<(), Halt> {
     for key in view.state.keys(&Prefix::keyspace(Keyspace::Worker)) {
         let TypedKey::Worker { account, worker } = key else { continue };

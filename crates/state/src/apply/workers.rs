@@ -1,5 +1,5 @@
-//! Workers as a whole: their labels, routes and limits, and their deletion. `worker_uploads.rs` adds versions, `worker_deployments.rs`
-//! decides which of them run, and `own_secrets.rs` keeps the secrets that belong to one worker.
+//! Workers as a whole: their labels, routes and limits, and their deletion. `worker_uploads.rs` adds versions,
+//! `worker_deployments.rs` decides which of them run, and `own_secrets.rs` keeps the secrets that belong to one worker.
 
 use types::{AccountId, FeatureLevel, PrincipalName, RoutePattern, WorkerName, WorkerVersionId};
 
@@ -85,7 +85,12 @@ pub(super) fn configure(view: &mut View<'_>, at: WorkerRef<'_>, change: &WorkerE
 }
 
 /// Changes labels and routes. `None` leaves a field as it is.
-pub(super) fn edit(view: &mut View<'_>, at: WorkerRef<'_>, tags: Option<&Vec<String>>, routes: Option<&Vec<String>>) -> Verdict<ReplyBody> {
+pub(super) fn edit(
+    view: &mut View<'_>,
+    at: WorkerRef<'_>,
+    tags: Option<&Vec<String>>,
+    routes: Option<&Vec<String>>,
+) -> Verdict<ReplyBody> {
     let mut record = at.find(view)?;
     let is_too_long = |list: Option<&Vec<String>>| list.is_some_and(|list| list.len() > WORKER_LABELS_MAX);
     if is_too_long(tags) {
@@ -100,7 +105,9 @@ pub(super) fn edit(view: &mut View<'_>, at: WorkerRef<'_>, tags: Option<&Vec<Str
     if let Some(routes) = routes {
         // Since level 8, two spellings of one pattern are the same route.
         let compares_patterns = view.level()? >= LEVEL;
-        let parse = |route: &String| route.parse::<RoutePattern>().ok().filter(|_| compares_patterns).ok_or_else(|| route.clone());
+        let parse = |route: &String| {
+            route.parse::<RoutePattern>().ok().filter(|_| compares_patterns).ok_or_else(|| route.clone())
+        };
         let wanted: Vec<_> = routes.iter().map(|route| (route, parse(route))).collect();
         for (other, known) in view.state.workers(at.account)?.into_iter().filter(|(other, _)| other != at.worker) {
             let known: Vec<_> = known.routes.iter().map(parse).collect();

@@ -4,22 +4,24 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 use types::{
-    AccountId, AccountName, BindingName, ClusterId, Comment, ConsumerKind, ConsumerName, ConsumerRef, DekId, DeploymentId, FeatureLevel,
-    IssuerName, KekEpoch, KeyDomain, NodeId, NodeName, Position, PrincipalName, ScopeSet, SealedValue, SecretId, SecretName, SecretScopes,
-    StoreId, StoreName, TokenId, UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
+    AccountId, AccountName, BindingName, ClusterId, Comment, ConsumerKind, ConsumerName, ConsumerRef, DekId,
+    DeploymentId, FeatureLevel, IssuerName, KekEpoch, KeyDomain, NodeId, NodeName, Position, PrincipalName, ScopeSet,
+    SealedValue, SecretId, SecretName, SecretScopes, StoreId, StoreName, TokenId, UnixMillis, ValueId, Version,
+    WorkerName, WorkerVersionId,
 };
 
 use super::{
-    AccountEdit, Admission, HealthReport, KeyEdit, NewLogin, ReminderEdit, ResealCursor, ResealStep, RolloutAction, RolloutDecision,
-    SecretEdit, WorkerEdit, WorkerUpload,
+    AccountEdit, Admission, HealthReport, KeyEdit, NewLogin, ReminderEdit, ResealCursor, ResealStep, RolloutAction,
+    RolloutDecision, SecretEdit, WorkerEdit, WorkerUpload,
     rotators::{RotatorChange, RotatorStep},
 };
 use crate::{
     CallNotes, EnvelopeHolder, Grant, GrantScope, IssuerEdit, JobId, MemberRef, Permission, RuleRef,
     limits::Quota,
     record::{
-        AuthorityRecord, BoundTo, Claims, ClientSecret, DomainSet, EnvelopeRecord, IssuerKeys, IssuerSettings, MemberKey, NodeRecord,
-        NodeRole, RecoveryRecord, RolloutPlan, RuleResult, SetSignature, SettingsRecord, VersionShare, WorkerContent, WrappedDek,
+        AuthorityRecord, BoundTo, Claims, ClientSecret, DomainSet, EnvelopeRecord, IssuerKeys, IssuerSettings,
+        MemberKey, NodeRecord, NodeRole, RecoveryRecord, RolloutPlan, RuleResult, SetSignature, SettingsRecord,
+        VersionShare, WorkerContent, WrappedDek,
     },
 };
 
@@ -41,8 +43,8 @@ pub struct NewDek {
     pub id: DekId,
     /// The wrap under the domain's active epoch. Since feature level 8 there must be exactly one.
     pub wraps: Vec<WrappedDek>,
-    /// The data key that this one replaces. `apply` rejects the command if another key is current by now, so that two sealers do not
-    /// replace each other's keys.
+    /// The data key that this one replaces. `apply` rejects the command if another key is current by now, so that two
+    /// sealers do not replace each other's keys.
     pub replaces: Option<DekId>,
 }
 
@@ -69,8 +71,8 @@ pub struct CopiedSecret {
 pub struct NewValue {
     pub secret: SecretId,
     pub value: SealedInput,
-    /// The proposer found the same plaintext in this version. If it is still the current one, the secret gets no new version.
-    /// The same holds for the candidate of a rollout, if the command only repeats the write that started it.
+    /// The proposer found the same plaintext in this version. If it is still the current one, the secret gets no new
+    /// version. The same holds for the candidate of a rollout, if the command only repeats the write that started it.
     pub same_as: Option<Version>,
     /// The command is rejected if this is not the current version.
     pub expect: Option<Version>,
@@ -133,7 +135,8 @@ pub struct NewJoinToken {
     pub id: TokenId,
     /// The role of the nodes that join with it.
     pub role: NodeRole,
-    /// The name that the node gets, whatever name it asks for. It requires `uses` to be 1. With `None`, the node chooses its name.
+    /// The name that the node gets, whatever name it asks for. It requires `uses` to be 1. With `None`, the node
+    /// chooses its name.
     pub name: Option<NodeName>,
     /// The labels that the nodes get.
     pub labels: BTreeMap<String, String>,
@@ -151,8 +154,8 @@ pub struct NodeEnvelope {
     pub envelope: EnvelopeRecord,
 }
 
-/// The signer set that follows the current one. The proposer has verified the signatures. They are stored for everyone who verifies the
-/// chain of signer sets later.
+/// The signer set that follows the current one. The proposer has verified the signatures. They are stored for everyone
+/// who verifies the chain of signer sets later.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewSignerSet {
     /// One more than the version in force.
@@ -180,8 +183,8 @@ pub struct RotateAuthority {
     pub number: u32,
     /// Its certificate, and its private key encrypted for every control node in good standing and for the recovery key.
     pub authority: AuthorityRecord,
-    /// A certificate for the new authority's key, signed by the old one, in DER. With it, clients that know only the old authority can
-    /// trust the new authority too.
+    /// A certificate for the new authority's key, signed by the old one, in DER. With it, clients that know only the
+    /// old authority can trust the new authority too.
     #[serde(with = "crate::packed::vec")]
     pub crossed: Vec<u8>,
     /// The old authority stays trusted for at least this time, in log time. An operator can end this earlier.
@@ -273,7 +276,8 @@ pub struct InitCluster {
     pub recovery: Option<RecoveryRecord>,
 }
 
-/// A change of the Raft membership, or of the leader. Raft makes the change with log entries of its own, so the state holds nothing of it.
+/// A change of the Raft membership, or of the leader. Raft makes the change with log entries of its own, so the state
+/// holds nothing of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberChange {
     /// Adds a node as a learner, or changes its address.
@@ -387,8 +391,8 @@ pub struct WorkerLimitsEdit {
     pub versions: Option<u32>,
 }
 
-/// A command without its caller and time stamp. The proposer chooses all new ids. `account` must own everything else that the command
-/// names: whatever belongs to another account is answered as unknown.
+/// A command without its caller and time stamp. The proposer chooses all new ids. `account` must own everything else
+/// that the command names: whatever belongs to another account is answered as unknown.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CommandBody {
     /// Sets up an empty cluster.
@@ -397,12 +401,13 @@ pub enum CommandBody {
     CreateAccount { account: AccountId, name: AccountName },
     /// Creates a store in the account's default key domain. Its name must be free in the account.
     CreateStore { account: AccountId, store: StoreId, name: StoreName },
-    /// Deletes a store. `force` is needed if it has secrets or is bound. Since feature level 4, it can be undeleted as long as one of its
-    /// secrets can be undeleted.
+    /// Deletes a store. `force` is needed if it has secrets or is bound. Since feature level 4, it can be undeleted as
+    /// long as one of its secrets can be undeleted.
     DeleteStore { account: AccountId, store: StoreId, force: bool },
     /// Creates all these secrets or none.
     CreateSecrets { account: AccountId, store: StoreId, items: Vec<NewSecret>, new_dek: Option<NewDek> },
-    /// Adds a value, and can change scopes and comment in the same step. The command is rejected if `expect` is not the current version.
+    /// Adds a value, and can change scopes and comment in the same step. The command is rejected if `expect` is not the
+    /// current version.
     SetValue {
         account: AccountId,
         store: StoreId,
@@ -414,11 +419,19 @@ pub enum CommandBody {
         comment: Option<Comment>,
         new_dek: Option<NewDek>,
     },
-    /// Changes scopes or comment. `None` leaves a field as it is. From feature level 8 on, nodes propose `ChangeSecret` instead.
-    EditSecret { account: AccountId, store: StoreId, secret: SecretId, scopes: Option<SecretScopes>, comment: Option<Comment> },
+    /// Changes scopes or comment. `None` leaves a field as it is. From feature level 8 on, nodes propose `ChangeSecret`
+    /// instead.
+    EditSecret {
+        account: AccountId,
+        store: StoreId,
+        secret: SecretId,
+        scopes: Option<SecretScopes>,
+        comment: Option<Comment>,
+    },
     /// Deletes all these secrets or none. `force` is needed if one is bound.
     DeleteSecrets { account: AccountId, store: StoreId, secrets: Vec<SecretId>, force: bool },
-    /// Creates a secret with a value of another secret. The proposer has opened `source_version` of `source` and sealed it again.
+    /// Creates a secret with a value of another secret. The proposer has opened `source_version` of `source` and sealed
+    /// it again.
     DuplicateSecret {
         account: AccountId,
         store: StoreId,
@@ -427,10 +440,18 @@ pub enum CommandBody {
         item: NewSecret,
         new_dek: Option<NewDek>,
     },
-    /// Changes which version is current, previous or candidate. The command is rejected if `expect` is not the current version.
+    /// Changes which version is current, previous or candidate. The command is rejected if `expect` is not the current
+    /// version.
     MovePointer { account: AccountId, store: StoreId, secret: SecretId, to: PointerMove, expect: Option<Version> },
     /// Replaces the sealed value of a version with the same plaintext, sealed under the current data key.
-    ResealValue { account: AccountId, store: StoreId, secret: SecretId, version: Version, replaces: ValueId, value: SealedInput },
+    ResealValue {
+        account: AccountId,
+        store: StoreId,
+        secret: SecretId,
+        version: Version,
+        replaces: ValueId,
+        value: SealedInput,
+    },
     /// Creates a consumer, which has no tokens or bindings yet.
     CreateConsumer { consumer: ConsumerRef },
     /// Deletes a consumer with its tokens and bindings.
@@ -452,7 +473,8 @@ pub enum CommandBody {
     Bind { consumer: ConsumerRef, name: BindingName, store: StoreId, target: BoundTo, replace: bool },
     /// Removes a binding. The secret or store behind it stays.
     Unbind { consumer: ConsumerRef, name: BindingName },
-    /// Makes a data key the current one. With `grace`, the old key is still accepted for [`DEK_GRACE`](crate::limits::DEK_GRACE).
+    /// Makes a data key the current one. With `grace`, the old key is still accepted for
+    /// [`DEK_GRACE`](crate::limits::DEK_GRACE).
     MintDek { account: AccountId, dek: NewDek, grace: bool },
     /// Wraps data keys again, under the active epochs.
     RewrapDeks { items: Vec<Rewrap> },
@@ -460,21 +482,28 @@ pub enum CommandBody {
     KekEpoch { domain: KeyDomain, epoch: KekEpoch, step: KekStep },
     /// Registers a node without a join token. Nodes that join by themselves use [`CommandBody::EnrolNode`].
     RegisterNode { node: NewNode },
-    /// Revokes a node. Its envelopes are deleted, and no current data key may seal anything more. `epochs` must bring a new epoch for each
-    /// domain whose active epoch the node could open. `signer_set` must be the set without the node, if the node is a signer.
-    /// A node that has left can still be revoked.
+    /// Revokes a node. Its envelopes are deleted, and no current data key may seal anything more. `epochs` must bring a
+    /// new epoch for each domain whose active epoch the node could open. `signer_set` must be the set without the node,
+    /// if the node is a signer. A node that has left can still be revoked.
     RevokeNode { node: NodeId, epochs: Vec<NewEpoch>, signer_set: Option<NewSignerSet> },
     /// Adopts the next signer set.
     SetSignerSet { set: NewSignerSet },
     /// Creates an operator's token. `hash` is the SHA-256 of the token.
-    CreateOperatorToken { token: TokenId, hash: [u8; 32], name: PrincipalName, grants: Vec<Grant>, expires: Option<UnixMillis> },
+    CreateOperatorToken {
+        token: TokenId,
+        hash: [u8; 32],
+        name: PrincipalName,
+        grants: Vec<Grant>,
+        expires: Option<UnixMillis>,
+    },
     /// Revokes an operator's token at once.
     RevokeOperatorToken { token: TokenId },
-    /// Sets an account's whole quota; `None` returns to the cluster's default. Nodes propose this only below feature level 2, where
-    /// [`CommandBody::EditQuota`] does not exist.
+    /// Sets an account's whole quota; `None` returns to the cluster's default. Nodes propose this only below feature
+    /// level 2, where [`CommandBody::EditQuota`] does not exist.
     SetQuota { account: AccountId, quota: Option<Quota> },
-    /// Raises the feature level by one. Every control node in good standing must have reported that it knows the new level. The proposer
-    /// has checked the connected edges, because the state does not know them. An edge that does not know the level stops following.
+    /// Raises the feature level by one. Every control node in good standing must have reported that it knows the new
+    /// level. The proposer has checked the connected edges, because the state does not know them. An edge that does not
+    /// know the level stops following.
     RaiseFeatureLevel { to: FeatureLevel },
     /// Moves log time forward.
     Tick,
@@ -486,15 +515,18 @@ pub enum CommandBody {
     RevokeJoinToken { token: TokenId },
     /// Uses a join token to register a node, and gives the node its keys.
     EnrolNode(Box<EnrolNode>),
-    /// Updates what a node reports about itself when it starts: its address, and the highest feature level that it supports.
+    /// Updates what a node reports about itself when it starts: its address, and the highest feature level that it
+    /// supports.
     UpdateNode { node: NodeId, address: Option<String>, feature_level: FeatureLevel },
     /// Changes an account's quota. `None` leaves a limit as it is when the command is applied. Since feature level 2.
     EditQuota { account: AccountId, stores: Option<u32>, secrets: Option<u32>, value_bytes: Option<u32> },
-    /// Replaces the certificate authority. The old one stays trusted for a while. All join tokens are revoked, because they pin the old
-    /// authority. A node may propose this on its own only after a node was revoked that had the authority's key.
+    /// Replaces the certificate authority. The old one stays trusted for a while. All join tokens are revoked, because
+    /// they pin the old authority. A node may propose this on its own only after a node was revoked that had the
+    /// authority's key.
     RotateAuthority(Box<RotateAuthority>),
-    /// Ends the trust in former authorities. `number` must be the issuing one. An operator drops all former ones, and needs `force` while
-    /// some nodes have no certificate by the new authority. A node drops only those whose time is over.
+    /// Ends the trust in former authorities. `number` must be the issuing one. An operator drops all former ones, and
+    /// needs `force` while some nodes have no certificate by the new authority. A node drops only those whose time is
+    /// over.
     FinishAuthority { number: u32, force: bool },
     /// Records which authority issued a node's certificate.
     NoteCertificate { node: NodeId, authority: u32 },
@@ -508,8 +540,8 @@ pub enum CommandBody {
     GrantRole { member: MemberRef, grant: Grant },
     /// Takes a role from a member, and so from all its tokens at once.
     RevokeRole { member: MemberRef, grant: Grant },
-    /// Creates an operator's token with a permission. `hash` is the SHA-256 of the token. `reach` restricts the token to these places; if
-    /// it is empty, nothing is restricted.
+    /// Creates an operator's token with a permission. `hash` is the SHA-256 of the token. `reach` restricts the token
+    /// to these places; if it is empty, nothing is restricted.
     CreateToken {
         token: TokenId,
         hash: [u8; 32],
@@ -518,17 +550,32 @@ pub enum CommandBody {
         reach: Vec<GrantScope>,
         expires: Option<UnixMillis>,
     },
-    /// Creates a token that replaces another and has the same rights. It can keep the id of the old one or have a new id. The old token
-    /// ends at once, or at `old_until` if the new one has a new id. Without `expires`, the new token expires when the old one would have.
-    RollOperatorToken { replaces: TokenId, token: TokenId, hash: [u8; 32], expires: Option<UnixMillis>, old_until: Option<UnixMillis> },
-    /// Changes the limits of an account. Without an account, it changes the defaults for all accounts that have no limit of their own.
+    /// Creates a token that replaces another and has the same rights. It can keep the id of the old one or have a new
+    /// id. The old token ends at once, or at `old_until` if the new one has a new id. Without `expires`, the new token
+    /// expires when the old one would have.
+    RollOperatorToken {
+        replaces: TokenId,
+        token: TokenId,
+        hash: [u8; 32],
+        expires: Option<UnixMillis>,
+        old_until: Option<UnixMillis>,
+    },
+    /// Changes the limits of an account. Without an account, it changes the defaults for all accounts that have no
+    /// limit of their own.
     EditLimits { account: Option<AccountId>, edit: LimitsEdit },
     /// Undeletes a secret with its id, versions and pointers. Its name must be free.
     Undelete { account: AccountId, store: StoreId, secret: SecretId },
-    /// Destroys a deleted secret for good. With `version`, it destroys one version of an existing secret, but never the current one.
+    /// Destroys a deleted secret for good. With `version`, it destroys one version of an existing secret, but never the
+    /// current one.
     Destroy { account: AccountId, store: StoreId, secret: SecretId, version: Option<Version> },
     /// Creates all these secrets or none, each with its reminder.
-    CreateWithReminders { account: AccountId, store: StoreId, items: Vec<NewSecret>, new_dek: Option<NewDek>, reminders: Vec<Reminder> },
+    CreateWithReminders {
+        account: AccountId,
+        store: StoreId,
+        items: Vec<NewSecret>,
+        new_dek: Option<NewDek>,
+        reminders: Vec<Reminder>,
+    },
     /// Does the same as `EditSecret`, and changes the reminder.
     EditWithReminder {
         account: AccountId,
@@ -538,23 +585,26 @@ pub enum CommandBody {
         comment: Option<Comment>,
         reminder: ReminderEdit,
     },
-    /// Writes a note of calls to the audit log. Such calls produced no command of their own. The command changes nothing else.
+    /// Writes a note of calls to the audit log. Such calls produced no command of their own. The command changes
+    /// nothing else.
     NoteCalls(Box<CallNotes>),
-    /// Revokes a control node like [`CommandBody::RevokeNode`], but keeps the certificate authority, whose key the node could open. The
-    /// operator asserts that the node's disk is lost and that nobody has it.
+    /// Revokes a control node like [`CommandBody::RevokeNode`], but keeps the certificate authority, whose key the node
+    /// could open. The operator asserts that the node's disk is lost and that nobody has it.
     RevokeLostNode { node: NodeId, epochs: Vec<NewEpoch>, signer_set: Option<NewSignerSet> },
-    /// Undeletes a store with its id. Its secrets stay deleted until each is undeleted. The store's name must be free, or `name` must give
-    /// a free one. Since feature level 4.
+    /// Undeletes a store with its id. Its secrets stay deleted until each is undeleted. The store's name must be free,
+    /// or `name` must give a free one. Since feature level 4.
     UndeleteStore { account: AccountId, store: StoreId, name: Option<StoreName> },
-    /// Changes the scopes of a store. Secrets without scopes of their own follow. Since feature level 5, like the next command.
+    /// Changes the scopes of a store. Secrets without scopes of their own follow. Since feature level 5, like the next
+    /// command.
     EditStore { account: AccountId, store: StoreId, scopes: ScopeSet },
-    /// Creates a Super Administrator's token for the holder of the recovery key. A control node proposes this after it has verified the
-    /// signature of the recovery key.
+    /// Creates a Super Administrator's token for the holder of the recovery key. A control node proposes this after it
+    /// has verified the signature of the recovery key.
     RecoverAccess { token: TokenId, hash: [u8; 32], expires: UnixMillis },
-    /// Records which consumers have read which secrets, as reported by the nodes that serve lookups. Nobody manages these records, so a
-    /// successful report is not in the audit log. Since feature level 6.
+    /// Records which consumers have read which secrets, as reported by the nodes that serve lookups. Nobody manages
+    /// these records, so a successful report is not in the audit log. Since feature level 6.
     NoteReads { reads: Vec<ReportedRead> },
-    /// Adds a version to a worker. Creates the worker if this is its first version. Since feature level 7, like the commands below.
+    /// Adds a version to a worker. Creates the worker if this is its first version. Since feature level 7, like the
+    /// commands below.
     UploadWorker { account: AccountId, worker: WorkerName, version: WorkerVersionId, content: Box<WorkerContent> },
     /// Decides which versions of a worker answer requests.
     DeployWorker { account: AccountId, worker: WorkerName, deployment: NewDeployment },
@@ -565,7 +615,13 @@ pub enum CommandBody {
     /// Changes the limits of an account for workers.
     EditWorkerLimits { account: AccountId, edit: WorkerLimitsEdit },
     /// Gives secrets new values and creates others, all in one change set or not at all. Since feature level 8.
-    SetValues { account: AccountId, store: StoreId, values: Vec<NewValue>, create: Vec<NewSecret>, new_dek: Option<NewDek> },
+    SetValues {
+        account: AccountId,
+        store: StoreId,
+        values: Vec<NewValue>,
+        create: Vec<NewSecret>,
+        new_dek: Option<NewDek>,
+    },
     /// Adds a version of a worker that builds on its newest one. It may set own secrets, and deploy the version.
     ChangeWorker { account: AccountId, worker: WorkerName, upload: Box<WorkerUpload> },
     /// Does the same as `DeployWorker`, but is rejected if it would undo a change of own secrets.
@@ -573,7 +629,12 @@ pub enum CommandBody {
     /// Changes how a worker is labelled and reached.
     ConfigureWorker { account: AccountId, worker: WorkerName, edit: WorkerEdit },
     /// Takes the identity from replaced versions of a worker, and notes which others still answer at some runner.
-    RetireWorkerVersions { account: AccountId, worker: WorkerName, retired: Vec<WorkerVersionId>, standing_in: Vec<WorkerVersionId> },
+    RetireWorkerVersions {
+        account: AccountId,
+        worker: WorkerName,
+        retired: Vec<WorkerVersionId>,
+        standing_in: Vec<WorkerVersionId>,
+    },
     /// Changes settings of an account. The edits are applied in order: all of them, or none.
     ChangeAccount { account: AccountId, edits: Vec<AccountEdit> },
     /// Edits a secret's metadata. The edits are applied in order: all of them, or none.
@@ -584,7 +645,8 @@ pub enum CommandBody {
     CreateStoreInDomain { account: AccountId, store: StoreId, name: StoreName, domain: KeyDomain },
     /// Does the same as `CreateJoinToken`, for edges that hold these key domains instead of `global`.
     CreateJoinTokenForDomains { token: NewJoinToken, hash: [u8; 32], domains: DomainSet },
-    /// Moves a store to another key domain. New values are sealed there at once, and a background job seals the others again.
+    /// Moves a store to another key domain. New values are sealed there at once, and a background job seals the others
+    /// again.
     MoveStore { account: AccountId, store: StoreId, domain: KeyDomain },
     /// Asks every node to lock its keys anew, with the keepers that its configuration names now.
     RotateRoot,
@@ -604,7 +666,8 @@ pub enum CommandBody {
     FinishReseal(ResealCursor),
     /// Deletes data keys that no value needs.
     DeleteUnusedDeks,
-    /// Records that the state at this index of the log was saved to a backup. A note that succeeds is not in the audit log.
+    /// Records that the state at this index of the log was saved to a backup. A note that succeeds is not in the audit
+    /// log.
     NoteBackup { index: types::LogIndex },
     /// Stores the SHA-256 of a code that starts one session of the caller's token.
     CreateSignInCode { code: [u8; 32] },
@@ -612,11 +675,14 @@ pub enum CommandBody {
     StartSession { code: [u8; 32], session: [u8; 32] },
     /// Ends a session of the caller's token, if it has not ended yet.
     EndSession { session: [u8; 32] },
-    /// Ends the identity of an edge or relay that is no longer needed. The leader replaces the epochs that it knows within an hour.
+    /// Ends the identity of an edge or relay that is no longer needed. The leader replaces the epochs that it knows
+    /// within an hour.
     RemoveNode { node: NodeId },
-    /// Does the same as `RemoveNode`, because the node itself has asked. The proposer has checked that it holds the registered key.
+    /// Does the same as `RemoveNode`, because the node itself has asked. The proposer has checked that it holds the
+    /// registered key.
     LeaveCluster { node: NodeId },
-    /// Deletes edges and relays from the registry that left or were revoked a day ago. Control nodes go on knowing them.
+    /// Deletes edges and relays from the registry that left or were revoked a day ago. Control nodes go on knowing
+    /// them.
     UnlistNodes { nodes: Vec<NodeId> },
     /// Does the same as `SetValues`, but follows this plan instead of the store's default.
     SetValuesByPlan {
@@ -631,13 +697,16 @@ pub enum CommandBody {
     SetDefaultPlan { account: AccountId, store: StoreId, plan: RolloutPlan },
     /// Acts on a running rollout. The note goes into the audit log.
     SteerRollout { account: AccountId, store: StoreId, rollout: Position, action: RolloutAction, note: String },
-    /// Takes the step that [`State::find_rollout_step`](crate::State::find_rollout_step) finds when the command is applied.
+    /// Takes the step that [`State::find_rollout_step`](crate::State::find_rollout_step) finds when the command is
+    /// applied.
     StepRollout { account: AccountId, rollout: Position },
-    /// Records an edge's reports about rollouts. The proposer has them from that edge itself. They are not in the audit log.
+    /// Records an edge's reports about rollouts. The proposer has them from that edge itself. They are not in the audit
+    /// log.
     RecordRolloutHealth { node: NodeId, trials: Vec<HealthReport> },
     /// Removes labels of a node, and then sets others.
     LabelNode { node: NodeId, set: BTreeMap<String, String>, remove: Vec<String> },
-    /// Adds an issuer of signed identities. With `replace`, an issuer of this name gets other keys and settings, and keeps its rules.
+    /// Adds an issuer of signed identities. With `replace`, an issuer of this name gets other keys and settings, and
+    /// keeps its rules.
     PutIssuer { issuer: IssuerName, settings: Box<IssuerSettings>, published: IssuerKeys, replace: bool },
     /// Stores the keys that a node has fetched, if the issuer's record still has the time `modified`.
     NoteIssuerKeys { issuer: IssuerName, published: IssuerKeys, modified: UnixMillis },
@@ -649,7 +718,8 @@ pub enum CommandBody {
     DeleteRule { rule: RuleRef },
     /// Stores a short-lived token of a member.
     LogIn(Box<NewLogin>),
-    /// Does the same as `EnrolNode`, for an edge that has shown the token of its pod. `enrol.token` is the hash of that token's id.
+    /// Does the same as `EnrolNode`, for an edge that has shown the token of its pod. `enrol.token` is the hash of that
+    /// token's id.
     AdmitEdge { admission: Box<Admission>, enrol: Box<EnrolNode> },
     /// Moves log time back to the time on which the voters' clocks agree.
     ResetTime { to: UnixMillis },
@@ -657,14 +727,34 @@ pub enum CommandBody {
     ContinueTimeReset,
     /// Asks a node to replace its private keys.
     RequestNodeKeys { node: NodeId },
-    /// Registers a node's new keys, if its identity key is still `replaces`. A control node brings the signer set with its new key.
-    ReplaceNodeKeys { node: NodeId, replaces: Vec<u8>, public_key: Vec<u8>, envelope_key: Vec<u8>, signer_set: Option<NewSignerSet> },
+    /// Registers a node's new keys, if its identity key is still `replaces`. A control node brings the signer set with
+    /// its new key.
+    ReplaceNodeKeys {
+        node: NodeId,
+        replaces: Vec<u8>,
+        public_key: Vec<u8>,
+        envelope_key: Vec<u8>,
+        signer_set: Option<NewSignerSet>,
+    },
     /// Records that somebody has claimed to be this node with a key that was replaced.
     NoteOldNodeKey { node: NodeId },
     /// Applies the leader's decision, unless the stage, its start or the number of failed edges has changed since.
-    DecideRollout { account: AccountId, rollout: Position, stage: u32, stage_began: UnixMillis, failures: u32, decision: RolloutDecision },
+    DecideRollout {
+        account: AccountId,
+        rollout: Position,
+        stage: u32,
+        stage_began: UnixMillis,
+        failures: u32,
+        decision: RolloutDecision,
+    },
     /// Rolls out a dropped candidate again. The defaults are the secret's newest version and the plan that it had.
-    RetryRollout { account: AccountId, store: StoreId, secret: SecretId, version: Option<Version>, plan: Option<RolloutPlan> },
+    RetryRollout {
+        account: AccountId,
+        store: StoreId,
+        secret: SecretId,
+        version: Option<Version>,
+        plan: Option<RolloutPlan>,
+    },
     /// Destroys some of the dropped candidates whose retention period is over.
     PurgeCandidates,
     /// Lets the logins of a member read as a consumer.

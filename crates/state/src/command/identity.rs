@@ -1,4 +1,5 @@
-//! The commands by which somebody with a signed identity gets in. `apply` verifies no token: the proposer has done that.
+//! The commands by which somebody with a signed identity gets in. `apply` verifies no token: the proposer has done
+//! that.
 
 use serde::{Deserialize, Serialize};
 use types::{LogIndex, PrincipalName, TokenId, UnixMillis};

@@ -10,7 +10,8 @@ use crate::Right;
 
 macro_rules! kinds {
     ($($(#[$arm:meta])? $kind:ident = $number:literal, $name:literal, level $level:literal, needs $right:ident;)*) => {
-        /// The kind of a command. Its number is stored in commands and audit entries, so numbers never change and are never used again.
+        /// The kind of a command. Its number is stored in commands and audit entries, so numbers never change and are
+        /// never used again.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(try_from = "u16", into = "u16")]
         pub enum CommandKind {
@@ -27,7 +28,8 @@ macro_rules! kinds {
                 }
             }
 
-            /// Returns the right that the caller must have. `apply` and the early checks of control nodes both ask here.
+            /// Returns the right that the caller must have. `apply` and the early checks of control nodes both ask
+            /// here.
             pub const fn right(self) -> Right {
                 match self {
                     $(Self::$kind => Right::$right,)*
@@ -140,7 +142,8 @@ kinds! {
     RemoveNode = 93, "remove-node", level 8, needs ManageNodes;
     LeaveCluster = 94, "leave-cluster", level 8, needs EnrolNodes;
     UnlistNodes = 95, "unlist-former-nodes", level 8, needs Housekeep;
-    // These three touch only the caller's own token. They have no reach, so every valid token passes the check of rights.
+    // These three touch only the caller's own token. They have no reach, so every valid token passes the check of
+    // rights.
     CreateSignInCode = 100, "create-sign-in-code", level 8, needs ReadMetadata;
     StartSession = 101, "sign-in", level 8, needs ReadMetadata;
     EndSession = 102, "sign-out", level 8, needs ReadMetadata;

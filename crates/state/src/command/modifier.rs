@@ -1,5 +1,5 @@
-//! The encoding of a released command cannot gain a field. Since feature level 9, a command can carry modifiers instead, and so keep its
-//! handler, its permissions and its action in the audit log.
+//! The encoding of a released command cannot gain a field. Since feature level 9, a command can carry modifiers
+//! instead, and so keep its handler, its permissions and its action in the audit log.
 
 use std::collections::BTreeSet;
 

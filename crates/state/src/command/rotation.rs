@@ -31,7 +31,8 @@ pub struct ResealStep {
     pub store: StoreId,
     pub new_dek: Option<NewDek>,
     pub values: Vec<ResealedValue>,
-    /// The last secret that is done after this step. It is `None` if the first secret has more values than one step takes.
+    /// The last secret that is done after this step. It is `None` if the first secret has more values than one step
+    /// takes.
     pub last_done: Option<SecretId>,
     pub secrets_done: u32,
     /// The number of values of these secrets that could not be opened.

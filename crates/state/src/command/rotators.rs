@@ -66,7 +66,8 @@ impl RotatorChange {
     pub(crate) fn describe(&self) -> String {
         match self {
             Self::Enable { schedule: RotatorSchedule { every_ms, overlap_ms, deadline_ms }, .. } => {
-                let deadline = deadline_ms.map(|deadline| format!(" deadline={}s", deadline / 1000)).unwrap_or_default();
+                let deadline =
+                    deadline_ms.map(|deadline| format!(" deadline={}s", deadline / 1000)).unwrap_or_default();
                 format!("enable every={}s overlap={}s{deadline}", every_ms / 1000, overlap_ms / 1000)
             }
             Self::Disable => "disable".to_owned(),

@@ -1,17 +1,19 @@
 //! The edits of a secret's metadata.
 //!
-//! [`CommandBody::ChangeSecret`](crate::CommandBody::ChangeSecret) carries a list of them, so a new option is a new variant and no new
-//! command. Older commands have a field for each option, and `apply` translates these into the same list.
+//! [`CommandBody::ChangeSecret`](crate::CommandBody::ChangeSecret) carries a list of them, so a new option is a new
+//! variant and no new command. Older commands have a field for each option, and `apply` translates these into the same
+//! list.
 
 use serde::{Deserialize, Serialize};
 use types::{Comment, ScopeSet, SecretScopes, UnixMillis};
 
-/// One change of a secret's metadata. The position of a variant is stored, so add new ones at the end. Older nodes cannot decode a new
-/// variant: propose it only at the feature level that adds it.
+/// One change of a secret's metadata. The position of a variant is stored, so add new ones at the end. Older nodes
+/// cannot decode a new variant: propose it only at the feature level that adds it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SecretEdit {
     SetScopes(SecretScopes),
-    /// Adds to the scopes that the secret has when the edit is applied. If one is new, the secret stops following its store.
+    /// Adds to the scopes that the secret has when the edit is applied. If one is new, the secret stops following its
+    /// store.
     AddScopes(ScopeSet),
     /// Removes scopes in the same way. The command is rejected if the secret lacks one of them.
     RemoveScopes(ScopeSet),
@@ -40,6 +42,10 @@ pub struct ReminderEdit {
 
 impl ReminderEdit {
     pub(crate) fn to_edits(self) -> Vec<SecretEdit> {
-        self.expires.map(SecretEdit::SetExpiry).into_iter().chain(self.rotate_every_ms.map(SecretEdit::SetRotation)).collect()
+        self.expires
+            .map(SecretEdit::SetExpiry)
+            .into_iter()
+            .chain(self.rotate_every_ms.map(SecretEdit::SetRotation))
+            .collect()
     }
 }

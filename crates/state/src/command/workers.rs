@@ -1,7 +1,7 @@
 //! The parts of commands that change a worker, and the rule by which an upload builds on the worker's newest version.
 //!
-//! An upload names only what its sender knows. The rest comes from the version that is newest when the command is applied. So two callers
-//! who each add a secret at the same time both end up in the worker.
+//! An upload names only what its sender knows. The rest comes from the version that is newest when the command is
+//! applied. So two callers who each add a secret at the same time both end up in the worker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -87,7 +87,8 @@ impl WorkerEdit {
     pub fn merge_routes(&self, known: &[String]) -> Option<Vec<String>> {
         self.path_routes.as_ref().or(self.domains.as_ref())?;
         let choose = |new: &Option<Vec<String>>, domains: bool| {
-            new.clone().unwrap_or_else(|| known.iter().filter(|route| Self::is_domain(route) == domains).cloned().collect())
+            new.clone()
+                .unwrap_or_else(|| known.iter().filter(|route| Self::is_domain(route) == domains).cloned().collect())
         };
         Some([choose(&self.path_routes, false), choose(&self.domains, true)].concat())
     }
@@ -102,7 +103,8 @@ impl WorkerUpload {
         })
     }
 
-    /// Returns the content of the new version. An own secret that gets a new value has the version 0 in it, until that value is stored.
+    /// Returns the content of the new version. An own secret that gets a new value has the version 0 in it, until that
+    /// value is stored.
     pub fn build_on(&self, newest: Option<&WorkerContent>) -> Result<WorkerContent, Rejection> {
         let known = newest.map_or(&[][..], |newest| &newest.bindings);
         let mut bindings = self.resolve_bindings(known)?;
@@ -143,12 +145,17 @@ impl WorkerUpload {
                 None => missing.push(name.escape_debug()),
             }
         }
-        if missing.is_empty() { Ok(bindings) } else { Err(Reason::NothingToInherit { bindings: List::new(missing) }.into()) }
+        if missing.is_empty() {
+            Ok(bindings)
+        } else {
+            Err(Reason::NothingToInherit { bindings: List::new(missing) }.into())
+        }
     }
 
     /// Returns the bindings of the newest version that stay beside the `named` ones.
     fn keep_bindings(&self, known: &[WorkerBinding], named: &[WorkerBinding]) -> Result<Vec<WorkerBinding>, Rejection> {
-        let is_own_secret = |name: &String| known.iter().any(|binding| binding.name == *name && binding.target.own_value().is_some());
+        let is_own_secret =
+            |name: &String| known.iter().any(|binding| binding.name == *name && binding.target.own_value().is_some());
         if let Some(name) = self.removed_secrets.iter().find(|name| !is_own_secret(name)) {
             return Err(Reason::NoOwnSecret { binding: name.escape_debug().to_string() }.into());
         }
@@ -188,7 +195,8 @@ fn find_visible<'a>(bindings: &'a [WorkerBinding], name: &str) -> Option<&'a Wor
 }
 
 fn check_date(content: &WorkerContent) -> Result<(), Rejection> {
-    let calls = content.compatibility_date.as_str() >= CALLS_SINCE || content.compatibility_flags.iter().any(|flag| flag == "rpc");
+    let calls = content.compatibility_date.as_str() >= CALLS_SINCE
+        || content.compatibility_flags.iter().any(|flag| flag == "rpc");
     if calls || content.bindings.iter().all(|binding| binding.target.kind() != BindingKind::Secret) {
         return Ok(());
     }

@@ -3,12 +3,14 @@
 use std::str::FromStr;
 
 use types::{
-    AccountId, BindingName, ConsumerKind, ConsumerName, ConsumerRef, DekId, Generation, IssuerName, KekEpoch, KeyDomain, LogIndex, NodeId,
-    NodeName, Position, PrincipalName, RequestId, Revision, RootKeyId, RuleName, SecretId, SecretName, StoreId, StoreName, TokenId,
-    UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
+    AccountId, BindingName, ConsumerKind, ConsumerName, ConsumerRef, DekId, Generation, IssuerName, KekEpoch,
+    KeyDomain, LogIndex, NodeId, NodeName, Position, PrincipalName, RequestId, Revision, RootKeyId, RuleName, SecretId,
+    SecretName, StoreId, StoreName, TokenId, UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
-use super::{BoundTo, EnvelopeHolder, JobId, Key, KeyError, Keyspace, ReminderKind, Repr, RequestOwner, SHORT_MAX, TypedKey};
+use super::{
+    BoundTo, EnvelopeHolder, JobId, Key, KeyError, Keyspace, ReminderKind, Repr, RequestOwner, SHORT_MAX, TypedKey,
+};
 use crate::{MemberRef, RuleRef};
 
 /// A key that is being written. It stays inline as long as it is short.

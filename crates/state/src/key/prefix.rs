@@ -162,6 +162,11 @@ impl Prefix {
 
 impl fmt::Debug for Prefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Prefix({:#04x}, {} bytes)", self.as_bytes().first().copied().unwrap_or_default(), self.as_bytes().len())
+        write!(
+            f,
+            "Prefix({:#04x}, {} bytes)",
+            self.as_bytes().first().copied().unwrap_or_default(),
+            self.as_bytes().len()
+        )
     }
 }

@@ -1,12 +1,13 @@
 //! Declares each keyspace once: its number, the parts of its keys, and the type of its records.
 //!
-//! A row makes a variant of [`Keyspace`], a variant of [`TypedKey`], and a struct of the same name. Code reads and writes with the struct,
-//! as in `view.put(key::Store { store }, &record)`. The struct names the type of the record, so a record of another type does not compile.
+//! A row makes a variant of [`Keyspace`], a variant of [`TypedKey`], and a struct of the same name. Code reads and
+//! writes with the struct, as in `view.put(key::Store { store }, &record)`. The struct names the type of the record, so
+//! a record of another type does not compile.
 
 use bytes::Bytes;
 use types::{
-    AccountId, BindingName, ConsumerRef, DekId, IssuerName, KeyDomain, LogIndex, NodeId, Position, RequestId, ScopeSet, SecretId, StoreId,
-    TokenId, UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
+    AccountId, BindingName, ConsumerRef, DekId, IssuerName, KeyDomain, LogIndex, NodeId, Position, RequestId, ScopeSet,
+    SecretId, StoreId, TokenId, UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
 use super::{
@@ -114,7 +115,8 @@ macro_rules! keyspaces {
     };
 }
 
-// The numbers are stored, so they never change. 0x10 to 0x1f are reserved for versions of workers, deployments and rollouts.
+// The numbers are stored, so they never change. 0x10 to 0x1f are reserved for versions of workers, deployments and
+// rollouts.
 keyspaces! {
     /// The cluster's settings, one record.
     0x01 => Settings: record::SettingsRecord,

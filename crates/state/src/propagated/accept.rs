@@ -19,7 +19,8 @@ use crate::{
 pub enum ChainError {
     #[error("change set {got} belongs to chain {chain}, but this replica follows chain {own}")]
     Chain { got: Position, chain: ChainId, own: ChainId },
-    /// The set belongs to another generation. Only a statement by the offline recovery key moves an edge to a new generation.
+    /// The set belongs to another generation. Only a statement by the offline recovery key moves an edge to a new
+    /// generation.
     #[error("change set {got} does not belong to this replica's generation ({own})")]
     Generation { got: Position, own: Generation },
     #[error("gap: this replica is at {have} and cannot apply change set {got}; earlier change sets are missing")]
@@ -50,7 +51,10 @@ pub enum ChainError {
     Order { got: Position },
     #[error("change set {got} has {what} of {size}, at most {max} are allowed")]
     Oversize { got: Position, what: &'static str, size: usize, max: usize },
-    #[error("change set {got} raises the feature level to {level}; this build supports up to {}: upgrade this node", FEATURE_LEVEL_MAX)]
+    #[error(
+        "change set {got} raises the feature level to {level}; this build supports up to {}: upgrade this node",
+        FEATURE_LEVEL_MAX
+    )]
     Level { got: Position, level: FeatureLevel },
     #[error("change set {got}: the settings cannot be decoded")]
     Settings {
@@ -63,10 +67,11 @@ pub enum ChainError {
 impl Propagated {
     /// Accepts the next change set, as a whole.
     ///
-    /// This checks the chain, the generation, the previous hash, the set's own hash, its Merkle root and all bounds. It also checks
-    /// that no revision is missing, and that the keys are propagated, known and sorted. It does not prove that the set comes from the
-    /// control plane. Only a verified signature does that, for the resulting position, hash and [state root](Propagated::state_root). So
-    /// accept sets on a clone, and drop the clone unless such a signature covers it.
+    /// This checks the chain, the generation, the previous hash, the set's own hash, its Merkle root and all bounds. It
+    /// also checks that no revision is missing, and that the keys are propagated, known and sorted. It does not prove
+    /// that the set comes from the control plane. Only a verified signature does that, for the resulting position, hash
+    /// and [state root](Propagated::state_root). So accept sets on a clone, and drop the clone unless such a signature
+    /// covers it.
     ///
     /// # Errors
     /// [`ChainError`]. Nothing has changed then.
@@ -109,9 +114,10 @@ impl Propagated {
 /// Checks that the set is what its header claims, and within all bounds.
 fn check_claims(set: &ChangeSet) -> Result<(), ChainError> {
     let got = set.header.position;
-    for (what, size, max) in
-        [("a size in bytes", set.encoded().len(), CHANGE_SET_BYTES_MAX), ("a number of changes", set.changes.len(), CHANGES_MAX)]
-    {
+    for (what, size, max) in [
+        ("a size in bytes", set.encoded().len(), CHANGE_SET_BYTES_MAX),
+        ("a number of changes", set.changes.len(), CHANGES_MAX),
+    ] {
         if size > max {
             return Err(ChainError::Oversize { got, what, size, max });
         }

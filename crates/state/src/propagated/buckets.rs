@@ -1,17 +1,18 @@
 //! A Merkle tree over the propagated records. Its root is the state root.
 //!
-//! The first 12 bits of a key's SHA-256 choose one of 4,096 buckets. The hash of a bucket covers the hashes of its records, by
-//! rising key. Three levels of nodes, with 16 children each, lead from the buckets to the state root. A change therefore affects one
-//! bucket and the three nodes above it.
+//! The first 12 bits of a key's SHA-256 choose one of 4,096 buckets. The hash of a bucket covers the hashes of its
+//! records, by rising key. Three levels of nodes, with 16 children each, lead from the buckets to the state root. A
+//! change therefore affects one bucket and the three nodes above it.
 //!
-//! The number of buckets is a compromise. To hash a bucket again takes 32 bytes for each of its records: 2 KiB in a state of 100,000
-//! secrets, and 23 KiB with a million. But the hashes of all buckets are sent before a snapshot. They take 128 KiB, and would take
-//! 2 MiB with 65,536 buckets.
+//! The number of buckets is a compromise. To hash a bucket again takes 32 bytes for each of its records: 2 KiB in a
+//! state of 100,000 secrets, and 23 KiB with a million. But the hashes of all buckets are sent before a snapshot. They
+//! take 128 KiB, and would take 2 MiB with 65,536 buckets.
 //!
 //! A bucket is a small map that points to the same records as the large one, so a change copies only a path through it.
 //!
-//! **Concurrency**: Most records are hashed when they change. Buckets and nodes are hashed only when somebody needs the state root, because
-//! only the root after the last of several change sets is signed or compared. Each keeps its hash, and all clones share that.
+//! **Concurrency**: Most records are hashed when they change. Buckets and nodes are hashed only when somebody needs the
+//! state root, because only the root after the last of several change sets is signed or compared. Each keeps its hash,
+//! and all clones share that.
 
 use std::{
     array, mem,
@@ -33,12 +34,14 @@ pub fn bucket_hash<'a>(records: impl IntoIterator<Item = &'a Content>) -> Hash {
     hash_of_leaves(leaves.len(), leaves)
 }
 
-/// Computes the state root from the hashes of all buckets, in order. Returns `None` unless there are [`BUCKETS`] of them.
+/// Computes the state root from the hashes of all buckets, in order. Returns `None` unless there are [`BUCKETS`] of
+/// them.
 pub fn state_root_of_buckets(hashes: &[Hash]) -> Option<Hash> {
     if hashes.len() != usize::from(BUCKETS) {
         return None;
     }
-    let up = |hashes: &[Hash]| hashes.chunks(FAN).map(|children| node_hash(children.iter().copied())).collect::<Vec<_>>();
+    let up =
+        |hashes: &[Hash]| hashes.chunks(FAN).map(|children| node_hash(children.iter().copied())).collect::<Vec<_>>();
     up(&up(&up(hashes))).first().copied()
 }
 
@@ -119,12 +122,15 @@ impl Buckets {
     /// Builds the tree over records that are sorted by key, and hashes it.
     pub(super) fn from_sorted(records: &[Content]) -> Self {
         let mut members = vec![Vec::new(); usize::from(BUCKETS)];
-        // Note only the places of the members. That takes a quarter of the memory, which the allocator keeps after a start.
+        // Note only the places of the members. That takes a quarter of the memory, which the allocator keeps after a
+        // start.
         (0_u32..).zip(records).for_each(|(place, content)| members[usize::from(content.bucket())].push(place));
         let mut buckets = Self::default();
         let tops = buckets.0.part_mut().iter_mut().zip(members.chunks_mut(FAN * FAN));
         parallel::for_each(records.len(), tops, |(top, members)| {
-            for (at, members) in members.iter_mut().map(mem::take).enumerate().filter(|(_, members)| !members.is_empty()) {
+            for (at, members) in
+                members.iter_mut().map(mem::take).enumerate().filter(|(_, members)| !members.is_empty())
+            {
                 let members = members.iter().map(|place| &records[*place as usize]);
                 Content::prefetch(members.clone());
                 let bucket = Hashed::new(Records::from_sorted(members.cloned()));

@@ -1,11 +1,13 @@
-//! Says whether the result of a query is still right. A query that reads a few records costs microseconds, mostly to decode them. So its result may
-//! be kept together with its [`Basis`], and is right in each later state in which nothing of the basis has changed.
+//! Says whether the result of a query is still right. A query that reads a few records costs microseconds, mostly to
+//! decode them. So its result may be kept together with its [`Basis`], and is right in each later state in which
+//! nothing of the basis has changed.
 //!
-//! The records are spread over [`PARTS`] by a hash of their keys, and each part remembers its last change. So a result is sometimes given up because
-//! of another record in the same part, but never kept too long.
+//! The records are spread over [`PARTS`] by a hash of their keys, and each part remembers its last change. So a result
+//! is sometimes given up because of another record in the same part, but never kept too long.
 //!
-//! **Concurrency**: A state and all its clones share one table of parts, so a change copies nothing. A change in a newer clone therefore ends a
-//! result in the older ones too, which is only a little early. Whoever gets the newer clone from another thread also sees what it has noted.
+//! **Concurrency**: A state and all its clones share one table of parts, so a change copies nothing. A change in a
+//! newer clone therefore ends a result in the older ones too, which is only a little early. Whoever gets the newer
+//! clone from another thread also sees what it has noted.
 
 use std::sync::{
     Arc, OnceLock,
@@ -57,7 +59,8 @@ impl ChangeTracker {
     pub(super) fn note(&mut self, key: &Key) {
         self.last = next_moment();
         let part = usize::from(part_of(hash_of(key.as_bytes())));
-        let group = self.groups[part / PARTS_TOGETHER].get_or_init(|| (0..PARTS_TOGETHER).map(|_| AtomicU64::new(0)).collect());
+        let group =
+            self.groups[part / PARTS_TOGETHER].get_or_init(|| (0..PARTS_TOGETHER).map(|_| AtomicU64::new(0)).collect());
         group[part % PARTS_TOGETHER].fetch_max(self.last, Ordering::Relaxed);
     }
 
@@ -77,7 +80,8 @@ pub struct Basis {
 }
 
 impl Propagated {
-    /// Runs a query that reads this state alone. Returns no basis if it listed records, because then each new record could change its result.
+    /// Runs a query that reads this state alone. Returns no basis if it listed records, because then each new record
+    /// could change its result.
     pub fn with_basis<T>(&self, query: impl FnOnce() -> T) -> (T, Option<Basis>) {
         let (result, reads) = trace_reads(query);
         let parts = || reads.iter().map(|read| part_of(read.hash)).collect();
@@ -86,12 +90,14 @@ impl Propagated {
         (result, basis)
     }
 
-    /// Tells if the query would have the same result in this state. `basis` must come from this state, or from one that this state was a clone of or
-    /// that has grown out of it.
+    /// Tells if the query would have the same result in this state. `basis` must come from this state, or from one that
+    /// this state was a clone of or that has grown out of it.
     #[inline]
     pub fn is_unchanged_since(&self, basis: &Basis) -> bool {
         let changed = &self.changed;
-        basis.begin == changed.begin && basis.at <= changed.last && basis.parts.iter().all(|part| changed.last_change(*part) <= basis.at)
+        basis.begin == changed.begin
+            && basis.at <= changed.last
+            && basis.parts.iter().all(|part| changed.last_change(*part) <= basis.at)
     }
 }
 

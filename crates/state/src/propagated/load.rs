@@ -1,7 +1,7 @@
 //! Builds a propagated state from all its records at once: from a snapshot, or from an edge's table.
 //!
-//! The records are collected first. Then they are hashed on all cores, and the map and the buckets are built from the bottom up. That
-//! searches nothing, and leaves every node full.
+//! The records are collected first. Then they are hashed on all cores, and the map and the buckets are built from the
+//! bottom up. That searches nothing, and leaves every node full.
 
 use bytes::Bytes;
 
@@ -13,8 +13,8 @@ const HASHED_TOGETHER: usize = 1024;
 /// Room for at most this many records is made in advance, because a file may claim any number.
 const RESERVED_MAX: usize = 1 << 22;
 
-/// A state that is being loaded. Records may come in any order, and the order of their keys is the fastest. Of two records with the
-/// same key, the later one counts.
+/// A state that is being loaded. Records may come in any order, and the order of their keys is the fastest. Of two
+/// records with the same key, the later one counts.
 pub struct StateLoader {
     empty: Propagated,
     records: Vec<Content>,
@@ -31,8 +31,8 @@ impl Propagated {
         loading.finish(head)
     }
 
-    /// Like [`Propagated::from_records`], but takes one record at a time, and stores large values in the backend of this state. The
-    /// records of this state are left out.
+    /// Like [`Propagated::from_records`], but takes one record at a time, and stores large values in the backend of
+    /// this state. The records of this state are left out.
     pub fn load(self) -> StateLoader {
         StateLoader { empty: self.emptied(), records: Vec::new() }
     }
@@ -55,7 +55,9 @@ impl StateLoader {
     /// Returns the finished state, which is at `head`.
     pub fn finish(mut self, head: ChainHead) -> Propagated {
         let count = self.records.len();
-        parallel::for_each(count, self.records.chunks_mut(HASHED_TOGETHER), |some| some.iter_mut().for_each(Content::store_hashes));
+        parallel::for_each(count, self.records.chunks_mut(HASHED_TOGETHER), |some| {
+            some.iter_mut().for_each(Content::store_hashes)
+        });
         Records::sort(&mut self.records);
         let buckets = Buckets::from_sorted(&self.records);
         Propagated { records: Records::from_sorted(self.records.into_iter()), buckets, head, ..self.empty }
@@ -69,7 +71,9 @@ mod tests {
     #[test]
     fn state_loaded_on_all_cores_equals_one_that_grew_record_by_record() {
         // Multiplying by an odd number mixes the order. The last thousand records replace the first.
-        let key = |number: u32| Key::from_bytes([&[9][..], &(number % 17_000).wrapping_mul(2_654_435_761).to_be_bytes()].concat());
+        let key = |number: u32| {
+            Key::from_bytes([&[9][..], &(number % 17_000).wrapping_mul(2_654_435_761).to_be_bytes()].concat())
+        };
         let mut loading = Propagated::empty().load();
         let mut grown = Propagated::empty();
         for number in 0..18_000 {

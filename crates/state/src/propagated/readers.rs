@@ -1,8 +1,8 @@
 //! Typed reads of propagated records.
 
 use types::{
-    AccountId, BindingName, ConsumerRef, DekId, Generation, IssuerName, KekEpoch, KeyDomain, NodeId, Position, ScopeSet, SecretId,
-    SecretName, SecretScopes, StoreId, StoreName, ValueId, Version, WorkerName, WorkerVersionId,
+    AccountId, BindingName, ConsumerRef, DekId, Generation, IssuerName, KekEpoch, KeyDomain, NodeId, Position,
+    ScopeSet, SecretId, SecretName, SecretScopes, StoreId, StoreName, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
 use super::Propagated;
@@ -11,10 +11,10 @@ use crate::{
     format::Stored,
     key::{self, RecordKey},
     record::{
-        AccountRecord, BindingRecord, ConsumerRecord, ConsumerTokenRecord, DekRecord, DomainSet, DroppedRecord, GenerationRecord,
-        IssuerRecord, IssuersEdition, KekEpochRecord, KekState, NodeRecord, RecoveryRecord, RootRotationRecord, SecretRecord,
-        SelectionRecord, SettingsRecord, SignerSetRecord, StagedRecord, StoreRecord, TimeResetRecord, TrustRecord, ValueRecord,
-        WorkerRecord, WorkerServingRecord, WorkerVersionRecord,
+        AccountRecord, BindingRecord, ConsumerRecord, ConsumerTokenRecord, DekRecord, DomainSet, DroppedRecord,
+        GenerationRecord, IssuerRecord, IssuersEdition, KekEpochRecord, KekState, NodeRecord, RecoveryRecord,
+        RootRotationRecord, SecretRecord, SelectionRecord, SettingsRecord, SignerSetRecord, StagedRecord, StoreRecord,
+        TimeResetRecord, TrustRecord, ValueRecord, WorkerRecord, WorkerServingRecord, WorkerVersionRecord,
     },
 };
 
@@ -45,7 +45,9 @@ pub(crate) fn decode<T: Stored>(key: &Key, bytes: &[u8]) -> Result<T, RecordErro
 pub(crate) fn decode_content<T: Stored>(key: &Key, content: &Content) -> Result<T, RecordError> {
     match content.locate() {
         Ok(bytes) => decode(key, bytes),
-        Err(large) => decode(key, &large.read(key).map_err(|source| RecordError::Unreadable { key: key.clone(), source })?),
+        Err(large) => {
+            decode(key, &large.read(key).map_err(|source| RecordError::Unreadable { key: key.clone(), source })?)
+        }
     }
 }
 
@@ -95,8 +97,8 @@ impl Propagated {
             key::WorkerVersion { account, worker: worker.clone(), version };
         /// The cluster's settings; `None` in an empty state.
         settings() -> SettingsRecord = key::Settings;
-        /// The certificate authorities that nodes trust. It is `None` until the first one is replaced, or its key is exposed. Until then,
-        /// nodes trust the one that they joined with.
+        /// The certificate authorities that nodes trust. It is `None` until the first one is replaced, or its key is
+        /// exposed. Until then, nodes trust the one that they joined with.
         trust() -> TrustRecord = key::Trust;
         /// The public halves of the offline recovery key; `None` if the cluster has no such key.
         recovery() -> RecoveryRecord = key::Recovery;
@@ -180,7 +182,11 @@ impl Propagated {
     }
 
     /// A store by its name in an account, with its id.
-    pub fn store_by_name(&self, account: AccountId, name: &StoreName) -> Result<Option<(StoreId, StoreRecord)>, RecordError> {
+    pub fn store_by_name(
+        &self,
+        account: AccountId,
+        name: &StoreName,
+    ) -> Result<Option<(StoreId, StoreRecord)>, RecordError> {
         match self.store_id(account, name)? {
             Some(store) => Ok(self.store(store)?.map(|record| (store, record))),
             None => Ok(None),
@@ -204,7 +210,11 @@ impl Propagated {
     }
 
     /// A secret by its name in a store, with its id.
-    pub fn secret_by_name(&self, store: StoreId, name: &SecretName) -> Result<Option<(SecretId, SecretRecord)>, RecordError> {
+    pub fn secret_by_name(
+        &self,
+        store: StoreId,
+        name: &SecretName,
+    ) -> Result<Option<(SecretId, SecretRecord)>, RecordError> {
         match self.secret_id(store, name)? {
             Some(secret) => Ok(self.secret(store, secret)?.map(|record| (secret, record))),
             None => Ok(None),

@@ -46,7 +46,8 @@ pub struct ReadTokenRecord {
 }
 stored!(ReadTokenRecord, "a read token record");
 
-/// The target of a binding. It names the target by the id that it had when the binding was made. The name is kept for messages.
+/// The target of a binding. It names the target by the id that it had when the binding was made. The name is kept for
+/// messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BindingTarget {
     /// One secret.

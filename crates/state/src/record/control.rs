@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 use types::{
-    AccountId, ChainId, DeploymentId, Hash, LogIndex, NodeId, Position, PrincipalName, RequestId, SecretId, StoreId, TokenId, UnixMillis,
-    Version,
+    AccountId, ChainId, DeploymentId, Hash, LogIndex, NodeId, Position, PrincipalName, RequestId, SecretId, StoreId,
+    TokenId, UnixMillis, Version,
 };
 
 use super::RequestOwner;
@@ -71,8 +71,8 @@ pub struct RequestRecord {
 }
 stored!(RequestRecord, "a request record");
 
-/// The ids and versions that a response needs beyond its [`Reply`], as they were right after the command. By the time of a retry, the
-/// names in the request may belong to something else. Since feature level 9.
+/// The ids and versions that a response needs beyond its [`Reply`], as they were right after the command. By the time
+/// of a retry, the names in the request may belong to something else. Since feature level 9.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OutcomeRecord {
     Secrets { account: AccountId, store: StoreId, secrets: Vec<SecretOutcome> },

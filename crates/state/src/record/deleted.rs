@@ -1,5 +1,5 @@
-//! Records of deleted secrets and stores that can be undeleted, and of reminders. Control only. Secrets and reminders exist since feature
-//! level 3, and stores since feature level 4.
+//! Records of deleted secrets and stores that can be undeleted, and of reminders. Control only. Secrets and reminders
+//! exist since feature level 3, and stores since feature level 4.
 
 use serde::{Deserialize, Serialize};
 use types::{LogIndex, UnixMillis};
@@ -7,7 +7,8 @@ use types::{LogIndex, UnixMillis};
 use super::{SecretRecord, StoreRecord};
 use crate::{Reminder, format::stored};
 
-/// A deleted secret that can be undeleted, stored under its store and id. Copies of its sealed values are stored beside it.
+/// A deleted secret that can be undeleted, stored under its store and id. Copies of its sealed values are stored beside
+/// it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletedRecord {
     /// The secret as it was. It lists only the versions whose values were kept.

@@ -8,8 +8,8 @@ use types::{NodeId, NodeName, PrincipalName, TokenId, UnixMillis};
 use super::{EnvelopeRecord, NodeRole};
 use crate::{EnvelopeHolder, format::stored};
 
-/// The certificate authority that issues now, one record. Control only. Its private key is encrypted for each control node and for the
-/// recovery key. So every control node can issue certificates, even a locked one.
+/// The certificate authority that issues now, one record. Control only. Its private key is encrypted for each control
+/// node and for the recovery key. So every control node can issue certificates, even a locked one.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthorityRecord {
     /// Its own certificate, DER.
@@ -28,12 +28,18 @@ impl AuthorityRecord {
 
 impl fmt::Debug for AuthorityRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "AuthorityRecord(certificate of {} bytes, {} envelopes)", self.certificate.len(), self.envelopes.len())
+        write!(
+            f,
+            "AuthorityRecord(certificate of {} bytes, {} envelopes)",
+            self.certificate.len(),
+            self.envelopes.len()
+        )
     }
 }
 
-/// The certificate authorities that nodes trust, one record. Propagated. Nodes trust these and no others. The record does not exist until
-/// the first authority is replaced, or its key is exposed. Until then, nodes trust the one that they joined with.
+/// The certificate authorities that nodes trust, one record. Propagated. Nodes trust these and no others. The record
+/// does not exist until the first authority is replaced, or its key is exposed. Until then, nodes trust the one that
+/// they joined with.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustRecord {
     /// Rises by one with each change. A node can hear of changes in several ways, and sees here which record is newer.
@@ -47,7 +53,8 @@ pub struct TrustRecord {
     pub since: UnixMillis,
     /// The former authorities that are still trusted, by rising number.
     pub former: Vec<FormerAuthority>,
-    /// The log time at which a node was revoked that could open the issuing authority's key. The authority must then be replaced.
+    /// The log time at which a node was revoked that could open the issuing authority's key. The authority must then be
+    /// replaced.
     pub exposed: Option<UnixMillis>,
 }
 stored!(TrustRecord, "a trust record");
@@ -60,11 +67,12 @@ impl TrustRecord {
 
     /// The certificates of all trusted authorities, the issuing one first.
     pub fn certificates(&self) -> impl Iterator<Item = &[u8]> {
-        std::iter::once(self.certificate.as_slice()).chain(self.former.iter().rev().map(|former| former.certificate.as_slice()))
+        std::iter::once(self.certificate.as_slice())
+            .chain(self.former.iter().rev().map(|former| former.certificate.as_slice()))
     }
 
-    /// The certificates by which each authority vouches for the next one, newest first. A client that trusts only a former authority needs
-    /// them to verify a node's certificate.
+    /// The certificates by which each authority vouches for the next one, newest first. A client that trusts only a
+    /// former authority needs them to verify a node's certificate.
     pub fn crossed(&self) -> impl Iterator<Item = &[u8]> {
         self.former.iter().rev().map(|former| former.crossed.as_slice())
     }
@@ -73,7 +81,11 @@ impl TrustRecord {
 impl fmt::Debug for TrustRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let former: Vec<_> = self.former.iter().map(|former| former.number).collect();
-        write!(f, "TrustRecord(version {}, issuing {}, former {former:?}, exposed {:?})", self.version, self.issuing, self.exposed)
+        write!(
+            f,
+            "TrustRecord(version {}, issuing {}, former {former:?}, exposed {:?})",
+            self.version, self.issuing, self.exposed
+        )
     }
 }
 
@@ -94,7 +106,8 @@ pub struct FormerAuthority {
 }
 
 impl FormerAuthority {
-    /// Returns whether a control node may drop the authority by itself. `unneeded`: every node has a certificate by the issuing authority.
+    /// Returns whether a control node may drop the authority by itself. `unneeded`: every node has a certificate by the
+    /// issuing authority.
     pub fn is_over(&self, now: UnixMillis, unneeded: bool) -> bool {
         self.drop_by.is_some_and(|by| by <= now) || (unneeded && self.keep_until <= now)
     }
@@ -106,14 +119,16 @@ impl fmt::Debug for FormerAuthority {
     }
 }
 
-/// The number of the authority that issued a node's certificate, stored under the node's number. Control only. Without a record, it is 1.
+/// The number of the authority that issued a node's certificate, stored under the node's number. Control only. Without
+/// a record, it is 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertifiedRecord {
     pub authority: u32,
 }
 stored!(CertifiedRecord, "a certified record");
 
-/// The public halves of the offline recovery key, one record. Propagated, because edges verify the start of a new generation with it.
+/// The public halves of the offline recovery key, one record. Propagated, because edges verify the start of a new
+/// generation with it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryRecord {
     /// The Ed25519 public key.
@@ -122,15 +137,16 @@ pub struct RecoveryRecord {
     #[serde(with = "crate::packed::vec")]
     pub envelope_key: Vec<u8>,
     /// The recovery key's Ed25519 signature over the cluster's first signer set
-    /// ([`SignerSetRecord::signing_bytes`](super::SignerSetRecord::signing_bytes)), made when the cluster was bootstrapped. It proves to the
-    /// holder of the key that a backup comes from the key's own cluster. It is empty if the key has signed no set.
+    /// ([`SignerSetRecord::signing_bytes`](super::SignerSetRecord::signing_bytes)), made when the cluster was
+    /// bootstrapped. It proves to the holder of the key that a backup comes from the key's own cluster. It is empty if
+    /// the key has signed no set.
     #[serde(with = "crate::packed::vec")]
     pub first_set: Vec<u8>,
 }
 stored!(RecoveryRecord, "a recovery record");
 
-/// A join token, stored under the hash of its secret. Control only. It stays for a day after it has expired, for people who look at
-/// the list.
+/// A join token, stored under the hash of its secret. Control only. It stays for a day after it has expired, for people
+/// who look at the list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinTokenRecord {
     pub token_id: TokenId,
@@ -150,7 +166,8 @@ pub struct JoinTokenRecord {
     pub uses_left: u32,
     /// When it was revoked, in log time.
     pub revoked: Option<UnixMillis>,
-    /// The last nodes that have joined with it, in order: [`JOIN_TOKEN_NODES_LISTED`](crate::limits::JOIN_TOKEN_NODES_LISTED) at most.
+    /// The last nodes that have joined with it, in order:
+    /// [`JOIN_TOKEN_NODES_LISTED`](crate::limits::JOIN_TOKEN_NODES_LISTED) at most.
     pub enrolled: Vec<NodeId>,
 }
 stored!(JoinTokenRecord, "a join token record");

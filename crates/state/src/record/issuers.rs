@@ -1,4 +1,5 @@
-//! Issuers of signed identities, the rules for their tokens, and the logins and admissions that came of them. Since feature level 8.
+//! Issuers of signed identities, the rules for their tokens, and the logins and admissions that came of them. Since
+//! feature level 8.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,8 @@ use crate::{MemberRef, RuleRef, format::stored};
 /// Maps JSON pointers, such as `/ref`, to the values of claims.
 pub type Claims = BTreeMap<String, String>;
 
-/// Returns the name that people use for a claim: `ref` for the pointer `/ref`, and the pointer itself for a claim within another one.
+/// Returns the name that people use for a claim: `ref` for the pointer `/ref`, and the pointer itself for a claim
+/// within another one.
 pub fn name_claim(pointer: &str) -> &str {
     pointer.strip_prefix('/').filter(|name| !name.contains(['/', '~'])).unwrap_or(pointer)
 }
@@ -46,7 +48,8 @@ impl Preset {
         }
     }
 
-    /// A rule needs one of these claims. At GitHub and GitLab the subject is not enough, because anybody can take a name that was freed.
+    /// A rule needs one of these claims. At GitHub and GitLab the subject is not enough, because anybody can take a
+    /// name that was freed.
     pub const fn identifying_claims(self) -> &'static [&'static str] {
         match self {
             Self::Generic => &["/sub", "/groups", "/roles"],
@@ -110,8 +113,8 @@ pub struct IssuerRecord {
 }
 stored!(IssuerRecord, "an issuer record");
 
-/// The last change of an issuer, or of a rule for lookups. An edge trusts its earlier checks of tokens while this record stays the same. The
-/// index alone could come again after a restore. Propagated.
+/// The last change of an issuer, or of a rule for lookups. An edge trusts its earlier checks of tokens while this
+/// record stays the same. The index alone could come again after a restore. Propagated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IssuersEdition {
     pub index: LogIndex,
@@ -137,7 +140,8 @@ pub struct LoginTerms {
     pub logins_per_minute: u32,
 }
 
-/// A rule, stored under its issuer and name. Only a rule that gives a consumer is propagated, so edges do not learn who may log in.
+/// A rule, stored under its issuer and name. Only a rule that gives a consumer is propagated, so edges do not learn who
+/// may log in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleRecord {
     pub claims: Claims,
@@ -199,7 +203,8 @@ pub struct ClientSecret {
     pub sealed: SealedValue,
 }
 
-/// The further rules of a login, with their members. It counts against each, and is revoked with any. Since feature level 9. Control only.
+/// The further rules of a login, with their members. It counts against each, and is revoked with any. Since feature
+/// level 9. Control only.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinedRules {
     pub rules: Vec<(RuleRef, MemberRef)>,

@@ -39,8 +39,8 @@ pub struct KekEpochRecord {
 stored!(KekEpochRecord, "a KEK epoch record");
 
 impl KekEpochRecord {
-    /// Returns true if an epoch is destroyed, given all records of a state. Old records are deleted, so a node that was away may find only
-    /// later epochs in their place.
+    /// Returns true if an epoch is destroyed, given all records of a state. Old records are deleted, so a node that was
+    /// away may find only later epochs in their place.
     pub fn is_destroyed_among(records: &[Self], domain: &KeyDomain, epoch: KekEpoch) -> bool {
         let first_since = records.iter().find(|record| record.domain == *domain && record.n >= epoch);
         first_since.is_some_and(|record| record.n > epoch || record.state == KekState::Destroyed)
@@ -81,7 +81,8 @@ pub struct DekRecord {
     /// When it was minted, in log time.
     pub created: UnixMillis,
     pub state: DekState,
-    /// The era in which the key was minted. A revocation, a new KEK and a reseal each begin a new era. Keys of older eras seal nothing more.
+    /// The era in which the key was minted. A revocation, a new KEK and a reseal each begin a new era. Keys of older
+    /// eras seal nothing more.
     pub era: u32,
 }
 stored!(DekRecord, "a data key record");
@@ -126,7 +127,8 @@ impl fmt::Debug for EnvelopeRecord {
 /// The last rotation of the root. Propagated. Each node locks its keys anew if it did that for an earlier time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RootRotationRecord {
-    /// The log time identifies the rotation. A counter would not, because a restore sets it back while edges remember it.
+    /// The log time identifies the rotation. A counter would not, because a restore sets it back while edges remember
+    /// it.
     pub began: UnixMillis,
 }
 stored!(RootRotationRecord, "a record of the root's rotation");

@@ -17,8 +17,8 @@ pub struct MemberRecord {
 }
 stored!(MemberRecord, "a member record");
 
-/// The member, the permission and the reach of an operator's token, stored under the token's id. A token without this record may do
-/// everything that its own roles allow.
+/// The member, the permission and the reach of an operator's token, stored under the token's id. A token without this
+/// record may do everything that its own roles allow.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenTermsRecord {
     /// The member whose roles the token has; `None` if the token has roles of its own.
@@ -29,8 +29,8 @@ pub struct TokenTermsRecord {
 }
 stored!(TokenTermsRecord, "a token terms record");
 
-/// The limits of one account, or the defaults for all accounts. Stored under the account or the cluster. An account's limit that is `None`
-/// follows the default, and a default that is `None` is the built-in one.
+/// The limits of one account, or the defaults for all accounts. Stored under the account or the cluster. An account's
+/// limit that is `None` follows the default, and a default that is `None` is the built-in one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitsRecord {
     /// The most operator tokens that reach only this account.
@@ -44,7 +44,8 @@ pub struct LimitsRecord {
 }
 stored!(LimitsRecord, "a limits record");
 
-/// Counts what an account holds, for the limits since feature level 3. The cluster has such a record too, for the number of its members.
+/// Counts what an account holds, for the limits since feature level 3. The cluster has such a record too, for the
+/// number of its members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldingsRecord {
     /// Operator tokens that reach only this account. Expired ones count until they are removed.

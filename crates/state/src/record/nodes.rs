@@ -19,11 +19,13 @@ pub struct SettingsRecord {
     pub feature_level: FeatureLevel,
     /// An edge serves for this time without the control plane. `None` means for ever.
     pub edge_offline_max_ms: Option<u64>,
-    /// A control node without a quorum accepts operators' tokens for this time. After that it might have missed a revocation.
+    /// A control node without a quorum accepts operators' tokens for this time. After that it might have missed a
+    /// revocation.
     pub lease_ms: u64,
     /// The quota of accounts that have none of their own.
     pub quota: Quota,
-    /// The age at which sealers replace a data key. Since feature level 8, it is [`DEK_AGE`](crate::limits::DEK_AGE) at most.
+    /// The age at which sealers replace a data key. Since feature level 8, it is [`DEK_AGE`](crate::limits::DEK_AGE) at
+    /// most.
     pub dek_age_max_ms: u64,
     /// The most values that a data key may seal. `apply` rejects more with [`Reseal`](crate::RejectionKind::Reseal).
     pub dek_uses_max: u64,
@@ -35,7 +37,8 @@ pub struct SettingsRecord {
 stored!(SettingsRecord, "a settings record");
 
 impl SettingsRecord {
-    /// The settings of a new cluster. Edges serve for 7 days while offline. The lease is 60 s. A data key seals 2^20 values at most.
+    /// The settings of a new cluster. Edges serve for 7 days while offline. The lease is 60 s. A data key seals 2^20
+    /// values at most.
     pub fn defaults(cluster: ClusterId) -> Self {
         const DAY_MS: u64 = 24 * 60 * 60 * 1000;
         Self {
@@ -62,8 +65,8 @@ pub enum NodeRole {
     Relay,
 }
 
-/// A node of the cluster, stored under its id. Propagated. An edge or relay that has left or was revoked stays for a day, and is then
-/// known only by its [`FormerNodeRecord`](super::FormerNodeRecord).
+/// A node of the cluster, stored under its id. Propagated. An edge or relay that has left or was revoked stays for a
+/// day, and is then known only by its [`FormerNodeRecord`](super::FormerNodeRecord).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
     pub name: NodeName,
@@ -109,8 +112,8 @@ pub struct SetSignature {
     pub signature: Vec<u8>,
 }
 
-/// The nodes that may sign batches and checkpoints, stored under the set's version. Propagated, so that an edge can follow the sets from
-/// the one that it has pinned.
+/// The nodes that may sign batches and checkpoints, stored under the set's version. Propagated, so that an edge can
+/// follow the sets from the one that it has pinned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignerSetRecord {
     /// The number of the set. The first one has 1.
@@ -119,14 +122,17 @@ pub struct SignerSetRecord {
     pub threshold: u32,
     /// The members, by rising node id.
     pub keys: Vec<MemberKey>,
-    /// Signatures by members of the previous set, at least as many as its threshold. The first set has none, because join tokens pin it.
+    /// Signatures by members of the previous set, at least as many as its threshold. The first set has none, because
+    /// join tokens pin it.
     pub signatures: Vec<SetSignature>,
 }
 stored!(SignerSetRecord, "a signer set record");
 
 impl SignerSetRecord {
     pub(crate) fn is_well_formed(keys: &[MemberKey], threshold: u32) -> bool {
-        keys.len() <= SIGNERS_MAX && keys.is_sorted_by(|one, next| one.node < next.node) && (1..=keys.len()).contains(&(threshold as usize))
+        keys.len() <= SIGNERS_MAX
+            && keys.is_sorted_by(|one, next| one.node < next.node)
+            && (1..=keys.len()).contains(&(threshold as usize))
     }
 
     pub fn key_of(&self, node: NodeId) -> Option<&[u8; 32]> {
@@ -134,8 +140,8 @@ impl SignerSetRecord {
     }
 }
 
-/// The statement that began a generation, stored under the generation's number. The first generation has none. Propagated, so that nodes in
-/// an older generation can follow.
+/// The statement that began a generation, stored under the generation's number. The first generation has none.
+/// Propagated, so that nodes in an older generation can follow.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GenerationRecord {
     /// An encoded [`SignedGeneration`](crate::SignedGeneration).

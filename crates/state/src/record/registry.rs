@@ -1,5 +1,5 @@
-//! Records that let a fleet change all day: indexes of the registry, and the nodes that are gone. Control only. They exist since feature
-//! level 8.
+//! Records that let a fleet change all day: indexes of the registry, and the nodes that are gone. Control only. They
+//! exist since feature level 8.
 
 use std::collections::BTreeSet;
 
@@ -30,11 +30,12 @@ pub struct NodeKeyRecord {
 }
 stored!(NodeKeyRecord, "a record of a node's key");
 
-/// An edge or relay that has left, or that was revoked and is no longer in the registry. It is stored under the node's id for ever.
+/// An edge or relay that has left, or that was revoked and is no longer in the registry. It is stored under the node's
+/// id for ever.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerNodeRecord {
-    /// Its last record in the registry, without its envelope key. A node that has left also loses its labels. `revoked` says when its
-    /// identity ended.
+    /// Its last record in the registry, without its envelope key. A node that has left also loses its labels. `revoked`
+    /// says when its identity ended.
     pub node: NodeRecord,
     pub domains: DomainSet,
     /// `None` if the node was revoked while it was a member.
@@ -50,7 +51,8 @@ pub struct Departure {
     pub revoked: Option<UnixMillis>,
 }
 
-/// The nodes that have left with knowledge of a KEK epoch, stored under that epoch. They can open new values until a later one is active.
+/// The nodes that have left with knowledge of a KEK epoch, stored under that epoch. They can open new values until a
+/// later one is active.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeparturesRecord {
     /// When the first of them left, in log time.
@@ -60,7 +62,8 @@ pub struct DeparturesRecord {
 }
 stored!(DeparturesRecord, "a record of departures");
 
-/// The revoked former node that could open a key domain's new values for the longest. It could open all that the others could.
+/// The revoked former node that could open a key domain's new values for the longest. It could open all that the others
+/// could.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LastRevokedRecord {
     pub until: UnixMillis,

@@ -11,8 +11,8 @@ use types::{AccountId, ConsumerRef, KeyDomain, NodeId, NodeName, Position, Secre
 
 use crate::{digest::hash_parts, format::stored};
 
-/// Decides at which edges a new value is current before it is so everywhere. A plan without stages makes it current at once. A store's
-/// default plan is stored under the store's id.
+/// Decides at which edges a new value is current before it is so everywhere. A plan without stages makes it current at
+/// once. A store's default plan is stored under the store's id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutPlan {
     pub stages: Vec<PlanStage>,
@@ -31,7 +31,8 @@ pub enum PlanStage {
         key: String,
         value: String,
     },
-    /// A share of the edges on which a secret is in use, rounded up. At feature level 8, it was a share of the whole key domain.
+    /// A share of the edges on which a secret is in use, rounded up. At feature level 8, it was a share of the whole
+    /// key domain.
     Share {
         percent: u8,
     },
@@ -46,7 +47,8 @@ impl fmt::Display for PlanStage {
     }
 }
 
-/// The edges that a rollout has reached. Each edge can tell from this and from its own records whether it is among them.
+/// The edges that a rollout has reached. Each edge can tell from this and from its own records whether it is among
+/// them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reach {
     /// Only edges that hold this key domain are in a stage.
@@ -119,7 +121,8 @@ pub struct DroppedRecord {
 }
 stored!(DroppedRecord, "a dropped candidate");
 
-/// Makes a secret's candidate current at some edges. It is stored under the secret's id while the rollout runs. Propagated.
+/// Makes a secret's candidate current at some edges. It is stored under the secret's id while the rollout runs.
+/// Propagated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StagedRecord {
     pub account: AccountId,
@@ -158,9 +161,11 @@ impl RolloutRecord {
         self.stage_began.plus(Duration::from_millis(self.plan.soak_ms))
     }
 
-    /// Tells if the stage has lasted longer than slow restarts explain: twice the soak time plus a minute, or plus a day if paused.
+    /// Tells if the stage has lasted longer than slow restarts explain: twice the soak time plus a minute, or plus a
+    /// day if paused.
     pub fn is_stuck(&self, now: UnixMillis) -> bool {
-        now.since(self.soak_end()) > Duration::from_millis(self.plan.soak_ms) + Duration::from_mins(if self.is_paused { 1440 } else { 1 })
+        now.since(self.soak_end())
+            > Duration::from_millis(self.plan.soak_ms) + Duration::from_mins(if self.is_paused { 1440 } else { 1 })
     }
 
     /// Returns true if the candidates have failed at as many edges as the plan names.

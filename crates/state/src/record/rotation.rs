@@ -1,4 +1,5 @@
-//! Records of key rotation: its settings, the jobs in progress, and the origins of values. Control only. They exist since feature level 8.
+//! Records of key rotation: its settings, the jobs in progress, and the origins of values. Control only. They exist
+//! since feature level 8.
 
 use serde::{Deserialize, Serialize};
 use types::{KekEpoch, KeyDomain, LogIndex, SecretId, StoreId, UnixMillis};
@@ -24,8 +25,8 @@ impl Default for KeySettingsRecord {
 /// The rotation of KEKs that is in progress, one record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KekRotationRecord {
-    /// The newest epoch that each domain had when its rotation was requested. The rotation is done when a later epoch is active and wraps
-    /// all data keys.
+    /// The newest epoch that each domain had when its rotation was requested. The rotation is done when a later epoch
+    /// is active and wraps all data keys.
     pub replaces: Vec<(KeyDomain, KekEpoch)>,
     /// True if a reseal starts when the rotation is done.
     pub reseal: bool,
@@ -40,14 +41,14 @@ impl KekRotationRecord {
     }
 }
 
-/// A job that seals values again: all of them, or those of one store. The record of the last job for all values stays when it has ended.
-/// The record of a store's job stays only if a value could not be opened.
+/// A job that seals values again: all of them, or those of one store. The record of the last job for all values stays
+/// when it has ended. The record of a store's job stays only if a value could not be opened.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResealRecord {
     /// The index of the command that started the job. Steps name it, so that a step of an earlier job is rejected.
     pub id: LogIndex,
-    /// The job replaces values whose data key is of an earlier era. It also replaces those that are sealed for another domain than their
-    /// store's.
+    /// The job replaces values whose data key is of an earlier era. It also replaces those that are sealed for another
+    /// domain than their store's.
     pub era: u32,
     /// The last secret that is done. The job goes by rising store and secret, deleted or not.
     pub cursor: Option<(StoreId, SecretId)>,
@@ -64,8 +65,9 @@ pub struct ResealRecord {
 }
 stored!(ResealRecord, "a reseal record");
 
-/// The domains that a plaintext was ever sealed for, each with the first time. It is stored under the secret and the value id, and only
-/// for copies and for values that changed their domain. Any other value has been in its domain since its version was made.
+/// The domains that a plaintext was ever sealed for, each with the first time. It is stored under the secret and the
+/// value id, and only for copies and for values that changed their domain. Any other value has been in its domain since
+/// its version was made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OriginRecord {
     pub domains: Vec<(KeyDomain, UnixMillis)>,

@@ -1,4 +1,5 @@
-//! The state of automatic rotation for one group of secrets, such as a database's user name and password. It has no host or password.
+//! The state of automatic rotation for one group of secrets, such as a database's user name and password. It has no
+//! host or password.
 
 use std::time::Duration;
 
@@ -73,7 +74,8 @@ pub struct RotatedUser {
     pub has_sessions: bool,
     /// The database does not have it, so it must not be served again.
     pub is_missing: bool,
-    /// The generation in which it was last checked. After a restore, it may have been published or revoked in the lost history.
+    /// The generation in which it was last checked. After a restore, it may have been published or revoked in the lost
+    /// history.
     pub generation: Generation,
     /// The last event after which nobody reports some of its holders any more.
     pub lost_holders: Option<LostHolders>,
@@ -81,7 +83,8 @@ pub struct RotatedUser {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostHolders {
-    /// The node that has left or was revoked. It is none after a restore, which forgets the nodes that joined since the backup.
+    /// The node that has left or was revoked. It is none after a restore, which forgets the nodes that joined since the
+    /// backup.
     pub node: Option<NodeName>,
     pub at: UnixMillis,
 }
@@ -108,19 +111,22 @@ impl RotatorRecord {
     }
 
     pub fn is_full(&self, first: &SecretRecord) -> bool {
-        let waiting = self.users.iter().filter(|user| user.state != UserState::Pending && !user.is_served(first)).count();
+        let waiting =
+            self.users.iter().filter(|user| user.state != UserState::Pending && !user.is_served(first)).count();
         waiting >= if self.is_urgent() { USERS_MAX } else { Self::WAITING_MAX }
     }
 
     pub fn compute_due_time(&self, first: &SecretRecord) -> UnixMillis {
-        let scheduled =
-            first.current_entry().map_or(first.created, |entry| entry.created).plus(Duration::from_millis(self.schedule.every_ms));
+        let scheduled = first
+            .current_entry()
+            .map_or(first.created, |entry| entry.created)
+            .plus(Duration::from_millis(self.schedule.every_ms));
         if self.requested.is_some() { self.retry_at } else { self.retry_at.max(scheduled) }
     }
 
     pub fn may_begin(&self, first: &SecretRecord, generation: Generation, now: UnixMillis) -> bool {
-        let is_busy =
-            first.candidate.is_some() && !self.is_urgent() || self.users.iter().any(|user| user.is_being_created(generation, now));
+        let is_busy = first.candidate.is_some() && !self.is_urgent()
+            || self.users.iter().any(|user| user.is_being_created(generation, now));
         !is_busy && !self.is_full(first) && self.compute_due_time(first) <= now
     }
 }

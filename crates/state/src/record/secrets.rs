@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 use types::{
-    AccountId, AccountName, Comment, DekId, KeyDomain, PrincipalName, SealedValue, SecretId, SecretName, SecretScopes, StoreId, StoreName,
-    UnixMillis, ValueId, Version,
+    AccountId, AccountName, Comment, DekId, KeyDomain, PrincipalName, SealedValue, SecretId, SecretName, SecretScopes,
+    StoreId, StoreName, UnixMillis, ValueId, Version,
 };
 
 use crate::format::stored;
@@ -40,7 +40,8 @@ pub struct StoreRecord {
     pub created: UnixMillis,
     /// When the store itself was last changed, in log time. Changes of its secrets do not count.
     pub modified: UnixMillis,
-    /// True while the store is being deleted. Readers treat it and everything in it as gone, and a background job removes it in steps.
+    /// True while the store is being deleted. Readers treat it and everything in it as gone, and a background job
+    /// removes it in steps.
     pub deleting: bool,
 }
 stored!(StoreRecord, "a store record");
@@ -52,7 +53,8 @@ pub struct SecretRecord {
     pub store: StoreId,
     /// The name, which is unique in the store and never changes.
     pub name: SecretName,
-    /// The secret's own scopes, or those of its store. [`Propagated::scopes_of`](crate::Propagated::scopes_of) tells which count.
+    /// The secret's own scopes, or those of its store. [`Propagated::scopes_of`](crate::Propagated::scopes_of) tells
+    /// which count.
     pub scopes: SecretScopes,
     pub comment: Comment,
     /// When it was made, in log time.
@@ -68,7 +70,8 @@ pub struct SecretRecord {
     pub current: Version,
     /// The version that was current before. Revert goes back to it.
     pub previous: Option<Version>,
-    /// Promote makes this version current. Until then it is served only if it has a [`StagedRecord`](super::StagedRecord).
+    /// Promote makes this version current. Until then it is served only if it has a
+    /// [`StagedRecord`](super::StagedRecord).
     pub candidate: Option<Version>,
     /// True while the secret is being deleted. Readers treat it as gone.
     pub deleting: bool,
@@ -78,7 +81,10 @@ stored!(SecretRecord, "a secret record");
 impl SecretRecord {
     /// Finds a version that is kept.
     pub fn version(&self, version: Version) -> Option<&VersionEntry> {
-        self.versions.binary_search_by_key(&version, |entry| entry.version).ok().and_then(|place| self.versions.get(place))
+        self.versions
+            .binary_search_by_key(&version, |entry| entry.version)
+            .ok()
+            .and_then(|place| self.versions.get(place))
     }
 
     /// The current version; `None` only in a corrupt record.
@@ -98,7 +104,8 @@ pub struct VersionEntry {
     pub created: UnixMillis,
 }
 
-/// A sealed value, stored under its secret and value id. Propagated. A reseal replaces it, but its plaintext never changes.
+/// A sealed value, stored under its secret and value id. Propagated. A reseal replaces it, but its plaintext never
+/// changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ValueRecord {
     pub secret: SecretId,

@@ -1,12 +1,14 @@
 //! Workers, their versions and their deployments. Propagated, since feature level 7.
 //!
-//! The scripts themselves are not in the state, because the state is held in memory and a record has at most 96 KiB. A version names its
-//! modules by hash and size. Control nodes keep the files, and each edge fetches those that it runs.
+//! The scripts themselves are not in the state, because the state is held in memory and a record has at most 96 KiB. A
+//! version names its modules by hash and size. Control nodes keep the files, and each edge fetches those that it runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use types::{DeploymentId, Hash, PrincipalName, SecretId, SecretName, StoreId, UnixMillis, Version, WorkerName, WorkerVersionId};
+use types::{
+    DeploymentId, Hash, PrincipalName, SecretId, SecretName, StoreId, UnixMillis, Version, WorkerName, WorkerVersionId,
+};
 
 use crate::{
     Reason, Rejection,
@@ -33,8 +35,8 @@ pub struct WorkerRecord {
 }
 stored!(WorkerRecord, "a worker record");
 
-/// How a worker is reached, and which replaced versions may still answer. Since feature level 8; a worker without this record has
-/// the one that its deployments imply.
+/// How a worker is reached, and which replaced versions may still answer. Since feature level 8; a worker without this
+/// record has the one that its deployments imply.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerServingRecord {
     /// If this is set, only routes and service bindings reach the worker, and its name does not.
@@ -67,7 +69,8 @@ pub struct WorkerUsageRecord {
     pub script_bytes: u64,
     /// The sealed values of its own secrets.
     pub secret_bytes: u64,
-    /// [`WorkerRecord::find_returned_version`] when the level was raised. It counts as the newest version until the next one is added.
+    /// [`WorkerRecord::find_returned_version`] when the level was raised. It counts as the newest version until the
+    /// next one is added.
     pub returned_to: Option<WorkerVersionId>,
 }
 stored!(WorkerUsageRecord, "a Worker usage record");
@@ -211,8 +214,8 @@ pub enum WorkerTarget {
         /// A value, written as JSON.
         props: String,
     },
-    /// An own secret whose name another binding has taken. The script cannot read it, and gets it back when that binding goes. Since
-    /// feature level 8.
+    /// An own secret whose name another binding has taken. The script cannot read it, and gets it back when that
+    /// binding goes. Since feature level 8.
     HiddenSecret {
         store: StoreId,
         secret: SecretId,
@@ -232,7 +235,8 @@ pub enum BindingKind {
 }
 
 impl BindingKind {
-    pub const ALL: [Self; 6] = [Self::Secret, Self::OwnSecret, Self::Text, Self::Json, Self::Worker, Self::VersionMetadata];
+    pub const ALL: [Self; 6] =
+        [Self::Secret, Self::OwnSecret, Self::Text, Self::Json, Self::Worker, Self::VersionMetadata];
 
     /// The type of such a binding in Cloudflare's API.
     pub const fn name(self) -> &'static str {
@@ -276,7 +280,9 @@ impl WorkerTarget {
     /// The value of an own secret, hidden or not.
     pub const fn own_value(&self) -> Option<(StoreId, SecretId, Version)> {
         match self {
-            Self::OwnSecret { store, secret, version } | Self::HiddenSecret { store, secret, version } => Some((*store, *secret, *version)),
+            Self::OwnSecret { store, secret, version } | Self::HiddenSecret { store, secret, version } => {
+                Some((*store, *secret, *version))
+            }
             _ => None,
         }
     }
@@ -303,7 +309,8 @@ impl WorkerContent {
         self.bindings.iter().filter_map(|binding| Some((binding.name.as_str(), binding.target.own_value()?)))
     }
 
-    /// The stores whose secrets it binds. Deploying it needs the right to bind there. A worker's own secrets need no such right.
+    /// The stores whose secrets it binds. Deploying it needs the right to bind there. A worker's own secrets need no
+    /// such right.
     pub(crate) fn bound_stores(&self) -> impl Iterator<Item = StoreId> + '_ {
         self.bindings.iter().filter_map(|binding| match binding.target {
             WorkerTarget::Secret { store, .. } => Some(store),
@@ -323,23 +330,30 @@ impl WorkerRecord {
         self.deployed().chain(serving.replaced.iter().map(|replaced| replaced.version)).collect()
     }
 
-    /// Returns what holds below feature level 8: the worker is reached by its name, and the deployment before the newest still runs.
+    /// Returns what holds below feature level 8: the worker is reached by its name, and the deployment before the
+    /// newest still runs.
     pub(crate) fn implied_serving(&self) -> WorkerServingRecord {
         let [newest, before, ..] = &self.deployments[..] else { return WorkerServingRecord::default() };
         let replaced = before.shares.iter().filter(|share| self.deployed().all(|version| version != share.version));
-        let replaced = replaced.map(|share| ReplacedVersion { version: share.version, since: newest.created, stands_in: false });
+        let replaced =
+            replaced.map(|share| ReplacedVersion { version: share.version, since: newest.created, stands_in: false });
         WorkerServingRecord { private: false, replaced: replaced.collect() }
     }
 
-    /// Below feature level 8, an upload with known content deployed the old version and left its number. So a version that was deployed
-    /// alone after the last number was given out is the newest in truth. Building on the highest number would bring deleted secrets back.
-    pub fn find_returned_version(&self, versions: &[(WorkerVersionId, WorkerVersionRecord)]) -> Option<WorkerVersionId> {
+    /// Below feature level 8, an upload with known content deployed the old version and left its number. So a version
+    /// that was deployed alone after the last number was given out is the newest in truth. Building on the highest
+    /// number would bring deleted secrets back.
+    pub fn find_returned_version(
+        &self,
+        versions: &[(WorkerVersionId, WorkerVersionRecord)],
+    ) -> Option<WorkerVersionId> {
         let deployment = self.deployments.first()?;
         let [share] = deployment.shares[..] else { return None };
         versions.iter().all(|(_, version)| version.created < deployment.created).then_some(share.version)
     }
 
-    /// Refuses to deploy a change of bindings if that would deploy other changes, too. A worker that was never deployed passes.
+    /// Refuses to deploy a change of bindings if that would deploy other changes, too. A worker that was never deployed
+    /// passes.
     pub fn check_deployed_alone(&self, newest: WorkerVersionId) -> Result<(), Rejection> {
         if self.deployed().all(|version| version == newest) {
             return Ok(());

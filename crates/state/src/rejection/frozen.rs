@@ -1,9 +1,11 @@
 //! The sentences in which feature levels 1 to 7 store rejections.
 //!
-//! At those levels the audit chain hashes a sentence, and nodes remember it and send it to each other. Every build must write the same
-//! bytes for the same log. So these sentences are a stored format: [`write()`] encodes a reason as one, and [`read`] decodes it.
+//! At those levels the audit chain hashes a sentence, and nodes remember it and send it to each other. Every build must
+//! write the same bytes for the same log. So these sentences are a stored format: [`write()`] encodes a reason as one,
+//! and [`read`] decodes it.
 //!
-//! **Never change this table, and add nothing to it.** A new reason cannot occur below level 8. To reword a rejection, edit `reasons.rs`.
+//! **Never change this table, and add nothing to it.** A new reason cannot occur below level 8. To reword a rejection,
+//! edit `reasons.rs`.
 
 use super::{Arguments, template};
 
@@ -18,8 +20,11 @@ pub(super) fn write(number: u16, arguments: &Arguments) -> Option<String> {
 
 /// Returns the number and the arguments from which [`write()`] made a sentence.
 pub(super) fn read(sentence: &str) -> Option<(u16, Arguments)> {
-    let readings = SENTENCES.iter().filter_map(|(number, row)| Some((*number, template::parse(&format!("{PREFIX}{row}"), sentence)?)));
-    // Several rows may fit, as "no token {token}" fits "no token of a Super Administrator…". The right one leaves the least to arguments.
+    let readings = SENTENCES
+        .iter()
+        .filter_map(|(number, row)| Some((*number, template::parse(&format!("{PREFIX}{row}"), sentence)?)));
+    // Several rows may fit, as "no token {token}" fits "no token of a Super Administrator…". The right one leaves the
+    // least to arguments.
     readings.min_by_key(|(_, arguments)| arguments.values().map(String::len).sum::<usize>())
 }
 
@@ -36,7 +41,8 @@ pub(super) const SENTENCES: &[(u16, &str)] = &[
     (8, "only the bootstrap sets up a cluster"),
     (9, "node {node} may not {operation} by itself"),
     (10, "{principal} may not {operation}; control nodes do that by themselves"),
-    (11, "this token of {principal} is for reading, so it may not {operation}; use one with the permission {permission}"),
+    (11, "this token of {principal} is for reading, so it may not {operation}; use one with the permission \
+         {permission}"),
     (12, "{principal} may not {operation} here; a Super Administrator can grant it (`cinnabar role grant`)"),
     (13, "the cluster is not set up yet; run `cinnabar cluster init`"),
     (14, "the command would make a record of {bytes} bytes; at most {max} are allowed"),
@@ -104,7 +110,8 @@ pub(super) const SENTENCES: &[(u16, &str)] = &[
     (403, "there are {max} operators' tokens, the most that there can be; revoke some"),
     (404, "{count} grants on a token; 1 to {max} are allowed"),
     (405, "a reach of {count} parts; at most {max} are allowed"),
-    (406, "a token that keeps its id takes over at once; leave the time out for which the old one stays good, or let it have a new id"),
+    (406, "a token that keeps its id takes over at once; leave the time out for which the old one stays good, or \
+         let it have a new id"),
     (407, "this is the last token of a Super Administrator of the cluster; make another one first"),
     (408, "no token of a Super Administrator of the cluster would be left; make another one first"),
     (409, "no member {member}; make it first (`cinnabar role grant`)"),
@@ -144,7 +151,8 @@ pub(super) const SENTENCES: &[(u16, &str)] = &[
     (526, "node {node} can open the active epoch of the key domain {domain}; its revocation must bring a new one"),
     (527, "node {node} is a signer; its revocation must bring the signer set without it"),
     (528, "signer set {version} does not follow set {current}, which is in force"),
-    (529, "signer set {version} has {count} proper signatures by members of set {current}, which asks for {needed}, each once"),
+    (529, "signer set {version} has {count} proper signatures by members of set {current}, which asks for {needed}, \
+         each once"),
     (530, "a signer set needs 1 to {max} members by rising node id, and a threshold from 1 to their number"),
     (531, "signer {node} is no control node in good standing"),
     (600, "join tokens are made by people"),
@@ -160,7 +168,8 @@ pub(super) const SENTENCES: &[(u16, &str)] = &[
     (610, "a relay holds no key epoch and gets no envelope"),
     (611, "a control node signs; the next signer set must have it as a member"),
     (612, "a control node, and no other, gets the authority's key and a place in the signer set"),
-    (613, "the certificate authority needs a certificate, and one envelope for each recipient, of up to {max_bytes} bytes"),
+    (613, "the certificate authority needs a certificate, and one envelope for each recipient, of up to {max_bytes} \
+         bytes"),
     (614, "a node replaces the certificate authority only after one that had its key was revoked"),
     (615, "certificate authority {authority} does not follow authority {current}, which issues now"),
     (616, "the new certificate authority comes without a certificate by the one before"),
@@ -168,7 +177,8 @@ pub(super) const SENTENCES: &[(u16, &str)] = &[
     (618, "the new certificate authority's key is not sealed for {recipient}, which had the one before"),
     (619, "certificate authority {current} issues now, not {authority}: look again with `cinnabar cluster ca show`"),
     (620, "no former certificate authority is trusted any more; there is nothing to finish"),
-    (621, "{count} nodes have no certificate by the new authority yet: {nodes}[ and {more} more]. Wait for them, or go on with --force: they are then let in only to renew"),
+    (621, "{count} nodes have no certificate by the new authority yet: {nodes}[ and {more} more]. Wait for them, or \
+         go on with --force: they are then let in only to renew"),
     (622, "no former certificate authority's time is over yet"),
     (623, "there is no certificate authority {authority}"),
     (624, "the key handed over is of certificate authority {authority}; authority {current} issues now"),
@@ -187,7 +197,8 @@ pub(super) const SENTENCES: &[(u16, &str)] = &[
     (712, "the key domain {domain} has no epoch {epoch}"),
     (713, "epoch {epoch} does not follow the newest of the key domain {domain}, {newest}"),
     (714, "epoch {epoch} of the key domain {domain} is announced already; activate or retire it first"),
-    (715, "{max} key epochs are open, the most that nodes can hold; the leader clears away those that are over if it is unlocked: try again in a minute"),
+    (715, "{max} key epochs are open, the most that nodes can hold; the leader clears away those that are over if \
+         it is unlocked: try again in a minute"),
     (716, "epoch {epoch} of the key domain {domain} still wraps {count} data keys; rewrap them first"),
     (717, "epoch {epoch} of the key domain {domain} is {state}, which does not allow this"),
     (718, "{count} envelopes; at most {max} are allowed"),
@@ -208,7 +219,8 @@ pub(super) const SENTENCES: &[(u16, &str)] = &[
     (812, "the main module is not among the modules"),
     (813, "the binding : a binding name is empty"),
     (814, "the binding {binding}: a binding name has {bytes} bytes, at most {max} are allowed"),
-    (815, "the binding {binding}: a binding name has {character} at place {place}; allowed are letters, digits (not first), '_' and '$'"),
+    (815, "the binding {binding}: a binding name has {character} at place {place}; allowed are letters, digits (not \
+         first), '_' and '$'"),
     (816, "a deployment has one to {max} versions"),
     (817, "the shares of the versions do not make 100 %"),
     (818, "a version stands in the deployment twice"),

@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// How the caller can react to a rejection. Kinds are stored by their place, so new ones come last. The table of public errors maps
-/// each kind.
+/// How the caller can react to a rejection. Kinds are stored by their place, so new ones come last. The table of public
+/// errors maps each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum RejectionKind {
     /// The named thing does not exist, or belongs to another account.
@@ -17,7 +17,8 @@ pub enum RejectionKind {
     /// The state does not meet a condition of the request.
     Precondition,
     QuotaExceeded,
-    /// The value must be sealed again under the current data key. The proposer does this, so callers do not see this kind.
+    /// The value must be sealed again under the current data key. The proposer does this, so callers do not see this
+    /// kind.
     Reseal,
     /// The request holds more than one command can.
     TooLarge,

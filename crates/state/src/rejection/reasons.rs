@@ -1,19 +1,21 @@
 //! The table of all reasons for which `apply` rejects a command.
 //!
-//! A row has the number, the name with the arguments, the kind, and the wording. To add a reason, take the next free number of its group,
-//! and pass the variant to `refuse`. Callers see the name in snake case.
+//! A row has the number, the name with the arguments, the kind, and the wording. To add a reason, take the next free
+//! number of its group, and pass the variant to `refuse`. Callers see the name in snake case.
 //!
 //! **Invariants**
-//! 1. The number, name and kind of a released reason never change, and neither do the names and the text of its arguments.
+//! 1. The number, name and kind of a released reason never change, and neither do the names and the text of its
+//!    arguments.
 //! 2. An argument is a name, an id or a number. It is never a sentence or a value.
-//! 3. The wording may change at any time. It says what happened, and names no command or option, because each front end adds its own
-//!    advice. It leaves out a part in square brackets if an argument in that part is empty.
-//! 4. The CLI of feature level 7 picks its advice by text. For its sake, keep the endings "or use force", "or replace it" and
-//!    "unbind some", and ", the most that " for a limit that no quota raises.
+//! 3. The wording may change at any time. It says what happened, and names no command or option, because each front end
+//!    adds its own advice. It leaves out a part in square brackets if an argument in that part is empty.
+//! 4. The CLI of feature level 7 picks its advice by text. For its sake, keep the endings "or use force", "or replace
+//!    it" and "unbind some", and ", the most that " for a limit that no quota raises.
 
 use types::{
-    AccountId, BindingName, ConsumerRef, DekId, FeatureLevel, IssuerName, KekEpoch, KeyDomain, NodeId, NodeName, Position, PrincipalName,
-    Scope, SecretId, SecretName, StoreId, StoreName, TokenId, ValueId, Version, WorkerName, WorkerVersionId,
+    AccountId, BindingName, ConsumerRef, DekId, FeatureLevel, IssuerName, KekEpoch, KeyDomain, NodeId, NodeName,
+    Position, PrincipalName, Scope, SecretId, SecretName, StoreId, StoreName, TokenId, ValueId, Version, WorkerName,
+    WorkerVersionId,
 };
 
 use super::{Arguments, Declaration, List, Optional, Rejection, RejectionKind};
@@ -53,7 +55,11 @@ macro_rules! reasons {
 
 /// Writes the arguments as text, and leaves out the empty ones.
 fn collect(arguments: &[(&str, &dyn ToString)]) -> Arguments {
-    arguments.iter().map(|(name, value)| ((*name).to_owned(), value.to_string())).filter(|(_, value)| !value.is_empty()).collect()
+    arguments
+        .iter()
+        .map(|(name, value)| ((*name).to_owned(), value.to_string()))
+        .filter(|(_, value)| !value.is_empty())
+        .collect()
 }
 
 reasons! {
@@ -93,7 +99,8 @@ reasons! {
     105 StoreExists { store: StoreName }: AlreadyExists, "a store named {store} already exists";
     106 StoreNotEmpty { store: StoreName }: Precondition, "the store {store} is not empty; delete its secrets first, or use force";
     107 StoreInUse { store: StoreName, bindings: List, more: Optional<usize>, draining: List, standing_in: List }: Precondition,
-        "the store {store} is bound by {bindings}[ and {more} more]; unbind it first, or use force[. Replaced and draining: {draining}][. Still serving because the new version fails to start: {standing_in}]";
+        "the store {store} is bound by {bindings}[ and {more} more]; unbind it first, or use force[. Replaced and \
+         draining: {draining}][. Still serving because the new version fails to start: {standing_in}]";
     108 NoDeletedStore { store: StoreId }: NotFound, "no recoverable deleted store {store}";
     109 StoreBeingCleared { store: StoreName }: Precondition, "the store {store} is still being deleted; try again in a moment";
     110 DeletedStoreNameTaken { store: StoreName }: AlreadyExists,
@@ -137,7 +144,8 @@ reasons! {
     216 NothingToRevertTo { secret: SecretName }: Precondition, "{secret} has no previous version to revert to";
     217 NothingToDrop { secret: SecretName }: Precondition, "{secret} has no candidate to drop";
     218 SecretInUse { secret: SecretName, bindings: List, more: Optional<usize>, draining: List, standing_in: List }: Precondition,
-        "{secret} is bound by {bindings}[ and {more} more]; unbind it first, or use force[. Replaced and draining: {draining}][. Still serving because the new version fails to start: {standing_in}]";
+        "{secret} is bound by {bindings}[ and {more} more]; unbind it first, or use force[. Replaced and \
+         draining: {draining}][. Still serving because the new version fails to start: {standing_in}]";
     219 NoDeletedSecret { secret: SecretId }: NotFound, "no deleted secret {secret} in this store; it may have been destroyed";
     220 SecretBeingCleared { secret: SecretName }: Precondition, "{secret} is still being deleted; try again in a moment";
     221 DeletedSecretNameTaken { secret: SecretName }: AlreadyExists,
@@ -149,7 +157,8 @@ reasons! {
         "{secret} has no scope {scope} to remove[; it has {scopes}]";
     225 LostAccessNotExpected: Precondition, "this change would cut off other consumers than its preview showed";
     226 VariableNeedsPlain { secret: SecretName }: Precondition,
-        "{secret} is a plain variable that anyone with a role in its store can read, and this write is not marked as plain";
+        "{secret} is a plain variable that anyone with a role in its store can read, and this write is not marked \
+         as plain";
     227 SecretNotPlain { secret: SecretName }: Precondition, "{secret} is a secret, and cannot become a plain variable";
     228 CopyNeedsScope { secret: SecretName }: Denied, "{secret} has no scopes, so it cannot be copied to another store";
     229 CopyChangesDomain { from: KeyDomain, to: KeyDomain }: Denied,
@@ -163,7 +172,8 @@ reasons! {
     236 UserStillServed: Precondition, "this user may be in the current value or a candidate";
     237 NoRotatedUser: NotFound, "this rotation has no such user";
     238 VersionHasNoUser: Precondition, "that version's user may no longer exist, or does not match the other secrets of its group";
-    239 UserOfOtherGroup: Precondition, "this user belongs to another rotation, or may be in its original value; rotate that first, with a prefix of its own";
+    239 UserOfOtherGroup: Precondition, "this user belongs to another rotation, or may be in its original value; rotate that first, with a prefix \
+         of its own";
 
     // Consumers and bindings.
     300 NoConsumer { consumer: ConsumerRef }: NotFound, "no consumer {consumer}; create it first";
@@ -177,7 +187,8 @@ reasons! {
         "{consumer} already has a different binding named {binding}; unbind it first, or replace it";
     307 TooManyBindings { consumer: ConsumerRef, max: u32 }: QuotaExceeded, "{consumer} has reached the binding limit ({max}); unbind some";
     308 BindingShadows { consumer: ConsumerRef, binding: BindingName }: Denied,
-        "{consumer} already reads {binding} from a store where this token lacks permission to bind; choose another name";
+        "{consumer} already reads {binding} from a store where this token lacks permission to bind; choose \
+         another name";
     309 BindingNamesTwoStores: InvalidArgument, "the binding refers to two different stores";
     310 ScopeMissing { secret: SecretName, scope: Scope, consumer: ConsumerRef }: Denied,
         "{consumer} may not read {secret} yet: the secret lacks the scope {scope}";
@@ -254,7 +265,8 @@ reasons! {
     529 SignerSetNotSigned { version: u32, count: usize, current: u32, needed: u32 }: InvalidArgument,
         "signer set {version} has {count} valid signatures from set {current}; {needed} distinct signers are required";
     530 SignerSetMalformed { max: usize }: InvalidArgument,
-        "a signer set needs 1 to {max} members in ascending node id order, and a threshold between 1 and the member count";
+        "a signer set needs 1 to {max} members in ascending node id order, and a threshold between 1 and the \
+         member count";
     531 SignerNoControlNode { node: NodeId }: InvalidArgument, "signer {node} is revoked, or is not a control node";
     540 ControlNodeCannotLeave { node: NodeName }: Precondition, "{node} is a control node and can only be revoked";
 
@@ -275,15 +287,18 @@ reasons! {
     558 RuleTooWide { claims: List }: InvalidArgument,
         "this rule is too broad and could match untrusted identities; add one of these claims: {claims}";
     559 ClaimsMalformed { max: usize, max_bytes: usize }: InvalidArgument,
-        "a rule can have at most {max} claims, with names and values of 1 to {max_bytes} bytes; `*` may only follow a prefix";
+        "a rule can have at most {max} claims, with names and values of 1 to {max_bytes} bytes; `*` may only \
+         follow a prefix";
     560 LoginTermsInvalid { max_hours: u64, max: u32 }: InvalidArgument,
-        "the login lifetime must be between 1 second and {max_hours} hours, and the concurrent and per-minute login limits between 1 and {max}";
+        "the login lifetime must be between 1 second and {max_hours} hours, and the concurrent and per-minute \
+         login limits between 1 and {max}";
     561 AdmissionNeedsKubernetes: InvalidArgument, "only an issuer with the kubernetes preset can admit edges";
     562 TooManyLogins { rule: RuleRef, max: u32 }: QuotaExceeded, "the rule {rule} allows {max} concurrent logins; wait for one to expire";
     563 LoginsTooFast { rule: RuleRef, max: u32 }: QuotaExceeded, "the rule {rule} allows {max} logins per minute; try again later";
     564 LoginMakesNoToken: Denied, "a login cannot create or roll operator tokens, because they could outlive it; use an ordinary token";
     565 TokenOutlivesLogin { seconds: u64 }: Denied,
-        "the new token would outlive this login, which expires in {seconds} s; set a shorter lifetime, or use an ordinary token";
+        "the new token would outlive this login, which expires in {seconds} s; set a shorter lifetime, or use an \
+         ordinary token";
     566 MachineRevoked { node: NodeId }: Denied, "this machine's edge (node {node}) was revoked; only a new Kubernetes node can join";
     567 PodTokenSpent: Unauthenticated, "the pod's token has expired or has already admitted an edge; retry after the token is refreshed";
     568 LoginCannotBeRolled: Precondition, "a login token cannot be rolled; revoke it, or let it expire";
@@ -300,9 +315,11 @@ reasons! {
     576 RolloutNotDue { rollout: Position }: Precondition, "the rollout {rollout} is not ready to advance";
     577 TooManyTrials { count: usize, max: usize }: InvalidArgument, "{count} reports in one command; at most {max} are allowed";
     578 TooManyStaged { count: usize, max: usize }: QuotaExceeded,
-        "this store would have too many secrets in rollouts ({count}, limit {max}); promote or abort some rollouts, or write without a plan";
+        "this store would have too many secrets in rollouts ({count}, limit {max}); promote or abort some \
+         rollouts, or write without a plan";
     579 StagedVersionNotExpected { staged: Version, secret: SecretName, expected: Version }: Precondition,
-        "version {staged} of {secret} is being rolled out, but this write expects version {expected}; it may have been changed concurrently";
+        "version {staged} of {secret} is being rolled out, but this write expects version {expected}; it may have \
+         been changed concurrently";
     580 NothingToRetry { secret: SecretName, version: Version }: Precondition, "version {version} of {secret} is not a dropped candidate";
     581 RetryNeedsPlan { secret: SecretName }: InvalidArgument, "the dropped candidate of {secret} has no rollout plan: specify the stages";
 
@@ -314,7 +331,8 @@ reasons! {
     585 ReadNotGranted { consumer: String, member: PrincipalName }: Denied, "{member} has no active grant to read as {consumer}";
     586 ReadNeedsLogin: Denied, "only an OIDC login can read under a grant; otherwise use a consumer token";
     587 GrantOutlivesLogin { seconds: u64 }: Denied,
-        "a login cannot create a grant that outlives it; set an expiry within {seconds} seconds, or use an ordinary token";
+        "a login cannot create a grant that outlives it; set an expiry within {seconds} seconds, or use an \
+         ordinary token";
     588 IssuerNotForPeople { issuer: IssuerName }: InvalidArgument, "this option is for SSO, and the issuer {issuer} has no client id";
     589 PresetHasOwnClaims { preset: &'static str }: InvalidArgument, "the identifying claims of the preset {preset} cannot be changed";
     590 NodeKeysChanged { node: NodeId }: Precondition, "node {node} has since registered different keys";
@@ -324,14 +342,16 @@ reasons! {
     594 NoLogins: NotFound, "nobody with this name or subject is signed in";
     595 TokenIsNoLogin: Precondition, "this token did not come from a sign-in, and may be the only copy, so it was kept";
     596 RuleNeedsPreset { preset: &'static str }: InvalidArgument,
-        "these are claims of {preset}, where a released name can be taken by anyone; the issuer needs the preset {preset}";
+        "these are claims of {preset}, where a released name can be taken by anyone; the issuer needs the preset \
+         {preset}";
 
     // Joining, and the certificate authority.
     600 JoinTokenNeedsOperator: Denied, "only an operator can create join tokens";
     601 NoJoinToken { token: TokenId }: NotFound, "no join token {token}";
     602 JoinTokenExists { token: TokenId }: AlreadyExists, "the join token {token} already exists";
     603 TooManyJoinTokens { max: usize }: QuotaExceeded,
-        "the join token limit has been reached ({max}, the most that a cluster supports); expired tokens are removed after a day";
+        "the join token limit has been reached ({max}, the most that a cluster supports); expired tokens are \
+         removed after a day";
     604 JoinTokenLifetime { max_hours: u64 }: InvalidArgument, "a join token must expire in the future, and within {max_hours} hours";
     605 JoinTokenUses { max: u32, count: u32 }: InvalidArgument, "a join token admits from 1 to {max} nodes, not {count}";
     606 NamedJoinTokenUses: InvalidArgument, "a join token with a node name can be used only once";
@@ -353,7 +373,8 @@ reasons! {
     619 AuthorityChanged { current: u32, authority: u32 }: Precondition, "the issuing CA is now {current}, not {authority}";
     620 NoFormerAuthority: Precondition, "no previous CA is still trusted; there is nothing to finish";
     621 NodesLackCertificate { count: usize, nodes: List, more: Optional<usize> }: Precondition,
-        "{count} nodes have no certificate from the new CA yet: {nodes}[ and {more} more]. Wait for them, or use force: they can then connect only to renew their certificates";
+        "{count} nodes have no certificate from the new CA yet: {nodes}[ and {more} more]. Wait for them, or use \
+         force: they can then connect only to renew their certificates";
     622 FormerAuthorityNotDue: Precondition, "no previous CA is due for removal";
     623 NoAuthority { authority: u32 }: InvalidArgument, "there is no CA {authority}";
     624 KeyOfOtherAuthority { authority: u32, current: u32 }: Precondition,
@@ -430,7 +451,8 @@ reasons! {
     814 BindingNameTooLong { binding: String, bytes: usize, max: usize }: InvalidArgument,
         "the binding {binding}: a binding name has {bytes} bytes, at most {max} are allowed";
     815 BindingNameInvalid { binding: String, character: String, place: usize }: InvalidArgument,
-        "the binding {binding}: a binding name has {character} at position {place}; use only letters, digits (not first), '_' and '$'";
+        "the binding {binding}: a binding name has {character} at position {place}; use only letters, digits (not \
+         first), '_' and '$'";
     816 ShareCount { max: usize }: InvalidArgument, "a deployment must have 1 to {max} versions";
     817 SharesNotWhole: InvalidArgument, "the version percentages must add up to 100%";
     818 VersionNamedTwice: InvalidArgument, "the deployment lists a version twice";
@@ -439,9 +461,11 @@ reasons! {
         "the binding {binding}: the secret {secret} was deleted; deploy with one that exists";
     821 OwnValueDeleted { binding: String }: Precondition, "the binding {binding}: its value was deleted; set it again, or delete it";
     822 ScriptQuotaReached { bytes: u64, max: u64 }: QuotaExceeded,
-        "the account's Worker scripts would exceed the quota ({bytes} bytes, limit {max}); delete Workers, or keep fewer versions";
+        "the account's Worker scripts would exceed the quota ({bytes} bytes, limit {max}); delete Workers, or \
+         keep fewer versions";
     823 OwnSecretQuotaReached { bytes: u64, max: u64 }: QuotaExceeded,
-        "the account's Worker secrets would exceed the quota ({bytes} bytes, limit {max}); delete Workers, or keep fewer versions";
+        "the account's Worker secrets would exceed the quota ({bytes} bytes, limit {max}); delete Workers, or \
+         keep fewer versions";
     824 SecretOfOtherWorker { secret: SecretName, worker: WorkerName, binding: String }: AlreadyExists,
         "the secret {secret} belongs to the Worker {worker}; choose a name other than {binding}";
     825 OwnSecretChanged: Reseal, "the Worker secret was created or deleted while its value was being encrypted";
@@ -460,7 +484,8 @@ reasons! {
         "compatibility_date must be {earliest} or later, because the script reads secrets with `get()`";
     835 NewestNotDeployed: Precondition, "the newest version of this Worker does not serve all traffic, and a new secret would deploy it";
     836 OwnSecretPinned { secret: SecretName, worker: WorkerName, binding: String }: Precondition,
-        "{secret} stores the secret {binding} for the Worker {worker}, which would keep the old value; change it through the Worker";
+        "{secret} stores the secret {binding} for the Worker {worker}, which would keep the old value; change it \
+         through the Worker";
     837 OwnSecretsNotStaged: Precondition,
         "the store for Worker secrets cannot have a rollout plan, because its secrets change with Worker deployments";
 }

@@ -22,7 +22,8 @@ pub(super) fn fill(template: &str, arguments: &Arguments) -> String {
         return fill(&[before, if is_complete { optional } else { "" }, after].concat(), arguments);
     }
     let (start, parts) = split(template);
-    parts.fold(start.to_owned(), |text, (name, follows)| text + arguments.get(name).map_or("", String::as_str) + follows)
+    parts
+        .fold(start.to_owned(), |text, (name, follows)| text + arguments.get(name).map_or("", String::as_str) + follows)
 }
 
 /// Returns the arguments with which [`fill`] makes `text`, if there are any.
@@ -35,7 +36,8 @@ pub(super) fn parse(template: &str, text: &str) -> Option<Arguments> {
     let mut parts = parts.peekable();
     let mut arguments = Arguments::new();
     while let Some((name, follows)) = parts.next() {
-        let (value, after) = if parts.peek().is_some() { rest.split_once(follows)? } else { (rest.strip_suffix(follows)?, "") };
+        let (value, after) =
+            if parts.peek().is_some() { rest.split_once(follows)? } else { (rest.strip_suffix(follows)?, "") };
         arguments.insert(name.to_owned(), value.to_owned());
         rest = after;
     }

@@ -13,14 +13,19 @@ fn list_names(template: &str) -> BTreeSet<&str> {
 fn wording_uses_all_arguments_and_names_no_command() {
     for declared in Reason::ALL {
         assert_eq!(list_names(declared.wording), declared.arguments.iter().copied().collect(), "{}", declared.name());
-        assert!(!["cinnabar ", "wrangler ", "--"].iter().any(|word| declared.wording.contains(word)), "{}", declared.name());
+        assert!(
+            !["cinnabar ", "wrangler ", "--"].iter().any(|word| declared.wording.contains(word)),
+            "{}",
+            declared.name()
+        );
     }
 }
 
 #[test]
 fn every_frozen_sentence_gives_its_reason_back() {
     for (number, sentence) in frozen::SENTENCES {
-        let all: Arguments = list_names(sentence).into_iter().map(|name| (name.to_owned(), name.to_uppercase())).collect();
+        let all: Arguments =
+            list_names(sentence).into_iter().map(|name| (name.to_owned(), name.to_uppercase())).collect();
         let declared = Declaration::find(*number).unwrap();
         assert!(all.keys().all(|name| declared.arguments.contains(&name.as_str())), "{sentence}");
         let mut fewest = all.clone();
@@ -38,11 +43,15 @@ fn every_frozen_sentence_gives_its_reason_back() {
 /// The stored logs do not reach every sentence, nor the words that other types put into them.
 #[test]
 fn frozen_sentences_never_change() {
-    let mut text: String = frozen::SENTENCES.iter().map(|(number, sentence)| format!("{number} {sentence}\n")).collect();
+    let mut text: String =
+        frozen::SENTENCES.iter().map(|(number, sentence)| format!("{number} {sentence}\n")).collect();
     // The rights of level 7 come first.
     text.extend(Right::ALL.iter().take(23).map(|right| right.name()));
     text += &format!("{:?}", [EnvelopeHolder::Node(types::NodeId::new(1)), EnvelopeHolder::Recovery]);
-    assert_eq!(AuditEntry::hash_of(text.as_bytes()).to_string(), "9a1986dc8b7f4705cc65a0146af9523cd431526580d80f6e959a6d9b6e5b9487");
+    assert_eq!(
+        AuditEntry::hash_of(text.as_bytes()).to_string(),
+        "9a1986dc8b7f4705cc65a0146af9523cd431526580d80f6e959a6d9b6e5b9487"
+    );
 }
 
 #[test]

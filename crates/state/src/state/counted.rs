@@ -1,5 +1,5 @@
-//! Reads the secrets of a store, or the bindings of an account, by their place in the list. The map counts the records before that place
-//! without reading them, so the last page of a million costs as much as the first.
+//! Reads the secrets of a store, or the bindings of an account, by their place in the list. The map counts the records
+//! before that place without reading them, so the last page of a million costs as much as the first.
 
 use types::{AccountId, BindingName, ConsumerRef, SecretId, StoreId};
 
@@ -19,8 +19,14 @@ impl Propagated {
         })
     }
 
-    /// Secrets of a store by name. The first `skip` are left out, and at most `limit` and at most [`PAGE_MAX`] are returned.
-    pub fn secrets_from(&self, store: StoreId, skip: usize, limit: usize) -> Result<Vec<(SecretId, SecretRecord)>, RecordError> {
+    /// Secrets of a store by name. The first `skip` are left out, and at most `limit` and at most [`PAGE_MAX`] are
+    /// returned.
+    pub fn secrets_from(
+        &self,
+        store: StoreId,
+        skip: usize,
+        limit: usize,
+    ) -> Result<Vec<(SecretId, SecretRecord)>, RecordError> {
         let mut found = Vec::new();
         if self.store(store)?.is_none() {
             return Ok(found);
@@ -40,7 +46,8 @@ impl Propagated {
         self.scan_skipping(&Prefix::bindings_of_account(account), usize::MAX).0
     }
 
-    /// Bindings of an account by consumer and name. The first `skip` are left out, and at most `limit` and at most [`PAGE_MAX`] are returned.
+    /// Bindings of an account by consumer and name. The first `skip` are left out, and at most `limit` and at most
+    /// [`PAGE_MAX`] are returned.
     pub fn bindings_from(
         &self,
         account: AccountId,
@@ -48,7 +55,9 @@ impl Propagated {
         limit: usize,
     ) -> Result<Vec<(ConsumerRef, BindingName, BindingRecord)>, RecordError> {
         let mut found = Vec::new();
-        for (key, content) in self.scan_skipping(&Prefix::bindings_of_account(account), skip).1.take(limit.min(PAGE_MAX)) {
+        for (key, content) in
+            self.scan_skipping(&Prefix::bindings_of_account(account), skip).1.take(limit.min(PAGE_MAX))
+        {
             if let Ok(TypedKey::Binding { consumer, name }) = key.decode() {
                 found.push((consumer, name, decode(key, content)?));
             }

@@ -51,8 +51,8 @@ impl State {
         })
     }
 
-    /// The deleted secrets of all accounts and stores that can be undeleted, by store and id. `keep` returns `None` to leave a secret
-    /// out, or something to return with it.
+    /// The deleted secrets of all accounts and stores that can be undeleted, by store and id. `keep` returns `None` to
+    /// leave a secret out, or something to return with it.
     pub fn all_deleted_secrets<T>(
         &self,
         after: Option<&Key>,
@@ -65,7 +65,8 @@ impl State {
                 let record: DeletedRecord = decode(key, content)?;
                 // Secrets of a deleted store count too, if the store can be undeleted first.
                 if record.until <= self.time
-                    || (self.store(store)?.is_none() && self.deleted_store_record(record.secret.account, store)?.is_none())
+                    || (self.store(store)?.is_none()
+                        && self.deleted_store_record(record.secret.account, store)?.is_none())
                 {
                     return Ok(None);
                 }
@@ -76,7 +77,11 @@ impl State {
     }
 
     /// The record of a deleted store that can be undeleted.
-    pub fn deleted_store_record(&self, account: AccountId, store: StoreId) -> Result<Option<DeletedStoreRecord>, RecordError> {
+    pub fn deleted_store_record(
+        &self,
+        account: AccountId,
+        store: StoreId,
+    ) -> Result<Option<DeletedStoreRecord>, RecordError> {
         self.read_control(key::DeletedStore { account, store })
     }
 
@@ -105,7 +110,9 @@ impl State {
     ) -> Result<Page<(StoreId, DeletedStore)>, RecordError> {
         let all = Prefix::deleted_stores(account);
         page(self.scan_control_after(&all, after), limit, |key, _| match key.decode() {
-            Ok(TypedKey::DeletedStore { store, .. }) if keep(store) => Ok(self.deleted_store(store)?.map(|found| (store, found))),
+            Ok(TypedKey::DeletedStore { store, .. }) if keep(store) => {
+                Ok(self.deleted_store(store)?.map(|found| (store, found)))
+            }
             _ => Ok(None),
         })
     }

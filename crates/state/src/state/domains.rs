@@ -54,8 +54,8 @@ impl Propagated {
 }
 
 impl State {
-    /// The key domain in which a store's new values are sealed, even if the store is deleted. After a move, older values are in
-    /// another one until they are sealed again.
+    /// The key domain in which a store's new values are sealed, even if the store is deleted. After a move, older
+    /// values are in another one until they are sealed again.
     pub fn domain_of_store(&self, store: StoreId) -> Result<KeyDomain, RecordError> {
         Ok(self.read_control(key::StoreDomain { store })?.unwrap_or_else(KeyDomain::global))
     }

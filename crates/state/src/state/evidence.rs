@@ -1,7 +1,7 @@
 //! Decides a rollout's next step from what the edges report about its readers (P9).
 //!
-//! Every edge that sees a rollout reports who uses its secrets there, again at each stage. The reports stay in the memory of control nodes.
-//! The leader judges them here, and proposes the result as a command.
+//! Every edge that sees a rollout reports who uses its secrets there, again at each stage. The reports stay in the
+//! memory of control nodes. The leader judges them here, and proposes the result as a command.
 //!
 //! ```text
 //! edge-1  stage 1   DB  worker/shop  Proven      evidence
@@ -11,9 +11,10 @@
 //! ```
 //!
 //! **Invariants**
-//! 1. A promotion needs evidence for each secret that is not known to be unused, and for at least one. Each consumer that picks
-//!    up new values by itself must have given some, because a promotion would reach it at once.
-//! 2. An edge whose reader got the candidate and vanished is not replaced. Otherwise a value that kills its readers would walk the fleet.
+//! 1. A promotion needs evidence for each secret that is not known to be unused, and for at least one. Each consumer
+//!    that picks up new values by itself must have given some, because a promotion would reach it at once.
+//! 2. An edge whose reader got the candidate and vanished is not replaced. Otherwise a value that kills its readers
+//!    would walk the fleet.
 
 use std::{
     cmp::Reverse,
@@ -29,7 +30,8 @@ use crate::{
     record::{BoundTo, HealthOutcome, PlanStage, RolloutRecord},
 };
 
-/// A stage waits this long for the reports of edges on which no reader is known. Later ones still count until the stage is over.
+/// A stage waits this long for the reports of edges on which no reader is known. Later ones still count until the stage
+/// is over.
 const FIRST_REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How one consumer on one edge uses a secret. Reports carry the position in [`ReaderState::ALL`].
@@ -44,7 +46,8 @@ pub enum ReaderState {
     /// It fetched the candidate, and then exited or showed no success.
     Unconfirmed,
     Trying,
-    /// It has used the candidate for the soak time, but does not pick up new values by itself. So it stands in for no follower.
+    /// It has used the candidate for the soak time, but does not pick up new values by itself. So it stands in for no
+    /// follower.
     ProvenOnce,
     /// A follower has used the candidate for the soak time.
     Proven,
@@ -133,7 +136,11 @@ struct SurveyedReader<'a> {
 impl SurveyedReader<'_> {
     /// Ranks how likely the reader is to try a candidate.
     fn rank(&self) -> ReaderState {
-        if self.state == ReaderState::ProvenOnce { ReaderState::Holding } else { self.state.min(ReaderState::Following) }
+        if self.state == ReaderState::ProvenOnce {
+            ReaderState::Holding
+        } else {
+            self.state.min(ReaderState::Following)
+        }
     }
 
     fn is_reached(&self) -> bool {
@@ -157,13 +164,16 @@ impl SurveyedSecret<'_> {
     }
 
     fn is_proven_by(&self, consumer: &str, from_stage: Option<usize>) -> bool {
-        self.readers.iter().any(|other| other.is_proven() && other.consumer == consumer && other.edge.stage >= from_stage)
+        self.readers
+            .iter()
+            .any(|other| other.is_proven() && other.consumer == consumer && other.edge.stage >= from_stage)
     }
 
     /// Finds a consumer that picks up new values, but on none of these edges.
     fn find_follower_outside(&self, has_edge: impl Fn(&SurveyedEdge<'_>) -> bool) -> Option<&SurveyedReader<'_>> {
         let followers = self.readers.iter().filter(|reader| reader.rank() == ReaderState::Following);
-        let covered: BTreeSet<_> = followers.clone().filter(|reader| has_edge(reader.edge)).map(|reader| &reader.consumer).collect();
+        let covered: BTreeSet<_> =
+            followers.clone().filter(|reader| has_edge(reader.edge)).map(|reader| &reader.consumer).collect();
         followers.filter(|reader| !covered.contains(&reader.consumer)).min_by_key(|reader| reader.edge.place)
     }
 
@@ -174,14 +184,17 @@ impl SurveyedSecret<'_> {
             .max_by_key(|reader| (reader.rank(), reader.is_reached(), Reverse(reader.edge.place)))
     }
 
-    /// Finds a reader that the current stage must wait for. One that does not reread matters only if no stage offers a better one.
+    /// Finds a reader that the current stage must wait for. One that does not reread matters only if no stage offers a
+    /// better one.
     fn find_pending_reader(&self) -> Option<Obstacle> {
         let pending = self.readers.iter().filter(|reader| reader.is_reached()).find(|reader| match reader.state {
             ReaderState::Following | ReaderState::Trying => true,
             ReaderState::Unconfirmed => !self.is_proven_by(&reader.consumer, reader.edge.stage),
             ReaderState::Idle | ReaderState::Holding | ReaderState::ProvenOnce | ReaderState::Proven => false,
         });
-        pending.or_else(|| self.find_best_reader().filter(|best| best.is_reached() && !self.is_proven())).map(|reader| self.blame(reader))
+        pending
+            .or_else(|| self.find_best_reader().filter(|best| best.is_reached() && !self.is_proven()))
+            .map(|reader| self.blame(reader))
     }
 
     fn blame(&self, reader: &SurveyedReader<'_>) -> Obstacle {
@@ -222,14 +235,19 @@ impl Survey<'_> {
         obstacle.map_or(Ok(RolloutDecision::Advance), Err)
     }
 
-    /// Tells if a consumer has failed, and no other edge of that stage or a later one is left on which it could succeed.
+    /// Tells if a consumer has failed, and no other edge of that stage or a later one is left on which it could
+    /// succeed.
     fn has_failed_everywhere(&self) -> bool {
         let readers = || self.secrets.iter().flat_map(|secret| &secret.readers);
         let mut failures = self.edges.iter().filter_map(|edge| Some((edge.stage, edge.failed_consumer.as_ref()?)));
         !self.is_gathering
             && failures.any(|(stage, consumer)| {
-                !readers()
-                    .any(|it| it.consumer == *consumer && it.is_reached() && it.edge.stage >= stage && it.state >= ReaderState::Following)
+                !readers().any(|it| {
+                    it.consumer == *consumer
+                        && it.is_reached()
+                        && it.edge.stage >= stage
+                        && it.state >= ReaderState::Following
+                })
             })
     }
 
@@ -251,23 +269,31 @@ impl Survey<'_> {
     fn select_edges(&self) -> Vec<NodeId> {
         let RolloutRecord { plan, reach, .. } = self.record;
         let Some(PlanStage::Share { percent }) = plan.stages.get(reach.stages.len() - 1) else { return Vec::new() };
-        let mut included: BTreeSet<NodeId> = self.edges.iter().filter(|edge| edge.stage.is_some()).map(|edge| edge.id).collect();
+        let mut included: BTreeSet<NodeId> =
+            self.edges.iter().filter(|edge| edge.stage.is_some()).map(|edge| edge.id).collect();
         let room = SELECTED_EDGES_MAX.saturating_sub(included.len());
         let mut selected = Vec::new();
-        // With many consumers, one edge for each would make a small percentage meaningless. So that waits for the last one.
+        // With many consumers, one edge for each would make a small percentage meaningless. So that waits for the last
+        // one.
         let is_last = !plan.stages[reach.stages.len()..].iter().any(|later| matches!(later, PlanStage::Share { .. }));
         for secret in &self.secrets {
             while is_last && let Some(reader) = secret.find_follower_outside(|edge| included.contains(&edge.id)) {
                 included.insert(reader.edge.id);
                 selected.push(reader.edge.id);
             }
-            // Each rank gets its share, so that idle readers neither crowd out the active ones nor expose too many of them.
+            // Each rank gets its share, so that idle readers neither crowd out the active ones nor expose too many of
+            // them.
             let mut pool = BTreeSet::new();
             for rank in [ReaderState::Following, ReaderState::Holding, ReaderState::Idle] {
                 let ranked = secret.readers.iter().filter(|reader| reader.rank() == rank).map(|reader| reader.edge.id);
-                let mut added: Vec<NodeId> = ranked.filter(|edge| pool.insert(*edge) && !included.contains(edge)).collect();
+                let mut added: Vec<NodeId> =
+                    ranked.filter(|edge| pool.insert(*edge) && !included.contains(edge)).collect();
                 added.sort_by_cached_key(|edge| reach.place_of(*edge));
-                added.truncate((pool.len() * usize::from(*percent)).div_ceil(100).saturating_sub(pool.intersection(&included).count()));
+                added.truncate(
+                    (pool.len() * usize::from(*percent))
+                        .div_ceil(100)
+                        .saturating_sub(pool.intersection(&included).count()),
+                );
                 included.extend(&added);
                 selected.extend(added);
             }
@@ -282,9 +308,15 @@ impl Survey<'_> {
         let silent = || self.edges.iter().filter(|edge| edge.report.is_none()).map(|edge| edge.name.clone()).collect();
         self.secrets.iter().filter_map(move |secret| {
             let is_missing = !secret.is_proven() && (are_all_unused || !secret.is_known_unused);
-            match (secret.find_follower_outside(|edge| edge.is_in_plan), secret.find_best_reader(), secret.readers.first()) {
+            match (
+                secret.find_follower_outside(|edge| edge.is_in_plan),
+                secret.find_best_reader(),
+                secret.readers.first(),
+            ) {
                 (None, ..) if !is_missing => None,
-                (Some(outside), ..) | (None, None, Some(outside)) => Some(Obstacle::OutsidePlan(secret.id, outside.consumer.clone())),
+                (Some(outside), ..) | (None, None, Some(outside)) => {
+                    Some(Obstacle::OutsidePlan(secret.id, outside.consumer.clone()))
+                }
                 (None, Some(best), _) => Some(secret.blame(best)),
                 (None, None, None) => Some(Obstacle::NoReader(secret.id, silent())),
             }
@@ -292,7 +324,8 @@ impl Survey<'_> {
     }
 
     fn predict_obstacle(&self) -> Option<Obstacle> {
-        let is_lasting = |obstacle: &Obstacle| !matches!(obstacle, Obstacle::Reader(.., state) if *state >= ReaderState::Following);
+        let is_lasting =
+            |obstacle: &Obstacle| !matches!(obstacle, Obstacle::Reader(.., state) if *state >= ReaderState::Following);
         self.find_silence().or_else(|| self.list_missing_evidence().find(is_lasting)).filter(|_| !self.is_gathering)
     }
 
@@ -319,7 +352,8 @@ impl Survey<'_> {
 }
 
 impl State {
-    /// Judges a running rollout. Returns `None` if it follows the rules of feature level 8. This reads the whole registry.
+    /// Judges a running rollout. Returns `None` if it follows the rules of feature level 8. This reads the whole
+    /// registry.
     pub fn judge_rollout(
         &self,
         rollout: Position,
@@ -333,20 +367,38 @@ impl State {
         for found in self.each_edge_of(&reach.domain) {
             let (id, node) = found?;
             let stage = reach.match_stages(id, &node.labels, &selection).position(|has_edge| has_edge);
-            let may_include = |later: &PlanStage| !matches!(later, PlanStage::Label { key, value } if node.labels.get(key) != Some(value));
-            let is_in_plan = stage.is_some() || record.plan.stages.iter().skip(reach.stages.len() - 1).any(may_include);
-            let failed_consumer = match self.read_control(key::RolloutHealth { rollout, node: id })?.map(|trial| trial.outcome) {
-                Some(HealthOutcome::Failed { consumer, .. }) => Some(consumer.to_string()),
-                _ => None,
+            let may_include = |later: &PlanStage| {
+                !matches!(
+                    later,
+                    PlanStage::Label { key, value } if node.labels.get(key) != Some(value)
+                )
             };
+            let is_in_plan = stage.is_some() || record.plan.stages.iter().skip(reach.stages.len() - 1).any(may_include);
+            let failed_consumer =
+                match self.read_control(key::RolloutHealth { rollout, node: id })?.map(|trial| trial.outcome) {
+                    Some(HealthOutcome::Failed { consumer, .. }) => Some(consumer.to_string()),
+                    _ => None,
+                };
             let report = evidence.edges.get(&id).copied().filter(|report| report.stage == reach.stage());
-            edges.push(SurveyedEdge { id, name: node.name, place: reach.place_of(id), stage, is_in_plan, failed_consumer, report });
+            edges.push(SurveyedEdge {
+                id,
+                name: node.name,
+                place: reach.place_of(id),
+                stage,
+                is_in_plan,
+                failed_consumer,
+                report,
+            });
         }
         let has_selected = selection.edges.values().any(|stage| *stage == reach.stage());
         let is_early = evidence.is_recovering || !has_selected && now.since(record.stage_began) < FIRST_REPORTS_TIMEOUT;
         let had_readers = |edge: NodeId| evidence.edges.get(&edge).is_some_and(|report| !report.readers.is_empty());
         let is_gathering = edges.iter().any(|edge| edge.report.is_none() && (is_early || had_readers(edge.id)));
-        let secrets = record.secrets.iter().map(|(secret, _)| self.survey_secret(*secret, record, &edges)).collect::<Result<_, _>>()?;
+        let secrets = record
+            .secrets
+            .iter()
+            .map(|(secret, _)| self.survey_secret(*secret, record, &edges))
+            .collect::<Result<_, _>>()?;
         let survey = Survey { record, edges: &edges, secrets, is_gathering };
         let next = survey.decide(now);
         let warning = survey.predict_obstacle();
@@ -360,7 +412,8 @@ impl State {
         record: &RolloutRecord,
         edges: &'a [SurveyedEdge<'a>],
     ) -> Result<SurveyedSecret<'a>, RecordError> {
-        // The daily record of reads fills in for edges that have forgotten readers, and for control nodes that serve lookups.
+        // The daily record of reads fills in for edges that have forgotten readers, and for control nodes that serve
+        // lookups.
         let recorded = self.readers(record.store, id)?;
         let mut readers = Vec::new();
         let mut may_be_used = false;
@@ -376,8 +429,9 @@ impl State {
             may_be_used |= self.node(*node)?.is_some_and(|node| node.is_active_control());
         }
         may_be_used |= edges.iter().filter(|edge| edge.report.is_none()).count() > record.plan.silent_edges as usize;
-        let is_bound =
-            [BoundTo::Secret(id), BoundTo::Store(record.store)].into_iter().any(|to| !self.bound_by_after(to, None, 1).is_empty());
+        let is_bound = [BoundTo::Secret(id), BoundTo::Store(record.store)]
+            .into_iter()
+            .any(|to| !self.bound_by_after(to, None, 1).is_empty());
         Ok(SurveyedSecret { id, is_known_unused: !is_bound || readers.is_empty() && !may_be_used, readers })
     }
 }

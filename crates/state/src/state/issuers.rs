@@ -30,7 +30,9 @@ impl Propagated {
 
     /// The rules of an issuer that give a consumer, by name.
     pub fn lookup_rules(&self, issuer: &IssuerName) -> Result<Vec<(RuleRef, RuleRecord)>, RecordError> {
-        self.scan(&Prefix::lookup_rules(issuer)).filter_map(|(key, content)| decode_rule(key, content).transpose()).collect()
+        self.scan(&Prefix::lookup_rules(issuer))
+            .filter_map(|(key, content)| decode_rule(key, content).transpose())
+            .collect()
     }
 }
 
@@ -41,7 +43,9 @@ impl State {
 
     /// All rules of an issuer, by name.
     pub fn rules_of(&self, issuer: &IssuerName) -> Result<Vec<(RuleRef, RuleRecord)>, RecordError> {
-        self.scan_control(&Prefix::rules(issuer)).filter_map(|(key, content)| decode_rule(key, content).transpose()).collect()
+        self.scan_control(&Prefix::rules(issuer))
+            .filter_map(|(key, content)| decode_rule(key, content).transpose())
+            .collect()
     }
 
     /// The rules of one issuer, or of all.
@@ -90,7 +94,8 @@ impl State {
         Ok(joined.rules.into_iter().map(|(rule, _)| rule).chain([login.rule.clone()]).collect())
     }
 
-    /// Lists the rules that may still admit the machine of a revoked edge. A revocation bars only a machine that a rule has admitted before.
+    /// Lists the rules that may still admit the machine of a revoked edge. A revocation bars only a machine that a rule
+    /// has admitted before.
     pub fn list_rules_open_to(&self, edge: NodeId) -> Result<Vec<RuleRef>, RecordError> {
         if self.read_control(key::NodeMachine { node: edge })?.is_some() {
             return Ok(Vec::new());
@@ -98,13 +103,16 @@ impl State {
         let mut open = Vec::new();
         for (key, content) in self.scan_control(&Prefix::keyspace(Keyspace::Rule)) {
             open.extend(
-                decode_rule(key, content)?.filter(|(_, record)| matches!(record.result, RuleResult::Edge(_))).map(|(rule, _)| rule),
+                decode_rule(key, content)?
+                    .filter(|(_, record)| matches!(record.result, RuleResult::Edge(_)))
+                    .map(|(rule, _)| rule),
             );
         }
         Ok(open)
     }
 
-    /// Finds the edge in good standing that has joined on the machine of a former one. An edge is named after its machine.
+    /// Finds the edge in good standing that has joined on the machine of a former one. An edge is named after its
+    /// machine.
     pub fn find_successor(&self, former: NodeId, name: &NodeName) -> Result<Option<NodeId>, RecordError> {
         let Some(machine) = self.read_control(key::NodeMachine { node: former })? else { return Ok(None) };
         let Some((node, _)) = self.member_named(name)?.filter(|(node, _)| *node != former) else { return Ok(None) };
@@ -115,6 +123,7 @@ impl State {
     pub fn find_admitted_node(&self, machine: [u8; 32], public_key: &[u8]) -> Result<Option<NodeId>, RecordError> {
         let Some(owner) = self.read_control(key::NodeKey::for_public_key(public_key))? else { return Ok(None) };
         let is_member = self.node(owner.node)?.is_some_and(|record| record.revoked.is_none());
-        Ok((is_member && self.read_control(key::NodeMachine { node: owner.node })? == Some(machine)).then_some(owner.node))
+        Ok((is_member && self.read_control(key::NodeMachine { node: owner.node })? == Some(machine))
+            .then_some(owner.node))
     }
 }

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use types::{
-    AccountId, AccountName, BindingName, ConsumerRef, Hash, KekEpoch, KeyDomain, NodeId, SecretId, StoreId, WorkerName, WorkerVersionId,
+    AccountId, AccountName, BindingName, ConsumerRef, Hash, KekEpoch, KeyDomain, NodeId, SecretId, StoreId, WorkerName,
+    WorkerVersionId,
 };
 
 use super::State;
@@ -12,8 +13,8 @@ use crate::{
     limits::PAGE_MAX,
     propagated::decode_content as decode,
     record::{
-        AccountRecord, BindingRecord, BoundTo, ConsumerRecord, ConsumerTokenRecord, DekRecord, JoinTokenRecord, KekEpochRecord, NodeRecord,
-        SecretRecord, StoreRecord, WorkerRecord, WorkerVersionRecord,
+        AccountRecord, BindingRecord, BoundTo, ConsumerRecord, ConsumerTokenRecord, DekRecord, JoinTokenRecord,
+        KekEpochRecord, NodeRecord, SecretRecord, StoreRecord, WorkerRecord, WorkerVersionRecord,
     },
 };
 
@@ -26,8 +27,8 @@ pub struct Page<T> {
     pub next: Option<Key>,
 }
 
-/// Reads a page. `item` turns a key and its content into an item, or leaves the record out. [`Page::next`] is never the key of a
-/// record that was left out: a caller who may not see a record must not learn its key from the end of a page.
+/// Reads a page. `item` turns a key and its content into an item, or leaves the record out. [`Page::next`] is never the
+/// key of a record that was left out: a caller who may not see a record must not learn its key from the end of a page.
 pub(super) fn page<'a, T>(
     records: impl Iterator<Item = (&'a Key, &'a Content)>,
     limit: usize,
@@ -128,11 +129,17 @@ impl Propagated {
     }
 
     /// The secrets of a store, by name, without those that are being deleted.
-    pub fn secrets(&self, store: StoreId, after: Option<&Key>, limit: usize) -> Result<Page<(SecretId, SecretRecord)>, RecordError> {
+    pub fn secrets(
+        &self,
+        store: StoreId,
+        after: Option<&Key>,
+        limit: usize,
+    ) -> Result<Page<(SecretId, SecretRecord)>, RecordError> {
         self.secrets_where(store, after, limit, |_, _| Ok(true))
     }
 
-    /// Like [`Self::secrets`], but returns only those that `keep` accepts. To fill one page, it may read the whole store.
+    /// Like [`Self::secrets`], but returns only those that `keep` accepts. To fill one page, it may read the whole
+    /// store.
     pub fn secrets_where(
         &self,
         store: StoreId,
@@ -152,8 +159,8 @@ impl Propagated {
         })
     }
 
-    /// The secrets of all accounts and stores, by store and id, including those that are being deleted. `keep` returns `None` to
-    /// leave a secret out, or something to return with it.
+    /// The secrets of all accounts and stores, by store and id, including those that are being deleted. `keep` returns
+    /// `None` to leave a secret out, or something to return with it.
     pub fn all_secrets<T>(
         &self,
         after: Option<&Key>,
@@ -191,7 +198,9 @@ impl Propagated {
         keep: impl Fn(&BindingRecord) -> bool,
     ) -> Result<Page<(BindingName, BindingRecord)>, RecordError> {
         page(self.scan_after(&Prefix::bindings(consumer), after), limit, |key, content| match key.decode() {
-            Ok(TypedKey::Binding { name, .. }) => Ok(Some(decode(key, content)?).filter(&keep).map(|record| (name, record))),
+            Ok(TypedKey::Binding { name, .. }) => {
+                Ok(Some(decode(key, content)?).filter(&keep).map(|record| (name, record)))
+            }
             _ => Ok(None),
         })
     }
@@ -268,7 +277,9 @@ impl Propagated {
 
     /// All KEK epochs, by domain and number.
     pub fn all_kek_epochs(&self, after: Option<&Key>, limit: usize) -> Result<Page<KekEpochRecord>, RecordError> {
-        page(self.scan_after(&Prefix::keyspace(Keyspace::KekEpoch), after), limit, |key, content| decode(key, content).map(Some))
+        page(self.scan_after(&Prefix::keyspace(Keyspace::KekEpoch), after), limit, |key, content| {
+            decode(key, content).map(Some)
+        })
     }
 
     /// The data keys of all accounts that an epoch wraps, at most `limit` of them.
@@ -289,7 +300,11 @@ impl State {
     }
 
     /// The tokens of all consumers, including expired ones.
-    pub fn all_consumer_tokens(&self, after: Option<&Key>, limit: usize) -> Result<Page<ConsumerTokenRecord>, RecordError> {
+    pub fn all_consumer_tokens(
+        &self,
+        after: Option<&Key>,
+        limit: usize,
+    ) -> Result<Page<ConsumerTokenRecord>, RecordError> {
         let all = Prefix::keyspace(Keyspace::ConsumerTokenId);
         page(self.scan_control_after(&all, after), limit, |key, content| self.consumer_by_token(decode(key, content)?))
     }
@@ -301,7 +316,8 @@ impl State {
         found.filter_map(Result::transpose).collect()
     }
 
-    /// The consumers that have a secret or store bound, with the names that they use for it. At most [`PAGE_MAX`] are returned.
+    /// The consumers that have a secret or store bound, with the names that they use for it. At most [`PAGE_MAX`] are
+    /// returned.
     pub fn bound_by(&self, target: BoundTo) -> Vec<(ConsumerRef, BindingName)> {
         self.bound_by_after(target, None, PAGE_MAX)
     }

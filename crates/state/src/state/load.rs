@@ -4,11 +4,12 @@ use bytes::Bytes;
 
 use super::State;
 use crate::{
-    ChainHead, Content, FEATURE_LEVEL_MAX, FormatError, Key, KeyError, Propagated, RecordError, TypedKey, map::Records, record::HeadRecord,
+    ChainHead, Content, FEATURE_LEVEL_MAX, FormatError, Key, KeyError, Propagated, RecordError, TypedKey, map::Records,
+    record::HeadRecord,
 };
 
-/// The records are not a complete state that this build can use. Their source is corrupt, incomplete or too new, so load the
-/// state from another one.
+/// The records are not a complete state that this build can use. Their source is corrupt, incomplete or too new, so
+/// load the state from another one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
     #[error("loading a state: unrecognised key")]
@@ -23,7 +24,10 @@ pub enum LoadError {
     Settings(#[from] RecordError),
     #[error("the saved state at {position} is corrupt: its records do not have the expected hash")]
     StateRoot { position: types::Position },
-    #[error("loading a state of feature level {got}; this build supports up to {}: upgrade this node", FEATURE_LEVEL_MAX)]
+    #[error(
+        "loading a state of feature level {got}; this build supports up to {}: upgrade this node",
+        FEATURE_LEVEL_MAX
+    )]
     Level { got: types::FeatureLevel },
 }
 
@@ -36,13 +40,14 @@ impl State {
         self.propagated.records().filter_map(own).chain(head).chain(self.control.iter().filter_map(own))
     }
 
-    /// How many records [`State::records`] returns. The state root does not cover the records that only control nodes hold, but this
-    /// number shows when one of them is lost.
+    /// How many records [`State::records`] returns. The state root does not cover the records that only control nodes
+    /// hold, but this number shows when one of them is lost.
     pub fn record_count(&self) -> usize {
         self.propagated.len() + self.control.len() + usize::from(self.applied.get() > 0)
     }
 
-    /// Builds a state from records in any order, and copies each as it comes. The propagated ones must have the state root that the head names.
+    /// Builds a state from records in any order, and copies each as it comes. The propagated ones must have the state
+    /// root that the head names.
     pub fn from_records(records: impl IntoIterator<Item = (Key, Bytes)>) -> Result<Self, LoadError> {
         let mut head = None;
         let mut count = 0_usize;
@@ -74,12 +79,22 @@ impl State {
         if propagated.state_root() != head.state_root {
             return Err(LoadError::StateRoot { position: head.position });
         }
-        propagated.set_head(ChainHead { chain: head.chain, position: head.position, hash: head.chain_hash, time: head.changed });
+        propagated.set_head(ChainHead {
+            chain: head.chain,
+            position: head.position,
+            hash: head.chain_hash,
+            time: head.changed,
+        });
         let level = propagated.settings()?.map(|settings| settings.feature_level).unwrap_or_default();
         if level > FEATURE_LEVEL_MAX {
             return Err(LoadError::Level { got: level });
         }
         Records::sort(&mut control);
-        Ok(Self { propagated, control: Records::from_sorted(control.into_iter()), applied: head.applied, time: head.time })
+        Ok(Self {
+            propagated,
+            control: Records::from_sorted(control.into_iter()),
+            applied: head.applied,
+            time: head.time,
+        })
     }
 }

@@ -4,7 +4,8 @@ use types::{AccountId, TokenId};
 
 use super::{Page, State, lists::page};
 use crate::{
-    Content, Grant, GrantScope, Key, Keyspace, MemberRef, Permission, Prefix, RecordError, Rights, TypedKey, Write, format,
+    Content, Grant, GrantScope, Key, Keyspace, MemberRef, Permission, Prefix, RecordError, Rights, TypedKey, Write,
+    format,
     format::Stored as _,
     key,
     limits::Limits,
@@ -26,7 +27,11 @@ pub struct Operator {
 
 impl Operator {
     /// Combines a token with its terms and with its member, if it has one.
-    pub(crate) fn new(token: OperatorTokenRecord, terms: Option<TokenTermsRecord>, member: Option<MemberRecord>) -> Self {
+    pub(crate) fn new(
+        token: OperatorTokenRecord,
+        terms: Option<TokenTermsRecord>,
+        member: Option<MemberRecord>,
+    ) -> Self {
         let rights = match &terms {
             None => Rights::new(Permission::Edit, token.grants.clone(), &[]),
             Some(terms) => {
@@ -50,8 +55,8 @@ impl Operator {
         self.member().into_iter().chain(&self.joined)
     }
 
-    /// Tells if a caller may manage this token. That needs the reach of each of its own grants, or the home of any of its members: an
-    /// account's administrators must be able to revoke every login that has roles there.
+    /// Tells if a caller may manage this token. That needs the reach of each of its own grants, or the home of any of
+    /// its members: an account's administrators must be able to revoke every login that has roles there.
     pub fn is_managed_by(&self, administers: impl Fn(GrantScope) -> bool) -> bool {
         managed_within(&self.token.grants, self.member()).into_iter().all(&administers)
             || self.joined.iter().any(|member| administers(member.home()))
@@ -82,7 +87,8 @@ pub(crate) fn own_account(grants: &[Grant], member: Option<&MemberRef>) -> Optio
 }
 
 impl State {
-    /// Finds an operator by the SHA-256 of the token, even if the token has expired. A login that has ended early is not found.
+    /// Finds an operator by the SHA-256 of the token, even if the token has expired. A login that has ended early is
+    /// not found.
     pub fn operator(&self, hash: [u8; 32]) -> Result<Option<Operator>, RecordError> {
         let Some(token) = self.operator_by_token(hash)? else { return Ok(None) };
         let terms = self.token_terms(token.token_id)?;
@@ -103,13 +109,24 @@ impl State {
     }
 
     /// Operators' tokens, by public id. Only those that `keep` accepts are returned.
-    pub fn operators(&self, after: Option<&Key>, limit: usize, keep: impl Fn(&Operator) -> bool) -> Result<Page<Operator>, RecordError> {
+    pub fn operators(
+        &self,
+        after: Option<&Key>,
+        limit: usize,
+        keep: impl Fn(&Operator) -> bool,
+    ) -> Result<Page<Operator>, RecordError> {
         let all = Prefix::keyspace(Keyspace::OperatorTokenId);
-        page(self.scan_control_after(&all, after), limit, |key, content| Ok(self.operator(decode(key, content)?)?.filter(&keep)))
+        page(self.scan_control_after(&all, after), limit, |key, content| {
+            Ok(self.operator(decode(key, content)?)?.filter(&keep))
+        })
     }
 
     /// The records by which a restored state gets a new operator's token.
-    pub fn writes_of_operator_token(&self, hash: [u8; 32], record: &OperatorTokenRecord) -> Result<Vec<Write>, RecordError> {
+    pub fn writes_of_operator_token(
+        &self,
+        hash: [u8; 32],
+        record: &OperatorTokenRecord,
+    ) -> Result<Vec<Write>, RecordError> {
         let mut totals = self.totals()?;
         totals.operator_tokens += 1;
         let by_id = TypedKey::OperatorTokenId { token: record.token_id };
@@ -130,8 +147,8 @@ impl State {
         self.read_control(key::Member { member: member.clone() })
     }
 
-    /// The members of an account, by name. With `None`, all members: first those of the cluster, then those of accounts. Only those
-    /// that `keep` accepts are returned.
+    /// The members of an account, by name. With `None`, all members: first those of the cluster, then those of
+    /// accounts. Only those that `keep` accepts are returned.
     pub fn members(
         &self,
         home: Option<AccountId>,
@@ -159,14 +176,18 @@ impl State {
         found.collect()
     }
 
-    /// The limits of an account beside its quota. Each one is the account's own, or else the cluster's default, or else the built-in one.
+    /// The limits of an account beside its quota. Each one is the account's own, or else the cluster's default, or else
+    /// the built-in one.
     pub fn limits(&self, account: AccountId) -> Result<Limits, RecordError> {
         let own: LimitsRecord = self.limits_set(Some(account))?;
         let all = self.limits_set(None)?;
         let built_in = Limits::default();
         Ok(Limits {
             tokens: own.tokens.or(all.tokens).unwrap_or(built_in.tokens),
-            undelete_window_ms: own.undelete_window_ms.or(all.undelete_window_ms).unwrap_or(built_in.undelete_window_ms),
+            undelete_window_ms: own
+                .undelete_window_ms
+                .or(all.undelete_window_ms)
+                .unwrap_or(built_in.undelete_window_ms),
             undelete_secrets: own.undelete_secrets.or(all.undelete_secrets).unwrap_or(built_in.undelete_secrets),
             undelete_bytes: own.undelete_bytes.or(all.undelete_bytes).unwrap_or(built_in.undelete_bytes),
         })

@@ -1,5 +1,5 @@
-//! A version of a worker pins the values of its own secrets, whichever value is current in the store. So only a new version of the worker
-//! can change them, and a write to the store would report success without any effect.
+//! A version of a worker pins the values of its own secrets, whichever value is current in the store. So only a new
+//! version of the worker can change them, and a write to the store would report success without any effect.
 
 use types::{AccountId, SecretId, SecretName, StoreId, Version, WorkerName, WorkerVersionId};
 
@@ -18,8 +18,11 @@ impl State {
                 return Ok(Some(Reason::OwnSecretsNotStaged));
             }
             MovePointer { to: PointerMove::DropCandidate, .. } => return Ok(None),
-            SetValue { account, store, secret, .. } | MovePointer { account, store, secret, .. } => (account, store, vec![*secret], &[]),
-            SetValues { account, store, values, create, .. } | SetValuesByPlan { account, store, values, create, .. } => {
+            SetValue { account, store, secret, .. } | MovePointer { account, store, secret, .. } => {
+                (account, store, vec![*secret], &[])
+            }
+            SetValues { account, store, values, create, .. }
+            | SetValuesByPlan { account, store, values, create, .. } => {
                 (account, store, values.iter().map(|new| new.secret).collect(), create)
             }
             CreateSecrets { account, store, items, .. } | CreateWithReminders { account, store, items, .. } => {
@@ -27,7 +30,10 @@ impl State {
             }
             DuplicateSecret { account, store, item, .. } => (account, store, Vec::new(), std::slice::from_ref(item)),
             CopySecrets { account, store, items, .. } if self.holds_own_secrets(*store)? => {
-                return items.iter().find_map(|item| self.find_pin(*account, item.copy.id, &item.copy.name).transpose()).transpose();
+                return items
+                    .iter()
+                    .find_map(|item| self.find_pin(*account, item.copy.id, &item.copy.name).transpose())
+                    .transpose();
             }
             _ => return Ok(None),
         };
@@ -45,25 +51,28 @@ impl State {
         Ok(self.store(store)?.is_some_and(|record| record.name.as_str() == OWN_SECRETS_STORE))
     }
 
-    /// Looks for the secret in the versions of its worker that serve, and in the one that the next upload builds on. A secret that was
-    /// deleted by force has lost its owner, so the name `WORKER--BINDING` counts too.
+    /// Looks for the secret in the versions of its worker that serve, and in the one that the next upload builds on. A
+    /// secret that was deleted by force has lost its owner, so the name `WORKER--BINDING` counts too.
     fn find_pin(&self, account: AccountId, secret: SecretId, name: &SecretName) -> Result<Option<Reason>, RecordError> {
         let (prefix, suffix) = name.as_str().rsplit_once("--").unwrap_or_default();
         let Some(worker) = self.secret_owner(secret)?.or(WorkerName::new(prefix).ok()) else { return Ok(None) };
         let Some(record) = self.worker(account, &worker)? else { return Ok(None) };
         let replaced = self.worker_serving(account, &worker, &record)?.replaced;
-        let serving = record.deployed().chain(replaced.iter().filter(|old| !old.is_drained(self.time)).map(|old| old.version));
+        let serving =
+            record.deployed().chain(replaced.iter().filter(|old| !old.is_drained(self.time)).map(|old| old.version));
         for version in serving.chain(self.newest_worker_version(account, &worker)?.map(|(newest, _)| newest)) {
             let Some(version) = self.worker_version(account, &worker, version)? else { continue };
-            if let Some((binding, _)) = version.content.own_values().find(|(binding, (_, id, _))| *id == secret || *binding == suffix) {
+            if let Some((binding, _)) =
+                version.content.own_values().find(|(binding, (_, id, _))| *id == secret || *binding == suffix)
+            {
                 return Ok(Some(Reason::OwnSecretPinned { secret: name.clone(), worker, binding: binding.to_owned() }));
             }
         }
         Ok(None)
     }
 
-    /// Lists the versions of a secret that workers are running with. A replaced version of a worker counts if it stands in for its
-    /// successor, or if `is_running` says so.
+    /// Lists the versions of a secret that workers are running with. A replaced version of a worker counts if it stands
+    /// in for its successor, or if `is_running` says so.
     pub fn list_pinned_values(
         &self,
         store: StoreId,
@@ -71,12 +80,16 @@ impl State {
         is_running: impl Fn(WorkerVersionId) -> bool,
     ) -> Result<Vec<Version>, RecordError> {
         let mut pinned = Vec::new();
-        for (consumer, _) in if self.holds_own_secrets(store)? { self.bound_by(BoundTo::Secret(secret)) } else { Vec::new() } {
+        for (consumer, _) in
+            if self.holds_own_secrets(store)? { self.bound_by(BoundTo::Secret(secret)) } else { Vec::new() }
+        {
             if let Some((worker, version)) = consumer.split_worker_version()
                 && self.replaced_version(&consumer)?.is_none_or(|old| old.stands_in || is_running(version))
                 && let Some(record) = self.worker_version(consumer.account, &worker, version)?
             {
-                pinned.extend(record.content.own_values().filter_map(|(_, (_, id, value))| (id == secret).then_some(value)));
+                pinned.extend(
+                    record.content.own_values().filter_map(|(_, (_, id, value))| (id == secret).then_some(value)),
+                );
             }
         }
         Ok(pinned)

@@ -1,7 +1,8 @@
 //! Previews of deletions: how much of one can be undone, and which older deletions it destroys.
 //!
-//! An account keeps its deleted secrets in a queue that is bounded by their number and by their bytes. A new deletion enters at
-//! the end, and what no longer fits leaves at the front, for good. People have to know that before they delete.
+//! An account keeps its deleted secrets in a queue that is bounded by their number and by their bytes. A new deletion
+//! enters at the end, and what no longer fits leaves at the front, for good. People have to know that before they
+//! delete.
 
 use std::collections::VecDeque;
 
@@ -25,9 +26,14 @@ pub struct DeletionPreview {
     pub displaced: usize,
 }
 
-/// Returns the part of a deleted secret that is kept, and the bytes of its sealed values. All versions are kept if they fit into
-/// `bytes_max`. Otherwise only the current and the previous one are kept, or nothing if these do not fit either.
-pub(crate) fn trim_to_fit(record: &SecretRecord, bytes_max: u64, bytes_of: impl Fn(ValueId) -> u64) -> Option<(SecretRecord, u64)> {
+/// Returns the part of a deleted secret that is kept, and the bytes of its sealed values. All versions are kept if they
+/// fit into `bytes_max`. Otherwise only the current and the previous one are kept, or nothing if these do not fit
+/// either.
+pub(crate) fn trim_to_fit(
+    record: &SecretRecord,
+    bytes_max: u64,
+    bytes_of: impl Fn(ValueId) -> u64,
+) -> Option<(SecretRecord, u64)> {
     let mut secret = SecretRecord { deleting: false, ..record.clone() };
     let total = |secret: &SecretRecord| secret.versions.iter().map(|entry| bytes_of(entry.value_id)).sum::<u64>();
     let mut bytes = total(&secret);
@@ -40,8 +46,8 @@ pub(crate) fn trim_to_fit(record: &SecretRecord, bytes_max: u64, bytes_of: impl 
 }
 
 impl State {
-    /// Tells what deleting these secrets would destroy for good. `None` stands for the whole store. This has to read everything that
-    /// would be deleted, and all deleted secrets that the account keeps.
+    /// Tells what deleting these secrets would destroy for good. `None` stands for the whole store. This has to read
+    /// everything that would be deleted, and all deleted secrets that the account keeps.
     pub fn preview_deletion(
         &self,
         account: AccountId,
@@ -51,7 +57,9 @@ impl State {
         let limits = self.limits(account)?;
         let records = match secrets {
             Some(secrets) => {
-                let found = secrets.iter().map(|secret| Ok(self.secret_even_deleting(store, *secret)?.map(|record| (*secret, record))));
+                let found = secrets
+                    .iter()
+                    .map(|secret| Ok(self.secret_even_deleting(store, *secret)?.map(|record| (*secret, record))));
                 found.filter_map(Result::transpose).collect::<Result<Vec<_>, RecordError>>()?
             }
             None => self.secrets_by_id(store)?,
@@ -74,7 +82,9 @@ impl State {
         let mut left_the_queue = 0;
         let mut preview = DeletionPreview { secrets: records.len(), ..DeletionPreview::default() };
         for (secret, record) in &records {
-            let bytes_of = |value| self.stored(&TypedKey::Value { secret: *secret, value }.encode()).map_or(0, |bytes| bytes.len() as u64);
+            let bytes_of = |value| {
+                self.stored(&TypedKey::Value { secret: *secret, value }.encode()).map_or(0, |bytes| bytes.len() as u64)
+            };
             let Some((_, bytes)) = trim_to_fit(record, limits.undelete_bytes, bytes_of) else { continue };
             queue.push_back((bytes, true));
             held += bytes;

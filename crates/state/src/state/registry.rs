@@ -35,22 +35,32 @@ impl State {
 
     /// Returns true if the node has left, and was not revoked afterwards.
     pub fn has_left(&self, node: NodeId) -> Result<bool, RecordError> {
-        Ok(self.former_node(node)?.and_then(|former| former.departure).is_some_and(|departure| departure.revoked.is_none()))
+        Ok(self
+            .former_node(node)?
+            .and_then(|former| former.departure)
+            .is_some_and(|departure| departure.revoked.is_none()))
     }
 
     /// The former nodes that the registry no longer lists, by id.
     pub fn unlisted_nodes(&self, after: Option<&Key>, limit: usize) -> Result<Page<(NodeId, NodeRecord)>, RecordError> {
-        page(self.scan_control_after(&Prefix::keyspace(Keyspace::FormerNode), after), limit, |key, content| match key.decode() {
-            Ok(TypedKey::FormerNode { node }) if self.stored(&key_of_node(node)).is_none() => {
-                Ok(Some((node, decode::<FormerNodeRecord>(key, content)?.node)))
+        page(self.scan_control_after(&Prefix::keyspace(Keyspace::FormerNode), after), limit, |key, content| {
+            match key.decode() {
+                Ok(TypedKey::FormerNode { node }) if self.stored(&key_of_node(node)).is_none() => {
+                    Ok(Some((node, decode::<FormerNodeRecord>(key, content)?.node)))
+                }
+                _ => Ok(None),
             }
-            _ => Ok(None),
         })
     }
 
-    /// The nodes of the registry by id, and among them those that it has dropped after their revocation. Programs rely on finding every
-    /// revoked node here. Nodes that have left are not added, because an autoscaler makes millions of them.
-    pub fn nodes_with_all_revoked(&self, after: Option<&Key>, limit: usize) -> Result<Page<(NodeId, NodeRecord)>, RecordError> {
+    /// The nodes of the registry by id, and among them those that it has dropped after their revocation. Programs rely
+    /// on finding every revoked node here. Nodes that have left are not added, because an autoscaler makes millions of
+    /// them.
+    pub fn nodes_with_all_revoked(
+        &self,
+        after: Option<&Key>,
+        limit: usize,
+    ) -> Result<Page<(NodeId, NodeRecord)>, RecordError> {
         let Page { mut items, mut next } = self.nodes(after, limit)?;
         let last = next.as_ref().and(items.last()).map(|(node, _)| *node);
         let limit = limit.clamp(1, PAGE_MAX);
@@ -94,7 +104,8 @@ impl State {
         })
     }
 
-    /// The number of nodes in good standing. Where that is not counted, as below feature level 8, revoked nodes are included.
+    /// The number of nodes in good standing. Where that is not counted, as below feature level 8, revoked nodes are
+    /// included.
     pub fn count_members(&self) -> Result<u32, RecordError> {
         match self.read_control(key::Registry)? {
             Some(registry) => Ok(registry.members),
@@ -118,19 +129,32 @@ impl State {
             Some(_) => self.read_control(key::NodeName { name: name.clone() })?.into_iter().collect(),
             None => self.list_node_ids(None),
         };
-        let read =
-            |node| Ok(self.node(node)?.filter(|record| record.name == *name && record.revoked.is_none()).map(|record| (node, record)));
+        let read = |node| {
+            Ok(self
+                .node(node)?
+                .filter(|record| record.name == *name && record.revoked.is_none())
+                .map(|record| (node, record)))
+        };
         candidates.into_iter().map(read).find_map(Result::transpose).transpose()
     }
 
     /// Finds the node in good standing that has joined with this token and this identity key.
-    pub fn find_enrolled_node(&self, token: &JoinTokenRecord, public_key: &[u8]) -> Result<Option<NodeId>, RecordError> {
+    pub fn find_enrolled_node(
+        &self,
+        token: &JoinTokenRecord,
+        public_key: &[u8],
+    ) -> Result<Option<NodeId>, RecordError> {
         let candidates = match self.read_control(key::Registry)? {
-            Some(_) => self.read_control(key::NodeKey::for_public_key(public_key))?.map(|owner| owner.node).into_iter().collect(),
+            Some(_) => self
+                .read_control(key::NodeKey::for_public_key(public_key))?
+                .map(|owner| owner.node)
+                .into_iter()
+                .collect(),
             None => token.enrolled.clone(),
         };
         for node in candidates {
-            let is_member = self.node(node)?.is_some_and(|record| record.public_key == public_key && record.revoked.is_none());
+            let is_member =
+                self.node(node)?.is_some_and(|record| record.public_key == public_key && record.revoked.is_none());
             if is_member && self.has_joined_with(node, public_key, token)? {
                 return Ok(Some(node));
             }
@@ -139,28 +163,39 @@ impl State {
     }
 
     /// `public_key` is the node's identity key.
-    pub fn has_joined_with(&self, node: NodeId, public_key: &[u8], token: &JoinTokenRecord) -> Result<bool, RecordError> {
+    pub fn has_joined_with(
+        &self,
+        node: NodeId,
+        public_key: &[u8],
+        token: &JoinTokenRecord,
+    ) -> Result<bool, RecordError> {
         let owner = self.read_control(key::NodeKey::for_public_key(public_key))?;
         Ok(owner.is_some_and(|owner| owner.token == Some(token.token_id)) || token.enrolled.contains(&node))
     }
 
-    /// Returns true if an epoch has any envelopes. Those of a large fleet outlast the destruction of their epoch by a few commands.
+    /// Returns true if an epoch has any envelopes. Those of a large fleet outlast the destruction of their epoch by a
+    /// few commands.
     pub fn has_envelopes(&self, domain: &KeyDomain, epoch: KekEpoch) -> bool {
         self.scan_control(&Prefix::envelopes(domain, epoch)).next().is_some()
     }
 
     /// The departures that wait for a new epoch of a domain, each with the newest epoch that those nodes know.
-    pub fn list_waiting_departures(&self, domain: &KeyDomain) -> Result<Vec<(KekEpoch, DeparturesRecord)>, RecordError> {
+    pub fn list_waiting_departures(
+        &self,
+        domain: &KeyDomain,
+    ) -> Result<Vec<(KekEpoch, DeparturesRecord)>, RecordError> {
         let mut waiting = Vec::new();
         for key::KekEpoch { domain, epoch } in self.keys_of(&Prefix::kek_epochs(domain)) {
             let departures = self.read_control(key::Departures { domain, epoch })?;
-            waiting.extend(departures.filter(|departures| departures.replaced.is_none()).map(|departures| (epoch, departures)));
+            waiting.extend(
+                departures.filter(|departures| departures.replaced.is_none()).map(|departures| (epoch, departures)),
+            );
         }
         Ok(waiting)
     }
 
-    /// Returns the domains that a node holds or held, each with the time up to which the node could open new values. There is no time
-    /// while it still can. For a node that has left, that ends with the next epoch.
+    /// Returns the domains that a node holds or held, each with the time up to which the node could open new values.
+    /// There is no time while it still can. For a node that has left, that ends with the next epoch.
     pub fn domains_held_until(&self, node: NodeId) -> Result<BTreeMap<KeyDomain, Option<UnixMillis>>, RecordError> {
         let Some(former) = self.former_node(node)? else {
             let revoked = self.node(node)?.and_then(|record| record.revoked);
@@ -176,7 +211,12 @@ impl State {
 
     /// The domains whose new values a node can still open. Its revocation must bring a new epoch for each.
     pub fn domains_still_held(&self, node: NodeId) -> Result<DomainSet, RecordError> {
-        Ok(self.domains_held_until(node)?.into_iter().filter(|(_, until)| until.is_none()).map(|(domain, _)| domain).collect())
+        Ok(self
+            .domains_held_until(node)?
+            .into_iter()
+            .filter(|(_, until)| until.is_none())
+            .map(|(domain, _)| domain)
+            .collect())
     }
 
     /// Among the former nodes that were revoked, finds the one that held a domain for the longest.

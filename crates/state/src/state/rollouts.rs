@@ -1,5 +1,5 @@
-//! Reads about rollouts, and the rule that decides the next step of those that began at feature level 8. `evidence.rs` has the rule for all
-//! later ones.
+//! Reads about rollouts, and the rule that decides the next step of those that began at feature level 8. `evidence.rs`
+//! has the rule for all later ones.
 
 use std::time::Duration;
 
@@ -10,7 +10,10 @@ use crate::{
     HealthReport, Keyspace, Prefix, Propagated, RecordError, TypedKey, key,
     key::RecordKey,
     propagated::decode_content,
-    record::{DroppedRecord, Failures, HealthOutcome, NodeRecord, NodeRole, Reach, ReachedStage, RolloutPlan, RolloutRecord, StagedRecord},
+    record::{
+        DroppedRecord, Failures, HealthOutcome, NodeRecord, NodeRole, Reach, ReachedStage, RolloutPlan, RolloutRecord,
+        StagedRecord,
+    },
 };
 
 /// The next step of a running rollout, or the reason why there is none.
@@ -75,7 +78,8 @@ impl Propagated {
         Ok(staged)
     }
 
-    /// Returns true if the node is an edge that serves the candidates. This lists no records, so a lookup can keep the result.
+    /// Returns true if the node is an edge that serves the candidates. This lists no records, so a lookup can keep the
+    /// result.
     pub fn is_reached(&self, rollout: Position, reach: &Reach, node: NodeId) -> Result<bool, RecordError> {
         let Some(record) = self.node(node)? else { return Ok(false) };
         let selection = self.selection(rollout)?.unwrap_or_default();
@@ -83,7 +87,8 @@ impl Propagated {
         Ok(is_in_stage && !selection.failed.contains(&node) && self.is_edge_of(&reach.domain, node, &record)?)
     }
 
-    /// Returns the shortest interval for routine reports. It grows with the fleet, because each costs a control node a handshake.
+    /// Returns the shortest interval for routine reports. It grows with the fleet, because each costs a control node a
+    /// handshake.
     pub fn report_interval(&self) -> Duration {
         let nodes = self.scan(&Prefix::keyspace(Keyspace::Node)).take(1000).count();
         (Duration::from_millis(60) * nodes as u32).max(Duration::from_secs(3))
@@ -114,11 +119,13 @@ impl State {
         Ok(dropped)
     }
 
-    /// Lists the dropped candidates to purge. Those of a deleted secret must stay hidden for as long as it can be undeleted.
+    /// Lists the dropped candidates to purge. Those of a deleted secret must stay hidden for as long as it can be
+    /// undeleted.
     pub fn list_expired_candidates(&self, now: UnixMillis) -> Result<Vec<(StoreId, SecretId, Version)>, RecordError> {
         let mut expired = Vec::new();
         for (secret, version, DroppedRecord { store, until, .. }) in self.list_dropped()? {
-            let is_over = until <= now || self.secret_even_deleting(store, secret)?.is_none_or(|record| record.version(version).is_none());
+            let is_over = until <= now
+                || self.secret_even_deleting(store, secret)?.is_none_or(|record| record.version(version).is_none());
             if is_over && self.stored(&key::Deleted { store, secret }.encode()).is_none() {
                 expired.push((store, secret, version));
             }
@@ -156,7 +163,9 @@ impl State {
     /// Returns true if a report would be recorded. A failure counts whatever its stage is, and is never taken back.
     pub fn is_new_health_report(&self, node: NodeId, trial: &HealthReport) -> Result<bool, RecordError> {
         let HealthReport { account, rollout, stage, outcome } = trial;
-        let Some(record) = self.read_control(key::Rollout { account: *account, rollout: *rollout })? else { return Ok(false) };
+        let Some(record) = self.read_control(key::Rollout { account: *account, rollout: *rollout })? else {
+            return Ok(false);
+        };
         let known = self.read_control(key::RolloutHealth { rollout: *rollout, node })?;
         let is_new = match (known.as_ref().map(|known| (known.stage, &known.outcome)), outcome) {
             (Some((_, HealthOutcome::Failed { .. })), _) => false,
@@ -169,9 +178,16 @@ impl State {
     }
 
     /// Decides the next step of a running rollout. After a failure or the soak time, this reads the whole registry.
-    pub fn find_rollout_step(&self, rollout: Position, record: &RolloutRecord, now: UnixMillis) -> Result<RolloutStep, RecordError> {
-        // A stage that has failed at all its edges can never become healthy, and may be too small for as many failures as the plan names.
-        let has_stage_failed = |survey: RolloutSurvey| survey.newest_stage().is_some_and(|newest| newest.failed == newest.edges);
+    pub fn find_rollout_step(
+        &self,
+        rollout: Position,
+        record: &RolloutRecord,
+        now: UnixMillis,
+    ) -> Result<RolloutStep, RecordError> {
+        // A stage that has failed at all its edges can never become healthy, and may be too small for as many failures
+        // as the plan names.
+        let has_stage_failed =
+            |survey: RolloutSurvey| survey.newest_stage().is_some_and(|newest| newest.failed == newest.edges);
         if let Some(failures) = &record.failures
             && (record.has_failed() || has_stage_failed(self.survey_rollout(rollout, record)?))
         {
@@ -191,26 +207,34 @@ impl State {
         if survey.silent.len() > record.plan.silent_edges as usize {
             return Ok(RolloutStep::Silent(survey.silent));
         }
-        Ok(if survey.newest_stage().is_some_and(|newest| newest.healthy > 0) { RolloutStep::MoveOn } else { RolloutStep::Unread })
+        Ok(if survey.newest_stage().is_some_and(|newest| newest.healthy > 0) {
+            RolloutStep::MoveOn
+        } else {
+            RolloutStep::Unread
+        })
     }
 
     /// Counts the edges of a running rollout. This reads the whole registry.
     pub fn survey_rollout(&self, rollout: Position, record: &RolloutRecord) -> Result<RolloutSurvey, RecordError> {
         let reach = &record.reach;
         let selection = self.selection(rollout)?.unwrap_or_default();
-        let mut survey = RolloutSurvey { stages: vec![StageCount::default(); reach.stages.len()], ..RolloutSurvey::default() };
+        let mut survey =
+            RolloutSurvey { stages: vec![StageCount::default(); reach.stages.len()], ..RolloutSurvey::default() };
         for found in self.each_edge_of(&reach.domain) {
             let (node, edge) = found?;
             survey.edges += 1;
             let matches: Vec<bool> = reach.match_stages(node, &edge.labels, &selection).collect();
-            let Some((count, _)) = survey.stages.iter_mut().zip(&matches).find(|(_, has_edge)| **has_edge) else { continue };
+            let Some((count, _)) = survey.stages.iter_mut().zip(&matches).find(|(_, has_edge)| **has_edge) else {
+                continue;
+            };
             let trial = self.read_control(key::RolloutHealth { rollout, node })?;
             let has_failed = trial.as_ref().is_some_and(|trial| matches!(trial.outcome, HealthOutcome::Failed { .. }));
             count.edges += 1;
             count.failed += u32::from(has_failed);
             count.healthy += u32::from(trial.as_ref().is_some_and(|trial| trial.outcome == HealthOutcome::Healthy));
             survey.last_stage_has_edges |= matches.last() == Some(&true);
-            // Edges of earlier stages must report again. Otherwise a relay could hide that one of them has failed since.
+            // Edges of earlier stages must report again. Otherwise a relay could hide that one of them has failed
+            // since.
             if !has_failed && trial.is_none_or(|trial| trial.stage != reach.stage()) {
                 survey.silent.push(edge.name);
             }
@@ -219,7 +243,10 @@ impl State {
     }
 
     /// Lists the edges in good standing that hold a key domain.
-    pub(crate) fn each_edge_of(&self, domain: &KeyDomain) -> impl Iterator<Item = Result<(NodeId, NodeRecord), RecordError>> {
+    pub(crate) fn each_edge_of(
+        &self,
+        domain: &KeyDomain,
+    ) -> impl Iterator<Item = Result<(NodeId, NodeRecord), RecordError>> {
         let keep_edge = move |found: Result<(NodeId, NodeRecord), RecordError>| -> Result<_, RecordError> {
             let (node, record) = found?;
             Ok(self.is_edge_of(domain, node, &record)?.then_some((node, record)))

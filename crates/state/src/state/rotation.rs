@@ -10,7 +10,8 @@ use crate::{
     Content, Key, Keyspace, Prefix, RecordError, TypedKey, key,
     propagated::decode_content as decode,
     record::{
-        DekRecord, DekState, KekRotationRecord, KeySettingsRecord, OriginRecord, ResealRecord, SecretRecord, ValueRecord, VersionEntry,
+        DekRecord, DekState, KekRotationRecord, KeySettingsRecord, OriginRecord, ResealRecord, SecretRecord,
+        ValueRecord, VersionEntry,
     },
 };
 
@@ -45,7 +46,9 @@ impl State {
         for (domain, replaces) in &rotation.replaces {
             let is_replaced = self.active_kek_epoch(domain)?.is_some_and(|active| active.n > *replaces);
             // An epoch without data keys has no count.
-            if !is_replaced || self.keys_of::<key::EpochUses>(&all).any(|key| key.domain == *domain && key.epoch <= *replaces) {
+            if !is_replaced
+                || self.keys_of::<key::EpochUses>(&all).any(|key| key.domain == *domain && key.epoch <= *replaces)
+            {
                 return Ok(Some(domain.clone()));
             }
         }
@@ -59,8 +62,14 @@ impl State {
         self.keys_of(&all).map(read).filter_map(Result::transpose).collect()
     }
 
-    /// Returns the domains that the plaintext of a version was ever sealed for. `domain` is the one that it is sealed for now.
-    pub fn origin(&self, secret: SecretId, entry: &VersionEntry, domain: &KeyDomain) -> Result<OriginRecord, RecordError> {
+    /// Returns the domains that the plaintext of a version was ever sealed for. `domain` is the one that it is sealed
+    /// for now.
+    pub fn origin(
+        &self,
+        secret: SecretId,
+        entry: &VersionEntry,
+        domain: &KeyDomain,
+    ) -> Result<OriginRecord, RecordError> {
         let stored = self.read_control(key::Origin { secret, value: entry.value_id })?;
         Ok(stored.unwrap_or_else(|| OriginRecord { domains: vec![(domain.clone(), entry.created)] }))
     }
@@ -71,12 +80,20 @@ impl State {
         (self.scan(&live).count() + self.scan_control(&deleted).count()) as u64
     }
 
-    /// Finds the secret that follows `after`, by store and id, among the secrets and the deleted secrets of a store or of all stores.
-    pub fn next_kept_secret(&self, within: Option<StoreId>, after: Option<(StoreId, SecretId)>) -> Result<Option<KeptSecret>, RecordError> {
+    /// Finds the secret that follows `after`, by store and id, among the secrets and the deleted secrets of a store or
+    /// of all stores.
+    pub fn next_kept_secret(
+        &self,
+        within: Option<StoreId>,
+        after: Option<(StoreId, SecretId)>,
+    ) -> Result<Option<KeptSecret>, RecordError> {
         let (live, deleted) = secret_prefixes(within);
         let after_live = after.map(|(store, secret)| TypedKey::Secret { store, secret }.encode());
         let after_deleted = after.map(|(store, secret)| TypedKey::Deleted { store, secret }.encode());
-        let firsts = [self.scan_after(&live, after_live.as_ref()).next(), self.scan_control_after(&deleted, after_deleted.as_ref()).next()];
+        let firsts = [
+            self.scan_after(&live, after_live.as_ref()).next(),
+            self.scan_control_after(&deleted, after_deleted.as_ref()).next(),
+        ];
         let places = firsts.into_iter().flatten().filter_map(|(key, _)| match key.decode() {
             Ok(TypedKey::Secret { store, secret } | TypedKey::Deleted { store, secret }) => Some((store, secret)),
             _ => None,
@@ -98,8 +115,8 @@ impl State {
         Ok(live.or(deleted).map(|record| KeptSecret { id, record, values }))
     }
 
-    /// Finds up to `most` data keys that no value needs, and as many origins. This may read the head of every stored value, because a
-    /// wrong count of uses would destroy values.
+    /// Finds up to `most` data keys that no value needs, and as many origins. This may read the head of every stored
+    /// value, because a wrong count of uses would destroy values.
     pub fn find_unused(&self, most: usize) -> Result<Unused, RecordError> {
         let Some(settings) = self.settings()? else { return Ok(Unused::default()) };
         let mut retired: BTreeMap<DekId, DekRecord> = BTreeMap::new();
@@ -123,7 +140,12 @@ impl State {
                 .all(|key| self.stored(&key.encode()).is_none())
         };
         let all = Prefix::keyspace(Keyspace::Origin);
-        let origins = self.keys_of(&all).map(|key::Origin { secret, value }| (secret, value)).filter(is_gone).take(most).collect();
+        let origins = self
+            .keys_of(&all)
+            .map(|key::Origin { secret, value }| (secret, value))
+            .filter(is_gone)
+            .take(most)
+            .collect();
         Ok(Unused { deks: retired.into_values().take(most).collect(), origins })
     }
 }

@@ -55,20 +55,27 @@ impl State {
     }
 
     /// The versions of a secret's value that kept versions of its worker name. An ordinary secret has none.
-    pub fn values_needed_by_worker(&self, account: AccountId, secret: SecretId) -> Result<BTreeSet<Version>, RecordError> {
+    pub fn values_needed_by_worker(
+        &self,
+        account: AccountId,
+        secret: SecretId,
+    ) -> Result<BTreeSet<Version>, RecordError> {
         let Some(owner) = self.secret_owner(secret)? else { return Ok(BTreeSet::new()) };
         let versions = self.worker_versions(account, &owner)?;
         let named = versions.iter().flat_map(|(_, version)| version.content.own_values());
         Ok(named.filter_map(|(_, (_, id, value))| (id == secret).then_some(value)).collect())
     }
 
-    /// The replaced version whose identity this consumer is, if it is one. Below level 8, such consumers count like all others.
+    /// The replaced version whose identity this consumer is, if it is one. Below level 8, such consumers count like all
+    /// others.
     pub(crate) fn replaced_version(&self, consumer: &ConsumerRef) -> Result<Option<ReplacedVersion>, RecordError> {
         let Some((worker, version)) = consumer.split_worker_version() else { return Ok(None) };
         match self.worker(consumer.account, &worker)? {
-            Some(record) if self.feature_level()? >= CommandKind::ChangeWorker.level() => {
-                Ok(self.worker_serving(consumer.account, &worker, &record)?.replaced.into_iter().find(|old| old.version == version))
-            }
+            Some(record) if self.feature_level()? >= CommandKind::ChangeWorker.level() => Ok(self
+                .worker_serving(consumer.account, &worker, &record)?
+                .replaced
+                .into_iter()
+                .find(|old| old.version == version)),
             _ => Ok(None),
         }
     }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use state::{
-    Command, CommandBody, EnrolNode, FEATURE_LEVEL_MAX, KekStep, Keyspace, NewJoinToken, NewNode, NodeEnvelope, Origin, Prefix, Principal,
-    Rejection, State,
+    Command, CommandBody, EnrolNode, FEATURE_LEVEL_MAX, KekStep, Keyspace, NewJoinToken, NewNode, NodeEnvelope, Origin,
+    Prefix, Principal, Rejection, State,
     limits::{DESTROYED_EPOCHS_KEPT, ENVELOPES_MAX, JOIN_TOKEN_NODES_LISTED},
     read_all_pages,
     record::NodeRole,
@@ -32,12 +32,21 @@ impl Cluster {
 
     fn apply(&mut self, principal: Principal, body: CommandBody) -> Result<(), Rejection> {
         let level = self.state.feature_level().unwrap();
-        let command = Command { level, principal, stamp: self.now, request: None, origin: Origin::default(), modifiers: Vec::new(), body };
+        let command = Command {
+            level,
+            principal,
+            stamp: self.now,
+            request: None,
+            origin: Origin::default(),
+            modifiers: Vec::new(),
+            body,
+        };
         self.state.apply(LogIndex::new(self.state.applied_index().get() + 1), &command).unwrap().result.map(drop)
     }
 
     fn step_epoch(&mut self, epoch: u32, step: KekStep) {
-        self.apply(LEADER, CommandBody::KekEpoch { domain: KeyDomain::global(), epoch: KekEpoch::new(epoch), step }).unwrap();
+        self.apply(LEADER, CommandBody::KekEpoch { domain: KeyDomain::global(), epoch: KekEpoch::new(epoch), step })
+            .unwrap();
     }
 
     fn replace_epoch(&mut self, epoch: u32) {
@@ -56,8 +65,15 @@ fn new_edge(number: u64, name: &str) -> NewNode {
 }
 
 fn enrol(node: NewNode, epoch: u32) -> CommandBody {
-    let envelopes = vec![NodeEnvelope { domain: KeyDomain::global(), epoch: KekEpoch::new(epoch), envelope: envelope(0).1 }];
-    CommandBody::EnrolNode(Box::new(EnrolNode { token: hash("fleet"), node, envelopes, authority: None, signer_set: None }))
+    let envelopes =
+        vec![NodeEnvelope { domain: KeyDomain::global(), epoch: KekEpoch::new(epoch), envelope: envelope(0).1 }];
+    CommandBody::EnrolNode(Box::new(EnrolNode {
+        token: hash("fleet"),
+        node,
+        envelopes,
+        authority: None,
+        signer_set: None,
+    }))
 }
 
 #[test]
@@ -97,7 +113,10 @@ fn join_and_leave(a_day: u32) {
     let first = new_edge(3, "scaled");
     let fleet = cluster.state.join_token(hash("fleet")).unwrap().unwrap();
     assert_eq!(fleet.enrolled.len(), JOIN_TOKEN_NODES_LISTED as usize);
-    assert!(cluster.state.has_joined_with(first.id, &first.public_key, &fleet).unwrap(), "its revocation would end the token");
+    assert!(
+        cluster.state.has_joined_with(first.id, &first.public_key, &fleet).unwrap(),
+        "its revocation would end the token"
+    );
     assert_eq!(cluster.state.domains_held_until(first.id).unwrap()[&KeyDomain::global()], Some(UnixMillis::new(1000)));
     let with_old_key = NewNode { id: NodeId::new(numbers.start), ..first };
     let rejection = cluster.apply(LEADER, enrol(with_old_key, DAYS + 1)).unwrap_err();
@@ -111,15 +130,22 @@ fn list_of_nodes_keeps_the_revoked_ones_that_the_registry_has_dropped() {
         cluster.apply(LEADER, CommandBody::RegisterNode { node: new_edge(number, &format!("edge-{number}")) }).unwrap();
     }
     for node in [3, 4, 5, 6, 7, 11].map(NodeId::new) {
-        cluster.apply(operator("root"), CommandBody::RevokeNode { node, epochs: Vec::new(), signer_set: None }).unwrap();
+        cluster
+            .apply(operator("root"), CommandBody::RevokeNode { node, epochs: Vec::new(), signer_set: None })
+            .unwrap();
     }
     cluster.apply(LEADER, CommandBody::LeaveCluster { node: NodeId::new(9) }).unwrap();
     cluster.now = cluster.now.plus(Duration::from_secs(86_400));
     cluster.apply(LEADER, CommandBody::UnlistNodes { nodes: cluster.state.list_node_ids(None) }).unwrap();
     assert_eq!(cluster.count(Keyspace::Node), 5);
     for size in 1..=12 {
-        let all: Vec<_> = read_all_pages(|after| cluster.state.nodes_with_all_revoked(after, size)).map(Result::unwrap).collect();
-        assert_eq!(Vec::from_iter(all.iter().map(|(node, _)| node.get())), [1, 2, 3, 4, 5, 6, 7, 8, 10, 11, 12], "pages of {size}");
+        let all: Vec<_> =
+            read_all_pages(|after| cluster.state.nodes_with_all_revoked(after, size)).map(Result::unwrap).collect();
+        assert_eq!(
+            Vec::from_iter(all.iter().map(|(node, _)| node.get())),
+            [1, 2, 3, 4, 5, 6, 7, 8, 10, 11, 12],
+            "pages of {size}"
+        );
         assert!(all[2].1.revoked.is_some() && !all[2].1.labels.is_empty());
     }
 }

@@ -1,6 +1,8 @@
 //! Expired tokens make room for new ones.
 
-use state::{CommandBody, GrantScope, MemberRef, Permission, RejectionKind, TokenHolder, limits::TOKENS_PER_MEMBER_MAX};
+use state::{
+    CommandBody, GrantScope, MemberRef, Permission, RejectionKind, TokenHolder, limits::TOKENS_PER_MEMBER_MAX,
+};
 use types::{FeatureLevel, TokenId, UnixMillis};
 
 use crate::fixture::{Fixture, hash, id, init};

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use state::{
-    Applied, ChangeSet, Command, CommandBody, EnvelopeHolder, InitCluster, NewDek, NewNode, NewSecret, Origin, Principal, Propagated,
-    RequestKey, SealedInput, State,
+    Applied, ChangeSet, Command, CommandBody, EnvelopeHolder, InitCluster, NewDek, NewNode, NewSecret, Origin,
+    Principal, Propagated, RequestKey, SealedInput, State,
     record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRole, RecoveryRecord, SettingsRecord, WrappedDek},
 };
 use types::{
-    AccountId, ClusterId, Comment, DekId, FeatureLevel, KekEpoch, KeyDomain, LogIndex, NodeId, RequestId, SealedValue, SecretId,
-    SecretScopes, StoreId, TokenId, UnixMillis, ValueId,
+    AccountId, ClusterId, Comment, DekId, FeatureLevel, KekEpoch, KeyDomain, LogIndex, NodeId, RequestId, SealedValue,
+    SecretId, SecretScopes, StoreId, TokenId, UnixMillis, ValueId,
 };
 
 /// The bytes of a name, padded with dots. Such ids are easy to read in the output of tests.
@@ -69,7 +69,11 @@ pub(crate) fn sealed(value_id: ValueId, dek: DekId, length: usize) -> SealedInpu
 }
 
 pub(crate) fn new_dek(id: DekId, epoch: KekEpoch, replaces: Option<DekId>) -> NewDek {
-    NewDek { id, wraps: vec![WrappedDek { domain: KeyDomain::global(), epoch, bytes: id.as_bytes().repeat(4) }], replaces }
+    NewDek {
+        id,
+        wraps: vec![WrappedDek { domain: KeyDomain::global(), epoch, bytes: id.as_bytes().repeat(4) }],
+        replaces,
+    }
 }
 
 pub(crate) fn scopes(names: &str) -> SecretScopes {
@@ -80,7 +84,13 @@ pub(crate) fn scopes(names: &str) -> SecretScopes {
 }
 
 pub(crate) fn new_secret(name: &str, scope_names: &str, value: SealedInput) -> NewSecret {
-    NewSecret { id: secret(name), name: name.parse().unwrap(), scopes: scopes(scope_names), comment: Comment::default(), value }
+    NewSecret {
+        id: secret(name),
+        name: name.parse().unwrap(),
+        scopes: scopes(scope_names),
+        comment: Comment::default(),
+        value,
+    }
 }
 
 pub(crate) fn envelope(node: u64) -> (EnvelopeHolder, EnvelopeRecord) {
@@ -135,7 +145,14 @@ pub(crate) struct Fixture {
 impl Fixture {
     /// The state before any command. The clock is one second past the epoch.
     pub(crate) fn empty() -> Self {
-        Self { state: State::empty(), follower: Propagated::empty(), log: Vec::new(), sets: Vec::new(), clock: 1000, values: 0 }
+        Self {
+            state: State::empty(),
+            follower: Propagated::empty(),
+            log: Vec::new(),
+            sets: Vec::new(),
+            clock: 1000,
+            values: 0,
+        }
     }
 
     /// A world whose cluster has been bootstrapped.
@@ -170,7 +187,15 @@ impl Fixture {
 
     pub(crate) fn command(&self, principal: Principal, request: Option<RequestKey>, body: CommandBody) -> Command {
         let origin = Origin { peer: "10.0.0.7:1".into(), request: "trace".into() };
-        Command { level: FeatureLevel::new(1), principal, stamp: UnixMillis::new(self.clock), request, origin, modifiers: Vec::new(), body }
+        Command {
+            level: FeatureLevel::new(1),
+            principal,
+            stamp: UnixMillis::new(self.clock),
+            request,
+            origin,
+            modifiers: Vec::new(),
+            body,
+        }
     }
 
     /// Applies a command in the form that a log would deliver, and lets the follower accept the change set.

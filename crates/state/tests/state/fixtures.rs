@@ -9,8 +9,8 @@
 //! | `level-8-issuers`, `level-8-rollouts` | each command about these |
 //! | `level-9-*` | each command and modifier that is new at level 9; `level-9-upgrade` rises to it during a rollout |
 //!
-//! Never regenerate the files of a released level. For a new level, add another log and its results. [`encode`] and [`outcome`] make them
-//! from the commands of a cluster that rises to this level.
+//! Never regenerate the files of a released level. For a new level, add another log and its results. [`encode`] and
+//! [`outcome`] make them from the commands of a cluster that rises to this level.
 
 use std::{fmt::Write as _, path::Path};
 
@@ -48,7 +48,9 @@ fn outcome(log: &[Command]) -> String {
         let result = match &applied.result {
             Ok(reply) => format!("{} at {}", reply.position, reply.time.get()),
             // The wording of a reason may change, so it is left out.
-            Err(rejection) if let Some((reason, arguments)) = rejection.reason() => format!("{}: {reason} {arguments:?}", rejection.kind),
+            Err(rejection) if let Some((reason, arguments)) = rejection.reason() => {
+                format!("{}: {reason} {arguments:?}", rejection.kind)
+            }
             Err(rejection) => format!("{}: {rejection}", rejection.kind),
         };
         writeln!(text, "{index} {} {result}", command.body.kind()).unwrap();
@@ -68,10 +70,14 @@ fn outcome(log: &[Command]) -> String {
 
 #[test]
 fn stored_logs_keep_their_answers_and_hashes() {
-    let files = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures")).unwrap().map(|entry| entry.unwrap().path());
+    let files = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
     // No command has the kind `SetVariables`, which only the audit log uses.
-    let mut missing: Vec<_> =
-        CommandKind::ALL.iter().filter(|kind| kind.level() == LAST_RELEASED && **kind != CommandKind::SetVariables).collect();
+    let mut missing: Vec<_> = CommandKind::ALL
+        .iter()
+        .filter(|kind| kind.level() == LAST_RELEASED && **kind != CommandKind::SetVariables)
+        .collect();
     for file in files.filter(|file| file.extension().is_some_and(|extension| extension == "log")) {
         let stored = std::fs::read(&file).unwrap();
         let commands = decode(&stored);
@@ -80,5 +86,8 @@ fn stored_logs_keep_their_answers_and_hashes() {
         assert!(encode(&commands) == stored, "{file:?}");
         missing.retain(|kind| commands.iter().all(|command| command.body.kind() != **kind));
     }
-    assert!(missing.is_empty(), "no stored log has {missing:?}; a new command needs a feature level above {LAST_RELEASED}");
+    assert!(
+        missing.is_empty(),
+        "no stored log has {missing:?}; a new command needs a feature level above {LAST_RELEASED}"
+    );
 }

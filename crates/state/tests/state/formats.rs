@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use state::{
-    Change, ChangeSet, Command, CommandBody, CommandError, EnvelopeHolder, JobId, Key, Keyspace, MemberRef, Principal, ReminderKind,
-    TypedKey,
+    Change, ChangeSet, Command, CommandBody, CommandError, EnvelopeHolder, JobId, Key, Keyspace, MemberRef, Principal,
+    ReminderKind, TypedKey,
     record::{BoundTo, RequestOwner, SecretRecord, StoreRecord},
 };
 use types::{
-    AccountId, BindingName, ChainId, ConsumerKind, ConsumerName, ConsumerRef, DekId, FeatureLevel, Hash, KekEpoch, KeyDomain, LogIndex,
-    NodeId, Position, PrincipalName, RequestId, RootKeyId, SecretId, SecretName, StoreId, StoreName, TokenId, UnixMillis, ValueId,
-    WorkerVersionId,
+    AccountId, BindingName, ChainId, ConsumerKind, ConsumerName, ConsumerRef, DekId, FeatureLevel, Hash, KekEpoch,
+    KeyDomain, LogIndex, NodeId, Position, PrincipalName, RequestId, RootKeyId, SecretId, SecretName, StoreId,
+    StoreName, TokenId, UnixMillis, ValueId, WorkerVersionId,
 };
 
 use super::fixture::Fixture;
@@ -257,8 +257,14 @@ fn command_of_a_newer_level_kind_or_format_is_told_apart() {
     };
     assert_eq!(with(4, 99), CommandError::Level { got: FeatureLevel::new(99) });
     assert_eq!(with(6, 200), CommandError::Kind { number: 200 });
-    assert_eq!(with(6, 30).to_string(), format!("a command of {} bytes is corrupt: the header is step, but the body is tick", bytes.len()));
-    assert_eq!(with(0, 3).to_string(), "a command has format 3, but this build supports up to 2; a newer Cinnabar wrote it");
+    assert_eq!(
+        with(6, 30).to_string(),
+        format!("a command of {} bytes is corrupt: the header is step, but the body is tick", bytes.len())
+    );
+    assert_eq!(
+        with(0, 3).to_string(),
+        "a command has format 3, but this build supports up to 2; a newer Cinnabar wrote it"
+    );
     assert_eq!(
         with(4, 99).to_string(),
         format!(
@@ -314,7 +320,13 @@ fn change_set_bytes_round_trip_and_share_their_memory() {
 #[test]
 fn change_set_says_what_is_wrong_with_its_bytes() {
     let key = TypedKey::Settings.encode();
-    let set = ChangeSet::new(ChainId::new(0), Position::default(), UnixMillis::new(0), Hash::ZERO, vec![Change { key, value: None }]);
+    let set = ChangeSet::new(
+        ChainId::new(0),
+        Position::default(),
+        UnixMillis::new(0),
+        Hash::ZERO,
+        vec![Change { key, value: None }],
+    );
     let with = |place: usize, byte: u8| {
         let mut bytes = set.encoded().to_vec();
         bytes[place] = byte;

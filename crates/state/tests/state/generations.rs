@@ -1,8 +1,8 @@
 //! A restored state continues in a new generation.
 
 use state::{
-    AuditEntry, AuditPrincipal, CommandBody, CommandKind, EnvelopeHolder, GenerationError, GenerationPlan, Key, Keyspace, REVISIONS_SPARED,
-    SignedGeneration, State, Statement, StatementError, TypedKey, Write, begin_generation,
+    AuditEntry, AuditPrincipal, CommandBody, CommandKind, EnvelopeHolder, GenerationError, GenerationPlan, Key,
+    Keyspace, REVISIONS_SPARED, SignedGeneration, State, Statement, StatementError, TypedKey, Write, begin_generation,
     record::{EnvelopeRecord, MemberKey, NodeRole},
 };
 use types::{Generation, KekEpoch, KeyDomain, NodeId, Position, Revision, UnixMillis};
@@ -17,12 +17,19 @@ pub(crate) fn signature(bytes: &[u8]) -> [u8; 64] {
 
 fn fixture() -> Fixture {
     let mut fixture = Fixture::new();
-    fixture.root(CommandBody::CreateAccount { account: account("main"), name: "main".parse().unwrap() }).result.unwrap();
+    fixture
+        .root(CommandBody::CreateAccount { account: account("main"), name: "main".parse().unwrap() })
+        .result
+        .unwrap();
     fixture
 }
 
 pub(crate) fn beginning() -> GenerationPlan {
-    let envelope = TypedKey::Envelope { domain: KeyDomain::global(), epoch: KekEpoch::new(1), recipient: EnvelopeHolder::Node(NEW) };
+    let envelope = TypedKey::Envelope {
+        domain: KeyDomain::global(),
+        epoch: KekEpoch::new(1),
+        recipient: EnvelopeHolder::Node(NEW),
+    };
     GenerationPlan {
         time: UnixMillis::new(5000),
         above: Revision::new(70),
@@ -48,11 +55,17 @@ fn generation_begins_above_what_edges_hold_and_keeps_its_statement() {
     let after = begun.state.audit_head().unwrap();
     assert_eq!((begun.audit.sequence, begun.audit.previous), (before.sequence + 1, before.hash));
     assert_eq!((after.sequence, after.hash), (begun.audit.sequence, AuditEntry::hash_of(&begun.audit.encode())));
-    assert_eq!((&begun.audit.principal, begun.audit.action), (&AuditPrincipal::RecoveryKey, CommandKind::BeginGeneration));
+    assert_eq!(
+        (&begun.audit.principal, begun.audit.action),
+        (&AuditPrincipal::RecoveryKey, CommandKind::BeginGeneration)
+    );
     let state = &begun.state;
     let statement = begun.signed.statement;
     assert_eq!((statement.begins, statement.restored), (at(2, 71), fixture.state.position()));
-    assert_eq!((statement.restored_hash, statement.cluster), (fixture.state.chain_hash(), begun.state.settings().unwrap().unwrap().cluster));
+    assert_eq!(
+        (statement.restored_hash, statement.cluster),
+        (fixture.state.chain_hash(), begun.state.settings().unwrap().unwrap().cluster)
+    );
     assert_eq!(begun.signed.signature, signature(&statement.signing_bytes()));
     assert_eq!(state.position(), at(2, 72));
     let kept = state.generation_record(Generation::new(2)).unwrap().unwrap();
@@ -71,7 +84,10 @@ fn generation_begins_above_what_edges_hold_and_keeps_its_statement() {
     assert_eq!(state.account(account("main")).unwrap(), fixture.state.account(account("main")).unwrap());
     // Both change sets continue the chain of the restored state. The signed statement covers the first one.
     let [first, second] = &begun.sets;
-    assert_eq!((first.header.previous, first.hash, second.header.previous), (fixture.state.chain_hash(), statement.chain_hash, first.hash));
+    assert_eq!(
+        (first.header.previous, first.hash, second.header.previous),
+        (fixture.state.chain_hash(), statement.chain_hash, first.hash)
+    );
     assert_eq!((first.position(), second.position()), (at(2, 71), at(2, 72)));
 }
 
@@ -87,8 +103,12 @@ fn generation_is_loaded_from_its_records_and_goes_on_by_commands() {
     let body = CommandBody::CreateAccount { account: account("other"), name: "other".parse().unwrap() };
     let applied = fixture.apply(operator("root"), None, body);
     assert_eq!(applied.result.unwrap().position, at(2, 73));
-    let twice =
-        begin_generation(&fixture.state, &GenerationPlan { nodes: Vec::new(), remove: Vec::new(), ..beginning() }, signature).unwrap();
+    let twice = begin_generation(
+        &fixture.state,
+        &GenerationPlan { nodes: Vec::new(), remove: Vec::new(), ..beginning() },
+        signature,
+    )
+    .unwrap();
     assert_eq!(twice.signed.statement.begins, at(3, 74), "the restored revision counts where it is higher");
 }
 
@@ -100,7 +120,11 @@ fn generation_that_cannot_begin_says_why() {
     let cases: [(&str, Change, Expected); 9] = [
         ("no signers", |b| b.signers.clear(), |e| matches!(e, GenerationError::Signers(_))),
         ("a threshold nobody reaches", |b| b.threshold = 2, |e| matches!(e, GenerationError::Signers(_))),
-        ("a signer that is removed", |b| b.signers[0].node = NodeId::new(1), |e| matches!(e, GenerationError::Signers(_))),
+        (
+            "a signer that is removed",
+            |b| b.signers[0].node = NodeId::new(1),
+            |e| matches!(e, GenerationError::Signers(_)),
+        ),
         ("an edge as signer", |b| b.signers[0].node = NodeId::new(2), |e| matches!(e, GenerationError::Signers(_))),
         ("a node that is there", |b| b.nodes[0].id = NodeId::new(2), |e| matches!(e, GenerationError::Nodes(_))),
         ("a node that is not there", |b| b.remove = vec![NodeId::new(77)], |e| matches!(e, GenerationError::Nodes(_))),

@@ -4,16 +4,18 @@ mod people;
 mod read_grants;
 
 use state::{
-    Admission, AuditEntry, Command, CommandBody, EnrolNode, FEATURE_LEVEL_MAX, Grant, GrantScope, Keyspace, MemberRef, NewJoinToken,
-    NewLogin, Permission, Principal, Role, RuleMatch, RuleRef, State, TokenHolder, begin_generation,
+    Admission, AuditEntry, Command, CommandBody, EnrolNode, FEATURE_LEVEL_MAX, Grant, GrantScope, Keyspace, MemberRef,
+    NewJoinToken, NewLogin, Permission, Principal, Role, RuleMatch, RuleRef, State, TokenHolder, begin_generation,
     limits::{LOGINS_MAX, LOGINS_SWEPT_MAX},
-    record::{IssuerKey, IssuerKeys, IssuerRecord, IssuerSettings, LoginTerms, NodeRole, Preset, PublicKey, RuleResult},
+    record::{
+        IssuerKey, IssuerKeys, IssuerRecord, IssuerSettings, LoginTerms, NodeRole, Preset, PublicKey, RuleResult,
+    },
 };
 use types::{ConsumerRef, KeyDomain, LogIndex, NodeId, UnixMillis};
 
 use crate::{
-    generations::{beginning, signature},
     fixture::{Fixture, account, hash, init, new_node, operator, token},
+    generations::{beginning, signature},
 };
 
 const LEADER: Principal = Principal::Node { node: NodeId::new(1) };
@@ -37,12 +39,22 @@ fn give_logins(logins_max: u32, logins_per_minute: u32) -> RuleResult {
 
 fn match_rule(state: &State, preset: Preset) -> RuleMatch {
     let rule = name_rule(preset);
-    RuleMatch { made: state.rule(&rule).unwrap().unwrap().made, rule, claims: [("/run_id".to_owned(), "7".to_owned())].into() }
+    RuleMatch {
+        made: state.rule(&rule).unwrap().unwrap().made,
+        rule,
+        claims: [("/run_id".to_owned(), "7".to_owned())].into(),
+    }
 }
 
 fn make_login(state: &State, name: &str) -> CommandBody {
     let matched = match_rule(state, Preset::Github);
-    CommandBody::LogIn(Box::new(NewLogin { matched, member: member(), token: token(name), hash: hash(name), name: name.parse().unwrap() }))
+    CommandBody::LogIn(Box::new(NewLogin {
+        matched,
+        member: member(),
+        token: token(name),
+        hash: hash(name),
+        name: name.parse().unwrap(),
+    }))
 }
 
 impl Fixture {
@@ -52,15 +64,28 @@ impl Fixture {
         let mut init = init();
         init.settings.feature_level = FEATURE_LEVEL_MAX;
         fixture.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
-        fixture.root(CommandBody::CreateAccount { account: account("acme"), name: "acme".parse().unwrap() }).result.unwrap();
+        fixture
+            .root(CommandBody::CreateAccount { account: account("acme"), name: "acme".parse().unwrap() })
+            .result
+            .unwrap();
         fixture.root(CommandBody::CreateConsumer { consumer: shop() }).result.unwrap();
         let grants = vec![Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster }];
         fixture.root(CommandBody::CreateMember { member: member(), grants }).result.unwrap();
         for preset in Preset::ALL {
             let url = format!("https://{}.example", preset.name());
-            let settings = Box::new(IssuerSettings { url, preset, fetches_keys: false, ca_pem: None, client_id: None, scopes: Vec::new() });
+            let settings = Box::new(IssuerSettings {
+                url,
+                preset,
+                fetches_keys: false,
+                ca_pem: None,
+                client_id: None,
+                scopes: Vec::new(),
+            });
             let published = IssuerKeys { keys: Vec::new(), endpoints: None };
-            fixture.root(CommandBody::PutIssuer { issuer: name_rule(preset).issuer, settings, published, replace: false }).result.unwrap();
+            fixture
+                .root(CommandBody::PutIssuer { issuer: name_rule(preset).issuer, settings, published, replace: false })
+                .result
+                .unwrap();
         }
         fixture
     }
@@ -113,11 +138,20 @@ fn replaced_issuer_keeps_its_use_and_takes_no_keys_of_another_with_its_url() {
     let mut put = |issuer: &str, key: &str, client_id: Option<&str>| {
         let url = "https://kubernetes.default".to_owned();
         let client_id = client_id.map(str::to_owned);
-        let settings =
-            Box::new(IssuerSettings { url, preset: Preset::Generic, fetches_keys: false, ca_pem: None, client_id, scopes: vec![] });
+        let settings = Box::new(IssuerSettings {
+            url,
+            preset: Preset::Generic,
+            fetches_keys: false,
+            ca_pem: None,
+            client_id,
+            scopes: vec![],
+        });
         let keys = vec![IssuerKey { id: key.into(), public: PublicKey::Es256 { x: key.into(), y: key.into() } }];
         let published = IssuerKeys { keys, endpoints: None };
-        fixture.attempt(operator("root"), CommandBody::PutIssuer { issuer: issuer.parse().unwrap(), settings, published, replace: true })
+        fixture.attempt(
+            operator("root"),
+            CommandBody::PutIssuer { issuer: issuer.parse().unwrap(), settings, published, replace: true },
+        )
     };
     assert_eq!([put("prod", "one", None), put("stage", "two", None), put("prod", "one", None)], ["done"; 3]);
     assert_eq!([put("third", "two", None), put("prod", "two", None)], ["issuer_has_twin"; 2]);
@@ -127,7 +161,9 @@ fn replaced_issuer_keeps_its_use_and_takes_no_keys_of_another_with_its_url() {
 #[test]
 fn edges_hold_only_rules_for_lookups_and_those_end_with_their_consumer() {
     let mut fixture = Fixture::with_issuers();
-    let count = |fixture: &Fixture| fixture.follower.records().filter(|(key, _)| key.keyspace() == Some(Keyspace::LookupRule)).count();
+    let count = |fixture: &Fixture| {
+        fixture.follower.records().filter(|(key, _)| key.keyspace() == Some(Keyspace::LookupRule)).count()
+    };
     assert_eq!(fixture.add_rule(Preset::Github, "/repository_id", give_logins(1, 1)), "done");
     assert_eq!(fixture.add_rule(Preset::Kubernetes, "/sub", RuleResult::Consumer(shop())), "done");
     assert_eq!(count(&fixture), 1);
@@ -159,7 +195,13 @@ fn login_makes_no_token_that_outlives_it_and_replaces_no_administrator() {
     let hash = hash("new");
     let for_shop = |expires| CommandBody::CreateConsumerToken { consumer: shop(), token: token_id, hash, expires };
     let holder = TokenHolder::Member(member());
-    let roll = |name| CommandBody::RollOperatorToken { replaces: token(name), token: token_id, hash, expires: None, old_until: None };
+    let roll = |name| CommandBody::RollOperatorToken {
+        replaces: token(name),
+        token: token_id,
+        hash,
+        expires: None,
+        old_until: None,
+    };
     let let_join = |role| CommandBody::CreateJoinToken {
         hash,
         token: NewJoinToken { id: token_id, role, name: None, labels: Default::default(), uses: 1, expires: end },
@@ -167,7 +209,8 @@ fn login_makes_no_token_that_outlives_it_and_replaces_no_administrator() {
     let rule = name_rule(Preset::Generic);
     let claims = [("/sub".to_owned(), "me".to_owned())].into();
     let IssuerRecord { settings, published, .. } = fixture.state.issuer(&rule.issuer).unwrap().unwrap();
-    let replace_keys = CommandBody::PutIssuer { issuer: rule.issuer.clone(), settings: Box::new(settings), published, replace: true };
+    let replace_keys =
+        CommandBody::PutIssuer { issuer: rule.issuer.clone(), settings: Box::new(settings), published, replace: true };
     for (body, outcome) in [
         (replace_keys, "login_makes_no_rule"),
         (CommandBody::CreateRule { rule, claims, result: give_logins(1, 1) }, "login_makes_no_rule"),
@@ -177,7 +220,14 @@ fn login_makes_no_token_that_outlives_it_and_replaces_no_administrator() {
         (for_shop(Some(UnixMillis::new(end.get() + 1))), "token_outlives_login"),
         (for_shop(Some(end)), "done"),
         (
-            CommandBody::CreateToken { token: token_id, hash, holder, permission: Permission::Edit, reach: Vec::new(), expires: Some(end) },
+            CommandBody::CreateToken {
+                token: token_id,
+                hash,
+                holder,
+                permission: Permission::Edit,
+                reach: Vec::new(),
+                expires: Some(end),
+            },
             "login_makes_no_token",
         ),
         (roll("root"), "login_makes_no_token"),
@@ -220,7 +270,10 @@ fn expire_logins(logins: usize) {
     let mut fixture = Fixture::with_issuers();
     fixture.add_rule(Preset::Github, "/repository_id", give_logins(LOGINS_MAX, LOGINS_MAX));
     let list_records = |state: &State| -> Vec<_> {
-        state.records().filter(|(key, _)| !matches!(key.keyspace(), Some(Keyspace::Head | Keyspace::AuditHead))).collect()
+        state
+            .records()
+            .filter(|(key, _)| !matches!(key.keyspace(), Some(Keyspace::Head | Keyspace::AuditHead)))
+            .collect()
     };
     let mut state = fixture.state.clone();
     let tick = fixture.command(LEADER, None, CommandBody::Tick);
@@ -248,7 +301,8 @@ fn pod_token_admits_one_edge_and_a_revoked_machine_none() {
     let expires = UnixMillis::new(fixture.clock + 600_000);
     let admit = |fixture: &mut Fixture, node: u64, machine: &str, jti: &str| {
         let node = new_node(node, "worker-1", NodeRole::Edge);
-        let enrol = Box::new(EnrolNode { token: hash(jti), node, envelopes: Vec::new(), authority: None, signer_set: None });
+        let enrol =
+            Box::new(EnrolNode { token: hash(jti), node, envelopes: Vec::new(), authority: None, signer_set: None });
         let admission = Box::new(Admission { matched: matched.clone(), machine: hash(machine), expires });
         fixture.attempt(LEADER, CommandBody::AdmitEdge { admission, enrol })
     };
@@ -257,7 +311,10 @@ fn pod_token_admits_one_edge_and_a_revoked_machine_none() {
     assert_eq!(admit(&mut fixture, 4, "uid-a", "one"), "pod_token_spent");
     fixture.root(CommandBody::RemoveNode { node: NodeId::new(3) }).result.unwrap();
     assert_eq!(admit(&mut fixture, 4, "uid-a", "two"), "done");
-    fixture.root(CommandBody::RevokeNode { node: NodeId::new(4), epochs: Vec::new(), signer_set: None }).result.unwrap();
+    fixture
+        .root(CommandBody::RevokeNode { node: NodeId::new(4), epochs: Vec::new(), signer_set: None })
+        .result
+        .unwrap();
     assert_eq!(admit(&mut fixture, 5, "uid-a", "three"), "machine_revoked");
     assert_eq!(admit(&mut fixture, 5, "uid-b", "three"), "done");
 

@@ -1,8 +1,10 @@
-//! Tests the public interface of `state` with golden scripts, random logs, and stored logs whose results must never change.
+//! Tests the public interface of `state` with golden scripts, random logs, and stored logs whose results must never
+//! change.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test fails by panicking")]
 
 mod churn;
 mod expired_tokens;
+mod fixture;
 mod fixtures;
 mod formats;
 mod generations;
@@ -14,4 +16,3 @@ mod rejected;
 mod rollouts;
 mod scripts;
 mod time_reset;
-mod fixture;

@@ -6,9 +6,9 @@ use state::CommandBody;
 use types::mutation::{Mutation, with};
 
 use super::{
+    fixture::{Fixture, account},
     rejected::{accept_rejects_each_kind_of_forgery_by_name_and_whole, apply_out_of_order_halts},
     scripts::{data_keys, requests, roles, secrets_and_versions},
-    fixture::{Fixture, account},
 };
 
 /// Revisions have no gaps, and a follower accepts each change set.

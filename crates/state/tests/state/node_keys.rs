@@ -11,9 +11,19 @@ use crate::fixture::Fixture;
 const CONTROL: NodeId = NodeId::new(1);
 const EDGE: NodeId = NodeId::new(2);
 
-fn replace(fixture: &mut Fixture, node: NodeId, (old, new): (u8, u8), signer_set: Option<NewSignerSet>) -> Result<(), RejectionKind> {
-    let body =
-        CommandBody::ReplaceNodeKeys { node, replaces: vec![old; 44], public_key: vec![new; 44], envelope_key: vec![new; 32], signer_set };
+fn replace(
+    fixture: &mut Fixture,
+    node: NodeId,
+    (old, new): (u8, u8),
+    signer_set: Option<NewSignerSet>,
+) -> Result<(), RejectionKind> {
+    let body = CommandBody::ReplaceNodeKeys {
+        node,
+        replaces: vec![old; 44],
+        public_key: vec![new; 44],
+        envelope_key: vec![new; 32],
+        signer_set,
+    };
     fixture.own(body).result.map(drop).map_err(|rejection| rejection.kind)
 }
 
@@ -23,7 +33,8 @@ fn replace_both() -> Fixture {
     replace(&mut fixture, EDGE, (2, 20), None).unwrap();
     fixture.own(CommandBody::NoteOldNodeKey { node: EDGE }).result.unwrap();
     let signatures = vec![SetSignature { signer: CONTROL, signature: vec![0; 64] }];
-    let set = NewSignerSet { version: 2, threshold: 1, keys: vec![MemberKey { node: CONTROL, key: [10; 32] }], signatures };
+    let set =
+        NewSignerSet { version: 2, threshold: 1, keys: vec![MemberKey { node: CONTROL, key: [10; 32] }], signatures };
     replace(&mut fixture, CONTROL, (1, 10), Some(set)).unwrap();
     fixture
 }
@@ -34,7 +45,10 @@ fn replacement_rotates_past_an_epoch_in_flight_and_leaves_the_ca_to_the_operator
     fixture.root(CommandBody::RotateKek { domains: Vec::new(), reseal: false }).result.unwrap();
     assert_eq!(fixture.state.kek_rotation().unwrap().unwrap().replaces, [(KeyDomain::global(), KekEpoch::new(2))]);
     assert_eq!(fixture.follower.key_request(EDGE).unwrap(), None);
-    assert_eq!([CONTROL, EDGE].map(|node| fixture.state.replaced_keys(node).unwrap().unwrap().authority), [Some(1), None]);
+    assert_eq!(
+        [CONTROL, EDGE].map(|node| fixture.state.replaced_keys(node).unwrap().unwrap().authority),
+        [Some(1), None]
+    );
     assert!(fixture.state.trust().unwrap().is_none());
 }
 

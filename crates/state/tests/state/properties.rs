@@ -1,17 +1,23 @@
-//! Properties over random logs. Whatever the commands are, equal logs give equal states, and followers hold the same as leaders.
+//! Properties over random logs. Whatever the commands are, equal logs give equal states, and followers hold the same as
+//! leaders.
 
 use std::collections::BTreeMap;
 
 use proptest::{collection::vec, prelude::*};
 use state::{
-    BatchStatement, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, JobId, KekStep, Key, LimitsEdit, NewValue, PointerMove, Principal,
-    Propagated, ReminderEdit, ReportedRead, Stage, State, TypedKey, bucket_hash, bucket_of,
+    BatchStatement, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, JobId, KekStep, Key, LimitsEdit, NewValue,
+    PointerMove, Principal, Propagated, ReminderEdit, ReportedRead, Stage, State, TypedKey, bucket_hash, bucket_of,
     record::{BoundTo, DeletedRecord},
     state_root_of_buckets,
 };
-use types::{ClusterId, Comment, ConsumerRef, FeatureLevel, KekEpoch, KeyDomain, LogIndex, NodeId, UnixMillis, Version};
+use types::{
+    ClusterId, Comment, ConsumerRef, FeatureLevel, KekEpoch, KeyDomain, LogIndex, NodeId, UnixMillis, Version,
+};
 
-use super::fixture::{Fixture, account, dek, envelope, hash, id, new_dek, new_secret, operator, request, scopes, sealed, secret, store, token};
+use super::fixture::{
+    Fixture, account, dek, envelope, hash, id, new_dek, new_secret, operator, request, scopes, sealed, secret, store,
+    token,
+};
 
 /// One random step: the kind of command, and numbers that choose its arguments.
 #[derive(Clone, Copy, Debug)]
@@ -24,9 +30,16 @@ struct Step {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    // Most steps follow soon after one another. Some come after the grace of a data key, or after requests are forgotten.
+    // Most steps follow soon after one another. Some come after the grace of a data key, or after requests are
+    // forgotten.
     let wait = prop_oneof![6 => 0..2_000_u32, 2 => 290_000..310_000_u32, 1 => 80_000_000..90_000_000_u32];
-    let step = (any::<u8>(), any::<u8>(), any::<u8>(), any::<u8>(), wait).prop_map(|(kind, a, b, c, wait)| Step { kind, a, b, c, wait });
+    let step = (any::<u8>(), any::<u8>(), any::<u8>(), any::<u8>(), wait).prop_map(|(kind, a, b, c, wait)| Step {
+        kind,
+        a,
+        b,
+        c,
+        wait,
+    });
     vec(step, 1..80)
 }
 
@@ -38,15 +51,18 @@ fn body(fixture: &mut Fixture, step: Step) -> CommandBody {
     let names = ["A", "B", "C", "D", "E"];
     let one = names[usize::from(c % 5)];
     let two = names[usize::from(a % 5)];
-    let consumer = ConsumerRef::parse(owner, ["worker/web", "access/site", "container/job"][usize::from(b % 3)]).unwrap();
+    let consumer =
+        ConsumerRef::parse(owner, ["worker/web", "access/site", "container/job"][usize::from(b % 3)]).unwrap();
     let key = fixture.current_dek(owner).unwrap_or(dek("first"));
     let key = if c % 16 == 0 { dek(&format!("k{}", a % 4)) } else { key };
     let value = sealed(fixture.value_id(), key, usize::from(a) * 8);
     match kind % 34 {
         0 => CommandBody::CreateAccount { account: owner, name: "x".parse().unwrap() },
-        1 | 2 => {
-            CommandBody::CreateStore { account: owner, store: shelf, name: ["main", "side", "other"][usize::from(b % 3)].parse().unwrap() }
-        }
+        1 | 2 => CommandBody::CreateStore {
+            account: owner,
+            store: shelf,
+            name: ["main", "side", "other"][usize::from(b % 3)].parse().unwrap(),
+        },
         3 => CommandBody::DeleteStore { account: owner, store: shelf, force: c % 2 == 0 },
         30 => {
             let name = (a % 2 == 0).then(|| ["main", "side", "other"][usize::from(c % 3)].parse().unwrap());
@@ -58,19 +74,28 @@ fn body(fixture: &mut Fixture, step: Step) -> CommandBody {
         }
         4..=7 => {
             let brings = fixture.current_dek(owner).is_none() || c % 8 == 0;
-            let brought = new_dek(dek(&format!("n{}", fixture.log.len())), KekEpoch::new(1), fixture.current_dek(owner));
+            let brought =
+                new_dek(dek(&format!("n{}", fixture.log.len())), KekEpoch::new(1), fixture.current_dek(owner));
             let value = if brings { sealed(fixture.value_id(), brought.id, 16) } else { value };
             CommandBody::CreateSecrets {
                 account: owner,
                 store: shelf,
-                items: vec![new_secret(one, ["workers", "workers,access", "containers", "store"][usize::from(a % 4)], value)],
+                items: vec![new_secret(
+                    one,
+                    ["workers", "workers,access", "containers", "store"][usize::from(a % 4)],
+                    value,
+                )],
                 new_dek: brings.then_some(brought),
             }
         }
         10 if b % 2 == 0 => {
             let same_as = Some(Version::new(u64::from(a % 3)));
-            let values = vec![NewValue { secret: secret(one), value, same_as, expect: None, scopes: None, comment: None }];
-            let create = (a % 2 == 0).then(|| new_secret(two, "workers", sealed(fixture.value_id(), key, 16))).into_iter().collect();
+            let values =
+                vec![NewValue { secret: secret(one), value, same_as, expect: None, scopes: None, comment: None }];
+            let create = (a % 2 == 0)
+                .then(|| new_secret(two, "workers", sealed(fixture.value_id(), key, 16)))
+                .into_iter()
+                .collect();
             CommandBody::SetValues { account: owner, store: shelf, values, create, new_dek: None }
         }
         8..=10 => CommandBody::SetValue {
@@ -91,7 +116,12 @@ fn body(fixture: &mut Fixture, step: Step) -> CommandBody {
             scopes: Some(scopes(["workers", "access", "", "store"][usize::from(a % 4)])),
             comment: Some(Comment::new("comment").unwrap()),
         },
-        12 => CommandBody::DeleteSecrets { account: owner, store: shelf, secrets: vec![secret(one), secret(two)], force: a % 2 == 0 },
+        12 => CommandBody::DeleteSecrets {
+            account: owner,
+            store: shelf,
+            secrets: vec![secret(one), secret(two)],
+            force: a % 2 == 0,
+        },
         13 => CommandBody::DuplicateSecret {
             account: owner,
             store: shelf,
@@ -186,7 +216,11 @@ fn run(steps: &[Step]) -> Fixture {
     for (account_name, key) in [("acme", "k1"), ("rival", "r1")] {
         let owner = account(account_name);
         fixture.root(CommandBody::CreateAccount { account: owner, name: "x".parse().unwrap() });
-        fixture.root(CommandBody::MintDek { account: owner, dek: new_dek(dek(key), KekEpoch::new(1), None), grace: true });
+        fixture.root(CommandBody::MintDek {
+            account: owner,
+            dek: new_dek(dek(key), KekEpoch::new(1), None),
+            grace: true,
+        });
     }
     // Half of the logs rise to the newest level first.
     for level in (2..=FEATURE_LEVEL_MAX.get()).map(FeatureLevel::new).filter(|_| steps.len().is_multiple_of(2)) {
@@ -212,7 +246,8 @@ fn run(steps: &[Step]) -> Fixture {
 
 fn replay(log: &[Command]) -> (State, Vec<state::Applied>) {
     let mut state = State::empty();
-    let applied = log.iter().zip(1..).map(|(command, index)| state.apply(LogIndex::new(index), command).unwrap()).collect();
+    let applied =
+        log.iter().zip(1..).map(|(command, index)| state.apply(LogIndex::new(index), command).unwrap()).collect();
     (state, applied)
 }
 
@@ -278,23 +313,32 @@ fn is_sound(state: &State) {
                 match state.store_even_deleting(store).unwrap() {
                     Some(clearing) => assert!(clearing.deleting, "a store that is both there and deleted"),
                     None => {
-                        let is_of = |key: &Key| matches!(key.decode(), Ok(TypedKey::Deleted { store: of, .. }) if of == store);
-                        assert!(state.records().any(|(key, _)| is_of(&key)), "a deleted store of which nothing is kept");
+                        let is_of =
+                            |key: &Key| matches!(key.decode(), Ok(TypedKey::Deleted { store: of, .. }) if of == store);
+                        assert!(
+                            state.records().any(|(key, _)| is_of(&key)),
+                            "a deleted store of which nothing is kept"
+                        );
                     }
                 }
             }
-            TypedKey::StoreScopes { store } => assert!(state.store_even_deleting(store).unwrap().is_some(), "scopes of no store"),
+            TypedKey::StoreScopes { store } => {
+                assert!(state.store_even_deleting(store).unwrap().is_some(), "scopes of no store")
+            }
             TypedKey::DeletedStoreScopes { store } => {
-                let is_of = |key: &Key| matches!(key.decode(), Ok(TypedKey::DeletedStore { store: of, .. }) if of == store);
+                let is_of =
+                    |key: &Key| matches!(key.decode(), Ok(TypedKey::DeletedStore { store: of, .. }) if of == store);
                 assert!(state.records().any(|(key, _)| is_of(&key)), "scopes of a store that is not deleted");
             }
             TypedKey::DeletedValue { .. } => copies -= 1,
             TypedKey::DeletedUntil { .. } | TypedKey::DeletedOf { .. } => indexed -= 1,
             TypedKey::Reminder { store, secret } => {
                 let record = state.reminder(store, secret).unwrap().unwrap();
-                let of = state.secret_even_deleting(store, secret).unwrap().expect("a reminder of a secret that is gone");
+                let of =
+                    state.secret_even_deleting(store, secret).unwrap().expect("a reminder of a secret that is gone");
                 let since = of.current_entry().unwrap().created;
-                let due = record.reminder.rotate_every_ms.map(|every| since.plus(std::time::Duration::from_millis(every)));
+                let due =
+                    record.reminder.rotate_every_ms.map(|every| since.plus(std::time::Duration::from_millis(every)));
                 assert_eq!(record.rotate_due, due);
                 reminders += usize::from(record.reminder.expires.is_some()) + usize::from(due.is_some());
             }
@@ -314,7 +358,9 @@ fn is_sound(state: &State) {
                 }
             }
             TypedKey::EpochUses { domain, epoch } => {
-                let count = u64::from_str_radix(&bytes.iter().skip(1).map(|b| format!("{b:02x}")).collect::<String>(), 16).unwrap();
+                let count =
+                    u64::from_str_radix(&bytes.iter().skip(1).map(|b| format!("{b:02x}")).collect::<String>(), 16)
+                        .unwrap();
                 assert!(count < 128, "counts of this test fit one byte");
                 let seen = uses.remove(&(domain, epoch));
                 assert_eq!(seen, Some(count));
@@ -325,7 +371,11 @@ fn is_sound(state: &State) {
     assert!(uses.is_empty(), "data keys that no epoch counts");
     assert_eq!(bindings, bound_by);
     assert_eq!(values, 0, "values that no version names");
-    assert_eq!((copies, indexed, reminders), (0, 0, 0), "copies, and what finds them and reminders by time, belong together");
+    assert_eq!(
+        (copies, indexed, reminders),
+        (0, 0, 0),
+        "copies, and what finds them and reminders by time, belong together"
+    );
     for owner in ["acme", "rival"].map(account) {
         let usage = state.usage(owner).unwrap();
         assert_eq!(usage.secrets, secrets.get(&owner).copied().unwrap_or(0));
@@ -433,7 +483,11 @@ fn clone_does_not_see_later_changes() {
     fixture.root(CommandBody::CreateAccount { account: account("acme"), name: "x".parse().unwrap() });
     let before = fixture.state.clone();
     let records: Vec<(Key, _)> = before.records().collect();
-    fixture.root(CommandBody::CreateStore { account: account("acme"), store: store("main"), name: "main".parse().unwrap() });
+    fixture.root(CommandBody::CreateStore {
+        account: account("acme"),
+        store: store("main"),
+        name: "main".parse().unwrap(),
+    });
     assert!(before.records().eq(records));
     assert_ne!(before.state_root(), fixture.state.state_root());
     assert_eq!(before.next_job(), None::<JobId>);

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use state::{
-    ChainError, Change, ChangeSet, CommandBody, FEATURE_LEVEL_MAX, Halt, Key, LoadError, Principal, Propagated, RejectionKind, SealingDek,
-    State, TypedKey,
+    ChainError, Change, ChangeSet, CommandBody, FEATURE_LEVEL_MAX, Halt, Key, LoadError, Principal, Propagated,
+    RejectionKind, SealingDek, State, TypedKey,
     limits::{BINDINGS_PER_CONSUMER_MAX, REQUESTS_MAX},
     record::{BoundTo, HeadRecord, SettingsRecord, StoreRecord, TotalsRecord},
 };
@@ -16,7 +16,11 @@ fn chain() -> (Fixture, Propagated) {
     let mut fixture = Fixture::new();
     fixture.root(CommandBody::CreateAccount { account: account("acme"), name: "x".parse().unwrap() });
     let follower = fixture.follower.clone();
-    fixture.root(CommandBody::CreateStore { account: account("acme"), store: store("main"), name: "main".parse().unwrap() });
+    fixture.root(CommandBody::CreateStore {
+        account: account("acme"),
+        store: store("main"),
+        name: "main".parse().unwrap(),
+    });
     (fixture, follower)
 }
 
@@ -67,15 +71,27 @@ pub(crate) fn accept_rejects_each_kind_of_forgery_by_name_and_whole() {
     let cases: Vec<Case> = vec![
         ("a repeat", fixture.sets[1].as_ref().clone(), |e| matches!(e, ChainError::Repeat { .. })),
         ("the first again", fixture.sets[0].as_ref().clone(), |e| matches!(e, ChainError::Repeat { .. })),
-        ("a gap", rehashed(&|set| set.header.position.revision = Revision::new(4)), |e| matches!(e, ChainError::Gap { .. })),
-        ("another chain", rehashed(&|set| set.header.chain = ChainId::new(1)), |e| matches!(e, ChainError::Chain { .. })),
+        ("a gap", rehashed(&|set| set.header.position.revision = Revision::new(4)), |e| {
+            matches!(e, ChainError::Gap { .. })
+        }),
+        ("another chain", rehashed(&|set| set.header.chain = ChainId::new(1)), |e| {
+            matches!(e, ChainError::Chain { .. })
+        }),
         ("a later generation", rehashed(&|set| set.header.position.generation = Generation::new(2)), |e| {
             matches!(e, ChainError::Generation { .. })
         }),
-        ("a fork", rehashed(&|set| set.header.previous = Hash::from_bytes([1; 32])), |e| matches!(e, ChainError::Previous { .. })),
-        ("another time", claims(&|set| set.header.time = UnixMillis::new(9)), |e| matches!(e, ChainError::OwnHash { .. })),
-        ("another hash", claims(&|set| set.hash = Hash::from_bytes([1; 32])), |e| matches!(e, ChainError::OwnHash { .. })),
-        ("a changed value", claims(&|set| set.changes[0].value = Some(record())), |e| matches!(e, ChainError::ChangesRoot { .. })),
+        ("a fork", rehashed(&|set| set.header.previous = Hash::from_bytes([1; 32])), |e| {
+            matches!(e, ChainError::Previous { .. })
+        }),
+        ("another time", claims(&|set| set.header.time = UnixMillis::new(9)), |e| {
+            matches!(e, ChainError::OwnHash { .. })
+        }),
+        ("another hash", claims(&|set| set.hash = Hash::from_bytes([1; 32])), |e| {
+            matches!(e, ChainError::OwnHash { .. })
+        }),
+        ("a changed value", claims(&|set| set.changes[0].value = Some(record())), |e| {
+            matches!(e, ChainError::ChangesRoot { .. })
+        }),
         ("a lacking change", claims(&|set| drop(set.changes.pop())), |e| matches!(e, ChainError::ChangesRoot { .. })),
         ("another count", rehashed(&|set| set.header.count += 1), |e| matches!(e, ChainError::ChangesRoot { .. })),
         ("wrong order", next(&follower, vec![b.clone(), a.clone()]), |e| matches!(e, ChainError::Order { .. })),
@@ -88,13 +104,19 @@ pub(crate) fn accept_rejects_each_kind_of_forgery_by_name_and_whole() {
             next(&follower, vec![Change { key: Key::from_bytes(Bytes::from_static(&[0xff])), value: None }]),
             |e| matches!(e, ChainError::ControlOnly { .. }),
         ),
-        ("an unknown key", next(&follower, vec![Change { key: Key::from_bytes(Bytes::from_static(&[0x7f])), value: None }]), |e| {
-            matches!(e, ChainError::Key { .. })
+        (
+            "an unknown key",
+            next(&follower, vec![Change { key: Key::from_bytes(Bytes::from_static(&[0x7f])), value: None }]),
+            |e| matches!(e, ChainError::Key { .. }),
+        ),
+        (
+            "a long record",
+            next(&follower, vec![put(TypedKey::Store { store: store("a") }, vec![1; 96 * 1024].into())]),
+            |e| matches!(e, ChainError::Oversize { .. }),
+        ),
+        ("a newer level", next(&follower, vec![put(TypedKey::Settings, settings.encode())]), |e| {
+            matches!(e, ChainError::Level { .. })
         }),
-        ("a long record", next(&follower, vec![put(TypedKey::Store { store: store("a") }, vec![1; 96 * 1024].into())]), |e| {
-            matches!(e, ChainError::Oversize { .. })
-        }),
-        ("a newer level", next(&follower, vec![put(TypedKey::Settings, settings.encode())]), |e| matches!(e, ChainError::Level { .. })),
         ("broken settings", next(&follower, vec![put(TypedKey::Settings, Bytes::from_static(&[1]))]), |e| {
             matches!(e, ChainError::Settings { .. })
         }),
@@ -178,7 +200,10 @@ pub(crate) fn apply_out_of_order_halts() {
 fn apply_on_a_corrupt_record_halts() {
     let (fixture, _) = chain();
     let corrupt = TypedKey::Usage { account: account("acme") }.encode();
-    let records = fixture.state.records().map(|(key, value)| if key == corrupt { (key, Bytes::from_static(&[1, 0])) } else { (key, value) });
+    let records = fixture
+        .state
+        .records()
+        .map(|(key, value)| if key == corrupt { (key, Bytes::from_static(&[1, 0])) } else { (key, value) });
     let mut state = State::from_records(records).unwrap();
     let create = CommandBody::CreateStore { account: account("acme"), store: store("b"), name: "b".parse().unwrap() };
     let command = fixture.command(operator("root"), None, create);
@@ -189,13 +214,19 @@ fn apply_on_a_corrupt_record_halts() {
 #[test]
 fn apply_of_more_than_a_change_set_holds_is_rejected_whole() {
     let mut fixture = chain().0;
-    fixture.root(CommandBody::MintDek { account: account("acme"), dek: new_dek(dek("k"), KekEpoch::new(1), None), grace: true });
+    fixture.root(CommandBody::MintDek {
+        account: account("acme"),
+        dek: new_dek(dek("k"), KekEpoch::new(1), None),
+        grace: true,
+    });
     let quota = state::limits::Quota { secrets: 10_000, ..Default::default() };
     fixture.root(CommandBody::SetQuota { account: account("acme"), quota: Some(quota) });
     let before = fixture.state.position();
     let root = fixture.state.state_root();
     // The log would not accept a command of this size, but `apply` does not rely on that.
-    let items: Vec<_> = (0..130).map(|n| new_secret(&format!("S{n}"), "workers", sealed(fixture.value_id(), dek("k"), 65_536))).collect();
+    let items: Vec<_> = (0..130)
+        .map(|n| new_secret(&format!("S{n}"), "workers", sealed(fixture.value_id(), dek("k"), 65_536)))
+        .collect();
     let create = CommandBody::CreateSecrets { account: account("acme"), store: store("main"), items, new_dek: None };
     let command = fixture.command(operator("root"), None, create);
     let applied = fixture.state.apply(LogIndex::new(100), &command).unwrap();
@@ -220,11 +251,16 @@ fn load_of_records_that_are_no_state_is_rejected() {
     assert!(matches!(State::from_records(moved), Err(LoadError::StateRoot { .. })));
     let unknown = (Key::from_bytes(Bytes::from_static(&[0x70, 1])), Bytes::new());
     assert!(matches!(State::from_records(fixture.state.records().chain([unknown])), Err(LoadError::Key(_))));
-    let torn = fixture.state.records().map(|(key, value)| if key == head { (key, value.slice(..5)) } else { (key, value) });
+    let torn =
+        fixture.state.records().map(|(key, value)| if key == head { (key, value.slice(..5)) } else { (key, value) });
     assert!(matches!(State::from_records(torn), Err(LoadError::Head(_))));
     let unapplied = fixture.state.records().map(|(key, value)| {
         let read = |value: &Bytes| HeadRecord::decode(value).unwrap();
-        if key == head { (key, HeadRecord { applied: LogIndex::new(0), ..read(&value) }.encode()) } else { (key, value) }
+        if key == head {
+            (key, HeadRecord { applied: LogIndex::new(0), ..read(&value) }.encode())
+        } else {
+            (key, value)
+        }
     });
     assert!(matches!(State::from_records(unapplied), Err(LoadError::Unapplied { .. })));
     assert_eq!(State::from_records([]).unwrap().applied_index(), LogIndex::new(0));
@@ -247,7 +283,9 @@ fn request_beyond_the_bound_makes_the_oldest_forgotten_first() {
     fixture.root(CommandBody::RevokeOperatorToken { token: token("none") });
     assert_eq!(fixture.state.totals().unwrap().requests, REQUESTS_MAX);
     // The first request is forgotten, so its id can be used again. The third one is still remembered.
-    let again = |fixture: &mut Fixture, n| fixture.apply(operator("root"), Some(name(n, "b")), taken()).result.unwrap_err().kind;
+    let again = |fixture: &mut Fixture, n| {
+        fixture.apply(operator("root"), Some(name(n, "b")), taken()).result.unwrap_err().kind
+    };
     assert_eq!(again(&mut fixture, 0), RejectionKind::AlreadyExists);
     assert_eq!(again(&mut fixture, 2), RejectionKind::RequestReused);
 }
@@ -276,8 +314,12 @@ fn value_beyond_the_use_limit_of_its_data_key_is_to_be_resealed() {
     fixture.root(CommandBody::CreateStore { account: acme, store: main, name: "main".parse().unwrap() });
     fixture.root(CommandBody::MintDek { account: acme, dek: new_dek(dek("k"), KekEpoch::new(1), None), grace: true });
     let create = |fixture: &mut Fixture, names: &[&str]| {
-        let items = names.iter().map(|name| new_secret(name, "workers", sealed(fixture.value_id(), dek("k"), 8))).collect();
-        fixture.root(CommandBody::CreateSecrets { account: acme, store: main, items, new_dek: None }).result.map_err(|rejection| rejection.kind)
+        let items =
+            names.iter().map(|name| new_secret(name, "workers", sealed(fixture.value_id(), dek("k"), 8))).collect();
+        fixture
+            .root(CommandBody::CreateSecrets { account: acme, store: main, items, new_dek: None })
+            .result
+            .map_err(|rejection| rejection.kind)
     };
     assert_eq!(create(&mut fixture, &["A", "B", "C"]), Err(RejectionKind::Reseal));
     assert!(create(&mut fixture, &["A", "B"]).is_ok());
@@ -285,7 +327,10 @@ fn value_beyond_the_use_limit_of_its_data_key_is_to_be_resealed() {
     // The rejected command has used nothing of the data key. The next caller is told to make a new one.
     assert_eq!(fixture.state.dek_uses(acme, dek("k")).unwrap(), 2);
     let now = fixture.state.last_time();
-    assert_eq!(fixture.state.sealing_dek(acme, &types::KeyDomain::global(), now).unwrap(), SealingDek::Mint { replaces: Some(dek("k")) });
+    assert_eq!(
+        fixture.state.sealing_dek(acme, &types::KeyDomain::global(), now).unwrap(),
+        SealingDek::Mint { replaces: Some(dek("k")) }
+    );
 }
 
 #[test]
@@ -303,9 +348,19 @@ fn consumer_with_all_it_may_have_is_deleted_in_one_change_set() {
     };
     for n in 0..=BINDINGS_PER_CONSUMER_MAX {
         let name = format!("{}{n}", "B".repeat(250)).parse().unwrap();
-        let bind = CommandBody::Bind { consumer: web.clone(), name, store: main, target: BoundTo::Store(main), replace: false };
+        let bind = CommandBody::Bind {
+            consumer: web.clone(),
+            name,
+            store: main,
+            target: BoundTo::Store(main),
+            replace: false,
+        };
         let result = apply(&mut fixture, bind).result;
-        assert_eq!(result.is_err_and(|rejection| rejection.kind == RejectionKind::QuotaExceeded), n == BINDINGS_PER_CONSUMER_MAX, "{n}");
+        assert_eq!(
+            result.is_err_and(|rejection| rejection.kind == RejectionKind::QuotaExceeded),
+            n == BINDINGS_PER_CONSUMER_MAX,
+            "{n}"
+        );
     }
     let applied = apply(&mut fixture, CommandBody::DeleteConsumer { consumer: web.clone() });
     assert_eq!(applied.change_set.unwrap().changes.len(), BINDINGS_PER_CONSUMER_MAX as usize + 1);
@@ -324,7 +379,9 @@ fn state_crosses_threads() {
 fn epoch_more_than_a_node_can_hold_is_rejected_before_any_node_meets_it() {
     let mut fixture = Fixture::new();
     let domain = types::KeyDomain::global;
-    let mut step = |epoch: u32, step| fixture.root(CommandBody::KekEpoch { domain: domain(), epoch: KekEpoch::new(epoch), step }).result;
+    let mut step = |epoch: u32, step| {
+        fixture.root(CommandBody::KekEpoch { domain: domain(), epoch: KekEpoch::new(epoch), step }).result
+    };
     let announce = |epoch: u32| state::KekStep::Announce { commitment: [epoch as u8; 32], envelopes: Vec::new() };
     let most = state::limits::OPEN_EPOCHS_MAX as u32;
     for epoch in 2..=most {
@@ -332,7 +389,10 @@ fn epoch_more_than_a_node_can_hold_is_rejected_before_any_node_meets_it() {
         step(epoch, state::KekStep::Activate).unwrap();
     }
     let rejection = step(most + 1, announce(most + 1)).unwrap_err();
-    assert!(rejection.kind == RejectionKind::Precondition && rejection.to_string().contains("try again in a minute"), "{rejection}");
+    assert!(
+        rejection.kind == RejectionKind::Precondition && rejection.to_string().contains("try again in a minute"),
+        "{rejection}"
+    );
     step(1, state::KekStep::Destroy).unwrap();
     step(most + 1, announce(most + 1)).unwrap();
 }
@@ -352,7 +412,10 @@ fn reseal_ends_only_when_all_the_keys_that_it_has_freed_are_gone() {
     fixture.root(CommandBody::StartReseal).result.unwrap();
     let mut finish = || {
         let place = state::ResealCursor { job: None, id: fixture.state.reseals().unwrap()[0].1.id, cursor: None };
-        fixture.apply(Principal::Node { node: types::NodeId::new(1) }, None, CommandBody::FinishReseal(place)).result.unwrap();
+        fixture
+            .apply(Principal::Node { node: types::NodeId::new(1) }, None, CommandBody::FinishReseal(place))
+            .result
+            .unwrap();
         let keys_left = fixture.state.epoch_uses(&types::KeyDomain::global(), KekEpoch::new(1)).unwrap();
         (keys_left, fixture.state.reseals().unwrap()[0].1.ended.is_some())
     };

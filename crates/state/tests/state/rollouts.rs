@@ -1,4 +1,5 @@
-//! The rules of rollouts, on a fleet of ten edges. The edge 2 has the label `canary=true`, and the secrets `CERT` and `KEY` change together.
+//! The rules of rollouts, on a fleet of ten edges. The edge 2 has the label `canary=true`, and the secrets `CERT` and
+//! `KEY` change together.
 //!
 //! The tests here run at feature level 8, and those in the modules below at the newest level.
 
@@ -9,8 +10,8 @@ mod rotators;
 use std::collections::BTreeSet;
 
 use state::{
-    Applied, AuditEntry, CommandBody, FEATURE_LEVEL_MAX, HealthReport, Keyspace, NewEpoch, NewValue, PointerMove, Principal, ReplyBody,
-    RolloutAction, RolloutStep, SealedInput, Stage,
+    Applied, AuditEntry, CommandBody, FEATURE_LEVEL_MAX, HealthReport, Keyspace, NewEpoch, NewValue, PointerMove,
+    Principal, ReplyBody, RolloutAction, RolloutStep, SealedInput, Stage,
     limits::{ENDED_ROLLOUTS_KEPT, ITEMS_MAX, STAGED_PER_STORE_MAX},
     record::{HealthOutcome, NodeRole, PlanStage, RolloutEnd, RolloutEvent, RolloutPlan},
 };
@@ -32,7 +33,10 @@ fn found_at(level: types::FeatureLevel) -> Fixture {
     init.settings.feature_level = level;
     fixture.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
     for edge in 3..=11 {
-        fixture.root(CommandBody::RegisterNode { node: new_node(edge, &format!("edge-{edge}"), NodeRole::Edge) }).result.unwrap();
+        fixture
+            .root(CommandBody::RegisterNode { node: new_node(edge, &format!("edge-{edge}"), NodeRole::Edge) })
+            .result
+            .unwrap();
     }
     let account = account("acme");
     let store = store("main");
@@ -63,9 +67,23 @@ fn plan(stages: &[PlanStage]) -> RolloutPlan {
 }
 
 fn make_write(fixture: &mut Fixture, names: &[&str], plan: RolloutPlan) -> CommandBody {
-    let new = |name: &&str| NewValue { secret: secret(name), value: seal(fixture), same_as: None, expect: None, scopes: None, comment: None };
+    let new = |name: &&str| NewValue {
+        secret: secret(name),
+        value: seal(fixture),
+        same_as: None,
+        expect: None,
+        scopes: None,
+        comment: None,
+    };
     let values = names.iter().map(new).collect();
-    CommandBody::SetValuesByPlan { account: account("acme"), store: store("main"), values, create: Vec::new(), new_dek: None, plan }
+    CommandBody::SetValuesByPlan {
+        account: account("acme"),
+        store: store("main"),
+        values,
+        create: Vec::new(),
+        new_dek: None,
+        plan,
+    }
 }
 
 fn start(fixture: &mut Fixture, names: &[&str], plan: RolloutPlan) -> Position {
@@ -80,18 +98,26 @@ fn steer(rollout: Position, action: RolloutAction) -> CommandBody {
 /// Lists the edges that serve a secret's candidate, according to the records that edges hold.
 fn list_reached(fixture: &Fixture, name: &str) -> Vec<u64> {
     let Some(staged) = fixture.follower.staged(secret(name)).unwrap() else { return Vec::new() };
-    (1..=11).filter(|node| fixture.follower.is_reached(staged.rollout, &staged.reach, NodeId::new(*node)).unwrap()).collect()
+    (1..=11)
+        .filter(|node| fixture.follower.is_reached(staged.rollout, &staged.reach, NodeId::new(*node)).unwrap())
+        .collect()
 }
 
 fn report(fixture: &mut Fixture, rollout: Position, stage: u32, edges: &[u64], outcome: &HealthOutcome) {
     for edge in edges {
         let trials = vec![HealthReport { account: account("acme"), rollout, stage, outcome: outcome.clone() }];
-        fixture.apply(LEADER, None, CommandBody::RecordRolloutHealth { node: NodeId::new(*edge), trials }).result.unwrap();
+        fixture
+            .apply(LEADER, None, CommandBody::RecordRolloutHealth { node: NodeId::new(*edge), trials })
+            .result
+            .unwrap();
     }
 }
 
 fn failure() -> HealthOutcome {
-    HealthOutcome::Failed { consumer: ConsumerRef::parse(account("acme"), "worker/web").unwrap(), reason: "exit\n3".into() }
+    HealthOutcome::Failed {
+        consumer: ConsumerRef::parse(account("acme"), "worker/web").unwrap(),
+        reason: "exit\n3".into(),
+    }
 }
 
 /// Lets the soak time pass, and returns the step that is due then.
@@ -113,8 +139,13 @@ fn read_versions(fixture: &Fixture, name: &str) -> (u64, usize) {
 
 /// Returns why a rollout has ended, and checks that nothing of it still runs.
 fn read_end(fixture: &Fixture, rollout: Position) -> RolloutEnd {
-    use Keyspace::{Rollout, Selection, Staged, RolloutHealth};
-    assert!(!fixture.state.records().any(|(key, _)| matches!(key.keyspace(), Some(Rollout | Selection | Staged | RolloutHealth))));
+    use Keyspace::{Rollout, RolloutHealth, Selection, Staged};
+    assert!(
+        !fixture
+            .state
+            .records()
+            .any(|(key, _)| matches!(key.keyspace(), Some(Rollout | Selection | Staged | RolloutHealth)))
+    );
     fixture.state.rollout(account("acme"), rollout).unwrap().unwrap().end.unwrap().1
 }
 
@@ -124,7 +155,11 @@ fn rollout_moves_on_only_when_every_edge_has_reported_and_a_new_one_is_healthy()
     let id = start(&mut fixture, &PAIR, plan(&[canary(), share(50)]));
     assert_eq!(PAIR.map(|name| list_reached(&fixture, name)), [vec![2], vec![2]]);
     report(&mut fixture, id, 1, &[3], &HealthOutcome::Healthy);
-    assert_eq!(soak(&mut fixture, id), RolloutStep::Silent(vec!["edge-1".parse().unwrap()]), "an edge outside the stage has no say");
+    assert_eq!(
+        soak(&mut fixture, id),
+        RolloutStep::Silent(vec!["edge-1".parse().unwrap()]),
+        "an edge outside the stage has no say"
+    );
     report(&mut fixture, id, 1, &[2], &HealthOutcome::Unread);
     assert_eq!(soak(&mut fixture, id), RolloutStep::Unread);
     assert!(step(&mut fixture, id).result.is_err());
@@ -132,10 +167,17 @@ fn rollout_moves_on_only_when_every_edge_has_reported_and_a_new_one_is_healthy()
     step(&mut fixture, id).result.unwrap();
 
     let reached = list_reached(&fixture, "CERT");
-    assert!(reached == list_reached(&fixture, "KEY") && reached[0] == 2 && (5..=6).contains(&reached.len()), "{reached:?}");
+    assert!(
+        reached == list_reached(&fixture, "KEY") && reached[0] == 2 && (5..=6).contains(&reached.len()),
+        "{reached:?}"
+    );
     report(&mut fixture, id, 2, &reached[1..], &HealthOutcome::Unread);
     report(&mut fixture, id, 1, &[2], &HealthOutcome::Healthy);
-    assert_eq!(soak(&mut fixture, id), RolloutStep::Silent(vec!["edge-1".parse().unwrap()]), "the canary may have failed since");
+    assert_eq!(
+        soak(&mut fixture, id),
+        RolloutStep::Silent(vec!["edge-1".parse().unwrap()]),
+        "the canary may have failed since"
+    );
     report(&mut fixture, id, 2, &[2], &HealthOutcome::Healthy);
     assert_eq!(soak(&mut fixture, id), RolloutStep::Unread, "the canary does not speak for the new edges");
     report(&mut fixture, id, 2, &reached[1..2], &HealthOutcome::Healthy);
@@ -143,7 +185,10 @@ fn rollout_moves_on_only_when_every_edge_has_reported_and_a_new_one_is_healthy()
     assert_eq!(soak(&mut fixture, id), RolloutStep::Paused);
     fixture.root(steer(id, RolloutAction::Resume)).result.unwrap();
     step(&mut fixture, id).result.unwrap();
-    assert_eq!((read_end(&fixture, id), PAIR.map(|name| read_versions(&fixture, name))), (RolloutEnd::Completed, [(2, 2); 2]));
+    assert_eq!(
+        (read_end(&fixture, id), PAIR.map(|name| read_versions(&fixture, name))),
+        (RolloutEnd::Completed, [(2, 2); 2])
+    );
 }
 
 #[test]
@@ -158,7 +203,10 @@ fn enough_failures_drop_all_candidates_and_the_audit_entry_says_why() {
     let entry = step(&mut fixture, id).audit.unwrap();
 
     let end = read_end(&fixture, id);
-    assert!(matches!(&end, RolloutEnd::Failed(first) if first.node.as_str() == "edge-4" && first.reason == "exit 3"), "{end:?}");
+    assert!(
+        matches!(&end, RolloutEnd::Failed(first) if first.node.as_str() == "edge-4" && first.reason == "exit 3"),
+        "{end:?}"
+    );
     assert_eq!(PAIR.map(|name| read_versions(&fixture, name)), [(1, 1); 2]);
     assert_eq!(AuditEntry::decode(&entry.encode()).unwrap(), entry);
     assert_eq!(entry.target.secrets, PAIR.map(secret));
@@ -198,7 +246,11 @@ fn share_whose_edges_have_left_takes_others_and_a_plan_may_allow_silence() {
     assert_eq!(soak(&mut fixture, id), RolloutStep::ChooseAgain);
     step(&mut fixture, id).result.unwrap();
     let other = list_reached(&fixture, "CERT");
-    assert_eq!((other.len(), soak(&mut fixture, id)), (1, RolloutStep::Unread), "silence may be allowed, but it is not health");
+    assert_eq!(
+        (other.len(), soak(&mut fixture, id)),
+        (1, RolloutStep::Unread),
+        "silence may be allowed, but it is not health"
+    );
     report(&mut fixture, id, 1, &other, &HealthOutcome::Healthy);
     step(&mut fixture, id).result.unwrap();
     let added: Vec<u64> = list_reached(&fixture, "CERT").into_iter().filter(|edge| !other.contains(edge)).collect();
@@ -219,13 +271,30 @@ fn change_of_one_secret_overtakes_the_whole_rollout() {
         report(&mut fixture, id, 1, &[2], &HealthOutcome::Unread);
         let body = make_body(&mut fixture);
         fixture.root(body).result.unwrap();
-        (read_end(&fixture, id), fixture.follower.secret(store, crate::fixture::secret("KEY")).unwrap().map(|_| read_versions(&fixture, "KEY")))
+        (
+            read_end(&fixture, id),
+            fixture
+                .follower
+                .secret(store, crate::fixture::secret("KEY"))
+                .unwrap()
+                .map(|_| read_versions(&fixture, "KEY")),
+        )
     };
     let dropped = Some((1, 1));
     let promoted = Some((2, 2));
-    assert_eq!(overtake(&|fixture| make_write(fixture, &["CERT"], RolloutPlan::default())), (RolloutEnd::Replaced, dropped));
-    assert_eq!(overtake(&|_| pointer(PointerMove::Rollback { to: Version::new(1) })), (RolloutEnd::RolledBack, dropped));
-    assert_eq!(overtake(&|_| pointer(PointerMove::Revert)), (RolloutEnd::RolledBack, dropped), "there is no previous version");
+    assert_eq!(
+        overtake(&|fixture| make_write(fixture, &["CERT"], RolloutPlan::default())),
+        (RolloutEnd::Replaced, dropped)
+    );
+    assert_eq!(
+        overtake(&|_| pointer(PointerMove::Rollback { to: Version::new(1) })),
+        (RolloutEnd::RolledBack, dropped)
+    );
+    assert_eq!(
+        overtake(&|_| pointer(PointerMove::Revert)),
+        (RolloutEnd::RolledBack, dropped),
+        "there is no previous version"
+    );
     assert_eq!(overtake(&|_| pointer(PointerMove::DropCandidate)), (RolloutEnd::Aborted { note: note() }, dropped));
     assert_eq!(overtake(&|_| pointer(PointerMove::Promote)), (RolloutEnd::Promoted { note: note() }, promoted));
     let version = Some(Version::new(2));
@@ -235,12 +304,24 @@ fn change_of_one_secret_overtakes_the_whole_rollout() {
     assert_eq!(overtake(&|_| CommandBody::DeleteStore { account, store, force: true }), (RolloutEnd::Deleted, None));
 
     let write_same_value = |fixture: &mut Fixture| {
-        let same = NewValue { secret, value: seal(fixture), same_as: Some(Version::new(1)), expect: None, scopes: None, comment: None };
+        let same = NewValue {
+            secret,
+            value: seal(fixture),
+            same_as: Some(Version::new(1)),
+            expect: None,
+            scopes: None,
+            comment: None,
+        };
         CommandBody::SetValues { account, store, values: vec![same], create: Vec::new(), new_dek: None }
     };
     assert_eq!(overtake(&write_same_value), (RolloutEnd::Replaced, dropped));
     let move_store = |fixture: &mut Fixture| {
-        let epoch = NewEpoch { domain: "eu".parse().unwrap(), epoch: KekEpoch::new(1), commitment: [0; 32], envelopes: vec![envelope(1)] };
+        let epoch = NewEpoch {
+            domain: "eu".parse().unwrap(),
+            epoch: KekEpoch::new(1),
+            commitment: [0; 32],
+            envelopes: vec![envelope(1)],
+        };
         fixture.root(CommandBody::CreateDomain { epoch }).result.unwrap();
         CommandBody::MoveStore { account, store, domain: "eu".parse().unwrap() }
     };
@@ -253,10 +334,24 @@ fn conditional_write_replaces_a_rollout_only_if_it_expects_its_version() {
     let mut write = |same_as: Option<u64>, expect: u64, plan: RolloutPlan| {
         let same_as = same_as.map(Version::new);
         let expect = Some(Version::new(expect));
-        let values = vec![NewValue { secret: secret("CERT"), value: seal(&mut fixture), same_as, expect, scopes: None, comment: None }];
+        let values = vec![NewValue {
+            secret: secret("CERT"),
+            value: seal(&mut fixture),
+            same_as,
+            expect,
+            scopes: None,
+            comment: None,
+        }];
         let account = account("acme");
         let store = store("main");
-        let applied = fixture.root(CommandBody::SetValuesByPlan { account, store, values, create: Vec::new(), new_dek: None, plan });
+        let applied = fixture.root(CommandBody::SetValuesByPlan {
+            account,
+            store,
+            values,
+            create: Vec::new(),
+            new_dek: None,
+            plan,
+        });
         let staged = fixture.follower.staged(secret("CERT")).unwrap().map(|staged| staged.version.get());
         (applied.result.err().map(|rejection| rejection.reason().unwrap().0), staged)
     };
@@ -280,7 +375,10 @@ fn largest_deletion_has_room_to_end_all_rollouts_of_a_store() {
     let mut fixture = found_at(FEATURE_LEVEL_MAX);
     let account = account("acme");
     let store = store("main");
-    fixture.root(CommandBody::EditQuota { account, stores: None, secrets: Some(2000), value_bytes: None }).result.unwrap();
+    fixture
+        .root(CommandBody::EditQuota { account, stores: None, secrets: Some(2000), value_bytes: None })
+        .result
+        .unwrap();
     let names: Vec<String> = (1..ITEMS_MAX + STAGED_PER_STORE_MAX).map(|number| format!("S{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     for part in names.chunks(ITEMS_MAX) {
@@ -304,7 +402,17 @@ fn default_plan_stages_plain_writes_but_neither_urgent_ones_nor_bare_candidates(
     fixture.root(CommandBody::SetDefaultPlan { account, store, plan: plan(&[canary()]) }).result.unwrap();
     let set = |fixture: &mut Fixture, stage| {
         let value = seal(fixture);
-        let body = CommandBody::SetValue { account, store, secret, value, expect: None, stage, scopes: None, comment: None, new_dek: None };
+        let body = CommandBody::SetValue {
+            account,
+            store,
+            secret,
+            value,
+            expect: None,
+            stage,
+            scopes: None,
+            comment: None,
+            new_dek: None,
+        };
         fixture.root(body).result.unwrap().body
     };
     assert!(matches!(set(&mut fixture, Stage::Current), ReplyBody::RolloutStarted { .. }));
@@ -321,7 +429,10 @@ fn rollout_that_is_taken_back_outdates_only_a_backup_that_has_it() {
         let mut fixture = found();
         let id = start(&mut fixture, &PAIR, plan(&[canary()]));
         if is_saved {
-            fixture.apply(LEADER, None, CommandBody::NoteBackup { index: fixture.state.applied_index() }).result.unwrap();
+            fixture
+                .apply(LEADER, None, CommandBody::NoteBackup { index: fixture.state.applied_index() })
+                .result
+                .unwrap();
         }
         fixture.root(steer(id, RolloutAction::Abort)).result.unwrap();
         assert_eq!(fixture.state.last_outdating().unwrap().is_some(), is_saved);

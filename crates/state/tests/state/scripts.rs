@@ -1,9 +1,10 @@
-//! Golden scripts: commands and their results. To write the expected output anew, set `UPDATE_GOLDENFILES=1` and review the difference.
+//! Golden scripts: commands and their results. To write the expected output anew, set `UPDATE_GOLDENFILES=1` and review
+//! the difference.
 //!
-//! A prefix names the principal (`alice:`, `node1:`, `system:`). Without a prefix it is `root`. `wait 5m` moves the clock.
-//! `request=ID/CONTENT` gives a command a request id. The output is the reply or the rejection. The tag `[changes]` adds the change set, and
-//! `[audit]` adds the audit entry. Ids are shown as the names that they were made from. Each command also goes to a follower, which must
-//! then hold the same records.
+//! A prefix names the principal (`alice:`, `node1:`, `system:`). Without a prefix it is `root`. `wait 5m` moves the
+//! clock. `request=ID/CONTENT` gives a command a request id. The output is the reply or the rejection. The tag
+//! `[changes]` adds the change set, and `[audit]` adds the audit entry. Ids are shown as the names that they were made
+//! from. Each command also goes to a follower, which must then hold the same records.
 
 mod arguments;
 mod domains;
@@ -17,19 +18,23 @@ use std::{collections::BTreeMap, error::Error, fmt::Write as _};
 
 use goldenscript::{Command as Line, Runner};
 use state::{
-    Applied, ChangePhase, CommandBody, FormatError, JobId, KekStep, LimitsEdit, MemberChange, MemberNote, NewEpoch, NewJoinToken,
-    NewSignerSet, PointerMove, Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, Rewrap, Stage,
+    Applied, ChangePhase, CommandBody, FormatError, JobId, KekStep, LimitsEdit, MemberChange, MemberNote, NewEpoch,
+    NewJoinToken, NewSignerSet, PointerMove, Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, Rewrap,
+    Stage,
     limits::Quota,
     record::{BoundTo, MemberKey, SetSignature, WrappedDek},
 };
 use types::{AccountId, Comment, ConsumerKind, KekEpoch, KeyDomain, LogIndex, NodeId, UnixMillis, ValueId, Version};
 
 use self::{
-    arguments::{Args, create_token_with, duration, enrol, grant, grants, holder, member, role, rotate_authority, signer_set},
+    arguments::{
+        Args, create_token_with, duration, enrol, grant, grants, holder, member, role, rotate_authority, signer_set,
+    },
     entries::shown_entry,
 };
 use super::fixture::{
-    Fixture, account, dek, envelope, hash, id, init, new_dek, new_node, new_secret, operator, request, scopes, sealed, secret, store, token,
+    Fixture, account, dek, envelope, hash, id, init, new_dek, new_node, new_secret, operator, request, scopes, sealed,
+    secret, store, token,
 };
 
 type Failure = Box<dyn Error>;
@@ -125,7 +130,11 @@ impl Script {
             }
             "undelete-store" => {
                 let (account, store) = args.at()?;
-                CommandBody::UndeleteStore { account, store, name: args.key("name").map(|name| name.parse()).transpose()? }
+                CommandBody::UndeleteStore {
+                    account,
+                    store,
+                    name: args.key("name").map(|name| name.parse()).transpose()?,
+                }
             }
             "set-quota" => {
                 let account = args.account()?;
@@ -235,7 +244,9 @@ impl Script {
                     old_until: args.time("old-until", now)?,
                 }
             }
-            "revoke-consumer-token" => CommandBody::RevokeConsumerToken { consumer: args.consumer()?, token: token(&args.next()?) },
+            "revoke-consumer-token" => {
+                CommandBody::RevokeConsumerToken { consumer: args.consumer()?, token: token(&args.next()?) }
+            }
             "bind" => {
                 let consumer = args.consumer()?;
                 let name = args.parse()?;
@@ -266,14 +277,22 @@ impl Script {
                     account,
                     dek: dek(name),
                     from: KekEpoch::new(from as u32),
-                    wrap: WrappedDek { domain: KeyDomain::global(), epoch: KekEpoch::new(to as u32), bytes: vec![to as u8; 64] },
+                    wrap: WrappedDek {
+                        domain: KeyDomain::global(),
+                        epoch: KekEpoch::new(to as u32),
+                        bytes: vec![to as u8; 64],
+                    },
                 };
                 CommandBody::RewrapDeks { items: args.rest().iter().map(item).collect() }
             }
             "kek" => {
                 let verb = args.next()?;
                 let number = args.parse::<u32>()?;
-                let envelopes = args.rest().iter().map(|name| Ok((holder(name)?, envelope(1).1))).collect::<Result<_, Failure>>()?;
+                let envelopes = args
+                    .rest()
+                    .iter()
+                    .map(|name| Ok((holder(name)?, envelope(1).1)))
+                    .collect::<Result<_, Failure>>()?;
                 let step = match verb.as_str() {
                     "announce" => KekStep::Announce { commitment: [number as u8; 32], envelopes },
                     "add-envelopes" => KekStep::AddEnvelopes { envelopes },
@@ -311,15 +330,17 @@ impl Script {
             }
             "remove-node" => CommandBody::RemoveNode { node: NodeId::new(args.parse()?) },
             "leave-cluster" => CommandBody::LeaveCluster { node: NodeId::new(args.parse()?) },
-            "unlist-nodes" => {
-                CommandBody::UnlistNodes { nodes: args.rest().iter().map(|node| node.parse().map(NodeId::new)).collect::<Result<_, _>>()? }
-            }
+            "unlist-nodes" => CommandBody::UnlistNodes {
+                nodes: args.rest().iter().map(|node| node.parse().map(NodeId::new)).collect::<Result<_, _>>()?,
+            },
             "set-signers" => {
                 let version = args.parse()?;
                 let threshold = args.number("threshold")?.unwrap_or(1) as u32;
                 let by = args.key("by").unwrap_or("1".into());
-                let signature = |node: &str| Ok(SetSignature { signer: NodeId::new(node.parse::<u64>()?), signature: vec![1; 64] });
-                let signatures = by.split(',').filter(|by| !by.is_empty()).map(signature).collect::<Result<_, Failure>>()?;
+                let signature =
+                    |node: &str| Ok(SetSignature { signer: NodeId::new(node.parse::<u64>()?), signature: vec![1; 64] });
+                let signatures =
+                    by.split(',').filter(|by| !by.is_empty()).map(signature).collect::<Result<_, Failure>>()?;
                 let key = |node: &String| {
                     let node = node.parse::<u64>()?;
                     Ok(MemberKey { node: NodeId::new(node), key: [node as u8; 32] })
@@ -374,7 +395,9 @@ impl Script {
                 };
                 CommandBody::NoteReads { reads: args.rest().iter().map(read).collect::<Result<_, Failure>>()? }
             }
-            "note-certificate" => CommandBody::NoteCertificate { node: NodeId::new(args.parse()?), authority: args.parse()? },
+            "note-certificate" => {
+                CommandBody::NoteCertificate { node: NodeId::new(args.parse()?), authority: args.parse()? }
+            }
             "update-node" => {
                 let node = NodeId::new(args.parse()?);
                 let address = args.key("address");
@@ -388,7 +411,13 @@ impl Script {
                 let name = args.next()?;
                 let expires = args.time("expires", now)?;
                 let grants = grants(&args.rest())?;
-                CommandBody::CreateOperatorToken { token: token(&name), hash: hash(&name), name: name.parse()?, grants, expires }
+                CommandBody::CreateOperatorToken {
+                    token: token(&name),
+                    hash: hash(&name),
+                    name: name.parse()?,
+                    grants,
+                    expires,
+                }
             }
             "create-token-with" => create_token_with(args, now)?,
             "roll-token" => {
@@ -434,8 +463,10 @@ impl Script {
                 CommandBody::Destroy { account, store, secret, version: args.version("version")? }
             }
             "create-reminded" => {
-                let reminder =
-                    Reminder { expires: args.time("expires", now)?, rotate_every_ms: args.time("rotate", 0)?.map(UnixMillis::get) };
+                let reminder = Reminder {
+                    expires: args.time("expires", now)?,
+                    rotate_every_ms: args.time("rotate", 0)?.map(UnixMillis::get),
+                };
                 match self.create_secrets(args)? {
                     CommandBody::CreateSecrets { account, store, items, new_dek } => {
                         let reminders = vec![reminder; items.len()];
@@ -463,11 +494,19 @@ impl Script {
             "revoke-token" => CommandBody::RevokeOperatorToken { token: token(&args.next()?) },
             "edit-store" => {
                 let (account, store) = args.at()?;
-                CommandBody::EditStore { account, store, scopes: scopes(&args.next()?).within(types::ScopeSet::default()) }
+                CommandBody::EditStore {
+                    account,
+                    store,
+                    scopes: scopes(&args.next()?).within(types::ScopeSet::default()),
+                }
             }
             "recover-access" => {
                 let name = args.next()?;
-                CommandBody::RecoverAccess { token: token(&name), hash: hash(&name), expires: args.time("expires", now)?.ok_or("no end")? }
+                CommandBody::RecoverAccess {
+                    token: token(&name),
+                    hash: hash(&name),
+                    expires: args.time("expires", now)?.ok_or("no end")?,
+                }
             }
             name if name.contains("-worker") => self.worker_body(name, args)?,
             "create-domain" | "default-domain" | "move-store" => domains::parse_body(&line.name, args)?,
@@ -489,7 +528,8 @@ impl Script {
     fn create_secrets(&mut self, args: &mut Args<'_>) -> Result<CommandBody, Failure> {
         let (account, store) = args.at()?;
         let scopes = args.key("scopes").unwrap_or("workers".into());
-        let replaces = args.key("replaces").map_or(self.fixture.current_dek(account), |name| (name != "none").then(|| dek(&name)));
+        let replaces =
+            args.key("replaces").map_or(self.fixture.current_dek(account), |name| (name != "none").then(|| dek(&name)));
         let brought = args.key("new-dek").map(|name| new_dek(dek(&name), KekEpoch::new(1), replaces));
         let first = self.value(account, args)?;
         let mut items = Vec::new();
@@ -621,5 +661,8 @@ impl Runner for Script {
 fn format_error_says_what_a_newer_build_wrote() {
     let error = state::record::StoreRecord::decode(&[9]).unwrap_err();
     assert_eq!(error, FormatError::Newer { what: "a store record", got: 9, known: 1 });
-    assert_eq!(error.to_string(), "a store record has format 9, but this build supports up to 1; a newer Cinnabar wrote it");
+    assert_eq!(
+        error.to_string(),
+        "a store record has format 9, but this build supports up to 1; a newer Cinnabar wrote it"
+    );
 }

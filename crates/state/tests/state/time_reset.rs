@@ -3,7 +3,9 @@
 use state::{CommandBody, Grant, GrantScope, Role, State, record::NodeRole};
 use types::{NodeId, UnixMillis};
 
-use crate::fixture::{Fixture, account, dek, hash, new_dek, new_node, new_secret, operator, request, sealed, secret, store, token};
+use crate::fixture::{
+    Fixture, account, dek, hash, new_dek, new_node, new_secret, operator, request, sealed, secret, store, token,
+};
 
 const DAY: u64 = 86_400_000;
 const NOW: UnixMillis = UnixMillis::new(10 * DAY);
@@ -14,7 +16,13 @@ fn create_token(fixture: &mut Fixture, name: &str, days: u64) {
     let grants = vec![Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster }];
     let expires = Some(UnixMillis::new(fixture.clock + days * DAY));
     fixture
-        .root(CommandBody::CreateOperatorToken { token: token(name), hash: hash(name), name: name.parse().unwrap(), grants, expires })
+        .root(CommandBody::CreateOperatorToken {
+            token: token(name),
+            hash: hash(name),
+            name: name.parse().unwrap(),
+            grants,
+            expires,
+        })
         .result
         .unwrap();
 }
@@ -23,7 +31,13 @@ fn roll(fixture: &mut Fixture, name: &str, grace_days: u64) {
     let new = format!("{name}-2");
     let old_until = Some(UnixMillis::new(fixture.clock + grace_days * DAY));
     fixture
-        .root(CommandBody::RollOperatorToken { replaces: token(name), token: token(&new), hash: hash(&new), expires: None, old_until })
+        .root(CommandBody::RollOperatorToken {
+            replaces: token(name),
+            token: token(&new),
+            hash: hash(&new),
+            expires: None,
+            old_until,
+        })
         .result
         .unwrap();
 }
@@ -45,7 +59,12 @@ fn run_ahead() -> Fixture {
     fixture.root(CommandBody::CreateStore { account, store, name: "web".parse().unwrap() }).result.unwrap();
     let items = vec![new_secret("DB", "workers", sealed(fixture.value_id(), dek("one"), 8))];
     fixture
-        .root(CommandBody::CreateSecrets { account, store, items, new_dek: Some(new_dek(dek("one"), types::KekEpoch::new(1), None)) })
+        .root(CommandBody::CreateSecrets {
+            account,
+            store,
+            items,
+            new_dek: Some(new_dek(dek("one"), types::KekEpoch::new(1), None)),
+        })
         .result
         .unwrap();
     fixture
@@ -60,9 +79,17 @@ fn reset_restores_only_tokens_that_the_wrong_time_expired() {
     }
     let applied = fixture.apply(operator("ana"), None, RESET);
     assert_eq!((applied.result.unwrap().time, applied.audit.unwrap().time), (NOW, NOW));
-    let days_left =
-        |name| fixture.state.operator_by_token(hash(name)).unwrap().map_or(0, |it| it.expires.unwrap().since(NOW).as_secs() / 86_400);
-    assert_eq!(["ana", "expired", "revoked", "rolled-before", "rolled-since", "made-since"].map(days_left), [80, 0, 0, 0, 2, 3]);
+    let days_left = |name| {
+        fixture
+            .state
+            .operator_by_token(hash(name))
+            .unwrap()
+            .map_or(0, |it| it.expires.unwrap().since(NOW).as_secs() / 86_400)
+    };
+    assert_eq!(
+        ["ana", "expired", "revoked", "rolled-before", "rolled-since", "made-since"].map(days_left),
+        [80, 0, 0, 0, 2, 3]
+    );
     let written = fixture.state.secret(store("web"), secret("DB")).unwrap().unwrap();
     assert_eq!(written.versions[0].created, NOW, "a later revocation must count this value as exposed");
 }
@@ -89,8 +116,10 @@ fn more_future_records_than_fit_into_one_command_are_all_corrected() {
         state.time_reset().unwrap().is_some_and(|reset| reset.is_complete)
     };
     for number in 3..2200_u64 {
-        let node =
-            state::NewNode { public_key: number.to_be_bytes().into(), ..new_node(number, &format!("edge-{number}"), NodeRole::Edge) };
+        let node = state::NewNode {
+            public_key: number.to_be_bytes().into(),
+            ..new_node(number, &format!("edge-{number}"), NodeRole::Edge)
+        };
         apply(operator("root"), CommandBody::RegisterNode { node });
     }
     assert!(!apply(operator("root"), RESET));

@@ -15,10 +15,14 @@ pub enum LogError {
     Full { operation: &'static str, file: PathBuf },
     /// The stored bytes are not the bytes that were written. Nothing was cut.
     #[error(
-        "log {file} is corrupt at offset {offset}: {detail}. Nothing was deleted. On a control node, replace this voter with a new node; on an edge, move the log directory aside and restart to resync"
+        "log {file} is corrupt at offset {offset}: {detail}. Nothing was deleted. On a control node, replace this \
+         voter with a new node; on an edge, move the log directory aside and restart to resync"
     )]
     Corrupt { file: PathBuf, offset: u64, detail: String },
-    #[error("log {file} has format {found}, but this version reads only up to {known}: run the newer Cinnabar version that wrote it")]
+    #[error(
+        "log {file} has format {found}, but this version reads only up to {known}: run the newer Cinnabar version \
+         that wrote it"
+    )]
     Newer { file: PathBuf, found: u32, known: u32 },
     /// A write or a sync failed, now or earlier. Nobody knows which operations since then are durable.
     #[error("log: stopped after a failure; fix the cause, then restart the node")]

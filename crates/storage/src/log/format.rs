@@ -7,7 +7,8 @@ use bytes::{Buf, BufMut, Bytes};
 use super::Slot;
 
 pub(super) const FORMAT: u32 = 1;
-/// Blocks start at multiples of 512 bytes. So no header spans two sectors, and no write touches a sector of another block.
+/// Blocks start at multiples of 512 bytes. So no header spans two sectors, and no write touches a sector of another
+/// block.
 pub(super) const ALIGN: u64 = 512;
 pub(super) const SEGMENT_HEADER_BYTES: u64 = 512;
 pub(super) const BLOCK_HEADER_BYTES: usize = 24;
@@ -65,7 +66,9 @@ impl SegmentHeader {
         }
         let mut fields = &bytes[8..end];
         match fields.get_u32_le() {
-            FORMAT => Ok((Self { chain: fields.get_u32_le(), number: fields.get_u64_le(), len: fields.get_u64_le() }, stored)),
+            FORMAT => {
+                Ok((Self { chain: fields.get_u32_le(), number: fields.get_u64_le(), len: fields.get_u64_le() }, stored))
+            }
             format if format > FORMAT => Err(HeaderFault::Newer(format)),
             _ => Err(HeaderFault::Corrupt("the segment header has an unknown format")),
         }
@@ -97,7 +100,8 @@ impl BlockHeader {
         block_len(self.payload_len as u64)
     }
 
-    /// Returns the payload of the block that begins with this header, if the block is complete and matches its checksum.
+    /// Returns the payload of the block that begins with this header, if the block is complete and matches its
+    /// checksum.
     pub(super) fn verify_payload<'a>(&self, block: &'a [u8]) -> Option<&'a [u8]> {
         let padded = block.get(BLOCK_HEADER_BYTES..self.block_len() as usize)?;
         (crc32c::crc32c(padded) == self.payload_crc).then(|| &padded[..self.payload_len as usize])
@@ -241,7 +245,11 @@ impl Record {
                 let slot = *Slot::ALL.get(usize::from(fields.try_get_u8().ok()?))?;
                 Self::Slot { slot, sequence: fields.try_get_u64_le().ok()?, bytes: take_small(fields)? }
             }
-            CARRY => Self::Carry { next: fields.try_get_u64_le().ok()?, first: fields.try_get_u64_le().ok()?, note: take_small(fields)? },
+            CARRY => Self::Carry {
+                next: fields.try_get_u64_le().ok()?,
+                first: fields.try_get_u64_le().ok()?,
+                note: take_small(fields)?,
+            },
             _ => return None,
         })
     }

@@ -1,5 +1,5 @@
-//! The marks file says up to where the log is known to be durable, and holds the slots. It has two pages. Only one of them is written
-//! between two syncs, so that the other one is always complete.
+//! The marks file says up to where the log is known to be durable, and holds the slots. It has two pages. Only one of
+//! them is written between two syncs, so that the other one is always complete.
 
 use std::{
     io,
@@ -53,7 +53,8 @@ impl HighWaterMark {
         bytes
     }
 
-    /// Returns the sequence and the mark of a valid page, `Ok(None)` for invalid bytes, and the format as the error if it is newer.
+    /// Returns the sequence and the mark of a valid page, `Ok(None)` for invalid bytes, and the format as the error if
+    /// it is newer.
     pub(super) fn decode(bytes: &[u8], page: u64) -> Result<Option<(u64, Self)>, u32> {
         let Some((body, crc)) = bytes.split_at_checked(PAGE_BYTES - 4) else { return Ok(None) };
         if !crc.starts_with(&page_crc(page, body).to_le_bytes()) || !body.starts_with(MAGIC) {
@@ -69,8 +70,12 @@ impl HighWaterMark {
 
     fn decode_fields(mut fields: &[u8]) -> Option<(u64, Self)> {
         let sequence = fields.get_u64_le();
-        let mut mark =
-            Self { segment: fields.get_u64_le(), offset: fields.get_u64_le(), chain: fields.get_u32_le(), slots: Default::default() };
+        let mut mark = Self {
+            segment: fields.get_u64_le(),
+            offset: fields.get_u64_le(),
+            chain: fields.get_u32_le(),
+            slots: Default::default(),
+        };
         for slot in &mut mark.slots {
             *slot = SlotValue { sequence: fields.try_get_u64_le().ok()?, bytes: take_small(&mut fields)? };
         }
@@ -114,8 +119,11 @@ impl StoredMarks {
         for page in 0..2 {
             let mut bytes = vec![0; PAGE_BYTES];
             file.read_exact_at(&mut bytes, page * PAGE_BYTES as u64).map_err(LogError::io("read", path))?;
-            let decoded =
-                HighWaterMark::decode(&bytes, page).map_err(|found| LogError::Newer { file: path.to_owned(), found, known: FORMAT })?;
+            let decoded = HighWaterMark::decode(&bytes, page).map_err(|found| LogError::Newer {
+                file: path.to_owned(),
+                found,
+                known: FORMAT,
+            })?;
             intact.extend(decoded.map(|(sequence, newest)| Self { newest, sequence, page, are_both_intact: false }));
         }
 
@@ -127,7 +135,8 @@ impl StoredMarks {
     }
 }
 
-/// The open marks file. One page is synced, and is not written again before the other page is synced. So at least one is always whole.
+/// The open marks file. One page is synced, and is not written again before the other page is synced. So at least one
+/// is always whole.
 pub(super) struct MarkFile {
     path: PathBuf,
     file: Box<dyn DiskFile>,
@@ -147,11 +156,12 @@ impl MarkFile {
         }
         let file = disk.open(&path, OpenMode::Write).map_err(LogError::io("open", &path))?;
         let StoredMarks { newest: mark, sequence, page, are_both_intact } = StoredMarks::read(&*file, &path)?;
-        // The newest mark may have come from the page cache only. Make it durable before the other page is overwritten. If an earlier sync
-        // has failed, the next one skips the mark, unless it is written again. If the other mark is not whole, this one was durable before
-        // that was written, and must not be touched.
+        // The newest mark may have come from the page cache only. Make it durable before the other page is overwritten.
+        // If an earlier sync has failed, the next one skips the mark, unless it is written again. If the other mark is
+        // not whole, this one was durable before that was written, and must not be touched.
         if are_both_intact {
-            file.write_all_at(&mark.encode(sequence, page), page * PAGE_BYTES as u64).map_err(LogError::io("write", &path))?;
+            file.write_all_at(&mark.encode(sequence, page), page * PAGE_BYTES as u64)
+                .map_err(LogError::io("write", &path))?;
         }
         file.sync_data().map_err(LogError::io("sync", &path))?;
         Ok((Self { path, file, sequence, page: 1 - page, pending: false }, mark))

@@ -1,4 +1,5 @@
-//! Reads a segment file from front to back in small pieces. A segment has many megabytes, and the newest one is mostly zeros.
+//! Reads a segment file from front to back in small pieces. A segment has many megabytes, and the newest one is mostly
+//! zeros.
 
 use std::path::Path;
 

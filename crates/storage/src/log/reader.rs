@@ -52,10 +52,12 @@ impl LogReader {
         self.shared.lock().view.slots[slot as usize].clone()
     }
 
-    /// Reads the entries of `range` in order and without gaps, up to `bytes_max` bytes but at least one entry if there is one. Entries that
-    /// were purged are missing at the front, and entries that do not exist yet are missing at the end.
+    /// Reads the entries of `range` in order and without gaps, up to `bytes_max` bytes but at least one entry if there
+    /// is one. Entries that were purged are missing at the front, and entries that do not exist yet are missing at the
+    /// end.
     ///
-    /// This reads the disk for entries that are not cached. Do not call it on an async thread, or try [`LogReader::read_cached`] first.
+    /// This reads the disk for entries that are not cached. Do not call it on an async thread, or try
+    /// [`LogReader::read_cached`] first.
     ///
     /// # Errors
     /// [`LogError::Stopped`] if the log has failed. [`LogError::Corrupt`] or [`LogError::Io`] if the disk has.
@@ -125,7 +127,11 @@ fn read_run(file: &Segment, run: &[(u64, EntryLocation)], entries: &mut Vec<(u64
         let at = (located.offset - base) as usize;
         let entry = bytes.slice(at..at + located.len as usize);
         if bytes[at - CRC_BYTES as usize..at] != entry_crc(*index, &entry).to_le_bytes() {
-            return Err(LogError::corrupt(&file.path, u64::from(located.offset), format!("entry {index} fails its checksum")));
+            return Err(LogError::corrupt(
+                &file.path,
+                u64::from(located.offset),
+                format!("entry {index} fails its checksum"),
+            ));
         }
         entries.push((*index, entry));
     }

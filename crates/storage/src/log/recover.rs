@@ -14,14 +14,17 @@ use seams::{
 
 use super::{
     LogError, LogOptions, Slot,
-    format::{ALIGN, BLOCK_HEADER_BYTES, BlockHeader, FORMAT, HeaderFault, Record, SEGMENT_HEADER_BYTES, SegmentHeader, block_len},
+    format::{
+        ALIGN, BLOCK_HEADER_BYTES, BlockHeader, FORMAT, HeaderFault, Record, SEGMENT_HEADER_BYTES, SegmentHeader,
+        block_len,
+    },
     marks::{HighWaterMark, MarkFile},
     pieces::Pieces,
     segments::{EntryLocation, Segment, SegmentLog, Summary, parse_segment_name, segment_name},
 };
 
-/// The bytes that were cut off the end of a log when it was opened. They came from a write that a crash interrupted before it was
-/// acknowledged.
+/// The bytes that were cut off the end of a log when it was opened. They came from a write that a crash interrupted
+/// before it was acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TornEnd {
     pub file: PathBuf,
@@ -41,7 +44,11 @@ pub(super) struct Recovered {
 
 pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovered, LogError> {
     if !(4096..=1 << 31).contains(&options.segment_bytes) {
-        return Err(LogError::Option { option: "segment_bytes", expected: "4 KiB to 2 GiB", got: options.segment_bytes });
+        return Err(LogError::Option {
+            option: "segment_bytes",
+            expected: "4 KiB to 2 GiB",
+            got: options.segment_bytes,
+        });
     }
     let dir = options.dir.as_path();
     let (segments, has_marks) = list_files(&*disk, dir)?;
@@ -52,14 +59,18 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovere
         disk.sync_dir(parent).map_err(LogError::io("sync", parent))?;
     }
     let (marks, mark) = MarkFile::open(&*disk, dir, has_marks)?;
-    // The last process may have died before it synced the name of a segment. Sync the directory now, before anything is written to that
-    // segment.
+    // The last process may have died before it synced the name of a segment. Sync the directory now, before anything is
+    // written to that segment.
     disk.sync_dir(dir).map_err(LogError::io("sync", dir))?;
     // Segments before the last gap in the numbers were purged, but a crash undid the removal of their names.
     let gap = segments.windows(2).rposition(|pair| pair[0] + 1 != pair[1]).map_or(0, |at| at + 1);
     let (leftover, numbers) = segments.split_at(gap);
     if mark.segment > numbers.last().copied().unwrap_or(0) {
-        return Err(LogError::corrupt(dir.join(segment_name(mark.segment)), 0, "the file is missing, but the marks refer to it"));
+        return Err(LogError::corrupt(
+            dir.join(segment_name(mark.segment)),
+            0,
+            "the file is missing, but the marks refer to it",
+        ));
     }
     let confirmed = (mark.segment, mark.offset);
     let mut replay = Replay { dir: dir.to_owned(), mark, ..Replay::default() };
@@ -88,15 +99,16 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovere
         let path = dir.join(segment_name(number));
         disk.remove_file(&path).map_err(LogError::io("remove", &path))?;
     }
-    // The blocks may have been read from the page cache only. Write and sync them, because from here on they all count as durable.
+    // The blocks may have been read from the page cache only. Write and sync them, because from here on they all count
+    // as durable.
     if let Some(active) = log.segments.back() {
         let from = if confirmed.0 == active.number { confirmed.1.min(log.offset) } else { 0 };
         write_again(active, from, log.offset)?;
         active.file.sync_data().map_err(LogError::io("sync", &active.path))?;
     }
     if !log.segments.is_empty() && log.offset == SEGMENT_HEADER_BYTES {
-        // The last process died between creating this segment and writing its first block. That block repeats the state of the log. Write
-        // it before any older segment is removed and before a newer one starts.
+        // The last process died between creating this segment and writing its first block. That block repeats the state
+        // of the log. Write it before any older segment is removed and before a newer one starts.
         log.append_block(&[]).map_err(LogError::stopped)?;
     }
     log.finish().map_err(LogError::stopped)?;
@@ -104,8 +116,8 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovere
     Ok(Recovered { log, entries: replay.entries, cut: replay.cut })
 }
 
-/// Writes the bytes again that no mark confirms. After a failed sync, the kernel may treat pages as clean that never reached the disk. It
-/// still returns them to readers, but the next sync skips them.
+/// Writes the bytes again that no mark confirms. After a failed sync, the kernel may treat pages as clean that never
+/// reached the disk. It still returns them to readers, but the next sync skips them.
 fn write_again(segment: &Segment, from: u64, end: u64) -> Result<(), LogError> {
     if mutation::is_on(Mutation::FailedSyncBelieved) {
         return Ok(());
@@ -121,12 +133,16 @@ fn is_whole(block: &[u8], header: &BlockHeader) -> bool {
 }
 
 impl SegmentLog {
-    /// Takes the committed hint from the marks if it is newer than the one in the blocks. A vote must not be newer in the marks, because it
-    /// is written to a block first.
+    /// Takes the committed hint from the marks if it is newer than the one in the blocks. A vote must not be newer in
+    /// the marks, because it is written to a block first.
     fn adopt_hint(&mut self, mark: HighWaterMark) -> Result<(), LogError> {
         let [vote, hint] = mark.slots;
         if vote.sequence > self.summary.slots[Slot::Vote as usize].sequence {
-            return Err(LogError::corrupt(self.dir.join(segment_name(mark.segment)), self.offset, "the last vote is missing"));
+            return Err(LogError::corrupt(
+                self.dir.join(segment_name(mark.segment)),
+                self.offset,
+                "the last vote is missing",
+            ));
         }
         let slot = &mut self.summary.slots[Slot::Committed as usize];
         if hint.sequence > slot.sequence {
@@ -137,8 +153,8 @@ impl SegmentLog {
     }
 }
 
-/// Returns the numbers of the segments in order, and tells if the marks file exists. Creates the directory if it is missing, and removes
-/// unfinished files.
+/// Returns the numbers of the segments in order, and tells if the marks file exists. Creates the directory if it is
+/// missing, and removes unfinished files.
 fn list_files(disk: &dyn Disk, dir: &Path) -> Result<(Vec<u64>, bool), LogError> {
     disk.create_dir_all(dir).map_err(LogError::io("create", dir))?;
     let mut segments = Vec::new();
@@ -150,7 +166,9 @@ fn list_files(disk: &dyn Disk, dir: &Path) -> Result<(Vec<u64>, bool), LogError>
         } else if name.ends_with(".new") {
             disk.remove_file(&path).map_err(LogError::io("remove", &path))?;
         } else if name.ends_with(".seg") {
-            segments.push(parse_segment_name(&name).ok_or_else(|| LogError::corrupt(path, 0, "invalid segment file name"))?);
+            segments.push(
+                parse_segment_name(&name).ok_or_else(|| LogError::corrupt(path, 0, "invalid segment file name"))?,
+            );
         }
     }
     segments.sort_unstable();
@@ -192,7 +210,10 @@ impl Replay {
             Err(HeaderFault::Corrupt(detail)) => return Err(self.corrupt(0, detail)),
         };
         if header.number != number || header.len != len {
-            let detail = format!("the header describes segment {} with {} bytes, but the file has {len}", header.number, header.len);
+            let detail = format!(
+                "the header describes segment {} with {} bytes, but the file has {len}",
+                header.number, header.len
+            );
             return Err(self.corrupt(0, detail));
         }
         if previous.is_some_and(|chain| chain != header.chain) {
@@ -205,7 +226,10 @@ impl Replay {
             segment.end = self.offset;
         }
         if self.mark.segment == number && !self.mark_seen {
-            return Err(self.corrupt(self.offset, format!("the log was durable up to offset {}, but ends here", self.mark.offset)));
+            return Err(self.corrupt(
+                self.offset,
+                format!("the log was durable up to offset {}, but ends here", self.mark.offset),
+            ));
         }
         if !last && !self.begun {
             return Err(self.corrupt(self.offset, "the segment contains no blocks"));
@@ -218,7 +242,9 @@ impl Replay {
         loop {
             if number == self.mark.segment && self.offset == self.mark.offset {
                 if self.chain != self.mark.chain {
-                    return Err(self.corrupt(self.offset, "the checksum chain does not match the one marked as durable"));
+                    return Err(
+                        self.corrupt(self.offset, "the checksum chain does not match the one marked as durable")
+                    );
                 }
                 self.mark_seen = true;
             }
@@ -235,15 +261,25 @@ impl Replay {
             }
             return match pieces.count_used(self.offset)? {
                 0 => Ok(()),
-                used => self.cut_torn_block(pieces.read(self.offset, used.next_multiple_of(ALIGN))?, number, header, last),
+                used => {
+                    self.cut_torn_block(pieces.read(self.offset, used.next_multiple_of(ALIGN))?, number, header, last)
+                }
             };
         }
     }
 
     /// Cuts a torn end, or explains why the block is damage. The header of [`crate::log`] has the rules.
-    fn cut_torn_block(&mut self, rest: &[u8], number: u64, header: Option<BlockHeader>, last: bool) -> Result<(), LogError> {
+    fn cut_torn_block(
+        &mut self,
+        rest: &[u8],
+        number: u64,
+        header: Option<BlockHeader>,
+        last: bool,
+    ) -> Result<(), LogError> {
         if !last {
-            return Err(self.corrupt(self.offset, "a block fails its checksum, and a later segment shows that it was durable"));
+            return Err(
+                self.corrupt(self.offset, "a block fails its checksum, and a later segment shows that it was durable")
+            );
         }
         if number == self.mark.segment && self.offset < self.mark.offset {
             return Err(self.corrupt(self.offset, "a block fails its checksum, and the marks show that it was durable"));
@@ -254,7 +290,10 @@ impl Replay {
                 return Err(self.corrupt(self.offset, "a block does not continue the one before it"));
             }
             Some(header) if used > block_len(u64::from(header.payload_len)) => {
-                return Err(self.corrupt(self.offset, "a block fails its checksum, and what follows it shows that it was durable"));
+                return Err(self.corrupt(
+                    self.offset,
+                    "a block fails its checksum, and what follows it shows that it was durable",
+                ));
             }
             Some(_) => {}
             None => {
@@ -263,17 +302,27 @@ impl Replay {
                     BlockHeader::decode(bytes, number, self.offset + at).is_some()
                 });
                 if let Some(at) = later {
-                    let detail =
-                        format!("a block's header is unreadable, and a block at offset {} shows that it was durable", self.offset + at);
+                    let detail = format!(
+                        "a block's header is unreadable, and a block at offset {} shows that it was durable",
+                        self.offset + at
+                    );
                     return Err(self.corrupt(self.offset, detail));
                 }
             }
         }
         let Some(segment) = self.segments.back() else { return Ok(()) };
-        segment.file.write_all_at(&vec![0; used as usize], self.offset).map_err(LogError::io("clear the torn end of", &segment.path))?;
+        segment
+            .file
+            .write_all_at(&vec![0; used as usize], self.offset)
+            .map_err(LogError::io("clear the torn end of", &segment.path))?;
         segment.file.sync_data().map_err(LogError::io("sync", &segment.path))?;
         let cut = TornEnd { file: segment.path.clone(), offset: self.offset, bytes: used };
-        tracing::warn!(file = %cut.file.display(), offset = cut.offset, bytes = cut.bytes, "removed an incomplete write left at the end of the log by a crash; no acknowledged data was lost");
+        tracing::warn!(
+            file = %cut.file.display(),
+            offset = cut.offset,
+            bytes = cut.bytes,
+            "removed an incomplete write left at the end of the log by a crash; no acknowledged data was lost"
+        );
         self.cut = Some(cut);
         Ok(())
     }
@@ -281,8 +330,8 @@ impl Replay {
     fn replay_records(&mut self, payload: &[u8], header: &BlockHeader) -> Result<(), LogError> {
         let mut fields = Cursor::new(payload);
         for nth in 0..header.records {
-            let record =
-                Record::decode(&mut fields).ok_or_else(|| self.corrupt(self.offset, format!("record {nth} of the block is malformed")))?;
+            let record = Record::decode(&mut fields)
+                .ok_or_else(|| self.corrupt(self.offset, format!("record {nth} of the block is malformed")))?;
             let first_of_segment = self.offset == SEGMENT_HEADER_BYTES && nth == 0;
             if matches!(record, Record::Carry { .. }) != first_of_segment {
                 return Err(self.corrupt(self.offset, "a segment must begin with a carry record, and have no other"));
@@ -353,7 +402,11 @@ impl Replay {
             return Err(self.corrupt(self.offset, "the segments before it are missing"));
         }
         if self.start > self.summary.first {
-            let detail = format!("entries {} to {} are missing: older segment files are gone", self.summary.first, self.start - 1);
+            let detail = format!(
+                "entries {} to {} are missing: older segment files are gone",
+                self.summary.first,
+                self.start - 1
+            );
             return Err(self.corrupt(0, detail));
         }
         Ok(())

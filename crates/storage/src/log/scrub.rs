@@ -1,4 +1,5 @@
-//! Verifies the segments of an open log against their checksums, so that corruption is found before a restart depends on them.
+//! Verifies the segments of an open log against their checksums, so that corruption is found before a restart depends
+//! on them.
 
 use std::io;
 
@@ -18,7 +19,8 @@ impl LogReader {
         self.shared.lock().view.files.keys().copied().collect()
     }
 
-    /// Tells whether the marks or a segment seem to have been deleted. A purge in progress can cause a false positive. Blocks.
+    /// Tells whether the marks or a segment seem to have been deleted. A purge in progress can cause a false positive.
+    /// Blocks.
     pub fn has_missing_files(&self, disk: &dyn Disk) -> bool {
         let segments = self.segments();
         let names = match disk.list(&self.shared.options.dir) {
@@ -28,10 +30,12 @@ impl LogReader {
         segments.into_iter().map(segment_name).chain([marks::NAME.to_owned()]).any(|name| !names.contains(&name))
     }
 
-    /// Reads the durable part of a segment from the device, and returns its size. A segment that has been purged has size 0. Blocks.
+    /// Reads the durable part of a segment from the device, and returns its size. A segment that has been purged has
+    /// size 0. Blocks.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] if the file is corrupt, unreadable or missing. The marks count as a part of the newest segment.
+    /// [`LogError::Corrupt`] if the file is corrupt, unreadable or missing. The marks count as a part of the newest
+    /// segment.
     pub fn verify_segment(&self, disk: &dyn Disk, number: u64) -> Result<u64, LogError> {
         let Some(segment) = self.shared.lock().view.files.get(&number).cloned() else { return Ok(0) };
 
@@ -47,7 +51,9 @@ impl LogReader {
                 let is_purged = self.shared.lock().view.is_purged(number);
                 if is_purged { Ok(0) } else { Err(LogError::corrupt(file, 0, "the file is missing")) }
             }
-            Err(LogError::Io { operation: "read", source, file }) => Err(LogError::corrupt(file, 0, source.to_string())),
+            Err(LogError::Io { operation: "read", source, file }) => {
+                Err(LogError::corrupt(file, 0, source.to_string()))
+            }
             Err(error) => Err(error),
         }
     }
@@ -70,7 +76,8 @@ fn verify(disk: &dyn Disk, segment: &Segment) -> Result<(), LogError> {
     let mut offset = SEGMENT_HEADER_BYTES;
     while offset < segment.end {
         let corrupt = || LogError::corrupt(path, offset, "a block fails its checksum");
-        let header = BlockHeader::decode(pieces.read(offset, BLOCK_HEADER_BYTES as u64)?, segment.number, offset).ok_or_else(corrupt)?;
+        let header = BlockHeader::decode(pieces.read(offset, BLOCK_HEADER_BYTES as u64)?, segment.number, offset)
+            .ok_or_else(corrupt)?;
         if header.chain != chain || header.verify_payload(pieces.read(offset, header.block_len())?).is_none() {
             return Err(corrupt());
         }

@@ -125,7 +125,8 @@ impl SegmentLog {
         self.marks.sync()
     }
 
-    /// Makes a group of operations durable with one block, one write and one sync. Returns the place of each entry, in order.
+    /// Makes a group of operations durable with one block, one write and one sync. Returns the place of each entry, in
+    /// order.
     pub(super) fn commit(&mut self, operations: &[Operation]) -> Result<Vec<EntryLocation>, LogError> {
         for operation in operations {
             if let Operation::Slot { slot: Slot::Committed, bytes } = operation {
@@ -133,9 +134,12 @@ impl SegmentLog {
                 self.hint_pending = true;
             }
         }
-        let located = if operations.iter().all(Operation::is_hint) { Vec::new() } else { self.append_block(operations)? };
+        let located =
+            if operations.iter().all(Operation::is_hint) { Vec::new() } else { self.append_block(operations)? };
         self.marks.write(&self.mark())?;
-        let marked = |operation: &Operation| matches!(operation, Operation::Slot { slot: Slot::Vote, .. } | Operation::Purge { .. });
+        let marked = |operation: &Operation| {
+            matches!(operation, Operation::Slot { slot: Slot::Vote, .. } | Operation::Purge { .. })
+        };
         if operations.iter().any(marked) {
             self.marks.sync()?;
         }
@@ -148,10 +152,11 @@ impl SegmentLog {
         let payload = hint as u64 + operations.iter().map(|operation| operation.encoded_len() as u64).sum::<u64>();
         self.block.clear();
         // The first block of a segment repeats the state of the log so far, so that older segments can be removed.
-        let carry = 19 + self.summary.note.len() + self.summary.slots.iter().map(|slot| 12 + slot.bytes.len()).sum::<usize>();
+        let carry =
+            19 + self.summary.note.len() + self.summary.slots.iter().map(|slot| 12 + slot.bytes.len()).sum::<usize>();
         let room = |log: &Self| log.active().map_or(0, |segment| segment.len - log.offset);
-        let is_full =
-            block_len(payload + carry as u64) > room(self) && (block_len(payload) > room(self) || self.offset == SEGMENT_HEADER_BYTES);
+        let is_full = block_len(payload + carry as u64) > room(self)
+            && (block_len(payload) > room(self) || self.offset == SEGMENT_HEADER_BYTES);
         if self.must_rotate {
             self.replace_open_files()?;
         }
@@ -293,8 +298,8 @@ impl SegmentLog {
             && self.active().is_some_and(|segment| self.offset > segment.len / 2 && self.spare_failed != segment.number)
     }
 
-    /// Preallocates a part of the next segment early, so that no group has to wait for a whole segment. If this fails, for example on a
-    /// full disk, the log continues: it fails only when it needs the segment.
+    /// Preallocates a part of the next segment early, so that no group has to wait for a whole segment. If this fails,
+    /// for example on a full disk, the log continues: it fails only when it needs the segment.
     pub(super) fn prepare_spare(&mut self) {
         let Some(active) = self.active().map(|segment| segment.number) else { return };
         let path = self.dir.join(format!("{:016x}.new", active + 1));
@@ -336,8 +341,8 @@ fn remove_if_present(disk: &dyn Disk, path: &Path) -> Result<(), LogError> {
     }
 }
 
-/// A file that will become a segment. It is filled with real zeros, so that a later fdatasync does not have to write a new length or new
-/// extents, and bytes that were never written read as zeros.
+/// A file that will become a segment. It is filled with real zeros, so that a later fdatasync does not have to write a
+/// new length or new extents, and bytes that were never written read as zeros.
 pub(super) struct Preallocated {
     file: Arc<dyn DiskFile>,
     len: u64,
@@ -350,8 +355,8 @@ impl Preallocated {
         Ok(Self { file: file.into(), len, filled: 0 })
     }
 
-    /// Fills the file with zeros up to `end`, but not past its length. Each part has its own sync, because one large sync would delay every
-    /// other sync on the disk.
+    /// Fills the file with zeros up to `end`, but not past its length. Each part has its own sync, because one large
+    /// sync would delay every other sync on the disk.
     fn fill(&mut self, path: &PathBuf, end: u64) -> Result<(), LogError> {
         let zeros = vec![0; (self.len - self.filled).min(PART_BYTES) as usize];
         while self.filled < end.min(self.len) {

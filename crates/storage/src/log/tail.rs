@@ -1,8 +1,8 @@
 //! Reads the intact end of a corrupt log, without changing a file.
 //!
-//! The owner of a snapshot needs only the entries above it. A corrupt block may have held anything, including a truncation, so nothing
-//! before it can be trusted. But an entry's record proves that the log ended just before that entry. So an unbroken run of blocks that
-//! reaches the end of the log determines every entry from its first one on:
+//! The owner of a snapshot needs only the entries above it. A corrupt block may have held anything, including a
+//! truncation, so nothing before it can be trusted. But an entry's record proves that the log ended just before that
+//! entry. So an unbroken run of blocks that reaches the end of the log determines every entry from its first one on:
 //!
 //! ```text
 //! blocks   [1 2] [3 4] [corrupt] [7 8] [9]
@@ -18,7 +18,9 @@ use seams::{Disk, OpenMode};
 
 use super::{
     LogError, Slot,
-    format::{ALIGN, BLOCK_HEADER_BYTES, BlockHeader, FORMAT, HeaderFault, Record, SEGMENT_HEADER_BYTES, SegmentHeader},
+    format::{
+        ALIGN, BLOCK_HEADER_BYTES, BlockHeader, FORMAT, HeaderFault, Record, SEGMENT_HEADER_BYTES, SegmentHeader,
+    },
     marks::{HighWaterMark, SlotValue, StoredMarks},
     pieces::Pieces,
     segments::{parse_segment_name, segment_name},
@@ -128,7 +130,9 @@ impl Scan<'_> {
                 self.run.link(header.chain, crc);
                 Some(header)
             }
-            Err(HeaderFault::Newer(found)) => return Err(LogError::Newer { file: path.to_owned(), found, known: FORMAT }),
+            Err(HeaderFault::Newer(found)) => {
+                return Err(LogError::Newer { file: path.to_owned(), found, known: FORMAT });
+            }
             Err(HeaderFault::Corrupt(_)) => None,
         };
         self.is_at_end = header.is_some();
@@ -146,7 +150,8 @@ impl Scan<'_> {
         let mut run_end = offset;
 
         while offset < used {
-            let Some(header) = BlockHeader::decode(pieces.read(offset, BLOCK_HEADER_BYTES as u64)?, number, offset) else {
+            let Some(header) = BlockHeader::decode(pieces.read(offset, BLOCK_HEADER_BYTES as u64)?, number, offset)
+            else {
                 offset += ALIGN;
                 continue;
             };

@@ -1,8 +1,9 @@
-//! Tests of the log on the simulated disk: reads and writes, crashes, damage, failures, and a fixture of the stored format.
+//! Tests of the log on the simulated disk: reads and writes, crashes, damage, failures, and a fixture of the stored
+//! format.
 
 mod basics;
-mod crash;
 mod corruption;
+mod crash;
 mod failure;
 mod fixture;
 mod tail;
@@ -31,7 +32,13 @@ fn now<F: Future>(future: F) -> F::Output {
 }
 
 fn options() -> LogOptions {
-    LogOptions { segment_bytes: 4096, cache_bytes_max: 300, queue_bytes_max: 1 << 20, group_bytes_max: 2048, ..LogOptions::new(DIR) }
+    LogOptions {
+        segment_bytes: 4096,
+        cache_bytes_max: 300,
+        queue_bytes_max: 1 << 20,
+        group_bytes_max: 2048,
+        ..LogOptions::new(DIR)
+    }
 }
 
 fn open(disk: &SimDisk, drive: Drive) -> Result<(LogWriter, LogReader), LogError> {

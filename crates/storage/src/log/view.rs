@@ -26,8 +26,8 @@ pub(super) struct View {
     cache: VecDeque<Bytes>,
     cache_bytes: usize,
     cache_bytes_max: usize,
-    /// Entries that are not durable yet, each with the id of its operation. The id is needed because a truncation may remove an entry, and
-    /// another one may take its index, before the first one is durable.
+    /// Entries that are not durable yet, each with the id of its operation. The id is needed because a truncation may
+    /// remove an entry, and another one may take its index, before the first one is durable.
     pending: VecDeque<(u64, Bytes)>,
     pub(super) note: Bytes,
     pub(super) slots: [Option<Bytes>; 2],
@@ -70,9 +70,15 @@ impl View {
     /// Checks that an operation may follow the visible ones. Returns `false` if it would change nothing.
     pub(super) fn check(&self, operation: &Operation) -> Result<bool, LogError> {
         match operation {
-            Operation::Append { first, .. } if *first != self.next() => Err(LogError::Gap { expected: self.next(), got: *first }),
-            Operation::Truncate { from } if *from > self.next() => Err(LogError::Gap { expected: self.next(), got: *from }),
-            Operation::Truncate { from } if *from < self.first => Err(LogError::Purged { index: *from, first: self.first }),
+            Operation::Append { first, .. } if *first != self.next() => {
+                Err(LogError::Gap { expected: self.next(), got: *first })
+            }
+            Operation::Truncate { from } if *from > self.next() => {
+                Err(LogError::Gap { expected: self.next(), got: *from })
+            }
+            Operation::Truncate { from } if *from < self.first => {
+                Err(LogError::Purged { index: *from, first: self.first })
+            }
             Operation::Truncate { from } => Ok(*from < self.next()),
             Operation::Purge { before, .. } => Ok(*before > self.first),
             Operation::Append { .. } | Operation::Slot { .. } => Ok(true),
@@ -100,7 +106,8 @@ impl View {
                 for gone in self.cache.drain(..gone_located.saturating_sub(cached_from)) {
                     self.cache_bytes -= gone.len();
                 }
-                let gone_pending = usize::try_from(gone).unwrap_or(usize::MAX).saturating_sub(gone_located).min(self.pending.len());
+                let gone_pending =
+                    usize::try_from(gone).unwrap_or(usize::MAX).saturating_sub(gone_located).min(self.pending.len());
                 self.pending.drain(..gone_pending);
                 self.first = *before;
                 self.note = note.clone();
@@ -127,8 +134,8 @@ impl View {
         }
     }
 
-    /// Returns the first index, and the locations of the entries in `range`, up to `bytes_max` bytes but at least one entry if there is
-    /// one.
+    /// Returns the first index, and the locations of the entries in `range`, up to `bytes_max` bytes but at least one
+    /// entry if there is one.
     pub(super) fn locations(&self, range: Range<u64>, bytes_max: usize) -> (u64, Vec<Location>) {
         let start = range.start.max(self.first);
         let mut locations = Vec::new();

@@ -36,7 +36,8 @@ pub fn completion() -> (Done, impl Future<Output = Result<(), Arc<LogError>>>) {
     (done, async { receiver.await.unwrap_or_else(|_| Err(Arc::new(LogError::Closed))) })
 }
 
-/// A handle for writing. Clones share the log. When the last one is dropped, the thread writes the queued operations and ends.
+/// A handle for writing. Clones share the log. When the last one is dropped, the thread writes the queued operations
+/// and ends.
 #[derive(Clone)]
 pub struct LogWriter {
     shared: Arc<Shared>,
@@ -68,7 +69,8 @@ pub(super) struct Inner {
     pub(super) view: View,
     queue: VecDeque<Queued>,
     next_id: u64,
-    /// `None` until the files are opened, while a thread writes with it, and for ever after a failed write or after the log was closed.
+    /// `None` until the files are opened, while a thread writes with it, and for ever after a failed write or after the
+    /// log was closed.
     log: Option<Box<SegmentLog>>,
     failed: Option<Arc<LogError>>,
     closing: bool,
@@ -101,8 +103,8 @@ impl Shared {
         self.inner.lock()
     }
 
-    /// Writes one group, or prepares the next segment if the queue is empty. Returns false if there was nothing to do, or if another thread
-    /// is writing.
+    /// Writes one group, or prepares the next segment if the queue is empty. Returns false if there was nothing to do,
+    /// or if another thread is writing.
     fn write_group(&self) -> bool {
         self.write_group_if(|inner| !inner.queue.is_empty())
     }
@@ -169,7 +171,9 @@ impl Shared {
     fn take_group(&self, queue: &mut VecDeque<Queued>) -> Vec<Queued> {
         let mut group = Vec::new();
         let mut bytes = 0usize;
-        while let Some(queued) = queue.pop_front_if(|next| group.is_empty() || bytes + next.weight <= self.options.group_bytes_max) {
+        while let Some(queued) =
+            queue.pop_front_if(|next| group.is_empty() || bytes + next.weight <= self.options.group_bytes_max)
+        {
             bytes += queued.weight;
             group.push(queued);
         }
@@ -192,7 +196,8 @@ impl Shared {
             }
             while self.write_group_if(Inner::has_urgent_work) {}
             let mut inner = self.lock();
-            // Another thread may be writing a group with `append_here`. It gives the log back, and wakes this thread if work is left.
+            // Another thread may be writing a group with `append_here`. It gives the log back, and wakes this thread if
+            // work is left.
             let lent = inner.log.is_none() && inner.failed.is_none();
             if inner.queue.is_empty() && inner.closing && !lent {
                 break;
@@ -254,7 +259,8 @@ impl LogWriter {
         Ok((writer, reader))
     }
 
-    /// Creates handles that show an empty log and touch no file. Nothing may be written before [`LogWriter::attach`] has succeeded.
+    /// Creates handles that show an empty log and touch no file. Nothing may be written before [`LogWriter::attach`]
+    /// has succeeded.
     pub fn detached(options: LogOptions, drive: Drive) -> (Self, LogReader) {
         let shared = Arc::new(Shared {
             inner: Mutex::default(),
@@ -297,21 +303,23 @@ impl LogWriter {
         self.shared.lock().must_rotate = true;
     }
 
-    /// Appends entries. `first` must be the next index. The entries are readable on return, and durable when `done` is called.
+    /// Appends entries. `first` must be the next index. The entries are readable on return, and durable when `done` is
+    /// called.
     ///
-    /// The call waits while the queue is full. If it is cancelled while it waits, nothing was appended. After an error nothing was appended
-    /// either, and `done` is dropped without a call.
+    /// The call waits while the queue is full. If it is cancelled while it waits, nothing was appended. After an error
+    /// nothing was appended either, and `done` is dropped without a call.
     ///
     /// # Errors
-    /// [`LogError::Gap`], [`LogError::TooLarge`] (for an entry over 16 MiB, or more than 64 MiB in all), [`LogError::Closed`], or the
-    /// failure that stopped the log.
+    /// [`LogError::Gap`], [`LogError::TooLarge`] (for an entry over 16 MiB, or more than 64 MiB in all),
+    /// [`LogError::Closed`], or the failure that stopped the log.
     pub async fn append(&self, first: u64, entries: Vec<Bytes>, done: Done) -> Result<(), Arc<LogError>> {
         check_entries(&entries)?;
         self.enqueue(Operation::Append { first, entries }, done).await
     }
 
-    /// Like [`LogWriter::append`], but with [`Drive::Thread`] the caller's thread writes the group itself if no other thread is writing. So
-    /// this call may block. It saves two thread switches for a caller that waits for `done` anyway.
+    /// Like [`LogWriter::append`], but with [`Drive::Thread`] the caller's thread writes the group itself if no other
+    /// thread is writing. So this call may block. It saves two thread switches for a caller that waits for `done`
+    /// anyway.
     pub async fn append_here(&self, first: u64, entries: Vec<Bytes>, done: Done) -> Result<(), Arc<LogError>> {
         check_entries(&entries)?;
         self.push_operation(Operation::Append { first, entries }, done).await?;
@@ -325,15 +333,15 @@ impl LogWriter {
     /// Removes the entries from `index` on. `done` works as in [`LogWriter::append`].
     ///
     /// # Errors
-    /// [`LogError::Gap`] if `index` is past the end, [`LogError::Purged`] if it is before the start, [`LogError::Closed`], or the failure
-    /// that stopped the log.
+    /// [`LogError::Gap`] if `index` is past the end, [`LogError::Purged`] if it is before the start,
+    /// [`LogError::Closed`], or the failure that stopped the log.
     pub async fn truncate_from(&self, index: u64, done: Done) -> Result<(), Arc<LogError>> {
         self.enqueue(Operation::Truncate { from: index }, done).await
     }
 
-    /// Removes the entries before `index`, and stores `note`, for example the last purged log id. If `index` is past the end, the log
-    /// becomes empty and continues at `index`. If it is not after the first entry, nothing changes, not even the note. Older segments that
-    /// hold no other entries are deleted before `done` is called.
+    /// Removes the entries before `index`, and stores `note`, for example the last purged log id. If `index` is past
+    /// the end, the log becomes empty and continues at `index`. If it is not after the first entry, nothing changes,
+    /// not even the note. Older segments that hold no other entries are deleted before `done` is called.
     ///
     /// # Errors
     /// [`LogError::TooLarge`] for a note over 1 KiB, [`LogError::Closed`], or the failure that stopped the log.
@@ -364,16 +372,20 @@ impl LogWriter {
     async fn push_operation(&self, operation: Operation, done: Done) -> Result<(), Arc<LogError>> {
         let weight = operation.encoded_len().max(SMALL_WEIGHT);
         // An operation that is larger than the queue waits until the queue is empty.
-        let permits = weight.min(self.shared.options.queue_bytes_max.clamp(SMALL_WEIGHT, u32::MAX as usize >> 1)) as u32;
-        let permit = self.shared.permits.clone().acquire_many_owned(permits).await.map_err(|_| Arc::new(LogError::Closed))?;
+        let permits =
+            weight.min(self.shared.options.queue_bytes_max.clamp(SMALL_WEIGHT, u32::MAX as usize >> 1)) as u32;
+        let permit =
+            self.shared.permits.clone().acquire_many_owned(permits).await.map_err(|_| Arc::new(LogError::Closed))?;
         let mut inner = self.shared.lock();
         inner.check_running()?;
         if inner.closing {
             return Err(Arc::new(LogError::Closed));
         }
-        // Queue the operation even if it changes nothing: its `done` tells the caller that everything before it is durable.
+        // Queue the operation even if it changes nothing: its `done` tells the caller that everything before it is
+        // durable.
         let changes = inner.view.check(&operation)?;
-        let operation = if changes { operation } else { Operation::Append { first: inner.view.next(), entries: Vec::new() } };
+        let operation =
+            if changes { operation } else { Operation::Append { first: inner.view.next(), entries: Vec::new() } };
         let id = inner.next_id;
         inner.next_id += 1;
         inner.view.make_visible(id, &operation);
@@ -402,8 +414,8 @@ impl LogWriter {
         self.shared.cut.get()
     }
 
-    /// Writes the queued operations, marks the end as durable and ends the thread. This blocks. Later operations fail with
-    /// [`LogError::Closed`].
+    /// Writes the queued operations, marks the end as durable and ends the thread. This blocks. Later operations fail
+    /// with [`LogError::Closed`].
     ///
     /// # Errors
     /// The failure that stopped the log.
@@ -412,7 +424,8 @@ impl LogWriter {
         self.shared.wake.notify_all();
         let thread = self.shared.thread.lock().take();
         match thread {
-            // `close` was called from within a `done`, on the log's own thread. The thread cannot join itself, and ends on its own.
+            // `close` was called from within a `done`, on the log's own thread. The thread cannot join itself, and ends
+            // on its own.
             Some(thread) if thread.thread().id() == std::thread::current().id() => {}
             Some(thread) => {
                 let _ = thread.join();

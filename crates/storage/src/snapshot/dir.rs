@@ -11,7 +11,8 @@ pub(super) fn name(order: u128) -> String {
     format!("{order:032x}.snap")
 }
 
-/// A directory of snapshot files. Clones share it. All calls block. Only one process may use it, with one writer for each order at a time.
+/// A directory of snapshot files. Clones share it. All calls block. Only one process may use it, with one writer for
+/// each order at a time.
 #[derive(Clone)]
 pub struct SnapshotDir {
     disk: Arc<dyn Disk>,
@@ -44,8 +45,8 @@ impl SnapshotDir {
         if let Some(parent) = dir.parent() {
             disk.sync_dir(parent).map_err(SnapshotError::io("sync", parent))?;
         }
-        // The last process may have died before it synced the name of a file. Sync the directory now, because callers cut their log once they
-        // see the file.
+        // The last process may have died before it synced the name of a file. Sync the directory now, because callers
+        // cut their log once they see the file.
         disk.sync_dir(dir).map_err(SnapshotError::io("sync", dir))
     }
 
@@ -65,8 +66,10 @@ impl SnapshotDir {
     /// The orders of all files, newest first. The files are not checked.
     pub fn orders(&self) -> Result<Vec<u128>, SnapshotError> {
         let names = self.disk.list(&self.dir).map_err(SnapshotError::io("list", &self.dir))?;
-        let order = |found: &String| found.strip_suffix(".snap").and_then(|digits| u128::from_str_radix(digits, 16).ok());
-        let mut orders: Vec<u128> = names.iter().filter_map(order).filter(|order| names.contains(&name(*order))).collect();
+        let order =
+            |found: &String| found.strip_suffix(".snap").and_then(|digits| u128::from_str_radix(digits, 16).ok());
+        let mut orders: Vec<u128> =
+            names.iter().filter_map(order).filter(|order| names.contains(&name(*order))).collect();
         orders.sort_unstable_by(|a, b| b.cmp(a));
         orders.dedup();
         Ok(orders)
@@ -80,19 +83,24 @@ impl SnapshotDir {
         SnapshotReader::open(&*self.disk, &self.path(order))
     }
 
-    /// Calls `read` with the newest file. If that fails, tries the older ones until one succeeds. Returns the result, and the errors of the
-    /// files that were skipped. `read` must read to the end of the file, because only then is the file known to be complete.
+    /// Calls `read` with the newest file. If that fails, tries the older ones until one succeeds. Returns the result,
+    /// and the errors of the files that were skipped. `read` must read to the end of the file, because only then is the
+    /// file known to be complete.
     ///
     /// # Errors
-    /// [`SnapshotError::Newer`], so that an older version of Cinnabar does not silently go back to an older state. [`SnapshotError::Io`] if
-    /// the directory cannot be read.
+    /// [`SnapshotError::Newer`], so that an older version of Cinnabar does not silently go back to an older state.
+    /// [`SnapshotError::Io`] if the directory cannot be read.
     pub fn read_newest<T>(
         &self,
         mut read: impl FnMut(SnapshotReader) -> Result<T, SnapshotError>,
     ) -> Result<(Option<T>, Vec<SnapshotError>), SnapshotError> {
         let mut passed_over = Vec::new();
         for order in self.orders()? {
-            let misnamed = || SnapshotError::Corrupt { file: self.path(order), offset: 16, detail: "its name does not match its header" };
+            let misnamed = || SnapshotError::Corrupt {
+                file: self.path(order),
+                offset: 16,
+                detail: "its name does not match its header",
+            };
             let own = |reader: SnapshotReader| if reader.order() == order { Ok(reader) } else { Err(misnamed()) };
             match self.read(order).and_then(own).and_then(&mut read) {
                 Ok(found) => return Ok((Some(found), passed_over)),
@@ -103,7 +111,8 @@ impl SnapshotDir {
         Ok((None, passed_over))
     }
 
-    /// Removes all files except the newest `keep`, without checking them. Call it right after writing a snapshot, and keep two.
+    /// Removes all files except the newest `keep`, without checking them. Call it right after writing a snapshot, and
+    /// keep two.
     pub fn keep_newest(&self, keep: usize) -> Result<(), SnapshotError> {
         let old: Vec<u128> = self.orders()?.into_iter().skip(keep).collect();
         for order in &old {

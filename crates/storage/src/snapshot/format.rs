@@ -1,4 +1,5 @@
-//! Encodes and decodes the bytes of a snapshot file, without I/O. The header of [`crate::snapshot`] describes the format.
+//! Encodes and decodes the bytes of a snapshot file, without I/O. The header of [`crate::snapshot`] describes the
+//! format.
 
 use bytes::{Buf, Bytes};
 
@@ -10,8 +11,8 @@ pub(super) const FORMAT: u32 = 1;
 pub(super) const HEADER_BYTES: usize = 36;
 pub(super) const CHUNK_HEADER_BYTES: usize = 20;
 pub(super) const FOOTER_BYTES: usize = 60;
-/// A chunk ends when its payload has reached this size. That is large enough to read fast, and small enough to hold in memory and check
-/// alone.
+/// A chunk ends when its payload has reached this size. That is large enough to read fast, and small enough to hold in
+/// memory and check alone.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
 /// The largest possible payload. A corrupt length cannot make the reader allocate more than this.
 pub(super) const PAYLOAD_BYTES_MAX: usize = CHUNK_BYTES + 8 + KEY_BYTES_MAX + VALUE_BYTES_MAX;
@@ -44,7 +45,12 @@ impl Header {
         let mut fields = bytes.get(..HEADER_BYTES)?.strip_prefix(MAGIC)?;
         let format = fields.get_u32_le();
         let meta_len = fields.get_u32_le() as usize;
-        (meta_len <= META_BYTES_MAX).then(|| Self { format, meta_len, order: fields.get_u128_le(), crc: fields.get_u32_le() })
+        (meta_len <= META_BYTES_MAX).then(|| Self {
+            format,
+            meta_len,
+            order: fields.get_u128_le(),
+            crc: fields.get_u32_le(),
+        })
     }
 
     pub(super) fn matches_checksum(&self, bytes: &[u8], meta: &[u8]) -> bool {
@@ -108,7 +114,12 @@ impl ChunkHeader {
         let mut fields = bytes.get(..CHUNK_HEADER_BYTES)?.strip_prefix(CHUNK_MAGIC)?;
         let number = fields.get_u32_le();
         let payload_len = fields.get_u32_le() as usize;
-        (payload_len <= PAYLOAD_BYTES_MAX).then(|| Self { number, payload_len, records: fields.get_u32_le(), crc: fields.get_u32_le() })
+        (payload_len <= PAYLOAD_BYTES_MAX).then(|| Self {
+            number,
+            payload_len,
+            records: fields.get_u32_le(),
+            crc: fields.get_u32_le(),
+        })
     }
 
     /// Decodes the records of a payload. Returns `None` if the payload is corrupt.
@@ -154,6 +165,11 @@ impl Footer {
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (body, mut crc) = bytes.get(..FOOTER_BYTES)?.split_at(FOOTER_BYTES - 4);
         let mut fields = body.strip_prefix(FOOTER_MAGIC).filter(|_| crc.get_u32_le() == crc32c::crc32c(body))?;
-        Some(Self { chunks: fields.get_u32_le(), records: fields.get_u64_le(), len: fields.get_u64_le(), hash: fields.try_into().ok()? })
+        Some(Self {
+            chunks: fields.get_u32_le(),
+            records: fields.get_u64_le(),
+            len: fields.get_u64_le(),
+            hash: fields.try_into().ok()?,
+        })
     }
 }

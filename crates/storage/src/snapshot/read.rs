@@ -96,7 +96,8 @@ impl SnapshotReader {
             return Err(self.corrupt("a chunk out of order"));
         }
         let payload = self.take(header.payload_len)?;
-        let records = header.records(&fixed, &payload).ok_or_else(|| self.corrupt("the previous chunk fails its checksum"))?;
+        let records =
+            header.records(&fixed, &payload).ok_or_else(|| self.corrupt("the previous chunk fails its checksum"))?;
         self.chunks += 1;
         self.records += records.len() as u64;
         Ok(Some(records))
@@ -107,7 +108,14 @@ impl SnapshotReader {
         loop {
             if let Some(hash) = self.verified_hash {
                 let bytes = self.end + FOOTER_BYTES as u64;
-                return Ok(SnapshotInfo { path: self.path, order: self.order, meta: self.meta, records: self.records, bytes, hash });
+                return Ok(SnapshotInfo {
+                    path: self.path,
+                    order: self.order,
+                    meta: self.meta,
+                    records: self.records,
+                    bytes,
+                    hash,
+                });
             }
             self.next_chunk()?;
         }
@@ -116,7 +124,8 @@ impl SnapshotReader {
     fn check_footer(&mut self) -> Result<(), SnapshotError> {
         let mut bytes = vec![0; FOOTER_BYTES];
         self.file.read_exact_at(&mut bytes, self.end).map_err(SnapshotError::io("read", &self.path))?;
-        let footer = Footer::decode(&bytes).ok_or_else(|| self.corrupt("the footer is missing or fails its checksum"))?;
+        let footer =
+            Footer::decode(&bytes).ok_or_else(|| self.corrupt("the footer is missing or fails its checksum"))?;
         let hash = self.hash.as_ref().map_or(footer.hash, Sha256::hash);
         if footer != (Footer { chunks: self.chunks, records: self.records, len: self.end, hash }) {
             return Err(self.corrupt("the footer does not match what was read"));

@@ -39,7 +39,9 @@ fn snapshot_read_back_is_what_was_written() {
         let read = records(dir.read(7).unwrap()).unwrap();
         assert_eq!(read.len(), count as usize);
         assert!(
-            read.iter().zip(0u32..).all(|((key, value), number)| key[..] == number.to_be_bytes() && value.len() == number as usize % 700)
+            read.iter()
+                .zip(0u32..)
+                .all(|((key, value), number)| key[..] == number.to_be_bytes() && value.len() == number as usize % 700)
         );
         assert_eq!(dir.read(7).unwrap().verify().unwrap(), info);
         assert_eq!((info.meta, info.records, info.order), ("meta of 7".into(), u64::from(count), 7));
@@ -87,7 +89,8 @@ fn snapshot_under_a_false_name_is_passed_over() {
     assert_eq!(dir.read_newest(SnapshotReader::verify).unwrap().0, None);
 }
 
-/// A process dies before it has synced a file's name. The next process finds the file, and may cut its log because of it.
+/// A process dies before it has synced a file's name. The next process finds the file, and may cut its log because of
+/// it.
 #[test]
 fn snapshot_that_is_found_is_durable_under_its_name() {
     let disk = SimDisk::new();
@@ -177,9 +180,7 @@ fn snapshot_of_a_newer_format_stops_the_search() {
 }
 
 /// Format 1, byte by byte: order 258, meta "meta", and one record "key" = "value".
-const FORMAT_1: &str = "434e42534e41500001000000040000000201000000000000000000000000000014099baf6d657461\
-434e42430000000010000000010000000ded7d5903000000050000006b657976616c7565\
-434e42460100000001000000000000004c00000000000000bde7cb5cc67dbeeda3b58abd5303634bab4869e77e9c8ddfd2c0026236b809237dcb6050";
+const FORMAT_1: &str = "434e42534e41500001000000040000000201000000000000000000000000000014099baf6d657461434e42430000000010000000010000000ded7d5903000000050000006b657976616c7565434e42460100000001000000000000004c00000000000000bde7cb5cc67dbeeda3b58abd5303634bab4869e77e9c8ddfd2c0026236b809237dcb6050";
 
 #[test]
 fn snapshot_writes_format_1_byte_by_byte_and_reads_it() {
@@ -191,7 +192,10 @@ fn snapshot_writes_format_1_byte_by_byte_and_reads_it() {
     assert_eq!(records(dir.read(258).unwrap()).unwrap(), [("key".into(), "value".into())]);
     let bytes = disk.read(&info.path).unwrap();
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(hex, FORMAT_1, "the format has changed: it needs a new number and a migration, never a new fixture for an old number");
+    assert_eq!(
+        hex, FORMAT_1,
+        "the format has changed: it needs a new number and a migration, never a new fixture for an old number"
+    );
     assert_eq!(info.path, Path::new(DIR).join("00000000000000000000000000000102.snap"));
 }
 

@@ -12,7 +12,8 @@ use super::{
 };
 use crate::sha256::Sha256;
 
-/// Writes one file, record by record. All calls block. If it is dropped before [`SnapshotWriter::finish`], it removes the unfinished file.
+/// Writes one file, record by record. All calls block. If it is dropped before [`SnapshotWriter::finish`], it removes
+/// the unfinished file.
 pub struct SnapshotWriter {
     path: PathBuf,
     file: PendingFile,
@@ -28,11 +29,19 @@ impl SnapshotWriter {
     pub(super) fn create(disk: Arc<dyn Disk>, dir: &Path, order: u128, meta: &[u8]) -> Result<Self, SnapshotError> {
         check_size("meta", meta.len(), META_BYTES_MAX)?;
         let path = dir.join(super::dir::name(order));
-        let file =
-            PendingFile::create_new(disk, &path, dir.join(format!("{order:032x}.new"))).map_err(SnapshotError::io("create", &path))?;
+        let file = PendingFile::create_new(disk, &path, dir.join(format!("{order:032x}.new")))
+            .map_err(SnapshotError::io("create", &path))?;
         let meta_bytes = Bytes::copy_from_slice(meta);
-        let mut writer =
-            Self { path, file, order, meta: meta_bytes, chunk: ChunkBuilder::new(), chunks: 0, records: 0, hash: Sha256::new() };
+        let mut writer = Self {
+            path,
+            file,
+            order,
+            meta: meta_bytes,
+            chunk: ChunkBuilder::new(),
+            chunks: 0,
+            records: 0,
+            hash: Sha256::new(),
+        };
         writer.write(&Header::encode(order, meta))?;
         Ok(writer)
     }
@@ -40,7 +49,8 @@ impl SnapshotWriter {
     /// Adds a record. The file keeps the records in the order of these calls.
     ///
     /// # Errors
-    /// [`SnapshotError::TooLarge`] for a key over 4 KiB or a value over 1 MiB, [`SnapshotError::Full`], [`SnapshotError::Io`].
+    /// [`SnapshotError::TooLarge`] for a key over 4 KiB or a value over 1 MiB, [`SnapshotError::Full`],
+    /// [`SnapshotError::Io`].
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), SnapshotError> {
         check_size("key", key.len(), KEY_BYTES_MAX)?;
         check_size("value", value.len(), VALUE_BYTES_MAX)?;
@@ -49,11 +59,12 @@ impl SnapshotWriter {
         if self.chunk.is_full() { self.end_chunk() } else { Ok(()) }
     }
 
-    /// Writes the footer, makes the file durable and gives it its final name. It replaces an older file of the same order.
+    /// Writes the footer, makes the file durable and gives it its final name. It replaces an older file of the same
+    /// order.
     ///
     /// # Errors
-    /// [`SnapshotError::Full`], [`SnapshotError::Io`]. The unfinished file is removed. Only if the last sync of the directory fails does the
-    /// finished file stay.
+    /// [`SnapshotError::Full`], [`SnapshotError::Io`]. The unfinished file is removed. Only if the last sync of the
+    /// directory fails does the finished file stay.
     pub fn finish(mut self) -> Result<SnapshotInfo, SnapshotError> {
         if !self.chunk.is_empty() {
             self.end_chunk()?;

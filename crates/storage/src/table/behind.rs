@@ -1,9 +1,10 @@
 //! Updates a table in the background. Batches are queued, and a separate thread applies them.
 //!
-//! Nothing depends on the table being up to date, because the log holds the rest. A newer table only shortens the next start. So the thread
-//! waits a while before it writes ([`WriteBehindOptions::linger`]). Values that are overwritten in that time, such as the mark in each
-//! batch, are never written at all. This matters because every flush of sled wakes its threads, writes and syncs, however small it is. On
-//! an edge with a few writes a second, flushes were half of all its work.
+//! Nothing depends on the table being up to date, because the log holds the rest. A newer table only shortens the next
+//! start. So the thread waits a while before it writes ([`WriteBehindOptions::linger`]). Values that are overwritten in
+//! that time, such as the mark in each batch, are never written at all. This matters because every flush of sled wakes
+//! its threads, writes and syncs, however small it is. On an edge with a few writes a second, flushes were half of all
+//! its work.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -25,10 +26,12 @@ const BATCH_WEIGHT: usize = 128;
 const RECORD_WEIGHT: usize = 64;
 /// A deferred record counts for this much. So about a thousand records share a flush.
 const DEFERRED_WEIGHT: usize = 2 << 10;
-/// Batches are merged into one write up to this weight. Until a write ends, sled keeps what it replaces in memory, about 10 KiB a record.
+/// Batches are merged into one write up to this weight. Until a write ends, sled keeps what it replaces in memory,
+/// about 10 KiB a record.
 const WRITE_WEIGHT_MAX: usize = 128 * DEFERRED_WEIGHT;
 
-/// Records that the sender has in memory anyway. The writer encodes them when their turn comes, so they wait without a second copy.
+/// Records that the sender has in memory anyway. The writer encodes them when their turn comes, so they wait without a
+/// second copy.
 pub struct Deferred {
     pub records: usize,
     /// The room that they take in the queue.
@@ -39,26 +42,27 @@ pub struct Deferred {
 
 #[derive(Clone, Debug)]
 pub struct WriteBehindOptions {
-    /// The most bytes that may wait. When the queue is full, senders wait, which slows them down to the speed of the disk.
+    /// The most bytes that may wait. When the queue is full, senders wait, which slows them down to the speed of the
+    /// disk.
     pub queue_bytes_max: usize,
     /// The most bytes of waiting batches that share a flush. A single larger batch is written alone.
     pub merge_bytes_max: usize,
-    /// How long the thread waits for more batches. It stops waiting when enough bytes have come, when a sender needs room, or when the
-    /// table is closed. For [`Drive::Thread`].
+    /// How long the thread waits for more batches. It stops waiting when enough bytes have come, when a sender needs
+    /// room, or when the table is closed. For [`Drive::Thread`].
     pub linger: Duration,
 }
 
 impl Default for WriteBehindOptions {
-    /// 64 MiB, 2 MiB and two seconds. After a crash, a start must replay up to two more seconds of the log, which is about 0.2 s of work if
-    /// there were many writes.
+    /// 64 MiB, 2 MiB and two seconds. After a crash, a start must replay up to two more seconds of the log, which is
+    /// about 0.2 s of work if there were many writes.
     fn default() -> Self {
         Self { queue_bytes_max: 64 << 20, merge_bytes_max: 2 << 20, linger: Duration::from_secs(2) }
     }
 }
 
 impl WriteBehindOptions {
-    /// The thread writes without waiting for more when this many bytes have come. It is at most half the queue, so that senders do not have
-    /// to wait for room meanwhile.
+    /// The thread writes without waiting for more when this many bytes have come. It is at most half the queue, so that
+    /// senders do not have to wait for room meanwhile.
     fn enough_bytes(&self) -> usize {
         self.merge_bytes_max.min(self.queue_bytes_max / 2)
     }
@@ -81,8 +85,8 @@ pub enum WriteBehindError {
     Closed,
 }
 
-/// Applies batches to a table in their order, on another thread. Waiting batches are merged, and share a flush. When this is dropped,
-/// the waiting batches are still written, and the thread ends.
+/// Applies batches to a table in their order, on another thread. Waiting batches are merged, and share a flush. When
+/// this is dropped, the waiting batches are still written, and the thread ends.
 pub struct WriteBehind {
     shared: Arc<Shared>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -132,7 +136,8 @@ impl Shared {
         self.inner.lock()
     }
 
-    /// Writes the waiting batches, up to the merge limit. Returns false if there was nothing to do, or if another thread is writing.
+    /// Writes the waiting batches, up to the merge limit. Returns false if there was nothing to do, or if another
+    /// thread is writing.
     fn write_merged(&self) -> bool {
         let mut inner = self.lock();
         if inner.queue.is_empty() {
@@ -151,7 +156,10 @@ impl Shared {
                 self.durable.send_modify(|durable| durable.mark = mark);
             }
             Err(error) => {
-                tracing::error!(error = &error as &dyn std::error::Error, "the table failed; it will be rebuilt automatically");
+                tracing::error!(
+                    error = &error as &dyn std::error::Error,
+                    "the table failed; it will be rebuilt automatically"
+                );
                 self.fail(error);
             }
         }
@@ -164,7 +172,9 @@ impl Shared {
     fn take_batches(&self, inner: &mut Inner) -> Vec<Queued> {
         let mut taken = Vec::new();
         let mut bytes = 0usize;
-        while let Some(queued) = inner.queue.pop_front_if(|next| taken.is_empty() || bytes + next.weight <= self.options.merge_bytes_max) {
+        while let Some(queued) =
+            inner.queue.pop_front_if(|next| taken.is_empty() || bytes + next.weight <= self.options.merge_bytes_max)
+        {
             bytes += queued.weight;
             taken.push(queued);
         }
@@ -200,10 +210,12 @@ impl Shared {
             if inner.table.is_none() || inner.queue.is_empty() {
                 break;
             }
-            let lingers = |inner: &mut Inner| !inner.closing && !inner.hurried && inner.bytes < self.options.enough_bytes();
+            let lingers =
+                |inner: &mut Inner| !inner.closing && !inner.hurried && inner.bytes < self.options.enough_bytes();
             self.wake.wait_while_for(&mut inner, lingers, self.options.linger);
             drop(inner);
-            // Batches that come meanwhile linger too. Otherwise a steady stream would keep the thread flushing a few records at a time.
+            // Batches that come meanwhile linger too. Otherwise a steady stream would keep the thread flushing a few
+            // records at a time.
             self.write_merged();
         }
         self.drop_table();
@@ -263,7 +275,13 @@ impl WriteBehind {
     /// Takes the table over, and starts the thread if `drive` asks for one.
     pub fn start(table: Box<dyn Table>, options: WriteBehindOptions, drive: Drive) -> Result<Self, TableError> {
         let shared = Arc::new(Shared {
-            inner: Mutex::new(Inner { queue: VecDeque::new(), bytes: 0, table: Some(table), closing: false, hurried: false }),
+            inner: Mutex::new(Inner {
+                queue: VecDeque::new(),
+                bytes: 0,
+                table: Some(table),
+                closing: false,
+                hurried: false,
+            }),
             wake: Condvar::new(),
             permits: Arc::new(Semaphore::new(permits_max(&options))),
             durable: watch::Sender::new(Durable::default()),
@@ -272,18 +290,19 @@ impl WriteBehind {
             written: OnceLock::new(),
         });
         let runner = shared.clone();
-        let thread = (drive == Drive::Thread).then(|| std::thread::Builder::new().name("table".into()).spawn(move || runner.run()));
+        let thread = (drive == Drive::Thread)
+            .then(|| std::thread::Builder::new().name("table".into()).spawn(move || runner.run()));
         Ok(Self { shared, thread: Mutex::new(thread.transpose().map_err(super::io_failed("start"))?) })
     }
 
-    /// Sets a callback for the mark of each batch that is readable and durable in the table. It runs on the thread that writes, in order.
-    /// Call this once, before the first batch.
+    /// Sets a callback for the mark of each batch that is readable and durable in the table. It runs on the thread that
+    /// writes, in order. Call this once, before the first batch.
     pub fn on_written(&self, written: impl Fn(u64) + Send + Sync + 'static) {
         let _ = self.shared.written.set(Box::new(written));
     }
 
-    /// Queues a batch, and waits while the queue is full. No mark may be lower than the one before. If the call is cancelled while it
-    /// waits, the batch was not taken.
+    /// Queues a batch, and waits while the queue is full. No mark may be lower than the one before. If the call is
+    /// cancelled while it waits, the batch was not taken.
     ///
     /// # Errors
     /// [`WriteBehindError`]. The batch was not taken.
@@ -292,8 +311,14 @@ impl WriteBehind {
     }
 
     /// Like [`WriteBehind::push`], for a batch to which the writer adds more records.
-    pub async fn push_with(&self, mark: u64, batch: TableBatch, deferred: Option<Deferred>) -> Result<(), WriteBehindError> {
-        let weigh = |(key, value): &(Vec<u8>, Option<Vec<u8>>)| RECORD_WEIGHT + key.len() + value.as_ref().map_or(0, Vec::len);
+    pub async fn push_with(
+        &self,
+        mark: u64,
+        batch: TableBatch,
+        deferred: Option<Deferred>,
+    ) -> Result<(), WriteBehindError> {
+        let weigh =
+            |(key, value): &(Vec<u8>, Option<Vec<u8>>)| RECORD_WEIGHT + key.len() + value.as_ref().map_or(0, Vec::len);
         let own = BATCH_WEIGHT + batch.writes.iter().map(weigh).sum::<usize>();
         let (records, bytes) = deferred.as_ref().map_or((0, 0), |deferred| (deferred.records, deferred.bytes));
         let weight = own + records * DEFERRED_WEIGHT;

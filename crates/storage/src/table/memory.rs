@@ -16,8 +16,8 @@ struct Content {
     unflushed: Vec<TableBatch>,
 }
 
-/// A table in memory, for simulation and tests. Clones share its records. A test keeps one clone as the disk, which survives when the
-/// simulated process drops its own.
+/// A table in memory, for simulation and tests. Clones share its records. A test keeps one clone as the disk, which
+/// survives when the simulated process drops its own.
 #[derive(Clone, Default)]
 pub struct MemTable(Arc<Mutex<Content>>);
 

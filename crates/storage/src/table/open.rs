@@ -33,20 +33,22 @@ pub struct SetAside {
 pub struct OpenedTable {
     /// The table as it was, or a new and empty one.
     pub table: SledTable,
-    /// Present if the table was corrupt. The caller must then discard everything that `visit` has seen, and rebuild the table.
+    /// Present if the table was corrupt. The caller must then discard everything that `visit` has seen, and rebuild the
+    /// table.
     pub set_aside: Option<SetAside>,
 }
 
-/// Opens a table and reads all of it. If anything fails, including `visit`, the directory is moved aside and an empty table takes its place.
-/// The newest two such directories are kept. Large `values` are read after the records, and moved aside together with them.
+/// Opens a table and reads all of it. If anything fails, including `visit`, the directory is moved aside and an empty
+/// table takes its place. The newest two such directories are kept. Large `values` are read after the records, and
+/// moved aside together with them.
 ///
-/// sled may take damage for a torn end, and go back to an earlier state without an error. So the opened table may be older than the last
-/// write. Therefore callers store their log position with each batch. They replay the log from there, or rebuild the table if the log no
-/// longer reaches back that far.
+/// sled may take damage for a torn end, and go back to an earlier state without an error. So the opened table may be
+/// older than the last write. Therefore callers store their log position with each batch. They replay the log from
+/// there, or rebuild the table if the log no longer reaches back that far.
 ///
 /// # Errors
-/// [`TableError`] if not even an empty table can be opened, or if another process has the directory open. In the second case nothing was
-/// moved.
+/// [`TableError`] if not even an empty table can be opened, or if another process has the directory open. In the second
+/// case nothing was moved.
 pub fn open_or_set_aside(
     dir: &Path,
     options: SledOptions,
@@ -76,14 +78,19 @@ pub fn open_or_set_aside(
         }
     };
     let aside = set_aside(dir, values)?;
-    tracing::error!(folder = %aside.display(), cause = &cause as &dyn std::error::Error, "moved a damaged table aside; it will be rebuilt automatically");
+    tracing::error!(
+        folder = %aside.display(),
+        cause = &cause as &dyn std::error::Error,
+        "moved a damaged table aside; it will be rebuilt automatically"
+    );
     unmark_opening(&marker)?;
     let mut table = SledTable::open(dir, options)?;
     table.set_live_bytes(0);
     Ok(OpenedTable { table, set_aside: Some(SetAside { dir: aside, cause }) })
 }
 
-/// Moves the directory aside, whatever it holds, and opens an empty table in its place. The caller must have dropped the old table.
+/// Moves the directory aside, whatever it holds, and opens an empty table in its place. The caller must have dropped
+/// the old table.
 pub fn open_anew(dir: &Path, options: SledOptions, values: Option<&ValueFiles>) -> Result<SledTable, TableError> {
     let aside = set_aside(dir, values)?;
     tracing::error!(folder = %aside.display(), "moved the table aside; it will be rebuilt automatically");
@@ -92,7 +99,12 @@ pub fn open_anew(dir: &Path, options: SledOptions, values: Option<&ValueFiles>) 
     Ok(table)
 }
 
-fn open_and_scan(dir: &Path, options: SledOptions, values: Option<&ValueFiles>, visit: &mut Visit<'_>) -> Result<SledTable, TableError> {
+fn open_and_scan(
+    dir: &Path,
+    options: SledOptions,
+    values: Option<&ValueFiles>,
+    visit: &mut Visit<'_>,
+) -> Result<SledTable, TableError> {
     let mut table = SledTable::open(dir, options)?;
     let mut live = 0;
     table.scan(&mut |key, value| {
@@ -107,7 +119,8 @@ fn open_and_scan(dir: &Path, options: SledOptions, values: Option<&ValueFiles>, 
     Ok(table)
 }
 
-/// Records that an opening has begun, in case the process dies before it ends. The marker file has one byte for each such opening.
+/// Records that an opening has begun, in case the process dies before it ends. The marker file has one byte for each
+/// such opening.
 fn mark_opening(marker: &Path, count: usize) -> Result<(), TableError> {
     let write = || {
         if let Some(parent) = marker.parent() {

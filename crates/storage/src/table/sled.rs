@@ -1,4 +1,5 @@
-//! A table in sled 0.34. We do not trust sled: each record carries its own checksum, and sled's errors and panics are caught.
+//! A table in sled 0.34. We do not trust sled: each record carries its own checksum, and sled's errors and panics are
+//! caught.
 
 use std::{
     fs::File,
@@ -17,17 +18,17 @@ use super::{check_sizes, failed, io_failed};
 const FORMAT: u8 = 1;
 const PREFIX_BYTES: usize = 5;
 
-/// When the directory is more than this many times larger than its live data, the table is copied into a new one. A factor of 3 to 4 is normal
-/// for sled.
+/// When the directory is more than this many times larger than its live data, the table is copied into a new one. A
+/// factor of 3 to 4 is normal for sled.
 const COMPACT_FACTOR: u64 = 4;
 
 /// After writing a batch, the collector is asked once for this many records to free the memory that they replaced.
 const RECORDS_A_COLLECTION: usize = 64;
 
-/// Frees the memory that sled replaced while it wrote `records` records. Each write replaces a whole node of sled's tree. The old nodes go
-/// to an epoch-based collector, which frees about 500 objects at a time, and only once in 128 accesses. A batch counts as one access. So
-/// after large batches the garbage would stay in memory until more batches come: a table of 300,000 records, written 6,000 at a time, held
-/// a gigabyte.
+/// Frees the memory that sled replaced while it wrote `records` records. Each write replaces a whole node of sled's
+/// tree. The old nodes go to an epoch-based collector, which frees about 500 objects at a time, and only once in 128
+/// accesses. A batch counts as one access. So after large batches the garbage would stay in memory until more batches
+/// come: a table of 300,000 records, written 6,000 at a time, held a gigabyte.
 fn free_replaced(records: usize) {
     // The first few calls only advance the epoch, so that the newest garbage can be freed too.
     for _ in 0..records / RECORDS_A_COLLECTION + 3 {
@@ -51,8 +52,8 @@ impl Default for SledOptions {
     }
 }
 
-/// Runs a call into sled, and turns its errors and panics into a [`TableError`]. The message of a panic is dropped, because it may quote
-/// records.
+/// Runs a call into sled, and turns its errors and panics into a [`TableError`]. The message of a panic is dropped,
+/// because it may quote records.
 fn call_sled<T>(operation: &'static str, call: impl FnOnce() -> sled::Result<T>) -> Result<T, TableError> {
     match seams::contained(call) {
         Ok(Ok(value)) => Ok(value),
@@ -92,12 +93,16 @@ pub fn decode_record<'a>(operation: &'static str, key: &[u8], stored: &'a [u8]) 
     Ok(value)
 }
 
-/// The open database, shared with readers. It is `None` while a compact copy replaces it, and after that has failed. Readers wait while it
-/// is replaced.
+/// The open database, shared with readers. It is `None` while a compact copy replaces it, and after that has failed.
+/// Readers wait while it is replaced.
 struct Database(RwLock<Option<sled::Db>>);
 
 impl Database {
-    fn call<T>(&self, operation: &'static str, call: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<T, TableError> {
+    fn call<T>(
+        &self,
+        operation: &'static str,
+        call: impl FnOnce(&sled::Db) -> sled::Result<T>,
+    ) -> Result<T, TableError> {
         let db = self.0.read();
         let db = db.as_ref().ok_or_else(|| failed(operation, "the table is closed"))?;
         call_sled(operation, || call(db))
@@ -105,14 +110,16 @@ impl Database {
 
     /// Iterates over the stored records with keys above `after`.
     ///
-    /// Each of the 256 shards of sled's cache evicts pages only once in 64 accesses, and its iterator accesses a page once. A scan would
-    /// thus leave up to 16,384 pages in memory, whatever the cache's size. Looking the keys up as well makes sled evict sooner.
+    /// Each of the 256 shards of sled's cache evicts pages only once in 64 accesses, and its iterator accesses a page
+    /// once. A scan would thus leave up to 16,384 pages in memory, whatever the cache's size. Looking the keys up as
+    /// well makes sled evict sooner.
     fn read_after(
         &self,
         operation: &'static str,
         after: Option<sled::IVec>,
     ) -> Result<impl Iterator<Item = Result<(sled::IVec, sled::IVec), TableError>>, TableError> {
-        let mut records = self.call(operation, |db| Ok(db.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))))?;
+        let mut records = self
+            .call(operation, |db| Ok(db.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))))?;
         let mut read_next = move |db: &sled::Db| {
             let Some((key, stored)) = records.next().transpose()? else { return Ok(None) };
             db.contains_key(&key).map(|_| Some((key, stored)))
@@ -138,11 +145,13 @@ pub struct SledTable {
     dir: PathBuf,
     options: SledOptions,
     db: Arc<Database>,
-    /// sled's data file. We sync it ourselves, because sled's flush does not make the file's length durable or empty the disk's cache.
+    /// sled's data file. We sync it ourselves, because sled's flush does not make the file's length durable or empty
+    /// the disk's cache.
     file: File,
     /// The bytes of live records at the last count. `None` before the first scan.
     live_bytes: Option<u64>,
-    /// A record above this key is certainly new, so it adds to `live_bytes`. A table that is filled in key order thus needs no scan.
+    /// A record above this key is certainly new, so it adds to `live_bytes`. A table that is filled in key order thus
+    /// needs no scan.
     highest_key: Vec<u8>,
     /// The table is not copied again below this size on disk, because the last copy could not make it smaller.
     compact_above: u64,
@@ -151,11 +160,11 @@ pub struct SledTable {
 
 /// A copy of the table into a new directory, to save space.
 ///
-/// The copy is made in slices, one with each flush. If it were made at once, the table would fall behind, and the node would have to wait
-/// for it: copying half a gigabyte held up all voters for longer than a write may take.
+/// The copy is made in slices, one with each flush. If it were made at once, the table would fall behind, and the node
+/// would have to wait for it: copying half a gigabyte held up all voters for longer than a write may take.
 ///
-/// **Invariant**: up to the key `after`, the copy and the table hold the same records, because each batch is written to both. Later keys
-/// are copied with the value that they have by then.
+/// **Invariant**: up to the key `after`, the copy and the table hold the same records, because each batch is written to
+/// both. Later keys are copied with the value that they have by then.
 struct Compaction {
     copy: Box<SledTable>,
     after: Option<sled::IVec>,
@@ -175,7 +184,8 @@ impl Compaction {
         for record in table.read_after("copy", self.after.clone())? {
             let (key, stored) = record?;
             copied += live_bytes_of(&key, decode_record("copy", &key, &stored)?);
-            // A batch would keep every page that it replaces in memory. An unfinished copy is never used, so it needs no atomic writes.
+            // A batch would keep every page that it replaces in memory. An unfinished copy is never used, so it needs
+            // no atomic writes.
             self.copy.db.call("copy", |db| db.insert(&key, stored))?;
             self.after = Some(key);
             if copied >= self.slice {
@@ -210,10 +220,11 @@ impl SledTable {
         self.live_bytes = Some(bytes);
     }
 
-    /// Begins to copy the records into a new directory if the directory is more than four times larger than the live data.
+    /// Begins to copy the records into a new directory if the directory is more than four times larger than the live
+    /// data.
     ///
-    /// The live bytes are counted by a scan, but only when the last count suggests that a copy is due. An exact running count would need a
-    /// read for every write. As the data grows, scans become rarer.
+    /// The live bytes are counted by a scan, but only when the last count suggests that a copy is due. An exact running
+    /// count would need a read for every write. As the data grows, scans become rarer.
     fn copy_if_due(&mut self) -> Result<(), TableError> {
         let Some(counted) = self.live_bytes else { return Ok(()) };
         let disk = self.disk_bytes();
@@ -386,7 +397,8 @@ impl Drop for SledTable {
 
 fn open_db(dir: &Path, options: &SledOptions) -> Result<(sled::Db, File), TableError> {
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(io_failed("create"))?;
-    let config = sled::Config::new().path(dir).cache_capacity(options.cache_bytes).use_compression(false).flush_every_ms(None);
+    let config =
+        sled::Config::new().path(dir).cache_capacity(options.cache_bytes).use_compression(false).flush_every_ms(None);
     let db = open_on_new_thread(&config)?;
     let file = File::open(dir.join("db")).map_err(io_failed("open"))?;
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_failed("sync"))?;
@@ -394,8 +406,9 @@ fn open_db(dir: &Path, options: &SledOptions) -> Result<(sled::Db, File), TableE
     Ok((db, file))
 }
 
-/// sled's first start allocates 20 MiB of zeroed histograms that it never uses. mimalloc leaves such memory untouched only in a segment
-/// from which no page was freed yet, as a new thread gets. On any other thread, it would all become resident.
+/// sled's first start allocates 20 MiB of zeroed histograms that it never uses. mimalloc leaves such memory untouched
+/// only in a segment from which no page was freed yet, as a new thread gets. On any other thread, it would all become
+/// resident.
 fn open_on_new_thread(config: &sled::Config) -> Result<sled::Db, TableError> {
     let open = || call_sled("open", || config.open());
     std::thread::scope(|scope| match std::thread::Builder::new().name("table".into()).spawn_scoped(scope, open) {
@@ -425,15 +438,20 @@ pub(super) fn remove_dir(dir: &Path) -> Result<(), TableError> {
     }
 }
 
-/// Removes a copy that is not needed any more. A failure does not concern the table, so it is only logged. The next copy or the next start
-/// removes the directory.
+/// Removes a copy that is not needed any more. A failure does not concern the table, so it is only logged. The next
+/// copy or the next start removes the directory.
 fn remove_leftover(dir: &Path) {
     if let Err(error) = wait_until_free(dir).and_then(|()| remove_dir(dir)) {
-        tracing::warn!(folder = %dir.display(), error = &error as &dyn std::error::Error, "cannot remove an old copy of the table yet");
+        tracing::warn!(
+            folder = %dir.display(),
+            error = &error as &dyn std::error::Error,
+            "cannot remove an old copy of the table yet"
+        );
     }
 }
 
-/// Cleans up after a crash. If it came between the two renames of a swap, the old directory gets its name back. All other copies are removed.
+/// Cleans up after a crash. If it came between the two renames of a swap, the old directory gets its name back. All
+/// other copies are removed.
 fn recover_swap(dir: &Path) -> Result<(), TableError> {
     let old = sibling_path(dir, "old");
     if !dir.exists() && old.exists() {

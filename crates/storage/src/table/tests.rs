@@ -27,7 +27,10 @@ fn records(table: &dyn Table) -> Records {
 
 fn batch(writes: &[(&str, Option<&str>)]) -> TableBatch {
     TableBatch {
-        writes: writes.iter().map(|(key, value)| (key.as_bytes().to_vec(), value.map(|value| value.as_bytes().to_vec()))).collect(),
+        writes: writes
+            .iter()
+            .map(|(key, value)| (key.as_bytes().to_vec(), value.map(|value| value.as_bytes().to_vec())))
+            .collect(),
     }
 }
 
@@ -49,9 +52,17 @@ fn contract(mut table: Box<dyn Table>, reopen: &dyn Fn(Box<dyn Table>) -> Box<dy
 
     // Records are sorted by bytes. Keys and values may be empty. The last write of a key counts.
     table
-        .write(&batch(&[("b", Some("2")), ("a", Some("1")), ("b", None), ("", Some("")), ("b", Some("3")), ("\u{ff}", Some("4"))]))
+        .write(&batch(&[
+            ("b", Some("2")),
+            ("a", Some("1")),
+            ("b", None),
+            ("", Some("")),
+            ("b", Some("3")),
+            ("\u{ff}", Some("4")),
+        ]))
         .unwrap();
-    let expected: Records = [("", ""), ("a", "1"), ("b", "3"), ("\u{ff}", "4")].map(|(key, value)| (key.into(), value.into())).to_vec();
+    let expected: Records =
+        [("", ""), ("a", "1"), ("b", "3"), ("\u{ff}", "4")].map(|(key, value)| (key.into(), value.into())).to_vec();
     assert_eq!(records(&*table), expected);
     assert_eq!(table.get(b"b").unwrap().unwrap(), b"3");
     // A reader sees records that are written after it was created.
@@ -235,12 +246,14 @@ fn table_corrupt_anywhere_is_a_state_that_was_or_set_aside() {
                 assert!(aside.dir.exists() && aside.dir.to_string_lossy().contains("table.damaged-"));
                 assert_eq!(records(&opened.table).len(), 0, "empty, to be rebuilt");
             }
-            // sled takes some damage for a torn end, and goes back to an earlier state without an error. Callers notice that by the
-            // position in each batch. But it must be a state that the table once had.
+            // sled takes some damage for a torn end, and goes back to an earlier state without an error. Callers notice
+            // that by the position in each batch. But it must be a state that the table once had.
             None => {
                 older += 1;
-                let numbers: Vec<u32> =
-                    records(&opened.table).iter().map(|(key, _)| u32::from_be_bytes(key[..].try_into().unwrap())).collect();
+                let numbers: Vec<u32> = records(&opened.table)
+                    .iter()
+                    .map(|(key, _)| u32::from_be_bytes(key[..].try_into().unwrap()))
+                    .collect();
                 assert_eq!(numbers, (0..seen as u32).collect::<Vec<_>>());
             }
         }
@@ -305,7 +318,11 @@ fn table_overwritten_often_is_copied_and_stays_small() {
         table.write(&batch).unwrap();
         table.flush().unwrap();
         highest = highest.max(table.disk_bytes());
-        assert_eq!(reader.get(&3u32.to_be_bytes()).unwrap().unwrap(), [round.wrapping_mul(7) ^ 3; 3000], "readers follow the swap");
+        assert_eq!(
+            reader.get(&3u32.to_be_bytes()).unwrap().unwrap(),
+            [round.wrapping_mul(7) ^ 3; 3000],
+            "readers follow the swap"
+        );
     }
     table.compact().unwrap();
     assert!(highest < 8 << 20, "{highest}");
@@ -314,7 +331,12 @@ fn table_overwritten_often_is_copied_and_stays_small() {
 }
 
 /// Writes one batch with `count` changes to random keys, and makes the same changes to `model`.
-fn change(table: &mut dyn Table, model: &mut std::collections::BTreeMap<Vec<u8>, Vec<u8>>, entropy: &dyn Entropy, count: u64) {
+fn change(
+    table: &mut dyn Table,
+    model: &mut std::collections::BTreeMap<Vec<u8>, Vec<u8>>,
+    entropy: &dyn Entropy,
+    count: u64,
+) {
     let mut batch = TableBatch::default();
     for _ in 0..count {
         let draw = |below: u64| entropy.number() % below;
@@ -338,7 +360,8 @@ fn copy_is_made_a_slice_a_flush_and_misses_nothing_that_is_written_meanwhile() {
     let path = dir.path().join("table");
     let entropy = SimEntropy::new(7);
     let options = SledOptions { compact_bytes_min: 1 << 20, copy_bytes: 48 << 10, ..options() };
-    let opened = |options: &SledOptions| open_or_set_aside(&path, options.clone(), None, &mut |_, _| Ok(())).unwrap().table;
+    let opened =
+        |options: &SledOptions| open_or_set_aside(&path, options.clone(), None, &mut |_, _| Ok(())).unwrap().table;
     let mut table = opened(&options);
     let mut model = std::collections::BTreeMap::new();
     let copying = || dir.path().join("table.compact").exists();
@@ -516,8 +539,11 @@ fn write_behind_keeps_writes_small_and_batches_whole() {
     let probe = Probe::default();
     let behind = WriteBehind::start(Box::new(probe.clone()), WriteBehindOptions::default(), Drive::Manual).unwrap();
     for (mark, records) in (1..).zip([60, 60, 60, 300, 1]) {
-        let encode = Box::new(move |batch: &mut TableBatch| (0..records).for_each(|number| batch.put(format!("{mark}/{number}"), *b"x")));
-        now(behind.push_with(mark, TableBatch::default(), Some(super::Deferred { records, bytes: 0, encode }))).unwrap();
+        let encode = Box::new(move |batch: &mut TableBatch| {
+            (0..records).for_each(|number| batch.put(format!("{mark}/{number}"), *b"x"))
+        });
+        now(behind.push_with(mark, TableBatch::default(), Some(super::Deferred { records, bytes: 0, encode })))
+            .unwrap();
     }
     assert!(behind.run_pending());
     assert_eq!(*probe.calls.lock().unwrap(), (vec![120, 60, 300, 1], 1));
@@ -527,7 +553,11 @@ fn write_behind_keeps_writes_small_and_batches_whole() {
 #[test]
 fn write_behind_thread_lingers_until_there_is_enough_or_it_closes() {
     // This is longer than any test run. So if something is written, the thread did not wait until the end.
-    let options = WriteBehindOptions { merge_bytes_max: 20_000, linger: Duration::from_secs(86_400), ..WriteBehindOptions::default() };
+    let options = WriteBehindOptions {
+        merge_bytes_max: 20_000,
+        linger: Duration::from_secs(86_400),
+        ..WriteBehindOptions::default()
+    };
     let probe = Probe::default();
     let behind = WriteBehind::start(Box::new(probe.clone()), options, Drive::Thread).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

@@ -7,11 +7,12 @@ use seams::{Table, TableBatch, TableError, TableRead};
 use super::ValueFiles;
 use crate::table::{check_sizes, failed};
 
-/// A table that keeps its large values in files. Their keys have a first byte of their own, which is greater than the first byte of all
-/// other keys.
+/// A table that keeps its large values in files. Their keys have a first byte of their own, which is greater than the
+/// first byte of all other keys.
 ///
-/// It keeps the contract of [`Table`], with three exceptions. A deleted value stays readable until the next flush. A flush makes only the
-/// records durable, not the values; see [`crate::values`]. A batch that fails may leave values behind that no record names.
+/// It keeps the contract of [`Table`], with three exceptions. A deleted value stays readable until the next flush. A
+/// flush makes only the records durable, not the values; see [`crate::values`]. A batch that fails may leave values
+/// behind that no record names.
 pub struct SplitTable {
     records: Box<dyn Table>,
     values: ValueFiles,

@@ -165,7 +165,8 @@ fn values_after_a_crash_are_whole_or_missing() {
             table.write(&batch).unwrap();
             table.flush().unwrap();
             if entropy.number() % 8 == 0 {
-                // The system writes to the disk in its own time. Here the names are durable, and the bytes only in part.
+                // The system writes to the disk in its own time. Here the names are durable, and the bytes only in
+                // part.
                 disk.sync_dir(Path::new("data")).unwrap();
             }
         }

@@ -12,12 +12,13 @@ use bytes::Bytes;
 use disk::RealDisk;
 use seams::{Table as _, TableBatch};
 use storage::{
-    Drive, LogOptions, LogReader, LogWriter, SledOptions, SledTable, Slot, SnapshotDir, SnapshotReader, WriteBehind, WriteBehindOptions,
-    completion, open_or_set_aside,
+    Drive, LogOptions, LogReader, LogWriter, SledOptions, SledTable, Slot, SnapshotDir, SnapshotReader, WriteBehind,
+    WriteBehindOptions, completion, open_or_set_aside,
 };
 
 fn open(dir: &Path) -> (LogWriter, LogReader) {
-    let options = LogOptions { segment_bytes: 256 << 10, cache_bytes_max: 64 << 10, ..LogOptions::new(dir.join("log")) };
+    let options =
+        LogOptions { segment_bytes: 256 << 10, cache_bytes_max: 64 << 10, ..LogOptions::new(dir.join("log")) };
     LogWriter::open(Arc::new(RealDisk), options, Drive::Thread).unwrap()
 }
 
@@ -91,7 +92,8 @@ fn child_that_writes_until_it_is_killed() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(async {
         let (log, reader) = open(dir);
-        let table = open_or_set_aside(&dir.join("table"), SledOptions::default(), None, &mut |_, _| Ok(())).unwrap().table;
+        let table =
+            open_or_set_aside(&dir.join("table"), SledOptions::default(), None, &mut |_, _| Ok(())).unwrap().table;
         let behind = WriteBehind::start(
             Box::new(table),
             WriteBehindOptions { linger: Duration::ZERO, ..WriteBehindOptions::default() },
@@ -111,7 +113,8 @@ fn child_that_writes_until_it_is_killed() {
             }
             let mut batch = TableBatch::default();
             batch.put("position", end.to_le_bytes());
-            (0..20u64).for_each(|key| batch.put((end * 3 + key).to_le_bytes()[..1].to_vec(), end.to_le_bytes().repeat(40)));
+            (0..20u64)
+                .for_each(|key| batch.put((end * 3 + key).to_le_bytes()[..1].to_vec(), end.to_le_bytes().repeat(40)));
             batch.put("copy", end.to_le_bytes());
             behind.push(end, batch).await.unwrap();
             if index % 3 == 0 {
@@ -137,7 +140,10 @@ fn log_and_table_of_a_killed_process_keep_what_was_acknowledged() {
         let mut seen = 0;
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         for line in lines.by_ref().map_while(Result::ok) {
-            let Some(numbers) = line.split_once("acknowledged ").and_then(|(_, numbers)| numbers.split_once(' ')) else { continue };
+            let Some(numbers) = line.split_once("acknowledged ").and_then(|(_, numbers)| numbers.split_once(' '))
+            else {
+                continue;
+            };
             acknowledged = numbers.0.parse::<u64>().unwrap();
             written = numbers.1.parse::<u64>().unwrap();
             seen += 1;
@@ -154,11 +160,13 @@ fn log_and_table_of_a_killed_process_keep_what_was_acknowledged() {
         assert!(held.iter().all(|(index, bytes)| *bytes == entry(*index)));
         log.close().unwrap();
 
-        let opened = open_or_set_aside(&dir.path().join("table"), SledOptions::default(), None, &mut |_, _| Ok(())).unwrap();
+        let opened =
+            open_or_set_aside(&dir.path().join("table"), SledOptions::default(), None, &mut |_, _| Ok(())).unwrap();
         assert!(opened.set_aside.is_none(), "{:?}", opened.set_aside);
         let table: SledTable = opened.table;
-        let number =
-            |key: &str| table.reader().get(key.as_bytes()).unwrap().map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().unwrap()));
+        let number = |key: &str| {
+            table.reader().get(key.as_bytes()).unwrap().map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().unwrap()))
+        };
         // The table may have the last batches before the log does, because neither waits for the other.
         assert_eq!(number("position"), number("copy"));
         assert!(number("position") >= written);

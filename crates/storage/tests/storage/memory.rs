@@ -1,4 +1,5 @@
-//! Measures the memory that sled uses after many writes. Each test runs in a process of its own, so nothing else counts.
+//! Measures the memory that sled uses after many writes. Each test runs in a process of its own, so nothing else
+//! counts.
 
 use seams::{Table, TableBatch};
 use storage::{SledOptions, SledTable, open_or_set_aside};

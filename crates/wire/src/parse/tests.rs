@@ -42,15 +42,26 @@ fn consumer_kind_has_a_number_for_every_kind() {
     }
     assert_eq!(consumer_kind("kind", 0).unwrap_err().to_string(), "field `kind`: is missing");
     for number in [7, -1, i32::MAX] {
-        assert_eq!(consumer_kind("kind", number).unwrap_err().to_string(), format!("field `kind`: unknown consumer kind {number}"));
+        assert_eq!(
+            consumer_kind("kind", number).unwrap_err().to_string(),
+            format!("field `kind`: unknown consumer kind {number}")
+        );
     }
 }
 
 #[test]
 fn scopes_are_named_or_none_or_the_store_s_and_unknown_ones_rejected_by_place() {
     let parse = |names: &[&str]| scopes("scopes", &names.iter().map(|&name| name.into()).collect::<Vec<_>>());
-    assert_eq!(parse(&["workers", "ai-gateway"]).map(crate::v1::ScopeList::from).unwrap().scopes, ["ai_gateway", "workers"]);
-    assert!(parse(&["workers", "nowhere"]).unwrap_err().to_string().starts_with("field `scopes[1]`: unknown scope: use one of"));
+    assert_eq!(
+        parse(&["workers", "ai-gateway"]).map(crate::v1::ScopeList::from).unwrap().scopes,
+        ["ai_gateway", "workers"]
+    );
+    assert!(
+        parse(&["workers", "nowhere"])
+            .unwrap_err()
+            .to_string()
+            .starts_with("field `scopes[1]`: unknown scope: use one of")
+    );
     let nowhere = SecretScopes::Own(ScopeSet::default());
     for (names, expected) in [(&[][..], nowhere), (&["none"], nowhere), (&["store"], SecretScopes::OfStore)] {
         assert_eq!(parse(names).unwrap(), expected, "{names:?}");
@@ -61,7 +72,12 @@ fn scopes_are_named_or_none_or_the_store_s_and_unknown_ones_rejected_by_place() 
 
 #[test]
 fn new_secret_errors_name_the_field_and_never_the_value() {
-    let good = || v1::NewSecret { name: "A".into(), value: b"canary".to_vec(), scopes: vec!["workers".into()], comment: String::new() };
+    let good = || v1::NewSecret {
+        name: "A".into(),
+        value: b"canary".to_vec(),
+        scopes: vec!["workers".into()],
+        comment: String::new(),
+    };
     assert_eq!(new_secret(good()).unwrap().1, b"canary");
     let empty = v1::NewSecret { value: vec![], ..good() };
     assert!(new_secret(empty).is_ok(), "an empty value is a value");
@@ -84,7 +100,10 @@ fn new_secret_errors_name_the_field_and_never_the_value() {
 #[test]
 fn page_size_is_bounded_and_has_a_default() {
     let size = |size| PageTarget::from(Some(v1::Page { size, token: String::new() })).size;
-    assert_eq!([size(0), size(1), size(1000), size(1001), size(u32::MAX)], [PAGE_USUAL, 1, PAGE_MAX, PAGE_MAX, PAGE_MAX]);
+    assert_eq!(
+        [size(0), size(1), size(1000), size(1001), size(u32::MAX)],
+        [PAGE_USUAL, 1, PAGE_MAX, PAGE_MAX, PAGE_MAX]
+    );
     assert_eq!(PageTarget::from(None), PageTarget { size: PAGE_USUAL, token: None });
 }
 
@@ -101,7 +120,8 @@ fn get_request_defaults_and_errors() {
     assert_eq!(get(Some(W::Pointer(9))).unwrap_err().to_string(), "field `wanted.pointer`: unknown pointer 9");
     assert_eq!(GetTarget::try_from(v1::GetRequest::default()).unwrap_err().to_string(), "field `wanted`: is missing");
     let consumer = Some(v1::ConsumerRef { account: String::new(), kind: 1, name: "a/b".into() });
-    let error = GetTarget::try_from(v1::GetRequest { consumer, wanted: Some(wanted(None)), freshness: None }).unwrap_err();
+    let error =
+        GetTarget::try_from(v1::GetRequest { consumer, wanted: Some(wanted(None)), freshness: None }).unwrap_err();
     assert_eq!(error.field, "consumer.name");
 }
 
@@ -127,13 +147,19 @@ fn hello_with_lengths_that_are_wrong_is_rejected() {
     };
     let parsed = HelloTarget::try_from(&good()).unwrap();
     assert_eq!(parsed.holds, Some((Position::default(), Hash::from_bytes([2; 32]))));
-    assert_eq!(HelloTarget::try_from(&internal::Hello { position: None, chain_hash: vec![].into(), ..good() }).unwrap().holds, None);
+    assert_eq!(
+        HelloTarget::try_from(&internal::Hello { position: None, chain_hash: vec![].into(), ..good() }).unwrap().holds,
+        None
+    );
     let cases = [
         (internal::Hello { cluster: vec![1; 15].into(), ..good() }, "cluster"),
         (internal::Hello { chain_hash: vec![2; 31].into(), ..good() }, "chain_hash"),
         (internal::Hello { chain_hash: vec![].into(), ..good() }, "chain_hash"),
         (internal::Hello { position: None, ..good() }, "chain_hash"),
-        (internal::Hello { holds: vec![internal::KeyEpoch { domain: "GLOBAL".into(), epoch: 1 }], ..good() }, "holds[0].domain"),
+        (
+            internal::Hello { holds: vec![internal::KeyEpoch { domain: "GLOBAL".into(), epoch: 1 }], ..good() },
+            "holds[0].domain",
+        ),
     ];
     for (hello, field) in cases {
         assert_eq!(HelloTarget::try_from(&hello).unwrap_err().field, field);
@@ -144,8 +170,15 @@ fn hello_with_lengths_that_are_wrong_is_rejected() {
 fn messages_truncated_or_corrupt_never_panic_and_parse_only_to_checked_values() {
     let request = v1::GetRequest {
         consumer: Some(v1::ConsumerRef { account: "Ä".into(), kind: 3, name: "web".into() }),
-        wanted: Some(v1::Wanted { binding: "API_KEY".into(), secret: "S".into(), which: Some(v1::wanted::Which::Version(3)) }),
-        freshness: Some(v1::Freshness { min_position: Some(v1::Position { generation: 1, revision: u64::MAX }), max_age_ms: Some(5) }),
+        wanted: Some(v1::Wanted {
+            binding: "API_KEY".into(),
+            secret: "S".into(),
+            which: Some(v1::wanted::Which::Version(3)),
+        }),
+        freshness: Some(v1::Freshness {
+            min_position: Some(v1::Position { generation: 1, revision: u64::MAX }),
+            max_age_ms: Some(5),
+        }),
     };
     let bytes = request.encode_to_vec();
     for cut in 0..bytes.len() {

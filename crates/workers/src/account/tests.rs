@@ -1,4 +1,5 @@
-//! A version is written `ID` or `ID>WORKER`, if it calls that worker. A worker is its name and its versions, the deployed one first.
+//! A version is written `ID` or `ID>WORKER`, if it calls that worker. A worker is its name and its versions, the
+//! deployed one first.
 
 use super::*;
 use crate::plan::BindingPlan;
@@ -7,7 +8,12 @@ fn worker(name: &str, versions: &[&str]) -> WorkerPlan {
     let version = |text: &&str| {
         let mut parts = text.split('>');
         let id = parts.next().unwrap().to_owned();
-        let call = |worker: &str| BindingPlan::Worker { name: worker.to_owned(), worker: worker.to_owned(), entrypoint: None, props: None };
+        let call = |worker: &str| BindingPlan::Worker {
+            name: worker.to_owned(),
+            worker: worker.to_owned(),
+            entrypoint: None,
+            props: None,
+        };
         VersionPlan {
             id,
             main_module: String::new(),
@@ -29,7 +35,8 @@ fn with_secret(mut plan: WorkerPlan, withdrawn: bool) -> WorkerPlan {
 }
 
 fn with_shares(mut plan: WorkerPlan, shares: &[(&str, u16)]) -> WorkerPlan {
-    plan.shares = shares.iter().map(|&(version, basis_points)| SharePlan { version: version.to_owned(), basis_points }).collect();
+    plan.shares =
+        shares.iter().map(|&(version, basis_points)| SharePlan { version: version.to_owned(), basis_points }).collect();
     plan
 }
 
@@ -39,7 +46,8 @@ fn describe(program: &Program) -> String {
     [&program.main].into_iter().chain(others).map(Service::to_string).collect::<Vec<_>>().join(" ")
 }
 
-/// Starts programs until nothing changes, and returns them. A version whose id begins with `bad` fails, and so does `web.1` with `api.thin`.
+/// Starts programs until nothing changes, and returns them. A version whose id begins with `bad` fails, and so does
+/// `web.1` with `api.thin`.
 fn settle(account: &mut Account) -> Vec<String> {
     let mut tried = Vec::new();
     let mut failed = Vec::new();
@@ -66,13 +74,22 @@ fn deploy(account: &mut Account, plans: &[WorkerPlan]) -> Vec<String> {
 }
 
 fn list_running(account: &Account) -> Vec<String> {
-    account.states().into_iter().filter(|(_, state)| *state == VersionState::Running).map(|(service, _)| service.to_string()).collect()
+    account
+        .states()
+        .into_iter()
+        .filter(|(_, state)| *state == VersionState::Running)
+        .map(|(service, _)| service.to_string())
+        .collect()
 }
 
 #[test]
 fn version_that_started_stays_until_a_better_one_listens_even_if_the_plan_drops_it() {
     let mut account = Account::default();
-    assert_eq!(deploy(&mut account, &[worker("a", &["2", "1"])]), ["a.2"], "a replaced version is not started without need");
+    assert_eq!(
+        deploy(&mut account, &[worker("a", &["2", "1"])]),
+        ["a.2"],
+        "a replaced version is not started without need"
+    );
     for versions in [["3", "2"], ["4", "3"]] {
         account.set_plan(vec![worker("a", &versions)]);
         account.decide();
@@ -110,7 +127,8 @@ fn version_with_a_small_share_does_not_become_the_stand_in() {
 #[test]
 fn callers_start_after_the_workers_that_they_call_and_follow_their_leads() {
     let mut account = Account::default();
-    let plans = |c: &[&str]| [worker("a", &["1>b>a"]), worker("b", &["1>c>missing"]), worker("c", c), worker("d", &["1"])];
+    let plans =
+        |c: &[&str]| [worker("a", &["1>b>a"]), worker("b", &["1>c>missing"]), worker("c", c), worker("d", &["1"])];
     assert_eq!(deploy(&mut account, &plans(&["1"])), ["c.1", "b.1 c.1", "a.1 b.1 c.1", "d.1"]);
     assert_eq!(deploy(&mut account, &plans(&["bad", "1"])), ["c.bad"]);
     assert_eq!(deploy(&mut account, &plans(&["2", "bad"])), ["c.2", "b.1 c.2", "a.1 b.1 c.2"]);
@@ -146,7 +164,10 @@ fn withdrawn_secret_ends_each_copy_of_its_version_and_brings_no_earlier_one_back
     deploy(&mut account, &plans(&["2", "1"], false));
     assert_eq!(deploy(&mut account, &plans(&["2", "1"], true)), ["web.1"]);
     assert_eq!(list_running(&account), ["web.1"]);
-    assert!(matches!(&account.states()[&Service::new("api", "2")], VersionState::Failed { reason } if reason.contains("KEY")));
+    assert!(matches!(
+        &account.states()[&Service::new("api", "2")],
+        VersionState::Failed { reason } if reason.contains("KEY")
+    ));
 
     assert_eq!(deploy(&mut account, &plans(&["2", "1"], false)), ["api.2", "web.1 api.2"]);
     deploy(&mut account, &plans(&["bad2", "bad1"], false));

@@ -20,7 +20,8 @@ const REST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The body of a request. When it is dropped, its rest is read and thrown away.
 ///
-/// A worker may answer before it has read the body. Closing a connection with unread bytes resets it, and the caller would lose the response.
+/// A worker may answer before it has read the body. Closing a connection with unread bytes resets it, and the caller
+/// would lose the response.
 pub(super) struct Upload {
     /// This is none only during the drop.
     body: Option<Incoming>,
@@ -46,7 +47,9 @@ impl Drop for Upload {
         let clock = self.clock.clone();
         // Outside of the runtime, the process is ending anyway.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move { timeout(&*clock, REST_TIMEOUT, async { while let Some(Ok(_)) = rest.frame().await {} }).await });
+            runtime.spawn(async move {
+                timeout(&*clock, REST_TIMEOUT, async { while let Some(Ok(_)) = rest.frame().await {} }).await
+            });
         }
     }
 }

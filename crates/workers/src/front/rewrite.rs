@@ -1,4 +1,5 @@
-//! Prepares a caller's request for the hop to a worker. The worker must see exactly the address that the request was routed by.
+//! Prepares a caller's request for the hop to a worker. The worker must see exactly the address that the request was
+//! routed by.
 
 use std::net::IpAddr;
 
@@ -38,7 +39,8 @@ pub(super) struct Address {
 }
 
 impl Address {
-    /// Returns none unless the request has exactly one valid host. An absolute target goes before `Host` (RFC 9112, 3.2.2).
+    /// Returns none unless the request has exactly one valid host. An absolute target goes before `Host` (RFC 9112,
+    /// 3.2.2).
     pub(super) fn read<B>(request: &Request<B>) -> Option<Self> {
         let mut hosts = request.headers().get_all(header::HOST).iter();
         let authority = match (request.uri().authority(), hosts.next(), hosts.next()) {
@@ -82,7 +84,8 @@ pub(super) fn rewrite_request<B>(request: &mut Request<B>, address: &Address, fr
 
 /// Removes the headers that concern one connection only, including those that `Connection` names (RFC 9110, 7.6.1).
 pub(super) fn remove_hop_headers(headers: &mut HeaderMap) {
-    let named = headers.get_all(header::CONNECTION).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    let named =
+        headers.get_all(header::CONNECTION).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     let named: Vec<HeaderName> = named.filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok()).collect();
     for name in named.into_iter().chain(OF_CONNECTION) {
         headers.remove(name);
@@ -112,10 +115,14 @@ mod tests {
             let request = rewrite("::1", target, &hosts.iter().map(|host| ("host", *host)).collect::<Vec<_>>())?;
             Some(format!("{}{}", request.headers()["host"].to_str().unwrap(), request.uri().path_and_query().unwrap()))
         };
-        assert_eq!(seen("/public/../%61dmin?a=/../%61", &["Example.COM.:8787"]).unwrap(), "example.com:8787/admin?a=/../%61");
+        assert_eq!(
+            seen("/public/../%61dmin?a=/../%61", &["Example.COM.:8787"]).unwrap(),
+            "example.com:8787/admin?a=/../%61"
+        );
         assert_eq!(seen("http://one.example/a", &["other.example"]).unwrap(), "one.example/a");
         assert_eq!(seen("/", &["[::1]:80"]).unwrap(), "[::1]:80/");
-        for hosts in [&[][..], &[""], &["a", "b"], &["shop.localhost@other"], &["shop.localhost/admin?"], &["shop.%61"]] {
+        for hosts in [&[][..], &[""], &["a", "b"], &["shop.localhost@other"], &["shop.localhost/admin?"], &["shop.%61"]]
+        {
             assert_eq!(seen("/", hosts), None, "{hosts:?}");
         }
     }
@@ -123,7 +130,12 @@ mod tests {
     #[test]
     fn only_a_proxy_on_this_machine_names_the_caller_and_the_scheme() {
         let seen = |from, caller, scheme| {
-            let headers = [("host", "a"), ("x-forwarded-for", "203.0.113.1"), ("x-forwarded-for", caller), ("x-forwarded-proto", scheme)];
+            let headers = [
+                ("host", "a"),
+                ("x-forwarded-for", "203.0.113.1"),
+                ("x-forwarded-for", caller),
+                ("x-forwarded-proto", scheme),
+            ];
             let request = rewrite(from, "/", &headers).unwrap();
             [CALLER, FORWARDED_PROTO].map(|name| request.headers()[name].to_str().unwrap().to_owned())
         };
@@ -134,8 +146,13 @@ mod tests {
 
     #[test]
     fn headers_of_the_connection_are_removed_but_not_those_of_the_front() {
-        let headers =
-            [("host", "a"), ("connection", "X-Hop, host, cinnabar-cf"), ("x-hop", "1"), ("proxy-authorization", "x"), ("accept", "*")];
+        let headers = [
+            ("host", "a"),
+            ("connection", "X-Hop, host, cinnabar-cf"),
+            ("x-hop", "1"),
+            ("proxy-authorization", "x"),
+            ("accept", "*"),
+        ];
         let request = rewrite("::1", "/", &headers).unwrap();
         let mut names: Vec<&str> = request.headers().keys().map(HeaderName::as_str).collect();
         names.sort_unstable();

@@ -23,9 +23,11 @@ use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 use super::bodies::Upload;
 use crate::process::{PROBE_SOCKET, WORKER_SOCKET};
 
-/// `workerd` closes a connection after 5 s without a request. One that is closed just as it is used would fail its request.
+/// `workerd` closes a connection after 5 s without a request. One that is closed just as it is used would fail its
+/// request.
 const IDLE_MAX: Duration = Duration::from_secs(2);
-/// `workerd` closes a connection if the worker has left much of a body unread. So a connection is reused only after bodies up to this size.
+/// `workerd` closes a connection if the worker has left much of a body unread. So a connection is reused only after
+/// bodies up to this size.
 const REUSE_BYTES_MAX: u64 = 16 << 10;
 
 /// A version that listens. Its process stays as long as a clone of this exists.

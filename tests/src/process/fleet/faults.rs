@@ -13,7 +13,8 @@ impl Fleet {
     /// # Panics
     /// If the disks are [plain](super::Disks::Plain).
     pub fn cut_power(&mut self) -> Lost {
-        let running: Vec<String> = self.nodes.iter().filter(|(_, node)| node.server.is_some()).map(|(name, _)| name.clone()).collect();
+        let running: Vec<String> =
+            self.nodes.iter().filter(|(_, node)| node.server.is_some()).map(|(name, _)| name.clone()).collect();
         running.iter().for_each(|name| self.signal(name, Signal::KILL));
         running.iter().for_each(|name| self.kill(name));
         self.power.as_ref().expect("disks that lose what is not synced").cut()
@@ -61,10 +62,11 @@ impl Fleet {
         self.dir().join(format!("{name}.sync-delay"))
     }
 
-    /// Moves a node's data to a disk of `bytes` bytes that only this node sees. The node must be down. A `fragile` disk can
-    /// [break](Self::break_disk), but needs a loop device.
+    /// Moves a node's data to a disk of `bytes` bytes that only this node sees. The node must be down. A `fragile` disk
+    /// can [break](Self::break_disk), but needs a loop device.
     ///
-    /// A node can get such a disk only once. A second one would start with the content that the directory had before the first.
+    /// A node can get such a disk only once. A second one would start with the content that the directory had before
+    /// the first.
     pub fn give_disk(&mut self, name: &str, bytes: u64, fragile: bool) {
         assert!(self.node(name).server.is_none(), "{name} must be down");
         assert!(self.node(name).disk.is_none(), "{name} has a disk of its own");

@@ -1,4 +1,5 @@
-//! People's work in Chromium. The steps are in `tests/browser/walks.mjs`. These tests give them values, and read those back at an edge.
+//! People's work in Chromium. The steps are in `tests/browser/walks.mjs`. These tests give them values, and read those
+//! back at an edge.
 
 use std::fs;
 
@@ -44,9 +45,12 @@ async fn heavy_browser_walks_the_guide_by_mouse_and_by_keyboard_and_the_edge_has
     let (newest, is_deployed) = fetch_newest(&fleet).await;
     assert!(is_deployed && newest.number == 5, "{newest:?}");
     let identity = format!("{WORKER}.{}", newest.id);
-    for (binding, value) in
-        [("TYPED_ONE", &b" two\nlines "[..]), ("TYPED_TWO", "gr\u{fc}n".as_bytes()), ("CERTIFICATE", PEM), ("LOGIN", CRLF)]
-    {
+    for (binding, value) in [
+        ("TYPED_ONE", &b" two\nlines "[..]),
+        ("TYPED_TWO", "gr\u{fc}n".as_bytes()),
+        ("CERTIFICATE", PEM),
+        ("LOGIN", CRLF),
+    ] {
         assert_eq!(read(&fleet, &identity, binding).await, value, "{binding}");
     }
 }
@@ -64,12 +68,18 @@ async fn browser_sends_any_value_and_leaves_it_nowhere() {
     fs::write(programs.home().join("LONGEST"), &longest).unwrap();
     walk(&fleet, &programs, "values").await;
 
-    let values = [("BINARY", &binary[..]), ("LONGEST", longest.as_bytes()), ("MARKED", marker.as_bytes()), ("IMPORTED", marker.as_bytes())];
+    let values = [
+        ("BINARY", &binary[..]),
+        ("LONGEST", longest.as_bytes()),
+        ("MARKED", marker.as_bytes()),
+        ("IMPORTED", marker.as_bytes()),
+    ];
     for (name, value) in values.into_iter().chain([("TAKEN", &b"taken"[..])]) {
         fleet.operator().bind(&format!("READ_{name}"), name).await;
         assert!(read(&fleet, CONSUMER, &format!("READ_{name}")).await == value, "{name}");
     }
-    // The directory has the logs and the data of the nodes, the browser's profile, and a record of all addresses and answers.
+    // The directory has the logs and the data of the nodes, the browser's profile, and a record of all addresses and
+    // answers.
     assert!(fs::read_to_string(programs.home().join("answers.txt")).unwrap().contains("MARKED"));
     let (_, found) = Search::new(&[&Needle::of("the marker", marker.as_bytes())]).dir(fleet.dir(), &[]);
     assert!(found.is_empty(), "{}", places(&found));
@@ -91,10 +101,16 @@ async fn heavy_browser_behind_nginx_brings_35_variables_to_three_environments() 
     let [cert, key] = make_certificate(home.path());
     let front = ports.claim().unwrap();
     let back = ports.claim().unwrap();
-    let control = format!("\n[dashboard]\nlisten = '{back}'\nurl = 'https://localhost:{}'\ncert = '{cert}'\nkey = '{key}'\n", front.port());
+    let control = format!(
+        "\n[dashboard]\nlisten = '{back}'\nurl = 'https://localhost:{}'\ncert = '{cert}'\nkey = '{key}'\n",
+        front.port()
+    );
     let fleet = Fleet::start_with(1, 1, Extra { control, direct: true, ..Default::default() }).await;
     fleet.cli.ok(&["quota", "set", "--secrets", "110"]).await;
-    let manual = include_str!("../../../../docs/guides/dashboard.md").split("```").find_map(|block| block.strip_prefix("nginx")).unwrap();
+    let manual = include_str!("../../../../docs/guides/dashboard.md")
+        .split("```")
+        .find_map(|block| block.strip_prefix("nginx"))
+        .unwrap();
     let own = [
         ("control-1.example.com:7443", &*back.to_string()),
         ("listen 443", &format!("listen {front}")),
@@ -104,8 +120,10 @@ async fn heavy_browser_behind_nginx_brings_35_variables_to_three_environments() 
         ("/etc/ssl/certs/ca-certificates.crt", &cert),
     ];
     let site = own.iter().fold(manual.to_owned(), |text, (example, own)| text.replace(example, own));
-    let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {kind};")).concat();
-    let config = format!("daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {paths} {site} }}");
+    let paths =
+        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {kind};")).concat();
+    let config =
+        format!("daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {paths} {site} }}");
     let _nginx = Daemon::start_proxy("nginx", &["-p", ".", "-e", "stderr"], &config, front, home.path()).await;
 
     let pictures = concat!(env!("CARGO_TARGET_TMPDIR"), "/pictures");

@@ -1,5 +1,5 @@
-//! Tries every address of the dashboard as every role. The expected results come from the operation that a route names, the right that
-//! this operation declares, and the roles that have that right.
+//! Tries every address of the dashboard as every role. The expected results come from the operation that a route names,
+//! the right that this operation declares, and the roles that have that right.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use dashboard::{Route, routes};
 use futures::future::join_all;
 use state::{Permission, Right, Role};
 use tests::{
-    clients::{RestResponse, Pages},
+    clients::{Pages, RestResponse},
     process::{CONSUMER, Fleet, STORE},
 };
 use wire::v1;
@@ -19,7 +19,8 @@ use super::{TAKEN, WORKER, sign_in, start};
 const MARKER: &str = "value-that-no-page-shows";
 const NO_ID: &str = "00000000000000000000000000000000";
 
-/// Every form finds its fields here. They are good enough to reach the node, and destroy nothing that another request needs.
+/// Every form finds its fields here. They are good enough to reach the node, and destroy nothing that another request
+/// needs.
 const FORM: [(&str, &str); 21] = [
     ("source", STORE),
     ("target", "unseen-store"),
@@ -60,7 +61,12 @@ impl Visitor {
         let account = if reach == Reach::Cluster { "" } else { Fleet::ACCOUNT }.to_owned();
         let store = if reach == Reach::Store { STORE } else { "" }.to_owned();
         let grants = vec![v1::TokenGrant { role: role.name().into(), account, store, ..Default::default() }];
-        let new = v1::CreateTokenRequest { name: role.name().into(), grants, permission: permission.name().into(), ..Default::default() };
+        let new = v1::CreateTokenRequest {
+            name: role.name().into(),
+            grants,
+            permission: permission.name().into(),
+            ..Default::default()
+        };
         sign_in(fleet, &fleet.operator().client.create_token(new).await.unwrap().token).await
     }
 
@@ -81,8 +87,14 @@ impl Visitor {
 async fn ask(pages: &Pages, route: &Route, account: &str) -> RestResponse {
     // The usual consumer would really be deleted.
     let consumer = if route.needs == Some("consumers.delete") { "nobody" } else { CONSUMER };
-    let names =
-        [("{account}", account), ("{store}", STORE), ("{secret}", TAKEN), ("{kind}", "worker"), ("{name}", consumer), ("{worker}", WORKER)];
+    let names = [
+        ("{account}", account),
+        ("{store}", STORE),
+        ("{secret}", TAKEN),
+        ("{kind}", "worker"),
+        ("{name}", consumer),
+        ("{worker}", WORKER),
+    ];
     let path = names.iter().fold(route.path.to_owned(), |path, (pattern, name)| path.replace(pattern, name));
     assert!(!path.contains('{'), "{path} needs a name that this test does not know");
     if route.method == "POST" {
@@ -107,9 +119,17 @@ fn find_route(method: &str, address: &str) -> &'static Route {
     let segments: Vec<_> = address.split(['?', '#']).next().unwrap().split('/').collect();
     let fits = |route: &&Route| {
         route.path.split('/').count() == segments.len()
-            && route.path.split('/').zip(&segments).all(|(pattern, segment)| pattern.starts_with('{') || pattern == *segment)
+            && route
+                .path
+                .split('/')
+                .zip(&segments)
+                .all(|(pattern, segment)| pattern.starts_with('{') || pattern == *segment)
     };
-    routes().iter().filter(|route| route.method == method).find(fits).unwrap_or_else(|| panic!("a page leads to {method} {address}"))
+    routes()
+        .iter()
+        .filter(|route| route.method == method)
+        .find(fits)
+        .unwrap_or_else(|| panic!("a page leads to {method} {address}"))
 }
 
 /// Lists the links and forms in a page that the visitor has no right to use.
@@ -118,7 +138,10 @@ fn list_false_offers(visitor: Visitor, pages: &Pages, response: &RestResponse) -
     let offered = offers.flat_map(|(method, before)| {
         list_addresses(pages, response, before).into_iter().map(|to| find_route(method, &to)).collect::<Vec<_>>()
     });
-    offered.filter(|route| !visitor.may(route)).map(|route| format!("{visitor:?} is offered {} {}", route.method, route.path)).collect()
+    offered
+        .filter(|route| !visitor.may(route))
+        .map(|route| format!("{visitor:?} is offered {} {}", route.method, route.path))
+        .collect()
 }
 
 async fn try_every_route(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
@@ -136,12 +159,18 @@ async fn try_every_route(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
         };
         let lacks_second_right = matches!(
             (route.method.as_str(), route.path.rsplit('/').next().unwrap(), visitor.0),
-            ("POST", "copy", Role::Admin) | ("POST", "new-app", Role::Deployer) | ("GET", "copy-selected", Role::Deployer)
+            ("POST", "copy", Role::Admin)
+                | ("POST", "new-app", Role::Deployer)
+                | ("GET", "copy-selected", Role::Deployer)
         );
-        let is_right =
-            if visitor.may(route) && !lacks_second_right { works && !is_rejection(&response) } else { is_rejection(&response) || is_hidden };
+        let is_right = if visitor.may(route) && !lacks_second_right {
+            works && !is_rejection(&response)
+        } else {
+            is_rejection(&response) || is_hidden
+        };
         if !is_right {
-            let said = response.text().split_once("role=\"alert\"").map(|(_, rest)| rest.to_owned()).unwrap_or_default();
+            let said =
+                response.text().split_once("role=\"alert\"").map(|(_, rest)| rest.to_owned()).unwrap_or_default();
             wrong.push(format!("{visitor:?} gets {} for {} {}: {said}", response.status, route.method, route.path));
         }
         wrong.extend(list_false_offers(visitor, &pages, &response));
@@ -163,7 +192,8 @@ async fn try_every_route(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
     wrong
 }
 
-/// A role in one store sees a part of many pages. Each link that it is offered must work, and no page may name another store.
+/// A role in one store sees a part of many pages. Each link that it is offered must work, and no page may name another
+/// store.
 async fn follow_every_link(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
     let pages = visitor.sign_in(fleet).await;
     let mut waiting = vec!["/".to_owned()];
@@ -183,7 +213,11 @@ async fn follow_every_link(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
     }
     assert!(seen.len() > 5, "{seen:?}");
     for route in routes().iter().filter(|route| route.path.contains("{store}")) {
-        let path = route.path.replace("{account}", Fleet::ACCOUNT).replace("{store}", "unseen-store").replace("{secret}", TAKEN);
+        let path = route
+            .path
+            .replace("{account}", Fleet::ACCOUNT)
+            .replace("{store}", "unseen-store")
+            .replace("{secret}", TAKEN);
         let response = if route.method == "POST" { pages.post(&path, &FORM).await } else { pages.get(&path).await };
         assert_eq!(response.status, 404, "{visitor:?}: {path}");
     }
@@ -195,10 +229,12 @@ async fn dashboard_gives_each_role_exactly_its_rights_on_every_route() {
     let fleet = start(1, 0, None).await;
     fleet.cli.ok(&["quota", "set", "--stores", "10", "--account", Fleet::ACCOUNT]).await;
     fleet.operator().set(TAKEN, MARKER.as_bytes()).await;
-    let unseen = v1::CreateStoreRequest { account: Fleet::ACCOUNT.into(), name: "unseen-store".into(), ..Default::default() };
+    let unseen =
+        v1::CreateStoreRequest { account: Fleet::ACCOUNT.into(), name: "unseen-store".into(), ..Default::default() };
     fleet.operator().client.create_store(unseen).await.unwrap();
 
-    let in_store = [Role::Admin, Role::Deployer].map(|role| follow_every_link(&fleet, Visitor(role, Permission::Edit, Reach::Store)));
+    let in_store = [Role::Admin, Role::Deployer]
+        .map(|role| follow_every_link(&fleet, Visitor(role, Permission::Edit, Reach::Store)));
     let mut wrong = join_all(in_store).await.concat();
     let others = [
         Visitor(Role::SuperAdministrator, Permission::Read, Reach::Cluster),

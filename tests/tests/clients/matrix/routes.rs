@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use state::Right;
-use tests::clients::{RestResponse, Rest};
+use tests::clients::{Rest, RestResponse};
 
 use super::{TAKEN, Tenant, Verdict, calls::Fresh};
 
@@ -88,7 +88,8 @@ pub(super) fn all() -> Vec<Route> {
         route("GET", "/accounts/{account_id}", "Accounts.Show"),
         route("GET", "/accounts/{account_id}/secrets_store/quota", "Accounts.ShowQuota"),
         route("GET", "/accounts/{account_id}/secrets_store/stores", "Stores.List"),
-        route("POST", "/accounts/{account_id}/secrets_store/stores", "Stores.Create").body(|_| json!({ "name": "store" })),
+        route("POST", "/accounts/{account_id}/secrets_store/stores", "Stores.Create")
+            .body(|_| json!({ "name": "store" })),
         route("GET", "/accounts/{account_id}/secrets_store/stores/{store_id}", "Stores.Show"),
         // Rejected, because the store holds secrets.
         route("DELETE", "/accounts/{account_id}/secrets_store/stores/{store_id}", "Stores.Delete"),
@@ -103,16 +104,36 @@ pub(super) fn all() -> Vec<Route> {
         route("PATCH", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", "Secrets.Edit")
             .body(|_| json!({ "comment": "the same" })),
         route("DELETE", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", "Secrets.Delete"),
-        route("POST", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/duplicate", "Secrets.Duplicate")
-            .body(|_| json!({ "name": TAKEN, "scopes": ["workers"] })),
-        route("GET", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/versions", "Secrets.Versions"),
-        route("POST", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/rollback", "Secrets.MovePointer")
-            .body(|_| json!({ "version": 999 })),
+        route(
+            "POST",
+            "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/duplicate",
+            "Secrets.Duplicate",
+        )
+        .body(|_| json!({ "name": TAKEN, "scopes": ["workers"] })),
+        route(
+            "GET",
+            "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/versions",
+            "Secrets.Versions",
+        ),
+        route(
+            "POST",
+            "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/rollback",
+            "Secrets.MovePointer",
+        )
+        .body(|_| json!({ "version": 999 })),
         route("GET", "/accounts/{account_id}/secrets_store/stores/{store_id}/deleted_secrets", "Secrets.ListDeleted"),
-        route("POST", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/undelete", "Secrets.Undelete")
-            .using_up(Fresh::Deleted),
-        route("POST", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/destroy", "Secrets.Destroy")
-            .body(|_| json!({ "version": 999 })),
+        route(
+            "POST",
+            "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/undelete",
+            "Secrets.Undelete",
+        )
+        .using_up(Fresh::Deleted),
+        route(
+            "POST",
+            "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/destroy",
+            "Secrets.Destroy",
+        )
+        .body(|_| json!({ "version": 999 })),
         route("GET", "/accounts/{account_id}/secrets_store/bindings", "Bindings.List"),
         route("POST", "/accounts/{account_id}/secrets_store/bindings", "Bindings.Bind").body(|tenant| {
             let consumer = json!({ "kind": "worker", "name": tenant.consumer });
@@ -149,11 +170,13 @@ pub(super) fn all() -> Vec<Route> {
         route("POST", "/accounts/{account_id}/workers/scripts/{worker}/deployments", "Workers.Deploy")
             .body(|_| json!({ "versions": [{ "version_id": "0".repeat(32), "percentage": 100 }] })),
         route("GET", "/accounts/{account_id}/workers/scripts/{worker}/secrets", "Workers.Versions"),
-        route("GET", "/accounts/{account_id}/workers/scripts/{worker}/secrets/{name}", "Workers.Versions").using_up(Fresh::Binding),
+        route("GET", "/accounts/{account_id}/workers/scripts/{worker}/secrets/{name}", "Workers.Versions")
+            .using_up(Fresh::Binding),
         // A value for a worker's own secret also needs the right of `Secrets.SetValue`.
         route("PUT", "/accounts/{account_id}/workers/scripts/{worker}/secrets", "Workers.Upload")
             .with_value(|_| json!({ "name": "OWN", "text": "v" })),
-        route("DELETE", "/accounts/{account_id}/workers/scripts/{worker}/secrets/{name}", "Workers.Upload").using_up(Fresh::Binding),
+        route("DELETE", "/accounts/{account_id}/workers/scripts/{worker}/secrets/{name}", "Workers.Upload")
+            .using_up(Fresh::Binding),
         route("PATCH", "/accounts/{account_id}/workers/scripts/{worker}/secrets-bulk", "Workers.Upload")
             .with_value(|_| json!({ "secrets": { "OWN": { "text": "v" } } })),
         route("GET", "/accounts/{account_id}/workers/scripts/{worker}/subdomain", "Workers.Show"),
@@ -162,7 +185,8 @@ pub(super) fn all() -> Vec<Route> {
         route("GET", "/accounts/{account_id}/workers/scripts/{worker}/schedules", "Workers.Show"),
         route("PUT", "/accounts/{account_id}/workers/scripts/{worker}/schedules", "Workers.Show").body(|_| json!([])),
         route("PUT", "/accounts/{account_id}/workers/scripts/{worker}/routes", "Workers.Edit").body(|_| json!([])),
-        route("PUT", "/accounts/{account_id}/workers/scripts/{worker}/domains/records", "Workers.Edit").body(|_| json!({ "origins": [] })),
+        route("PUT", "/accounts/{account_id}/workers/scripts/{worker}/domains/records", "Workers.Edit")
+            .body(|_| json!({ "origins": [] })),
         route("GET", "/accounts/{account_id}/workers/scripts/{worker}/references", "Workers.Show"),
         route("GET", "/zones/{account_id}/workers/routes", "Workers.List"),
         route("GET", "/zones", "Status.WhoAmI"),
@@ -180,14 +204,20 @@ pub(super) fn all() -> Vec<Route> {
 fn parts(parts: &[(&str, &str, &str)]) -> Value {
     let part = |(name, kind, content): &(&str, &str, &str)| {
         let file = if *name == "index.js" { "; filename=\"index.js\"" } else { "" };
-        format!("--{BOUNDARY}\r\nContent-Disposition: form-data; name=\"{name}\"{file}\r\nContent-Type: {kind}\r\n\r\n{content}\r\n")
+        format!(
+            "--{BOUNDARY}\r\nContent-Disposition: form-data; name=\"{name}\"{file}\r\nContent-Type: {kind}\r\n\r\n\
+             {content}\r\n"
+        )
     };
     Value::String(format!("{}--{BOUNDARY}--\r\n", parts.iter().map(part).collect::<String>()))
 }
 
 fn script(_: &Tenant) -> Value {
     let metadata = r#"{"main_module":"index.js","compatibility_date":"2025-09-01"}"#;
-    parts(&[("metadata", "application/json", metadata), ("index.js", "application/javascript+module", "export default {}")])
+    parts(&[
+        ("metadata", "application/json", metadata),
+        ("index.js", "application/javascript+module", "export default {}"),
+    ])
 }
 
 /// The routes in the server's own OpenAPI description.
@@ -209,14 +239,17 @@ pub(super) fn verdict(response: &RestResponse) -> Verdict {
         }
         return Verdict::Allowed;
     }
-    // Clients know only one error code for a rejected binding, whatever the reason. The real reason stands in the error chain.
+    // Clients know only one error code for a rejected binding, whatever the reason. The real reason stands in the error
+    // chain.
     let why = response.envelope()["errors"][0]["error_chain"][0]["message"].as_str().unwrap_or_default().to_owned();
     match response.rejection() {
         (401, ..) => Verdict::Stranger,
         (403, 9109, _) => Verdict::Rejected,
         (403, 10000, _) => Verdict::Hidden,
         (400, 10021, said)
-            if why.contains("may not bind") || said.starts_with("this token ") || said.contains("may not deploy workers") =>
+            if why.contains("may not bind")
+                || said.starts_with("this token ")
+                || said.contains("may not deploy workers") =>
         {
             Verdict::Rejected
         }

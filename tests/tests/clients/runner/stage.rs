@@ -1,4 +1,5 @@
-//! A runner beside a stand-in for its edge. A test sets the plan directly, so it can make every state at once, and needs no cluster.
+//! A runner beside a stand-in for its edge. A test sets the plan directly, so it can make every state at once, and
+//! needs no cluster.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -27,7 +28,8 @@ struct Edge {
     report: watch::Sender<Value>,
 }
 
-/// A version whose handler has this body. The hash of its module is the module itself, so the edge needs to keep nothing.
+/// A version whose handler has this body. The hash of its module is the module itself, so the edge needs to keep
+/// nothing.
 pub(super) fn version(id: &str, body: &str, bindings: &[Value]) -> Value {
     let script = format!("export default {{ async fetch(request, env, ctx) {{ {body} }} }}");
     json!({
@@ -42,7 +44,12 @@ pub(super) fn version(id: &str, body: &str, bindings: &[Value]) -> Value {
 
 /// A worker whose first version is deployed.
 pub(super) fn worker(name: &str, versions: &[&Value]) -> Value {
-    json!({ "name": name, "routes": [], "shares": [{ "version": versions[0]["id"], "basis_points": 10_000 }], "versions": versions })
+    json!({
+        "name": name,
+        "routes": [],
+        "shares": [{ "version": versions[0]["id"], "basis_points": 10_000 }],
+        "versions": versions
+    })
 }
 
 /// The own secret `KEY`. The edge rejects it if it has no value.
@@ -57,13 +64,19 @@ impl Stage {
         let dir = TempDir::new().unwrap();
         let socket = dir.path().join("edge.sock");
         let listener = UnixListener::bind(&socket).unwrap();
-        let edge = Arc::new(Edge { plan: watch::Sender::new((0, json!({ "accounts": [] }))), report: watch::Sender::new(Value::Null) });
+        let edge = Arc::new(Edge {
+            plan: watch::Sender::new((0, json!({ "accounts": [] }))),
+            report: watch::Sender::new(Value::Null),
+        });
         let serving = edge.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let edge = serving.clone();
                 tokio::spawn(
-                    http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(move |request| edge.clone().answer(request))),
+                    http1::Builder::new().serve_connection(
+                        TokioIo::new(stream),
+                        service_fn(move |request| edge.clone().answer(request)),
+                    ),
                 );
             }
         });
@@ -87,7 +100,8 @@ impl Stage {
     pub(super) async fn until_reported(&self, wanted: &[&str]) -> String {
         until(&format!("the report {wanted:?}"), async || {
             let versions = self.edge.report.borrow()["versions"].as_array().cloned().unwrap_or_default();
-            let show = |entry: &Value| format!("{}.{} {}", entry["worker"], entry["version"], entry["state"]).replace('"', "");
+            let show =
+                |entry: &Value| format!("{}.{} {}", entry["worker"], entry["version"], entry["state"]).replace('"', "");
             if versions.iter().map(show).collect::<Vec<_>>() != wanted {
                 return Err(format!("{versions:?}"));
             }
@@ -103,9 +117,13 @@ impl Edge {
         let path = request.uri().path().to_owned();
         let (response, body) = match path.rsplit_once('/').unwrap() {
             ("/v1", "workers") => {
-                let known = request.headers().get("if-none-match").map(|tag| tag.to_str().unwrap().parse::<u32>().unwrap());
+                let known =
+                    request.headers().get("if-none-match").map(|tag| tag.to_str().unwrap().parse::<u32>().unwrap());
                 let (tag, body) = self.plan.subscribe().wait_for(|(tag, _)| Some(*tag) != known).await.unwrap().clone();
-                (response.status(if body["error"].is_null() { 200 } else { 503 }).header("etag", tag), body.to_string().into_bytes())
+                (
+                    response.status(if body["error"].is_null() { 200 } else { 503 }).header("etag", tag),
+                    body.to_string().into_bytes(),
+                )
             }
             ("/v1/workers", "report") => {
                 self.report.send_replace(serde_json::from_slice(&request.collect().await.unwrap().to_bytes()).unwrap());

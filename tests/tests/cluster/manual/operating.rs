@@ -42,10 +42,15 @@ async fn heavy_renewing_certificates() {
         for _ in 0..2 {
             let before: Vec<_> = nodes.iter().map(read).collect();
             for (node, before) in nodes.iter().zip(before) {
-                until(&format!("{node} to renew"), async || (read(node) != before).then_some(()).ok_or_else(String::new)).await;
+                until(&format!("{node} to renew"), async || {
+                    (read(node) != before).then_some(()).ok_or_else(String::new)
+                })
+                .await;
             }
         }
-        edit(&site.fleet.config("control-2"), |file| file.replace(LIFETIME, &format!("{LIFETIME}names = [\"second.example\"]\n")));
+        edit(&site.fleet.config("control-2"), |file| {
+            file.replace(LIFETIME, &format!("{LIFETIME}names = [\"second.example\"]\n"))
+        });
         site.restart("control-2").await;
     };
     site.run("Certificates", steps).await;
@@ -55,10 +60,15 @@ async fn reload_rules(site: &mut Site) {
     let rule = format!("\n[[peer]]\nuid = 4242\naccount = \"{}\"\nconsumers = [\"worker/*\"]\n", Fleet::ACCOUNT);
     for edge in EDGES {
         let good = fs::read_to_string(site.fleet.config(edge)).unwrap() + &rule;
-        for (file, words) in [(good.replace("uid = ", "user = "), "the old rules remain in effect"), (good, "reloaded the rules")] {
+        for (file, words) in
+            [(good.replace("uid = ", "user = "), "the old rules remain in effect"), (good, "reloaded the rules")]
+        {
             fs::write(site.fleet.config(edge), file).unwrap();
             site.fleet.server(edge).reload();
-            until(words, async || log(&site.fleet, edge).contains(words).then_some(()).ok_or_else(|| log(&site.fleet, edge))).await;
+            until(words, async || {
+                log(&site.fleet, edge).contains(words).then_some(()).ok_or_else(|| log(&site.fleet, edge))
+            })
+            .await;
         }
     }
 }

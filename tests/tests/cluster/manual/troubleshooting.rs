@@ -4,8 +4,12 @@ use std::{fs, os::unix::fs::PermissionsExt};
 
 use tests::process::{Extra, Fleet, Ports, Role, WallClock, until};
 
-use super::{Drill, EDGES, Site, edit, json, log_in, log_in_as_new, operating::remove_edge, until_certified, with_held_sockets};
-use crate::cluster::support::{log, others, restore_disk_image, save_disk_image, text, until_diagnosed, until_no_fault};
+use super::{
+    Drill, EDGES, Site, edit, json, log_in, log_in_as_new, operating::remove_edge, until_certified, with_held_sockets,
+};
+use crate::cluster::support::{
+    log, others, restore_disk_image, save_disk_image, text, until_diagnosed, until_no_fault,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_fixing_what_doctor_reports() {
@@ -46,8 +50,10 @@ async fn heavy_fixing_keepers_and_addresses() {
     for node in ["control-1", "control-2", "control-3"].into_iter().chain(EDGES) {
         runtime::write_secret_file(&roots.path().join(node), &[7; 32]).unwrap();
     }
-    let keeper = format!("\n[[keeper]]\nname = \"file\"\nkind = \"file\"\npath = \"{}/{{node}}\"\n", roots.path().display());
-    let mut site = Site::start(2, Extra { control: keeper.clone(), edge: keeper, direct: true, ..with_held_sockets() }).await;
+    let keeper =
+        format!("\n[[keeper]]\nname = \"file\"\nkind = \"file\"\npath = \"{}/{{node}}\"\n", roots.path().display());
+    let mut site =
+        Site::start(2, Extra { control: keeper.clone(), edge: keeper, direct: true, ..with_held_sockets() }).await;
     let mend_keeper = async |site: &mut Site| {
         let root = roots.path().join("control-2");
         let away = roots.path().join("away");
@@ -61,7 +67,8 @@ async fn heavy_fixing_keepers_and_addresses() {
     };
     site.run("A keeper fails", mend_keeper).await;
     let mut ports = Ports::default();
-    site.run_with_edge_restarts("Control nodes have new addresses", async |site| move_quorum(site, &mut ports).await).await;
+    site.run_with_edge_restarts("Control nodes have new addresses", async |site| move_quorum(site, &mut ports).await)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,7 +84,11 @@ async fn heavy_recovery_from_quorum_loss() {
         fleet.kill(&leader);
         fleet.lose_disk(&follower);
         fleet.lose_disk(&leader);
-        until_diagnosed(fleet, &[("no_majority", &survivor), ("control_silent", &follower), ("control_silent", &leader)]).await;
+        until_diagnosed(
+            fleet,
+            &[("no_majority", &survivor), ("control_silent", &follower), ("control_silent", &leader)],
+        )
+        .await;
         fleet.stop(&survivor).await;
         let data = text(&fleet.data(&survivor));
         let config = text(&fleet.config(&survivor));
@@ -101,7 +112,10 @@ async fn heavy_restore_of_a_lost_control_plane() {
     let lost_at_most = writers.acknowledged() + 1 - saved_at_least;
     restore(&mut fleet, "control-1").await;
     let lost = usize::try_from(drill.end_with_losses(&fleet, &mut writers).await).unwrap();
-    assert!((WRITES_AFTER - 1..=lost_at_most).contains(&lost), "only the writes after the archive are lost, and {lost} are");
+    assert!(
+        (WRITES_AFTER - 1..=lost_at_most).contains(&lost),
+        "only the writes after the archive are lost, and {lost} are"
+    );
 }
 
 async fn save_backup_and_log(fleet: &Fleet, options: &[&str]) {
@@ -115,7 +129,8 @@ async fn restore(fleet: &mut Fleet, node: &str) {
     let [backup, export] = ["last.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
     let config = text(&fleet.config(node));
     let recovery = text(&fleet.recovery_key());
-    let restore = ["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export];
+    let restore =
+        ["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export];
     fleet.cli.ok(&[&restore[..], &["--dry-run"]].concat()).await;
     fleet.cli.ok(&restore).await;
     fleet.start_node(node).await;
@@ -207,15 +222,22 @@ async fn find_call(site: &mut Site) {
 }
 
 async fn move_quorum(site: &mut Site, ports: &mut Ports) {
-    let moves = ["control-2", "control-3"].map(|node| (node, site.fleet.address(node).to_string(), ports.claim().unwrap().to_string()));
+    let moves = ["control-2", "control-3"]
+        .map(|node| (node, site.fleet.address(node).to_string(), ports.claim().unwrap().to_string()));
     let rewrite = |file: String| moves.iter().fold(file, |file, (_, old, new)| file.replace(old, new));
     let controls = site.fleet.names(Role::Control);
     for node in controls.iter().rev() {
         site.fleet.stop(node).await;
     }
     for node in &controls {
-        let moved: Vec<_> = moves.iter().filter(|(other, ..)| other != node).map(|(other, _, new)| format!("{other} = {new:?}")).collect();
-        edit(&site.fleet.config(node), |file| format!("{}\n[voters]\nmoved = {{ {} }}\n", rewrite(file), moved.join(", ")));
+        let moved: Vec<_> = moves
+            .iter()
+            .filter(|(other, ..)| other != node)
+            .map(|(other, _, new)| format!("{other} = {new:?}"))
+            .collect();
+        edit(&site.fleet.config(node), |file| {
+            format!("{}\n[voters]\nmoved = {{ {} }}\n", rewrite(file), moved.join(", "))
+        });
         site.fleet.launch(node);
     }
     until("the members to know the new addresses", async || {
@@ -246,7 +268,10 @@ pub(super) async fn replace_used_join_token(site: &mut Site) {
     fleet.stop("edge-3").await;
     fleet.lose_disk("edge-3");
     fleet.launch("edge-3");
-    until(REJECTION, async || log(fleet, "edge-3").contains(REJECTION).then_some(()).ok_or_else(|| log(fleet, "edge-3"))).await;
+    until(REJECTION, async || {
+        log(fleet, "edge-3").contains(REJECTION).then_some(()).ok_or_else(|| log(fleet, "edge-3"))
+    })
+    .await;
     fleet.kill("edge-3");
     fleet.token("edge-3", Role::Edge).await;
     fleet.start_node("edge-3").await;

@@ -9,7 +9,8 @@ use tests::process::{Cli, Ports, Server, WallClock, until};
 
 use super::Release;
 
-/// The clock starts a minute after the data was stored, as in an upgrade. It must never show a time before the last write of the nodes.
+/// The clock starts a minute after the data was stored, as in an upgrade. It must never show a time before the last
+/// write of the nodes.
 const UPGRADED_AFTER_SECONDS: i64 = 60;
 /// The name of the keeper in a release's data, and of its key file.
 pub(super) const RELEASED_KEEPER: &str = "keeper";
@@ -25,8 +26,8 @@ struct Addresses {
 
 /// The data directories of a release, with configuration files for this machine.
 ///
-/// All processes see the time at which the release stored the data. Otherwise the data would change with its age: a deleted secret is
-/// destroyed after a year.
+/// All processes see the time at which the release stored the data. Otherwise the data would change with its age: a
+/// deleted secret is destroyed after a year.
 pub(super) struct Cluster {
     /// The command line of the first operator, with the context that the release wrote.
     pub(super) cli: Cli,
@@ -124,10 +125,12 @@ impl Cluster {
         let log = self.path(&format!("{role}.log"));
         let arguments = [&[role, "--config", &config], options].concat();
         let mut server = Server::start(role, &arguments, &borrow(&self.clock.environment()), &log, Some(health));
-        until(&format!("the {role} node to be ready with the old data"), async || match (server.health("/readyz"), server.exited()) {
-            (_, Some(ended)) => panic!("the {role} node does not open the old data: {ended}\n{}", server.log()),
-            (Ok((200, _)), None) => Ok(()),
-            (other, None) => Err(format!("{other:?}")),
+        until(&format!("the {role} node to be ready with the old data"), async || {
+            match (server.health("/readyz"), server.exited()) {
+                (_, Some(ended)) => panic!("the {role} node does not open the old data: {ended}\n{}", server.log()),
+                (Ok((200, _)), None) => Ok(()),
+                (other, None) => Err(format!("{other:?}")),
+            }
         })
         .await;
         server
@@ -135,7 +138,8 @@ impl Cluster {
 
     /// Raises the feature level step by step, and waits until the edge has the result.
     pub(super) async fn raise_to_highest_level(&self) {
-        let in_force = self.cli.ok(&["cluster", "level", "--format", "json"]).await.json()["in_force"].as_u64().unwrap();
+        let in_force =
+            self.cli.ok(&["cluster", "level", "--format", "json"]).await.json()["in_force"].as_u64().unwrap();
         for level in in_force + 1..=FEATURE_LEVEL_MAX.get().into() {
             // The nodes report their new build a moment after they are ready.
             until(&format!("feature level {level}"), async || {

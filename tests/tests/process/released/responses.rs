@@ -27,7 +27,11 @@ pub(super) fn parse_responses(text: &str) -> Vec<RecordedResponse> {
         let [typed, noted] = pair else { panic!("answers.txt ends with a command that has no answer") };
         let command = typed.strip_prefix("$ cinnabar ").unwrap_or_else(|| panic!("no command of cinnabar: {typed}"));
         let hashed = command.strip_suffix(" | sha256sum");
-        RecordedResponse { command: hashed.unwrap_or(command).to_owned(), hashed: hashed.is_some(), noted: (*noted).to_owned() }
+        RecordedResponse {
+            command: hashed.unwrap_or(command).to_owned(),
+            hashed: hashed.is_some(),
+            noted: (*noted).to_owned(),
+        }
     };
     lines.chunks(2).map(parse).collect()
 }
@@ -49,7 +53,8 @@ impl RecordedResponse {
             Some(run.stderr)
         } else if *hashed {
             let hash = Bytes::copy_from_slice(&Sha256::digest(&run.stdout));
-            (*noted != format!("{hash:x}  -")).then(|| format!("the value is another: its hash was {noted}, and is {hash:x}"))
+            (*noted != format!("{hash:x}  -"))
+                .then(|| format!("the value is another: its hash was {noted}, and is {hash:x}"))
         } else {
             find_difference(&run.json(), &serde_json::from_str(noted).unwrap(), "")
         };
@@ -57,8 +62,8 @@ impl RecordedResponse {
     }
 }
 
-/// Finds the first noted value that is missing or different in `now`, and names its place as `jq` does. New fields may stand beside those
-/// that were noted.
+/// Finds the first noted value that is missing or different in `now`, and names its place as `jq` does. New fields may
+/// stand beside those that were noted.
 fn find_difference(now: &Value, noted: &Value, place: &str) -> Option<String> {
     match (now, noted) {
         (Value::Object(now), Value::Object(noted)) => noted.iter().find_map(|(name, noted)| match now.get(name) {

@@ -14,7 +14,8 @@ use std::collections::BTreeSet;
 use clap::{Command, CommandFactory};
 use prost::Message;
 use prost_types::{
-    DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet, MethodDescriptorProto, field_descriptor_proto::Type,
+    DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet, MethodDescriptorProto,
+    field_descriptor_proto::Type,
 };
 use serde_json::Value;
 
@@ -59,7 +60,12 @@ fn list_protocol(lines: &mut BTreeSet<String>) {
         file.message_type.iter().for_each(|message| list_message(message, package, lines));
         file.enum_type.iter().for_each(|kind| list_enum(kind, package, lines));
         for service in &file.service {
-            lines.extend(service.method.iter().map(|method| format!("rpc {package}.{}/{}", service.name(), describe_method(method))));
+            lines.extend(
+                service
+                    .method
+                    .iter()
+                    .map(|method| format!("rpc {package}.{}/{}", service.name(), describe_method(method))),
+            );
         }
     }
 }
@@ -69,24 +75,35 @@ fn list_message(message: &DescriptorProto, scope: &str, lines: &mut BTreeSet<Str
     for field in &message.field {
         lines.insert(format!("proto {name} {} {}={}", describe_type(field, message), field.name(), field.number()));
     }
-    message.nested_type.iter().filter(|nested| !is_map_entry(nested)).for_each(|nested| list_message(nested, &name, lines));
+    message
+        .nested_type
+        .iter()
+        .filter(|nested| !is_map_entry(nested))
+        .for_each(|nested| list_message(nested, &name, lines));
     message.enum_type.iter().for_each(|kind| list_enum(kind, &name, lines));
 }
 
 fn list_enum(kind: &EnumDescriptorProto, scope: &str, lines: &mut BTreeSet<String>) {
-    lines.extend(kind.value.iter().map(|value| format!("proto {scope}.{}  {}={}", kind.name(), value.name(), value.number())));
+    lines.extend(
+        kind.value.iter().map(|value| format!("proto {scope}.{}  {}={}", kind.name(), value.name(), value.number())),
+    );
 }
 
 fn describe_method(method: &MethodDescriptorProto) -> String {
-    let describe = |streams: bool, message: &str| format!("{}{}", if streams { "stream " } else { "" }, short_name(message));
+    let describe =
+        |streams: bool, message: &str| format!("{}{}", if streams { "stream " } else { "" }, short_name(message));
     let takes = describe(method.client_streaming(), method.input_type());
     let gives = describe(method.server_streaming(), method.output_type());
     format!("{}({takes}) returns {gives}", method.name())
 }
 
-/// The type of a field as the proto file writes it. For a map, such as `map<string, string>`, only the last word counts: `string>`.
+/// The type of a field as the proto file writes it. For a map, such as `map<string, string>`, only the last word
+/// counts: `string>`.
 fn describe_type(field: &FieldDescriptorProto, message: &DescriptorProto) -> String {
-    let entry = message.nested_type.iter().find(|nested| is_map_entry(nested) && short_name(field.type_name()) == nested.name());
+    let entry = message
+        .nested_type
+        .iter()
+        .find(|nested| is_map_entry(nested) && short_name(field.type_name()) == nested.name());
     match entry {
         Some(entry) => format!("{}>", describe_type(&entry.field[1], entry)),
         None if matches!(field.r#type(), Type::Message | Type::Enum) => short_name(field.type_name()).to_owned(),
@@ -108,13 +125,20 @@ fn list_routes(lines: &mut BTreeSet<String>) {
         for (method, operation) in entries(item).filter(|(method, _)| METHODS.contains(&method.as_str())) {
             let route = format!("rest {method} {path}");
             for parameter in elements(&operation["parameters"]) {
-                lines.insert(format!("{route} {}:{}", parameter["in"].as_str().unwrap(), parameter["name"].as_str().unwrap()));
+                lines.insert(format!(
+                    "{route} {}:{}",
+                    parameter["in"].as_str().unwrap(),
+                    parameter["name"].as_str().unwrap()
+                ));
             }
             let successes = entries(&operation["responses"]).filter(|(status, _)| status.starts_with('2'));
-            let bodies = successes.map(|(_, response)| ("gives", response)).chain([("takes", &operation["requestBody"])]);
+            let bodies =
+                successes.map(|(_, response)| ("gives", response)).chain([("takes", &operation["requestBody"])]);
             for (word, body) in bodies {
                 for (_, content) in entries(&body["content"]) {
-                    lines.extend(list_fields(&content["schema"], &api, 0).iter().map(|field| format!("{route} {word} {field}")));
+                    lines.extend(
+                        list_fields(&content["schema"], &api, 0).iter().map(|field| format!("{route} {word} {field}")),
+                    );
                 }
             }
             lines.insert(route);

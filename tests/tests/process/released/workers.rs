@@ -1,4 +1,5 @@
-//! The deployed workers of a release, as a runner finds them at the edge. `workers.txt` has a line for each, with all its own secrets:
+//! The deployed workers of a release, as a runner finds them at the edge. `workers.txt` has a line for each, with all
+//! its own secrets:
 //!
 //! ```text
 //! till OWN=own ROTATED=second
@@ -16,7 +17,8 @@ use tests::process::TIMEOUT;
 
 use super::Release;
 
-/// Checks that the edge's plan names each worker, that it can be reached, and that its script and its secrets can be read.
+/// Checks that the edge's plan names each worker, that it can be reached, and that its script and its secrets can be
+/// read.
 ///
 /// # Errors
 /// Describes the first thing that differs from the release.
@@ -31,7 +33,10 @@ pub(super) fn check_workers(release: &Release, socket: &Path) -> Result<(), Stri
         let worker = workers.find(|worker| worker["name"] == name && worker["private"] != true);
         let worker = worker.ok_or_else(|| format!("\nthe plan lets nobody reach the worker {name}: {plan}"))?;
         let deployed = elements(&worker["versions"]).find(|version| version["id"] == worker["shares"][0]["version"]);
-        let own = read_own_secrets(socket, deployed.ok_or_else(|| format!("\nthe plan lacks the deployed version: {worker}"))?)?;
+        let own = read_own_secrets(
+            socket,
+            deployed.ok_or_else(|| format!("\nthe plan lacks the deployed version: {worker}"))?,
+        )?;
         if own != noted.split(' ').map(str::to_owned).collect() {
             return Err(format!("\nthe own secrets of {name} are {own:?}, and were {noted}"));
         }

@@ -1,7 +1,7 @@
 //! Makes the content of all files from one state of the edge.
 //!
-//! A template shows only while it runs which secrets it needs. So all files are made again and again. Each round reads everything that was
-//! asked for so far, until no file asks for more. Only the last round counts.
+//! A template shows only while it runs which secrets it needs. So all files are made again and again. Each round reads
+//! everything that was asked for so far, until no file asks for more. Only the last round counts.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,7 +33,8 @@ pub(super) type Content = Result<Zeroizing<Vec<u8>>, Unfilled>;
 /// Describes the state from which contents were made.
 pub(super) struct Basis {
     listed: v1::ListBoundReply,
-    /// The list does not vouch for all values: it has no tags of previous values, and may come from an earlier state than they do.
+    /// The list does not vouch for all values: it has no tags of previous values, and may come from an earlier state
+    /// than they do.
     follows_position: bool,
     /// In the order of the plan.
     pub(super) files: Vec<FileValues>,
@@ -48,7 +49,8 @@ pub(super) struct FileValues {
 }
 
 impl Basis {
-    /// This reads the candidates again. An edge that restarts forgets who has them, and their rollout would wait for ever.
+    /// This reads the candidates again. An edge that restarts forgets who has them, and their rollout would wait for
+    /// ever.
     pub(super) async fn has_rollout_ended(&self, edge: &EdgeReader) -> Result<bool, Failure> {
         for candidate in self.files.iter().flat_map(|file| &file.candidates) {
             if candidate.ask_standing(edge).await? != Standing::RollingOut {
@@ -63,7 +65,8 @@ impl Basis {
     }
 }
 
-/// Returns the content of each file, in the order of the plan. `listed` was read just before. It fails only if the edge does not answer.
+/// Returns the content of each file, in the order of the plan. `listed` was read just before. It fails only if the edge
+/// does not answer.
 pub(super) async fn make_all(
     edge: &EdgeReader,
     plan: &Plan,
@@ -76,7 +79,8 @@ pub(super) async fn make_all(
     let mut versions = BTreeMap::<TemplateSecret, (u64, Option<Candidate>)>::new();
     loop {
         let mut asked = vec![BTreeSet::new(); plan.file.len()];
-        let contents: Vec<_> = plan.file.iter().zip(&mut asked).map(|(target, asked)| make_content(target, &values, asked)).collect();
+        let contents: Vec<_> =
+            plan.file.iter().zip(&mut asked).map(|(target, asked)| make_content(target, &values, asked)).collect();
         wanted.extend(asked.iter().flatten().cloned());
         if wanted.len() == values.len() {
             for asked in &asked {
@@ -86,8 +90,8 @@ pub(super) async fn make_all(
             return Ok((contents, basis));
         }
         let outcomes = edge.get_many(wanted.iter().map(|one| suspects.avoid(build_wanted(one))).collect()).await?;
-        basis.follows_position =
-            wanted.iter().any(|one| one.previous) || outcomes.iter().flatten().any(|found| found.position != basis.listed.position);
+        basis.follows_position = wanted.iter().any(|one| one.previous)
+            || outcomes.iter().flatten().any(|found| found.position != basis.listed.position);
         let recognise = |(one, outcome): (&TemplateSecret, &Result<v1::Found, PublicError>)| {
             let found = outcome.as_ref().ok().filter(|_| !one.previous)?;
             Some((one.clone(), (found.tag, Candidate::recognise(&build_wanted(one), found))))
@@ -122,7 +126,8 @@ fn build_wanted(secret: &TemplateSecret) -> v1::Wanted {
 fn make_content(target: &Target, values: &Arc<Values>, wanted: &mut BTreeSet<TemplateSecret>) -> Content {
     let content = match &target.template {
         Some(path) => {
-            let unreadable = |error| Unfilled::Mistake(Failure::usage(format!("cannot read {}: {error}", path.display())));
+            let unreadable =
+                |error| Unfilled::Mistake(Failure::usage(format!("cannot read {}: {error}", path.display())));
             template::fill(path, &fs::read_to_string(path).map_err(unreadable)?, values, wanted)?
         }
         None => {
@@ -132,7 +137,8 @@ fn make_content(target: &Target, values: &Arc<Values>, wanted: &mut BTreeSet<Tem
             value.transpose().map_err(Unfilled::Value)?.unwrap_or_default()
         }
     };
-    let undecodable = || Unfilled::Value(Failure::usage(format!("the content of {} is not base64", target.path.display())));
+    let undecodable =
+        || Unfilled::Value(Failure::usage(format!("the content of {} is not base64", target.path.display())));
     match target.decode {
         Some(Encoding::Base64) => decode_base64(&content).ok_or_else(undecodable),
         None => Ok(content),

@@ -1,4 +1,5 @@
-//! Replaces the files of `render` in two steps. [`prepare`] does all that is likely to fail, and [`put_in_place`] only renames.
+//! Replaces the files of `render` in two steps. [`prepare`] does all that is likely to fail, and [`put_in_place`] only
+//! renames.
 //!
 //! A new file gets the owner, group, mode and access list of the old one, unless the plan names others.
 
@@ -59,8 +60,12 @@ impl Access {
     }
 
     fn describe(self) -> String {
-        let owner = User::from_uid(self.owner.into()).ok().flatten().map_or_else(|| self.owner.to_string(), |user| user.name);
-        let group = Group::from_gid(self.group.into()).ok().flatten().map_or_else(|| self.group.to_string(), |group| group.name);
+        let owner =
+            User::from_uid(self.owner.into()).ok().flatten().map_or_else(|| self.owner.to_string(), |user| user.name);
+        let group = Group::from_gid(self.group.into())
+            .ok()
+            .flatten()
+            .map_or_else(|| self.group.to_string(), |group| group.name);
         format!("{owner}:{group} {:04o}", self.mode)
     }
 }
@@ -85,12 +90,14 @@ pub(super) fn prepare<'a>(target: &'a Target, content: &[u8], dir: &Path) -> Res
     let (owner, group) = find_owners(target)?;
     let inherited = old.as_ref().map(|old| old.access).filter(|old| !may_be_planted(path, *old, owner));
     let access = choose_access(target, (owner, group), inherited);
-    let is_new_content = old.as_ref().and_then(|old| old.content.as_ref()).is_none_or(|held| held.as_slice() != content);
+    let is_new_content =
+        old.as_ref().and_then(|old| old.content.as_ref()).is_none_or(|held| held.as_slice() != content);
     if !is_new_content && inherited.is_some_and(|old| old.to_file_access() == access) {
         return Ok(None);
     }
     if let Some(parent) = path.parent().filter(|parent| parent.starts_with(dir)) {
-        make_dir(parent).map_err(|error| Failure::failed(format!("cannot create directory {}: {error}", parent.display())))?;
+        make_dir(parent)
+            .map_err(|error| Failure::failed(format!("cannot create directory {}: {error}", parent.display())))?;
     }
     let file = write_beside(path, content, access, inherited.is_some())?;
     Ok(Some(Prepared { target, file, is_new_content, old }))
@@ -98,8 +105,10 @@ pub(super) fn prepare<'a>(target: &'a Target, content: &[u8], dir: &Path) -> Res
 
 /// Renames the files of one set. If one rename fails, the files before it get their old content back.
 pub(super) fn put_in_place(files: Vec<Prepared<'_>>) -> Result<Vec<Replaced<'_>>, Failure> {
-    // Write the marker first. After a crash between two renames, the next start completes the set and then runs its commands.
-    for Prepared { target, .. } in files.iter().filter(|file| file.is_new_content && !file.target.on_change.is_empty()) {
+    // Write the marker first. After a crash between two renames, the next start completes the set and then runs its
+    // commands.
+    for Prepared { target, .. } in files.iter().filter(|file| file.is_new_content && !file.target.on_change.is_empty())
+    {
         disk::replace_file(&name_marker(target), &[], None).map_err(|error| explain_write(&target.path, &error))?;
     }
     let mut replaced = Vec::new();
@@ -107,7 +116,9 @@ pub(super) fn put_in_place(files: Vec<Prepared<'_>>) -> Result<Vec<Replaced<'_>>
         if let Err(error) = file.finish_in_any_dir() {
             let failure = explain_write(&target.path, &error);
             let stuck = replaced.iter().filter_map(|earlier: &Replaced<'_>| earlier.undo().err());
-            return Err(stuck.fold(failure, |failure, stuck| Failure::failed(format!("{failure}. Could not roll back a file: {stuck}"))));
+            return Err(stuck.fold(failure, |failure, stuck| {
+                Failure::failed(format!("{failure}. Could not roll back a file: {stuck}"))
+            }));
         }
         replaced.push(Replaced { target, is_new_content, old });
     }
@@ -119,7 +130,8 @@ impl Replaced<'_> {
     pub(super) fn describe_new_access(&self) -> Option<String> {
         let old = self.old.as_ref()?.access;
         let new = Access::read(&self.target.path)?;
-        (old != new).then(|| format!("changed {} from {} to {}", self.target.path.display(), old.describe(), new.describe()))
+        (old != new)
+            .then(|| format!("changed {} from {} to {}", self.target.path.display(), old.describe(), new.describe()))
     }
 
     fn undo(&self) -> Result<(), Failure> {
@@ -140,15 +152,16 @@ pub(super) fn name_marker(target: &Target) -> PathBuf {
     name_hidden(&target.path, "due")
 }
 
-/// Locks the marker while its command runs. The command may start `render` again, as a unit's `ExecStartPre=` does, and that one must not
-/// run the command once more.
+/// Locks the marker while its command runs. The command may start `render` again, as a unit's `ExecStartPre=` does, and
+/// that one must not run the command once more.
 pub(super) fn lock_marker(target: &Target) -> Option<File> {
     open_marker(target).filter(|marker| marker.try_lock_shared().is_ok())
 }
 
 /// Tells if the command of `target` is due, and no process is running it.
 pub(super) fn is_marker_left_over(target: &Target) -> bool {
-    name_marker(target).exists() && !open_marker(target).is_some_and(|marker| matches!(marker.try_lock(), Err(TryLockError::WouldBlock)))
+    name_marker(target).exists()
+        && !open_marker(target).is_some_and(|marker| matches!(marker.try_lock(), Err(TryLockError::WouldBlock)))
 }
 
 fn open_marker(target: &Target) -> Option<File> {
@@ -158,7 +171,12 @@ fn open_marker(target: &Target) -> Option<File> {
 
 /// Names a file beside `path`. It is hidden, because services include whole directories with `*`.
 fn name_hidden(path: &Path, ending: &str) -> PathBuf {
-    path.with_file_name(OsString::from_iter([".".as_ref(), path.file_name().unwrap_or_default(), ".".as_ref(), ending.as_ref()]))
+    path.with_file_name(OsString::from_iter([
+        ".".as_ref(),
+        path.file_name().unwrap_or_default(),
+        ".".as_ref(),
+        ending.as_ref(),
+    ]))
 }
 
 fn read_old_file(path: &Path) -> Result<Option<OldFile>, Failure> {
@@ -166,7 +184,10 @@ fn read_old_file(path: &Path) -> Result<Option<OldFile>, Failure> {
     let shown = path.display();
     if let Ok(behind) = fs::read_link(path) {
         // Whoever made the link would choose which file root overwrites.
-        return Err(Failure::usage(format!("{shown} is a symlink to {}: set `path` to that file, or remove the link", behind.display())));
+        return Err(Failure::usage(format!(
+            "{shown} is a symlink to {}: set `path` to that file, or remove the link",
+            behind.display()
+        )));
     }
     if !found.is_file() {
         return Err(Failure::usage(format!("{shown} is not a regular file: remove it, or choose another `path`")));
@@ -174,12 +195,14 @@ fn read_old_file(path: &Path) -> Result<Option<OldFile>, Failure> {
     Ok(Some(OldFile { content: fs::read(path).ok().map(Zeroizing::new), access: Access::from(&found) }))
 }
 
-/// In a directory such as `/tmp`, any user could make the file first, and would then own the secret. And a user from whom the plan takes the
-/// file must not get back in through the group or the access list that they gave it.
+/// In a directory such as `/tmp`, any user could make the file first, and would then own the secret. And a user from
+/// whom the plan takes the file must not get back in through the group or the access list that they gave it.
 fn may_be_planted(path: &Path, old: Access, named_owner: Option<u32>) -> bool {
     // The directory is sticky, or all users may write to it.
     let is_shared = fs::metadata(path.with_file_name(".")).is_ok_and(|dir| dir.mode() & 0o1002 != 0);
-    (is_shared || named_owner.is_some_and(|named| named != old.owner)) && old.owner != 0 && old.owner != rustix::process::geteuid().as_raw()
+    (is_shared || named_owner.is_some_and(|named| named != old.owner))
+        && old.owner != 0
+        && old.owner != rustix::process::geteuid().as_raw()
 }
 
 fn choose_access(target: &Target, (owner, group): (Option<u32>, Option<u32>), old: Option<Access>) -> FileAccess {
@@ -192,7 +215,11 @@ fn choose_access(target: &Target, (owner, group): (Option<u32>, Option<u32>), ol
 pub(super) fn find_owners(target: &Target) -> Result<(Option<u32>, Option<u32>), Failure> {
     let find = |what: &str, name: &Option<String>, by_name: fn(&str) -> Option<u32>| {
         let Some(name) = name else { return Ok(None) };
-        name.parse().ok().or_else(|| by_name(name)).map(Some).ok_or_else(|| Failure::usage(format!("this machine has no {what} {name}")))
+        name.parse()
+            .ok()
+            .or_else(|| by_name(name))
+            .map(Some)
+            .ok_or_else(|| Failure::usage(format!("this machine has no {what} {name}")))
     };
     let owner = find("user", &target.owner, |name| Some(User::from_name(name).ok()??.uid.as_raw()))?;
     Ok((owner, find("group", &target.group, |name| Some(Group::from_name(name).ok()??.gid.as_raw()))?))
@@ -215,7 +242,8 @@ fn write_beside(path: &Path, content: &[u8], access: FileAccess, inherits: bool)
     }
     file.set_access(access).map_err(|error| match error.kind() {
         io::ErrorKind::PermissionDenied => Failure::failed(format!(
-            "not permitted to set the owner and group of {}: run as root, or set `owner` and `group` to the current user's",
+            "not permitted to set the owner and group of {}: run as root, or set `owner` and `group` to the \
+             current user's",
             path.display()
         )),
         _ => explain(error),
@@ -225,7 +253,9 @@ fn write_beside(path: &Path, content: &[u8], access: FileAccess, inherits: bool)
 
 /// Gives `to` the label and the access list of `from`. The list lets nobody in until the mode is set.
 fn copy_access_attributes(from: &Path, to: &Path) -> io::Result<()> {
-    if let Some(label) = read_attribute(from, SELINUX_LABEL).filter(|label| read_attribute(to, SELINUX_LABEL).as_ref() != Some(label)) {
+    if let Some(label) =
+        read_attribute(from, SELINUX_LABEL).filter(|label| read_attribute(to, SELINUX_LABEL).as_ref() != Some(label))
+    {
         lsetxattr(to, SELINUX_LABEL, &label, XattrFlags::empty())?;
     }
     match read_attribute(from, ACCESS_LIST) {
@@ -244,7 +274,8 @@ fn read_attribute(path: &Path, name: &str) -> Option<Vec<u8>> {
     Some(value)
 }
 
-/// Clears the mask and the rights of other users. They are part of the mode, so the list would bring back the old mode for a moment.
+/// Clears the mask and the rights of other users. They are part of the mode, so the list would bring back the old mode
+/// for a moment.
 ///
 /// The list has a header of 4 bytes. Each entry has a tag (2 bytes), rights (2) and an id (4), in little-endian order.
 fn close_access_list(mut list: Vec<u8>) -> Vec<u8> {
@@ -313,14 +344,20 @@ mod tests {
         assert_eq!((access().owner, access().group), (33, 34));
 
         fs::set_permissions(dir, fs::Permissions::from_mode(0o1777)).unwrap();
-        assert!(write(&target, "two", dir).unwrap().is_some(), "a stranger's file in an open folder is taken from them");
+        assert!(
+            write(&target, "two", dir).unwrap().is_some(),
+            "a stranger's file in an open folder is taken from them"
+        );
         assert_eq!(access().owner, 0);
     }
 
     /// Makes an access list that lets the user 35 read.
     fn make_access_list(others: u16) -> Vec<u8> {
-        let entries = [(1_u16, 6_u16, u32::MAX), (2, 4, 35), (4, 4, u32::MAX), (0x10, 4, u32::MAX), (0x20, others, u32::MAX)];
-        let encode = |(tag, rights, id): (u16, u16, u32)| [&tag.to_le_bytes()[..], &rights.to_le_bytes(), &id.to_le_bytes()].concat();
+        let entries =
+            [(1_u16, 6_u16, u32::MAX), (2, 4, 35), (4, 4, u32::MAX), (0x10, 4, u32::MAX), (0x20, others, u32::MAX)];
+        let encode = |(tag, rights, id): (u16, u16, u32)| {
+            [&tag.to_le_bytes()[..], &rights.to_le_bytes(), &id.to_le_bytes()].concat()
+        };
         [vec![2, 0, 0, 0], entries.map(encode).concat()].concat()
     }
 
@@ -362,7 +399,10 @@ mod tests {
         std::os::unix::fs::symlink("real", dir.join("link")).unwrap();
         let reject = |name| write(&make_target(dir, name, ""), "one", &dir.join("out")).unwrap_err().to_string();
         assert!(reject("link").contains("is a symlink to real") && dir.join("link").is_symlink());
-        assert_eq!(reject("none/key"), format!("cannot write {}/none/key: No such file or directory (os error 2)", dir.display()));
+        assert_eq!(
+            reject("none/key"),
+            format!("cannot write {}/none/key: No such file or directory (os error 2)", dir.display())
+        );
     }
 
     #[test]

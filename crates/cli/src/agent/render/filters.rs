@@ -1,4 +1,5 @@
-//! The filters that put a value into a format. After each, the format's reader gets exactly the value, or the filter rejects it.
+//! The filters that put a value into a format. After each, the format's reader gets exactly the value, or the filter
+//! rejects it.
 
 use std::fmt::Write;
 
@@ -51,7 +52,8 @@ fn reject_undefined(value: &Value) -> Result<(), Error> {
 
 fn parse_json(text: &str) -> Result<Value, Error> {
     // The parser's own message could quote the value.
-    let parsed: serde_json::Value = serde_json::from_str(text).map_err(|_| Error::new(REJECTED, "the value is not JSON"))?;
+    let parsed: serde_json::Value =
+        serde_json::from_str(text).map_err(|_| Error::new(REJECTED, "the value is not JSON"))?;
     Ok(Value::from_serialize(parsed))
 }
 
@@ -62,24 +64,27 @@ fn quote_for_shell(text: String) -> Result<String, Error> {
     Ok(format!("'{}'", text.replace('\'', r"'\''")))
 }
 
-/// Readers of `.env` files agree on no escape. So this takes quotes in which none of them changes the value, and in which a shell that
-/// reads the file runs nothing. Even in single quotes, python-dotenv expands `${` and reads `\\` and `\'` as escapes.
+/// Readers of `.env` files agree on no escape. So this takes quotes in which none of them changes the value, and in
+/// which a shell that reads the file runs nothing. Even in single quotes, python-dotenv expands `${` and reads `\\` and
+/// `\'` as escapes.
 fn quote_for_dotenv(text: String) -> Result<String, Error> {
-    let is_never_safe = text.contains(['\0', '\r']) || text.contains("${") || text.contains(r"\\") || text.ends_with('\\');
+    let is_never_safe =
+        text.contains(['\0', '\r']) || text.contains("${") || text.contains(r"\\") || text.ends_with('\\');
     if !is_never_safe && !text.contains('\'') {
         Ok(format!("'{text}'"))
     } else if !is_never_safe && !text.contains(['"', '\\', '$', '`']) {
         Ok(format!("\"{text}\""))
     } else {
-        let advice = "the value cannot be quoted safely for .env files: write it to a separate file, pass it with `cinnabar exec`, or use \
-         `quote` if a shell reads the file";
+        let advice = "the value cannot be quoted safely for .env files: write it to a separate file, pass it with \
+             `cinnabar exec`, or use `quote` if a shell reads the file";
         Err(Error::new(REJECTED, advice))
     }
 }
 
 fn decode_to_text(text: String) -> Result<String, Error> {
     let bytes = decode_base64(text.as_bytes()).ok_or_else(|| Error::new(REJECTED, "the value is not base64"))?;
-    let advice = "the decoded value is not text: write it to a separate file with `secret = …` and `decode = \"base64\"`";
+    let advice =
+        "the decoded value is not text: write it to a separate file with `secret = …` and `decode = \"base64\"`";
     std::str::from_utf8(&bytes).map(str::to_owned).map_err(|_| Error::new(REJECTED, advice))
 }
 

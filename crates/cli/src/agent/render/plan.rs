@@ -8,7 +8,8 @@ use std::{
 use runtime::config::{Checks, DurationOrNever, Fault, FileMode};
 use serde::{Deserialize, Serialize};
 
-/// `render` writes into this folder if neither the file nor systemd's `RuntimeDirectory=` names one. `/run` is in memory.
+/// `render` writes into this folder if neither the file nor systemd's `RuntimeDirectory=` names one. `/run` is in
+/// memory.
 const USUAL_DIR: &str = "/run/cinnabar-render";
 /// The time limit of a command, unless one of its files names another.
 const USUAL_TIME_LIMIT: Duration = Duration::from_secs(60);
@@ -23,15 +24,16 @@ pub struct Plan {
     pub(super) consumer: String,
     /// The consumer's account. Required only if the edge cannot infer it from the caller.
     pub(super) account: Option<String>,
-    /// The path of the edge's socket, its name in the context, or comma-separated `https://HOST:PORT`. Defaults to `CINNABAR_EDGE`, then to
-    /// the context, and then to `/run/cinnabar/edge.sock`.
+    /// The path of the edge's socket, its name in the context, or comma-separated `https://HOST:PORT`. Defaults to
+    /// `CINNABAR_EDGE`, then to the context, and then to `/run/cinnabar/edge.sock`.
     pub(super) edge: Option<String>,
     /// The cluster's CA certificate, for HTTPS. Defaults to `CINNABAR_CA_FILE`, and then to the context.
     pub(super) ca_file: Option<PathBuf>,
-    /// The file with the consumer token or JWT. Without one, a socket identifies the caller by its user. HTTPS has the defaults of `exec`.
+    /// The file with the consumer token or JWT. Without one, a socket identifies the caller by its user. HTTPS has the
+    /// defaults of `exec`.
     pub(super) token_file: Option<PathBuf>,
-    /// The base directory for a relative `file.path`. Defaults to the `RuntimeDirectory` of the systemd unit, or else `/run/cinnabar-render`.
-    /// Both are in memory.
+    /// The base directory for a relative `file.path`. Defaults to the `RuntimeDirectory` of the systemd unit, or else
+    /// `/run/cinnabar-render`. Both are in memory.
     folder: Option<PathBuf>,
     pub(super) file: Vec<Target>,
 }
@@ -79,7 +81,8 @@ impl Target {
     }
 
     fn belongs_with(&self, other: &Self) -> bool {
-        (self.set.is_some() && self.set == other.set) || (!self.on_change.is_empty() && self.on_change == other.on_change)
+        (self.set.is_some() && self.set == other.set)
+            || (!self.on_change.is_empty() && self.on_change == other.on_change)
     }
 }
 
@@ -105,7 +108,8 @@ impl Plan {
         self.folder.as_deref().unwrap_or(Path::new(USUAL_DIR))
     }
 
-    /// Returns the sets of files that belong together, directly or through other files. Each file comes with its place in the plan.
+    /// Returns the sets of files that belong together, directly or through other files. Each file comes with its place
+    /// in the plan.
     pub(super) fn group_files(&self) -> Vec<Vec<(usize, &Target)>> {
         let mut sets: Vec<Vec<(usize, &Target)>> = Vec::new();
         for (place, target) in self.file.iter().enumerate() {
@@ -153,7 +157,8 @@ mod tests {
     fn files_belong_together_by_command_or_by_name_and_through_each_other() {
         let files = ["on_change = ['x']", "", "set = 'tls'", "on_change = ['y']", "set = 'tls'\non_change = ['x']", ""];
         let plan: Plan = toml::from_str(&files.map(|more| format!("[[file]]\npath = 'a'\n{more}\n")).concat()).unwrap();
-        let places: Vec<Vec<_>> = plan.group_files().iter().map(|set| set.iter().map(|(place, _)| *place).collect()).collect();
+        let places: Vec<Vec<_>> =
+            plan.group_files().iter().map(|set| set.iter().map(|(place, _)| *place).collect()).collect();
         assert_eq!(places, [&[1][..], &[3], &[0, 2, 4], &[5]]);
     }
 }

@@ -11,16 +11,18 @@ const END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the command, and returns why it failed. Dropping the future sends it SIGTERM.
 ///
-/// A process group of its own lets the signals reach all that the command has started. But there it cannot ask at the terminal, as `sudo`
-/// does. So with `keeps_terminal` it gets none.
+/// A process group of its own lets the signals reach all that the command has started. But there it cannot ask at the
+/// terminal, as `sudo` does. So with `keeps_terminal` it gets none.
 pub(super) async fn run_command(words: &[String], limit: Duration, keeps_terminal: bool) -> Result<(), String> {
     let Some((program, rest)) = words.split_first() else { return Ok(()) };
     let mut command = Command::new(program);
     if !keeps_terminal {
         command.process_group(0);
     }
-    let mut child = with_inherited_umask(|| command.args(rest).spawn()).map_err(|error| format!("cannot run {program}: {error}"))?;
-    let mut running = Running { process: child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)), is_group: !keeps_terminal };
+    let mut child = with_inherited_umask(|| command.args(rest).spawn())
+        .map_err(|error| format!("cannot run {program}: {error}"))?;
+    let mut running =
+        Running { process: child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)), is_group: !keeps_terminal };
     let ended = timeout(limit, child.wait()).await;
     if ended.is_err() {
         running.send(Signal::TERM);
@@ -35,9 +37,10 @@ pub(super) async fn run_command(words: &[String], limit: Duration, keeps_termina
         Ok(Ok(status)) if status.success() => Ok(()),
         Ok(Ok(status)) => Err(format!("{program} failed: {status}")),
         Ok(Err(error)) => Err(format!("cannot wait for {program}: {error}")),
-        Err(_) => {
-            Err(format!("{program} timed out after {} and was stopped: increase `on_change_timeout`", humantime::format_duration(limit)))
-        }
+        Err(_) => Err(format!(
+            "{program} timed out after {} and was stopped: increase `on_change_timeout`",
+            humantime::format_duration(limit)
+        )),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Decides when each set of files is written, and when its commands run.
 //!
-//! Commands that become due in one pass run one after the other, in the order of the plan. Commands of other passes do not wait for them,
-//! and neither do the files of other sets.
+//! Commands that become due in one pass run one after the other, in the order of the plan. Commands of other passes do
+//! not wait for them, and neither do the files of other sets.
 
 use std::{
     fs,
@@ -103,7 +103,8 @@ impl<'a> Sets<'a> {
             working: None,
         };
         let sets: Vec<_> = plan.group_files().into_iter().map(make_set).collect();
-        let mut files: Vec<_> = sets.iter().enumerate().flat_map(|(set, one)| one.files.iter().map(move |file| (*file, set))).collect();
+        let mut files: Vec<_> =
+            sets.iter().enumerate().flat_map(|(set, one)| one.files.iter().map(move |file| (*file, set))).collect();
         files.sort_by_key(|((place, _), _)| *place);
         let mut reloads: Vec<Reload<'a>> = Vec::new();
         for ((_, target), set) in files.into_iter().filter(|((_, target), _)| !target.on_change.is_empty()) {
@@ -112,19 +113,40 @@ impl<'a> Sets<'a> {
                 Some(reload) => reload.files.push(target),
                 None => {
                     let files = vec![target];
-                    reloads.push(Reload { words, files, set, due_since: None, is_running: false, problem: Problem::NONE });
+                    reloads.push(Reload {
+                        words,
+                        files,
+                        set,
+                        due_since: None,
+                        is_running: false,
+                        problem: Problem::NONE,
+                    });
                 }
             }
         }
         let running = FuturesUnordered::new();
         let reports = FuturesUnordered::new();
-        Self { plan, edge, suspects, in_use, sets, reloads, running, reports, deferred: None, passes: 0, out, is_watching }
+        Self {
+            plan,
+            edge,
+            suspects,
+            in_use,
+            sets,
+            reloads,
+            running,
+            reports,
+            deferred: None,
+            passes: 0,
+            out,
+            is_watching,
+        }
     }
 
     /// Makes a pass. It prepares the changed files of all sets, and then renames those of each set that is complete.
     pub(super) fn write(&mut self, contents: Vec<Content>, values: &[FileValues]) {
         self.passes += 1;
-        let prepared: Vec<_> = (0..self.sets.len()).map(|set| (!self.is_busy(set)).then(|| self.prepare_set(set, &contents))).collect();
+        let prepared: Vec<_> =
+            (0..self.sets.len()).map(|set| (!self.is_busy(set)).then(|| self.prepare_set(set, &contents))).collect();
         for (set, prepared) in prepared.into_iter().enumerate() {
             self.sets[set].was_skipped = prepared.is_none();
             if let Some(prepared) = prepared {
@@ -135,9 +157,11 @@ impl<'a> Sets<'a> {
         self.deferred = self.sets.iter().any(|set| set.was_skipped).then(|| (contents, values.to_vec()));
     }
 
-    /// Writes a skipped set as soon as each of its commands has run once. At the next pass, a retry might keep it busy again.
+    /// Writes a skipped set as soon as each of its commands has run once. At the next pass, a retry might keep it busy
+    /// again.
     fn write_deferred(&mut self, set: usize) {
-        let is_waiting = |reload: &Reload<'_>| reload.set == set && reload.due_since.is_some() && reload.problem.retry_at.is_none();
+        let is_waiting =
+            |reload: &Reload<'_>| reload.set == set && reload.due_since.is_some() && reload.problem.retry_at.is_none();
         let is_ready = self.sets[set].was_skipped && !self.reloads.iter().any(is_waiting);
         let Some((contents, values)) = self.deferred.take_if(|_| is_ready) else { return };
         self.passes += 1;
@@ -163,7 +187,9 @@ impl<'a> Sets<'a> {
     fn describe_use(&mut self) -> v1::ReportUseRequest {
         let mut report = v1::ReportUseRequest::default();
         for (number, set) in self.sets.iter_mut().enumerate() {
-            let is_pending = |reload: &Reload<'_>| reload.set == number && (reload.due_since.is_some() || reload.problem.failure.is_some());
+            let is_pending = |reload: &Reload<'_>| {
+                reload.set == number && (reload.due_since.is_some() || reload.problem.failure.is_some())
+            };
             if set.problem.failure.is_none() && !self.reloads.iter().any(is_pending) {
                 set.working = Some(set.written.tags.clone());
             }
@@ -191,7 +217,9 @@ impl<'a> Sets<'a> {
     /// Tells if a pass is needed although no value and no template has changed.
     pub(super) fn need_writing(&self) -> bool {
         let is_needed = |set: &FileSet<'_>| {
-            set.was_skipped || set.problem.retry_at.is_some_and(|at| at <= Instant::now()) || set.left != set.read_access()
+            set.was_skipped
+                || set.problem.retry_at.is_some_and(|at| at <= Instant::now())
+                || set.left != set.read_access()
         };
         self.sets.iter().enumerate().any(|(number, set)| !self.is_busy(number) && is_needed(set))
     }
@@ -238,7 +266,8 @@ impl<'a> Sets<'a> {
             self.in_use.set(self.describe_use());
             let now = Instant::now();
             self.start_due_commands();
-            let next_retry = self.reloads.iter().filter_map(|reload| reload.problem.retry_at).filter(|at| *at > now).min();
+            let next_retry =
+                self.reloads.iter().filter_map(|reload| reload.problem.retry_at).filter(|at| *at > now).min();
             tokio::select! {
                 biased;
                 Some((number, ended)) = self.running.next() => {
@@ -253,7 +282,10 @@ impl<'a> Sets<'a> {
     }
 
     fn problems(&mut self) -> impl Iterator<Item = &mut Problem> + use<'_, 'a> {
-        self.sets.iter_mut().map(|set| &mut set.problem).chain(self.reloads.iter_mut().map(|reload| &mut reload.problem))
+        self.sets
+            .iter_mut()
+            .map(|set| &mut set.problem)
+            .chain(self.reloads.iter_mut().map(|reload| &mut reload.problem))
     }
 
     fn is_busy(&self, set: usize) -> bool {
@@ -290,7 +322,8 @@ impl<'a> Sets<'a> {
         }
         for reload in self.reloads.iter_mut().filter(|reload| reload.set == number) {
             let is_changed = replaced.iter().any(|file| file.is_new_content && file.target.on_change == reload.words);
-            let is_left_over = reload.due_since.is_none() && reload.files.iter().any(|target| files::is_marker_left_over(target));
+            let is_left_over =
+                reload.due_since.is_none() && reload.files.iter().any(|target| files::is_marker_left_over(target));
             if is_changed || is_left_over {
                 (reload.due_since, reload.problem.retry_at) = (Some(self.passes), None);
             }
@@ -301,8 +334,10 @@ impl<'a> Sets<'a> {
         for number in 0..self.reloads.len() {
             let reload = &self.reloads[number];
             let is_due = reload.due_since.is_some() && reload.problem.retry_at.is_none_or(|at| at <= Instant::now());
-            let must_wait =
-                self.reloads.iter().any(|other| other.is_running && (other.set == reload.set || other.due_since == reload.due_since));
+            let must_wait = self
+                .reloads
+                .iter()
+                .any(|other| other.is_running && (other.set == reload.set || other.due_since == reload.due_since));
             if is_due && !must_wait && self.sets[reload.set].problem.failure.is_none() {
                 let words = reload.words;
                 let limit = Target::choose_time_limit(&reload.files);
@@ -333,7 +368,9 @@ impl<'a> Sets<'a> {
             self.reports.push(Box::pin(async move { drop(suspects.report(edge).await) }));
         }
         if let Err(reason) = ended {
-            reload.problem.note(Failure::failed(format!("the on_change command for {names} is still pending: {reason}")));
+            reload
+                .problem
+                .note(Failure::failed(format!("the on_change command for {names} is still pending: {reason}")));
             let candidates = if self.is_watching { Vec::new() } else { set.written.candidates.clone() };
             return self.report_failure(candidates, reason);
         }

@@ -1,7 +1,7 @@
 //! Finds out whether a candidate is to blame when an `on_change` command fails under `--watch`.
 //!
-//! The files get their old values back, and the command runs again. If it succeeds, the candidate has failed. If not, something else is
-//! broken, and the candidate is tried again once the command works.
+//! The files get their old values back, and the command runs again. If it succeeds, the candidate has failed. If not,
+//! something else is broken, and the candidate is tried again once the command works.
 
 use std::cell::{Cell, RefCell};
 
@@ -39,7 +39,8 @@ impl Suspects {
         let is_in_files = |suspect: &Suspect| candidates.iter().any(|candidate| candidate.tag == suspect.candidate.tag);
         all.retain_mut(|suspect| {
             suspect.command != command
-                || !is_in_files(suspect) && (*suspect.does_old_value_work.get_or_insert(result.is_ok()) || result.is_err())
+                || !is_in_files(suspect)
+                    && (*suspect.does_old_value_work.get_or_insert(result.is_ok()) || result.is_err())
         });
         if let Err(reason) = result {
             all.extend(candidates.iter().cloned().map(|candidate| Suspect {
@@ -61,7 +62,9 @@ impl Suspects {
     pub(super) async fn report(&self, edge: &EdgeReader) -> Result<(), Failure> {
         let all = self.all.borrow().clone();
         for Suspect { candidate, reason, does_old_value_work, .. } in all {
-            if candidate.report_suspicion(edge, &reason, does_old_value_work == Some(true)).await? != Standing::RollingOut {
+            if candidate.report_suspicion(edge, &reason, does_old_value_work == Some(true)).await?
+                != Standing::RollingOut
+            {
                 self.all.borrow_mut().retain(|other| other.candidate.tag != candidate.tag);
                 self.have_changed.set(true);
             }

@@ -39,8 +39,8 @@ pub(super) enum Unfilled {
     Value(Failure),
 }
 
-/// Fills the template, and adds the secrets that it asks for to `wanted`. One that is not in `values` counts as empty, so the result then
-/// means nothing. One that cannot be read fails only a run that asks for it.
+/// Fills the template, and adds the secrets that it asks for to `wanted`. One that is not in `values` counts as empty,
+/// so the result then means nothing. One that cannot be read fails only a run that asks for it.
 pub(super) fn fill(
     path: &Path,
     source: &str,
@@ -67,9 +67,11 @@ pub(super) fn fill(
     let asked = std::mem::take(&mut *asked.lock());
     let unreadable = asked.iter().find_map(|secret| {
         let failure = values.get(secret)?.as_ref().err()?;
-        // The failure repeats the name. A name that the template has computed may be a value, as in `secret(secret("DB"))`.
+        // The failure repeats the name. A name that the template has computed may be a value, as in
+        // `secret(secret("DB"))`.
         let is_literal = ['"', '\''].iter().any(|quote| source.contains(&format!("{quote}{}{quote}", secret.name)));
-        let advice = "cannot read a secret whose name is computed. Pass `secret` and `previous` the name of a binding, not a value";
+        let advice = "cannot read a secret whose name is computed. Pass `secret` and `previous` the name of a binding, not \
+             a value";
         Some(if is_literal { failure.clone() } else { Failure::with_code(failure.code(), format!("{}: {advice}", path.display())) })
     });
     wanted.extend(asked);
@@ -86,7 +88,8 @@ fn look_up(values: &Values, secret: &TemplateSecret) -> Result<String, minijinja
 }
 
 fn explain_error(path: &Path, error: &minijinja::Error) -> Unfilled {
-    let explain = |reason: String| Failure::usage(format!("{}:{}: {reason}", path.display(), error.line().unwrap_or(0)));
+    let explain =
+        |reason: String| Failure::usage(format!("{}:{}: {reason}", path.display(), error.line().unwrap_or(0)));
     let kind = error.kind();
     let detail = error.detail().unwrap_or_default();
     match kind {
@@ -123,8 +126,8 @@ mod tests {
 
     #[test]
     fn template_says_what_it_needs_and_fails_only_for_a_secret_of_the_branch_that_it_takes() {
-        let source = "{% if secret('MODE') == 'tls' %}key={{ secret('shared/key') }}{% else %}{{ secret('PLAIN') }}{% endif %} \
-                      old={{ previous('DB') }}\n";
+        let source = "{% if secret('MODE') == 'tls' %}key={{ secret('shared/key') }}{% else %}{{ secret('PLAIN') }}{% \
+             endif %} old={{ previous('DB') }}\n";
         assert_eq!(fill_with(source, &Values::new()).1, ["DB", "MODE", "PLAIN"]);
         let mut values = Values::from([
             (secret("MODE", false), Ok(b"tls".to_vec().into())),
@@ -140,8 +143,8 @@ mod tests {
 
     #[test]
     fn template_takes_fields_of_a_json_secret_and_rejects_one_that_is_missing() {
-        let source =
-            "{% set db = secret('DB') | fromjson %}{{ db.user }}:{{ db.password | urlencode }}@{{ db.hosts[0] }}:{{ db['the-port'] }}";
+        let source = "{% set db = secret('DB') | fromjson %}{{ db.user }}:{{ db.password | urlencode }}@{{ db.hosts[0] \
+             }}:{{ db['the-port'] }}";
         assert_eq!(fill_with(source, &Values::new()).1, ["DB"]);
         let json = br#"{"user": "shop", "password": "a/\u00e4", "hosts": ["db"], "the-port": 5432}"#;
         let values = Values::from([(secret("DB", false), Ok(json.to_vec().into()))]);
@@ -160,7 +163,10 @@ mod tests {
         }
         for call in ["secret(db)", "previous(db)", "secret('web/' ~ db | upper)"] {
             let (error, _) = fill_with(&format!("{{% set db = secret('DB') %}}{{{{ {call} }}}}"), &values);
-            assert!(error.starts_with("value: app.conf: cannot read") && !error.to_lowercase().contains("hunter2"), "{error}");
+            assert!(
+                error.starts_with("value: app.conf: cannot read") && !error.to_lowercase().contains("hunter2"),
+                "{error}"
+            );
         }
     }
 
@@ -170,13 +176,21 @@ mod tests {
         for (source, value, expected) in [
             ("a\n{{ secret('DB') | int }}", &b"hunter2"[..], "value: app.conf:2: invalid operation"),
             ("{{ nothing }}", b"hunter2", "value: app.conf:1: undefined value"),
-            ("{{ secret('DB') | nofilter }}", b"hunter2", "mistake: app.conf:1: unknown filter: filter nofilter is unknown"),
+            (
+                "{{ secret('DB') | nofilter }}",
+                b"hunter2",
+                "mistake: app.conf:1: unknown filter: filter nofilter is unknown",
+            ),
             ("{% if %}", b"hunter2", "mistake: app.conf:1: syntax error"),
             ("{{ secret() }}", b"hunter2", "mistake: app.conf:1: missing argument"),
             ("{{ secret('DB') }}", b"hunter2\xff", "value: app.conf:1: the value is not text"),
             ("{{ secret('DB') | fromjson }}", b"{hunter2", "value: app.conf:1: the value is not JSON"),
             ("{{ secret('DB') | quote }}", b"hunter2\0", "value: app.conf:1: the value contains a NUL byte"),
-            ("{{ secret('DB') | dotenv }}", b"hunter2${X}", "value: app.conf:1: the value cannot be quoted safely for .env files"),
+            (
+                "{{ secret('DB') | dotenv }}",
+                b"hunter2${X}",
+                "value: app.conf:1: the value cannot be quoted safely for .env files",
+            ),
             ("{{ secret('DB') | b64decode }}", b"hunter2!", "value: app.conf:1: the value is not base64"),
             ("{{ secret('DB') | b64decode }}", b"hunter2/", "value: app.conf:1: the decoded value is not text"),
         ] {

@@ -20,11 +20,15 @@ pub(super) async fn run(out: Output) -> io::Result<WaitStatus> {
     let arguments: Vec<&OsStr> = arguments.iter().map(AsRef::as_ref).collect();
     let inherited = list_children();
     let proxy = NotifyProxy::bind()?;
-    let (supervisor, mut relay) = handover::start(Role::Supervisor, &[&arguments], proxy.iter().map(NotifyProxy::variable).collect())?;
+    let (supervisor, mut relay) =
+        handover::start(Role::Supervisor, &[&arguments], proxy.iter().map(NotifyProxy::variable).collect())?;
     tree.watch_child(supervisor);
     loop {
-        // Only a supervisor that was killed leaves processes behind. Inherited children, such as a logger of the calling script, stay.
-        if let Some(status) = tree.child_status().filter(|status| status.exited() || list_children().is_subset(&inherited)) {
+        // Only a supervisor that was killed leaves processes behind. Inherited children, such as a logger of the
+        // calling script, stay.
+        if let Some(status) =
+            tree.child_status().filter(|status| status.exited() || list_children().is_subset(&inherited))
+        {
             return Ok(status);
         }
         tokio::select! {

@@ -1,10 +1,10 @@
 //! Starts this program again in another role, and hands it its work through a pipe.
 //!
-//! The supervisor gets the front's arguments this way, and has a name of its own. So `pkill` finds only the front. If it found both, they
-//! would take its signal for one that went to the whole group.
+//! The supervisor gets the front's arguments this way, and has a name of its own. So `pkill` finds only the front. If
+//! it found both, they would take its signal for one that went to the whole group.
 //!
-//! The process that becomes the command gets the command and the values. It is needed because signals must be unblocked between `fork` and
-//! `exec`, where safe Rust cannot run.
+//! The process that becomes the command gets the command and the values. It is needed because signals must be unblocked
+//! between `fork` and `exec`, where safe Rust cannot run.
 //!
 //! The pipe carries lists of texts. Each list and each text begins with its length.
 
@@ -54,8 +54,8 @@ pub(super) struct Handover {
     pipe: RawFd,
 }
 
-/// Returns the parsed arguments of this process. A process that `exec` started on the way to its command gets them from its parent, or
-/// becomes the command here.
+/// Returns the parsed arguments of this process. A process that `exec` started on the way to its command gets them from
+/// its parent, or becomes the command here.
 ///
 /// Call this before any thread starts, because a supervisor must block signals in all threads.
 pub fn read_command_line() -> Result<Cli, Failure> {
@@ -76,7 +76,11 @@ pub fn read_command_line() -> Result<Cli, Failure> {
 }
 
 /// Starts a child in `role`, and sends it `lists`. Returns the child and the pipe to it.
-pub(super) fn start(role: Role, lists: &[&[&OsStr]], variables: Vec<(&str, OsString)>) -> io::Result<(Pid, PipeWriter)> {
+pub(super) fn start(
+    role: Role,
+    lists: &[&[&OsStr]],
+    variables: Vec<(&str, OsString)>,
+) -> io::Result<(Pid, PipeWriter)> {
     let (reader, mut writer) = io::pipe()?;
     rustix::io::fcntl_setfd(&reader, FdFlags::empty())?;
     // This path leads to the running program even after an upgrade has replaced its file.
@@ -94,7 +98,10 @@ impl Handover {
     pub(super) fn find() -> Option<Self> {
         let text = runtime::text_variable(HANDOVER)?;
         let (name, pipe) = text.split_once(' ')?;
-        Some(Self { role: [Role::Supervisor, Role::Command].into_iter().find(|role| role.name() == name)?, pipe: pipe.parse().ok()? })
+        Some(Self {
+            role: [Role::Supervisor, Role::Command].into_iter().find(|role| role.name() == name)?,
+            pipe: pipe.parse().ok()?,
+        })
     }
 
     /// Returns the pipe, and closes the inherited descriptor, so that the command does not get it.
@@ -123,7 +130,10 @@ impl Handover {
         let mut environment = read_list(&mut pipe)?;
         environment.extend(systemd::claim_pid_variables().into_iter().flat_map(|(name, pid)| [name.into(), pid]));
         signals::unblock_all()?;
-        Ok(launch::become_command(&command, environment.as_chunks().0.iter().map(|[name, value]| (name.as_os_str(), value.as_os_str()))))
+        Ok(launch::become_command(
+            &command,
+            environment.as_chunks().0.iter().map(|[name, value]| (name.as_os_str(), value.as_os_str())),
+        ))
     }
 }
 

@@ -36,7 +36,11 @@ pub(super) async fn prepare_next(
             continue;
         }
         let delay = draw_delay(arguments.spread);
-        out.say(&format!("new values ({}): the command will be restarted in {} s", changed.join(", "), delay.as_secs()));
+        out.say(&format!(
+            "new values ({}): the command will be restarted in {} s",
+            changed.join(", "),
+            delay.as_secs()
+        ));
         pause(delay).await;
         let launch = if let Ok(launch) = read_launch(edge, arguments, held, health).await {
             launch
@@ -54,8 +58,8 @@ pub(super) async fn prepare_next(
     }
 }
 
-/// Reports the candidates that the command has died of, and prepares a start without them. The service is down, so there is no delay.
-/// It fails if waiting would not help, as when a secret is no longer bound.
+/// Reports the candidates that the command has died of, and prepares a start without them. The service is down, so
+/// there is no delay. It fails if waiting would not help, as when a secret is no longer bound.
 pub(super) async fn prepare_fallback(
     out: Output,
     edge: &EdgeReader,
@@ -92,7 +96,12 @@ async fn keep_reading(
     following.next(read).await
 }
 
-async fn read_launch(edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable], health: &RolloutHealth) -> Result<Launch, Failure> {
+async fn read_launch(
+    edge: &EdgeReader,
+    arguments: &ExecArgs,
+    held: &[Variable],
+    health: &RolloutHealth,
+) -> Result<Launch, Failure> {
     // A job that was suspended with Ctrl-Z must not begin to run again by itself.
     while tree::is_parent_stopped() {
         pause(POLL_INTERVAL).await;
@@ -100,9 +109,11 @@ async fn read_launch(edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable],
     Launch::read_again(edge, arguments, held, &health.failed).await
 }
 
-/// Names the variables that have another value now. New secrets do not count, because the command gets them at its next start.
+/// Names the variables that have another value now. New secrets do not count, because the command gets them at its next
+/// start.
 fn list_changed<'a>(held: &'a [Variable], now: &[Variable]) -> Vec<&'a str> {
-    let has_changed = |before: &&Variable| find_variable(now, &before.name).is_some_and(|after| after.tag != before.tag);
+    let has_changed =
+        |before: &&Variable| find_variable(now, &before.name).is_some_and(|after| after.tag != before.tag);
     held.iter().filter(has_changed).map(|variable| variable.name.as_str()).collect()
 }
 

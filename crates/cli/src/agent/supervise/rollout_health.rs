@@ -1,9 +1,11 @@
 //! Remembers which of the command's values are candidates of a rollout.
 //!
-//! If the command fails while it has candidates, all of them are reported, because nobody knows which one is to blame. The command then
-//! gets the versions before them for as long as their rollout runs. That needs only the edge, so it also works without a control plane.
+//! If the command fails while it has candidates, all of them are reported, because nobody knows which one is to blame.
+//! The command then gets the versions before them for as long as their rollout runs. That needs only the edge, so it
+//! also works without a control plane.
 //!
-//! The failure counts only once the command has outlived it with the old values. If the database is down, it fails with those too.
+//! The failure counts only once the command has outlived it with the old values. If the database is down, it fails with
+//! those too.
 
 use std::time::Duration;
 
@@ -52,7 +54,8 @@ impl RolloutHealth {
         }
     }
 
-    /// Blames the candidates of a command that has ended by itself. Returns how it failed, or none if they are not to blame.
+    /// Blames the candidates of a command that has ended by itself. Returns how it failed, or none if they are not to
+    /// blame.
     pub(super) fn blame(&mut self, status: WaitStatus) -> Option<&str> {
         self.reason = match (status.exit_status(), status.terminating_signal()) {
             _ if self.running.is_empty() => return None,
@@ -60,13 +63,14 @@ impl RolloutHealth {
             (Some(code), _) => format!("the command exited with code {code}"),
             (None, Some(signal)) => format!("the command was killed by signal {signal}"),
         };
-        self.comparison = self.started.take().map_or(Duration::ZERO, |at| at.elapsed() * 2).clamp(COMPARISON_MIN, COMPARISON_MAX);
+        self.comparison =
+            self.started.take().map_or(Duration::ZERO, |at| at.elapsed() * 2).clamp(COMPARISON_MIN, COMPARISON_MAX);
         self.failed.append(&mut self.running);
         Some(&self.reason)
     }
 
-    /// Reports the failed candidates, and forgets those whose rollout is over. Reports are repeated, because an edge loses them when it
-    /// restarts. This is safe to cancel.
+    /// Reports the failed candidates, and forgets those whose rollout is over. Reports are repeated, because an edge
+    /// loses them when it restarts. This is safe to cancel.
     pub(super) async fn exchange_news(&mut self, edge: &EdgeReader) -> Result<(), Failure> {
         let do_old_values_work = self.started.is_some_and(|at| at.elapsed() >= self.comparison);
         for candidate in self.failed.clone() {

@@ -1,14 +1,16 @@
 //! Finds out which signals the command has not got yet.
 //!
-//! A terminal, `kill %1` and systemd signal the front, the supervisor and the command alike. `kill PID` and `docker stop` signal only the
-//! front. The kernel does not tell a process which of these happened. So the front relays each signal to the supervisor, which compares:
+//! A terminal, `kill %1` and systemd signal the front, the supervisor and the command alike. `kill PID` and
+//! `docker stop` signal only the front. The kernel does not tell a process which of these happened. So the front relays
+//! each signal to the supervisor, which compares:
 //!
 //! | who got it | meaning |
 //! |---|---|
 //! | both, at the same time | it went to the whole group, so the command has it |
 //! | only one of them | it must be passed on |
 //!
-//! Signals are blocked and read from a descriptor. No handler is set, so the command inherits which signals are ignored, as under `nohup`.
+//! Signals are blocked and read from a descriptor. No handler is set, so the command inherits which signals are
+//! ignored, as under `nohup`.
 
 use std::{collections::BTreeMap, fs::File, io, os::fd::AsFd, time::Duration};
 
@@ -22,7 +24,8 @@ use tokio::{io::AsyncReadExt, net::unix::pipe, time::Instant};
 
 use super::tree;
 
-/// A signal to the front waits this long for its twin. The kernel signals a group at once, but systemd signals one process after the other.
+/// A signal to the front waits this long for its twin. The kernel signals a group at once, but systemd signals one
+/// process after the other.
 const WAIT_FOR_OWN: Duration = Duration::from_millis(100);
 /// A signal to the supervisor waits longer, because a busy machine may not run the front at once.
 const WAIT_FOR_RELAYED: Duration = Duration::from_millis(500);
@@ -32,7 +35,8 @@ const HARMLESS: [Signal; 4] = [Signal::WINCH, Signal::URG, Signal::CONT, Signal:
 
 fn list_handled() -> SigSet {
     let mut handled = SigSet::all();
-    // SIGCHLD is about our own children. The other two stop a background job that uses its terminal, and must stop all of it.
+    // SIGCHLD is about our own children. The other two stop a background job that uses its terminal, and must stop all
+    // of it.
     for kept in [named::SIGCHLD, named::SIGTTIN, named::SIGTTOU] {
         handled.remove(kept);
     }
@@ -88,8 +92,10 @@ impl SignalInbox {
     }
 
     fn take_waiting(&self) -> Option<Signal> {
-        // A failed write to stderr raises SIGPIPE or SIGXFSZ in the name of this process. That is nothing to the command.
-        let mut waiting = std::iter::from_fn(|| self.signals.read_signal().ok()?).filter(|info| info.ssi_pid != std::process::id());
+        // A failed write to stderr raises SIGPIPE or SIGXFSZ in the name of this process. That is nothing to the
+        // command.
+        let mut waiting =
+            std::iter::from_fn(|| self.signals.read_signal().ok()?).filter(|info| info.ssi_pid != std::process::id());
         waiting.find_map(|info| Signal::from_raw(info.ssi_signo.cast_signed()))
     }
 }
@@ -126,7 +132,8 @@ impl SignalSorter {
         self.unpaired.singles.iter().any(|one| one.signal == signal)
     }
 
-    /// Notes that the signals that have come so far cannot have reached the command, because it has only just been started.
+    /// Notes that the signals that have come so far cannot have reached the command, because it has only just been
+    /// started.
     pub(super) fn note_new_command(&mut self) {
         while let Some(signal) = self.own.take_waiting() {
             self.unpaired.add(signal, false);
@@ -171,7 +178,8 @@ struct Single {
     signal: Signal,
     is_relayed: bool,
     is_before_command: bool,
-    /// The group got the same signal at about the same time, and the kernel would have merged the two. `timeout` signals like this.
+    /// The group got the same signal at about the same time, and the kernel would have merged the two. `timeout`
+    /// signals like this.
     is_echo: bool,
     due: Instant,
 }
@@ -202,8 +210,8 @@ impl Unpaired {
         self.singles.iter().map(|one| one.due).min()
     }
 
-    /// Removes the signal that is due first, and returns it if it must be passed on. A stopped front relays nothing, so the supervisor's own
-    /// signals wait until it continues.
+    /// Removes the signal that is due first, and returns it if it must be passed on. A stopped front relays nothing, so
+    /// the supervisor's own signals wait until it continues.
     fn take_due(&mut self, is_front_stopped: bool) -> Option<Signal> {
         let (index, first) = self.singles.iter_mut().enumerate().min_by_key(|(_, one)| one.due)?;
         if is_front_stopped && !first.is_relayed {
@@ -223,7 +231,10 @@ mod tests {
         let mut unpaired = Unpaired::default();
         assert_eq!((unpaired.pair(Signal::TERM, true), unpaired.pair(Signal::TERM, true)), (None, None));
         assert_eq!(unpaired.pair(Signal::HUP, true), None);
-        assert_eq!(unpaired.pair(Signal::TERM, false), Some(Arrival::Signal { signal: Signal::TERM, reached_group: true }));
+        assert_eq!(
+            unpaired.pair(Signal::TERM, false),
+            Some(Arrival::Signal { signal: Signal::TERM, reached_group: true })
+        );
         assert_eq!([unpaired.take_due(false), unpaired.take_due(false)], [None, Some(Signal::HUP)]);
     }
 }

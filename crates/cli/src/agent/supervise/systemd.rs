@@ -1,7 +1,8 @@
 //! Makes a supervised command look like the unit's main process.
 //!
-//! systemd accepts notifications only from the process that it started, which is the front, and addresses sockets and the watchdog to
-//! that pid. So the front forwards the command's notifications, and each process readdresses the variables to its child.
+//! systemd accepts notifications only from the process that it started, which is the front, and addresses sockets and
+//! the watchdog to that pid. So the front forwards the command's notifications, and each process readdresses the
+//! variables to its child.
 
 use std::{
     convert::Infallible,
@@ -18,7 +19,8 @@ use std::{
 };
 
 use rustix::net::{
-    self, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketAddrUnix, UCred,
+    self, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
+    SocketAddrUnix, UCred,
 };
 use tokio::{io::Interest, net::UnixDatagram};
 
@@ -50,11 +52,18 @@ impl NotifyProxy {
         let name = format!("cinnabar-exec-{:016x}", RandomState::new().hash_one(0_u8));
         let inbox = UnixDatagram::unbound()?;
         net::sockopt::set_socket_passcred(&inbox, true)?;
-        // Some clients, such as Puma, cannot use an abstract address. It is the last resort in a sandbox without a writable directory.
-        let directories =
-            runtime::variable("RUNTIME_DIRECTORY").map(PathBuf::from).into_iter().chain([std::env::temp_dir(), "/dev/shm".into()]);
-        let mut addresses = directories.filter(|path| path.is_absolute()).map(|path| path.join(&name)).chain([format!("@{name}").into()]);
-        let address = addresses.find(|path| parse_address(path.as_ref()).is_ok_and(|address| net::bind(&inbox, &address).is_ok()));
+        // Some clients, such as Puma, cannot use an abstract address. It is the last resort in a sandbox without a
+        // writable directory.
+        let directories = runtime::variable("RUNTIME_DIRECTORY")
+            .map(PathBuf::from)
+            .into_iter()
+            .chain([std::env::temp_dir(), "/dev/shm".into()]);
+        let mut addresses = directories
+            .filter(|path| path.is_absolute())
+            .map(|path| path.join(&name))
+            .chain([format!("@{name}").into()]);
+        let address = addresses
+            .find(|path| parse_address(path.as_ref()).is_ok_and(|address| net::bind(&inbox, &address).is_ok()));
         let address = address.ok_or_else(|| io::Error::other("cannot create a socket for its notifications"))?;
         if address.is_absolute() {
             fs::set_permissions(&address, fs::Permissions::from_mode(0o666))?;
@@ -70,7 +79,9 @@ impl NotifyProxy {
     pub(super) async fn forward(&self, out: Output) -> Infallible {
         loop {
             let received = self.inbox.async_io(Interest::READABLE, || self.receive()).await;
-            if let Err(error) = received.and_then(|message| message.map_or(Ok(()), |(text, files)| self.send(&text, &files))) {
+            if let Err(error) =
+                received.and_then(|message| message.map_or(Ok(()), |(text, files)| self.send(&text, &files)))
+            {
                 out.warn(&format!("cannot forward a notification to systemd: {error}"));
             }
         }
@@ -81,7 +92,9 @@ impl NotifyProxy {
         let mut text = [0; MESSAGE_BYTES_MAX];
         let mut space = [MaybeUninit::uninit(); ANCILLARY_BYTES];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-        let length = net::recvmsg(&self.inbox, &mut [IoSliceMut::new(&mut text)], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?.bytes;
+        let length =
+            net::recvmsg(&self.inbox, &mut [IoSliceMut::new(&mut text)], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?
+                .bytes;
         let mut files = Vec::new();
         let mut is_trusted = false;
         for message in ancillary.drain() {
@@ -119,9 +132,13 @@ impl Drop for NotifyProxy {
 /// Any user can write to the socket. A command that has switched to another user is recognised by its cgroup.
 fn is_from_unit(sender: UCred) -> bool {
     let read_cgroup = |process: &str| fs::read(format!("/proc/{process}/cgroup")).ok();
-    sender.uid == rustix::process::getuid() || read_cgroup(&sender.pid.to_string()).is_some_and(|group| Some(group) == read_cgroup("self"))
+    sender.uid == rustix::process::getuid()
+        || read_cgroup(&sender.pid.to_string()).is_some_and(|group| Some(group) == read_cgroup("self"))
 }
 
 fn parse_address(text: &OsStr) -> io::Result<SocketAddrUnix> {
-    Ok(text.as_bytes().strip_prefix(b"@").map_or_else(|| SocketAddrUnix::new(text), SocketAddrUnix::new_abstract_name)?)
+    Ok(text
+        .as_bytes()
+        .strip_prefix(b"@")
+        .map_or_else(|| SocketAddrUnix::new(text), SocketAddrUnix::new_abstract_name)?)
 }

@@ -1,10 +1,11 @@
 //! A child and all processes that it starts.
 //!
-//! This process is a subreaper: an orphan below it becomes its child, whatever session or group the orphan has made. So the tree is exactly
-//! the descendants that `/proc` shows, and it is empty when there is no child left to wait for.
+//! This process is a subreaper: an orphan below it becomes its child, whatever session or group the orphan has made. So
+//! the tree is exactly the descendants that `/proc` shows, and it is empty when there is no child left to wait for.
 //!
-//! The tree ends from the top, because a server must be able to let its workers finish their jobs. The child gets SIGTERM first. Any other
-//! process gets it when its parent has ended, or after [`PARENTS_GRACE`]. None gets it twice. SIGKILL follows after [`END_TIMEOUT`].
+//! The tree ends from the top, because a server must be able to let its workers finish their jobs. The child gets
+//! SIGTERM first. Any other process gets it when its parent has ended, or after [`PARENTS_GRACE`]. None gets it twice.
+//! SIGKILL follows after [`END_TIMEOUT`].
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -26,7 +27,8 @@ use crate::Output;
 
 /// The tree gets this long to end after the first SIGTERM.
 pub(super) const END_TIMEOUT: Duration = Duration::from_secs(30);
-/// Parents get this long to end their own children. A script with a trap never does: it waits for its program before it runs the trap.
+/// Parents get this long to end their own children. A script with a trap never does: it waits for its program before it
+/// runs the trap.
 const PARENTS_GRACE: Duration = Duration::from_secs(20);
 /// While the tree ends, look for new orphans this often. The kernel does not announce them.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
@@ -80,10 +82,12 @@ impl ProcessTree {
         let _ = process::kill_process(child, signal);
     }
 
-    /// Extends somebody's SIGTERM to the whole tree. The sender decides how long the child may take, so this sets no deadline.
+    /// Extends somebody's SIGTERM to the whole tree. The sender decides how long the child may take, so this sets no
+    /// deadline.
     pub(super) fn spread_termination(&mut self, reached_group: bool) {
         if reached_group {
-            // systemd has signalled the other groups, too. So their processes get a signal from here only if they become orphans.
+            // systemd has signalled the other groups, too. So their processes get a signal from here only if they
+            // become orphans.
             let members = list_descendants().into_iter().map(|one| one.id).filter(|id| is_in_own_group(*id));
             self.run.terminated.extend(members);
         } else {
@@ -99,8 +103,8 @@ impl ProcessTree {
         self.set_deadline();
     }
 
-    /// Waits until a process ends, or it is time to look after those that should end. When the child ends, the others have to end too.
-    /// Returns the child's status once no process is left. This is safe to cancel.
+    /// Waits until a process ends, or it is time to look after those that should end. When the child ends, the others
+    /// have to end too. Returns the child's status once no process is left. This is safe to cancel.
     pub(super) async fn advance(&mut self, may_sweep: bool) -> Option<WaitStatus> {
         let sweep = self.run.next_sweep.filter(|_| may_sweep);
         let is_empty = tokio::select! {
@@ -132,7 +136,8 @@ impl ProcessTree {
         }
     }
 
-    /// Tells new orphans to end, or kills all processes after the deadline. Returns whether all that are left are out of reach.
+    /// Tells new orphans to end, or kills all processes after the deadline. Returns whether all that are left are out
+    /// of reach.
     fn sweep(&mut self) -> bool {
         self.run.next_sweep = Some(Instant::now() + SWEEP_INTERVAL);
         if self.run.deadline.is_none_or(|deadline| Instant::now() < deadline) {
@@ -140,7 +145,10 @@ impl ProcessTree {
             return false;
         }
         if !std::mem::replace(&mut self.run.is_killing, true) {
-            self.out.warn(&format!("the command's processes did not exit within {} s; killing them", END_TIMEOUT.as_secs()));
+            self.out.warn(&format!(
+                "the command's processes did not exit within {} s; killing them",
+                END_TIMEOUT.as_secs()
+            ));
         }
         let living = list_descendants().into_iter().filter(|one| one.state != 'Z' || one.has_threads).map(|one| one.id);
         let killed = living.chain(self.run.child).filter(|id| process::kill_process(*id, Signal::KILL).is_ok()).count();
@@ -193,7 +201,8 @@ fn list_descendants() -> Vec<Process> {
     let Ok(own) = Status::read("self") else { return Vec::new() };
     let depth = own.list_ids().count().saturating_sub(1);
     let mut by_parent: BTreeMap<String, Vec<Process>> = BTreeMap::new();
-    let dirs = fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    let dirs =
+        fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok());
     for dir in dirs.filter(|name| name.starts_with(|first: char| first.is_ascii_digit())) {
         // A process may end at any moment.
         let Ok(status) = Status::read(&dir) else { continue };

@@ -1,4 +1,5 @@
-//! Adds `[[peer]]` and `[[unit]]` rules to this machine's edge. Rules are appended, so the rest of its configuration stays as written.
+//! Adds `[[peer]]` and `[[unit]]` rules to this machine's edge. Rules are appended, so the rest of its configuration
+//! stays as written.
 
 use std::{
     fs,
@@ -42,18 +43,30 @@ impl<'a> LocalEdge<'a> {
             return Ok(None);
         }
         let find_user = |name: &String| {
-            let unknown = || Failure::usage(format!("this machine has no user {name:?}: create it with `useradd --system NAME`"));
+            let unknown =
+                || Failure::usage(format!("this machine has no user {name:?}: create it with `useradd --system NAME`"));
             User::from_name(name).map_err(failed)?.ok_or_else(unknown)
         };
         let users = access.user.iter().map(find_user).collect::<Result<_, _>>()?;
         let consumer = access.app.parse().map_err(misused)?;
         // `init --dir` records its edge in the context.
-        let from_context = || Some(session.context().ok()?.edges.first()?.socket.with_file_name("edge.toml")).filter(|file| file.exists());
+        let from_context = || {
+            Some(session.context().ok()?.edges.first()?.socket.with_file_name("edge.toml")).filter(|file| file.exists())
+        };
         let packaged = Path::new(CONFIG_DIRECTORY).join("edge.toml");
-        let file = access.dir.as_ref().map(|dir| dir.join("edge.toml")).or_else(from_context).unwrap_or_else(|| packaged.clone());
+        let file = access
+            .dir
+            .as_ref()
+            .map(|dir| dir.join("edge.toml"))
+            .or_else(from_context)
+            .unwrap_or_else(|| packaged.clone());
         let is_service = file == packaged;
-        let no_edge =
-            |error| Failure::usage(format!("cannot open {}: {error}. Set up an edge with `cinnabar join`, or pass --dir", file.display()));
+        let no_edge = |error| {
+            Failure::usage(format!(
+                "cannot open {}: {error}. Set up an edge with `cinnabar join`, or pass --dir",
+                file.display()
+            ))
+        };
         let file = file.canonicalize().map_err(no_edge)?;
         runtime::check_writable(&file.with_file_name(""))
             .map_err(|error| Failure::usage(format!("cannot change {}: {error}. Run this as root", file.display())))?;
@@ -65,15 +78,18 @@ impl<'a> LocalEdge<'a> {
         let app = &self.consumer;
         let wanted = self.session.global.account.as_ref();
         let select = |view: &LocalView| -> Vec<AccountId> {
-            let accounts =
-                view.accounts.iter().filter(|(id, name)| wanted.is_none_or(|wanted| wanted == name || *wanted == id.to_string()));
+            let accounts = view
+                .accounts
+                .iter()
+                .filter(|(id, name)| wanted.is_none_or(|wanted| wanted == name || *wanted == id.to_string()));
             accounts.map(|(id, _)| *id).collect()
         };
         match select(&self.poll(app, REPLICATION_TIMEOUT, |view| !select(view).is_empty()).await?)[..] {
             [account] => Ok(account),
-            [] => {
-                Err(Failure::with_kind(ErrorKind::NotFound, format!("this edge does not know {app}: create it with `cinnabar app create`")))
-            }
+            [] => Err(Failure::with_kind(
+                ErrorKind::NotFound,
+                format!("this edge does not know {app}: create it with `cinnabar app create`"),
+            )),
             _ => Err(Failure::usage(format!("several accounts have {app}: choose one with --account"))),
         }
     }
@@ -81,7 +97,9 @@ impl<'a> LocalEdge<'a> {
     pub(super) async fn check_can_allow(&self, account: AccountId) -> Result<(), Failure> {
         let knows = |view: &LocalView| view.accounts.iter().any(|(id, _)| *id == account);
         if !knows(&self.poll(&ConsumerPattern::Any, REPLICATION_TIMEOUT, knows).await?) {
-            return Err(Failure::usage("this machine's edge does not know the context's account: it is behind, or in another cluster"));
+            return Err(Failure::usage(
+                "this machine's edge does not know the context's account: it is behind, or in another cluster",
+            ));
         }
         self.add_rules(account).map(drop)
     }
@@ -108,7 +126,9 @@ impl<'a> LocalEdge<'a> {
         let app = &self.access.app;
         let view = self.poll(&self.consumer, self.session.global.timeout, |view| view.position >= position).await?;
         match view.obstacles.iter().find(|(id, _)| *id == account) {
-            Some((_, why)) => return Err(Failure::failed(format!("{file} has the rules, but this edge cannot serve {app}: {why}"))),
+            Some((_, why)) => {
+                return Err(Failure::failed(format!("{file} has the rules, but this edge cannot serve {app}: {why}")));
+            }
             None if view.position < position => {
                 return Err(Failure::deadline(format!("{app} has not reached this edge yet: see `cinnabar status`")));
             }
@@ -124,14 +144,28 @@ impl<'a> LocalEdge<'a> {
         let consumer = &self.consumer;
         let mut rules = Vec::new();
         known.peer.retain(|rule| rule.account == account && rule.consumers.contains(consumer));
-        for user in self.users.iter().filter(|user| !known.peer.iter().any(|rule| rule.find_uid() == Some(user.uid.as_raw()))) {
-            rules.push(("peer", [("user", value(&user.name)), ("consumers", value(Array::from_iter([consumer.to_string()])))]));
+        for user in
+            self.users.iter().filter(|user| !known.peer.iter().any(|rule| rule.find_uid() == Some(user.uid.as_raw())))
+        {
+            rules.push((
+                "peer",
+                [("user", value(&user.name)), ("consumers", value(Array::from_iter([consumer.to_string()])))],
+            ));
         }
-        for unit in self.access.unit.iter().map(|unit| if unit.contains('.') { unit.clone() } else { format!("{unit}.service") }) {
+        for unit in self
+            .access
+            .unit
+            .iter()
+            .map(|unit| if unit.contains('.') { unit.clone() } else { format!("{unit}.service") })
+        {
             match known.unit.iter().find(|rule| rule.is_for(&unit)) {
                 Some(rule) if rule.account == account && rule.consumer == *consumer => {}
                 Some(rule) => {
-                    return Err(Failure::usage(format!("{unit} already reads as {}: edit {}", rule.consumer, self.file.display())));
+                    return Err(Failure::usage(format!(
+                        "{unit} already reads as {}: edit {}",
+                        rule.consumer,
+                        self.file.display()
+                    )));
                 }
                 None => rules.push(("unit", [("name", value(unit)), ("consumer", value(consumer.to_string()))])),
             }
@@ -141,31 +175,49 @@ impl<'a> LocalEdge<'a> {
         }
         let mut new = text.clone();
         for (section, keys) in rules {
-            new = append_rule(&new, section, keys.into_iter().chain([("account", value(account.to_string()))]).collect())?;
+            new = append_rule(
+                &new,
+                section,
+                keys.into_iter().chain([("account", value(account.to_string()))]).collect(),
+            )?;
         }
         config::parse::<EdgeConfig>(&self.file, &new).map_err(misused)?;
         Ok(Some(if text.contains("\r\n") { new.replace("\r\n", "\n").replace('\n', "\r\n") } else { new }))
     }
 
     fn grant_socket_access(&self) -> Result<(), Failure> {
-        let Some(group) = Group::from_name(SERVICE_USER).map_err(failed)?.filter(|_| self.is_service) else { return Ok(()) };
-        for User { name, .. } in self.users.iter().filter(|user| !user.uid.is_root() && !group.mem.contains(&user.name)) {
+        let Some(group) = Group::from_name(SERVICE_USER).map_err(failed)?.filter(|_| self.is_service) else {
+            return Ok(());
+        };
+        for User { name, .. } in self.users.iter().filter(|user| !user.uid.is_root() && !group.mem.contains(&user.name))
+        {
             // Unlike usermod, this also accepts users from a directory service.
             run_tool("gpasswd", &["--add", name, SERVICE_USER])?;
-            self.session.out.say(&format!("added {name} to the group {SERVICE_USER}: restart its services and log in again to apply this"));
+            self.session.out.say(&format!(
+                "added {name} to the group {SERVICE_USER}: restart its services and log in again to apply this"
+            ));
         }
         Ok(())
     }
 
     async fn reload(&self) -> Result<(), Failure> {
         let before = self.poll(&self.consumer, Duration::ZERO, |_| true).await?.rules_edition;
-        let listener = tokio::net::UnixStream::connect(&self.socket).await.and_then(|stream| stream.peer_cred()).map_err(failed)?.pid();
+        let listener = tokio::net::UnixStream::connect(&self.socket)
+            .await
+            .and_then(|stream| stream.peer_cred())
+            .map_err(failed)?
+            .pid();
         // A socket unit's listener is systemd itself.
         match listener.filter(|pid| *pid > 1).and_then(Pid::from_raw) {
             Some(edge) => rustix::process::kill_process(edge, Signal::HUP).map_err(failed)?,
             None => run_tool("systemctl", &["reload", "cinnabar-edge"])?,
         }
-        if self.poll(&self.consumer, self.session.global.timeout, |view| view.rules_edition != before).await?.rules_edition == before {
+        if self
+            .poll(&self.consumer, self.session.global.timeout, |view| view.rules_edition != before)
+            .await?
+            .rules_edition
+            == before
+        {
             return Err(Failure::failed(format!("the edge did not reload {}: see its log", self.file.display())));
         }
         Ok(())
@@ -184,7 +236,11 @@ impl<'a> LocalEdge<'a> {
         let timeout = self.session.global.timeout;
         let mut has_said = false;
         loop {
-            let response = timeout_at(Instant::now() + timeout, query_node(runtime::http::socket_client(&self.socket, None), &url)).await;
+            let response = timeout_at(
+                Instant::now() + timeout,
+                query_node(runtime::http::socket_client(&self.socket, None), &url),
+            )
+            .await;
             let problem = match response.map_err(failed).flatten() {
                 Ok((true, body)) => match serde_json::from_str::<Option<LocalView>>(&body).map_err(failed)? {
                     Some(view) if is_wanted(&view) || start.elapsed() >= within => return Ok(view),
@@ -205,7 +261,9 @@ impl<'a> LocalEdge<'a> {
                         format!("the edge at {socket} is not ready: {problem}. Is it running?"),
                     ));
                 }
-                Some(_) if !std::mem::replace(&mut has_said, true) => self.session.out.say(&format!("waiting for the edge at {socket}")),
+                Some(_) if !std::mem::replace(&mut has_said, true) => {
+                    self.session.out.say(&format!("waiting for the edge at {socket}"))
+                }
                 _ => {}
             }
             sleep_until(Instant::now() + Duration::from_millis(50)).await;

@@ -28,7 +28,8 @@ pub(super) fn draw(tree: &[Branch<'_>], all: bool) -> Vec<Line> {
         followers.entry(branch.parent).or_default().push(index);
     }
     let roots = followers.remove(&None).unwrap_or_default();
-    let (controls, loose): (Vec<_>, Vec<_>) = roots.into_iter().partition(|root| tree[*root].node.role() == NodeRole::Control);
+    let (controls, loose): (Vec<_>, Vec<_>) =
+        roots.into_iter().partition(|root| tree[*root].node.role() == NodeRole::Control);
     let mut drawing = Drawing { tree, followers, all, lines: Vec::new() };
     for control in controls {
         drawing.lines.push(drawing.describe_one(control));
@@ -105,7 +106,13 @@ impl Drawing<'_> {
         }
         let leads = node.role() == NodeRole::Control && !node.connected_to.is_empty();
         let role = if leads { "control (leader)" } else { role_name(node.role()) };
-        [node.node_name.clone(), role.to_owned(), format_position(node.durable), some_or_dash(node.lag_revisions), state.join("; ")]
+        [
+            node.node_name.clone(),
+            role.to_owned(),
+            format_position(node.durable),
+            some_or_dash(node.lag_revisions),
+            state.join("; "),
+        ]
     }
 
     /// Describes several edges by the one that is furthest behind.
@@ -165,7 +172,8 @@ mod tests {
         nodes.extend((1..=900).map(|n| make_node(100 + n, &format!("edge-{n}"), 4, Some(u64::from(n == 17)))));
         nodes.extend((901..=1000).map(|n| make_node(100 + n, &format!("edge-{n}"), 3, None)));
         let tree = display::tree::arrange(&nodes);
-        let lines: Vec<String> = draw(&tree, false).iter().map(|[node, _, _, _, state]| format!("{node}: {state}")).collect();
+        let lines: Vec<String> =
+            draw(&tree, false).iter().map(|[node, _, _, _, state]| format!("{node}: {state}")).collect();
         let expected = [
             "control-1: serves 902 nodes, 1 behind",
             "└─ relay-1: up to date; serves 901 nodes, 1 behind",

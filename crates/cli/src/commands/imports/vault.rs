@@ -1,6 +1,7 @@
 //! Runs `secret import --from-vault`. It reads and checks everything, and then writes one store at a time.
 //!
-//! Writing an equal value makes no version. So `--update` resumes an import, and verifies a finished one without reading a value back.
+//! Writing an equal value makes no version. So `--update` resumes an import, and verifies a finished one without
+//! reading a value back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +36,12 @@ struct StoreRow {
     changed: Option<usize>,
 }
 
-pub(super) async fn import_mount(session: &Session, client: &Client, arguments: &ImportArgs, directory: &str) -> Result<(), Failure> {
+pub(super) async fn import_mount(
+    session: &Session,
+    client: &Client,
+    arguments: &ImportArgs,
+    directory: &str,
+) -> Result<(), Failure> {
     check_import(arguments, &[])?;
     if !vault_path::is_valid(directory) {
         return Err(Failure::usage("--from-vault takes a mount or a directory, such as secret or secret/shop"));
@@ -43,8 +49,12 @@ pub(super) async fn import_mount(session: &Session, client: &Client, arguments: 
     let vault = Vault::from_environment(session.global.timeout)?;
     let account = session.account()?;
     let account = client.show_account(v1::ShowAccountRequest { account }).await?.id;
-    let allowed = client.list_allowed(v1::ListAllowedRequest { account: account.clone(), ..Default::default() }).await?.operations;
-    if !["stores.create", "secrets.set_values"].iter().all(|needed| allowed.iter().any(|operation| operation == needed)) {
+    let allowed = client
+        .list_allowed(v1::ListAllowedRequest { account: account.clone(), ..Default::default() })
+        .await?
+        .operations;
+    if !["stores.create", "secrets.set_values"].iter().all(|needed| allowed.iter().any(|operation| operation == needed))
+    {
         return Err(Failure::with_kind(
             ErrorKind::Denied,
             "this import needs a token that may create stores and secrets in the whole account",
@@ -62,7 +72,12 @@ pub(super) async fn import_mount(session: &Session, client: &Client, arguments: 
     if arguments.dry_run {
         print_stores(session, &rows)?;
     }
-    check_plans(&client.show_quota(v1::ShowQuotaRequest { account: account.clone() }).await?, arguments, &plans, &rows)?;
+    check_plans(
+        &client.show_quota(v1::ShowQuotaRequest { account: account.clone() }).await?,
+        arguments,
+        &plans,
+        &rows,
+    )?;
 
     let mut last_writes = BTreeMap::new();
     if arguments.dry_run {
@@ -72,7 +87,10 @@ pub(super) async fn import_mount(session: &Session, client: &Client, arguments: 
         for (index, (plan, row)) in plans.into_values().zip(&mut rows).enumerate() {
             session.out.say(&format!("writing store {} of {total}: {}", index + 1, row.store));
             let advise = |failure: Failure| {
-                Failure::with_code(failure.code(), format!("{failure}\n  Run the same command with --update to continue"))
+                Failure::with_code(
+                    failure.code(),
+                    format!("{failure}\n  Run the same command with --update to continue"),
+                )
             };
             let domain = plan.existing.as_ref().map(|store| store.domain.clone());
             let receipt = write_store(session, client, arguments, (&account, plan), row).await.map_err(advise)?;
@@ -119,20 +137,27 @@ fn divide_into_stores(
             continue;
         };
         let segments: Vec<_> = path.split('/').collect();
-        let (store, name) = segments.split_at((mount.path.split('/').count() + usize::from(depth)).min(segments.len() - 1));
+        let (store, name) =
+            segments.split_at((mount.path.split('/').count() + usize::from(depth)).min(segments.len() - 1));
         let [store, name] = [store, name].map(|segments| vault_path::to_name(&segments.join("/")));
         if store.len().max(name.len()) > SecretName::BYTES_MAX {
-            problems.push(format!("{path:?} needs a name of more than {} bytes: shorten it, or change --depth", SecretName::BYTES_MAX));
+            problems.push(format!(
+                "{path:?} needs a name of more than {} bytes: shorten it, or change --depth",
+                SecretName::BYTES_MAX
+            ));
         }
         if value.len() > VALUE_BYTES_MAX {
             problems.push(format!("{path:?} has {} bytes (limit {VALUE_BYTES_MAX}): split it", value.len()));
         }
-        let comment = format!("from Vault: {path}{}", version.map(|version| format!(", version {version}")).unwrap_or_default());
+        let comment =
+            format!("from Vault: {path}{}", version.map(|version| format!(", version {version}")).unwrap_or_default());
         let comment = Some(comment).filter(|comment| Comment::new(comment.as_str()).is_ok());
         plans.entry(store).or_default().entries.push(Entry { name, value, scopes: None, comment, line: 0 });
     }
     if plans.is_empty() {
-        problems.push("Vault has no secrets below this path. Specify a mount or directory, without data/ or metadata/".to_owned());
+        problems.push(
+            "Vault has no secrets below this path. Specify a mount or directory, without data/ or metadata/".to_owned(),
+        );
     }
     reject_problems(ErrorKind::InvalidArgument, &problems).map(|()| plans)
 }
@@ -145,25 +170,27 @@ async fn compare_with_cluster(
     plans: &mut BTreeMap<String, StorePlan>,
 ) -> Result<(), Failure> {
     let join = |store: &str, name: &str| format!("{}/{}", vault_path::from_name(store), vault_path::from_name(name));
-    let planned: BTreeMap<_, _> =
-        plans.iter().flat_map(|(store, plan)| plan.entries.iter().map(|entry| (join(store, &entry.name), store.clone()))).collect();
+    let planned: BTreeMap<_, _> = plans
+        .iter()
+        .flat_map(|(store, plan)| plan.entries.iter().map(|entry| (join(store, &entry.name), store.clone())))
+        .collect();
     let mut problems = BTreeSet::new();
     for store in fetch::stores(client, account).await? {
         let path = vault_path::from_name(&store.name);
         if strip_directory(&path, directory).or(strip_directory(directory, &path)).is_none() {
             continue;
         }
-        let secrets = fetch::secrets(client, &v1::StoreRef { account: account.to_owned(), store: store.id.clone() }).await?;
+        let secrets =
+            fetch::secrets(client, &v1::StoreRef { account: account.to_owned(), store: store.id.clone() }).await?;
         for v1::Secret { name, plain, .. } in &secrets {
             let path = join(&store.name, name);
             let store = &store.name;
             match planned.get(&path) {
-                Some(other) if other != store => {
-                    problems.extend([format!("the store {store} has some of these paths: use the same --depth as before, or delete it")])
-                }
-                Some(_) if *plain => {
-                    problems.extend([format!("{store}/{name} is a plain variable, and would reveal the secret: delete it")])
-                }
+                Some(other) if other != store => problems.extend([format!(
+                    "the store {store} has some of these paths: use the same --depth as before, or delete it"
+                )]),
+                Some(_) if *plain => problems
+                    .extend([format!("{store}/{name} is a plain variable, and would reveal the secret: delete it")]),
                 None if strip_directory(&path, directory).is_some_and(|rest| !rest.is_empty()) => {
                     session.out.warn(&format!("kept {store}/{name}, which is not in Vault"))
                 }
@@ -171,7 +198,8 @@ async fn compare_with_cluster(
             }
         }
         if let Some(plan) = plans.get_mut(&store.name) {
-            (plan.existing, plan.present) = (Some(store), secrets.into_iter().map(|secret| (secret.name.clone(), secret)).collect());
+            (plan.existing, plan.present) =
+                (Some(store), secrets.into_iter().map(|secret| (secret.name.clone(), secret)).collect());
         }
     }
     reject_problems(ErrorKind::Precondition, &Vec::from_iter(problems))
@@ -181,34 +209,55 @@ async fn compare_with_cluster(
 fn warn_of_extra_steps(session: &Session, arguments: &ImportArgs, plans: &BTreeMap<String, StorePlan>) {
     let mut bindings = BTreeMap::new();
     for (store, plan) in plans {
-        for Entry { name, .. } in plan.entries.iter().filter(|entry| plans.contains_key(&format!("{store}--{}", entry.name))) {
-            session.out.warn(&format!("the secret {store}/{name} is not in the store {store}--{name}, so bind it too: `cinnabar bind KIND/NAME {}={store}/{name}`", types::name_store_binding(name)));
+        for Entry { name, .. } in
+            plan.entries.iter().filter(|entry| plans.contains_key(&format!("{store}--{}", entry.name)))
+        {
+            session.out.warn(&format!(
+                "the secret {store}/{name} is not in the store {store}--{name}, so bind it too: `cinnabar bind \
+                 KIND/NAME {}={store}/{name}`",
+                types::name_store_binding(name)
+            ));
         }
         if let Some(other) = bindings.insert(types::name_store_binding(store), store) {
             session.out.warn(&format!("to bind both {other} and {store} to one consumer, add `--as NAME`"));
         }
         if plan.list_existing().any(|secret| arguments.scopes.iter().any(|scope| !secret.scopes.contains(scope))) {
-            session.out.warn(&format!("existing secrets in {store} keep their scopes: see `cinnabar store edit --help`"));
+            session
+                .out
+                .warn(&format!("existing secrets in {store} keep their scopes: see `cinnabar store edit --help`"));
         }
-        let missing = plan.existing.iter().flat_map(|store| &store.scopes).find(|scope| !arguments.scopes.contains(scope));
+        let missing =
+            plan.existing.iter().flat_map(|store| &store.scopes).find(|scope| !arguments.scopes.contains(scope));
         let has_new = plan.list_existing().count() < plan.entries.len();
         if let Some(scope) = missing.filter(|_| has_new && !plan.present.is_empty() && arguments.scopes != ["store"]) {
-            session.out.warn(&format!("new secrets in {store} lack its scope {scope}. To inherit the store's scopes, use `--scope store`"));
+            session.out.warn(&format!(
+                "new secrets in {store} lack its scope {scope}. To inherit the store's scopes, use `--scope store`"
+            ));
         }
     }
 }
 
-fn check_plans(quota: &v1::Quota, arguments: &ImportArgs, plans: &BTreeMap<String, StorePlan>, rows: &[StoreRow]) -> Result<(), Failure> {
+fn check_plans(
+    quota: &v1::Quota,
+    arguments: &ImportArgs,
+    plans: &BTreeMap<String, StorePlan>,
+    rows: &[StoreRow],
+) -> Result<(), Failure> {
     let existing: Vec<_> = plans.values().filter_map(|plan| plan.existing.as_ref()).collect();
     if let Some(store) = existing.first().filter(|_| !arguments.update) {
-        let problem =
-            format!("the store {} exists, and may be bound already. Use --update to write into it, or to resume an import", store.name);
+        let problem = format!(
+            "the store {} exists, and may be bound already. Use --update to write into it, or to resume an import",
+            store.name
+        );
         return reject_problems(ErrorKind::AlreadyExists, &[problem]);
     }
-    if let Some(secret) =
-        plans.values().flat_map(StorePlan::list_existing).find(|secret| secret.staged_version != 0 && !arguments.staging.now)
+    if let Some(secret) = plans
+        .values()
+        .flat_map(StorePlan::list_existing)
+        .find(|secret| secret.staged_version != 0 && !arguments.staging.now)
     {
-        let problem = format!("{}/{} is being rolled out. Wait for that, or end it with --now", secret.store_name, secret.name);
+        let problem =
+            format!("{}/{} is being rolled out. Wait for that, or end it with --now", secret.store_name, secret.name);
         return reject_problems(ErrorKind::Precondition, &[problem]);
     }
     let longest = plans.values().flat_map(|plan| &plan.entries).map(|entry| entry.value.len()).max().unwrap_or(0);
@@ -218,13 +267,18 @@ fn check_plans(quota: &v1::Quota, arguments: &ImportArgs, plans: &BTreeMap<Strin
         ("value-bytes", 0, longest, quota.value_bytes_max),
     ];
     let exceeded = needs.into_iter().filter(|&(_, used, added, limit)| added > 0 && used + added as u64 > limit);
-    let options: Vec<_> = exceeded.map(|(option, used, added, _)| format!("--{option} {}", used + added as u64)).collect();
+    let options: Vec<_> =
+        exceeded.map(|(option, used, added, _)| format!("--{option} {}", used + added as u64)).collect();
     let problem = format!("the account's quota is too small. Raise it with `cinnabar quota set {}`", options.join(" "));
     if options.is_empty() { Ok(()) } else { reject_problems(ErrorKind::QuotaExceeded, &[problem]) }
 }
 
 fn reject_problems(kind: ErrorKind, problems: &[String]) -> Result<(), Failure> {
-    if problems.is_empty() { Ok(()) } else { Err(Failure::with_kind(kind, format!("nothing was written:\n  {}", problems.join("\n  ")))) }
+    if problems.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::with_kind(kind, format!("nothing was written:\n  {}", problems.join("\n  "))))
+    }
 }
 
 async fn write_store(
@@ -235,20 +289,31 @@ async fn write_store(
     row: &mut StoreRow,
 ) -> Result<Option<v1::Receipt>, Failure> {
     let (store, inherits) = prepare_store(client, account, &row.store, &plan, &arguments.scopes).await?;
-    let (known, new): (Vec<_>, Vec<_>) = plan.entries.into_iter().partition(|entry| plan.present.contains_key(&entry.name));
+    let (known, new): (Vec<_>, Vec<_>) =
+        plan.entries.into_iter().partition(|entry| plan.present.contains_key(&entry.name));
     let scopes = if inherits { Vec::new() } else { arguments.scopes.clone() };
-    let new = new.into_iter().map(|entry| v1::NewSecret { scopes: scopes.clone(), ..new_secret(entry, arguments) }).collect();
-    let mut calls = write::split_into_calls(&store, new, known.iter().map(|entry| new_value(entry, &plan.present[&entry.name])).collect());
+    let new =
+        new.into_iter().map(|entry| v1::NewSecret { scopes: scopes.clone(), ..new_secret(entry, arguments) }).collect();
+    let mut calls = write::split_into_calls(
+        &store,
+        new,
+        known.iter().map(|entry| new_value(entry, &plan.present[&entry.name])).collect(),
+    );
     write::add_plan(&mut calls, &arguments.staging)?;
     write::warn_if_split(session, &calls);
 
-    let is_changed =
-        |secret: &&v1::Secret| plan.present.get(&secret.name).is_some_and(|old| old.version_to_replace() != secret.version_to_replace());
+    let is_changed = |secret: &&v1::Secret| {
+        plan.present.get(&secret.name).is_some_and(|old| old.version_to_replace() != secret.version_to_replace())
+    };
     let mut receipt = None;
     for mut call in calls {
         call.plan.take_if(|_| call.values.is_empty());
         let reply = client.set_values(call).await?;
-        reply.secrets.iter().filter(is_changed).for_each(|secret| session.out.say(&format!("  changed {}", secret.name)));
+        reply
+            .secrets
+            .iter()
+            .filter(is_changed)
+            .for_each(|secret| session.out.say(&format!("  changed {}", secret.name)));
         *row.changed.get_or_insert(0) += reply.secrets.iter().filter(is_changed).count();
         if let Some(started) = reply.rollout.zip(reply.secrets.iter().max_by_key(|secret| secret.staged_version)) {
             rollouts::attend(session, client, started, arguments.wait).await?;
@@ -258,7 +323,8 @@ async fn write_store(
     Ok(receipt)
 }
 
-/// Creates the store if needed, and gives it the scopes if it is empty. Also returns whether new secrets can inherit them.
+/// Creates the store if needed, and gives it the scopes if it is empty. Also returns whether new secrets can inherit
+/// them.
 async fn prepare_store(
     client: &Client,
     account: &str,
@@ -274,24 +340,42 @@ async fn prepare_store(
     let store = v1::StoreRef { account: account.to_owned(), store: found.id };
     let has_scopes = BTreeSet::from_iter(&found.scopes) == BTreeSet::from_iter(scopes) || scopes == ["store"];
     if !has_scopes && plan.present.is_empty() {
-        client.edit_store(v1::EditStoreRequest { store: Some(store.clone()), scopes: scopes.to_vec(), ..Default::default() }).await?;
+        client
+            .edit_store(v1::EditStoreRequest {
+                store: Some(store.clone()),
+                scopes: scopes.to_vec(),
+                ..Default::default()
+            })
+            .await?;
     }
     Ok((store, has_scopes || plan.present.is_empty()))
 }
 
 fn print_stores(session: &Session, rows: &[StoreRow]) -> Result<(), Failure> {
     session.out.rows(&["store", "path", "new", "existing", "changed"], rows, |row| {
-        vec![row.store.clone(), row.path.clone(), row.new.to_string(), row.existing.to_string(), some_or_dash(row.changed)]
+        vec![
+            row.store.clone(),
+            row.path.clone(),
+            row.new.to_string(),
+            row.existing.to_string(),
+            some_or_dash(row.changed),
+        ]
     })
 }
 
 fn suggest_next_steps(session: &Session, mount: &Mount, rows: &[StoreRow]) {
     if !mount.is_versioned || mount.path.contains('/') {
         let version = 1 + u8::from(mount.is_versioned);
-        session.out.warn(&format!("each edge needs `kv{version}_mounts = [{:?}]` under [vault] in its configuration", mount.path));
+        session.out.warn(&format!(
+            "each edge needs `kv{version}_mounts = [{:?}]` under [vault] in its configuration",
+            mount.path
+        ));
     }
     if mount.is_versioned {
-        session.out.say("versions restart at 1, so remove pinned versions from clients. Older versions and custom_metadata are not copied");
+        session.out.say(
+            "versions restart at 1, so remove pinned versions from clients. Older versions and custom_metadata \
+             are not copied",
+        );
     }
     if let Some(row) = rows.iter().rfind(|row| row.existing == 0) {
         session.out.say(&format!("to let a consumer read a store: `cinnabar bind KIND/NAME --store {}`", row.store));

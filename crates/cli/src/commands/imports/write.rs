@@ -1,7 +1,7 @@
 //! Sends the secrets of an import to the cluster, as one change where that is possible.
 //!
-//! It is not possible if the file is larger than a change set, or if the cluster is too old. Services may then see old and new values side
-//! by side, so both cases print a warning, even with `--quiet`.
+//! It is not possible if the file is larger than a change set, or if the cluster is too old. Services may then see old
+//! and new values side by side, so both cases print a warning, even with `--quiet`.
 
 use client::{Client, ClientError};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -10,12 +10,17 @@ use wire::{ErrorKind, v1};
 use super::{Action, ImportRow, Session, make_row, print_rows};
 use crate::{Failure, StagingArgs, commands::rollouts};
 
-/// One call writes at most so many secrets, with so many bytes in their values. Their records then fit into one change set.
+/// One call writes at most so many secrets, with so many bytes in their values. Their records then fit into one change
+/// set.
 const CALL_SECRETS_MAX: usize = 1000;
 const CALL_BYTES_MAX: usize = 4 << 20;
 
 /// Divides secrets among as few calls as their order allows. The new secrets come first.
-pub(super) fn split_into_calls(store: &v1::StoreRef, fresh: Vec<v1::NewSecret>, values: Vec<v1::NewValue>) -> Vec<v1::SetValuesRequest> {
+pub(super) fn split_into_calls(
+    store: &v1::StoreRef,
+    fresh: Vec<v1::NewSecret>,
+    values: Vec<v1::NewValue>,
+) -> Vec<v1::SetValuesRequest> {
     let empty = || v1::SetValuesRequest { store: Some(store.clone()), ..Default::default() };
     let mut calls = Vec::new();
     let mut call = empty();
@@ -43,7 +48,9 @@ pub(super) fn split_into_calls(store: &v1::StoreRef, fresh: Vec<v1::NewSecret>, 
 pub(super) fn add_plan(calls: &mut [v1::SetValuesRequest], staging: &StagingArgs) -> Result<(), Failure> {
     let plan = rollouts::choose_plan(staging);
     if calls.len() > 1 && rollouts::has_stages(plan.as_ref()) {
-        return Err(Failure::usage("the file is too large for one rollout, so nothing was written: import a smaller one"));
+        return Err(Failure::usage(
+            "the file is too large for one rollout, so nothing was written: import a smaller one",
+        ));
     }
     calls.iter_mut().for_each(|call| call.plan.clone_from(&plan));
     Ok(())
@@ -56,16 +63,18 @@ fn count_secrets(call: &v1::SetValuesRequest) -> usize {
 pub(super) fn warn_if_split(session: &Session, calls: &[v1::SetValuesRequest]) {
     if calls.len() > 1 {
         session.out.warn(&format!(
-            "warning: this import is split into {} changes, each limited to {CALL_SECRETS_MAX} secrets and {} MiB of values. Services may \
-             see a partial import. Use a smaller file for secrets that must change atomically",
+            "warning: this import is split into {} changes, each limited to {CALL_SECRETS_MAX} secrets and {} MiB \
+             of values. Services may see a partial import. Use a smaller file for secrets that must change \
+             atomically",
             calls.len(),
             CALL_BYTES_MAX >> 20
         ));
     }
 }
 
-/// Sends the calls in order, prints what was written, and returns the receipt of the last change. With `wait`, it follows the
-/// rollouts that they start. If the last change starts one, there is no receipt: its plan decides which edges must have the values.
+/// Sends the calls in order, prints what was written, and returns the receipt of the last change. With `wait`, it
+/// follows the rollouts that they start. If the last change starts one, there is no receipt: its plan decides which
+/// edges must have the values.
 pub(super) async fn send_calls(
     session: &Session,
     client: &Client,
@@ -146,7 +155,9 @@ impl Writer<'_> {
             };
             match written {
                 Ok(reply) => {
-                    self.started.extend(reply.rollout.zip(reply.secrets.iter().max_by_key(|secret| secret.staged_version).cloned()));
+                    self.started.extend(
+                        reply.rollout.zip(reply.secrets.iter().max_by_key(|secret| secret.staged_version).cloned()),
+                    );
                     self.note_written(reply.created, Action::Create, None);
                     self.note_written(reply.secrets, Action::Set, reply.receipt);
                     self.receipt.take_if(|_| reply.rollout.is_some());
@@ -169,8 +180,8 @@ impl Writer<'_> {
     fn begin_one_by_one(&mut self) {
         self.bar.finish_and_clear();
         self.session.out.warn(
-            "warning: the values are updated one by one, so services may see a mix of old and new values. Atomic updates require feature \
-             level 8: see `cinnabar cluster level`",
+            "warning: the values are updated one by one, so services may see a mix of old and new values. Atomic \
+             updates require feature level 8: see `cinnabar cluster level`",
         );
         self.is_one_by_one = true;
         self.show_progress();
@@ -189,7 +200,16 @@ impl Writer<'_> {
             let secret = Some(v1::SecretRef { account: account.clone(), store: store.clone(), secret });
             let stage = rollouts::choose_stage(plan.as_ref());
             let plan = plan.clone();
-            let request = v1::SetValueRequest { secret, value, expect_version, comment, scopes, stage, plan, ..Default::default() };
+            let request = v1::SetValueRequest {
+                secret,
+                value,
+                expect_version,
+                comment,
+                scopes,
+                stage,
+                plan,
+                ..Default::default()
+            };
             let reply = self.client.set_value(request).await?;
             self.started.extend(reply.rollout.zip(reply.secret.clone()));
             self.note_written(vec![reply.secret.unwrap_or_default()], Action::Set, reply.receipt);

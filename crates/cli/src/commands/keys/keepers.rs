@@ -105,7 +105,13 @@ impl KeepersReport {
     pub(super) fn print_nodes(&self, out: Output) -> Result<(), Failure> {
         out.rows(&["node", "role", "keepers", "locked", "state"], &self.nodes, |row| {
             let keepers = row.keepers.as_ref().and_then(|keepers| non_empty(keepers.join(", ")));
-            vec![row.node.clone(), row.role.to_owned(), some_or_dash(keepers), some_or_dash(row.locked.as_ref()), row.describe_state()]
+            vec![
+                row.node.clone(),
+                row.role.to_owned(),
+                some_or_dash(keepers),
+                some_or_dash(row.locked.as_ref()),
+                row.describe_state(),
+            ]
         })?;
         match (self.total as usize).saturating_sub(self.nodes.len()) {
             0 => Ok(()),
@@ -124,21 +130,25 @@ impl KeepersReport {
         if self.clear > 0 {
             let names = self.name_nodes(self.clear, |row| row.is_clear().then(|| row.node.clone()));
             lines.push(format!(
-                "Keys are stored in plaintext on {names}. Add a [[keeper]] (auto-unseal) so that a stolen disk does not expose secrets."
+                "Keys are stored in plaintext on {names}. Add a [[keeper]] (auto-unseal) so that a stolen disk \
+                 does not expose secrets."
             ));
         }
         if self.unreported > 0 {
-            let why = |row: &NodeRow| format!("{} ({})", row.node, if row.connected { "older version" } else { "down" });
+            let why =
+                |row: &NodeRow| format!("{} ({})", row.node, if row.connected { "older version" } else { "down" });
             let names = self.name_nodes(self.unreported, |row| row.keepers.is_none().then(|| why(row)));
             lines.push(format!("Keeper status is unknown for {names}: no report received."));
         }
         let failing = self.nodes.iter().filter_map(|row| Some((&row.node, escape_invisible(row.problem.as_ref()?))));
-        lines.extend(failing.take(NAMED_MAX).map(|(node, problem)| format!("A keeper is failing on {node}: {problem}")));
+        lines
+            .extend(failing.take(NAMED_MAX).map(|(node, problem)| format!("A keeper is failing on {node}: {problem}")));
         if self.failing as usize > NAMED_MAX {
             lines.push(format!("Keepers are failing on {} nodes in total.", self.failing));
         }
         if self.lagging > 0 {
-            let names = self.name_nodes(self.lagging, |row| row.lags.then(|| format!("{} ({})", row.node, row.explain_lag())));
+            let names =
+                self.name_nodes(self.lagging, |row| row.lags.then(|| format!("{} ({})", row.node, row.explain_lag())));
             lines.push(format!("Root key rotation is waiting for {names}. Keep the old root key."));
         }
         lines.extend(self.list_replacements());
@@ -147,20 +157,26 @@ impl KeepersReport {
 
     pub(super) fn list_replacements(&self) -> Vec<String> {
         let describe = |(step, text): (&str, &str)| {
-            let names: Vec<_> = self.nodes.iter().filter(|row| row.replacement == Some(step)).map(|row| row.node.clone()).collect();
+            let names: Vec<_> =
+                self.nodes.iter().filter(|row| row.replacement == Some(step)).map(|row| row.node.clone()).collect();
             (!names.is_empty()).then(|| format!("Key rotation for {} {text}.", join_first(&names, NAMED_MAX)))
         };
         let steps = [
             ("node_keys", "is pending. It starts when the node is running and the feature level is 9"),
             ("keks", "is waiting for the KEK rotation"),
-            ("ca", "needs a new CA: run `cinnabar cluster ca rotate`, update external clients, and run `cinnabar cluster ca finish`"),
+            (
+                "ca",
+                "needs a new CA: run `cinnabar cluster ca rotate`, update external clients, and run `cinnabar \
+                 cluster ca finish`",
+            ),
         ];
         steps.into_iter().filter_map(describe).collect()
     }
 
     /// Names the keepers that nodes use. An old root may go only if it is not among them.
     pub(super) fn describe_in_use(&self) -> String {
-        let describe = |(name, nodes): (&String, &u32)| format!("{} on {nodes} of {} nodes", escape_invisible(name), self.total);
+        let describe =
+            |(name, nodes): (&String, &u32)| format!("{} on {nodes} of {} nodes", escape_invisible(name), self.total);
         let keepers: Vec<_> = self.in_use.iter().map(describe).collect();
         if keepers.is_empty() { "none".to_owned() } else { join_first(&keepers, NAMED_MAX) }
     }

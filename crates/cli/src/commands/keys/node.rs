@@ -18,19 +18,31 @@ pub(super) async fn rotate(session: &Session, nodes: Vec<String>, no_wait: bool)
     let client = session.control()?;
     let mut ids = BTreeSet::new();
     for node in nodes {
-        ids.insert(client.rotate_node_keys(v1::RotateNodeKeysRequest { node: node.clone(), ..Default::default() }).await?.node_id);
+        ids.insert(
+            client
+                .rotate_node_keys(v1::RotateNodeKeysRequest { node: node.clone(), ..Default::default() })
+                .await?
+                .node_id,
+        );
         out.say(&format!("requested new keys for {node}"));
     }
     let ask = async || {
-        let overview = client.key_status(v1::KeyStatusRequest { all_nodes: true, newest: true }).await?.keepers.unwrap_or_default();
-        let is_done = |node: &&v1::NodeKeepers| matches!(node.replacement(), KeyReplacement::Unspecified | KeyReplacement::Authority);
+        let overview = client
+            .key_status(v1::KeyStatusRequest { all_nodes: true, newest: true })
+            .await?
+            .keepers
+            .unwrap_or_default();
+        let is_done = |node: &&v1::NodeKeepers| {
+            matches!(node.replacement(), KeyReplacement::Unspecified | KeyReplacement::Authority)
+        };
         // The list of a very large fleet is cut, but the count is complete.
         let done = if overview.replacing == 0 {
             ids.len()
         } else {
             overview.nodes.iter().filter(|node| ids.contains(&node.node_id)).filter(is_done).count()
         };
-        let progress = Progress { done: done as u64, total: ids.len() as u64, is_finished: no_wait || done == ids.len() };
+        let progress =
+            Progress { done: done as u64, total: ids.len() as u64, is_finished: no_wait || done == ids.len() };
         Ok((progress, KeepersReport::from(overview)))
     };
     let (Progress { done, total, is_finished }, keepers) =

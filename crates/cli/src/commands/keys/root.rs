@@ -36,7 +36,9 @@ impl RootReport {
     pub(super) fn list_fields(&self, keepers: &KeepersReport) -> Vec<(&'static str, String)> {
         let rotation = match (&self.rotation, keepers.lagging) {
             (None, _) => "none yet".to_owned(),
-            (Some(began), 0) if keepers.failing > 0 => format!("started {began}, but a keeper is failing: keep all root keys"),
+            (Some(began), 0) if keepers.failing > 0 => {
+                format!("started {began}, but a keeper is failing: keep all root keys")
+            }
             (Some(began), 0) => format!("started {began}, complete: unused root keys can be deleted"),
             (Some(began), lagging) => {
                 format!("started {began}, done on {} of {} nodes", keepers.total.saturating_sub(lagging), keepers.total)
@@ -45,7 +47,9 @@ impl RootReport {
         let holders = keepers.list_root_key_holders().join(", ");
         let root_key = match (&self.root_key_retired, self.root_key_blockers.join(", and ")) {
             (Some(_), _) if holders.is_empty() => "not used".to_owned(),
-            (Some(_), _) => format!("no longer used: destroy it on {holders}, where it can still decrypt older log entries"),
+            (Some(_), _) => {
+                format!("no longer used: destroy it on {holders}, where it can still decrypt older log entries")
+            }
             (None, _) if self.root_key_epochs == 0 => "not used".to_owned(),
             (None, blockers) if blockers.is_empty() => "in use; the leader is about to retire it".to_owned(),
             (None, blockers) => format!("in use, because {blockers}"),
@@ -72,12 +76,21 @@ pub(super) async fn rotate(session: &Session, arguments: RotateRoot) -> Result<(
         client.rotate_root(v1::RotateRootRequest::default()).await?.rotation_ms
     };
     if began_ms == 0 {
-        return Err(Failure::with_kind(ErrorKind::Precondition, "no root key rotation to resume: omit --resume to start one"));
+        return Err(Failure::with_kind(
+            ErrorKind::Precondition,
+            "no root key rotation to resume: omit --resume to start one",
+        ));
     }
     let rotation = format_time(began_ms);
     if arguments.no_wait {
-        out.say("rotation started. Keep the old root key until `cinnabar key status` reports that the rotation is complete");
-        return if out.is_json() { out.json(&RotationReport { rotation, complete: false, keepers: None }) } else { Ok(()) };
+        out.say(
+            "rotation started. Keep the old root key until `cinnabar key status` reports that the rotation is complete",
+        );
+        return if out.is_json() {
+            out.json(&RotationReport { rotation, complete: false, keepers: None })
+        } else {
+            Ok(())
+        };
     }
     let ask = async || {
         let reply = client.key_status(v1::KeyStatusRequest::default()).await?;
@@ -85,26 +98,34 @@ pub(super) async fn rotate(session: &Session, arguments: RotateRoot) -> Result<(
         // The node that answers may not have applied the command yet. It would then count the rotation before.
         let is_known = reply.root.is_some_and(|root| root.rotation_ms >= began_ms);
         let done = if is_known { keepers.total.saturating_sub(keepers.lagging) } else { 0 };
-        Ok((Progress { done: done.into(), total: keepers.total.into(), is_finished: is_known && keepers.lagging == 0 }, keepers))
+        Ok((
+            Progress { done: done.into(), total: keepers.total.into(), is_finished: is_known && keepers.lagging == 0 },
+            keepers,
+        ))
     };
-    let (Progress { done, total, is_finished }, keepers) = follow_job(out, "nodes done", Some(session.global.timeout), ask).await?;
+    let (Progress { done, total, is_finished }, keepers) =
+        follow_job(out, "nodes done", Some(session.global.timeout), ask).await?;
     keepers.list_trouble().iter().for_each(|line| out.warn(line));
     // The name of a failing keeper is that in the configuration. Its slot may have been made by another key.
     let complete = is_finished && keepers.failing == 0;
     if out.is_json() {
         out.json(&RotationReport { rotation, complete, keepers: Some(keepers) })?;
     } else if complete {
-        out.line(&format!("all nodes are done. These keepers are in use and must be kept: {}", keepers.describe_in_use()))?;
+        out.line(&format!(
+            "all nodes are done. These keepers are in use and must be kept: {}",
+            keepers.describe_in_use()
+        ))?;
         out.line("you can now delete all other root keys, and older versions of these keepers' keys")?;
     }
     if !is_finished {
         return Err(Failure::deadline(format!(
-            "timed out with {done} of {total} nodes done. The rotation continues: wait for it with `cinnabar key rotate root --resume`"
+            "timed out with {done} of {total} nodes done. The rotation continues: wait for it with `cinnabar key \
+             rotate root --resume`"
         )));
     }
     if !complete {
-        let message =
-            "a keeper is failing, so its node may need a root key that is not listed. Keep all root keys, fix the keeper, and rotate again";
+        let message = "a keeper is failing, so its node may need a root key that is not listed. Keep all root keys, fix the \
+             keeper, and rotate again";
         return Err(Failure::with_kind(ErrorKind::Precondition, message));
     }
     Ok(())

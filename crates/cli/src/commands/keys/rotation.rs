@@ -107,8 +107,17 @@ impl RotationReport {
 impl ResealRow {
     fn describe(&self) -> String {
         let Self { began, secrets, secrets_done, values_resealed, values_unreadable, .. } = self;
-        let store = self.store_name.as_ref().or(self.store_id.as_ref()).map(|store| format!("store {store}: ")).unwrap_or_default();
-        let unreadable = if *values_unreadable > 0 { format!(", {values_unreadable} could not be decrypted") } else { String::new() };
+        let store = self
+            .store_name
+            .as_ref()
+            .or(self.store_id.as_ref())
+            .map(|store| format!("store {store}: "))
+            .unwrap_or_default();
+        let unreadable = if *values_unreadable > 0 {
+            format!(", {values_unreadable} could not be decrypted")
+        } else {
+            String::new()
+        };
         match &self.ended {
             Some(ended) => format!("{store}finished at {ended}; values re-encrypted: {values_resealed}{unreadable}"),
             None => format!("{store}in progress since {began}: {secrets_done} of {secrets} secrets done{unreadable}"),
@@ -164,8 +173,8 @@ async fn follow_reseal(session: &Session, store_id: Option<&str>) -> Result<Rota
         0 => Ok(report),
         count => {
             let message = format!(
-                "{count} values could not be decrypted and keep their old data keys. Find the affected secrets in the leader's log, set \
-                 them again, destroy the corrupt versions, and run `cinnabar key reseal`"
+                "{count} values could not be decrypted and keep their old data keys. Find the affected secrets in \
+                 the leader's log, set them again, destroy the corrupt versions, and run `cinnabar key reseal`"
             );
             Err(Failure::with_kind(ErrorKind::Internal, message))
         }
@@ -173,21 +182,30 @@ async fn follow_reseal(session: &Session, store_id: Option<&str>) -> Result<Rota
 }
 
 /// Follows a job for as long as it moves. Its size has no limit, so --timeout only limits how long it may stand still.
-async fn follow(session: &Session, what: &str, judge: impl Fn(&RotationReport) -> Progress) -> Result<RotationReport, Failure> {
+async fn follow(
+    session: &Session,
+    what: &str,
+    judge: impl Fn(&RotationReport) -> Progress,
+) -> Result<RotationReport, Failure> {
     let patience = session.global.timeout.max(TIMEOUT_MIN);
     let mut moved = (Instant::now(), Vec::new());
     let ask = async || {
         let (epochs, report) = read_status(session).await?;
         let progress = judge(&report);
         // The jobs share the leader, so each one's progress counts.
-        let marks: Vec<_> =
-            report.reseals.iter().map(|job| job.secrets_done + job.values_resealed).chain([progress.done, epochs]).collect();
+        let marks: Vec<_> = report
+            .reseals
+            .iter()
+            .map(|job| job.secrets_done + job.values_resealed)
+            .chain([progress.done, epochs])
+            .collect();
         if marks != moved.1 {
             moved = (Instant::now(), marks);
         } else if !progress.is_finished && moved.0.elapsed() >= patience {
             let waited = format_duration(to_millis(patience));
             let message = format!(
-                "the job has made no progress for {waited}; check the leader's log. It is still running: see `cinnabar key status`"
+                "the job has made no progress for {waited}; check the leader's log. It is still running: see \
+                 `cinnabar key status`"
             );
             return Err(Failure::deadline(message));
         }
@@ -199,7 +217,8 @@ async fn follow(session: &Session, what: &str, judge: impl Fn(&RotationReport) -
 /// Reads the newest status. The number grows with each epoch that becomes active.
 async fn read_status(session: &Session) -> Result<(u64, RotationReport), Failure> {
     let reply = session.control()?.key_status(v1::KeyStatusRequest { newest: true, ..Default::default() }).await?;
-    let active = reply.domains.iter().flat_map(|domain| &domain.epochs).filter(|epoch| epoch.state() == v1::EpochState::Active);
+    let active =
+        reply.domains.iter().flat_map(|domain| &domain.epochs).filter(|epoch| epoch.state() == v1::EpochState::Active);
     Ok((active.map(|epoch| u64::from(epoch.epoch)).sum(), reply.rotation.unwrap_or_default().into()))
 }
 

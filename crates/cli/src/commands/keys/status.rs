@@ -74,9 +74,17 @@ pub(super) async fn run(session: &Session, all_nodes: bool) -> Result<(), Failur
 }
 
 fn print_epochs(out: Output, domains: &[DomainRow]) -> Result<(), Failure> {
-    let rows: Vec<_> = domains.iter().flat_map(|domain| domain.epochs.iter().map(|epoch| (&domain.name, epoch))).collect();
+    let rows: Vec<_> =
+        domains.iter().flat_map(|domain| domain.epochs.iter().map(|epoch| (&domain.name, epoch))).collect();
     out.rows(&["domain", "kek epoch", "state", "age", "data keys", "nodes"], &rows, |(domain, row)| {
         let age = roughly(Duration::from_millis(row.age_ms));
-        vec![(*domain).clone(), row.epoch.to_string(), row.state.to_owned(), age, row.data_keys.to_string(), row.nodes.to_string()]
+        vec![
+            (*domain).clone(),
+            row.epoch.to_string(),
+            row.state.to_owned(),
+            age,
+            row.data_keys.to_string(),
+            row.nodes.to_string(),
+        ]
     })
 }

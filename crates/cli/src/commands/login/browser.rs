@@ -1,7 +1,8 @@
 //! Sends a person to their provider, and waits on loopback until the browser comes back with a code.
 //!
-//! The code can reach only the machine that began the sign-in. So a link that somebody else has begun gives them nothing. Other programs
-//! and web pages can call the port too, but cannot end the wait. They get only fixed sentences in plain text.
+//! The code can reach only the machine that began the sign-in. So a link that somebody else has begun gives them
+//! nothing. Other programs and web pages can call the port too, but cannot end the wait. They get only fixed sentences
+//! in plain text.
 
 use std::{future::ready, io, io::IsTerminal, net::Ipv4Addr, process::Stdio, time::Duration};
 
@@ -32,7 +33,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 type SignInResult = Result<v1::LoginRequest, SignInError>;
 
-pub(super) async fn sign_in(out: Output, providers: &[v1::LoginProvider], arguments: &LoginArgs) -> Result<v1::LoginRequest, Failure> {
+pub(super) async fn sign_in(
+    out: Output,
+    providers: &[v1::LoginProvider],
+    arguments: &LoginArgs,
+) -> Result<v1::LoginRequest, Failure> {
     let provider = choose_provider(providers, arguments.issuer.as_deref())?;
     let registered = if provider.redirect_uri.is_empty() { USUAL_REDIRECT_URI } else { &provider.redirect_uri };
     let (host, port, path) = wire::parse::redirect_uri(registered).map_err(failed)?;
@@ -69,7 +74,9 @@ fn deny(error: SignInError) -> Failure {
 }
 
 async fn await_pasted(out: Output, read_response: impl Fn(&str) -> SignInResult) -> Option<SignInResult> {
-    out.warn("If the browser is on another machine, it ends on a page that does not load. Paste that page's address here.");
+    out.warn(
+        "If the browser is on another machine, it ends on a page that does not load. Paste that page's address here.",
+    );
     let (send, mut lines) = tokio::sync::mpsc::channel(1);
     // The runtime would wait for one of its own threads at exit.
     std::thread::spawn(move || io::stdin().lines().map_while(Result::ok).try_for_each(|line| send.blocking_send(line)));
@@ -81,13 +88,17 @@ async fn await_pasted(out: Output, read_response: impl Fn(&str) -> SignInResult)
     }
 }
 
-fn choose_provider<'a>(providers: &'a [v1::LoginProvider], wanted: Option<&str>) -> Result<&'a v1::LoginProvider, Failure> {
+fn choose_provider<'a>(
+    providers: &'a [v1::LoginProvider],
+    wanted: Option<&str>,
+) -> Result<&'a v1::LoginProvider, Failure> {
     let mut fitting = providers.iter().filter(|provider| wanted.is_none_or(|name| provider.issuer == name));
     match (fitting.next(), fitting.next()) {
         (Some(only), None) => Ok(only),
         _ if providers.is_empty() => Err(Failure::with_kind(
             ErrorKind::Precondition,
-            "this cluster has no SSO issuer. An administrator can add one with `cinnabar issuer create NAME --url URL --client-id ID`",
+            "this cluster has no SSO issuer. An administrator can add one with `cinnabar issuer create NAME --url \
+             URL --client-id ID`",
         )),
         _ => {
             let names: Vec<_> = providers.iter().map(|provider| provider.issuer.as_str()).collect();
@@ -99,20 +110,26 @@ fn choose_provider<'a>(providers: &'a [v1::LoginProvider], wanted: Option<&str>)
 /// Shows the address, and opens it with the program in `BROWSER`, or on a desktop with the usual one.
 fn open_page(out: Output, url: &str, only_prints: bool) -> Result<(), Failure> {
     // A desktop would also open files and programs.
-    if !(url.starts_with("https://") || url.starts_with("http://")) || !url.bytes().all(|byte| byte.is_ascii_graphic()) {
+    if !(url.starts_with("https://") || url.starts_with("http://")) || !url.bytes().all(|byte| byte.is_ascii_graphic())
+    {
         return Err(Failure::failed("the identity provider's sign-in URL is invalid"));
     }
     out.warn(&format!("to sign in, open this URL in a browser:\n\n  {url}\n"));
-    let has_desktop =
-        io::stderr().is_terminal() && ["DISPLAY", "WAYLAND_DISPLAY"].into_iter().any(|name| runtime::variable(name).is_some());
-    if let Some(program) = runtime::variable("BROWSER").or_else(|| has_desktop.then(|| "xdg-open".into())).filter(|_| !only_prints) {
+    let has_desktop = io::stderr().is_terminal()
+        && ["DISPLAY", "WAYLAND_DISPLAY"].into_iter().any(|name| runtime::variable(name).is_some());
+    if let Some(program) =
+        runtime::variable("BROWSER").or_else(|| has_desktop.then(|| "xdg-open".into())).filter(|_| !only_prints)
+    {
         // If this fails, the person still has the address.
         let _ = Command::new(program).arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
     }
     Ok(())
 }
 
-async fn await_response(listener: &TcpListener, read_response: impl Fn(&str) -> SignInResult) -> Result<v1::LoginRequest, Failure> {
+async fn await_response(
+    listener: &TcpListener,
+    read_response: impl Fn(&str) -> SignInResult,
+) -> Result<v1::LoginRequest, Failure> {
     let mut serving = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -138,7 +155,10 @@ async fn serve_request(stream: TcpStream, read_response: impl Fn(&str) -> SignIn
             _ => (StatusCode::OK, "You can close this page. Your terminal shows the result."),
         };
         *brought.lock() = response;
-        let page = Response::builder().status(status).header(CONTENT_TYPE, "text/plain; charset=utf-8").header(CACHE_CONTROL, "no-store");
+        let page = Response::builder()
+            .status(status)
+            .header(CONTENT_TYPE, "text/plain; charset=utf-8")
+            .header(CACHE_CONTROL, "no-store");
         ready(page.body(text.to_owned()))
     };
     let serving = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service_fn(respond));

@@ -36,7 +36,12 @@ struct UnreportedRow {
 }
 
 /// With `is_appendix`, the table follows that of the bindings, which an older control node can still show.
-pub(super) async fn print(session: &Session, client: &Client, arguments: &UsageArgs, is_appendix: bool) -> Result<(), Failure> {
+pub(super) async fn print(
+    session: &Session,
+    client: &Client,
+    arguments: &UsageArgs,
+    is_appendix: bool,
+) -> Result<(), Failure> {
     let secret = Some(session.secret(&arguments.secret)?);
     let version = arguments.exact.unwrap_or(0);
     let denied = arguments.denied;
@@ -49,9 +54,17 @@ pub(super) async fn print(session: &Session, client: &Client, arguments: &UsageA
     };
     let gaps = display::holders::describe_missing_holders(&reply);
     let current_version = reply.current_version;
-    let unreported = reply.unreported.into_iter().map(|v1::UnreportedNode { node, reason }| UnreportedRow { node, reason }).collect();
-    let list =
-        HolderList { current_version, holders: reply.holders.into_iter().map(make_row).collect(), unreported, complete: gaps.is_empty() };
+    let unreported = reply
+        .unreported
+        .into_iter()
+        .map(|v1::UnreportedNode { node, reason }| UnreportedRow { node, reason })
+        .collect();
+    let list = HolderList {
+        current_version,
+        holders: reply.holders.into_iter().map(make_row).collect(),
+        unreported,
+        complete: gaps.is_empty(),
+    };
     if session.out.is_json() {
         return session.out.json(&list);
     }
@@ -61,11 +74,23 @@ pub(super) async fn print(session: &Session, client: &Client, arguments: &UsageA
         if is_appendix {
             session.out.line("")?;
         }
-        session.out.rows(&[if denied { "error" } else { "holds" }, "consumer", "node", "last seen", "instance"], &list.holders, |row| {
-            let holds = || display::holders::describe_holding(row.version.unwrap_or(0), current_version, row.certain, row.lost);
-            let instance = or_dash(row.instance.as_deref().unwrap_or_default());
-            vec![row.error.clone().unwrap_or_else(holds), row.consumer.clone(), row.node.clone(), row.last_seen.clone(), instance]
-        })?;
+        session.out.rows(
+            &[if denied { "error" } else { "holds" }, "consumer", "node", "last seen", "instance"],
+            &list.holders,
+            |row| {
+                let holds = || {
+                    display::holders::describe_holding(row.version.unwrap_or(0), current_version, row.certain, row.lost)
+                };
+                let instance = or_dash(row.instance.as_deref().unwrap_or_default());
+                vec![
+                    row.error.clone().unwrap_or_else(holds),
+                    row.consumer.clone(),
+                    row.node.clone(),
+                    row.last_seen.clone(),
+                    instance,
+                ]
+            },
+        )?;
     }
     gaps.iter().for_each(|gap| session.out.warn(gap));
     Ok(())

@@ -65,7 +65,12 @@ impl Recorder {
     }
 
     fn api(&self) -> Api {
-        Api::new(&format!("https://localhost:{}/client/v4/", self.port), Some(&self.ca), Zeroizing::new(TOKEN.to_owned())).unwrap()
+        Api::new(
+            &format!("https://localhost:{}/client/v4/", self.port),
+            Some(&self.ca),
+            Zeroizing::new(TOKEN.to_owned()),
+        )
+        .unwrap()
     }
 
     async fn secrets(&self) -> Result<Vec<RemoteSecret>, Failure> {
@@ -76,26 +81,39 @@ impl Recorder {
 fn page(names: &[&str]) -> String {
     let secrets: Vec<_> = names
         .iter()
-        .map(
-            |name| serde_json::json!({"id": "x", "name": name, "store_id": "y", "status": "active", "scopes": ["workers"], "comment": "c"}),
-        )
+        .map(|name| {
+            serde_json::json!({
+                "id": "x",
+                "name": name,
+                "store_id": "y",
+                "status": "active",
+                "scopes": ["workers"],
+                "comment": "c"
+            })
+        })
         .collect();
-    serde_json::json!({"success": true, "errors": [], "messages": [], "result": secrets, "result_info": {"page": 1}}).to_string()
+    serde_json::json!({"success": true, "errors": [], "messages": [], "result": secrets, "result_info": {"page": 1}})
+        .to_string()
 }
 
 #[tokio::test]
 async fn pages_are_asked_for_until_one_is_empty() {
-    let server = Recorder::start(vec![("200 OK", page(&["A", "B"])), ("200 OK", page(&["C"])), ("200 OK", page(&[]))]).await;
+    let server =
+        Recorder::start(vec![("200 OK", page(&["A", "B"])), ("200 OK", page(&["C"])), ("200 OK", page(&[]))]).await;
     let found = server.secrets().await.unwrap();
-    let names: Vec<_> =
-        found.iter().map(|found| (found.name.as_str(), found.scopes.as_ref().unwrap().join(","), found.comment.as_deref())).collect();
+    let names: Vec<_> = found
+        .iter()
+        .map(|found| (found.name.as_str(), found.scopes.as_ref().unwrap().join(","), found.comment.as_deref()))
+        .collect();
     let scopes = "workers".to_owned();
     let comment = Some("c");
     assert_eq!(names, [("A", scopes.clone(), comment), ("B", scopes.clone(), comment), ("C", scopes, comment)]);
     let asked = server.asked.lock().unwrap().clone();
     for (number, request) in asked.iter().enumerate() {
-        let line =
-            format!("GET /client/v4/accounts/{ACCOUNT}/secrets_store/stores/5t0re/secrets?page={}&per_page=100 HTTP/1.1\r\n", number + 1);
+        let line = format!(
+            "GET /client/v4/accounts/{ACCOUNT}/secrets_store/stores/5t0re/secrets?page={}&per_page=100 HTTP/1.1\r\n",
+            number + 1
+        );
         assert!(request.starts_with(&line), "{request}");
         assert!(request.contains(&format!("authorization: Bearer {TOKEN}\r\n")), "{request}");
         assert!(request.contains(&format!("host: localhost:{}\r\n", server.port)), "{request}");
@@ -106,7 +124,9 @@ async fn pages_are_asked_for_until_one_is_empty() {
 #[tokio::test]
 async fn texts_of_the_server_cannot_control_the_terminal() {
     let secret = |name: &str| {
-        let result = serde_json::json!([{"name": name, "scopes": ["workers\u{1b}[2J"], "comment": "for\u{1b}]0;x\u{7}\nthe web"}]);
+        let result = serde_json::json!([
+            {"name": name, "scopes": ["workers\u{1b}[2J"], "comment": "for\u{1b}]0;x\u{7}\nthe web"}
+        ]);
         ("200 OK", serde_json::json!({"success": true, "result": result}).to_string())
     };
     let found = Recorder::start(vec![secret("A"), ("200 OK", page(&[]))]).await.secrets().await.unwrap();
@@ -119,7 +139,8 @@ async fn texts_of_the_server_cannot_control_the_terminal() {
 
 #[tokio::test]
 async fn server_that_repeats_its_page_is_asked_no_further() {
-    let server = Recorder::start(vec![("200 OK", page(&["A"])), ("200 OK", page(&["A"])), ("200 OK", page(&["A"]))]).await;
+    let server =
+        Recorder::start(vec![("200 OK", page(&["A"])), ("200 OK", page(&["A"])), ("200 OK", page(&["A"]))]).await;
     assert_eq!(server.secrets().await.unwrap().len(), 1);
     assert_eq!(server.asked.lock().unwrap().len(), 2);
 }
@@ -130,7 +151,12 @@ async fn rejection_is_told_with_its_exit_code_and_without_the_token() {
     for (status, body, code, words) in [
         ("401 Unauthorized", rejected, 4, "Authentication error[2J [code 10000]"),
         ("403 Forbidden", rejected, 4, "code 10000"),
-        ("404 Not Found", r#"{"success":false,"errors":[{"code":1001,"message":"store_not_found"}]}"#, 3, "store_not_found"),
+        (
+            "404 Not Found",
+            r#"{"success":false,"errors":[{"code":1001,"message":"store_not_found"}]}"#,
+            3,
+            "store_not_found",
+        ),
         ("429 Too Many Requests", rejected, 6, "429"),
         ("503 Service Unavailable", "<html>", 6, "503"),
         ("200 OK", "<html>", 1, "https://HOST/client/v4"),
@@ -140,7 +166,11 @@ async fn rejection_is_told_with_its_exit_code_and_without_the_token() {
         let server = Recorder::start(vec![(status, body.to_owned())]).await;
         let failure = server.secrets().await.unwrap_err();
         let text = failure.to_string();
-        assert!(failure.code() == code && text.contains(words) && !text.contains(TOKEN), "{status}: {} {text}", failure.code());
+        assert!(
+            failure.code() == code && text.contains(words) && !text.contains(TOKEN),
+            "{status}: {} {text}",
+            failure.code()
+        );
     }
 }
 
@@ -164,14 +194,22 @@ async fn authority_that_is_not_believed_sees_no_token() {
 
 #[test]
 fn rejected_address_is_not_repeated() {
-    let failure = Api::new("https://user:s3cret@localhost/client/v4", None, Zeroizing::default()).err().unwrap().to_string();
+    let failure =
+        Api::new("https://user:s3cret@localhost/client/v4", None, Zeroizing::default()).err().unwrap().to_string();
     assert!(failure.contains("--from-api") && !failure.contains("s3cret"), "{failure}");
 }
 
 #[test]
 fn address_or_id_that_is_none_is_rejected() {
     let api = |url: &str| Api::new(url, None, Zeroizing::default()).map(|_| ());
-    for url in ["http://h/client/v4", "h/client/v4", "https://u@h/client/v4", "https://h/client/v4?a=b", "https:///x", "ftp://h"] {
+    for url in [
+        "http://h/client/v4",
+        "h/client/v4",
+        "https://u@h/client/v4",
+        "https://h/client/v4?a=b",
+        "https:///x",
+        "ftp://h",
+    ] {
         assert_eq!(api(url).err().map(|failure| failure.code()), Some(2), "{url}");
     }
 }

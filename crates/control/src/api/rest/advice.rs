@@ -11,11 +11,18 @@ const ADVICE: &[(&str, &str)] = &[
     (reason::UNKNOWN_OWN_SECRET, "Set it with `wrangler secret put`"),
     ("no_own_secret", "`wrangler secret list` shows the Worker's secrets"),
     ("own_value_deleted", "Use `wrangler secret put` to set one secret, or `wrangler secret bulk` to change several"),
-    ("newest_not_deployed", "`wrangler versions secret put` builds on that version, so after a rollback, redeploy the working code first"),
-    ("own_secret_pinned", "`wrangler secret put` sets a value and deploys it, and `wrangler rollback` restores an older one"),
+    (
+        "newest_not_deployed",
+        "`wrangler versions secret put` builds on that version, so after a rollback, redeploy the working code first",
+    ),
+    (
+        "own_secret_pinned",
+        "`wrangler secret put` sets a value and deploys it, and `wrangler rollback` restores an older one",
+    ),
     (
         reason::WORKER_NOT_STARTING,
-        "Run `wrangler deploy` with code that starts, and try again. If the code needs this value to start, add `--secrets-file`",
+        "Run `wrangler deploy` with code that starts, and try again. If the code needs this value to start, add \
+         `--secrets-file`",
     ),
     ("route_taken", "If it is that Worker's last route, an operator must remove it"),
     ("script_too_large", "An operator can raise the account's Worker limits"),
@@ -27,11 +34,15 @@ const LIST_VERSIONS: &str = "`wrangler versions list` shows the retained version
 pub(super) fn explain(error: &PublicError) -> Vec<String> {
     // Wrangler reads the names from the exact words of the first two.
     match error.reason.as_str() {
-        "nothing_to_inherit" if let Some(bindings) = error.argument("bindings") => {
-            bindings.split(", ").map(|name| format!("inherit binding '{name}' is invalid: the newest version does not have it")).collect()
-        }
+        "nothing_to_inherit" if let Some(bindings) = error.argument("bindings") => bindings
+            .split(", ")
+            .map(|name| format!("inherit binding '{name}' is invalid: the newest version does not have it"))
+            .collect(),
         "secrets_changed" if let Some(names) = error.argument("secrets") => {
-            vec![format!("This version would undo later changes of the worker's secrets. The following secrets have changed: {names}")]
+            vec![format!(
+                "This version would undo later changes of the worker's secrets. The following secrets have \
+                 changed: {names}"
+            )]
         }
         reason => match ADVICE.iter().find(|(known, _)| *known == reason) {
             Some((_, advice)) => vec![format!("{}. {advice}", error.message)],
@@ -50,14 +61,20 @@ mod tests {
     #[test]
     fn tables_name_only_reasons_that_exist() {
         for name in ADVICE.iter().map(|(name, _)| *name).chain(WORKER_CODES.map(|(name, ..)| name)) {
-            assert!(Reason::ALL.iter().any(|one| one.name() == name) || reason::ALL.iter().any(|(one, ..)| *one == name), "{name}");
+            assert!(
+                Reason::ALL.iter().any(|one| one.name() == name) || reason::ALL.iter().any(|(one, ..)| *one == name),
+                "{name}"
+            );
         }
     }
 
     #[test]
     fn wrangler_gets_the_words_that_it_reads_names_from() {
         let inherited = explain(&from_rejection(Reason::NothingToInherit { bindings: List::new(["A", "B"]) }.into()));
-        assert!(matches!(&inherited[..], [a, b] if a.starts_with("inherit binding 'A' is invalid") && b.contains("'B'")), "{inherited:?}");
+        assert!(
+            matches!(&inherited[..], [a, b] if a.starts_with("inherit binding 'A' is invalid") && b.contains("'B'")),
+            "{inherited:?}"
+        );
         let changed = explain(&from_rejection(Reason::SecretsChanged { secrets: List::new(["A", "B"]) }.into()));
         assert!(changed[0].ends_with("The following secrets have changed: A, B"), "{changed:?}");
     }

@@ -1,7 +1,7 @@
 //! Shows the audit log in the two forms that Cloudflare's API has: see `docs/reference/audit-events.md`.
 //!
-//! An entry is one event, but a note of calls has one event for each of its rows. Cloudflare's events also have a method, path, status and
-//! user agent. The log does not keep these, so they are left out.
+//! An entry is one event, but a note of calls has one event for each of its rows. Cloudflare's events also have a
+//! method, path, status and user agent. The log does not keep these, so they are left out.
 
 use std::sync::Arc;
 
@@ -14,11 +14,11 @@ use utoipa::ToSchema;
 use wire::{ErrorKind, PublicError, parse::FieldError, v1};
 
 use super::{
-    response::{RestResponse, Envelope, Failure, respond},
-    request::RestRequest,
     codes::Said,
     instant::{Instant, instant_in_query},
     objects::time,
+    request::RestRequest,
+    response::{Envelope, Failure, RestResponse, respond},
 };
 use crate::{
     api::{call::Call, operation::Operation, rpcs::find_operation},
@@ -40,8 +40,8 @@ const PRODUCT: &str = "secrets_store";
 struct EventQuery {
     account: String,
     span: Span,
-    /// A page with fewer events is not shown, unless the log has no more. Libraries take an empty page for the end, and the older form
-    /// counts pages by full ones.
+    /// A page with fewer events is not shown, unless the log has no more. Libraries take an empty page for the end, and
+    /// the older form counts pages by full ones.
     least: usize,
     form: Form,
     filters: Vec<FieldFilter>,
@@ -65,21 +65,23 @@ struct FieldFilter {
 impl FieldFilter {
     fn from_query(request: &RestRequest, fields: &[(&str, &str)]) -> Vec<Self> {
         let one = |(name, pointer): &(&str, &str)| {
-            let filter = |key: String, not: bool| Self { pointer: (*pointer).to_owned(), values: request.query.all(&key), not };
+            let filter =
+                |key: String, not: bool| Self { pointer: (*pointer).to_owned(), values: request.query.all(&key), not };
             [filter((*name).to_owned(), false), filter(format!("{name}.not"), true)]
         };
         fields.iter().flat_map(one).filter(|filter| !filter.values.is_empty()).collect()
     }
 
     fn matches(&self, event: &Value) -> bool {
-        let text = event.pointer(&self.pointer).map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+        let text =
+            event.pointer(&self.pointer).map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
         let there = text.is_some_and(|text| self.values.iter().any(|wanted| wanted.eq_ignore_ascii_case(&text)));
         there != self.not
     }
 }
 
-/// Maps each filter to a field of an event. No event has the fields that the log does not keep. A condition on one finds nothing, and its
-/// opposite finds everything.
+/// Maps each filter to a field of an event. No event has the fields that the log does not keep. A condition on one
+/// finds nothing, and its opposite finds everything.
 const FIELDS_V2: [(&str, &str); 22] = [
     ("id", "/id"),
     ("audit_log_id", "/id"),
@@ -126,10 +128,15 @@ async fn search_events(core: Arc<Core>, call: Call, wanted: EventQuery) -> Resul
         let about = about.clone();
         let sight = sight.clone();
         let filter = filter.clone();
-        let one = Span { cursor: Some(sequence.saturating_add(1)), newest_first: true, limit: 1, since: None, before: None };
+        let one =
+            Span { cursor: Some(sequence.saturating_add(1)), newest_first: true, limit: 1, since: None, before: None };
         let Page { items, .. } = audit::read_log(&core, move |log| {
             audit::scan(log, &one, |entry, _| {
-                Some(if entry.sequence == sequence { about.events(&filter, &sight, entry, Form::V2) } else { Vec::new() })
+                Some(if entry.sequence == sequence {
+                    about.events(&filter, &sight, entry, Form::V2)
+                } else {
+                    Vec::new()
+                })
             })
         })
         .await?;
@@ -192,15 +199,17 @@ fn classify_action(name: &str) -> &'static str {
     }
 }
 
-/// Returns the kind of a call in a note. A change is there only if it was rejected, because otherwise it has an entry of its own.
+/// Returns the kind of a call in a note. A change is there only if it was rejected, because otherwise it has an entry
+/// of its own.
 fn classify_call(row: &CallRow) -> &'static str {
-    let changes = row.rejected.is_some() && find_operation(&row.call).is_some_and(|operation| operation.declaration().changes);
+    let changes =
+        row.rejected.is_some() && find_operation(&row.call).is_some_and(|operation| operation.declaration().changes);
     if changes { classify_action(&row.call) } else { "view" }
 }
 
 impl AccountEvents {
-    /// Shows what the caller asked for of an entry, and may see. The id of a row has its place in the stored note, so that each event has
-    /// the same id for every caller.
+    /// Shows what the caller asked for of an entry, and may see. The id of a row has its place in the stored note, so
+    /// that each event has the same id for every caller.
     fn events(&self, filter: &audit::Filter, sight: &Sight, entry: AuditEntry, form: Form) -> Vec<Value> {
         let Some((entry, places)) = filter.pick_with_places(sight, entry) else { return Vec::new() };
         let show = |event: Event<'_>| match form {
@@ -282,15 +291,20 @@ struct Actor {
 impl Actor {
     fn from_event(event: &Event<'_>) -> Self {
         let (id, name, token, kind, context) = match event.principal {
-            AuditPrincipal::Operator { token, name } => (token.to_string(), name.to_string(), token.to_string(), "user", "api_token"),
+            AuditPrincipal::Operator { token, name } => {
+                (token.to_string(), name.to_string(), token.to_string(), "user", "api_token")
+            }
             AuditPrincipal::Node { node } => (format!("node:{node}"), String::new(), String::new(), "system", "api"),
             AuditPrincipal::System => ("system".to_owned(), String::new(), String::new(), "system", "api"),
             AuditPrincipal::Unknown => ("unknown".to_owned(), String::new(), String::new(), "user", "api_token"),
-            AuditPrincipal::RecoveryKey => ("recovery-key".to_owned(), String::new(), String::new(), "system", "api_key"),
+            AuditPrincipal::RecoveryKey => {
+                ("recovery-key".to_owned(), String::new(), String::new(), "system", "api_key")
+            }
         };
         // If the peer is an address, leave out its port.
         let peer = event.peer.split(' ').next().unwrap_or_default();
-        let ip = peer.parse::<std::net::SocketAddr>().map_or_else(|_| peer.to_owned(), |address| address.ip().to_string());
+        let ip =
+            peer.parse::<std::net::SocketAddr>().map_or_else(|_| peer.to_owned(), |address| address.ip().to_string());
         Self { id, name, token, ip, kind, context }
     }
 }
@@ -322,7 +336,10 @@ fn command_event(entry: &AuditEntry) -> Event<'_> {
         say("request_id", json!(request.to_string()));
     }
     if let Some(detail) = entry.detail.as_ref().filter(|detail| !detail.rollouts.is_empty()) {
-        say("rollouts", json!(detail.rollouts.iter().map(crate::operations::rollouts::wording::describe_event).collect::<Vec<_>>()));
+        say(
+            "rollouts",
+            json!(detail.rollouts.iter().map(crate::operations::rollouts::wording::describe_event).collect::<Vec<_>>()),
+        );
     }
     let done = match &entry.outcome {
         AuditOutcome::Done { .. } | AuditOutcome::Noted { .. } => true,
@@ -454,8 +471,8 @@ fn respond_with_cursor(SearchResult { items: events, next }: SearchResult<Value>
         ("limit" = Option<u64>, Query, description = "Page size (default 100, maximum 1000)"),
         ("cursor" = Option<String>, Query, pattern = "^[0-9]{1,19}$", description = "The cursor returned with the previous page"),
         ("direction" = Option<String>, Query, pattern = "^(asc|desc)$", description = "Sort direction: desc (default) or asc"),
-        ("action_type" = Option<String>, Query, description = "Filter by this or another field with FIELD=VALUE or FIELD.not=VALUE; \
-            docs/reference/audit-events.md lists the fields"),
+        ("action_type" = Option<String>, Query, description = "Filter by this or another field with FIELD=VALUE or FIELD.not=VALUE; docs/reference/audit-events.md \
+             lists the fields"),
     ),
     responses((status = 200, body = Log<Further>)),
 )]
@@ -488,7 +505,9 @@ fn is_newest_first(request: &RestRequest) -> Result<bool, PublicError> {
 }
 
 fn parse_cursor(request: &RestRequest) -> Result<Option<u64>, FieldError> {
-    let parse = |text: &str| text.parse().map_err(|_| FieldError::new("cursor", "must be a cursor returned with an earlier page"));
+    let parse = |text: &str| {
+        text.parse().map_err(|_| FieldError::new("cursor", "must be a cursor returned with an earlier page"))
+    };
     request.query.get("cursor").map(parse).transpose()
 }
 
@@ -510,7 +529,13 @@ fn parse_limit(request: &RestRequest) -> Result<usize, PublicError> {
 pub(super) async fn history(request: RestRequest) -> Result<Response, Failure> {
     let id = request.param("audit_log_id");
     let sequence = id.split('.').next().and_then(|id| id.parse().ok()).ok_or_else(|| no_event(&id))?;
-    let span = Span { since: None, before: None, cursor: parse_cursor(&request)?, newest_first: true, limit: parse_limit(&request)? };
+    let span = Span {
+        since: None,
+        before: None,
+        cursor: parse_cursor(&request)?,
+        newest_first: true,
+        limit: parse_limit(&request)?,
+    };
     let wanted = EventQuery {
         account: request.param("account_id"),
         span,
@@ -542,8 +567,8 @@ pub(super) async fn product_categories(request: RestRequest) -> Result<RestRespo
         ("page" = Option<u64>, Query, description = "Page number, starting at 1"),
         ("per_page" = Option<u64>, Query, description = "Page size (default 20, maximum 100)"),
         ("direction" = Option<String>, Query, pattern = "^(asc|desc)$", description = "Sort direction: desc (default) or asc"),
-        ("action.type" = Option<String>, Query, description = "Filter by action: create, delete, update or view. You can also filter by \
-            actor.email, actor.ip and id"),
+        ("action.type" = Option<String>, Query, description = "Filter by action: create, delete, update or view. You can also filter by actor.email, actor.ip and \
+             id"),
         ("hide_user_logs" = Option<bool>, Query, description = "Only actions performed by nodes"),
     ),
     responses((status = 200, body = Log<LogPage>)),
@@ -558,13 +583,28 @@ pub(super) async fn list_v1(request: RestRequest) -> Result<Response, Failure> {
         filters.push(FieldFilter { pointer: "/actor/type".to_owned(), values: vec!["user".to_owned()], not: true });
     }
     let limit = usize::try_from(reach.min(DEPTH_MAX)).unwrap_or(usize::MAX);
-    let span = Span { since: bound("since")?, before: bound("before")?, cursor: None, newest_first: is_newest_first(&request)?, limit };
-    let wanted = EventQuery { account: request.param("account_id"), span, least: limit, form: Form::V1, filters, history_of: None };
+    let span = Span {
+        since: bound("since")?,
+        before: bound("before")?,
+        cursor: None,
+        newest_first: is_newest_first(&request)?,
+        limit,
+    };
+    let wanted = EventQuery {
+        account: request.param("account_id"),
+        span,
+        least: limit,
+        form: Form::V1,
+        filters,
+        history_of: None,
+    };
     let SearchResult { items: events, next } = request.run(&SEARCH_EVENTS, wanted).await?;
     let wanted_from = usize::try_from(reach - per_page).unwrap_or(usize::MAX);
     // A page past the end of the log is empty. While the log goes on, an empty page would wrongly look like its end.
     if reach > DEPTH_MAX && next.is_some() {
-        let text = format!("is too high: paging reaches at most {DEPTH_MAX} events; narrow `since` and `before`, or use logs/audit");
+        let text = format!(
+            "is too high: paging reaches at most {DEPTH_MAX} events; narrow `since` and `before`, or use logs/audit"
+        );
         return Err(FieldError::new("page", text).into());
     }
     let shown: Vec<Value> = events.into_iter().skip(wanted_from).take(usize::try_from(per_page).unwrap_or(1)).collect();

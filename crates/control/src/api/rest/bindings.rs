@@ -1,4 +1,5 @@
-//! Bindings let a consumer read a secret. These routes are not in Cloudflare's API, where bindings come with the upload of a Worker.
+//! Bindings let a consumer read a secret. These routes are not in Cloudflare's API, where bindings come with the upload
+//! of a Worker.
 
 use serde::{Deserialize, Serialize};
 use types::ConsumerKind;
@@ -6,10 +7,10 @@ use utoipa::ToSchema;
 use wire::{PublicError, parse::FieldError, v1};
 
 use super::{
-    response::{RestResponse, Envelope, Failure, Nothing},
-    request::RestRequest,
     body,
     objects::time,
+    request::RestRequest,
+    response::{Envelope, Failure, Nothing, RestResponse},
 };
 use crate::operations::{self, lists, retries::Effect};
 
@@ -69,7 +70,9 @@ impl Consumer {
 
 impl From<v1::Binding> for Binding {
     fn from(binding: v1::Binding) -> Self {
-        let kind = wire::parse::consumer_kind("kind", binding.consumer_kind).map(|kind| kind.name().to_owned()).unwrap_or_default();
+        let kind = wire::parse::consumer_kind("kind", binding.consumer_kind)
+            .map(|kind| kind.name().to_owned())
+            .unwrap_or_default();
         Self {
             consumer: Consumer { kind, name: binding.consumer_name },
             name: binding.name,
@@ -149,8 +152,17 @@ pub(super) async fn delete(mut request: RestRequest) -> Result<RestResponse<Noth
     let name = request.param("name");
     let consumer = Consumer { kind, name: request.param("consumer") };
     let said = [consumer.kind.clone(), consumer.name.clone(), name.clone()];
-    let consumer = consumer.parse(account.clone()).map_err(|error| Failure::for_operation(operations::bindings::UNBIND.name(), error))?;
-    request.recognise_retry(operations::bindings::UNBIND.name(), &[&account], &said, Effect::Unbound(consumer.clone(), name.clone())).await?;
+    let consumer = consumer
+        .parse(account.clone())
+        .map_err(|error| Failure::for_operation(operations::bindings::UNBIND.name(), error))?;
+    request
+        .recognise_retry(
+            operations::bindings::UNBIND.name(),
+            &[&account],
+            &said,
+            Effect::Unbound(consumer.clone(), name.clone()),
+        )
+        .await?;
     let message = v1::UnbindRequest { consumer: Some(consumer), name, ..Default::default() };
     let reply = request.run(&operations::bindings::UNBIND, message).await?;
     Ok(RestResponse::new(Nothing).with_receipt(reply.receipt))

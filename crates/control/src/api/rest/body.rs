@@ -21,7 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Makes the error for a body that cannot be parsed.
 pub(super) fn malformed(reason: impl std::fmt::Display) -> PublicError {
-    PublicError::new(ErrorKind::InvalidArgument, format!("the request body is not valid: {reason}")).with_subject("body")
+    PublicError::new(ErrorKind::InvalidArgument, format!("the request body is not valid: {reason}"))
+        .with_subject("body")
 }
 
 /// At most this much more is read of a body that is too large.
@@ -34,8 +35,10 @@ const DROPPED_TIMEOUT: Duration = Duration::from_secs(5);
 /// Reads a whole body, within the limits of time and size. The copy is wiped on drop.
 pub(super) async fn read(core: &Arc<Core>, mut body: Body, most: usize) -> Result<Zeroizing<Vec<u8>>, PublicError> {
     let Some(read) = timeout(&*core.clock, TIMEOUT, collect_body(&mut body, most)).await else {
-        let message =
-            format!("the request body was not received within {TIMEOUT:?}, so nothing was changed: try again, or send a smaller request");
+        let message = format!(
+            "the request body was not received within {TIMEOUT:?}, so nothing was changed: try again, or send a \
+             smaller request"
+        );
         return Err(PublicError::new(ErrorKind::DeadlineExceeded, message));
     };
     if read.as_ref().is_err_and(|error| error.kind == ErrorKind::TooLarge) {
@@ -54,7 +57,8 @@ pub(super) async fn discard_large(core: &Core, mut body: Body) {
     timeout(&*core.clock, DROPPED_TIMEOUT, drop_rest(&mut body, DROPPED_MAX)).await;
 }
 
-/// Reads on without keeping anything. Many clients report a broken connection if the response comes while they still send.
+/// Reads on without keeping anything. Many clients report a broken connection if the response comes while they still
+/// send.
 async fn drop_rest(body: &mut Body, most: usize) {
     let mut left = most;
     while let Some(Ok(frame)) = body.frame().await {
@@ -65,7 +69,9 @@ async fn drop_rest(body: &mut Body, most: usize) {
 }
 
 async fn collect_body(body: &mut Body, most: usize) -> Result<Zeroizing<Vec<u8>>, PublicError> {
-    let too_large = || PublicError::new(ErrorKind::TooLarge, format!("the body is larger than {most} bytes: send a smaller request"));
+    let too_large = || {
+        PublicError::new(ErrorKind::TooLarge, format!("the body is larger than {most} bytes: send a smaller request"))
+    };
     let told = HttpBody::size_hint(&*body).lower();
     if told > most as u64 {
         return Err(too_large());
@@ -74,8 +80,11 @@ async fn collect_body(body: &mut Body, most: usize) -> Result<Zeroizing<Vec<u8>>
     let mut bytes = Zeroizing::new(Vec::with_capacity(usize::try_from(told).unwrap_or_default()));
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|_| {
-            PublicError::new(ErrorKind::InvalidArgument, "the connection closed before the whole body was received: retry the request")
-                .with_subject("body")
+            PublicError::new(
+                ErrorKind::InvalidArgument,
+                "the connection closed before the whole body was received: retry the request",
+            )
+            .with_subject("body")
         })?;
         let Ok(data) = frame.into_data() else { continue };
         if bytes.len() + data.len() > most {
@@ -124,8 +133,8 @@ pub(super) fn json_if_any<T: DeserializeOwned + Default>(bytes: &[u8]) -> Result
     Ok(json::<Option<T>>(bytes)?.unwrap_or_default())
 }
 
-/// Parses a body that is a list, if it is no longer than any call takes. The entries are counted first, because an empty one takes three
-/// bytes in a body, but a hundred in memory.
+/// Parses a body that is a list, if it is no longer than any call takes. The entries are counted first, because an
+/// empty one takes three bytes in a body, but a hundred in memory.
 pub(super) fn list<T: DeserializeOwned>(bytes: &[u8]) -> Result<Vec<T>, PublicError> {
     let entries = json::<Vec<IgnoredAny>>(bytes)?.len();
     if entries > ITEMS_MAX {

@@ -1,5 +1,5 @@
-//! Each error gets a status, a code and a message from one table. Clients of Cloudflare's API tell errors apart by these. Our own message
-//! stands beside them.
+//! Each error gets a status, a code and a message from one table. Clients of Cloudflare's API tell errors apart by
+//! these. Our own message stands beside them.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +46,13 @@ impl Said {
                 Some(name) => (name.clone(), vec![Detail { code: row.code, message: detail }]),
                 None => (detail, Vec::new()),
             };
-            Self { code: row.code, message, error_chain, reason: error.reason.clone(), arguments: std::mem::take(&mut arguments) }
+            Self {
+                code: row.code,
+                message,
+                error_chain,
+                reason: error.reason.clone(),
+                arguments: std::mem::take(&mut arguments),
+            }
         };
         advice::explain(error).into_iter().map(say).collect()
     }
@@ -84,7 +90,8 @@ fn not_found() -> RestCode {
     RestCode::new(404, 1000, "not_found")
 }
 
-/// The token may not see the account, if there is one. After this code wrangler tells its user to check the account's id.
+/// The token may not see the account, if there is one. After this code wrangler tells its user to check the account's
+/// id.
 fn hidden_account() -> RestCode {
     RestCode::new(403, 10000, "Authentication error")
 }
@@ -121,28 +128,41 @@ pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
     let of_bind = operation == "bindings.bind";
     let of_workers = operation.starts_with("workers.");
     let of_secrets = matches!(operation, "secrets.create" | "secrets.duplicate");
-    // The thing may exist, so the status is 403. Clients that manage resources, such as Terraform, forget whatever gets a 404.
+    // The thing may exist, so the status is 403. Clients that manage resources, such as Terraform, forget whatever gets
+    // a 404.
     let may_be_hidden = error.reason == reason::ABSENT_OR_HIDDEN;
     let empty = error.reason == reason::FIELD_EMPTY;
     match (error.kind, field) {
-        _ if of_workers && let Some((_, status, code)) = WORKER_CODES.into_iter().find(|(reason, ..)| *reason == error.reason) => {
+        _ if of_workers
+            && let Some((_, status, code)) = WORKER_CODES.into_iter().find(|(reason, ..)| *reason == error.reason) =>
+        {
             RestCode::unnamed(status, code)
         }
         // Wrangler knows these two codes. It prints the message of the second one as it is.
         (K::NotFound, "worker") => RestCode::unnamed(404, 10007),
-        (K::NotFound | K::Denied | K::Precondition | K::ScopeNotAllowed | K::InvalidArgument | K::QuotaExceeded | K::Unsupported, _)
-            if of_workers && field != "account" =>
-        {
-            RestCode::unnamed(400, 10021)
-        }
+        (
+            K::NotFound
+            | K::Denied
+            | K::Precondition
+            | K::ScopeNotAllowed
+            | K::InvalidArgument
+            | K::QuotaExceeded
+            | K::Unsupported,
+            _,
+        ) if of_workers && field != "account" => RestCode::unnamed(400, 10021),
         // A missing account is reported as everywhere else, so it is no match here.
-        (K::NotFound | K::Denied | K::Precondition | K::ScopeNotAllowed, _) if of_bind && field != "account" => not_bound(),
+        (K::NotFound | K::Denied | K::Precondition | K::ScopeNotAllowed, _) if of_bind && field != "account" => {
+            not_bound()
+        }
         (K::InvalidArgument, "store" | "secret") if of_bind => not_bound(),
         (K::AlreadyExists, _) if of_bind => RestCode::unnamed(409, 10021),
         (K::InvalidArgument, "kind" | "name") if operation == "bindings.unbind" => not_found(),
         (K::InvalidArgument, "name") if operation.starts_with("bindings.") => RestCode::unnamed(400, 1001),
-        // Clients expect exactly this answer about an invalid token. From any other they conclude that it is a token of another kind.
-        (K::Unauthenticated | K::Revoked, _) if operation == "tokens.verify" => RestCode::new(401, 1000, "Invalid API Token"),
+        // Clients expect exactly this answer about an invalid token. From any other they conclude that it is a token of
+        // another kind.
+        (K::Unauthenticated | K::Revoked, _) if operation == "tokens.verify" => {
+            RestCode::new(401, 1000, "Invalid API Token")
+        }
         (K::InvalidArgument, "body") => RestCode::new(400, 1001, "invalid_json_body"),
         (K::InvalidArgument, "name") if of_store && empty => RestCode::new(400, 1001, "store_name_empty"),
         (K::InvalidArgument, "name") if of_store => RestCode::new(400, 1001, "store_name_invalid"),
@@ -164,12 +184,18 @@ pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
         (K::TooLarge, "value") => RestCode::new(400, 1001, "secret_value_too_long"),
         (K::TooLarge, _) => RestCode::unnamed(413, 1001),
         (K::QuotaExceeded, _) if of_store => RestCode::new(400, 1003, "maximum_stores_exceeded"),
-        (K::QuotaExceeded, _) if of_secrets => RestCode::new(400, 1003, format!("maximum_secrets_exceeded: max {}", error.subject)),
+        (K::QuotaExceeded, _) if of_secrets => {
+            RestCode::new(400, 1003, format!("maximum_secrets_exceeded: max {}", error.subject))
+        }
         (K::QuotaExceeded, _) => RestCode::unnamed(400, 1003),
         (K::AlreadyExists, _) if of_store => RestCode::new(409, 1003, "store_name_already_exists"),
-        (K::AlreadyExists, _) if of_secrets => RestCode::new(409, 1003, format!("secret_name_already_exists: {}", error.subject)),
+        (K::AlreadyExists, _) if of_secrets => {
+            RestCode::new(409, 1003, format!("secret_name_already_exists: {}", error.subject))
+        }
         (K::AlreadyExists, _) => RestCode::unnamed(409, 1003),
-        (K::Precondition, _) if operation == "stores.delete" && error.reason == "store_in_use" => RestCode::new(409, 1003, "store_in_use"),
+        (K::Precondition, _) if operation == "stores.delete" && error.reason == "store_in_use" => {
+            RestCode::new(409, 1003, "store_in_use")
+        }
         (K::Precondition, _) if operation == "stores.delete" => RestCode::new(409, 1003, "store_not_empty"),
         (K::Precondition, _) if operation == "secrets.delete" => RestCode::new(409, 1003, "secret_in_use"),
         (K::Precondition | K::RequestReused, _) => RestCode::unnamed(409, 1003),
@@ -182,9 +208,10 @@ pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
         (K::Unauthenticated | K::Revoked, _) => RestCode::new(401, 10000, "Authentication error"),
         (K::Denied | K::ScopeNotAllowed | K::ForeignDomain, _) => denied(),
         (K::Busy, _) => RestCode::new(429, 971, "Please wait and consider throttling your request speed"),
-        (K::Reseal | K::NotLeader | K::Unavailable | K::Locked | K::DeadlineExceeded | K::NotSynced | K::TooStale, _) => {
-            RestCode::new(503, 1105, "service_unavailable")
-        }
+        (
+            K::Reseal | K::NotLeader | K::Unavailable | K::Locked | K::DeadlineExceeded | K::NotSynced | K::TooStale,
+            _,
+        ) => RestCode::new(503, 1105, "service_unavailable"),
         (K::Internal, _) => RestCode::new(500, 1104, "internal_error"),
     }
 }

@@ -5,10 +5,10 @@ use utoipa::ToSchema;
 use wire::{parse::FieldError, v1};
 
 use super::{
-    response::{RestResponse, Envelope, Failure, Nothing},
-    request::RestRequest,
     body,
     objects::Secret,
+    request::RestRequest,
+    response::{Envelope, Failure, Nothing, RestResponse},
 };
 use crate::operations::{self, lists, retries::Effect};
 
@@ -42,7 +42,9 @@ pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Secret
     responses((status = 200, body = Envelope<Secret>)),
 )]
 pub(super) async fn undelete(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
-    request.recognise_secret_retry(operations::secrets::UNDELETE.name(), &[], Effect::Versions(request.secret())).await?;
+    request
+        .recognise_secret_retry(operations::secrets::UNDELETE.name(), &[], Effect::Versions(request.secret()))
+        .await?;
     let message = v1::UndeleteSecretRequest { secret: Some(request.secret()), ..Default::default() };
     let reply = request.run(&operations::secrets::UNDELETE, message).await?;
     Ok(RestResponse::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
@@ -60,7 +62,12 @@ pub(super) async fn destroy(mut request: RestRequest) -> Result<RestResponse<Not
         Destruction { version: Some(0) } => return Err(FieldError::new("version", "must be 1 or higher").into()),
         Destruction { version } => version.unwrap_or_default(),
     };
-    request.recognise_secret_retry(operations::secrets::DESTROY.name(), &[version.to_string()], Effect::Destroyed(request.secret(), version))
+    request
+        .recognise_secret_retry(
+            operations::secrets::DESTROY.name(),
+            &[version.to_string()],
+            Effect::Destroyed(request.secret(), version),
+        )
         .await?;
     let message = v1::DestroySecretRequest { secret: Some(request.secret()), version, ..Default::default() };
     let reply = request.run(&operations::secrets::DESTROY, message).await?;

@@ -12,7 +12,8 @@ use wire::{
 use zeroize::Zeroizing;
 
 use super::{
-    bindings, body, headers::RetryHeaders, instant::instant_in_query, normalize_slashes, objects, query::Query, secrets, stores, versions,
+    bindings, body, headers::RetryHeaders, instant::instant_in_query, normalize_slashes, objects, query::Query,
+    secrets, stores, versions,
 };
 use crate::{
     api::call::{Credential, read_token},
@@ -107,8 +108,11 @@ fn edits(bytes: &[u8]) -> Result<Read, PublicError> {
     let scopes = scopes.map(|names| parse::scopes("scopes", &names)).transpose()?;
     let comment: Option<Comment> = comment.map(|text| parse::name("comment", text)).transpose()?;
     let comment = comment.as_ref().map(Comment::as_str);
-    let expires =
-        expires.as_deref().map(secrets::parse_expiry).transpose()?.map(|end| if end == 0 { String::new() } else { objects::time(end) });
+    let expires = expires
+        .as_deref()
+        .map(secrets::parse_expiry)
+        .transpose()?
+        .map(|end| if end == 0 { String::new() } else { objects::time(end) });
     let said = format!("{scopes:?} {comment:?} {expect_version:?} {expires:?} {rotate_every_ms:?}");
     let mut again = json!({ "expect_version": expect_version, "expires": expires, "rotate_every_ms": rotate_every_ms });
     // A `null` would change these, so leave them out.
@@ -143,7 +147,9 @@ fn binding(bytes: &[u8]) -> Result<Read, PublicError> {
             let target: SecretTarget = parse_required("secret", Some(secret))?;
             (target.store.map(|store| store.to_string()).unwrap_or_default(), Some(target.secret.to_string()))
         }
-        Some(v1::bind_request::Target::Store(store)) => (parse_required::<StoreTarget, _>("store", Some(store))?.store.to_string(), None),
+        Some(v1::bind_request::Target::Store(store)) => {
+            (parse_required::<StoreTarget, _>("store", Some(store))?.store.to_string(), None)
+        }
         None => return Err(parse::FieldError::missing("target").into()),
     };
     let said = format!("{}/{} {name} {store_id} {secret_name:?}", consumer.kind, consumer.name);
@@ -169,7 +175,8 @@ fn query(bytes: &[u8]) -> Result<Read, PublicError> {
     let falls = query.is_descending()?;
     let force = query.flag("force")?;
     let numbers = [query.number("limit")?, query.number("wait_seconds")?];
-    let instants = [query.get("since"), query.get("before")].map(|text| text.map(|text| instant_in_query("since", text)).transpose());
+    let instants = [query.get("since"), query.get("before")]
+        .map(|text| text.map(|text| instant_in_query("since", text)).transpose());
     let [since, before] = instants;
     let times = [since?, before?].map(|time| time.map(|time| objects::time(time.get())));
     let consumer = query.get("consumer").map(|text| bindings::parse_consumer(text, String::new())).transpose()?;
@@ -180,12 +187,20 @@ fn query(bytes: &[u8]) -> Result<Read, PublicError> {
     let scopes = query.all("scopes");
     let page = query.page;
     let per_page = query.per_page;
-    let said = format!("{page} {per_page} {falls} {force} {numbers:?} {times:?} {consumer:?} {order:?} {search:?} {scopes:?}");
+    let said =
+        format!("{page} {per_page} {falls} {force} {numbers:?} {times:?} {consumer:?} {order:?} {search:?} {scopes:?}");
     let mut again = form_urlencoded::Serializer::new(String::new());
-    again.append_pair("direction", if falls { "desc" } else { "asc" }).append_pair("force", if force { "true" } else { "false" });
+    again
+        .append_pair("direction", if falls { "desc" } else { "asc" })
+        .append_pair("force", if force { "true" } else { "false" });
     let [limit, wait] = numbers.map(|number| number.map(|number| number.to_string()));
     let [since, before] = times;
-    let numbers = [("page", Some(page.to_string())), ("per_page", Some(per_page.to_string())), ("limit", limit), ("wait_seconds", wait)];
+    let numbers = [
+        ("page", Some(page.to_string())),
+        ("per_page", Some(per_page.to_string())),
+        ("limit", limit),
+        ("wait_seconds", wait),
+    ];
     let texts = [("since", since), ("before", before), ("consumer", consumer)];
     let others = [("order", order.map(str::to_owned)), ("search", search.map(str::to_owned))];
     let scopes = scopes.into_iter().map(|scope| ("scopes", Some(scope)));

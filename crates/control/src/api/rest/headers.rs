@@ -22,7 +22,10 @@ impl RetryHeaders {
         let id = key.map(|key| {
             let bytes = key.as_bytes();
             if bytes.is_empty() || bytes.len() > KEY_BYTES_MAX {
-                return Err(FieldError::new("Idempotency-Key", format_args!("must be 1 to {KEY_BYTES_MAX} bytes long")));
+                return Err(FieldError::new(
+                    "Idempotency-Key",
+                    format_args!("must be 1 to {KEY_BYTES_MAX} bytes long"),
+                ));
             }
             Ok(key.to_str().ok().and_then(|text| text.parse().ok()).unwrap_or_else(|| derive_id(&[b"key", bytes])))
         });
@@ -31,7 +34,8 @@ impl RetryHeaders {
     }
 }
 
-/// Derives an id from `parts`. Each part is hashed with its length, so that the same bytes, divided differently, give another id.
+/// Derives an id from `parts`. Each part is hashed with its length, so that the same bytes, divided differently, give
+/// another id.
 fn derive_id(parts: &[&[u8]]) -> RequestId {
     let mut hash = Sha256::new_with_prefix(b"cinnabar rest request id\0");
     for part in parts {

@@ -5,9 +5,9 @@ use utoipa::ToSchema;
 use wire::v1;
 
 use super::{
-    response::{RestResponse, Envelope, Failure},
-    request::RestRequest,
     objects::time,
+    request::RestRequest,
+    response::{Envelope, Failure, RestResponse},
 };
 use crate::operations::{
     self,
@@ -103,7 +103,13 @@ impl From<v1::Quota> for Quota {
 impl Account {
     fn new(account: v1::Account, quota: Option<v1::Quota>) -> Self {
         let created_on = time(account.created_ms);
-        Self { id: account.id, name: account.name, kind: "standard".to_owned(), created_on, quota: quota.map(Quota::from) }
+        Self {
+            id: account.id,
+            name: account.name,
+            kind: "standard".to_owned(),
+            created_on,
+            quota: quota.map(Quota::from),
+        }
     }
 }
 

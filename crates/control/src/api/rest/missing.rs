@@ -22,7 +22,8 @@ const PATHS: [(&str, &str); 13] = [
     ("workers/scripts/*/assets-upload-session", "static assets"),
 ];
 
-pub(super) const WAY_OUT: &str = "run this Worker in your own workerd, and connect it to your secrets with `cinnabar worker config`";
+pub(super) const WAY_OUT: &str =
+    "run this Worker in your own workerd, and connect it to your secrets with `cinnabar worker config`";
 
 pub(super) fn unsupported(message: String) -> Failure {
     Failure::for_operation(crate::operations::workers::UPLOAD.name(), PublicError::new(ErrorKind::Unsupported, message))
@@ -30,8 +31,8 @@ pub(super) fn unsupported(message: String) -> Failure {
 
 pub(super) fn reject_feature(feature: &str) -> Failure {
     unsupported(format!(
-        "Cinnabar does not support {feature}. Remove it from the configuration. For KV and D1, you can instead use Miniflare \
-         (docs/reference/workers.md#kv-and-d1); for other features, {WAY_OUT}"
+        "Cinnabar does not support {feature}. Remove it from the configuration. For KV and D1, you can instead \
+         use Miniflare (docs/reference/workers.md#kv-and-d1); for other features, {WAY_OUT}"
     ))
 }
 

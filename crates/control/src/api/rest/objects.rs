@@ -38,7 +38,8 @@ pub(super) struct Secret {
     id: String,
     store_id: String,
     name: String,
-    /// `pending` until every edge has the latest change, then `active`. `deleted` while it is being removed or is still recoverable.
+    /// `pending` until every edge has the latest change, then `active`. `deleted` while it is being removed or is still
+    /// recoverable.
     #[schema(value_type = String)]
     status: &'static str,
     /// Omitted if there is no comment.
@@ -126,7 +127,11 @@ impl PartialSchema for ScopeName {
     fn schema() -> RefOr<Schema> {
         // Guides write `ai-gateway`, so this is accepted too.
         let names = types::Scope::all().map(types::Scope::name).chain(["ai-gateway"]);
-        ObjectBuilder::new().schema_type(Type::String).description(Some("Where a secret may be used.")).enum_values(Some(names)).into()
+        ObjectBuilder::new()
+            .schema_type(Type::String)
+            .description(Some("Where a secret may be used."))
+            .enum_values(Some(names))
+            .into()
     }
 }
 

@@ -25,14 +25,17 @@ use crate::core::Core;
 /// Describes what all routes have in common.
 pub(super) fn describe_api() -> OpenApi {
     let mut info = Info::new("Cinnabar", env!("CARGO_PKG_VERSION"));
-    info.description =
-        Some("The Cloudflare-compatible Secrets Store API, with Cinnabar extensions. See docs/reference/rest.md.".to_owned());
+    info.description = Some(
+        "The Cloudflare-compatible Secrets Store API, with Cinnabar extensions. See docs/reference/rest.md.".to_owned(),
+    );
     let mut license = License::new("Apache-2.0");
     license.identifier = Some("Apache-2.0".to_owned());
     info.license = Some(license);
     let token = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
-    let key =
-        ApiKeyValue::with_description("X-Auth-Key", "The same token as for bearer authentication. `X-Auth-Email` is accepted and ignored.");
+    let key = ApiKeyValue::with_description(
+        "X-Auth-Key",
+        "The same token as for bearer authentication. `X-Auth-Email` is accepted and ignored.",
+    );
     let key = SecurityScheme::ApiKey(ApiKey::Header(key));
     // Only parameters refer to this schema, and that alone does not add it.
     let components = utoipa::openapi::ComponentsBuilder::new().schema("Instant", Instant::schema());
@@ -61,7 +64,8 @@ const CHANGE_REJECTED: (&str, &str) = ("409", "The request conflicts with the cu
 const REJECTION: &str = "Envelope_Nothing";
 
 /// These bodies may be lists, with at most so many entries. None of the lists may be empty.
-const LISTS: [(&str, usize); 3] = [("InKind_NewStore", 1), ("InKind_NewSecret", ITEMS_MAX), ("IdsInAnyForm", ITEMS_MAX)];
+const LISTS: [(&str, usize); 3] =
+    [("InKind_NewStore", 1), ("InKind_NewSecret", ITEMS_MAX), ("IdsInAnyForm", ITEMS_MAX)];
 
 /// Sets the bounds of the lists. The library has no attribute for that on a variant.
 fn bound_lists(api: &mut OpenApi) {
@@ -96,7 +100,8 @@ fn name_operation(path: &str, operation: &mut Operation) {
     operation.operation_id = Some(format!("{verb}_{of}{object}"));
 }
 
-/// These parameters of paths mean the same in every route that does not describe them itself. They are in the order of the paths.
+/// These parameters of paths mean the same in every route that does not describe them itself. They are in the order of
+/// the paths.
 const PATH_PARAMETERS: [(&str, &str); 4] = [
     ("account_id", "The account's id or name"),
     ("store_id", "The store's id or name"),
@@ -127,7 +132,8 @@ fn describe_success(operation: &mut Operation) {
 
 /// Describes the header that keeps a change from being done twice.
 fn idempotency_key() -> Parameter {
-    let text = "A retry with the same key returns the original response and is not applied again. See docs/reference/rest.md";
+    let text =
+        "A retry with the same key returns the original response and is not applied again. See docs/reference/rest.md";
     let schema = ObjectBuilder::new().schema_type(Type::String).min_length(Some(1)).max_length(Some(KEY_BYTES_MAX));
     ParameterBuilder::new()
         .name("Idempotency-Key")
@@ -150,7 +156,9 @@ pub(super) fn complete_description(mut api: OpenApi) -> OpenApi {
         response.content.insert("application/json".to_owned(), RefOr::T(content));
         components.responses.insert(format!("Refused{status}"), RefOr::T(response));
     }
-    let name = |(status, _): (&str, &str)| (status.to_owned(), RefOr::Ref(Ref::from_response_name(format!("Refused{status}"))));
+    let name = |(status, _): (&str, &str)| {
+        (status.to_owned(), RefOr::Ref(Ref::from_response_name(format!("Refused{status}"))))
+    };
     for (path, item) in &mut api.paths.paths {
         let PathItem { get, post, put, patch, delete, .. } = item;
         for operation in [&mut *get, &mut *post, &mut *put, &mut *patch, &mut *delete].into_iter().flatten() {

@@ -26,13 +26,23 @@ impl Query {
 
     /// Returns the value of a parameter. An empty value counts as none. If there are several, the last one counts.
     pub(super) fn get(&self, key: &str) -> Option<&str> {
-        self.pairs.iter().rev().find(|(name, _)| name == key).map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
+        self.pairs
+            .iter()
+            .rev()
+            .find(|(name, _)| name == key)
+            .map(|(_, value)| value.as_str())
+            .filter(|value| !value.is_empty())
     }
 
     /// Returns all values of a parameter that may be repeated, or have several values between commas.
     pub(super) fn all(&self, key: &str) -> Vec<String> {
         let values = self.pairs.iter().filter(|(name, _)| name.strip_suffix("[]").unwrap_or(name) == key);
-        values.flat_map(|(_, value)| value.split(',')).map(str::trim).filter(|value| !value.is_empty()).map(str::to_owned).collect()
+        values
+            .flat_map(|(_, value)| value.split(','))
+            .map(str::trim)
+            .filter(|value| !value.is_empty())
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Reads a parameter that is true or false. If it is left out, it is false.
@@ -44,12 +54,14 @@ impl Query {
         }
     }
 
-    /// Reads a number. One that is too large for `u64` counts as the largest: such a page is past the end, and such a size is above all
-    /// limits.
+    /// Reads a number. One that is too large for `u64` counts as the largest: such a page is past the end, and such a
+    /// size is above all limits.
     pub(super) fn number(&self, key: &str) -> Result<Option<u64>, PublicError> {
         let parse = |text: &str| {
             let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-            digits.then(|| text.parse().unwrap_or(u64::MAX)).ok_or_else(|| FieldError::new(key, "must be a non-negative integer").into())
+            digits
+                .then(|| text.parse().unwrap_or(u64::MAX))
+                .ok_or_else(|| FieldError::new(key, "must be a non-negative integer").into())
         };
         self.get(key).map(parse).transpose()
     }

@@ -22,7 +22,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use wire::{ErrorKind, PublicError, REQUEST_BYTES_MAX, v1};
 use zeroize::Zeroizing;
 
-use super::{response::Failure, body, headers::RetryHeaders, query::Query};
+use super::{body, headers::RetryHeaders, query::Query, response::Failure};
 
 /// An upload of up to this size does not wait for a turn.
 const SMALL_UPLOAD_BYTES_MAX: u64 = 1 << 20;
@@ -40,13 +40,19 @@ pub(super) struct RestRequest {
 
 impl RestRequest {
     /// Runs an operation. A change runs under the request id, if there is one.
-    pub(super) async fn run<M: Send, R: Send>(&self, operation: &'static Operation<M, R>, message: M) -> Result<R, Failure> {
+    pub(super) async fn run<M: Send, R: Send>(
+        &self,
+        operation: &'static Operation<M, R>,
+        message: M,
+    ) -> Result<R, Failure> {
         let changes = operation.declaration.changes;
         let call = Call { request_id: self.retry.id.filter(|_| changes), ..self.call.clone() };
         operation.run(&self.core, call, message).await.map_err(|mut error| {
             if changes && error.kind == ErrorKind::DeadlineExceeded {
                 error.message.push_str(match self.retry.id {
-                    Some(_) => "; retry the same request, with its Idempotency-Key if it had one: it will not be applied twice",
+                    Some(_) => {
+                        "; retry the same request, with its Idempotency-Key if it had one: it will not be applied twice"
+                    }
                     None => "; check whether it was applied before you retry",
                 });
             }
@@ -57,11 +63,15 @@ impl RestRequest {
     /// Tells whether a change was already made under this request's id.
     pub(super) async fn is_remembered(&self) -> Result<bool, PublicError> {
         let Some(id) = self.retry.id else { return Ok(false) };
-        self.core.read(&self.call, |state, caller| Ok(state.request(caller.owner(), id).map_err(crate::error::corrupt)?.is_some())).await
+        self.core
+            .read(&self.call, |state, caller| {
+                Ok(state.request(caller.owner(), id).map_err(crate::error::corrupt)?.is_some())
+            })
+            .await
     }
 
-    /// Some clients do not send a request id, but count how often they have sent a request. If the change must not be done twice, this
-    /// finds an id under which a repetition is recognised: see `operations::retries`.
+    /// Some clients do not send a request id, but count how often they have sent a request. If the change must not be
+    /// done twice, this finds an id under which a repetition is recognised: see `operations::retries`.
     pub(super) async fn recognise_retry(
         &mut self,
         operation: &'static str,
@@ -70,7 +80,12 @@ impl RestRequest {
         effect: Effect,
     ) -> Result<(), Failure> {
         let Some(count) = self.retry.count.filter(|_| self.retry.id.is_none()) else { return Ok(()) };
-        let what = [operation].into_iter().chain(target.iter().copied()).map(str::to_owned).chain(names.iter().cloned()).collect();
+        let what = [operation]
+            .into_iter()
+            .chain(target.iter().copied())
+            .map(str::to_owned)
+            .chain(names.iter().cloned())
+            .collect();
         let again = count > 0;
         self.retry.id = self.run(&retries::FIND_REQUEST_ID, CountedRequest { what, again, effect }).await?;
         self.call.first_try = !again && self.retry.id.is_some();
@@ -140,7 +155,9 @@ impl FromRequest<Arc<Core>> for LargeAsk {
             Ok(if is_small { None } else { Some(large::wait_for_turn(core).await?) })
         };
         match admit.await {
-            Ok(turn) => request.read_body(sent, scripts::MESSAGE_BYTES_MAX).await.map(|()| Self { request, _turn: turn }),
+            Ok(turn) => {
+                request.read_body(sent, scripts::MESSAGE_BYTES_MAX).await.map(|()| Self { request, _turn: turn })
+            }
             Err(rejection) => {
                 body::discard_large(core, sent).await;
                 Err(rejection)
@@ -155,7 +172,8 @@ impl RestRequest {
         let (mut parts, sent) = http_request.into_parts();
         let call = parts.extensions.get::<Call>().cloned().ok_or_else(|| Failure::no_route(parts.uri.path()))?;
         let label = call.origin.request.clone();
-        let operation = if parts.uri.path().ends_with("/user/tokens/verify") { identity::VERIFY_TOKEN.name() } else { "" };
+        let operation =
+            if parts.uri.path().ends_with("/user/tokens/verify") { identity::VERIFY_TOKEN.name() } else { "" };
         let labelled = |error: PublicError| Failure::for_operation(operation, error.with_request_id(label.clone()));
         // Reject strangers before anything of the request is read.
         admission::check_caller(core, &call, &parts.extensions).map_err(labelled)?;
@@ -167,12 +185,15 @@ impl RestRequest {
         let params = RawPathParams::from_request_parts(&mut parts, core).await.map_err(|_| no_route)?;
         let query = Query::from_text(parts.uri.query().unwrap_or_default()).map_err(labelled)?;
         let retry = RetryHeaders::from_headers(&parts.headers).map_err(labelled)?;
-        let content_type = parts.headers.get("content-type").and_then(|kind| kind.to_str().ok()).unwrap_or_default().to_owned();
+        let content_type =
+            parts.headers.get("content-type").and_then(|kind| kind.to_str().ok()).unwrap_or_default().to_owned();
         Ok((Self { core: core.clone(), call, query, body: Zeroizing::default(), retry, params, content_type }, sent))
     }
 
     async fn read_body(&mut self, sent: Body, most: usize) -> Result<(), Failure> {
-        self.body = body::read(&self.core, sent, most).await.map_err(|error| error.with_request_id(self.call.origin.request.clone()))?;
+        self.body = body::read(&self.core, sent, most)
+            .await
+            .map_err(|error| error.with_request_id(self.call.origin.request.clone()))?;
         Ok(())
     }
 }

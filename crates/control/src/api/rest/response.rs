@@ -93,30 +93,52 @@ impl<T> RestResponse<T> {
 }
 
 impl<T> RestResponse<T> {
-    /// Shows a short list that is in memory: all of it, or the page that `query` names. `show` puts the entries into the result.
+    /// Shows a short list that is in memory: all of it, or the page that `query` names. `show` puts the entries into
+    /// the result.
     pub(super) fn from_list<E>(query: &Query, all: Vec<E>, show: impl FnOnce(Vec<E>) -> T) -> Self {
         let total_count = all.len() as u64;
         let per_page = if query.get("per_page").is_some() { query.per_page } else { total_count.max(query.per_page) };
         let skip = usize::try_from((query.page - 1).saturating_mul(per_page)).unwrap_or(usize::MAX);
         let items: Vec<E> = all.into_iter().skip(skip).take(per_page as usize).collect();
-        let info =
-            ResultInfo { page: query.page, per_page, count: items.len() as u64, total_count, total_pages: total_count.div_ceil(per_page) };
+        let info = ResultInfo {
+            page: query.page,
+            per_page,
+            count: items.len() as u64,
+            total_count,
+            total_pages: total_count.div_ceil(per_page),
+        };
         Self { info: Some(info), ..Self::new(show(items)) }
     }
 }
 
 impl<T> RestResponse<Vec<T>> {
     /// Shows the page of a list that `query` asked for.
-    pub(super) fn from_page<E>(query: &Query, CountedPage { items, total }: CountedPage<E>, show: impl Fn(E) -> T) -> Self {
+    pub(super) fn from_page<E>(
+        query: &Query,
+        CountedPage { items, total }: CountedPage<E>,
+        show: impl Fn(E) -> T,
+    ) -> Self {
         let Query { page, per_page, .. } = *query;
-        let info = ResultInfo { page, per_page, count: items.len() as u64, total_count: total, total_pages: total.div_ceil(per_page) };
+        let info = ResultInfo {
+            page,
+            per_page,
+            count: items.len() as u64,
+            total_count: total,
+            total_pages: total.div_ceil(per_page),
+        };
         Self { info: Some(info), ..RestResponse::new(items.into_iter().map(show).collect()) }
     }
 }
 
 impl<T: Serialize> IntoResponse for RestResponse<T> {
     fn into_response(self) -> Response<Body> {
-        let envelope = Envelope { success: true, errors: Vec::new(), messages: Vec::new(), result: self.result, result_info: self.info };
+        let envelope = Envelope {
+            success: true,
+            errors: Vec::new(),
+            messages: Vec::new(),
+            result: self.result,
+            result_info: self.info,
+        };
         let mut response = respond(self.status, &envelope);
         let receipt = self.receipt.and_then(|receipt| HeaderValue::try_from(receipt.to_string()).ok());
         if let Some(receipt) = receipt {
@@ -145,7 +167,9 @@ impl Failure {
 
     /// A route has this path, but not for this method.
     pub(super) fn no_method(method: &Method) -> Self {
-        let message = format!("{method} is not supported on this path: docs/reference/permissions.md#rest-routes lists the methods");
+        let message = format!(
+            "{method} is not supported on this path: docs/reference/permissions.md#rest-routes lists the methods"
+        );
         Self::new(PublicError::new(wire::ErrorKind::InvalidArgument, message), codes::no_method())
     }
 
@@ -183,7 +207,8 @@ impl IntoResponse for Failure {
         let status = StatusCode::from_u16(self.row.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let retry_after = codes::retry_after(&self.error, self.row.status);
         let errors = Said::list(&self.row, &self.error);
-        let mut response = respond(status, &Envelope { success: false, errors, messages: Vec::new(), result: (), result_info: None });
+        let mut response =
+            respond(status, &Envelope { success: false, errors, messages: Vec::new(), result: (), result_info: None });
         let headers = response.headers_mut();
         if let Some(seconds) = retry_after {
             headers.insert(header::RETRY_AFTER, seconds.into());

@@ -11,11 +11,11 @@ use wire::{
 use zeroize::Zeroizing;
 
 use super::{
-    response::{RestResponse, Envelope, Failure, Nothing},
-    request::RestRequest,
     body,
     instant::instant,
     objects::{ScopeName, Secret},
+    request::RestRequest,
+    response::{Envelope, Failure, Nothing, RestResponse},
     stores::InKind,
 };
 use crate::operations::{self, lists, retries::Effect};
@@ -59,17 +59,19 @@ pub(super) struct Edits {
     /// A new value, which becomes the current version.
     #[schema(value_type = Option<String>, format = Password, max_length = 65536)]
     value: Option<PlaintextValue>,
-    /// Sets the value only if this matches the secret's `staged_version`, or its `version` if none is staged. Otherwise the request returns
-    /// 409 and changes nothing. Not in Cloudflare's API.
+    /// Sets the value only if this matches the secret's `staged_version`, or its `version` if none is staged. Otherwise
+    /// the request returns 409 and changes nothing. Not in Cloudflare's API.
     pub(super) expect_version: Option<u64>,
-    /// If true, the value skips the store's default rollout plan and takes effect everywhere immediately. Not in Cloudflare's API.
-    now: Option<bool>,
-    /// An expiry reminder, as a date or an RFC 3339 timestamp. An empty string removes it. Cannot be combined with `value`. Not in
+    /// If true, the value skips the store's default rollout plan and takes effect everywhere immediately. Not in
     /// Cloudflare's API.
+    now: Option<bool>,
+    /// An expiry reminder, as a date or an RFC 3339 timestamp. An empty string removes it. Cannot be combined with
+    /// `value`. Not in Cloudflare's API.
     pub(super) expires: Option<String>,
     /// The interval for rotation reminders. 0 removes it. Cannot be combined with `value`. Not in Cloudflare's API.
     pub(super) rotate_every_ms: Option<u64>,
-    /// Replaces the list of services that may use the secret. An empty list allows none. If null, the store's scopes apply.
+    /// Replaces the list of services that may use the secret. An empty list allows none. If null, the store's scopes
+    /// apply.
     #[serde(default, deserialize_with = "changed_scopes")]
     #[schema(value_type = Option<Vec<ScopeName>>)]
     pub(super) scopes: Option<Vec<String>>,
@@ -88,8 +90,8 @@ fn cleared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>,
     Ok(Some(Option::deserialize(deserializer)?.unwrap_or_default()))
 }
 
-/// Converts scopes to the form that messages have. If they are left out or `null`, the secret follows its store. With an empty list no
-/// service may use it.
+/// Converts scopes to the form that messages have. If they are left out or `null`, the secret follows its store. With
+/// an empty list no service may use it.
 pub(super) fn scope_names(scopes: Option<Vec<String>>) -> Vec<String> {
     match scopes {
         None => vec![SCOPES_OF_STORE.to_owned()],
@@ -125,12 +127,10 @@ pub(super) struct DuplicateBody {
     params(
         ("page" = Option<u64>, Query, description = "Page number, starting at 1"),
         ("per_page" = Option<u64>, Query, description = "Page size (default 20, maximum 100)"),
-        ("order" = Option<String>, Query, pattern = "^(name|comment|created|modified|status)$", description = "Sort field: name, comment, \
-            created, modified or status"),
+        ("order" = Option<String>, Query, pattern = "^(name|comment|created|modified|status)$", description = "Sort field: name, comment, created, modified or status"),
         ("direction" = Option<String>, Query, pattern = "^(asc|desc)$", description = "Sort direction: asc or desc"),
         ("search" = Option<String>, Query, description = "Text to find in the name or comment; an exact name match is listed first"),
-        ("scopes" = Option<Vec<ScopeName>>, Query, description = "Only secrets with one of these scopes; repeat the parameter or separate \
-            values with commas"),
+        ("scopes" = Option<Vec<ScopeName>>, Query, description = "Only secrets with one of these scopes; repeat the parameter or separate values with commas"),
     ),
     responses((status = 200, body = Envelope<Vec<Secret>>)),
 )]
@@ -156,8 +156,16 @@ pub(super) async fn create(mut request: RestRequest) -> Result<RestResponse<InKi
     let names: Vec<String> = wanted.iter().map(|secret| secret.name.clone()).collect();
     let account = request.param("account_id");
     let store = request.param("store_id");
-    request.recognise_retry(operations::secrets::CREATE.name(), &[&account, &store], &names, Effect::Created(Some(request.store()))).await?;
-    let message = v1::CreateSecretsRequest { store: Some(request.store()), secrets: new_secrets(wanted)?, ..Default::default() };
+    request
+        .recognise_retry(
+            operations::secrets::CREATE.name(),
+            &[&account, &store],
+            &names,
+            Effect::Created(Some(request.store())),
+        )
+        .await?;
+    let message =
+        v1::CreateSecretsRequest { store: Some(request.store()), secrets: new_secrets(wanted)?, ..Default::default() };
     let reply = request.run(&operations::secrets::CREATE, message).await?;
     let mut made = reply.secrets.into_iter().map(Secret::from);
     let made = match many {
@@ -200,13 +208,14 @@ pub(super) async fn delete_many(mut request: RestRequest) -> Result<RestResponse
 async fn delete_secrets(request: &mut RestRequest, secrets: Vec<String>) -> Result<Option<v1::Receipt>, Failure> {
     let store = request.store();
     let force = request.query.flag("force")?;
-    request.recognise_retry(
-        operations::secrets::DELETE.name(),
-        &[&store.account, &store.store, &force.to_string()],
-        &secrets,
-        Effect::Deleted(store.clone(), secrets.clone()),
-    )
-    .await?;
+    request
+        .recognise_retry(
+            operations::secrets::DELETE.name(),
+            &[&store.account, &store.store, &force.to_string()],
+            &secrets,
+            Effect::Deleted(store.clone(), secrets.clone()),
+        )
+        .await?;
     let message = v1::DeleteSecretsRequest { store: Some(store), secrets, force, ..Default::default() };
     Ok(request.run(&operations::secrets::DELETE, message).await?.receipt)
 }
@@ -228,7 +237,8 @@ pub(super) async fn show(request: RestRequest) -> Result<RestResponse<Secret>, F
     responses((status = 200, body = Envelope<Secret>)),
 )]
 pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
-    let Edits { value, expect_version, now, expires, rotate_every_ms, scopes, comment, name, store_id } = body::json(&request.body)?;
+    let Edits { value, expect_version, now, expires, rotate_every_ms, scopes, comment, name, store_id } =
+        body::json(&request.body)?;
     reject_moves(&request, name, store_id).await?;
     let expires_ms = expires.as_deref().map(parse_expiry).transpose()?;
     let secret = Some(request.secret());
@@ -237,22 +247,35 @@ pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret
         // This would take two commands, and one of them could fail alone.
         Some(_) if expires_ms.is_some() || rotate_every_ms.is_some() => {
             let field = if expires_ms.is_some() { "expires" } else { "rotate_every_ms" };
-            return Err(FieldError::new(field, "cannot be changed together with the value: send it in a separate request").into());
+            return Err(FieldError::new(
+                field,
+                "cannot be changed together with the value: send it in a separate request",
+            )
+            .into());
         }
         Some(value) => {
             if let Some(version) = expect_version {
-                request.recognise_secret_retry(operations::secrets::SET_VALUE.name(), &[version.to_string()], Effect::Versions(request.secret()))
+                request
+                    .recognise_secret_retry(
+                        operations::secrets::SET_VALUE.name(),
+                        &[version.to_string()],
+                        Effect::Versions(request.secret()),
+                    )
                     .await?;
             }
             let value = value.into_bytes();
             let plan = (now == Some(true)).then(v1::RolloutPlan::default);
-            let message = v1::SetValueRequest { secret, value, expect_version, scopes, comment, plan, ..Default::default() };
+            let message =
+                v1::SetValueRequest { secret, value, expect_version, scopes, comment, plan, ..Default::default() };
             let reply = request.run(&operations::secrets::SET_VALUE, message).await?;
             (reply.secret, reply.receipt)
         }
-        None if expect_version.is_some() => return Err(FieldError::new("expect_version", "can only be sent with a new value").into()),
+        None if expect_version.is_some() => {
+            return Err(FieldError::new("expect_version", "can only be sent with a new value").into());
+        }
         None => {
-            let message = v1::EditSecretRequest { secret, scopes, comment, expires_ms, rotate_every_ms, ..Default::default() };
+            let message =
+                v1::EditSecretRequest { secret, scopes, comment, expires_ms, rotate_every_ms, ..Default::default() };
             let reply = request.run(&operations::secrets::EDIT, message).await?;
             (reply.secret, reply.receipt)
         }
@@ -269,17 +292,22 @@ async fn reject_moves(request: &RestRequest, name: Option<String>, store_id: Opt
     }
     let now = request.run(&operations::secrets::SHOW, v1::ShowSecretRequest { secret: Some(request.secret()) }).await?;
     if name.is_some_and(|name| name != now.name) {
-        let reason = "cannot be changed: copy the secret under the new name with `POST …/duplicate`, and delete this one";
+        let reason =
+            "cannot be changed: copy the secret under the new name with `POST …/duplicate`, and delete this one";
         return Err(FieldError::new("name", reason).into());
     }
     if store_id.is_some_and(|store| store != now.store_id) {
-        return Err(FieldError::new("store_id", "cannot be changed: create the secret in the other store, and delete this one").into());
+        return Err(FieldError::new(
+            "store_id",
+            "cannot be changed: create the secret in the other store, and delete this one",
+        )
+        .into());
     }
     Ok(())
 }
 
-/// Reads when a value ends. An empty text gives 0, which removes the reminder. The beginning of 1970 gives 1, because it must not remove
-/// it.
+/// Reads when a value ends. An empty text gives 0, which removes the reminder. The beginning of 1970 gives 1, because
+/// it must not remove it.
 pub(super) fn parse_expiry(text: &str) -> Result<u64, FieldError> {
     if text.is_empty() { Ok(0) } else { instant("expires", text).map(|end| end.get().max(1)) }
 }
@@ -308,7 +336,8 @@ pub(super) async fn duplicate(mut request: RestRequest) -> Result<RestResponse<S
     let comment = comment.unwrap_or_default();
     let effect = Effect::Created(Some(request.store()));
     request.recognise_secret_retry(operations::secrets::DUPLICATE.name(), std::slice::from_ref(&name), effect).await?;
-    let message = v1::DuplicateSecretRequest { source: Some(request.secret()), name, scopes, comment, ..Default::default() };
+    let message =
+        v1::DuplicateSecretRequest { source: Some(request.secret()), name, scopes, comment, ..Default::default() };
     let reply = request.run(&operations::secrets::DUPLICATE, message).await?;
     Ok(RestResponse::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
 }

@@ -5,10 +5,10 @@ use utoipa::ToSchema;
 use wire::{PublicError, v1};
 
 use super::{
-    response::{RestResponse, Envelope, Failure, Nothing},
-    request::RestRequest,
     body,
     objects::Store,
+    request::RestRequest,
+    response::{Envelope, Failure, Nothing, RestResponse},
 };
 use crate::operations::{self, lists, retries::Effect};
 
@@ -57,7 +57,14 @@ pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Store>
 pub(super) async fn create(mut request: RestRequest) -> Result<RestResponse<InKind<Store>>, Failure> {
     let (many, NewStore { name }) = read_new_store(&request.body)?;
     let account = request.param("account_id");
-    request.recognise_retry(operations::stores::CREATE.name(), &[&account], std::slice::from_ref(&name), Effect::Created(None)).await?;
+    request
+        .recognise_retry(
+            operations::stores::CREATE.name(),
+            &[&account],
+            std::slice::from_ref(&name),
+            Effect::Created(None),
+        )
+        .await?;
     let message = v1::CreateStoreRequest { account, name, ..Default::default() };
     let reply = request.run(&operations::stores::CREATE, message).await?;
     let made = Store::from(reply.store.unwrap_or_default());
@@ -94,13 +101,14 @@ pub(super) async fn show(request: RestRequest) -> Result<RestResponse<Store>, Fa
 pub(super) async fn delete(mut request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
     let store = request.store();
     let force = request.query.flag("force")?;
-    request.recognise_retry(
-        operations::stores::DELETE.name(),
-        &[&store.account, &store.store, &force.to_string()],
-        &[],
-        Effect::StoreDeleted(store.clone()),
-    )
-    .await?;
+    request
+        .recognise_retry(
+            operations::stores::DELETE.name(),
+            &[&store.account, &store.store, &force.to_string()],
+            &[],
+            Effect::StoreDeleted(store.clone()),
+        )
+        .await?;
     let message = v1::DeleteStoreRequest { store: Some(store), force, ..Default::default() };
     let reply = request.run(&operations::stores::DELETE, message).await?;
     Ok(RestResponse::new(Nothing).with_receipt(reply.receipt))

@@ -1,7 +1,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::api::rest::{response::Failure, query::Query};
+use crate::api::rest::{query::Query, response::Failure};
 
 #[test]
 fn description_in_the_docs_is_the_one_that_is_served() {
@@ -21,8 +21,10 @@ fn description_in_the_docs_is_the_one_that_is_served() {
         assert_eq!((&list["minItems"], &list["maxItems"]), (&json!(1), &json!(most)), "{name}: nothing ever means all");
     }
     // OpenAPI demands a name of its own for each operation, and a description of each answer.
-    let operations = || api["paths"].as_object().unwrap().values().flat_map(|methods| methods.as_object().unwrap().values());
-    let names: std::collections::BTreeSet<_> = operations().map(|operation| operation["operationId"].as_str().unwrap()).collect();
+    let operations =
+        || api["paths"].as_object().unwrap().values().flat_map(|methods| methods.as_object().unwrap().values());
+    let names: std::collections::BTreeSet<_> =
+        operations().map(|operation| operation["operationId"].as_str().unwrap()).collect();
     assert_eq!(names.len(), operations().count(), "{names:?}");
     for response in operations().flat_map(|operation| operation["responses"].as_object().unwrap().values()) {
         assert!(response["$ref"].is_string() || response["description"].is_string(), "{response}");
@@ -53,7 +55,9 @@ fn slashes_are_joined_and_nothing_else_is() {
 
 #[test]
 fn query_takes_both_forms_of_a_list_and_bounds_a_page() {
-    let query = Query::from_text("scopes=workers&scopes=ai_gateway,dex&scopes[]=access&page=0&per_page=100000&search=a+b%20c").unwrap();
+    let query =
+        Query::from_text("scopes=workers&scopes=ai_gateway,dex&scopes[]=access&page=0&per_page=100000&search=a+b%20c")
+            .unwrap();
     assert_eq!(query.all("scopes"), ["workers", "ai_gateway", "dex", "access"]);
     assert_eq!((query.page, query.per_page, query.get("search")), (1, 100, Some("a b c")));
     let query = Query::from_text("").unwrap();
@@ -83,7 +87,8 @@ fn body_that_is_wrong_is_rejected_with_the_name_of_its_field_and_nothing_of_its_
 
 #[tokio::test]
 async fn failure_says_in_its_header_whether_to_send_it_again() {
-    let kinds = wire::ErrorKind::all().map(|kind| (kind, Failure::from(wire::PublicError::new(kind, "text")).into_response()));
+    let kinds =
+        wire::ErrorKind::all().map(|kind| (kind, Failure::from(wire::PublicError::new(kind, "text")).into_response()));
     for (kind, response) in kinds {
         let status = response.status().as_u16();
         let headers = response.headers();
@@ -95,7 +100,11 @@ async fn failure_says_in_its_header_whether_to_send_it_again() {
         assert!(status != 409 || headers.contains_key("x-should-retry"), "{kind:?}");
         let body = http_body_util::BodyExt::collect(response.into_body()).await.unwrap().to_bytes();
         let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
-        assert_eq!((&body["success"], &body["result"], &body["messages"]), (&json!(false), &json!(null), &json!([])), "{kind:?}");
+        assert_eq!(
+            (&body["success"], &body["result"], &body["messages"]),
+            (&json!(false), &json!(null), &json!([])),
+            "{kind:?}"
+        );
         assert_eq!(body["errors"].as_array().unwrap().len(), 1, "{kind:?}");
     }
 }

@@ -1,4 +1,5 @@
-//! These routes show and change the versions of a secret, and say where a change has arrived. They are not in Cloudflare's API.
+//! These routes show and change the versions of a secret, and say where a change has arrived. They are not in
+//! Cloudflare's API.
 
 use std::time::Duration;
 
@@ -8,10 +9,10 @@ use utoipa::ToSchema;
 use wire::{parse::FieldError, v1};
 
 use super::{
-    response::{RestResponse, Envelope, Failure},
-    request::RestRequest,
     body,
     objects::{Secret, time},
+    request::RestRequest,
+    response::{Envelope, Failure, RestResponse},
 };
 use crate::operations::{self, retries::Effect};
 
@@ -65,9 +66,18 @@ pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Versio
     let wanted = v1::ListVersionsRequest { secret: Some(request.secret()) };
     let reply = request.run(&operations::secrets::VERSIONS, wanted).await?;
     let shown = |one: v1::SecretVersion| {
-        let v1::SecretVersion { version, created_ms, current, previous, candidate, tag, dropped_until_ms, author: _ } = one;
+        let v1::SecretVersion { version, created_ms, current, previous, candidate, tag, dropped_until_ms, author: _ } =
+            one;
         let dropped_until = (dropped_until_ms > 0).then(|| time(dropped_until_ms));
-        Version { version, tag: format!("{tag:016x}"), created: time(created_ms), current, previous, candidate, dropped_until }
+        Version {
+            version,
+            tag: format!("{tag:016x}"),
+            created: time(created_ms),
+            current,
+            previous,
+            candidate,
+            dropped_until,
+        }
     };
     Ok(RestResponse::new(reply.versions.into_iter().map(shown).collect()))
 }
@@ -82,10 +92,13 @@ pub(super) async fn rollback(mut request: RestRequest) -> Result<RestResponse<Se
     let Rollback { version } = body::json_if_any(&request.body)?;
     if version.is_none() {
         // Current and previous version change places. If that is done twice, nothing has changed.
-        request.recognise_secret_retry(operations::secrets::MOVE_POINTER.name(), &[], Effect::Versions(request.secret())).await?;
+        request
+            .recognise_secret_retry(operations::secrets::MOVE_POINTER.name(), &[], Effect::Versions(request.secret()))
+            .await?;
     }
     let (way, version) = version.map_or((v1::PointerMove::Revert, 0), |version| (v1::PointerMove::Rollback, version));
-    let message = v1::MovePointerRequest { secret: Some(request.secret()), r#move: way.into(), version, ..Default::default() };
+    let message =
+        v1::MovePointerRequest { secret: Some(request.secret()), r#move: way.into(), version, ..Default::default() };
     let reply = request.run(&operations::secrets::MOVE_POINTER, message).await?;
     Ok(RestResponse::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
 }
@@ -94,8 +107,7 @@ pub(super) async fn rollback(mut request: RestRequest) -> Result<RestResponse<Se
 #[utoipa::path(
     get, path = "/receipts/{position}", tag = "beyond Cloudflare",
     params(
-        ("position" = String, Path, pattern = "^[0-9]{1,9}[.][0-9]{1,9}$", description = "The value of the `cinnabar-receipt` response \
-            header, such as 1.42"),
+        ("position" = String, Path, pattern = "^[0-9]{1,9}[.][0-9]{1,9}$", description = "The value of the `cinnabar-receipt` response header, such as 1.42"),
         ("wait_seconds" = Option<u64>, Query, description = "How long to wait; by default, the request returns immediately"),
         ("store_id" = Option<String>, Query, description = "Count only the edges in this store's key domain"),
         ("account_id" = Option<String>, Query, description = "The store's account; not needed if the token is limited to one account"),
@@ -103,7 +115,8 @@ pub(super) async fn rollback(mut request: RestRequest) -> Result<RestResponse<Se
     responses((status = 200, body = Envelope<Arrival>)),
 )]
 pub(super) async fn receipt(request: RestRequest) -> Result<RestResponse<Arrival>, Failure> {
-    let position: Position = request.param("position").parse().map_err(|error| FieldError::malformed("position", error))?;
+    let position: Position =
+        request.param("position").parse().map_err(|error| FieldError::malformed("position", error))?;
     let wait = Duration::from_secs(request.query.number("wait_seconds")?.unwrap_or_default());
     let deadline_ms = to_millis(wait);
     let account = request.query.get("account_id").unwrap_or_default().to_owned();

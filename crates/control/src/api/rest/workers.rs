@@ -1,7 +1,7 @@
 //! Deploys: the routes of Cloudflare's API that `wrangler deploy` and its relatives use.
 //!
-//! They follow what wrangler 4 sends and reads. Each of them calls an operation of `operations::workers`; what Cinnabar does not have is answered as
-//! empty, or rejected with a text that wrangler prints.
+//! They follow what wrangler 4 sends and reads. Each of them calls an operation of `operations::workers`; what Cinnabar
+//! does not have is answered as empty, or rejected with a text that wrangler prints.
 
 mod bindings;
 mod parts;
@@ -23,10 +23,10 @@ use wire::{ErrorKind, PublicError, parse::FieldError, v1};
 
 use self::bindings::render_bindings;
 use super::{
-    response::{RestResponse, Envelope, Failure, Nothing},
-    request::RestRequest,
     body,
     objects::time,
+    request::RestRequest,
+    response::{Envelope, Failure, Nothing, RestResponse},
 };
 use crate::{core::Core, operations::workers};
 
@@ -36,7 +36,10 @@ pub(super) struct Free(pub(super) Value);
 
 impl PartialSchema for Free {
     fn schema() -> RefOr<Schema> {
-        ObjectBuilder::new().schema_type(SchemaType::AnyValue).description(Some("The same result as in Cloudflare's API.")).into()
+        ObjectBuilder::new()
+            .schema_type(SchemaType::AnyValue)
+            .description(Some("The same result as in Cloudflare's API."))
+            .into()
     }
 }
 
@@ -80,7 +83,11 @@ fn answer(value: Value) -> RestResponse<Free> {
 }
 
 /// Answers with the page of a list that the query names. `wrap` puts the entries into the result.
-fn answer_list(request: &RestRequest, all: impl IntoIterator<Item = Value>, wrap: impl FnOnce(Vec<Value>) -> Value) -> RestResponse<Free> {
+fn answer_list(
+    request: &RestRequest,
+    all: impl IntoIterator<Item = Value>,
+    wrap: impl FnOnce(Vec<Value>) -> Value,
+) -> RestResponse<Free> {
     RestResponse::from_list(&request.query, all.into_iter().collect(), |items| Free(wrap(items)))
 }
 
@@ -95,7 +102,11 @@ async fn read_worker(request: &RestRequest) -> Result<v1::Worker, Failure> {
 async fn read_newest_script(request: &RestRequest) -> Result<v1::WorkerScript, Failure> {
     let wanted = v1::ListWorkerVersionsRequest { worker: Some(worker_in_path(request)) };
     let v1::ListWorkerVersionsReply { versions, newest_id } = request.run(&workers::VERSIONS, wanted).await?;
-    Ok(versions.into_iter().find(|version| version.id == newest_id).and_then(|version| version.script).unwrap_or_default())
+    Ok(versions
+        .into_iter()
+        .find(|version| version.id == newest_id)
+        .and_then(|version| version.script)
+        .unwrap_or_default())
 }
 
 async fn read_versions(request: &RestRequest) -> Result<Vec<v1::WorkerVersion>, Failure> {
@@ -145,12 +156,17 @@ async fn show_service(request: RestRequest) -> JsonResult {
     responses((status = 200, body = Envelope<Nothing>)),
 )]
 async fn delete(request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
-    let message = v1::DeleteWorkerRequest { worker: Some(worker_in_path(&request)), force: request.query.flag("force")?, ..Default::default() };
+    let message = v1::DeleteWorkerRequest {
+        worker: Some(worker_in_path(&request)),
+        force: request.query.flag("force")?,
+        ..Default::default()
+    };
     let reply = request.run(&workers::DELETE, message).await?;
     Ok(RestResponse::new(Nothing).with_receipt(reply.receipt))
 }
 
-/// Deletes a Worker with all its versions and its own secrets. Cloudflare's SDKs use this path; wrangler uses the `services` path.
+/// Deletes a Worker with all its versions and its own secrets. Cloudflare's SDKs use this path; wrangler uses the
+/// `services` path.
 #[utoipa::path(
     delete, path = "/accounts/{account_id}/workers/scripts/{worker}", tag = "workers",
     params(("force" = Option<bool>, Query, description = "Delete the Worker even if other Workers call it")),
@@ -200,8 +216,11 @@ pub(super) struct ScriptSettings {
 async fn edit_settings(request: RestRequest) -> JsonResult {
     let ScriptSettings { tags } = body::json_if_any(&request.body)?;
     let Some(labels) = tags else { return Ok(answer(json!({}))) };
-    let message =
-        v1::EditWorkerRequest { worker: Some(worker_in_path(&request)), tags: Some(v1::WorkerLabels { labels }), ..Default::default() };
+    let message = v1::EditWorkerRequest {
+        worker: Some(worker_in_path(&request)),
+        tags: Some(v1::WorkerLabels { labels }),
+        ..Default::default()
+    };
     let reply = request.run(&workers::EDIT, message).await?;
     Ok(answer(json!({ "tags": reply.worker.unwrap_or_default().tags })).with_receipt(reply.receipt))
 }
@@ -226,8 +245,10 @@ async fn show_version(request: RestRequest) -> JsonResult {
     let wanted = request.param("version").replace('-', "");
     let found = read_versions(&request).await?.into_iter().find(|version| version.id == wanted);
     let found = found.ok_or_else(|| {
-        let error =
-            PublicError::new(ErrorKind::NotFound, "this Worker has no such version: `wrangler versions list` shows the retained versions");
+        let error = PublicError::new(
+            ErrorKind::NotFound,
+            "this Worker has no such version: `wrangler versions list` shows the retained versions",
+        );
         Failure::for_operation(workers::VERSIONS.name(), error.with_subject("worker"))
     })?;
     Ok(answer(render_version(&found)))
@@ -267,9 +288,14 @@ async fn list_deployments(request: RestRequest) -> JsonResult {
 }
 
 fn render_deployment(deployment: &v1::WorkerDeployment) -> Value {
-    let share =
-        |share: &v1::WorkerShare| json!({ "version_id": uuid_of(&share.version_id), "percentage": f64::from(share.basis_points) / 100.0 });
-    let annotations = if deployment.message.is_empty() { json!({}) } else { json!({ "workers/message": deployment.message }) };
+    let share = |share: &v1::WorkerShare| {
+        json!({
+            "version_id": uuid_of(&share.version_id),
+            "percentage": f64::from(share.basis_points) / 100.0
+        })
+    };
+    let annotations =
+        if deployment.message.is_empty() { json!({}) } else { json!({ "workers/message": deployment.message }) };
     json!({
         "id": uuid_of(&deployment.id),
         "source": "wrangler",
@@ -329,7 +355,10 @@ async fn deploy(request: RestRequest) -> JsonResult {
 }
 
 /// Uploads a version, and returns it with the receipt.
-async fn upload_version(request: &RestRequest, message: v1::UploadWorkerRequest) -> Result<(v1::WorkerVersion, Option<v1::Receipt>), Failure> {
+async fn upload_version(
+    request: &RestRequest,
+    message: v1::UploadWorkerRequest,
+) -> Result<(v1::WorkerVersion, Option<v1::Receipt>), Failure> {
     let message = v1::UploadWorkerRequest { worker: Some(worker_in_path(request)), ..message };
     let reply = request.run(&workers::UPLOAD, message).await?;
     Ok((reply.version.unwrap_or_default(), reply.receipt))

@@ -1,4 +1,5 @@
-//! `Enrol` serves nodes that join, renew or leave, and operators who have lost their tokens. Each call has its own checks.
+//! `Enrol` serves nodes that join, renew or leave, and operators who have lost their tokens. Each call has its own
+//! checks.
 
 use std::sync::Arc;
 
@@ -8,8 +9,9 @@ use tonic::{Request, Response, Status, async_trait};
 use wire::{
     PublicError,
     internal::{
-        BecomeMemberReply, BecomeMemberRequest, DescribeJoinReply, DescribeJoinRequest, EnrolledRole, JoinReply, JoinRequest, LeaveReply,
-        LeaveRequest, RecoverReply, RecoverRequest, RegisterKeysReply, RegisterKeysRequest, RenewReply, RenewRequest, enrol_server::Enrol,
+        BecomeMemberReply, BecomeMemberRequest, DescribeJoinReply, DescribeJoinRequest, EnrolledRole, JoinReply,
+        JoinRequest, LeaveReply, LeaveRequest, RecoverReply, RecoverRequest, RegisterKeysReply, RegisterKeysRequest,
+        RenewReply, RenewRequest, enrol_server::Enrol,
     },
     parse::FieldError,
 };
@@ -54,7 +56,8 @@ fn is_usable(core: &Core, token: [u8; 32]) -> bool {
     matches!(core.consensus.local_state().join_token(token), Ok(Some(record)) if record.is_usable(core.now()))
 }
 
-static DESCRIBE: Operation<DescribeJoinRequest, DescribeJoinReply> = Operation::read("enrol.describe", Need::OwnProof, &describe);
+static DESCRIBE: Operation<DescribeJoinRequest, DescribeJoinReply> =
+    Operation::read("enrol.describe", Need::OwnProof, &describe);
 
 async fn describe(core: Arc<Core>, call: Call, message: DescribeJoinRequest) -> Result<DescribeJoinReply, PublicError> {
     let token = JoinToken::hash_of_secret(&message.token);
@@ -78,16 +81,22 @@ async fn become_member(
     enrol::voting::admit(&core, &call, peer.as_ref(), message).await.map(|()| BecomeMemberReply {})
 }
 
-static RECOVER: Operation<RecoverRequest, RecoverReply> = Operation::repeatable_change("enrol.recover", Need::OwnProof, &recover);
+static RECOVER: Operation<RecoverRequest, RecoverReply> =
+    Operation::repeatable_change("enrol.recover", Need::OwnProof, &recover);
 
 async fn recover(core: Arc<Core>, call: Call, message: RecoverRequest) -> Result<RecoverReply, PublicError> {
     let _permit = core.enrolment.visitors.enter(call.address, core.clock.monotonic())?;
     enrol::recover::recover(&core, &call, message).await
 }
 
-static RENEW: Operation<(Option<Peer>, RenewRequest), RenewReply> = Operation::repeatable_change("enrol.renew", Need::OwnProof, &renew);
+static RENEW: Operation<(Option<Peer>, RenewRequest), RenewReply> =
+    Operation::repeatable_change("enrol.renew", Need::OwnProof, &renew);
 
-async fn renew(core: Arc<Core>, call: Call, (peer, message): (Option<Peer>, RenewRequest)) -> Result<RenewReply, PublicError> {
+async fn renew(
+    core: Arc<Core>,
+    call: Call,
+    (peer, message): (Option<Peer>, RenewRequest),
+) -> Result<RenewReply, PublicError> {
     enrol::renew::renew(&core, &call, peer.as_ref(), message).await
 }
 
@@ -118,7 +127,10 @@ impl Enrol for Services {
         answer_grpc(&self.0, &DESCRIBE, request).await
     }
 
-    async fn become_member(&self, request: Request<BecomeMemberRequest>) -> Result<Response<BecomeMemberReply>, Status> {
+    async fn become_member(
+        &self,
+        request: Request<BecomeMemberRequest>,
+    ) -> Result<Response<BecomeMemberReply>, Status> {
         let peer = request.extensions().get::<Peer>().cloned();
         answer_grpc(&self.0, &BECOME_MEMBER, request.map(|message| (peer, message))).await
     }
@@ -132,7 +144,10 @@ impl Enrol for Services {
         answer_grpc(&self.0, &RENEW, request.map(|message| (peer, message))).await
     }
 
-    async fn register_keys(&self, request: Request<RegisterKeysRequest>) -> Result<Response<RegisterKeysReply>, Status> {
+    async fn register_keys(
+        &self,
+        request: Request<RegisterKeysRequest>,
+    ) -> Result<Response<RegisterKeysReply>, Status> {
         let peer = request.extensions().get::<Peer>().cloned();
         answer_grpc(&self.0, &REGISTER_KEYS, request.map(|message| (peer, message))).await
     }

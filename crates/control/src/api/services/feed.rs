@@ -1,5 +1,5 @@
-//! `Feed`: an edge subscribes to changes. This file connects its stream with the crate `feed`. The stream is a connection in frames, or for
-//! an older edge a gRPC call. Both have the same checks and the same end.
+//! `Feed`: an edge subscribes to changes. This file connects its stream with the crate `feed`. The stream is a
+//! connection in frames, or for an older edge a gRPC call. Both have the same checks and the same end.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,14 +21,16 @@ use wire::{
 };
 
 use super::Services;
-use crate::{api::admission::check_open, cluster::peers::GrpcReceiver, cluster::subscribers::identify_subscriber, core::Core};
+use crate::{
+    api::admission::check_open, cluster::peers::GrpcReceiver, cluster::subscribers::identify_subscriber, core::Core,
+};
 
 /// A subscriber must send its first message within this time.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// A subscriber that leaves a frame unread for this long loses its stream. It can resume from where it was.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
-/// This many messages wait for the gRPC call of one subscriber. When the queue is full the sender waits, so a slow edge falls behind but
-/// takes no more memory.
+/// This many messages wait for the gRPC call of one subscriber. When the queue is full the sender waits, so a slow edge
+/// falls behind but takes no more memory.
 const MESSAGES_MAX: usize = 4;
 
 /// Serves a connection whose handshake has chosen frames, in a task of its own.
@@ -64,7 +66,10 @@ async fn serve_connection(core: Arc<Core>, connection: TlsConnection) {
 impl Feed for Services {
     type SubscribeStream = ReceiverStream<Result<SubscribeDown, Status>>;
 
-    async fn subscribe(&self, request: Request<Streaming<SubscribeUp>>) -> Result<Response<Self::SubscribeStream>, Status> {
+    async fn subscribe(
+        &self,
+        request: Request<Streaming<SubscribeUp>>,
+    ) -> Result<Response<Self::SubscribeStream>, Status> {
         let core = self.0.clone();
         let peer = request.extensions().get::<Peer>().cloned();
         let (session, ends) = admit(&core, peer.as_ref()).await?;
@@ -93,8 +98,10 @@ async fn admit(core: &Arc<Core>, peer: Option<&Peer>) -> Result<(Session, UnixMi
 async fn serve_until_expiry(core: &Core, node: NodeId, ends: UnixMillis, stream: impl Future<Output = ServeEnd>) {
     tokio::select! {
         biased;
-        () = sleep_until(&*core.clock, || core.now(), ends) => tracing::info!(%node, "closed a replication stream because the \
-            subscriber's certificate has expired"),
+        () = sleep_until(&*core.clock, || core.now(), ends) => tracing::info!(
+            %node,
+            "closed a replication stream because the subscriber's certificate has expired"
+        ),
         _ = stream => {}
     }
 }
@@ -103,7 +110,9 @@ struct GrpcSender(mpsc::Sender<Result<SubscribeDown, Status>>);
 
 impl SendHalf<SubscribeDown> for GrpcSender {
     fn send(&mut self, message: SubscribeDown) -> BoxFuture<'_, Result<(), LinkClosed>> {
-        Box::pin(async { self.0.send(Ok(message)).await.map_err(|_| LinkClosed { reason: "the edge disconnected".into() }) })
+        Box::pin(async {
+            self.0.send(Ok(message)).await.map_err(|_| LinkClosed { reason: "the edge disconnected".into() })
+        })
     }
 }
 

@@ -1,4 +1,5 @@
-//! The gRPC service `Scripts`: hands out the files of scripts to nodes, and takes those that another control node has received.
+//! The gRPC service `Scripts`: hands out the files of scripts to nodes, and takes those that another control node has
+//! received.
 
 use state::record::NodeRole;
 use tonic::{Request, Response, Status, async_trait};

@@ -23,7 +23,10 @@ impl Usage for Services {
         Ok(Response::new(UsageReported {}))
     }
 
-    async fn report_unknown_keys(&self, request: Request<UnknownKeysReport>) -> Result<Response<UsageReported>, Status> {
+    async fn report_unknown_keys(
+        &self,
+        request: Request<UnknownKeysReport>,
+    ) -> Result<Response<UsageReported>, Status> {
         CallingNode::from_request(&request)?;
         issuers::request_keys(&self.0, request.get_ref().issuers.iter().filter_map(|name| name.parse().ok()));
         Ok(Response::new(UsageReported {}))

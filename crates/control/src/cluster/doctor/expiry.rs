@@ -54,7 +54,10 @@ pub(super) fn find_expiring_tokens(state: &State, now: UnixMillis) -> Result<Exp
         due.extend(left.map(|left| (left, format!("the join token {}", token.token_id))));
     }
     due.sort();
-    let last = administrators.into_iter().max().and_then(|(expires, created, name)| Some((check_expiry(created, expires, now)?, name)));
+    let last = administrators
+        .into_iter()
+        .max()
+        .and_then(|(expires, created, name)| Some((check_expiry(created, expires, now)?, name)));
     let describe = |(left, name)| format!("{name} expires in {}", roughly(left));
     Ok(ExpiringTokens { long_lived: due.into_iter().map(describe).collect(), last_administrator: last.map(describe) })
 }

@@ -1,4 +1,5 @@
-//! Keeps the facts that one look cannot give: how far the cluster was a while ago, the counts that take long, and failed fetches.
+//! Keeps the facts that one look cannot give: how far the cluster was a while ago, the counts that take long, and
+//! failed fetches.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -11,7 +12,8 @@ use wire::internal::SetupReport;
 
 use super::expiry::ExpiringTokens;
 
-/// A node is behind if it lacks something that is this old. A number of entries would not do, because it depends on the load.
+/// A node is behind if it lacks something that is this old. A number of entries would not do, because it depends on the
+/// load.
 pub(super) const BEHIND_AFTER: Duration = Duration::from_secs(10);
 /// A node behind a relay reports a change that nobody has asked for only at the next roll call.
 const BEHIND_RELAY_AFTER: Duration = feed::ROLL_CALL_INTERVAL.saturating_add(Duration::from_secs(15));
@@ -64,7 +66,10 @@ impl Memory {
         let history = self.progress.lock();
         let find = |age: Duration| history.iter().rev().find(|(at, _)| *at + age <= now).map(|(_, progress)| *progress);
         let due = find(BEHIND_AFTER)?;
-        Some(Progress { wanted: due.wanted.max(find(BEHIND_RELAY_AFTER).map(|old| old.position).unwrap_or_default()), ..due })
+        Some(Progress {
+            wanted: due.wanted.max(find(BEHIND_RELAY_AFTER).map(|old| old.position).unwrap_or_default()),
+            ..due
+        })
     }
 
     /// Tells whether any member has applied an entry within `period`.

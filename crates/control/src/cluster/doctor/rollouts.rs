@@ -21,16 +21,27 @@ pub(super) fn list_unfinished(state: &State) -> Result<Vec<(FindingKind, String)
             let name = name_secret(state, &secret)?;
             let stage = rollout.reach.stage();
             let time = roughly(now.since(rollout.stage_began));
-            cases.push((FindingKind::RolloutStuck, format!("the rollout of {name} has been at stage {stage} for {time}")));
+            cases.push((
+                FindingKind::RolloutStuck,
+                format!("the rollout of {name} has been at stage {stage} for {time}"),
+            ));
         }
     }
     for (id, version, dropped) in state.list_dropped()? {
-        let secret = state.secret(dropped.store, id)?.filter(|secret| secret.newest == version && secret.version(version).is_some());
+        let secret = state
+            .secret(dropped.store, id)?
+            .filter(|secret| secret.newest == version && secret.version(version).is_some());
         let Some((secret, (rollout, _))) = secret.zip(dropped.rollout) else { continue };
         // Whoever aborts a rollout knows about it.
-        let was_aborted = matches!(state.rollout(secret.account, rollout)?.and_then(|it| it.end), Some((_, RolloutEnd::Aborted { .. })));
+        let was_aborted = matches!(
+            state.rollout(secret.account, rollout)?.and_then(|it| it.end),
+            Some((_, RolloutEnd::Aborted { .. }))
+        );
         if !was_aborted && named.insert(rollout) {
-            cases.push((FindingKind::RolloutDropped, format!("version {version} of {} was rolled back", name_secret(state, &secret)?)));
+            cases.push((
+                FindingKind::RolloutDropped,
+                format!("version {version} of {} was rolled back", name_secret(state, &secret)?),
+            ));
         }
     }
     Ok(cases)

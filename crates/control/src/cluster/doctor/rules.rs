@@ -71,7 +71,14 @@ pub(super) fn judge(survey: &Survey) -> Vec<v1::Finding> {
         let mut cases = cases.0.remove(&kind.kind)?;
         let count = cases.len() as u32;
         cases.truncate(CASES_MAX);
-        Some(v1::Finding { kind: kind.kind.into(), name: kind.name(), fault: kind.is_fault, count, cases, causes: kind.causes.to_owned() })
+        Some(v1::Finding {
+            kind: kind.kind.into(),
+            name: kind.name(),
+            fault: kind.is_fault,
+            count,
+            cases,
+            causes: kind.causes.to_owned(),
+        })
     });
     found.collect()
 }
@@ -84,7 +91,8 @@ pub(super) fn summarize(survey: &Survey) -> v1::ClusterSummary {
     for node in heard().filter(|node| !node.machine.version.is_empty()) {
         *versions.entry(node.machine.version.clone()).or_default() += 1;
     }
-    let with_keeper = survey.nodes.iter().filter(|node| node.keepers.as_ref().is_some_and(|report| !report.keepers.is_empty()));
+    let with_keeper =
+        survey.nodes.iter().filter(|node| node.keepers.as_ref().is_some_and(|report| !report.keepers.is_empty()));
     v1::ClusterSummary {
         leader: survey.leader.clone().unwrap_or_default(),
         voters,
@@ -95,7 +103,10 @@ pub(super) fn summarize(survey: &Survey) -> v1::ClusterSummary {
         versions: versions.into_iter().collect(),
         feature_level: survey.level.get(),
         clock_error_ms: heard().filter_map(|node| node.clock_ahead_ms).map(i64::unsigned_abs).max(),
-        least_disk_free_bytes: heard().filter(|node| node.machine.disk_bytes > 0).map(|node| node.machine.disk_free_bytes).min(),
+        least_disk_free_bytes: heard()
+            .filter(|node| node.machine.disk_bytes > 0)
+            .map(|node| node.machine.disk_free_bytes)
+            .min(),
         first_certificate_ends_in_ms: heard().filter_map(|node| node.certificate_ends_in).min().map(to_millis),
         nodes_with_keeper: with_keeper.count() as u32,
         archive_age_ms: survey.backup_age.map(to_millis),
@@ -103,14 +114,19 @@ pub(super) fn summarize(survey: &Survey) -> v1::ClusterSummary {
     }
 }
 
-/// Counts the nodes in a place, and those of them that are up to date. As in receipts, a node with the role `relay` is no edge.
+/// Counts the nodes in a place, and those of them that are up to date. As in receipts, a node with the role `relay` is
+/// no edge.
 fn count_nodes(survey: &Survey, place: Place) -> (u32, u32) {
     let nodes = || survey.nodes.iter().filter(move |node| node.place == place && !node.has_relay_role);
     let follows = |node: &&Node| {
-        let has_bad_data =
-            node.went_back || node.is_diverged || matches!(node.data_fault, Some(DataFault::Lost(_) | DataFault::Diverged(_)));
+        let has_bad_data = node.went_back
+            || node.is_diverged
+            || matches!(node.data_fault, Some(DataFault::Lost(_) | DataFault::Diverged(_)));
         let is_stuck = survey.stall.is_some() || node.lag.is_some() || node.machine.stale || node.machine.disk_stalled;
-        matches!(node.contact, Contact::Heard | Contact::HeardElsewhere) && !has_bad_data && !is_stuck && !node.is_cloned
+        matches!(node.contact, Contact::Heard | Contact::HeardElsewhere)
+            && !has_bad_data
+            && !is_stuck
+            && !node.is_cloned
     };
     (nodes().count() as u32, nodes().filter(follows).count() as u32)
 }
@@ -135,7 +151,11 @@ fn judge_quorum(survey: &Survey, cases: &mut Cases) {
     let counted = format!("{up_to_date} of {voters} voters are up to date");
     match count_spare_voters(survey) {
         None if survey.leader.is_none() => {
-            cases.add(FindingKind::NoMajority, &survey.own, format!("has had no leader for {}; {counted}", roughly(survey.without_leader)));
+            cases.add(
+                FindingKind::NoMajority,
+                &survey.own,
+                format!("has had no leader for {}; {counted}", roughly(survey.without_leader)),
+            );
         }
         None if survey.nodes.iter().any(|node| node.place == Place::Voter && node.has_stalled_disk()) => {
             cases.add(FindingKind::WritesStalled, "", format!("{counted}, so writes wait for a stalled disk"));
@@ -150,7 +170,9 @@ fn judge_quorum(survey: &Survey, cases: &mut Cases) {
 fn judge_keys(node: &Node, cases: &mut Cases) {
     match node.replacement {
         v1::KeyReplacement::Unspecified => {}
-        v1::KeyReplacement::NodeKeys => cases.add(FindingKind::KeyReplacementDue, &node.name, "still uses its old keys"),
+        v1::KeyReplacement::NodeKeys => {
+            cases.add(FindingKind::KeyReplacementDue, &node.name, "still uses its old keys")
+        }
         v1::KeyReplacement::Keks => {
             cases.add(FindingKind::KeyReplacementDue, &node.name, "has new keys, and the KEK rotation is in progress")
         }
@@ -159,7 +181,11 @@ fn judge_keys(node: &Node, cases: &mut Cases) {
         }
     }
     if let Some(ago) = node.old_key_seen_ago.filter(|ago| *ago < OLD_KEY_ALERT_FOR) {
-        cases.add(FindingKind::OldKeyUsed, &node.name, format!("had a replaced key used in its name {} ago", roughly(ago)));
+        cases.add(
+            FindingKind::OldKeyUsed,
+            &node.name,
+            format!("had a replaced key used in its name {} ago", roughly(ago)),
+        );
     }
 }
 
@@ -180,9 +206,13 @@ fn judge_data(survey: &Survey, node: &Node, cases: &mut Cases) -> bool {
             cases.add(FindingKind::ControlDiverged, name, format!("{fault} than {}; either may be right", survey.own));
             return false;
         }
-        None if node.is_diverged => cases.add(FindingKind::EdgeDiverged, name, "may hold a different history than the cluster"),
+        None if node.is_diverged => {
+            cases.add(FindingKind::EdgeDiverged, name, "may hold a different history than the cluster")
+        }
         None if node.is_cloned => cases.add(FindingKind::EdgeCloned, name, "runs on several machines"),
-        None if node.has_stalled_disk() => cases.add(FindingKind::DiskStalled, name, "has a disk that hangs, or takes seconds to write"),
+        None if node.has_stalled_disk() => {
+            cases.add(FindingKind::DiskStalled, name, "has a disk that hangs, or takes seconds to write")
+        }
         None => return false,
     }
     true
@@ -211,7 +241,11 @@ fn judge_contact(survey: &Survey, node: &Node, affected: usize, cases: &mut Case
         && !is_gone
         && node.lag.is_none()
     {
-        cases.add(FindingKind::EdgeStale, name, add_affected("has a replica that is stale or of unknown age".to_owned()));
+        cases.add(
+            FindingKind::EdgeStale,
+            name,
+            add_affected("has a replica that is stale or of unknown age".to_owned()),
+        );
     }
     if let Contact::Silent(time) = node.contact {
         let grace = if survey.leader.is_some() { EDGE_SILENT_AFTER } else { EDGE_SILENT_WITHOUT_LEADER_AFTER };
@@ -220,7 +254,10 @@ fn judge_contact(survey: &Survey, node: &Node, affected: usize, cases: &mut Case
             Some(time) => format!("has been unreachable for {}", roughly(time)),
             None => format!("has not been seen since {} started", survey.own),
         };
-        let seen = node.stop_reason.iter().fold(seen, |seen, reason| format!("{seen}, after stopping with an error: {reason}"));
+        let seen = node
+            .stop_reason
+            .iter()
+            .fold(seen, |seen, reason| format!("{seen}, after stopping with an error: {reason}"));
         let kind = match node.place {
             Place::Edge if node.has_relay_role || affected > 0 => FindingKind::RelaySilent,
             Place::Edge => FindingKind::EdgeSilent,
@@ -244,7 +281,8 @@ fn judge_contact(survey: &Survey, node: &Node, affected: usize, cases: &mut Case
     }
 }
 
-/// The last report of a silent node counts for its disk and its keepers, because these may be the reason for its silence.
+/// The last report of a silent node counts for its disk and its keepers, because these may be the reason for its
+/// silence.
 fn judge_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
     if node.place == Place::Outside {
         return;
@@ -259,8 +297,12 @@ fn judge_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
         cases.add(FindingKind::DiskLow, name, format!("has {}", room()));
     }
     match &node.keepers {
-        Some(report) if !report.problem.is_empty() => cases.add(FindingKind::KeeperFails, name, format!("reports: {}", report.problem)),
-        Some(report) if report.keepers.is_empty() && !node.has_relay_role => cases.add(FindingKind::KeysInTheClear, name, "has no keeper"),
+        Some(report) if !report.problem.is_empty() => {
+            cases.add(FindingKind::KeeperFails, name, format!("reports: {}", report.problem))
+        }
+        Some(report) if report.keepers.is_empty() && !node.has_relay_role => {
+            cases.add(FindingKind::KeysInTheClear, name, "has no keeper")
+        }
         _ => {}
     }
     if node.contact != Contact::Heard {
@@ -304,7 +346,10 @@ fn judge_files(node: &Node, cases: &mut Cases) {
     // Without a keeper, the disk holds the node's own keys anyway.
     let keepers = node.keepers.as_ref().filter(|report| !report.keepers.is_empty());
     let files = [
-        (keepers.is_some_and(|report| report.has_root_key), "its root key file (keys.root, by default identity/root.key)"),
+        (
+            keepers.is_some_and(|report| report.has_root_key),
+            "its root key file (keys.root, by default identity/root.key)",
+        ),
         (keepers.is_some() && node.machine.has_join_token, "its join token (join.token_file)"),
         (node.machine.has_operator_token, "operator.token in its data directory"),
         (node.machine.has_recovery_key, "recovery.key next to its configuration"),
@@ -318,14 +363,19 @@ fn judge_setup(survey: &Survey, cases: &mut Cases) {
     let reports = || survey.nodes.iter().filter_map(|node| Some((node, node.setup.as_ref()?)));
     let is_scheduled = reports().any(|(_, setup)| setup.has_backup_schedule);
     for (node, setup) in reports() {
-        for (kind, problem) in [(FindingKind::DashboardFails, &setup.dashboard_problem), (FindingKind::BackupFails, &setup.backup_problem)]
+        for (kind, problem) in
+            [(FindingKind::DashboardFails, &setup.dashboard_problem), (FindingKind::BackupFails, &setup.backup_problem)]
         {
             if !problem.is_empty() {
                 cases.add(kind, &node.name, problem);
             }
         }
         if let Some(expiry) = setup.dashboard_expires_in_ms.map(Duration::from_millis).map(describe_expiry) {
-            cases.add(FindingKind::DashboardCertificateExpires, &node.name, format!("has a dashboard certificate that {expiry}"));
+            cases.add(
+                FindingKind::DashboardCertificateExpires,
+                &node.name,
+                format!("has a dashboard certificate that {expiry}"),
+            );
         }
         if is_scheduled && !setup.has_backup_schedule && node.place == Place::Voter {
             cases.add(FindingKind::BackupUnscheduled, &node.name, "has no backup schedule");
@@ -334,7 +384,9 @@ fn judge_setup(survey: &Survey, cases: &mut Cases) {
 }
 
 fn judge_versions(survey: &Survey, cases: &mut Cases) {
-    let rank = |node: &Node| (node.level, node.machine.version.split(['.', '-']).map_while(|part| part.parse().ok()).collect::<Vec<u32>>());
+    let rank = |node: &Node| {
+        (node.level, node.machine.version.split(['.', '-']).map_while(|part| part.parse().ok()).collect::<Vec<u32>>())
+    };
     let describe = |node: &Node| match node.machine.version.as_str() {
         "" => format!("an older version (level {})", node.level),
         version => format!("{version} (level {})", node.level),
@@ -353,11 +405,18 @@ fn judge_versions(survey: &Survey, cases: &mut Cases) {
     if let Some(known) = counted.map(|node| node.level).min().filter(|known| *known > survey.level) {
         let support = match survey.nodes.iter().find(|node| node.level <= survey.level) {
             Some(outdated) => {
-                format!("all connected nodes support level {known}; upgrade or remove {}, which is down, first", outdated.name)
+                format!(
+                    "all connected nodes support level {known}; upgrade or remove {}, which is down, first",
+                    outdated.name
+                )
             }
             None => format!("all nodes support level {known}"),
         };
-        cases.add(FindingKind::LevelNotRaised, "", format!("the cluster is at feature level {}, but {support}", survey.level));
+        cases.add(
+            FindingKind::LevelNotRaised,
+            "",
+            format!("the cluster is at feature level {}, but {support}", survey.level),
+        );
     }
 }
 
@@ -370,11 +429,16 @@ fn judge_backup(survey: &Survey, cases: &mut Cases) {
         );
     }
     let Some(backup) = &survey.backup else { return };
-    let seen = survey
-        .backup_age
-        .map_or_else(|| "no backup has been recorded".to_owned(), |age| format!("the last backup is {} old", roughly(age)));
+    let seen = survey.backup_age.map_or_else(
+        || "no backup has been recorded".to_owned(),
+        |age| format!("the last backup is {} old", roughly(age)),
+    );
     if backup.overdue {
-        cases.add(if backup.every_ms > 0 { FindingKind::ArchiveOverdue } else { FindingKind::NoRecentArchive }, "", seen);
+        cases.add(
+            if backup.every_ms > 0 { FindingKind::ArchiveOverdue } else { FindingKind::NoRecentArchive },
+            "",
+            seen,
+        );
     } else if backup.outdated {
         cases.add(FindingKind::ArchiveOutdated, "", format!("{seen}, and access or keys have changed since"));
     }
@@ -409,7 +473,8 @@ fn judge_secrets(survey: &Survey, cases: &mut Cases) {
     }
     for (node, name, secrets) in &survey.exposed {
         // The name may belong to a new node by now, so the case names the number.
-        let seen = format!("({name}) is revoked, and could decrypt the current value of {} of the secrets", count(*secrets));
+        let seen =
+            format!("({name}) is revoked, and could decrypt the current value of {} of the secrets", count(*secrets));
         cases.add(FindingKind::SecretsExposed, &node.to_string(), seen);
     }
     for (kind, seen) in &survey.stock.cases {
@@ -432,15 +497,28 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     fn make_node(name: String, place: Place) -> Node {
-        let machine = NodeCondition { version: "0.10.0".into(), disk_bytes: 1 << 40, disk_free_bytes: 6 << 30, ..Default::default() };
+        let machine = NodeCondition {
+            version: "0.10.0".into(),
+            disk_bytes: 1 << 40,
+            disk_free_bytes: 6 << 30,
+            ..Default::default()
+        };
         Node { name, place, machine, clock_ahead_ms: Some(900), certificate_ends_in: Some(8 * HOUR), ..Node::default() }
     }
 
     /// Makes a healthy cluster. The voters are n0 to n2, and the edges follow.
     fn make_survey(edges: usize) -> Survey {
         let place = |n| if n < 3 { Place::Voter } else { Place::Edge };
-        let nodes = (0..3 + edges).map(|n| Node { id: NodeId::new(n as u64), ..make_node(format!("n{n}"), place(n)) }).collect();
-        Survey { own: "n0".into(), leader: Some("n0".into()), nodes, certificate_lifetime: 24 * HOUR, ..Survey::default() }
+        let nodes = (0..3 + edges)
+            .map(|n| Node { id: NodeId::new(n as u64), ..make_node(format!("n{n}"), place(n)) })
+            .collect();
+        Survey {
+            own: "n0".into(),
+            leader: Some("n0".into()),
+            nodes,
+            certificate_lifetime: 24 * HOUR,
+            ..Survey::default()
+        }
     }
 
     #[test]
@@ -448,10 +526,22 @@ mod tests {
         type Trouble = fn(&mut Survey);
         let troubles: &[(Trouble, &str)] = &[
             (|_| (), ""),
-            (|survey| survey.backup = Some(v1::ArchiveStatus { overdue: true, ..Default::default() }), "no_recent_archive:"),
-            (|survey| survey.backup = Some(v1::ArchiveStatus { overdue: true, every_ms: 1, ..Default::default() }), "archive_overdue:"),
-            (|survey| survey.backup = Some(v1::ArchiveStatus { outdated: true, ..Default::default() }), "archive_outdated:"),
-            (|survey| survey.unregistered.push(v1::UnregisteredNode { node_id: 9, ..Default::default() }), "node_unregistered:9"),
+            (
+                |survey| survey.backup = Some(v1::ArchiveStatus { overdue: true, ..Default::default() }),
+                "no_recent_archive:",
+            ),
+            (
+                |survey| survey.backup = Some(v1::ArchiveStatus { overdue: true, every_ms: 1, ..Default::default() }),
+                "archive_overdue:",
+            ),
+            (
+                |survey| survey.backup = Some(v1::ArchiveStatus { outdated: true, ..Default::default() }),
+                "archive_outdated:",
+            ),
+            (
+                |survey| survey.unregistered.push(v1::UnregisteredNode { node_id: 9, ..Default::default() }),
+                "node_unregistered:9",
+            ),
             (|survey| survey.leader = None, "no_majority:n0"),
             (|survey| survey.nodes[1].contact = Contact::Silent(None), "no_spare_voter: control_silent:n1"),
             (|survey| survey.nodes[1].lag = Some("lags".into()), "no_spare_voter: control_behind:n1"),
@@ -459,21 +549,35 @@ mod tests {
                 |survey| (survey.nodes[1].went_back, survey.nodes[2].contact) = (true, Contact::Silent(None)),
                 "no_majority: control_silent:n2 control_went_back:n1",
             ),
-            (|survey| survey.nodes[1].data_fault = Some(DataFault::Lost(String::new())), "no_spare_voter: control_went_back:n1"),
-            (|survey| survey.nodes[1].data_fault = Some(DataFault::Diverged(String::new())), "control_diverged:n1 no_spare_voter:"),
+            (
+                |survey| survey.nodes[1].data_fault = Some(DataFault::Lost(String::new())),
+                "no_spare_voter: control_went_back:n1",
+            ),
+            (
+                |survey| survey.nodes[1].data_fault = Some(DataFault::Diverged(String::new())),
+                "control_diverged:n1 no_spare_voter:",
+            ),
             (|survey| survey.nodes[1].data_fault = Some(DataFault::Mismatch { index: 9 }), "control_diverged:n1"),
             (|survey| survey.nodes[1].corrupt_files = 1, "corruption_found:n1"),
             (|survey| survey.nodes[3].is_diverged = true, "edge_diverged:n3"),
             (|survey| survey.nodes[3].is_cloned = true, "edge_cloned:n3"),
             (|survey| survey.nodes[3].machine.disk_stalled = true, "disk_stalled:n3"),
             (|survey| survey.nodes[1].machine.disk_stalled = true, "no_spare_voter: disk_stalled:n1"),
-            (|survey| survey.nodes[..2].iter_mut().for_each(|node| node.machine.disk_stalled = true), "writes_stalled: disk_stalled:n0,n1"),
+            (
+                |survey| survey.nodes[..2].iter_mut().for_each(|node| node.machine.disk_stalled = true),
+                "writes_stalled: disk_stalled:n0,n1",
+            ),
             (|survey| survey.stall = Some(consensus::Health::default()), "writes_stalled:n0"),
             (|survey| survey.nodes[1].resigned_because = Some("slow".into()), "leader_resigned:n1"),
             (|survey| survey.nodes[2].place = Place::Learner, "no_spare_voter: not_voting:n2"),
             (|survey| drop(survey.nodes.drain(1..3)), "single_voter:"),
             (|survey| (survey.is_removed, survey.leader) = (true, None), "removed:n0"),
-            (|survey| (survey.nodes[0].deaf_to, survey.nodes[1].contact) = (vec!["n1".into()], Contact::HeardElsewhere), "link_cut:n0"),
+            (
+                |survey| {
+                    (survey.nodes[0].deaf_to, survey.nodes[1].contact) = (vec!["n1".into()], Contact::HeardElsewhere)
+                },
+                "link_cut:n0",
+            ),
             (|survey| survey.nodes[1].is_locked = true, "control_locked:n1"),
             (|survey| survey.nodes[3].contact = Contact::Silent(Some(Duration::from_secs(3))), ""),
             (|survey| survey.nodes[3].contact = Contact::Silent(Some(HOUR)), "edge_silent:n3"),
@@ -481,7 +585,10 @@ mod tests {
             (|survey| survey.nodes[3].machine.cannot_store = true, "disk_failing:n3"),
             (|survey| survey.nodes[1].machine.disk_free_bytes = 0, "disk_failing:n1"),
             (|survey| survey.nodes[1].machine.disk_free_bytes = 1 << 30, "disk_low:n1"),
-            (|survey| survey.nodes.iter_mut().for_each(|node| node.clock_ahead_ms = Some(-2000)), "clock_wrong:n0,n1,n2"),
+            (
+                |survey| survey.nodes.iter_mut().for_each(|node| node.clock_ahead_ms = Some(-2000)),
+                "clock_wrong:n0,n1,n2",
+            ),
             (|survey| survey.nodes[3].clock_ahead_ms = Some(i64::MIN), "clock_wrong:n3"),
             (|survey| survey.nodes[1].certificate_begins_in = Duration::from_secs(60), "certificate_not_yet_valid:n1"),
             (|survey| survey.nodes[3].replacement = v1::KeyReplacement::Keks, "key_replacement_due:n3"),
@@ -492,30 +599,47 @@ mod tests {
             (|survey| survey.nodes[3].machine.failing_jobs = "report_reads: timeout".into(), "job_failing:n3"),
             (|survey| survey.authority_expires_in = Some(2000 * HOUR), "authority_expires:"),
             (|survey| survey.nodes[3].machine.stale = true, "edge_stale:n3"),
-            (|survey| (survey.nodes[3].machine.stale, survey.nodes[3].contact) = (true, Contact::Silent(Some(HOUR))), "edge_silent:n3"),
+            (
+                |survey| (survey.nodes[3].machine.stale, survey.nodes[3].contact) = (true, Contact::Silent(Some(HOUR))),
+                "edge_silent:n3",
+            ),
             (|survey| (survey.nodes[3].machine.stale, survey.leader) = (true, None), "no_majority:n0"),
             (|survey| survey.nodes[0].machine.has_operator_token = true, "secret_file_left:n0"),
             (|survey| survey.nodes[3].machine.has_join_token = true, ""),
-            (|survey| survey.nodes[1].setup.get_or_insert_default().dashboard_expires_in_ms = Some(1), "dashboard_certificate_expires:n1"),
             (
-                |survey| (0..2).for_each(|n| survey.nodes[n].setup.get_or_insert_default().has_backup_schedule = n == 0),
+                |survey| survey.nodes[1].setup.get_or_insert_default().dashboard_expires_in_ms = Some(1),
+                "dashboard_certificate_expires:n1",
+            ),
+            (
+                |survey| {
+                    (0..2).for_each(|n| survey.nodes[n].setup.get_or_insert_default().has_backup_schedule = n == 0)
+                },
                 "backup_unscheduled:n1",
             ),
             (|survey| survey.nodes[3].machine.reload_failed = true, "reload_failed:n3"),
             (|survey| survey.nodes[3].keepers = Some(Arc::default()), "keys_in_the_clear:n3"),
             (
-                |survey| survey.nodes[3].keepers = Some(Arc::new(KeeperReport { problem: "gone".into(), ..Default::default() })),
+                |survey| {
+                    survey.nodes[3].keepers =
+                        Some(Arc::new(KeeperReport { problem: "gone".into(), ..Default::default() }))
+                },
                 "keeper_fails:n3",
             ),
             (|survey| survey.nodes[3].machine.version = "0.9.1".into(), "versions_differ:n3"),
             (|survey| survey.nodes.iter_mut().for_each(|node| node.level = FeatureLevel::new(99)), "level_not_raised:"),
-            (|survey| (survey.is_authority_exposed, survey.stock.overdue) = (true, 1), "authority_exposed: secrets_overdue:"),
+            (
+                |survey| (survey.is_authority_exposed, survey.stock.overdue) = (true, 1),
+                "authority_exposed: secrets_overdue:",
+            ),
         ];
         for (cause_trouble, expected) in troubles {
             let mut survey = make_survey(1);
             cause_trouble(&mut survey);
-            let name_nodes = |finding: &v1::Finding| finding.cases.iter().map(|case| case.node.as_str()).collect::<Vec<_>>().join(",");
-            let found: Vec<_> = judge(&survey).iter().map(|finding| format!("{}:{}", finding.name, name_nodes(finding))).collect();
+            let name_nodes = |finding: &v1::Finding| {
+                finding.cases.iter().map(|case| case.node.as_str()).collect::<Vec<_>>().join(",")
+            };
+            let found: Vec<_> =
+                judge(&survey).iter().map(|finding| format!("{}:{}", finding.name, name_nodes(finding))).collect();
             assert_eq!(found.join(" "), *expected);
         }
     }
@@ -529,8 +653,9 @@ mod tests {
             node.relay = (number > 3).then(|| NodeId::new(if number == 4 { 3 } else { 4 }));
         }
         let list_cases = |survey: &Survey| {
-            let describe =
-                |finding: v1::Finding| finding.cases.into_iter().map(move |case| format!("{} {} {}", finding.name, case.node, case.seen));
+            let describe = |finding: v1::Finding| {
+                finding.cases.into_iter().map(move |case| format!("{} {} {}", finding.name, case.node, case.seen))
+            };
             judge(survey).into_iter().flat_map(describe).collect::<Vec<_>>()
         };
         let cases = list_cases(&survey);
@@ -546,7 +671,10 @@ mod tests {
         survey.nodes[3..].iter_mut().for_each(|node| node.contact = Contact::Silent(None));
         let findings = judge(&survey);
         let summary = summarize(&survey);
-        assert_eq!(findings.iter().map(|finding| (finding.count, finding.cases.len())).collect::<Vec<_>>(), [(1500, CASES_MAX)]);
+        assert_eq!(
+            findings.iter().map(|finding| (finding.count, finding.cases.len())).collect::<Vec<_>>(),
+            [(1500, CASES_MAX)]
+        );
         assert_eq!((summary.edges, summary.edges_up_to_date, summary.voters_to_spare), (1500, 0, 1));
     }
 

@@ -1,5 +1,5 @@
-//! Checks the dashboard's certificate and the backup directory. A node runs without either, so a problem would otherwise show only at the
-//! next restart or failover.
+//! Checks the dashboard's certificate and the backup directory. A node runs without either, so a problem would
+//! otherwise show only at the next restart or failover.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,11 +19,15 @@ use crate::{core::Core, keys::run_blocking};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn watch(core: &Arc<Core>, config: Arc<ControlConfig>) {
-    core.jobs.start(Job { delay: CHECK_INTERVAL, ..Job::new("check_setup", CHECK_INTERVAL) }, (core.clone(), config), |shared| {
-        let (core, config) = shared.clone();
-        // Backups often go to a network mount, which can hang.
-        step(run_blocking(move || *core.doctor.setup.lock() = Some(check_setup(&core, &config))))
-    });
+    core.jobs.start(
+        Job { delay: CHECK_INTERVAL, ..Job::new("check_setup", CHECK_INTERVAL) },
+        (core.clone(), config),
+        |shared| {
+            let (core, config) = shared.clone();
+            // Backups often go to a network mount, which can hang.
+            step(run_blocking(move || *core.doctor.setup.lock() = Some(check_setup(&core, &config))))
+        },
+    );
 }
 
 fn check_setup(core: &Core, config: &ControlConfig) -> SetupReport {
@@ -47,7 +51,9 @@ fn check_setup(core: &Core, config: &ControlConfig) -> SetupReport {
                 let notice = NOTICE_MAX.min(validity.not_after.since(validity.not_before) / 4);
                 report.dashboard_expires_in_ms = (left < notice).then(|| to_millis(left));
             }
-            Err(error) => report.dashboard_problem = format!("cannot use its dashboard certificate: {}", with_causes(&error)),
+            Err(error) => {
+                report.dashboard_problem = format!("cannot use its dashboard certificate: {}", with_causes(&error))
+            }
         }
     }
     report

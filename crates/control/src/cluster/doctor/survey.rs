@@ -1,4 +1,5 @@
-//! Gathers what this control node knows about the cluster: from its state, from Raft, and from the last report of each node.
+//! Gathers what this control node knows about the cluster: from its state, from Raft, and from the last report of each
+//! node.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +14,9 @@ use wire::{
 };
 
 use super::memory::{Progress, Stock};
-use crate::{cluster::progress::STALLED_AFTER, core::Core, error::corrupt, keys::keepers::find_replacement_step, node::snapshots};
+use crate::{
+    cluster::progress::STALLED_AFTER, core::Core, error::corrupt, keys::keepers::find_replacement_step, node::snapshots,
+};
 
 #[derive(Default)]
 pub(super) struct Survey {
@@ -137,7 +140,8 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
             continue;
         }
         let machine = core.find_condition(id, record.role).unwrap_or_default();
-        let mut node = Node { id, name: record.name.to_string(), level: record.feature_level, machine, ..Node::default() };
+        let mut node =
+            Node { id, name: record.name.to_string(), level: record.feature_level, machine, ..Node::default() };
         node.has_relay_role = record.role == NodeRole::Relay;
         node.certificate_ends_in = surveyor.measure_time_until(node.machine.certificate_ends_ms);
         match record.role {
@@ -146,7 +150,8 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
         }
         node.certificate_begins_in = UnixMillis::new(node.machine.certificate_begins_ms).since(surveyor.now);
         node.replacement = find_replacement_step(state, id, &record, node.keepers.as_deref()).map_err(corrupt)?;
-        node.old_key_seen_ago = state.replaced_keys(id).map_err(corrupt)?.and_then(|keys| Some(surveyor.now.since(keys.old_key_seen?)));
+        node.old_key_seen_ago =
+            state.replaced_keys(id).map_err(corrupt)?.and_then(|keys| Some(surveyor.now.since(keys.old_key_seen?)));
         nodes.push(node);
     }
     let stock = core.doctor.stock();
@@ -176,7 +181,13 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
         stall: leader.and_then(|_| find_stall(core)),
         time_lead: core.describe_time_lead(state),
         nodes,
-        member_addresses: surveyor.members.voters.iter().chain(&surveyor.members.learners).map(|(_, address)| address.clone()).collect(),
+        member_addresses: surveyor
+            .members
+            .voters
+            .iter()
+            .chain(&surveyor.members.learners)
+            .map(|(_, address)| address.clone())
+            .collect(),
         level,
         certificate_lifetime: core.enrolment.lifetime,
         is_authority_exposed: state.trust().map_err(corrupt)?.is_some_and(|trust| trust.exposed.is_some()),
@@ -188,7 +199,8 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
 fn find_stall(core: &Core) -> Option<Health> {
     let health = core.consensus.health();
     // The other members' reports lag, so they get a shorter period.
-    let is_stalled = health.idle_for >= STALLED_AFTER && !core.doctor.has_progressed_within(STALLED_AFTER / 2, core.clock.monotonic());
+    let is_stalled = health.idle_for >= STALLED_AFTER
+        && !core.doctor.has_progressed_within(STALLED_AFTER / 2, core.clock.monotonic());
     is_stalled.then_some(health)
 }
 
@@ -220,16 +232,22 @@ impl Surveyor<'_> {
         };
         node.keepers = standings.keepers(id);
         node.clock_ahead_ms = self.clocks.ahead_ms(id);
-        node.data_fault = if id == core.node { self.status.data_fault.clone() } else { self.status.peer_faults.get(&id).cloned() };
-        node.stop_reason = condition.as_ref().map(|condition| condition.stop_reason.clone()).filter(|reason| !reason.is_empty());
+        node.data_fault =
+            if id == core.node { self.status.data_fault.clone() } else { self.status.peer_faults.get(&id).cloned() };
+        node.stop_reason =
+            condition.as_ref().map(|condition| condition.stop_reason.clone()).filter(|reason| !reason.is_empty());
         if node.contact != Contact::Heard {
             return;
         }
-        node.is_locked =
-            if id == core.node { crate::keys::is_locked(core) } else { report.is_some_and(|report| !report.standing.unlocked) };
+        node.is_locked = if id == core.node {
+            crate::keys::is_locked(core)
+        } else {
+            report.is_some_and(|report| !report.standing.unlocked)
+        };
         node.setup = condition.as_ref().and_then(|condition| condition.setup.clone());
         node.corrupt_files = condition.as_ref().map_or(0, |condition| condition.corrupt_files);
-        node.resigned_because = condition.as_ref().map(|condition| condition.resigned_because.clone()).filter(|reason| !reason.is_empty());
+        node.resigned_because =
+            condition.as_ref().map(|condition| condition.resigned_because.clone()).filter(|reason| !reason.is_empty());
         node.went_back = condition.as_ref().is_some_and(|condition| condition.went_back);
         node.lag = match (condition, self.due) {
             (Some(condition), Some(due)) if condition.applied_index < due.index => {
@@ -239,11 +257,15 @@ impl Surveyor<'_> {
             // An older program tells only its position.
             (None, _) => report.and_then(|report| describe_lag(Some(report.standing.applied), self.due?.position)),
         };
-        let hears = if id == core.node { Some(standings.hears().into_iter().collect()) } else { standings.heard_by(id) };
+        let hears =
+            if id == core.node { Some(standings.hears().into_iter().collect()) } else { standings.heard_by(id) };
         if let Some(hears) = hears {
             let members = self.members.voters.iter().chain(&self.members.learners).map(|(other, _)| *other);
-            let runs = |other: &NodeId| *other == core.node || standings.is_heard(*other) || self.heard_elsewhere.contains(other);
-            node.deaf_to = core.name_nodes(members.filter(|other| *other != id && runs(other) && !hears.contains(other)));
+            let runs = |other: &NodeId| {
+                *other == core.node || standings.is_heard(*other) || self.heard_elsewhere.contains(other)
+            };
+            node.deaf_to =
+                core.name_nodes(members.filter(|other| *other != id && runs(other) && !hears.contains(other)));
         }
     }
 
@@ -257,11 +279,12 @@ impl Surveyor<'_> {
         match row {
             Some(row) if row.connected => {
                 node.level = row.level;
-                let due = self.due.filter(|_| !is_new).map(|due| if row.relay.is_some() { due.wanted } else { due.position });
+                let due =
+                    self.due.filter(|_| !is_new).map(|due| if row.relay.is_some() { due.wanted } else { due.position });
                 node.lag = due.and_then(|due| describe_lag(row.durable, due));
                 let wall_ms = Some(node.machine.wall_ms).filter(|wall_ms| *wall_ms != 0);
-                node.clock_ahead_ms =
-                    wall_ms.map(|wall_ms| i64::try_from(wall_ms).unwrap_or(i64::MAX).saturating_sub_unsigned(self.now.get()));
+                node.clock_ahead_ms = wall_ms
+                    .map(|wall_ms| i64::try_from(wall_ms).unwrap_or(i64::MAX).saturating_sub_unsigned(self.now.get()));
             }
             _ => {
                 let unseen_for = row.and_then(|row| row.unseen_for);

@@ -1,4 +1,5 @@
-//! Finds the nodes whose trouble is only that of a relay above them, so that a dead relay makes one case and not a hundred.
+//! Finds the nodes whose trouble is only that of a relay above them, so that a dead relay makes one case and not a
+//! hundred.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -14,10 +14,17 @@ pub(super) fn list_outdated(state: &State, runners: &Runners) -> Result<Vec<(Fin
             let name = format!("Worker {worker} in account {}", owner.as_deref().unwrap_or_default());
             if let Some(edge) = runners.find_stand_in(state, account, &worker)? {
                 let edge = state.node(edge)?.map_or_else(|| edge.to_string(), |node| node.name.to_string());
-                cases.push((FindingKind::WorkerNotStarting, format!("{name} fails to start on {edge}, so an older version is serving")));
+                cases.push((
+                    FindingKind::WorkerNotStarting,
+                    format!("{name} fails to start on {edge}, so an older version is serving"),
+                ));
             }
             for deployed in record.deployed() {
-                for binding in state.worker_version(account, &worker, deployed)?.into_iter().flat_map(|found| found.content.bindings) {
+                for binding in state
+                    .worker_version(account, &worker, deployed)?
+                    .into_iter()
+                    .flat_map(|found| found.content.bindings)
+                {
                     if let WorkerTarget::OwnSecret { store, secret, version } = binding.target
                         && state.secret(store, secret)?.is_some_and(|record| record.current != version)
                     {

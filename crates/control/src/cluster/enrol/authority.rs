@@ -1,4 +1,5 @@
-//! The certificate authority (CA): this control node opens its key, issues certificates with it, and makes its successor.
+//! The certificate authority (CA): this control node opens its key, issues certificates with it, and makes its
+//! successor.
 
 use std::time::Duration;
 
@@ -26,11 +27,13 @@ fn open(core: &Core, state: &State) -> Result<(AuthorityRecord, Plaintext), Publ
     let unavailable = |message: &str| PublicError::new(ErrorKind::Unavailable, message);
     let record = state.authority().map_err(corrupt)?.ok_or_else(|| unavailable("the cluster has no CA yet"))?;
     let envelope = record.envelope(EnvelopeHolder::Node(core.node));
-    let envelope = envelope.ok_or_else(|| unavailable("this control node may not issue certificates: try another node"))?;
-    let pkcs8 = open_authority(core.cluster, core.node, &core.enrolment.envelope_key(), &envelope.bytes).map_err(|error| {
-        tracing::error!(%error, "cannot decrypt the certificate authority's key with this node's key");
-        unavailable("this control node cannot decrypt the CA key: try another node, and check this node's log")
-    })?;
+    let envelope =
+        envelope.ok_or_else(|| unavailable("this control node may not issue certificates: try another node"))?;
+    let pkcs8 =
+        open_authority(core.cluster, core.node, &core.enrolment.envelope_key(), &envelope.bytes).map_err(|error| {
+            tracing::error!(%error, "cannot decrypt the certificate authority's key with this node's key");
+            unavailable("this control node cannot decrypt the CA key: try another node, and check this node's log")
+        })?;
     Ok((record, pkcs8))
 }
 
@@ -45,7 +48,12 @@ pub(crate) fn issuing_number(state: &State) -> Result<u32, PublicError> {
 }
 
 /// Seals the CA's key for another control node.
-pub(super) fn share_key(core: &Core, state: &State, node: NodeId, key: &NodePublicKey) -> Result<AuthorityShare, PublicError> {
+pub(super) fn share_key(
+    core: &Core,
+    state: &State,
+    node: NodeId,
+    key: &NodePublicKey,
+) -> Result<AuthorityShare, PublicError> {
     let (_, pkcs8) = open(core, state)?;
     let bytes = seal_authority(&*core.entropy, core.cluster, node, key, pkcs8.expose()).map_err(not_issued)?;
     Ok(AuthorityShare { number: issuing_number(state)?, envelope: EnvelopeRecord { bytes } })
@@ -68,7 +76,8 @@ pub(super) fn make_successor(core: &Core, state: &State, terms: Terms) -> Result
     let mut envelopes = Vec::new();
     for (recipient, key) in keys::recipients::list_first(state, &types::KeyDomain::global(), 0).map_err(corrupt)? {
         if recipient != seal::Recipient::Recovery || record.envelope(EnvelopeHolder::Recovery).is_some() {
-            let bytes = seal_authority(&*core.entropy, core.cluster, recipient, &key, pkcs8.expose()).map_err(not_issued)?;
+            let bytes =
+                seal_authority(&*core.entropy, core.cluster, recipient, &key, pkcs8.expose()).map_err(not_issued)?;
             envelopes.push((keys::stored_recipient(recipient), EnvelopeRecord { bytes }));
         }
     }
@@ -92,7 +101,8 @@ const SERVING_LIFETIME_MAX: Duration = Duration::from_secs(820 * 86_400);
 pub(super) struct Issued {
     /// The node certificate, then those that lead to former CAs, and last that of the CA itself.
     pub(super) chain: Vec<bytes::Bytes>,
-    /// The certificate for the listeners of an edge or relay. A control node needs none, because it renews its own during an outage.
+    /// The certificate for the listeners of an edge or relay. A control node needs none, because it renews its own
+    /// during an outage.
     pub(super) serving: bytes::Bytes,
 }
 
@@ -111,9 +121,13 @@ pub(super) fn certify(
         issuer.issue_with(&leaf, &LeafExtras { endorsements: endorsements.clone(), is_server_only }).map_err(not_issued)
     };
     let leaf = issue(validity, false)?;
-    let offline_max =
-        state.settings().map_err(corrupt)?.and_then(|settings| settings.edge_offline_max_ms).map_or(Duration::MAX, Duration::from_millis);
-    let not_after = validity.not_after.plus(offline_max.min(SERVING_LIFETIME_MAX.saturating_sub(core.enrolment.lifetime)));
+    let offline_max = state
+        .settings()
+        .map_err(corrupt)?
+        .and_then(|settings| settings.edge_offline_max_ms)
+        .map_or(Duration::MAX, Duration::from_millis);
+    let not_after =
+        validity.not_after.plus(offline_max.min(SERVING_LIFETIME_MAX.saturating_sub(core.enrolment.lifetime)));
     let serving = if role == NodeRole::Control { Vec::new() } else { issue(Validity { not_after, ..validity }, true)? };
     tracing::info!(%node, not_after = validity.not_after.get(), "issued a certificate");
     metrics::counter!("cinnabar_control_certificates_issued_total").increment(1);

@@ -1,4 +1,5 @@
-//! What `cinnabar join` learns before it writes a configuration: role and addresses from the token, and settings from `Describe`.
+//! What `cinnabar join` learns before it writes a configuration: role and addresses from the token, and settings from
+//! `Describe`.
 
 use state::{State, record::NodeRole};
 use types::FeatureLevel;
@@ -7,7 +8,8 @@ use wire::{PublicError, internal::DescribeJoinReply};
 use super::{join::role_name, terms::no_token};
 use crate::{core::Core, error::corrupt, keys};
 
-/// Returns the end of a join token. Below feature level 9 it is empty, because the new node may run a release that cannot parse it.
+/// Returns the end of a join token. Below feature level 9 it is empty, because the new node may run a release that
+/// cannot parse it.
 pub(crate) fn format_hints(core: &Core, state: &State, role: NodeRole) -> Result<String, PublicError> {
     if state.feature_level().map_err(corrupt)? < FeatureLevel::new(9) {
         return Ok(String::new());
@@ -19,7 +21,11 @@ pub(crate) fn format_hints(core: &Core, state: &State, role: NodeRole) -> Result
 
 pub(crate) async fn describe(core: &Core, token: [u8; 32]) -> Result<DescribeJoinReply, PublicError> {
     let state = core.newest_state().await?;
-    let token = state.join_token(token).map_err(corrupt)?.filter(|token| token.is_usable(keys::now(core, &state))).ok_or_else(no_token)?;
+    let token = state
+        .join_token(token)
+        .map_err(corrupt)?
+        .filter(|token| token.is_usable(keys::now(core, &state)))
+        .ok_or_else(no_token)?;
     Ok(DescribeJoinReply {
         name: token.name.map(|name| name.to_string()).unwrap_or_default(),
         settings: if token.role == NodeRole::Control { core.enrolment.shared_settings.clone() } else { String::new() },

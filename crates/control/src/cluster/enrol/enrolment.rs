@@ -27,8 +27,8 @@ pub(crate) struct Enrolment {
     pub(crate) names: Vec<String>,
     /// The TOML that `Describe` gives to new control nodes.
     pub(crate) shared_settings: String,
-    /// The number of the certificate authority that issued this node's certificate, if the registry does not know it yet. Otherwise it is
-    /// 0.
+    /// The number of the certificate authority that issued this node's certificate, if the registry does not know it
+    /// yet. Otherwise it is 0.
     pub(crate) certified_by: AtomicU32,
     pub(crate) visitors: Visitors,
     pub(crate) renewals: Renewals,
@@ -44,7 +44,10 @@ impl Enrolment {
     /// Opens the root key for one use. Returns none if this node has no root key, or cannot use it.
     pub(crate) fn root(&self) -> Option<FileRoot> {
         let root = open_root(&*self.disk, &self.root_file);
-        root.inspect_err(|error| tracing::error!(error = error as &dyn std::error::Error, "cannot use the root key file")).ok()?
+        root.inspect_err(|error| {
+            tracing::error!(error = error as &dyn std::error::Error, "cannot use the root key file")
+        })
+        .ok()?
     }
 }
 

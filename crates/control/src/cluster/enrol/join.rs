@@ -1,4 +1,5 @@
-//! `Join`, from top to bottom: read the request, find the terms of its proof, make everything that the node needs, propose it, and issue a certificate.
+//! `Join`, from top to bottom: read the request, find the terms of its proof, make everything that the node needs,
+//! propose it, and issue a certificate.
 
 use runtime::config::HostPort;
 use seal::NodePublicKey;
@@ -49,7 +50,12 @@ struct Visitor {
 }
 
 /// Admits a node that shows a valid proof. A node that was admitted before gets its response again.
-pub(crate) async fn join(core: &Core, call: &Call, proof: &Proof, message: JoinRequest) -> Result<JoinReply, PublicError> {
+pub(crate) async fn join(
+    core: &Core,
+    call: &Call,
+    proof: &Proof,
+    message: JoinRequest,
+) -> Result<JoinReply, PublicError> {
     let visitor = Visitor::read(message)?;
     for _ in 0..ATTEMPTS_MAX {
         let state = core.newest_state().await?;
@@ -68,12 +74,21 @@ pub(crate) async fn join(core: &Core, call: &Call, proof: &Proof, message: JoinR
         match core.propose(call, Principal::Node { node: core.node }, proof.make_command(enrol)).await {
             // Another node took the number, or the signer set or a key epoch has changed.
             Err(error) if error.kind == ErrorKind::Precondition => continue,
-            Err(error) if error.kind == ErrorKind::AlreadyExists => return Err(explain_taken(&core.newest_state().await?, &name, role)?),
+            Err(error) if error.kind == ErrorKind::AlreadyExists => {
+                return Err(explain_taken(&core.newest_state().await?, &name, role)?);
+            }
             Err(error) => return Err(error),
             Ok(done) => {
                 let ReplyBody::NodeEnrolled { node: enrolled } = done.body else { return Err(unexpected()) };
                 if enrolled == node {
-                    tracing::info!(%node, %name, ?role, software = visitor.software, peer = call.origin.peer, "a node joined");
+                    tracing::info!(
+                        %node,
+                        %name,
+                        ?role,
+                        software = visitor.software,
+                        peer = call.origin.peer,
+                        "a node joined"
+                    );
                 }
                 return build_reply(core, &core.newest_state().await?, enrolled, &visitor);
             }
@@ -85,22 +100,26 @@ pub(crate) async fn join(core: &Core, call: &Call, proof: &Proof, message: JoinR
 /// Says how to go on if the name or the key of a new node is taken.
 fn explain_taken(state: &State, name: &NodeName, role: NodeRole) -> Result<PublicError, PublicError> {
     if state.member_named(name).map_err(corrupt)?.is_none() {
-        let message = "this node's key was registered before and cannot be reused: empty its data directory and restart it";
+        let message =
+            "this node's key was registered before and cannot be reused: empty its data directory and restart it";
         return Ok(PublicError::new(ErrorKind::AlreadyExists, message));
     }
-    let can_be_removed = role != NodeRole::Control && state.feature_level().map_err(corrupt)? >= CommandKind::RemoveNode.level();
+    let can_be_removed =
+        role != NodeRole::Control && state.feature_level().map_err(corrupt)? >= CommandKind::RemoveNode.level();
     let step = if can_be_removed {
         format!("`cinnabar node remove {name}`, and restart this node")
     } else {
         // A control node that is still a voter cannot be revoked.
-        let first = if role == NodeRole::Control { format!("`cinnabar cluster remove {name}` and ") } else { String::new() };
+        let first =
+            if role == NodeRole::Control { format!("`cinnabar cluster remove {name}` and ") } else { String::new() };
         format!(
-            "{first}`cinnabar node revoke {name}`. That may also revoke this join token, so create a new one afterwards and restart \
-             this node with it"
+            "{first}`cinnabar node revoke {name}`. That may also revoke this join token, so create a new one \
+             afterwards and restart this node with it"
         )
     };
     let message = format!(
-        "a node named {name} is already registered. If this node replaces it, run {step}. Otherwise give this node another name (`--name` or `node.name`)"
+        "a node named {name} is already registered. If this node replaces it, run {step}. Otherwise give this \
+         node another name (`--name` or `node.name`)"
     );
     Ok(PublicError::new(ErrorKind::AlreadyExists, message))
 }
@@ -114,14 +133,18 @@ impl Visitor {
             EnrolledRole::Unspecified => None,
         };
         let request = certificate_request(&message.certificate_request)?;
-        let signing_key =
-            Some(&message.signing_key).filter(|key| !key.is_empty()).map(|key| parse::fixed("signing_key", key)).transpose()?;
+        let signing_key = Some(&message.signing_key)
+            .filter(|key| !key.is_empty())
+            .map(|key| parse::fixed("signing_key", key))
+            .transpose()?;
         let envelope_key = Some(&message.envelope_key)
             .filter(|key| !key.is_empty())
             .map(|key| NodePublicKey::decode(key).map_err(|error| FieldError::malformed("envelope_key", error)));
         let address = Some(message.address).filter(|address| !address.is_empty());
-        let address = address.map(|address| address.parse::<HostPort>().map_err(|error| FieldError::malformed("address", error)));
-        let name = Some(message.name).filter(|name| !name.is_empty()).map(|name| parse::name("name", name)).transpose()?;
+        let address =
+            address.map(|address| address.parse::<HostPort>().map_err(|error| FieldError::malformed("address", error)));
+        let name =
+            Some(message.name).filter(|name| !name.is_empty()).map(|name| parse::name("name", name)).transpose()?;
         let mut software = message.software;
         software.truncate(software.floor_char_boundary(SOFTWARE_BYTES_MAX));
         Ok(Self {
@@ -139,14 +162,15 @@ impl Visitor {
     }
 }
 
-/// Rejects a token for another role than this server has. Otherwise the token would be used up for a node that cannot start.
+/// Rejects a token for another role than this server has. Otherwise the token would be used up for a node that cannot
+/// start.
 fn check_role(terms: &Terms, visitor: &Visitor) -> Result<(), PublicError> {
     match visitor.role {
         Some(role) if role != terms.role => Err(PublicError::new(
             ErrorKind::InvalidArgument,
             format!(
-                "the join token is for the role `{}`, but this server has the role `{wanted}`. Create another token with `cinnabar node \
-                 token create {wanted}`; this one was not consumed",
+                "the join token is for the role `{}`, but this server has the role `{wanted}`. Create another \
+                 token with `cinnabar node token create {wanted}`; this one was not consumed",
                 role_name(terms.role),
                 wanted = role_name(role)
             ),
@@ -155,9 +179,14 @@ fn check_role(terms: &Terms, visitor: &Visitor) -> Result<(), PublicError> {
     }
 }
 
-/// Makes everything that the node needs as a member: its row in the registry and its envelopes. A control node also gets the certificate
-/// authority's key and a place in the signer set.
-fn plan_enrolment(core: &Core, state: &State, (token, terms): ([u8; 32], &Terms), visitor: &Visitor) -> Result<EnrolNode, PublicError> {
+/// Makes everything that the node needs as a member: its row in the registry and its envelopes. A control node also
+/// gets the certificate authority's key and a place in the signer set.
+fn plan_enrolment(
+    core: &Core,
+    state: &State,
+    (token, terms): ([u8; 32], &Terms),
+    visitor: &Visitor,
+) -> Result<EnrolNode, PublicError> {
     let in_force = state.settings().map_err(corrupt)?.map_or(FeatureLevel::new(1), |settings| settings.feature_level);
     if visitor.feature_level < in_force {
         let message = format!(
@@ -170,14 +199,24 @@ fn plan_enrolment(core: &Core, state: &State, (token, terms): ([u8; 32], &Terms)
     let missing = |field: &str, what: &str| PublicError::from(FieldError::new(field, format!("is missing: {what}")));
     let envelope_key = match terms.role {
         NodeRole::Relay => None,
-        _ => Some(visitor.envelope_key.as_ref().ok_or_else(|| missing("envelope_key", "required for nodes that hold keys"))?),
+        _ => Some(
+            visitor
+                .envelope_key
+                .as_ref()
+                .ok_or_else(|| missing("envelope_key", "required for nodes that hold keys"))?,
+        ),
     };
-    let envelopes = envelope_key.map(|key| seal_envelopes(core, state, &terms.domains, id, key)).transpose()?.unwrap_or_default();
+    let envelopes =
+        envelope_key.map(|key| seal_envelopes(core, state, &terms.domains, id, key)).transpose()?.unwrap_or_default();
     let (authority, signer_set, address) = match (terms.role, envelope_key) {
         (NodeRole::Control, Some(key)) => {
-            let signing =
-                visitor.signing_key.ok_or_else(|| missing("signing_key", "control nodes need it to sign the replication stream"))?;
-            let address = visitor.address.as_ref().ok_or_else(|| missing("address", "other nodes need it to reach a control node"))?;
+            let signing = visitor
+                .signing_key
+                .ok_or_else(|| missing("signing_key", "control nodes need it to sign the replication stream"))?;
+            let address = visitor
+                .address
+                .as_ref()
+                .ok_or_else(|| missing("address", "other nodes need it to reach a control node"))?;
             let set = signers::sign_next_set(core, state, |keys| keys.push(MemberKey { node: id, key: signing }))?;
             (Some(authority::share_key(core, state, id, key)?), Some(set), Some(address.to_string()))
         }
@@ -208,8 +247,8 @@ pub(super) fn role_name(role: NodeRole) -> &'static str {
     }
 }
 
-/// Seals the epochs of these domains for the new node. This node must hold the active ones. Another node adds the others later
-/// ([`epochs`](crate::keys::epochs)).
+/// Seals the epochs of these domains for the new node. This node must hold the active ones. Another node adds the
+/// others later ([`epochs`](crate::keys::epochs)).
 fn seal_envelopes(
     core: &Core,
     state: &State,
@@ -242,14 +281,17 @@ fn seal_envelopes(
 fn build_reply(core: &Core, state: &State, node: NodeId, visitor: &Visitor) -> Result<JoinReply, PublicError> {
     let record = state.node(node).map_err(corrupt)?.ok_or_else(unexpected)?;
     let first = state.first_signer_set().map_err(corrupt)?.ok_or_else(unexpected)?;
-    let own = visitor.address.as_ref().filter(|_| record.role == NodeRole::Control).map(|address| address.host().to_owned());
-    let names: Vec<String> = own.into_iter().chain(names::select_allowed(core, state, record.role, &visitor.names)?).collect();
+    let own =
+        visitor.address.as_ref().filter(|_| record.role == NodeRole::Control).map(|address| address.host().to_owned());
+    let names: Vec<String> =
+        own.into_iter().chain(names::select_allowed(core, state, record.role, &visitor.names)?).collect();
     let role = match record.role {
         NodeRole::Control => EnrolledRole::Control,
         NodeRole::Edge => EnrolledRole::Edge,
         NodeRole::Relay => EnrolledRole::Relay,
     };
-    let issued = authority::certify(core, state, (node, record.role), (&record.public_key, Default::default()), &names)?;
+    let issued =
+        authority::certify(core, state, (node, record.role), (&record.public_key, Default::default()), &names)?;
     Ok(JoinReply {
         node: node.get(),
         cluster: core.cluster.as_bytes().to_vec().into(),

@@ -1,5 +1,6 @@
-//! Limits the work that enrolment can cause. Anyone who can reach the port may call `Join`. Even a node that is revoked, or whose
-//! certificate has expired, can ask for a renewal, and each costs a few signatures and a question to the leader.
+//! Limits the work that enrolment can cause. Anyone who can reach the port may call `Join`. Even a node that is
+//! revoked, or whose certificate has expired, can ask for a renewal, and each costs a few signatures and a question to
+//! the leader.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
@@ -9,22 +10,25 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use types::NodeId;
 use wire::{ErrorKind, PublicError};
 
-/// At most this many requests run at the same time. Each costs about a millisecond of cryptography and one entry in the log.
+/// At most this many requests run at the same time. Each costs about a millisecond of cryptography and one entry in the
+/// log.
 const AT_ONCE_MAX: usize = 8;
 /// One address, or one IPv6 network, may send this many requests without a usable join token within [`WINDOW`].
 const FROM_ONE_MAX: u32 = 30;
-/// A usable join token may be shown this often within [`WINDOW`]. Its address does not count, because all edges behind a relay share one,
-/// also with every stranger who reaches that relay.
+/// A usable join token may be shown this often within [`WINDOW`]. Its address does not count, because all edges behind
+/// a relay share one, also with every stranger who reaches that relay.
 const WITH_ONE_TOKEN_MAX: u32 = 2000;
 const WINDOW: Duration = Duration::from_secs(10);
-/// Remember at most this many addresses. If the table is full, strangers from new addresses wait until the oldest window is over.
+/// Remember at most this many addresses. If the table is full, strangers from new addresses wait until the oldest
+/// window is over.
 const ADDRESSES_MAX: usize = 4096;
 
-/// One node may ask this control node for so many renewals within [`RENEWALS_WINDOW`]. Even a node whose certificates last only a minute
-/// needs far fewer.
+/// One node may ask this control node for so many renewals within [`RENEWALS_WINDOW`]. Even a node whose certificates
+/// last only a minute needs far fewer.
 const RENEWALS_MAX: u32 = 20;
 const RENEWALS_WINDOW: Duration = Duration::from_secs(60);
-/// Remember at most this many nodes, as many as can be registered. If the table is full, others wait until the oldest window is over.
+/// Remember at most this many nodes, as many as can be registered. If the table is full, others wait until the oldest
+/// window is over.
 const NODES_MAX: usize = 16_384;
 
 /// Counts the requests of strangers.
@@ -56,8 +60,10 @@ impl Visitors {
     }
 
     fn acquire_permit(&self, is_over_limit: bool) -> Result<OwnedSemaphorePermit, PublicError> {
-        let busy =
-            |wait| PublicError::new(ErrorKind::Busy, "too many nodes are trying to join: wait, then try again").with_retry_after(wait);
+        let busy = |wait| {
+            PublicError::new(ErrorKind::Busy, "too many nodes are trying to join: wait, then try again")
+                .with_retry_after(wait)
+        };
         if is_over_limit {
             return Err(busy(WINDOW));
         }
@@ -74,11 +80,14 @@ impl Default for Renewals {
 }
 
 impl Renewals {
-    /// Counts an attempt. `node` is set if the caller has proved that it holds the node's registered key. All other callers count as one.
+    /// Counts an attempt. `node` is set if the caller has proved that it holds the node's registered key. All other
+    /// callers count as one.
     pub(crate) fn enter(&self, node: Option<NodeId>, now: Duration) -> Result<(), PublicError> {
         self.0.count(node, now).map_err(|wait| {
             let seconds = RENEWALS_WINDOW.as_secs();
-            let message = format!("certificate renewal rate limit reached for this node ({RENEWALS_MAX} in {seconds} s): try again later");
+            let message = format!(
+                "certificate renewal rate limit reached for this node ({RENEWALS_MAX} in {seconds} s): try again later"
+            );
             PublicError::new(ErrorKind::Busy, message).with_retry_after(wait)
         })
     }
@@ -136,7 +145,10 @@ mod tests {
         let rejected = visitors.enter(address(1), at(109)).err().unwrap();
         assert_eq!(rejected.kind, ErrorKind::Busy);
         assert!(visitors.enter(address(2), at(109)).is_ok());
-        assert!((0..1000).all(|_| visitors.enter_with_token([7; 32], at(109)).is_ok()), "edges behind a relay share its address");
+        assert!(
+            (0..1000).all(|_| visitors.enter_with_token([7; 32], at(109)).is_ok()),
+            "edges behind a relay share its address"
+        );
         assert!(visitors.enter(address(1), at(110)).is_ok());
     }
 
@@ -161,7 +173,8 @@ mod tests {
     fn visitors_at_once_are_bounded_and_a_place_is_free_again() {
         let visitors = Visitors::default();
         let now = Duration::from_secs(1);
-        let held: Vec<_> = (0..AT_ONCE_MAX as u32).map(|number| visitors.enter(address(number), now).unwrap()).collect();
+        let held: Vec<_> =
+            (0..AT_ONCE_MAX as u32).map(|number| visitors.enter(address(number), now).unwrap()).collect();
         assert!(visitors.enter(address(99), now).is_err());
         drop(held);
         assert!(visitors.enter(address(99), now).is_ok());

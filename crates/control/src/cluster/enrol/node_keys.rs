@@ -24,7 +24,12 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const NOTE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Registers the new keys of the calling edge or relay.
-pub(crate) async fn register(core: &Arc<Core>, call: &Call, peer: Option<&Peer>, envelope_key: &[u8]) -> Result<(), PublicError> {
+pub(crate) async fn register(
+    core: &Arc<Core>,
+    call: &Call,
+    peer: Option<&Peer>,
+    envelope_key: &[u8],
+) -> Result<(), PublicError> {
     NodePublicKey::decode(envelope_key).map_err(|error| FieldError::malformed("envelope_key", error))?;
     let (node, record, certificate, _) = identify_member(core, call, peer).await?;
     let public_key = certificate.public_key.clone();
@@ -32,12 +37,17 @@ pub(crate) async fn register(core: &Arc<Core>, call: &Call, peer: Option<&Peer>,
         return Ok(());
     }
     let envelope_key = if record.role == NodeRole::Relay { Vec::new() } else { envelope_key.to_vec() };
-    let body = CommandBody::ReplaceNodeKeys { node, replaces: record.public_key, public_key, envelope_key, signer_set: None };
+    let body =
+        CommandBody::ReplaceNodeKeys { node, replaces: record.public_key, public_key, envelope_key, signer_set: None };
     core.propose(call, Principal::Node { node: core.node }, body).await.map(drop)
 }
 
 /// Registers this control node's new keys. Its previous signing key signs the signer set that lists the new one.
-pub(super) async fn register_own(core: &Core, certificate: PeerCertificate, envelope_key: Vec<u8>) -> Result<(), PublicError> {
+pub(super) async fn register_own(
+    core: &Core,
+    certificate: PeerCertificate,
+    envelope_key: Vec<u8>,
+) -> Result<(), PublicError> {
     let state = core.newest_state().await?;
     let node = core.node;
     let replaces = state.node(node).map_err(corrupt)?.ok_or_else(unexpected)?.public_key;
@@ -46,29 +56,41 @@ pub(super) async fn register_own(core: &Core, certificate: PeerCertificate, enve
     }
     let file = core.node_keys.get(KeyName::Signing).map_err(|_| unexpected())?;
     let key = SigningKey::read_with_previous(file.expose()).map_err(|_| unexpected())?.0.public();
-    let set = signers::sign_next_set(core, &state, |keys| keys.iter_mut().filter(|own| own.node == node).for_each(|own| own.key = key))?;
+    let set = signers::sign_next_set(core, &state, |keys| {
+        keys.iter_mut().filter(|own| own.node == node).for_each(|own| own.key = key)
+    })?;
     core.transport.reconnect();
     let public_key = certificate.public_key;
-    core.propose_own(CommandBody::ReplaceNodeKeys { node, replaces, public_key, envelope_key, signer_set: Some(set) }).await.map(drop)
+    core.propose_own(CommandBody::ReplaceNodeKeys { node, replaces, public_key, envelope_key, signer_set: Some(set) })
+        .await
+        .map(drop)
 }
 
-/// Records a rejected caller that claims to be a node whose keys were replaced. Two machines have had that node's keys then, and the one
-/// that registered the new keys may be the thief.
+/// Records a rejected caller that claims to be a node whose keys were replaced. Two machines have had that node's keys
+/// then, and the one that registered the new keys may be the thief.
 pub(crate) fn report_old_key(core: &Arc<Core>, certificate: &PeerCertificate, peer: &str) {
     let (state, Some(node)) = (core.consensus.local_state(), certificate.identity.node()) else { return };
     let (Ok(Some(replaced)), Ok(Some(record))) = (state.replaced_keys(node), state.node(node)) else { return };
     let now = keys::now(core, &state);
-    let is_recent = now.since(replaced.at) < RECONNECT_TIMEOUT || replaced.old_key_seen.is_some_and(|seen| now.since(seen) < NOTE_INTERVAL);
+    let is_recent = now.since(replaced.at) < RECONNECT_TIMEOUT
+        || replaced.old_key_seen.is_some_and(|seen| now.since(seen) < NOTE_INTERVAL);
     if is_recent || record.revoked.is_some() || certificate.continues(&record.public_key) {
         return;
     }
     let Ok(turn) = core.enrolment.noting_old_key.clone().try_lock_owned() else { return };
-    tracing::error!(%node, name = %record.name, peer, "rejected a replaced key of this node: a copy of its old disk is in use");
+    tracing::error!(
+        %node,
+        name = %record.name,
+        peer,
+        "rejected a replaced key of this node: a copy of its old disk is in use"
+    );
     let noting = core.clone();
     let mut call = own_call(core);
     peer.clone_into(&mut call.origin.peer);
     core.spawn("note an old key", async move {
-        if let Err(error) = noting.propose(&call, Principal::Node { node: noting.node }, CommandBody::NoteOldNodeKey { node }).await {
+        if let Err(error) =
+            noting.propose(&call, Principal::Node { node: noting.node }, CommandBody::NoteOldNodeKey { node }).await
+        {
             tracing::warn!(%node, reason = error.message, "cannot record the use of a replaced key");
         }
         drop(turn);

@@ -21,8 +21,8 @@ use super::{
 };
 use crate::core::Core;
 
-/// Sets up the renewal of this node's certificate, for its server and for its calls to other nodes. `peers_at_join` lists the control nodes
-/// that it knew when it joined.
+/// Sets up the renewal of this node's certificate, for its server and for its calls to other nodes. `peers_at_join`
+/// lists the control nodes that it knew when it joined.
 pub(crate) fn set_up_renewal(
     core: &Arc<Core>,
     config: &ControlConfig,
@@ -41,7 +41,8 @@ pub(crate) fn set_up_renewal(
             known.retain(|(node, address)| *node != asking.node && !address.is_empty());
             known.sort_unstable();
             known.dedup();
-            let channel = |(node, address): (_, String)| Some((address.clone(), asking.transport.channel(node, &address).ok()?));
+            let channel =
+                |(node, address): (_, String)| Some((address.clone(), asking.transport.channel(node, &address).ok()?));
             known.into_iter().filter_map(channel).collect()
         },
         core.clock.clone(),
@@ -66,12 +67,15 @@ pub(crate) fn set_up_renewal(
         users,
         trust: Some(Box::new(trust_reader(core.clone(), config.tls.cert.clone()))),
         doubted: Arc::default(),
-        replacement: Some(KeyReplacement { keys: core.node_keys.clone(), holder: Box::new(OwnKeyHolder(core.clone())) }),
+        replacement: Some(KeyReplacement {
+            keys: core.node_keys.clone(),
+            holder: Box::new(OwnKeyHolder(core.clone())),
+        }),
     }
 }
 
-/// Returns the certificate authorities (CAs) that this node's state names. If this node's certificate comes from the CA that issues now,
-/// and the registry does not know it yet, this also remembers to report it.
+/// Returns the certificate authorities (CAs) that this node's state names. If this node's certificate comes from the CA
+/// that issues now, and the registry does not know it yet, this also remembers to report it.
 fn trust_reader(core: Arc<Core>, certificate: PathBuf) -> impl Fn() -> Option<Trust> {
     move || {
         let state = core.consensus.local_state();
@@ -112,14 +116,19 @@ struct CertificateSource {
 }
 
 impl CertificateSource {
-    /// Issues the certificate here, if this node can open the CA's key. So a cluster that was off until every certificate had expired can
-    /// start again.
+    /// Issues the certificate here, if this node can open the CA's key. So a cluster that was off until every
+    /// certificate had expired can start again.
     fn issue_locally(&self, request: &[u8], endorsements: Endorsements) -> Result<Vec<Vec<u8>>, PublicError> {
         let core = &*self.core;
         let request = certificate_request(request)?;
         let state = core.consensus.local_state();
-        let certificates =
-            authority::certify(core, &state, (core.node, NodeRole::Control), (&request.public_key, endorsements), &request.names)?;
+        let certificates = authority::certify(
+            core,
+            &state,
+            (core.node, NodeRole::Control),
+            (&request.public_key, endorsements),
+            &request.names,
+        )?;
         Ok(certificates.chain.iter().map(|der| der.to_vec()).collect())
     }
 }
@@ -132,7 +141,10 @@ impl Source for CertificateSource {
     fn register_keys(&self, envelope_key: Vec<u8>) -> BoxFuture<'_, Result<(), EnrolError>> {
         Box::pin(async move {
             let registered = node_keys::register_own(&self.core, self.layout.certificate()?, envelope_key).await;
-            registered.map_err(|error| EnrolError::Rejected { endpoint: self.core.advertised.clone(), message: error.message })
+            registered.map_err(|error| EnrolError::Rejected {
+                endpoint: self.core.advertised.clone(),
+                message: error.message,
+            })
         })
     }
 
@@ -141,7 +153,10 @@ impl Source for CertificateSource {
             match self.issue_locally(&request, endorsements.clone()) {
                 Ok(certificates) => Ok(Renewed { certificates, ..Renewed::default() }),
                 Err(error) => {
-                    tracing::info!(reason = error.message, "this node cannot renew its own certificate; trying the other control nodes");
+                    tracing::info!(
+                        reason = error.message,
+                        "this node cannot renew its own certificate; trying the other control nodes"
+                    );
                     self.others.renew(request, endorsements).await
                 }
             }

@@ -1,5 +1,6 @@
-//! `Recover`: gives access to a running cluster whose operators have lost their tokens. The holder of the offline recovery key makes a
-//! token and signs a statement about it. A control node verifies the signature and proposes the token.
+//! `Recover`: gives access to a running cluster whose operators have lost their tokens. The holder of the offline
+//! recovery key makes a token and signs a statement about it. A control node verifies the signature and proposes the
+//! token.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use wire::{
 
 use crate::{api::call::Call, core::Core, error::corrupt};
 
-/// The signature may be this old, or this far in the future, by the node's clock. So a copied signature soon becomes useless.
+/// The signature may be this old, or this far in the future, by the node's clock. So a copied signature soon becomes
+/// useless.
 const SIGNED_TIMEOUT: Duration = Duration::from_secs(300);
 /// The longest lifetime of such a token. It is long enough to make a permanent one.
 const LIFETIME_MAX: Duration = Duration::from_secs(86_400);
@@ -49,6 +51,10 @@ pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -
     let expires = statement.expires.plus(core.measure_time_lead(&state).unwrap_or_default());
     let body = CommandBody::RecoverAccess { token: statement.token, hash: *statement.hash.as_bytes(), expires };
     core.propose(call, Principal::Node { node: core.node }, body).await?;
-    tracing::warn!(token = %statement.token, peer = call.origin.peer, "the recovery key was used to issue a new operator token");
+    tracing::warn!(
+        token = %statement.token,
+        peer = call.origin.peer,
+        "the recovery key was used to issue a new operator token"
+    );
     Ok(RecoverReply {})
 }

@@ -36,32 +36,53 @@ pub(super) async fn identify_member<'a>(
         return Err(PublicError::new(ErrorKind::Unauthenticated, message));
     };
 
-    // Count this against the node only if the caller has the registered key. Otherwise someone with a stolen CA key could stop the node
-    // from renewing.
-    let registered =
-        core.consensus.local_state().node(node).map_err(corrupt)?.is_some_and(|record| certificate.continues(&record.public_key));
+    // Count this against the node only if the caller has the registered key. Otherwise someone with a stolen CA key
+    // could stop the node from renewing.
+    let registered = core
+        .consensus
+        .local_state()
+        .node(node)
+        .map_err(corrupt)?
+        .is_some_and(|record| certificate.continues(&record.public_key));
     core.enrolment.renewals.enter(registered.then_some(node), core.clock.monotonic())?;
 
-    // Use the newest state. A node that was revoked a moment ago must not get a certificate from a control node that is behind.
+    // Use the newest state. A node that was revoked a moment ago must not get a certificate from a control node that is
+    // behind.
     let state = core.newest_state().await?;
     let record = match state.node_even_former(node).map_err(corrupt)? {
-        None => return Err(PublicError::new(ErrorKind::Denied, "this node is not registered: join it to the cluster with a join token")),
-        Some(record) if record.revoked.is_some() => return Err(PublicError::new(ErrorKind::Revoked, "this node was revoked or removed")),
+        None => {
+            return Err(PublicError::new(
+                ErrorKind::Denied,
+                "this node is not registered: join it to the cluster with a join token",
+            ));
+        }
+        Some(record) if record.revoked.is_some() => {
+            return Err(PublicError::new(ErrorKind::Revoked, "this node was revoked or removed"));
+        }
         Some(record) if !certificate.continues(&record.public_key) => {
             node_keys::report_old_key(core, certificate, &call.origin.peer);
-            return Err(PublicError::new(ErrorKind::Denied, "the certificate's key does not match the key registered for this node"));
+            return Err(PublicError::new(
+                ErrorKind::Denied,
+                "the certificate's key does not match the key registered for this node",
+            ));
         }
         Some(record) => record,
     };
     Ok((node, record, certificate, state))
 }
 
-pub(crate) async fn renew(core: &Arc<Core>, call: &Call, peer: Option<&Peer>, message: RenewRequest) -> Result<RenewReply, PublicError> {
+pub(crate) async fn renew(
+    core: &Arc<Core>,
+    call: &Call,
+    peer: Option<&Peer>,
+    message: RenewRequest,
+) -> Result<RenewReply, PublicError> {
     let (node, record, _, state) = identify_member(core, call, peer).await?;
     let request = certificate_request(&message.certificate_request)?;
     let endorsements = Endorsements::new(message.endorsements.iter().map(AsRef::as_ref));
     if !endorsements.link(&record.public_key, &request.public_key) {
-        let message = "the key in the request is neither the registered key nor signed by it: rejoin the node with a join token";
+        let message =
+            "the key in the request is neither the registered key nor signed by it: rejoin the node with a join token";
         return Err(PublicError::new(ErrorKind::Denied, message));
     }
     let level = FeatureLevel::new(message.feature_level);
@@ -69,11 +90,22 @@ pub(crate) async fn renew(core: &Arc<Core>, call: &Call, peer: Option<&Peer>, me
         let update = CommandBody::UpdateNode { node, address: record.address.clone(), feature_level: level };
         // The certificate does not depend on this. If it fails, the next renewal reports the level again.
         if let Err(error) = core.propose(call, Principal::Node { node: core.node }, update).await {
-            tracing::warn!(%node, %level, kind = error.kind.name(), reason = error.message, "cannot record a node's feature level");
+            tracing::warn!(
+                %node,
+                %level,
+                kind = error.kind.name(),
+                reason = error.message,
+                "cannot record a node's feature level"
+            );
         }
     }
-    let own = record.address.as_ref().and_then(|address| address.parse::<HostPort>().ok()).map(|address| address.host().to_owned());
-    let names: Vec<String> = own.into_iter().chain(names::select_allowed(core, &state, record.role, &request.names)?).collect();
+    let own = record
+        .address
+        .as_ref()
+        .and_then(|address| address.parse::<HostPort>().ok())
+        .map(|address| address.host().to_owned());
+    let names: Vec<String> =
+        own.into_iter().chain(names::select_allowed(core, &state, record.role, &request.names)?).collect();
     // Record this before the certificate is made. If the node does not receive the certificate, it will ask again.
     replace::note_certificate(core, call, &state, node).await?;
     let issued = authority::certify(core, &state, (node, record.role), (&request.public_key, endorsements), &names)?;

@@ -1,9 +1,9 @@
-//! Replaces the certificate authority (CA): on command, and automatically after a control node was revoked, because that node had the CA's
-//! key.
+//! Replaces the certificate authority (CA): on command, and automatically after a control node was revoked, because
+//! that node had the CA's key.
 //!
-//! One command lets the new CA issue certificates. Each node sees this in its state and gets a new certificate. A second
-//! command drops the former CAs, when their time is over ([`maintain_authorities`]) or when an operator wants it. All progress is in the
-//! state, so the next leader continues whatever was interrupted.
+//! One command lets the new CA issue certificates. Each node sees this in its state and gets a new certificate. A
+//! second command drops the former CAs, when their time is over ([`maintain_authorities`]) or when an operator wants
+//! it. All progress is in the state, so the next leader continues whatever was interrupted.
 
 use std::sync::atomic::Ordering;
 
@@ -21,7 +21,8 @@ use crate::{
 
 /// If the registry changes meanwhile, a new CA must be made again. Try this many times.
 pub(crate) const ATTEMPTS_MAX: u32 = 4;
-/// The CA of a revoked node is trusted for at most this long. During this time, a thief of its key can pass for any node or consumer.
+/// The CA of a revoked node is trusted for at most this long. During this time, a thief of its key can pass for any
+/// node or consumer.
 const EXPOSED_FOR_MS: u64 = 10 * 60 * 1000;
 
 /// Replaces the CA if a revoked node has had its key.
@@ -38,7 +39,13 @@ pub(crate) async fn rotate_if_exposed(core: &Core) -> Result<(), PublicError> {
 }
 
 /// Makes one attempt. Returns false if the state has changed meanwhile, so that another attempt may succeed.
-pub(crate) async fn try_rotate(core: &Core, call: &Call, principal: Principal, state: &State, terms: Terms) -> Result<bool, PublicError> {
+pub(crate) async fn try_rotate(
+    core: &Core,
+    call: &Call,
+    principal: Principal,
+    state: &State,
+    terms: Terms,
+) -> Result<bool, PublicError> {
     let new = authority::make_successor(core, state, terms)?;
     let number = new.number;
     match core.propose(call, principal, CommandBody::RotateAuthority(Box::new(new))).await {
@@ -67,7 +74,8 @@ pub(crate) async fn maintain_authorities(core: &Core) -> Result<(), PublicError>
     Ok(())
 }
 
-/// Records in the state that this node's own certificate comes from the CA that issues now, unless the state says so already.
+/// Records in the state that this node's own certificate comes from the CA that issues now, unless the state says so
+/// already.
 pub(crate) async fn note_own_certificate(core: &Core) -> Result<(), PublicError> {
     let authority = core.enrolment.certified_by.load(Ordering::Relaxed);
     let noted = core.consensus.local_state().certified_by(core.node).unwrap_or(authority);
@@ -83,7 +91,9 @@ pub(super) async fn note_certificate(core: &Core, call: &Call, state: &State, no
     if state.certified_by(node).map_err(corrupt)? >= authority {
         return Ok(());
     }
-    core.propose(call, Principal::Node { node: core.node }, CommandBody::NoteCertificate { node, authority }).await.map(drop)
+    core.propose(call, Principal::Node { node: core.node }, CommandBody::NoteCertificate { node, authority })
+        .await
+        .map(drop)
 }
 
 /// The nodes that are not revoked.

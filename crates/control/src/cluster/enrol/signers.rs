@@ -1,4 +1,5 @@
-//! Lets the signer set follow the membership. A control node that is removed no longer signs. If it is added again, it signs again.
+//! Lets the signer set follow the membership. A control node that is removed no longer signs. If it is added again, it
+//! signs again.
 
 use state::{
     CommandBody, NewSignerSet, Principal, State,
@@ -13,13 +14,18 @@ use crate::{api::call::Call, core::Core, error::corrupt};
 const ATTEMPTS_MAX: u32 = 4;
 
 /// Makes the next signer set and signs it. One signature is enough for the signer sets of today.
-pub(crate) fn sign_next_set(core: &Core, state: &State, change: impl FnOnce(&mut Vec<MemberKey>)) -> Result<NewSignerSet, PublicError> {
+pub(crate) fn sign_next_set(
+    core: &Core,
+    state: &State,
+    change: impl FnOnce(&mut Vec<MemberKey>),
+) -> Result<NewSignerSet, PublicError> {
     let unavailable = |message: &str| PublicError::new(ErrorKind::Unavailable, message);
     let set = state.signer_set().map_err(corrupt)?.ok_or_else(|| unavailable("the cluster has no signer set yet"))?;
     if set.threshold != 1 || set.key_of(core.node).is_none() {
         return Err(unavailable("this control node may not sign the next signer set alone: try another node"));
     }
-    let version = set.version.checked_add(1).ok_or_else(|| unavailable("the cluster has run out of signer set numbers"))?;
+    let version =
+        set.version.checked_add(1).ok_or_else(|| unavailable("the cluster has run out of signer set numbers"))?;
     let mut keys = set.keys;
     change(&mut keys);
     keys.sort_by_key(|member| member.node);
@@ -35,20 +41,26 @@ pub(crate) fn sign_next_set(core: &Core, state: &State, change: impl FnOnce(&mut
 /// Adopts a signer set without a node that was removed. Returns true if the node was a signer until then.
 pub(crate) async fn remove_signer(core: &Core, call: &Call, node: NodeId) -> Result<bool, PublicError> {
     let without = |set: &SignerSetRecord| set.key_of(node).map(|key| MemberKey { node, key: *key });
-    let left = adopt_set(core, call, |_, set| Ok(without(set)), |keys, gone| keys.retain(|member| *member != gone)).await;
+    let left =
+        adopt_set(core, call, |_, set| Ok(without(set)), |keys, gone| keys.retain(|member| *member != gone)).await;
     left.map_err(|error| {
-        half_done_error(&error, &format!("node {node} was removed from the cluster, but edges still accept its signatures"))
+        half_done_error(
+            &error,
+            &format!("node {node} was removed from the cluster, but edges still accept its signatures"),
+        )
     })
 }
 
-/// Adopts a signer set with a node that had signed before and was removed. A node that has just joined is a signer already.
+/// Adopts a signer set with a node that had signed before and was removed. A node that has just joined is a signer
+/// already.
 pub(crate) async fn restore_signer(core: &Core, call: &Call, node: NodeId) -> Result<(), PublicError> {
     let lacking = |state: &State, set: &SignerSetRecord| {
         if set.key_of(node).is_some() {
             return Ok(None);
         }
         for version in (1..set.version).rev() {
-            let key = state.signer_set_by_version(version).map_err(corrupt)?.and_then(|before| before.key_of(node).copied());
+            let key =
+                state.signer_set_by_version(version).map_err(corrupt)?.and_then(|before| before.key_of(node).copied());
             if let Some(key) = key {
                 return Ok(Some(MemberKey { node, key }));
             }
@@ -59,7 +71,9 @@ pub(crate) async fn restore_signer(core: &Core, call: &Call, node: NodeId) -> Re
     come.map(drop).map_err(|error| {
         half_done_error(
             &error,
-            &format!("node {node} was added to the cluster, but cannot serve edges yet because it is not in the signer set"),
+            &format!(
+                "node {node} was added to the cluster, but cannot serve edges yet because it is not in the signer set"
+            ),
         )
     })
 }

@@ -1,4 +1,5 @@
-//! A node may join because of a join token, or because a rule matches the token of its pod. Both lead to the same [`Terms`].
+//! A node may join because of a join token, or because a rule matches the token of its pod. Both lead to the same
+//! [`Terms`].
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -51,10 +52,15 @@ impl Proof {
         let accept = |token: SignedToken| token.accept_for(Purpose::Admission, core.cluster, core.now());
         let identified = issuers::identify_holder(core, call, text, accept).await?;
         let rule = identified.rules.first().ok_or_else(unexpected)?;
-        let (RuleResult::Edge(domains), Ok(machine)) = (&rule.1.result, identified.token.machine()) else { return Err(unexpected()) };
+        let (RuleResult::Edge(domains), Ok(machine)) = (&rule.1.result, identified.token.machine()) else {
+            return Err(unexpected());
+        };
         let name = Some(parse::name("the pod's node name", name_edge(machine.name))?);
-        let admission =
-            Admission { matched: identified.describe_match(rule), machine: hash_text(machine.uid), expires: identified.token.expires };
+        let admission = Admission {
+            matched: identified.describe_match(rule),
+            machine: hash_text(machine.uid),
+            expires: identified.token.expires,
+        };
         let terms = Terms { role: NodeRole::Edge, name, labels: BTreeMap::new(), domains: domains.clone() };
         Ok(Self { hash: hash_text(machine.token_id), pod: Some((admission, terms)) })
     }
@@ -85,17 +91,21 @@ impl Proof {
 
     pub(super) fn make_command(&self, enrol: EnrolNode) -> CommandBody {
         match &self.pod {
-            Some((admission, _)) => CommandBody::AdmitEdge { admission: Box::new(admission.clone()), enrol: Box::new(enrol) },
+            Some((admission, _)) => {
+                CommandBody::AdmitEdge { admission: Box::new(admission.clone()), enrol: Box::new(enrol) }
+            }
             None => CommandBody::EnrolNode(Box::new(enrol)),
         }
     }
 }
 
-/// Returns the same error for a token that never existed, is used up, has expired or was revoked. So a stranger learns nothing from it.
+/// Returns the same error for a token that never existed, is used up, has expired or was revoked. So a stranger learns
+/// nothing from it.
 pub(crate) fn no_token() -> PublicError {
     PublicError::new(
         ErrorKind::Unauthenticated,
-        "the join token is not valid: it may be used up, expired or revoked. Create another with `cinnabar node token create`",
+        "the join token is not valid: it may be used up, expired or revoked. Create another with `cinnabar node \
+         token create`",
     )
 }
 
@@ -103,9 +113,16 @@ fn hash_text(text: &str) -> [u8; 32] {
     Sha256::digest(text.as_bytes()).into()
 }
 
-/// Makes the name of an edge from that of its Kubernetes node, as `deploy/kubernetes/edge.yaml` does. The hash keeps long names apart.
+/// Makes the name of an edge from that of its Kubernetes node, as `deploy/kubernetes/edge.yaml` does. The hash keeps
+/// long names apart.
 fn name_edge(machine: &str) -> String {
-    let name: String =
-        machine.bytes().map(|byte| if byte.is_ascii_lowercase() || byte.is_ascii_digit() { char::from(byte) } else { '-' }).collect();
-    if name.len() <= NodeName::BYTES_MAX { name } else { format!("{}-{}", &name[..54], to_hex(&hash_text(machine)[..4])) }
+    let name: String = machine
+        .bytes()
+        .map(|byte| if byte.is_ascii_lowercase() || byte.is_ascii_digit() { char::from(byte) } else { '-' })
+        .collect();
+    if name.len() <= NodeName::BYTES_MAX {
+        name
+    } else {
+        format!("{}-{}", &name[..54], to_hex(&hash_text(machine)[..4]))
+    }
 }

@@ -1,7 +1,9 @@
-//! A control node with `join.voter` asks to become a learner, and then a voter. Its join token has already given it all keys.
+//! A control node with `join.voter` asks to become a learner, and then a voter. Its join token has already given it all
+//! keys.
 //!
 //! **Invariants**
-//! 1. Only a running node asks, and only one that has caught up is promoted. So a failed join cannot cost the cluster its quorum.
+//! 1. Only a running node asks, and only one that has caught up is promoted. So a failed join cannot cost the cluster
+//!    its quorum.
 //! 2. `cluster remove` is final. A node with a log does not ask to be added, and one that is not a signer is rejected.
 
 use std::{sync::Arc, time::Duration};
@@ -45,7 +47,8 @@ async fn request_next_role(core: &Core, told: &Peers, check: &Check, was_voter: 
         check.not_ready("this node is not following the leader");
         return Ok(Outcome::Skipped);
     }
-    let others = if voter { members.voters } else { told.0.iter().map(|peer| (peer.node, peer.address.clone())).collect() };
+    let others =
+        if voter { members.voters } else { told.0.iter().map(|peer| (peer.node, peer.address.clone())).collect() };
     let mut errors = Vec::new();
     for (node, address) in others.into_iter().filter(|(node, _)| *node != core.node) {
         let mut client = EnrolClient::new(core.transport.channel(node, &address)?);
@@ -76,7 +79,12 @@ async fn request_next_role(core: &Core, told: &Peers, check: &Check, was_voter: 
     Err(errors.join("; ").into())
 }
 
-pub(crate) async fn admit(core: &Arc<Core>, call: &Call, peer: Option<&Peer>, request: BecomeMemberRequest) -> Result<(), PublicError> {
+pub(crate) async fn admit(
+    core: &Arc<Core>,
+    call: &Call,
+    peer: Option<&Peer>,
+    request: BecomeMemberRequest,
+) -> Result<(), PublicError> {
     let (node, _, _, state) = identify_member(core, call, peer).await?;
     let reject = |message: &str| Err(PublicError::new(ErrorKind::Precondition, message));
     let address = request
@@ -88,7 +96,9 @@ pub(crate) async fn admit(core: &Arc<Core>, call: &Call, peer: Option<&Peer>, re
         return reject("this node was removed from the cluster, or is not a control node");
     }
     if state.feature_level().map_err(corrupt)? < FeatureLevel::new(9) {
-        return reject("`join.voter` requires feature level 9: use `cinnabar cluster add` and `cinnabar cluster promote`");
+        return reject(
+            "`join.voter` requires feature level 9: use `cinnabar cluster add` and `cinnabar cluster promote`",
+        );
     }
     let members = core.consensus.membership();
     if !request.voter && !members.votes(node) && members.address(node) != Some(&address) {

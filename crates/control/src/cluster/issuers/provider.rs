@@ -49,20 +49,27 @@ pub(crate) async fn fetch_keys(
     let discovery = provider.discover(settings).await?;
     let endpoints = settings.client_id.as_ref().map(|_| discovery.sign_in_endpoints()).transpose();
     let document = provider.get(&discovery.jwks_uri, None).await?;
-    let reject = |url, error| FetchError { error: report_failure(url, error), still_published: oidc::list_published_keys(&document) };
+    let reject = |url, error| FetchError {
+        error: report_failure(url, error),
+        still_published: oidc::list_published_keys(&document),
+    };
     let endpoints = endpoints.map_err(|error| reject(&url, error))?;
     let keys = oidc::read_keys(&document).map_err(|error| reject(&discovery.jwks_uri, error))?;
     Ok((IssuerKeys { keys, endpoints }, discovery.scopes_supported.unwrap_or_default()))
 }
 
 /// Only this node's configuration can say where its token goes. An issuer's record cannot.
-async fn fetch_from_source(core: &Core, KeySource { url, token_file, ca_file, .. }: &KeySource) -> Result<IssuerKeys, FetchError> {
+async fn fetch_from_source(
+    core: &Core,
+    KeySource { url, token_file, ca_file, .. }: &KeySource,
+) -> Result<IssuerKeys, FetchError> {
     oidc::check_url("key_source.url", url).map_err(|error| report_failure(url, error))?;
     let client = pooled_client(ca_file.as_deref()).map_err(|error| report_failure(url, with_causes(&error)))?;
-    let token =
-        std::fs::read_to_string(token_file).map_err(|error| report_failure(url, format_args!("{}: {error}", token_file.display())))?;
+    let token = std::fs::read_to_string(token_file)
+        .map_err(|error| report_failure(url, format_args!("{}: {error}", token_file.display())))?;
     let document = Provider { core, client }.get(url, Some(token.trim())).await?;
-    let reject = |error| FetchError { error: report_failure(url, error), still_published: oidc::list_published_keys(&document) };
+    let reject =
+        |error| FetchError { error: report_failure(url, error), still_published: oidc::list_published_keys(&document) };
     Ok(IssuerKeys { keys: oidc::read_keys(&document).map_err(reject)?, endpoints: None })
 }
 
@@ -72,7 +79,8 @@ pub(crate) struct Redeemed {
     pub(crate) userinfo: Result<Option<Bytes>, PublicError>,
 }
 
-/// Exchanges the code of a sign-in for the person's ID token. The provider checks that the verifier belongs to the code.
+/// Exchanges the code of a sign-in for the person's ID token. The provider checks that the verifier belongs to the
+/// code.
 pub(crate) async fn redeem_code(
     core: &Core,
     (name, issuer): (&IssuerName, &IssuerRecord),
@@ -92,13 +100,19 @@ pub(crate) async fn redeem_code(
     let secret = options.client_secret.clone().map(|secret| client_secrets::decrypt(core, name, secret)).transpose();
     let secret = secret.map_err(|error| PublicError::new(ErrorKind::Unavailable, error.message))?;
     let provider = Provider::new(core, &issuer.settings)?;
-    let discovery = if secret.is_some() || options.userinfo { provider.discover(&issuer.settings).await.map(Some) } else { Ok(None) };
+    let discovery = if secret.is_some() || options.userinfo {
+        provider.discover(&issuer.settings).await.map(Some)
+    } else {
+        Ok(None)
+    };
     let tries_basic = discovery.iter().flatten().all(Discovery::supports_basic_auth);
-    let (id_token, access_token) =
-        provider.request_tokens(&endpoints.token, &form, (client_id, secret.as_ref().map(seal::Plaintext::expose)), tries_basic).await?;
+    let (id_token, access_token) = provider
+        .request_tokens(&endpoints.token, &form, (client_id, secret.as_ref().map(seal::Plaintext::expose)), tries_basic)
+        .await?;
     let userinfo = async {
         let Some(discovery) = discovery?.filter(|_| options.userinfo) else { return Ok(None) };
-        let Some(url) = discovery.userinfo_endpoint().map_err(|error| report_failure(&issuer.settings.url, error))? else {
+        let Some(url) = discovery.userinfo_endpoint().map_err(|error| report_failure(&issuer.settings.url, error))?
+        else {
             return Ok(None);
         };
         provider.get_within(url, Some(&access_token), REDEEM_TIMEOUT).await.map(Some)
@@ -118,7 +132,8 @@ struct Provider<'a> {
 
 impl<'a> Provider<'a> {
     fn new(core: &'a Core, settings: &IssuerSettings) -> Result<Self, PublicError> {
-        let client = pooled_client_from_pem(settings.ca_pem.as_deref()).map_err(|error| FieldError::malformed("ca_pem", error))?;
+        let client = pooled_client_from_pem(settings.ca_pem.as_deref())
+            .map_err(|error| FieldError::malformed("ca_pem", error))?;
         Ok(Self { core, client })
     }
 
@@ -127,7 +142,8 @@ impl<'a> Provider<'a> {
         Discovery::read(&settings.url, &self.get(&url, None).await?).map_err(|error| report_failure(&url, error))
     }
 
-    /// A provider may list both ways to send a secret, but allow each client only one. So the form follows if Basic is rejected.
+    /// A provider may list both ways to send a secret, but allow each client only one. So the form follows if Basic is
+    /// rejected.
     async fn request_tokens(
         &self,
         url: &str,
@@ -145,7 +161,9 @@ impl<'a> Provider<'a> {
                 .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
             let (request, form) = match secret {
                 // Okta takes a client id in the form for a second credential.
-                Some(secret) if tries_basic => (request.header(header::AUTHORIZATION, format!("Basic {}", basic(secret))), form.to_owned()),
+                Some(secret) if tries_basic => {
+                    (request.header(header::AUTHORIZATION, format!("Basic {}", basic(secret))), form.to_owned())
+                }
                 Some(secret) => (request, format!("{form}&client_id={client_id}&client_secret={}", encode(secret))),
                 None => (request, format!("{form}&client_id={client_id}")),
             };
@@ -156,11 +174,16 @@ impl<'a> Provider<'a> {
                 .flat_map(|secret| [basic(secret), encode(secret), String::from_utf8_lossy(secret).into_owned()])
                 .filter(|_| !status.is_success());
             // This removes optional escapes such as `\/`.
-            let response = serde_json::from_slice::<serde_json::Value>(&response).map(|json| json.to_string()).unwrap_or_default();
+            let response =
+                serde_json::from_slice::<serde_json::Value>(&response).map(|json| json.to_string()).unwrap_or_default();
             let response = echoes.fold(response, |text, echo| text.replace(&echo, "…"));
             match oidc::read_tokens(response.as_bytes()) {
                 Ok(tokens) => return Ok(tokens),
-                Err(error) if secret.is_some() && tries_basic && (status == 401 || matches!(error, DocumentError::Client { .. })) => {
+                Err(error)
+                    if secret.is_some()
+                        && tries_basic
+                        && (status == 401 || matches!(error, DocumentError::Client { .. })) =>
+                {
                     (tries_basic, first_error) = (false, error.to_string());
                 }
                 Err(DocumentError::Malformed { .. }) => {
@@ -182,8 +205,9 @@ impl<'a> Provider<'a> {
     }
 
     async fn get_within(&self, url: &str, token: Option<&str>, within: Duration) -> Result<Bytes, PublicError> {
-        let request =
-            token.iter().fold(Request::get(url), |request, token| request.header(header::AUTHORIZATION, format!("Bearer {token}")));
+        let request = token
+            .iter()
+            .fold(Request::get(url), |request, token| request.header(header::AUTHORIZATION, format!("Bearer {token}")));
         // Kubernetes returns 406 unless the type of a key set is accepted.
         let request = request.header(header::ACCEPT, "application/json, application/jwk-set+json");
         match self.send(url, request, Bytes::new(), within).await? {
@@ -205,7 +229,8 @@ impl<'a> Provider<'a> {
             let redeems_code = request.method() == Method::POST;
             let response = self.client.request(request).await.map_err(|error| {
                 // The code is still unused, and another control node may have a working route or proxy.
-                let kind = if redeems_code && error.is_connect() { ErrorKind::Unavailable } else { ErrorKind::Precondition };
+                let kind =
+                    if redeems_code && error.is_connect() { ErrorKind::Unavailable } else { ErrorKind::Precondition };
                 PublicError::new(kind, report_failure(url, runtime::http::describe_error(&error)).message)
             })?;
             let status = response.status();

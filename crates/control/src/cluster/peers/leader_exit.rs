@@ -1,7 +1,7 @@
 //! Starts a failover as soon as the leader's process has exited, instead of waiting for its heartbeats to time out.
 //!
-//! The kernel closes a dead process's connections, and rejects new ones. Only that rejection counts: a busy leader or a lossy network causes
-//! timeouts, and those are left to Raft. So is a machine that has lost power.
+//! The kernel closes a dead process's connections, and rejects new ones. Only that rejection counts: a busy leader or a
+//! lossy network causes timeouts, and those are left to Raft. So is a machine that has lost power.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,7 +27,9 @@ pub(super) async fn watch(core: &Core, stream_closed: &Notify) {
     loop {
         stream_closed.notified().await;
         let status = core.consensus.status();
-        let Some((leader, address)) = status.voters.iter().find(|(voter, _)| Some(*voter) == status.leader && *voter != core.node) else {
+        let Some((leader, address)) =
+            status.voters.iter().find(|(voter, _)| Some(*voter) == status.leader && *voter != core.node)
+        else {
             continue;
         };
         for _ in 0..PROBES_MAX {
@@ -35,7 +37,11 @@ pub(super) async fn watch(core: &Core, stream_closed: &Notify) {
                 Probe::Responded => break,
                 Probe::Unclear => core.clock.sleep(PROBE_PAUSE).await,
                 Probe::Refused => {
-                    tracing::warn!(%leader, term = status.term, "the leader refuses connections; asking the other voters for an election");
+                    tracing::warn!(
+                        %leader,
+                        term = status.term,
+                        "the leader refuses connections; asking the other voters for an election"
+                    );
                     core.consensus.replace_leader(*leader, status.term).await;
                     break;
                 }

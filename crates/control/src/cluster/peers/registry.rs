@@ -18,14 +18,15 @@ use types::{ClusterId, NodeId, NodeName};
 
 use crate::core::Core;
 
-/// A node accepts unknown peers only after it has had no leader for this long. An election or a short network failure is no reason.
+/// A node accepts unknown peers only after it has had no leader for this long. An election or a short network failure
+/// is no reason.
 const STRANDED_AFTER: Duration = Duration::from_secs(5);
 
 /// The reason why a caller counts as a control node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// The registry contains the caller. If the registry does not contain this node itself yet, it is enough that this node was told of the
-    /// caller when it joined.
+    /// The registry contains the caller. If the registry does not contain this node itself yet, it is enough that this
+    /// node was told of the caller when it joined.
     Known,
     /// Only its certificate says so, because it was registered after the newest state that this node has.
     Vouched,
@@ -33,12 +34,13 @@ pub(crate) enum Standing {
     Witness,
 }
 
-/// Decides by the newest applied state. Until that contains this node itself, the peers in its identity directory count, too. They
-/// also count during a repair, when the state may be older than they are.
+/// Decides by the newest applied state. Until that contains this node itself, the peers in its identity directory
+/// count, too. They also count during a repair, when the state may be older than they are.
 pub(crate) struct Registry {
     cluster: ClusterId,
     told: Peers,
-    /// The operator names these new addresses of nodes that moved while there was no quorum to record it (`[voters] moved`).
+    /// The operator names these new addresses of nodes that moved while there was no quorum to record it
+    /// (`[voters] moved`).
     moved: BTreeMap<NodeName, HostPort>,
     /// For each of these nodes, the address that the log had when the node was first called.
     left: Mutex<BTreeMap<NodeId, String>>,
@@ -59,8 +61,8 @@ impl Registry {
         let _ = self.core.set(Arc::downgrade(core));
     }
 
-    /// Returns true if the registry contains this node itself. The peers from joining no longer count then: each of them is in the registry
-    /// now, or was removed from it.
+    /// Returns true if the registry contains this node itself. The peers from joining no longer count then: each of
+    /// them is in the registry now, or was removed from it.
     fn has_caught_up(&self) -> bool {
         let core = self.core.get().and_then(Weak::upgrade);
         core.is_some_and(|core| matches!(core.consensus.local_state().node(core.node), Ok(Some(_))))
@@ -70,9 +72,10 @@ impl Registry {
         self.consensus.get().is_some_and(|consensus| !consensus.is_intact())
     }
 
-    /// Checks whether to accept a node that is not in the registry, only because the CA certified it. Someone who has stolen the CA's key
-    /// could certify any node, so the certificate alone is not enough. The node's number must be higher than all in the registry, because
-    /// numbers rise and are never reused. And this node must be unable to catch up without it.
+    /// Checks whether to accept a node that is not in the registry, only because the CA certified it. Someone who has
+    /// stolen the CA's key could certify any node, so the certificate alone is not enough. The node's number must be
+    /// higher than all in the registry, because numbers rise and are never reused. And this node must be unable to
+    /// catch up without it.
     fn check_vouched(&self, node: NodeId, certificate: &PeerCertificate) -> Result<Standing, String> {
         let unknown = |why: &str| Err(format!("this node has no record of node {node} yet, {why}"));
         let Some(core) = self.core.get().and_then(Weak::upgrade) else { return unknown("and is still starting") };
@@ -90,8 +93,11 @@ impl Registry {
         if state.trust().map_err(|error| error.to_string())?.is_some_and(|trust| trust.exposed.is_some()) {
             return unknown("and cannot trust its certificate alone, because a CA rotation is pending");
         }
-        let led_by_unknown =
-            core.consensus.status().leader.is_some_and(|leader| leader != core.node && matches!(state.node(leader), Ok(None)));
+        let led_by_unknown = core
+            .consensus
+            .status()
+            .leader
+            .is_some_and(|leader| leader != core.node && matches!(state.node(leader), Ok(None)));
         if core.time_without_leader() < STRANDED_AFTER && !led_by_unknown {
             if core.consensus.membership().voters.iter().map(|(voter, _)| *voter).eq([core.node]) {
                 return Ok(Standing::Witness);
@@ -101,8 +107,8 @@ impl Registry {
         Ok(Standing::Vouched)
     }
 
-    /// Checks that the holder of `certificate` is a control node in good standing. The CA has signed the certificate, but it may have
-    /// expired. The reason for a rejection goes to the log and to the rejected node.
+    /// Checks that the holder of `certificate` is a control node in good standing. The CA has signed the certificate,
+    /// but it may have expired. The reason for a rejection goes to the log and to the rejected node.
     pub(super) fn may_call(&self, certificate: &PeerCertificate) -> Result<(NodeId, Standing), String> {
         let node = certificate.identity.node().filter(|_| certificate.identity.cluster() == self.cluster);
         let node = node.ok_or_else(|| format!("{} is not a node of this cluster", certificate.identity))?;

@@ -42,34 +42,37 @@ impl RaftService {
         service
     }
 
-    /// Rejects callers that are no control nodes before the body of a call is read, because Raft's messages may be long. The service checks
-    /// again, because only the body says which kind of call it is, and because a node may be revoked while it sends the body.
+    /// Rejects callers that are no control nodes before the body of a call is read, because Raft's messages may be
+    /// long. The service checks again, because only the body says which kind of call it is, and because a node may be
+    /// revoked while it sends the body.
     pub(crate) fn into_server(self) -> InterceptedService<RaftServer<Self>, impl Interceptor + Clone> {
         let server = RaftServer::new(self.clone());
         let server = server.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX);
         InterceptedService::new(server, move |request: Request<()>| self.admit(&request, None).map(|_| request))
     }
 
-    /// Returns the caller's certificate, if the caller may make this kind of call. If the kind is not known yet, the caller must be allowed
-    /// to make at least one kind.
+    /// Returns the caller's certificate, if the caller may make this kind of call. If the kind is not known yet, the
+    /// caller must be allowed to make at least one kind.
     fn admit<M>(&self, request: &Request<M>, rpc: Option<PeerRpc>) -> Result<PeerCertificate, Status> {
         let peer = request.extensions().get::<Peer>();
         let certificate = peer.and_then(Peer::certificate);
-        let certificate = certificate
-            .ok_or_else(|| Status::unauthenticated("only control nodes may send Raft requests: connect with a node certificate"))?;
-        self.check(certificate, rpc)
-            .inspect_err(|_| node_keys::report_old_key(&self.core, certificate, &peer.map(Peer::to_string).unwrap_or_default()))?;
+        let certificate = certificate.ok_or_else(|| {
+            Status::unauthenticated("only control nodes may send Raft requests: connect with a node certificate")
+        })?;
+        self.check(certificate, rpc).inspect_err(|_| {
+            node_keys::report_old_key(&self.core, certificate, &peer.map(Peer::to_string).unwrap_or_default())
+        })?;
         Ok(certificate.clone())
     }
 
     fn check(&self, certificate: &PeerCertificate, rpc: Option<PeerRpc>) -> Result<(), Status> {
         let checked = self.registry.may_call(certificate).and_then(|(node, standing)| match standing {
-            Standing::Vouched if rpc.is_some_and(|rpc| !helps_catching_up(rpc)) => {
-                Err(format!("this node has no record of node {node} yet, so it accepts only entries, votes and snapshots from it"))
-            }
-            Standing::Witness if rpc.is_some_and(|rpc| rpc != PeerRpc::Report) => {
-                Err(format!("this node has no record of node {node} yet, and is waiting for the current leader to replicate it"))
-            }
+            Standing::Vouched if rpc.is_some_and(|rpc| !helps_catching_up(rpc)) => Err(format!(
+                "this node has no record of node {node} yet, so it accepts only entries, votes and snapshots from it"
+            )),
+            Standing::Witness if rpc.is_some_and(|rpc| rpc != PeerRpc::Report) => Err(format!(
+                "this node has no record of node {node} yet, and is waiting for the current leader to replicate it"
+            )),
             Standing::Known | Standing::Vouched | Standing::Witness => Ok(()),
         });
         checked.map_err(|reason| {
@@ -94,8 +97,8 @@ impl RaftService {
     }
 }
 
-/// Returns true if edges, lookups or writers at this node would notice a late commit. Reads would not: the leader confirms each one with a
-/// heartbeat, which carries the commit.
+/// Returns true if edges, lookups or writers at this node would notice a late commit. Reads would not: the leader
+/// confirms each one with a heartbeat, which carries the commit.
 fn is_waiting_for_commits(core: &Core) -> bool {
     core.publisher.subscribers() > 0 || core.lookups.is_some() || core.transport.has_forwarded_lately()
 }
@@ -103,7 +106,12 @@ fn is_waiting_for_commits(core: &Core) -> bool {
 /// Returns true if a call only brings this node up to date, or helps to find a leader that will.
 const fn helps_catching_up(rpc: PeerRpc) -> bool {
     match rpc {
-        PeerRpc::Append | PeerRpc::Heartbeat | PeerRpc::Vote | PeerRpc::PreVote | PeerRpc::Snapshot | PeerRpc::Upload => true,
+        PeerRpc::Append
+        | PeerRpc::Heartbeat
+        | PeerRpc::Vote
+        | PeerRpc::PreVote
+        | PeerRpc::Snapshot
+        | PeerRpc::Upload => true,
         PeerRpc::Transfer
         | PeerRpc::Propose
         | PeerRpc::ReadIndex
@@ -142,7 +150,9 @@ fn to_status(error: PeerError) -> Status {
         PeerError::Malformed { .. } => Status::invalid_argument(error.to_string()),
         // With this code, a leader of any release backs off.
         PeerError::Fenced => Status::failed_precondition(error.to_string()),
-        PeerError::Stopped | PeerError::Unreachable { .. } | PeerError::Failed { .. } => Status::unavailable(error.to_string()),
+        PeerError::Stopped | PeerError::Unreachable { .. } | PeerError::Failed { .. } => {
+            Status::unavailable(error.to_string())
+        }
     }
 }
 
@@ -152,8 +162,8 @@ impl Raft for RaftService {
 
     async fn append(&self, request: Request<Streaming<RaftRequest>>) -> Result<Response<Self::AppendStream>, Status> {
         let certificate = self.admit(&request, Some(PeerRpc::Append))?;
-        // The stream ends at the first message that must not be accepted: the caller was revoked meanwhile, or the message is for another
-        // node.
+        // The stream ends at the first message that must not be accepted: the caller was revoked meanwhile, or the
+        // message is for another node.
         let service = self.clone();
         let guard = NotifyOnDrop(self.stream_closed.clone());
         let accept = move |request: Result<RaftRequest, Status>| {
@@ -167,7 +177,8 @@ impl Raft for RaftService {
         let requests: BoxStream<'static, Bytes> = requests.boxed();
         let core = self.core.clone();
         let reply = move |body| RaftReply { body, commit_may_wait: !is_waiting_for_commits(&core) };
-        let responses = self.core.consensus.handle_appends(requests).map(move |response| response.map(&reply).map_err(to_status));
+        let responses =
+            self.core.consensus.handle_appends(requests).map(move |response| response.map(&reply).map_err(to_status));
         Ok(Response::new(responses.take_until(self.core.tasks.token().clone().cancelled_owned()).boxed()))
     }
 

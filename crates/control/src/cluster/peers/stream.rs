@@ -1,5 +1,5 @@
-//! One stream of appends to one peer. It sends requests without waiting for answers. Answers come back in order, and each must come in
-//! time.
+//! One stream of appends to one peer. It sends requests without waiting for answers. Answers come back in order, and
+//! each must come in time.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -18,13 +18,15 @@ use wire::internal::RaftRequest;
 
 /// At most this many appends are in flight. That is enough for several round trips, and bounds the memory.
 const UNDER_WAY_MAX: usize = 16;
-/// A peer that runs 0.2.0 or older gets a large entry in one piece, so the deadline grows by a second for this many bytes.
+/// A peer that runs 0.2.0 or older gets a large entry in one piece, so the deadline grows by a second for this many
+/// bytes.
 const BYTES_PER_SECOND_MIN: usize = 64 << 10;
 
 type Answers = BoxStream<'static, Result<Bytes, PeerError>>;
 
 /// Opens the stream to the peer.
-pub(super) type Opening = Box<dyn FnOnce(ReceiverStream<RaftRequest>) -> BoxFuture<'static, Result<Answers, PeerError>> + Send>;
+pub(super) type Opening =
+    Box<dyn FnOnce(ReceiverStream<RaftRequest>) -> BoxFuture<'static, Result<Answers, PeerError>> + Send>;
 
 enum Event {
     Request(Option<RaftRequest>),
@@ -64,7 +66,17 @@ impl Appends {
             })
             .boxed();
         let waiting_since = clock.monotonic();
-        Self { to, requests, send: Some(send), responses, under_way: VecDeque::new(), waiting_since, clock, deadline, ended: false }
+        Self {
+            to,
+            requests,
+            send: Some(send),
+            responses,
+            under_way: VecDeque::new(),
+            waiting_since,
+            clock,
+            deadline,
+            ended: false,
+        }
     }
 
     pub(super) fn into_stream(self) -> BoxStream<'static, Result<Bytes, PeerError>> {
@@ -104,7 +116,8 @@ impl Appends {
     /// Waits for the next event. The other futures are dropped without losing anything.
     async fn event(&mut self) -> Event {
         let room = self.send.is_some() && self.under_way.len() < UNDER_WAY_MAX;
-        let transfer = Duration::from_secs(self.under_way.front().map_or(0, |bytes| (bytes / BYTES_PER_SECOND_MIN) as u64));
+        let transfer =
+            Duration::from_secs(self.under_way.front().map_or(0, |bytes| (bytes / BYTES_PER_SECOND_MIN) as u64));
         let left = (self.deadline + transfer).saturating_sub(self.clock.monotonic().saturating_sub(self.waiting_since));
         let late = self.clock.sleep(left);
         tokio::select! {
@@ -162,7 +175,8 @@ mod tests {
     #[tokio::test]
     async fn answers_come_in_order_and_the_stream_ends_with_the_requests() {
         let requests = stream::iter((0..100).map(request)).boxed();
-        let responses: Vec<_> = stream_to(requests, Duration::from_secs(60), echo).map(|response| response.unwrap()[0]).collect().await;
+        let responses: Vec<_> =
+            stream_to(requests, Duration::from_secs(60), echo).map(|response| response.unwrap()[0]).collect().await;
         assert_eq!(responses, (0..100).collect::<Vec<u8>>());
     }
 
@@ -212,7 +226,8 @@ mod tests {
             counted.fetch_add(1, Ordering::Relaxed);
         });
         let requests = requests.boxed();
-        let mut responses = stream_to(requests, Duration::from_millis(20), |sent| stream::pending().chain(echo(sent)).boxed());
+        let mut responses =
+            stream_to(requests, Duration::from_millis(20), |sent| stream::pending().chain(echo(sent)).boxed());
         assert!(responses.next().await.unwrap().is_err());
         assert_eq!(taken.load(Ordering::Relaxed), UNDER_WAY_MAX);
     }

@@ -30,7 +30,8 @@ use super::{
     stream::{Appends, Opening},
 };
 
-/// After it has forwarded a write, a node asks for every commit at once for this long. The writer waits until the entry is applied here.
+/// After it has forwarded a write, a node asks for every commit at once for this long. The writer waits until the entry
+/// is applied here.
 const FORWARDS_TIMEOUT: Duration = Duration::from_secs(10);
 /// After this long, Raft's own timeout is about to find a dead leader.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -117,7 +118,9 @@ struct ExpectedNode {
 impl ServerCheck for ExpectedNode {
     fn check_server(&self, server: &PeerCertificate, expired: bool) -> Result<(), String> {
         match self.registry.may_call(server)? {
-            (node, Standing::Vouched) if expired => Err(format!("node {node} is not known yet, and its certificate is no longer valid")),
+            (node, Standing::Vouched) if expired => {
+                Err(format!("node {node} is not known yet, and its certificate is no longer valid"))
+            }
             (node, Standing::Witness) => Err(format!("this node has no record of node {node}")),
             (node, _) if node == self.node => Ok(()),
             (other, _) => Err(format!("connected to node {other}, but expected node {}", self.node)),
@@ -126,7 +129,12 @@ impl ServerCheck for ExpectedNode {
 }
 
 impl Transport {
-    pub(crate) fn new(cluster: ClusterId, identity: TlsIdentity, registry: Arc<Registry>, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(
+        cluster: ClusterId,
+        identity: TlsIdentity,
+        registry: Arc<Registry>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
         Self(Arc::new(Inner {
             cluster,
             identity,
@@ -156,8 +164,11 @@ impl Transport {
     pub(crate) fn reload(&self) {
         for (node, peer) in self.peers().iter() {
             if let Err(error) = peer.tls.reload(&self.0.identity) {
-                tracing::error!(%node, error = &error as &dyn Error, "could not reload the client certificate for requests to \
-                    another control node");
+                tracing::error!(
+                    %node,
+                    error = &error as &dyn Error,
+                    "could not reload the client certificate for requests to another control node"
+                );
             }
         }
     }
@@ -183,8 +194,14 @@ impl Transport {
     /// Makes the cheapest call that a control node responds to.
     pub(super) async fn probe(&self, to: NodeId, address: &str) -> Probe {
         let Ok(mut client) = self.client(to, address, PeerRpc::Clock) else { return Probe::Unclear };
-        let is_rejection = |cause: &(dyn Error + 'static)| matches!(cause.downcast_ref(), Some(ConnectError::Tcp { source, .. }) if source.kind() == io::ErrorKind::ConnectionRefused);
-        match timeout(&*self.0.clock, PROBE_TIMEOUT, client.call(self.request(to, PeerRpc::Clock, Bytes::new()))).await {
+        let is_rejection = |cause: &(dyn Error + 'static)| {
+            matches!(
+                cause.downcast_ref(),
+                Some(ConnectError::Tcp { source, .. }) if source.kind() == io::ErrorKind::ConnectionRefused
+            )
+        };
+        match timeout(&*self.0.clock, PROBE_TIMEOUT, client.call(self.request(to, PeerRpc::Clock, Bytes::new()))).await
+        {
             Some(Ok(_)) => Probe::Responded,
             Some(Err(status)) if types::list_causes(&status).any(is_rejection) => Probe::Refused,
             _ => Probe::Unclear,
@@ -201,7 +218,8 @@ impl Transport {
             std::collections::hash_map::Entry::Occupied(entry) => entry.into_mut(),
             std::collections::hash_map::Entry::Vacant(entry) => {
                 let judge = Arc::new(ExpectedNode { node: to, registry: self.0.registry.clone() });
-                let tls = ClientTls::load(&self.0.identity, Expect::AcceptedBy(judge)).map_err(|error| unusable(&error))?;
+                let tls =
+                    ClientTls::load(&self.0.identity, Expect::AcceptedBy(judge)).map_err(|error| unusable(&error))?;
                 entry.insert(Peer { tls, links: HashMap::new() })
             }
         };
@@ -220,7 +238,12 @@ impl Transport {
     }
 
     fn request(&self, to: NodeId, rpc: PeerRpc, body: Bytes) -> RaftRequest {
-        RaftRequest { cluster: Bytes::copy_from_slice(self.0.cluster.as_bytes()), to: to.get(), call: to_raft_call(rpc).into(), body }
+        RaftRequest {
+            cluster: Bytes::copy_from_slice(self.0.cluster.as_bytes()),
+            to: to.get(),
+            call: to_raft_call(rpc).into(),
+            body,
+        }
     }
 }
 
@@ -277,7 +300,11 @@ impl PeerTransport for Transport {
                 let responses = client.append(sent).await.map_err(|status| classify_failure(to, &status))?;
                 Ok(responses
                     .into_inner()
-                    .map(move |response| response.map(|reply| transport.read_reply(to, reply)).map_err(|status| classify_failure(to, &status)))
+                    .map(move |response| {
+                        response
+                            .map(|reply| transport.read_reply(to, reply))
+                            .map_err(|status| classify_failure(to, &status))
+                    })
                     .boxed())
             }
             .boxed()
@@ -286,8 +313,8 @@ impl PeerTransport for Transport {
     }
 }
 
-/// Decides whether a failed call may have arrived. Nothing was done for certain in two cases only: there was no connection, or the peer
-/// rejected the caller.
+/// Decides whether a failed call may have arrived. Nothing was done for certain in two cases only: there was no
+/// connection, or the peer rejected the caller.
 pub(crate) fn classify_failure(to: NodeId, status: &Status) -> PeerError {
     if let Some(error) = types::list_causes(status).find(|cause| cause.is::<ConnectError>()) {
         return PeerError::Unreachable { to, reason: types::with_causes(error) };

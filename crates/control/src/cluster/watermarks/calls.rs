@@ -29,7 +29,11 @@ impl PeerCalls for Core {
 
     fn watermarks(&self, node: NodeId) -> BoxFuture<'_, Result<Box<dyn RecvHalf<WatermarksReply>>, DialError>> {
         Box::pin(async move {
-            let request = WatermarksRequest { cluster: self.cluster.as_bytes().to_vec().into(), from: self.node.get(), to: node.get() };
+            let request = WatermarksRequest {
+                cluster: self.cluster.as_bytes().to_vec().into(),
+                from: self.node.get(),
+                to: node.get(),
+            };
             let stream = self.peers_client(node)?.watermarks(request).await.map_err(|status| {
                 if PublicError::from_status(&status).kind == ErrorKind::Revoked {
                     self.standings.record_own_revocation();
@@ -51,12 +55,16 @@ impl PeerCalls for Core {
             let asked = edges.len();
             let nodes = edges.into_iter().map(NodeId::get).collect();
             let request = SeenRequest { cluster, from: self.node.get(), to: node.get(), nodes };
-            let reply = self.peers_client(node)?.seen(request).await.map_err(|status| failed(node, status.message()))?;
+            let reply =
+                self.peers_client(node)?.seen(request).await.map_err(|status| failed(node, status.message()))?;
             let sights = reply.into_inner().sights;
             if sights.len() != asked {
                 return Err(failed(node, format!("its response covered {} of {asked} nodes", sights.len())));
             }
-            Ok(sights.iter().map(|sight| LastSeen { ago: sight.ms_ago.map(Duration::from_millis), unsure: sight.unsure }).collect())
+            Ok(sights
+                .iter()
+                .map(|sight| LastSeen { ago: sight.ms_ago.map(Duration::from_millis), unsure: sight.unsure })
+                .collect())
         })
     }
 }

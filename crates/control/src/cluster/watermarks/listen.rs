@@ -18,7 +18,12 @@ const RETRY_FIRST: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(2);
 
 /// Listens to all other control nodes until `stop` is cancelled.
-pub(crate) async fn listen(exchange: Arc<Exchange>, calls: Arc<dyn PeerCalls>, entropy: Arc<dyn Entropy>, stop: CancellationToken) {
+pub(crate) async fn listen(
+    exchange: Arc<Exchange>,
+    calls: Arc<dyn PeerCalls>,
+    entropy: Arc<dyn Entropy>,
+    stop: CancellationToken,
+) {
     let mut listening: BTreeMap<NodeId, CancellationToken> = BTreeMap::new();
     let mut streams: FuturesUnordered<BoxFuture<'static, NodeId>> = FuturesUnordered::new();
     loop {
@@ -28,7 +33,12 @@ pub(crate) async fn listen(exchange: Arc<Exchange>, calls: Arc<dyn PeerCalls>, e
         for node in others.iter().filter(|node| **node != exchange.node) {
             listening.entry(*node).or_insert_with(|| {
                 let end = stop.child_token();
-                let listener = PeerListener { exchange: exchange.clone(), calls: calls.clone(), entropy: entropy.clone(), node: *node };
+                let listener = PeerListener {
+                    exchange: exchange.clone(),
+                    calls: calls.clone(),
+                    entropy: entropy.clone(),
+                    node: *node,
+                };
                 streams.push(Box::pin(listener.listen(end.clone())));
                 end
             });
@@ -71,8 +81,11 @@ impl PeerListener {
             };
             self.exchange.mark_silent(self.node);
             if heard.any {
-                tracing::warn!(node = %self.node, reason = heard.end, "a control node stopped responding; showing the last reported \
-                    positions of its edges");
+                tracing::warn!(
+                    node = %self.node,
+                    reason = heard.end,
+                    "a control node stopped responding; showing the last reported positions of its edges"
+                );
                 backoff.reset();
             } else {
                 tracing::debug!(node = %self.node, reason = heard.end, "cannot reach a control node; retrying");

@@ -1,4 +1,5 @@
-//! The gRPC service `Peers`, for other control nodes. The certificate says which node calls, and the registry says whether it may.
+//! The gRPC service `Peers`, for other control nodes. The certificate says which node calls, and the registry says
+//! whether it may.
 
 use std::sync::Arc;
 
@@ -12,8 +13,8 @@ use types::{NodeId, to_millis};
 use wire::{
     ErrorKind, PublicError,
     internal::{
-        HandOverReply, HandOverRequest, ReadAuditReply, ReadAuditRequest, SeenReply, SeenRequest, Sight, WatermarksReply,
-        WatermarksRequest,
+        HandOverReply, HandOverRequest, ReadAuditReply, ReadAuditRequest, SeenReply, SeenRequest, Sight,
+        WatermarksReply, WatermarksRequest,
         peers_server::{Peers, PeersServer},
     },
 };
@@ -31,7 +32,10 @@ pub(crate) struct PeersService {
 impl Peers for PeersService {
     type WatermarksStream = BoxStream<'static, Result<WatermarksReply, Status>>;
 
-    async fn watermarks(&self, request: Request<WatermarksRequest>) -> Result<Response<Self::WatermarksStream>, Status> {
+    async fn watermarks(
+        &self,
+        request: Request<WatermarksRequest>,
+    ) -> Result<Response<Self::WatermarksStream>, Status> {
         let (node, key) = self.identify_caller(&request)?;
         let message = request.get_ref();
         self.check_addressee(&message.cluster, message.from, message.to, node)?;
@@ -73,23 +77,32 @@ impl Peers for PeersService {
         let message = request.into_inner();
         self.check_addressee(&message.cluster, message.from, message.to, node)?;
         if message.nodes.len() > ROWS_MAX {
-            return Err(PublicError::new(ErrorKind::InvalidArgument, format!("a request may list at most {ROWS_MAX} nodes")).into());
+            return Err(PublicError::new(
+                ErrorKind::InvalidArgument,
+                format!("a request may list at most {ROWS_MAX} nodes"),
+            )
+            .into());
         }
         if !self.core.is_open() {
-            // Until it is open, this node does not know which edges to expect, and would report each of them as never seen.
+            // Until it is open, this node does not know which edges to expect, and would report each of them as never
+            // seen.
             return Err(PublicError::new(ErrorKind::Unavailable, "this control node is not ready yet").into());
         }
         let sights = self.exchange.acks.list_last_seen(message.nodes.into_iter().map(NodeId::new));
-        let sights = sights.into_iter().map(|sight| Sight { ms_ago: sight.ago.map(to_millis), unsure: sight.unsure }).collect();
+        let sights =
+            sights.into_iter().map(|sight| Sight { ms_ago: sight.ago.map(to_millis), unsure: sight.unsure }).collect();
         Ok(Response::new(SeenReply { sights }))
     }
 }
 
 impl PeersService {
-    /// Rejects callers that are no control nodes before the body of a call is read, because the body may be long. The service checks again.
+    /// Rejects callers that are no control nodes before the body of a call is read, because the body may be long. The
+    /// service checks again.
     pub(crate) fn into_server(self) -> InterceptedService<PeersServer<Self>, impl Interceptor + Clone> {
         let server = PeersServer::new(self.clone()).max_decoding_message_size(hand_over::MESSAGE_BYTES_MAX);
-        InterceptedService::new(server, move |request: Request<()>| self.identify_caller(&request).map(|_| request).map_err(Status::from))
+        InterceptedService::new(server, move |request: Request<()>| {
+            self.identify_caller(&request).map(|_| request).map_err(Status::from)
+        })
     }
 
     /// Checks that a message is for this node, and that the certificate of the connection belongs to its sender.
@@ -97,7 +110,10 @@ impl PeersService {
         if cluster == &self.core.cluster.as_bytes()[..] && to == self.core.node.get() && from == caller.get() {
             return Ok(());
         }
-        let this = format!("this is node {} of cluster {}: the address now belongs to another node", self.core.node, self.core.cluster);
+        let this = format!(
+            "this is node {} of cluster {}: the address now belongs to another node",
+            self.core.node, self.core.cluster
+        );
         Err(PublicError::new(ErrorKind::Denied, this))
     }
 
@@ -116,7 +132,9 @@ impl PeersService {
     /// Checks that the registry has this key for the node, and that it is a control node that is not revoked.
     fn admit(&self, node: NodeId, key: &[u8]) -> Result<(), PublicError> {
         match self.core.consensus.local_state().node(node).map_err(crate::error::corrupt)? {
-            Some(record) if record.revoked.is_some() => Err(PublicError::new(ErrorKind::Revoked, "this node was revoked")),
+            Some(record) if record.revoked.is_some() => {
+                Err(PublicError::new(ErrorKind::Revoked, "this node was revoked"))
+            }
             Some(record) if record.role == NodeRole::Control && record.public_key == key => Ok(()),
             _ => Err(PublicError::new(ErrorKind::Denied, "only registered control nodes may call this method")),
         }

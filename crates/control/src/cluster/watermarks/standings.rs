@@ -1,7 +1,8 @@
-//! Reports of the other control nodes about themselves, the nodes that each of them hears, and the expiry of each node's certificate.
+//! Reports of the other control nodes about themselves, the nodes that each of them hears, and the expiry of each
+//! node's certificate.
 //!
-//! The nodes that others hear decide whether a receipt is complete ([`Standings::heard_elsewhere`]). A locked node uses the reports to
-//! choose where to hand over requests. Everything else is only shown to people.
+//! The nodes that others hear decide whether a receipt is complete ([`Standings::heard_elsewhere`]). A locked node uses
+//! the reports to choose where to hand over requests. Everything else is only shown to people.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +28,8 @@ pub(crate) struct Standing {
     pub(crate) certificate_ends: Option<UnixMillis>,
 }
 
-/// Remember the certificates of at most this many nodes, as many as there are rows of acknowledgements. Others are shown as unknown.
+/// Remember the certificates of at most this many nodes, as many as there are rows of acknowledgements. Others are
+/// shown as unknown.
 const CERTIFICATES_MAX: usize = 100_000;
 /// Remember at most this many control nodes, which is far more than a cluster has.
 const CONTROLS_MAX: usize = 1000;
@@ -56,7 +58,8 @@ struct Inner {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LastReport {
     pub(crate) standing: Standing,
-    /// The time of the report on the monotonic clock. For a silent node, it is the time at which its silence was noticed.
+    /// The time of the report on the monotonic clock. For a silent node, it is the time at which its silence was
+    /// noticed.
     pub(crate) at: Duration,
     /// True if the node is heard now.
     pub(crate) now: bool,
@@ -70,7 +73,13 @@ impl Default for Standings {
 
 impl Standings {
     /// Records a control node's report about itself, and the nodes that it hears.
-    pub(crate) fn record_report(&self, node: NodeId, standing: Standing, hears: impl Iterator<Item = NodeId>, at: Duration) {
+    pub(crate) fn record_report(
+        &self,
+        node: NodeId,
+        standing: Standing,
+        hears: impl Iterator<Item = NodeId>,
+        at: Duration,
+    ) {
         let hears: BTreeSet<NodeId> = hears.take(CONTROLS_MAX).collect();
         let mut inner = self.lock();
         if inner.controls.len() >= CONTROLS_MAX && !inner.controls.contains_key(&node) {
@@ -149,7 +158,8 @@ impl Standings {
         told.or_else(|| inner.certificates.get(&node).copied())
     }
 
-    /// Records a control node's report about its keepers. A node that went back to an older program sends none, and its last one is void.
+    /// Records a control node's report about its keepers. A node that went back to an older program sends none, and its
+    /// last one is void.
     pub(crate) fn record_keepers(&self, node: NodeId, report: Option<KeeperReport>) {
         let mut inner = self.lock();
         inner.keepers.remove(&node);
@@ -184,12 +194,13 @@ impl Standings {
         self.lock().is_revoked = true;
     }
 
-    /// Returns true if others have said that the node `own` is no member. Only the word of a node that is past `last_log`, the end of
-    /// the log here, counts: any other may not have heard yet that `own` was added.
+    /// Returns true if others have said that the node `own` is no member. Only the word of a node that is past
+    /// `last_log`, the end of the log here, counts: any other may not have heard yet that `own` was added.
     pub(crate) fn is_dropped(&self, own: NodeId, last_log: u64) -> bool {
         let inner = self.lock();
         let newest = inner.conditions.values().max_by_key(|condition| condition.applied_index);
-        inner.is_revoked || newest.is_some_and(|newest| newest.applied_index > last_log && !newest.members.contains(&own.get()))
+        inner.is_revoked
+            || newest.is_some_and(|newest| newest.applied_index > last_log && !newest.members.contains(&own.get()))
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {

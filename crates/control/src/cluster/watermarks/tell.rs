@@ -6,7 +6,7 @@ use feed::Changes;
 use seams::timeout;
 use wire::internal::WatermarksReply;
 
-use super::{INTERVAL, INTERVAL_IN_DEMAND, Exchange, HEARTBEAT, ROWS_MAX};
+use super::{Exchange, HEARTBEAT, INTERVAL, INTERVAL_IN_DEMAND, ROWS_MAX};
 
 /// The reports for one listener: first all rows, then those that have changed.
 pub(crate) struct Reporter {
@@ -35,8 +35,8 @@ impl Reporter {
         }
     }
 
-    /// Returns the next message. The first one comes at once, and so does one that follows a full message. Any other waits for a change. It
-    /// comes at most [`HEARTBEAT`] after the previous one. It is safe to cancel this.
+    /// Returns the next message. The first one comes at once, and so does one that follows a full message. Any other
+    /// waits for a change. It comes at most [`HEARTBEAT`] after the previous one. It is safe to cancel this.
     pub(crate) async fn next(&mut self) -> WatermarksReply {
         let clock = self.exchange.clock.clone();
         if let Some(last) = self.last.filter(|_| !self.more) {
@@ -58,7 +58,8 @@ impl Reporter {
         reply
     }
 
-    /// Waits until the next message may follow the one that was sent at `last`. A demand for receipts cuts the pause short.
+    /// Waits until the next message may follow the one that was sent at `last`. A demand for receipts cuts the pause
+    /// short.
     async fn pause_after(&self, last: Duration) {
         let acks = &self.exchange.acks;
         let clock = &self.exchange.clock;

@@ -47,7 +47,10 @@ impl PeerCalls for Calls {
         cluster.exchanges.keys().copied().filter(|node| *node != self.own && !gone.contains(node)).collect()
     }
 
-    fn watermarks(&self, node: NodeId) -> BoxFuture<'_, Result<Box<dyn RecvHalf<internal::WatermarksReply>>, DialError>> {
+    fn watermarks(
+        &self,
+        node: NodeId,
+    ) -> BoxFuture<'_, Result<Box<dyn RecvHalf<internal::WatermarksReply>>, DialError>> {
         let cluster = self.cluster.get().unwrap().clone();
         *cluster.opened.lock().unwrap() += 1;
         let reporter = Reporter::new(cluster.exchanges[&node].clone());
@@ -147,7 +150,8 @@ async fn watermarks_of_one_node_are_known_to_all_within_a_tenth_of_a_second() {
         })
         .await;
     cluster.acknowledge(A, EDGE, 5);
-    let all = || [A, B, C].iter().all(|node| cluster.acks(*node).count_live(at(5), |_| true) == Liveness { live: 1, of: 1 });
+    let all =
+        || [A, B, C].iter().all(|node| cluster.acks(*node).count_live(at(5), |_| true) == Liveness { live: 1, of: 1 });
     let took = cluster.until("the edge counts everywhere", Duration::from_secs(2), all).await;
     assert!(took <= INTERVAL, "{took:?}");
     assert_eq!(cluster.acks(B).row(EDGE).map(|row| row.via), Some(Via::Node(A)));
@@ -178,13 +182,20 @@ async fn demand_reaches_all_nodes_without_the_usual_pause_and_is_guessed_for_an_
     let row = internal::Watermark { node: EDGE.get(), connected: true, behind_relay, ..Default::default() };
     cluster.acks(A).merge(NodeId::new(4), &[parse_report(&row)]);
     cluster.acknowledge(A, NodeId::new(100), 4);
-    cluster.until("A has just reported", Duration::from_secs(5), || [B, C].iter().all(|node| !cluster.acks(*node).rows().is_empty())).await;
+    cluster
+        .until("A has just reported", Duration::from_secs(5), || {
+            [B, C].iter().all(|node| !cluster.acks(*node).rows().is_empty())
+        })
+        .await;
     cluster.acks(A).want(at(5));
-    cluster.until("all ask their relays", INTERVAL / 5, || [B, C].iter().all(|node| cluster.acks(*node).wanted() == at(5))).await;
+    cluster
+        .until("all ask their relays", INTERVAL / 5, || [B, C].iter().all(|node| cluster.acks(*node).wanted() == at(5)))
+        .await;
     assert_eq!(cluster.acks(B).wanted_here(), Position::default(), "a demand is not passed on");
 
     let older = internal::ControlStanding { applied: Some(at(9).into()), wanted: None, ..Default::default() };
-    cluster.exchanges[&A].merge_report(NodeId::new(4), internal::WatermarksReply { rows: Vec::new(), standing: Some(older) });
+    cluster.exchanges[&A]
+        .merge_report(NodeId::new(4), internal::WatermarksReply { rows: Vec::new(), standing: Some(older) });
     assert_eq!(cluster.acks(A).wanted(), at(9));
     stop.cancel();
 }
@@ -195,7 +206,8 @@ async fn node_that_falls_silent_leaves_its_edges_as_reported_and_is_heard_again(
     cluster.acknowledge(A, EDGE, 5);
     cluster.until("it counts", Duration::from_secs(5), || cluster.acks(B).count_live(at(5), |_| true).live == 1).await;
     cluster.silent.lock().unwrap().insert(A);
-    let gone = || cluster.acks(B).row(EDGE).is_some_and(|row| !row.connected) && !cluster.exchanges[&B].standings.is_heard(A);
+    let gone =
+        || cluster.acks(B).row(EDGE).is_some_and(|row| !row.connected) && !cluster.exchanges[&B].standings.is_heard(A);
     cluster.until("the silence is noticed", SILENCE_MAX + HEARTBEAT + HEARTBEAT, gone).await;
     assert_eq!(cluster.acks(B).count_live(at(5), |_| true), Liveness { live: 1, of: 1 }, "it was seen a moment ago");
     cluster.silent.lock().unwrap().clear();
@@ -208,13 +220,16 @@ async fn node_that_falls_silent_leaves_its_edges_as_reported_and_is_heard_again(
 async fn node_that_only_one_link_is_cut_to_is_known_to_live_until_nobody_hears_it() {
     const PAST_AGE: Duration = Duration::from_secs(660);
     let (cluster, stop) = TestCluster::start();
-    let elsewhere = |node: NodeId| cluster.exchanges[&node].standings.heard_elsewhere(node).into_iter().collect::<Vec<_>>();
+    let elsewhere =
+        |node: NodeId| cluster.exchanges[&node].standings.heard_elsewhere(node).into_iter().collect::<Vec<_>>();
     let hear = |node: NodeId| cluster.exchanges[&node].standings.hears();
     cluster.acknowledge(A, NodeId::new(102), 6);
     cluster.acknowledge(B, EDGE, 5);
     let all = || hear(A) == [B, C] && hear(B) == [A, C] && hear(C) == [A, B] && cluster.acks(A).rows().len() == 2;
     cluster.until("all hear each other", Duration::from_secs(5), all).await;
-    cluster.until("and say so", Duration::from_secs(2), || [A, B, C].into_iter().all(|node| elsewhere(node).is_empty())).await;
+    cluster
+        .until("and say so", Duration::from_secs(2), || [A, B, C].into_iter().all(|node| elsewhere(node).is_empty()))
+        .await;
 
     cluster.cut.lock().unwrap().extend([(A, B), (B, A)]);
     let noticed = || elsewhere(A) == [B] && elsewhere(B) == [A];
@@ -223,8 +238,16 @@ async fn node_that_only_one_link_is_cut_to_is_known_to_live_until_nobody_hears_i
     cluster.clock.advance(PAST_AGE);
     cluster.until("C is heard again after the leap", Duration::from_secs(5), noticed).await;
     // By its own rows alone, A would report that all edges hold what its own edge holds.
-    assert_eq!(cluster.acks(A).count_live(at(6), |_| true), Liveness { live: 1, of: 1 }, "the other edge is past its age here");
-    cluster.until("C knows both", Duration::from_secs(5), || cluster.acks(C).count_live(at(6), |_| true) == Liveness { live: 1, of: 2 }).await;
+    assert_eq!(
+        cluster.acks(A).count_live(at(6), |_| true),
+        Liveness { live: 1, of: 1 },
+        "the other edge is past its age here"
+    );
+    cluster
+        .until("C knows both", Duration::from_secs(5), || {
+            cluster.acks(C).count_live(at(6), |_| true) == Liveness { live: 1, of: 2 }
+        })
+        .await;
 
     cluster.silent.lock().unwrap().insert(B);
     let dead = || elsewhere(A).is_empty() && hear(A) == [C];
@@ -293,13 +316,21 @@ async fn edge_that_is_off_is_waited_for_after_a_restart_as_long_as_it_would_have
     cluster.acknowledge(A, long_off, 5);
     cluster.until("the others know of it", Duration::from_secs(5), || known(B, 1) && known(C, 1)).await;
     cluster.streams.lock().unwrap().clear();
-    cluster.until("and that it went", Duration::from_secs(5), || [B, C].iter().all(|node| !cluster.acks(*node).rows()[0].connected)).await;
+    cluster
+        .until("and that it went", Duration::from_secs(5), || {
+            [B, C].iter().all(|node| !cluster.acks(*node).rows()[0].connected)
+        })
+        .await;
     cluster.clock.advance(MINUTE * 60 * 24);
     cluster.acknowledge(A, just_off, 5);
     cluster.acknowledge(B, well, 6);
     cluster.until("the others know all", Duration::from_secs(10), || known(B, 3) && known(C, 3)).await;
     cluster.streams.lock().unwrap().remove(&(A, just_off));
-    cluster.until("and that it went, too", Duration::from_secs(5), || cluster.acks(B).row(just_off).is_some_and(|row| !row.connected)).await;
+    cluster
+        .until("and that it went, too", Duration::from_secs(5), || {
+            cluster.acks(B).row(just_off).is_some_and(|row| !row.connected)
+        })
+        .await;
 
     // A is killed, and its next process knows nothing.
     cluster.gone.lock().unwrap().insert(A);
@@ -315,7 +346,11 @@ async fn edge_that_is_off_is_waited_for_after_a_restart_as_long_as_it_would_have
     assert_eq!(live().of, 3, "either of the others may have been seen a moment ago");
     let took = cluster.until("the others have said when they saw them", MINUTE, || recalling.is_finished()).await;
     assert!(took > MINUTE / 3, "who lives has the time to come back first: {took:?}");
-    assert_eq!(live(), Liveness { live: 1, of: 2 }, "nobody waits for the one that is long off, and all do for the other");
+    assert_eq!(
+        live(),
+        Liveness { live: 1, of: 2 },
+        "nobody waits for the one that is long off, and all do for the other"
+    );
     assert!(again.acks.row(long_off).unwrap().unseen_for.unwrap() >= MINUTE * 60 * 24);
     assert_eq!(cluster.acks(B).count_live(at(6), |_| true), live());
     cluster.clock.advance(MINUTE * 9);
@@ -333,7 +368,11 @@ async fn edges_are_waited_for_where_all_control_nodes_have_just_begun() {
     const MINUTE: Duration = Duration::from_secs(60);
     cluster.until("it has asked again and again", MINUTE * 2, || cluster.clock.monotonic() >= MINUTE).await;
     cluster.clock.advance(MINUTE * 8);
-    cluster.until("they hear each other after the leap", Duration::from_secs(10), || cluster.exchanges[&A].standings.hears() == [B, C]).await;
+    cluster
+        .until("they hear each other after the leap", Duration::from_secs(10), || {
+            cluster.exchanges[&A].standings.hears() == [B, C]
+        })
+        .await;
     assert_eq!(cluster.acks(A).expected(), [EDGE], "nobody knows better than to wait");
     cluster.until("nobody is expected any more", MINUTE * 2, || recalling.is_finished()).await;
     assert!(cluster.clock.monotonic() >= MINUTE * 10);

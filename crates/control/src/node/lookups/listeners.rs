@@ -28,7 +28,12 @@ const RECOVERY_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) async fn bind(config: &ControlConfig, rules: Rules) -> Result<lookup_server::Listeners, BindError> {
     let unix = config.lookups.unix.as_ref().map(|listen| ("lookups.unix", listen));
     let tls = config.lookups.grpc.map(|address| ("lookups.grpc", address));
-    lookup_server::Listeners::bind(ListenAddresses { unix, credentials: None, tls, vault: None }, PassedSockets::default(), rules).await
+    lookup_server::Listeners::bind(
+        ListenAddresses { unix, credentials: None, tls, vault: None },
+        PassedSockets::default(),
+        rules,
+    )
+    .await
 }
 
 /// Opens the listeners. They answer "not synced" until the state may be shown.
@@ -46,7 +51,8 @@ pub(crate) fn open(
     // A node that has just joined has no state, so it cannot have served anything.
     let serving = lookups.serving();
     let served_until = (core.consensus.local_state().applied_index().get() > 0).then(|| core.clock.wall());
-    let log = AccessLog::start(&config.access_log, (&config.node, "control"), serving.clone(), served_until, &core.jobs);
+    let log =
+        AccessLog::start(&config.access_log, (&config.node, "control"), serving.clone(), served_until, &core.jobs);
     let _ = lookups.access_log.set(log);
     let lookup = Arc::new(Lookup::new(serving.clone(), &core.name));
     let limits = LookupLimits {
@@ -58,7 +64,9 @@ pub(crate) fn open(
     let stop = core.tasks.token().child_token();
     if let Some(every) = config.lookups.reads_every.duration() {
         let state = (core.clone(), lookup.clone(), Vec::new());
-        core.jobs.start(Job::new("report_reads", every), state, |(core, lookup, waiting)| step(report_reads(core, lookup, waiting)));
+        core.jobs.start(Job::new("report_reads", every), state, |(core, lookup, waiting)| {
+            step(report_reads(core, lookup, waiting))
+        });
         let state = (core.clone(), HolderReports::new(serving.clone(), every));
         core.jobs.start(Job::new("report_holders", WATCH_INTERVAL), state, |(core, reports)| {
             step(reports.send_if_due(|report| usage::publish(core, core.node, report).map_err(|error| error.message)))
@@ -117,8 +125,12 @@ async fn watch(core: Arc<Core>, lookups: Arc<Lookups>, entrance: Entrance, ready
         match (synced, fresh, revoked) {
             (_, _, true) => ready.not_ready("this node is revoked"),
             (false, ..) => ready.not_ready("waiting for a quorum of control nodes to confirm this node's log"),
-            (_, false, _) => ready.not_ready("the data is too stale to serve: this node cannot reach a quorum of control nodes"),
-            _ if entrance.is_lost() => ready.not_ready("the UNIX socket file is missing and cannot be recreated: see the log"),
+            (_, false, _) => {
+                ready.not_ready("the data is too stale to serve: this node cannot reach a quorum of control nodes")
+            }
+            _ if entrance.is_lost() => {
+                ready.not_ready("the UNIX socket file is missing and cannot be recreated: see the log")
+            }
             _ => ready.ready(),
         }
         metrics::gauge!("cinnabar_control_lookups_serving").set(f64::from(u8::from(synced && fresh && !revoked)));

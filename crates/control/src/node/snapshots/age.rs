@@ -1,4 +1,5 @@
-//! Says how old the cluster's newest backup is. From feature level 8 on the state has that, so every control node knows it.
+//! Says how old the cluster's newest backup is. From feature level 8 on the state has that, so every control node knows
+//! it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,7 +23,10 @@ pub(crate) fn note_saved(core: &Arc<Core>, index: LogIndex) {
     let noting = core.clone();
     core.spawn("note an archive", async move {
         if let Err(error) = noting.propose_own(CommandBody::NoteBackup { index }).await {
-            tracing::warn!(reason = error.message, "saved a backup, but the other control nodes may have no record of it");
+            tracing::warn!(
+                reason = error.message,
+                "saved a backup, but the other control nodes may have no record of it"
+            );
         }
     });
 }
@@ -30,7 +34,10 @@ pub(crate) fn note_saved(core: &Arc<Core>, index: LogIndex) {
 /// Describes the newest backup that this node knows of. It needs no quorum.
 pub(crate) fn describe(core: &Core, state: &State) -> Result<v1::ArchiveStatus, PublicError> {
     let backups = &core.backups;
-    let known = [state.last_backup().map_err(corrupt)?, backups.last_own().filter(|own| own.saved <= core.now().plus(SCHEDULED_AGE_MIN))];
+    let known = [
+        state.last_backup().map_err(corrupt)?,
+        backups.last_own().filter(|own| own.saved <= core.now().plus(SCHEDULED_AGE_MIN)),
+    ];
     let saved = known.iter().flatten().map(|backup| backup.saved).max();
     let index = known.iter().flatten().map(|backup| backup.index).max();
     let age_max = backups.every.map_or(UNSCHEDULED_AGE_MAX, |every| (2 * every).max(SCHEDULED_AGE_MIN));
@@ -38,6 +45,8 @@ pub(crate) fn describe(core: &Core, state: &State) -> Result<v1::ArchiveStatus, 
         saved_ms: saved.map_or(0, UnixMillis::get),
         every_ms: backups.every.map_or(0, to_millis),
         overdue: saved.is_none_or(|saved| core.now().since(saved) > age_max),
-        outdated: index.zip(state.last_outdating().map_err(corrupt)?).is_some_and(|(index, change)| index < change.index),
+        outdated: index
+            .zip(state.last_outdating().map_err(corrupt)?)
+            .is_some_and(|(index, change)| index < change.index),
     })
 }

@@ -1,11 +1,12 @@
-//! Backups are also saved by a schedule. The leader saves one when the newest in its directory is old enough, reads it back, and removes the
-//! oldest.
+//! Backups are also saved by a schedule. The leader saves one when the newest in its directory is old enough, reads it
+//! back, and removes the oldest.
 //!
-//! After a change that [outdates backups](State::last_outdating), the leader saves an extra one at once. Extra backups do not count for
-//! `snapshots.keep`, or a row of revocations would push out the backups of two weeks. Each stays only until there is a newer backup of
-//! the same history. So the last backup from before a restore is never removed.
+//! After a change that [outdates backups](State::last_outdating), the leader saves an extra one at once. Extra backups
+//! do not count for `snapshots.keep`, or a row of revocations would push out the backups of two weeks. Each stays only
+//! until there is a newer backup of the same history. So the last backup from before a restore is never removed.
 //!
-//! A file with a date in the future was saved under a wrong clock. It counts for nothing, or it would stop the schedule until that date.
+//! A file with a date in the future was saved under a wrong clock. It counts for nothing, or it would stop the schedule
+//! until that date.
 
 use std::{
     io,
@@ -36,7 +37,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After a failure, the next attempt waits at most this long, or for the interval of the schedule if that is shorter.
 const AGAIN_AFTER: Duration = Duration::from_secs(300);
 
-/// After a save, an extra backup waits this many times as long as that took. So a row of revocations cannot keep the leader busy.
+/// After a save, an extra backup waits this many times as long as that took. So a row of revocations cannot keep the
+/// leader busy.
 const REST_TIMES: u32 = 10;
 /// The time in a file's name may differ this much from the time of the log.
 const NAME_INEXACT: Duration = Duration::from_secs(5);
@@ -94,7 +96,15 @@ pub(crate) fn start_jobs(core: &Arc<Core>, config: SnapshotsConfig) {
         writes_files: true,
         ..Job::new("backup", POLL_INTERVAL)
     };
-    let schedule = Schedule { core: core.clone(), config, every, covered, rest_until: Duration::ZERO, warned, newest: newest.clone() };
+    let schedule = Schedule {
+        core: core.clone(),
+        config,
+        every,
+        covered,
+        rest_until: Duration::ZERO,
+        warned,
+        newest: newest.clone(),
+    };
     core.leader_jobs().start(job, schedule, |schedule| step(schedule.save_if_due()));
     // The directory may go away or hang. The age of the last backup that was seen there must grow all the same.
     core.jobs.clone().watch(Job::new("backup_age", POLL_INTERVAL), move || {
@@ -130,21 +140,29 @@ impl Schedule {
             *self.newest.lock() = Some(file.saved);
         }
         let is_due = files.iter().rfind(|file| !file.is_extra).is_none_or(|file| now.since(file.saved) >= self.every);
-        if is_due || began >= self.rest_until && find_outdating(core).is_some_and(|change| change.index > self.covered) {
+        if is_due || began >= self.rest_until && find_outdating(core).is_some_and(|change| change.index > self.covered)
+        {
             // The node leads, so apart from changes in progress its own state is the newest.
             let saving = core.clone();
             let config = self.config.clone();
             let state = core.consensus.local_state();
             let index = state.applied_index();
             let saved = run_blocking(move || save_file(&saving, &config, state, !is_due)).await?;
-            metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => if saved.is_ok() { "ok" } else { "failed" })
-                .increment(1);
+            metrics::counter!(
+                "cinnabar_control_snapshots_saved_total",
+                "outcome" => if saved.is_ok() { "ok" } else { "failed" }
+            )
+            .increment(1);
             // Released alert rules tell operators to search for this line.
             let (path, position) = saved.inspect_err(|error| {
-                tracing::error!(error = types::with_causes(error), "scheduled backup failed: no snapshot was saved; retrying");
+                tracing::error!(
+                    error = types::with_causes(error),
+                    "scheduled backup failed: no snapshot was saved; retrying"
+                );
             })?;
             tracing::info!(path = %path.display(), %position, "saved and verified a scheduled backup");
-            (self.covered, self.rest_until) = (index, began + core.clock.monotonic().saturating_sub(began) * REST_TIMES);
+            (self.covered, self.rest_until) =
+                (index, began + core.clock.monotonic().saturating_sub(began) * REST_TIMES);
             note_saved(core, index);
         }
         Ok(Outcome::Done)
@@ -158,10 +176,14 @@ fn find_outdating(core: &Core) -> Option<OutdatingRecord> {
 
 /// Lists the backups that count, oldest first. Warns once of each file with a date in the future.
 fn list_past_backups(dir: &Path, now: UnixMillis, warned: &mut Vec<BackupFile>) -> Vec<BackupFile> {
-    let (future, past): (Vec<_>, Vec<_>) = list_backups(dir).unwrap_or_default().into_iter().partition(|file| file.is_future(now));
+    let (future, past): (Vec<_>, Vec<_>) =
+        list_backups(dir).unwrap_or_default().into_iter().partition(|file| file.is_future(now));
     for file in future.iter().filter(|file| !warned.contains(file)) {
         let path = dir.join(file_name(*file));
-        tracing::warn!(path = %path.display(), "ignoring a backup dated in the future: check the clocks, and move the file elsewhere");
+        tracing::warn!(
+            path = %path.display(),
+            "ignoring a backup dated in the future: check the clocks, and move the file elsewhere"
+        );
     }
     *warned = future;
     past
@@ -174,23 +196,32 @@ fn list_backups(dir: &Path) -> io::Result<Vec<BackupFile>> {
     Ok(found)
 }
 
-/// Returns the newest backup of a schedule in `dir`, if it is newer than one that was `saved` at `position`. It goes by the names.
+/// Returns the newest backup of a schedule in `dir`, if it is newer than one that was `saved` at `position`. It goes by
+/// the names.
 pub fn find_newer_backup(dir: &Path, position: Position, saved: UnixMillis) -> Option<PathBuf> {
     let newest = list_backups(dir).ok()?.into_iter().max_by_key(|file| (file.position, file.saved))?;
     ((newest.position, newest.saved) > (position, saved)).then(|| dir.join(file_name(newest)))
 }
 
-/// Chooses the backups that can go now that `new` is there: the extra ones that it continues, and the oldest regular ones.
+/// Chooses the backups that can go now that `new` is there: the extra ones that it continues, and the oldest regular
+/// ones.
 fn choose_old(all: Vec<BackupFile>, new: BackupFile, keep: u32) -> Vec<BackupFile> {
-    let (mut old, regular): (Vec<_>, Vec<_>) = all.into_iter().filter(|file| !file.is_future(new.saved)).partition(|file| file.is_extra);
-    let is_continued = |file: &BackupFile| file.position.generation == new.position.generation && file.position <= new.position;
+    let (mut old, regular): (Vec<_>, Vec<_>) =
+        all.into_iter().filter(|file| !file.is_future(new.saved)).partition(|file| file.is_extra);
+    let is_continued =
+        |file: &BackupFile| file.position.generation == new.position.generation && file.position <= new.position;
     old.retain(|file| is_continued(file) && file_name(*file) != file_name(new));
     old.extend(regular.iter().take(regular.len().saturating_sub(keep as usize)));
     old
 }
 
 /// Writes a backup, verifies it, and removes the oldest ones.
-fn save_file(core: &Core, config: &SnapshotsConfig, state: State, is_extra: bool) -> Result<(PathBuf, Position), ScheduleError> {
+fn save_file(
+    core: &Core,
+    config: &SnapshotsConfig,
+    state: State,
+    is_extra: bool,
+) -> Result<(PathBuf, Position), ScheduleError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let failed = |operation, path: &Path| {
         let path = path.to_owned();
@@ -199,7 +230,9 @@ fn save_file(core: &Core, config: &SnapshotsConfig, state: State, is_extra: bool
     let draft = draft_backup(core, state)?;
     let position = draft.header().position;
     disk.create_dir_all(&config.folder).map_err(failed("create", &config.folder))?;
-    for left in disk.list(&config.folder).map_err(failed("list", &config.folder))?.iter().filter(|name| is_left_over(name)) {
+    for left in
+        disk.list(&config.folder).map_err(failed("list", &config.folder))?.iter().filter(|name| is_left_over(name))
+    {
         remove_old(&*disk, &config.folder.join(left));
     }
     let new = BackupFile { saved: draft.header().created, position, is_extra };
@@ -208,8 +241,9 @@ fn save_file(core: &Core, config: &SnapshotsConfig, state: State, is_extra: bool
     draft.write(&mut |bytes| file.write(&bytes).map_err(BackupError::io("write")))?;
     file.finish().map_err(failed("finish", &path))?;
     let written = disk.open(&path, seams::OpenMode::Read).map_err(failed("read back", &path))?;
-    let opened = backup::open(FromStart { file: &*written, offset: 0 }, &core.enrolment.envelope_key(), Origin::Unproven)
-        .map_err(ScheduleError::from);
+    let opened =
+        backup::open(FromStart { file: &*written, offset: 0 }, &core.enrolment.envelope_key(), Origin::Unproven)
+            .map_err(ScheduleError::from);
     let checked = opened.and_then(|opened| match opened.checked.header.position {
         read if read == position => Ok(()),
         read => Err(ScheduleError::Other { written: position, read }),
@@ -283,19 +317,29 @@ mod tests {
         let position = Position::new(Generation::new(2), Revision::new(42));
         let text = file_name(BackupFile { saved, position, is_extra: false });
         assert_eq!(text, "cinnabar-20251122T154500Z-2.42.cbsnap");
-        assert_eq!(parse(&text), Some(BackupFile { saved: UnixMillis::new(1_763_826_300_000), position, is_extra: false }));
+        assert_eq!(
+            parse(&text),
+            Some(BackupFile { saved: UnixMillis::new(1_763_826_300_000), position, is_extra: false })
+        );
         assert!(is_left_over(".cinnabar-20251122T154500Z-2.42.cbsnap.part"));
         assert!(!is_left_over(&text) && !is_left_over(".notes.part"));
-        for other in
-            ["cinnabar-20251122T154500Z-2.42.cbsnap.part", "notes.cbsnap", "cinnabar--2.42.cbsnap", "cinnabar-20251322T154500Z-2.42.cbsnap"]
-        {
+        for other in [
+            "cinnabar-20251122T154500Z-2.42.cbsnap.part",
+            "notes.cbsnap",
+            "cinnabar--2.42.cbsnap",
+            "cinnabar-20251322T154500Z-2.42.cbsnap",
+        ] {
             assert_eq!(parse(other), None, "{other}");
         }
     }
 
     #[test]
     fn extra_backup_replaces_the_last_extra_one_and_pushes_out_no_regular_one() {
-        let file = |second: u64, is_extra| BackupFile { saved: UnixMillis::new(second * 1000), position: Position::default(), is_extra };
+        let file = |second: u64, is_extra| BackupFile {
+            saved: UnixMillis::new(second * 1000),
+            position: Position::default(),
+            is_extra,
+        };
         assert_eq!(parse(&file_name(file(1, true))), Some(file(1, true)));
         let all = [file(1, false), file(2, false), file(3, true)];
         let old_after = |new| choose_old([&all[..], &[new]].concat(), new, 2);

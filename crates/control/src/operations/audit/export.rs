@@ -1,5 +1,5 @@
-//! Streams the log, oldest entry first, up to the newest one at the time of the request. The stream also proves that no entry is missing.
-//! Entries that this node lacks come from other control nodes, and must fit into its own hash chain.
+//! Streams the log, oldest entry first, up to the newest one at the time of the request. The stream also proves that no
+//! entry is missing. Entries that this node lacks come from other control nodes, and must fit into its own hash chain.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::{
         caller::Caller,
         operation::{Need, Operation},
     },
-    audit::{filter::reach, peers::fetch_entries, prepare_log, show, acquire_reader_permit, unread},
+    audit::{acquire_reader_permit, filter::reach, peers::fetch_entries, prepare_log, show, unread},
     core::Core,
     error::corrupt,
     operations::send_part,
@@ -47,11 +47,14 @@ impl From<PublicError> for ExportError {
 }
 
 fn show_cut(core: &Core, cut: AuditCut) -> v1::AuditCut {
-    let keys = core.node_keys.get(KeyName::Signing).ok().and_then(|file| SigningKey::read_with_previous(file.expose()).ok());
+    let keys =
+        core.node_keys.get(KeyName::Signing).ok().and_then(|file| SigningKey::read_with_previous(file.expose()).ok());
     let cut = cut.with_current_signature(
         core.cluster,
         |bytes, signature| {
-            keys.iter().flat_map(|(_, previous)| previous).any(|key| feed::is_valid_signature(&key.public(), bytes, signature))
+            keys.iter()
+                .flat_map(|(_, previous)| previous)
+                .any(|key| feed::is_valid_signature(&key.public(), bytes, signature))
         },
         |bytes| core.audit.signer.sign(bytes),
     );
@@ -68,8 +71,8 @@ fn show_cut(core: &Core, cut: AuditCut) -> v1::AuditCut {
 pub(crate) static EXPORT: Operation<v1::ExportAuditRequest, Parts> =
     Operation::read("audit.export", Need::Somewhere(Right::ReadAudit), &export);
 
-/// Begins an export, and returns its stream. If the receiver goes away, the work ends with the next part. If the caller's token is revoked
-/// or expires, or loses a right to read the log, it ends with the next read of the log.
+/// Begins an export, and returns its stream. If the receiver goes away, the work ends with the next part. If the
+/// caller's token is revoked or expires, or loses a right to read the log, it ends with the next read of the log.
 async fn export(core: Arc<Core>, call: Call, message: v1::ExportAuditRequest) -> Result<Parts, PublicError> {
     let asked = resolve_query(&core, &call, message.filter).await?;
     let places = (acquire_reader_permit(&core.audit.long)?, acquire_reader_permit(&core.audit.readers)?);
@@ -92,19 +95,20 @@ async fn export(core: Arc<Core>, call: Call, message: v1::ExportAuditRequest) ->
     Ok(ReceiverStream::new(receive))
 }
 
-/// Makes the response if this node lacks entries in the middle or at the end. An export without them would look as if somebody had removed
-/// them.
+/// Makes the response if this node lacks entries in the middle or at the end. An export without them would look as if
+/// somebody had removed them.
 fn missing(from: u64, end: u64) -> PublicError {
     let message = format!(
-        "this node never received audit entries {from} to {}, and no other control node returned them: start any nodes that are down, or \
-         export from a later time",
+        "this node never received audit entries {from} to {}, and no other control node returned them: start any \
+         nodes that are down, or export from a later time",
         end - 1
     );
     PublicError::new(ErrorKind::Unavailable, message).with_reason(reason::AUDIT_ENTRIES_MISSING)
 }
 
 fn broken_chain(sequence: u64) -> ExportError {
-    let message = format!("the control nodes' audit logs differ at entry {sequence}: export from each node and compare");
+    let message =
+        format!("the control nodes' audit logs differ at entry {sequence}: export from each node and compare");
     PublicError::new(ErrorKind::Precondition, message).into()
 }
 
@@ -120,7 +124,10 @@ fn send_all(
     let log = prepare_log(core);
     log.store_waiting().map_err(|error| {
         tracing::error!(%error, "cannot write this node's audit log");
-        PublicError::new(ErrorKind::Unavailable, "this node can no longer write its audit log: use another control node")
+        PublicError::new(
+            ErrorKind::Unavailable,
+            "this node can no longer write its audit log: use another control node",
+        )
     })?;
     let unread = |error: Arc<storage::LogError>| ExportError::Rejected(unread(&error));
     let head = state.audit_head().map_err(corrupt)?;
@@ -133,7 +140,8 @@ fn send_all(
     let own_from = if own_from < next { own_from } else { end };
     let mut at = filter.since.map_or(Ok(own_from), |since| log.seek(since)).map_err(unread)?.max(own_from).max(1);
     if at == own_from {
-        // Older members may have entries from before this node joined. Those that its own retention has removed stay out.
+        // Older members may have entries from before this node joined. Those that its own retention has removed stay
+        // out.
         let retained_from = cut_at_first.map_or(1, |cut| cut.sequence + 1);
         at = fetch_entries(core, retained_from..at).first().map_or(at, |(sequence, _)| *sequence);
     }
@@ -146,7 +154,10 @@ fn send_all(
         held_from: if at < end && filter.since.is_none() { at } else { 0 },
         whole,
         cut: cut_at_first.map(|cut| show_cut(core, cut)),
-        signers: signers.iter().map(|key| v1::AuditSigner { node_id: key.node.get(), public_key: to_hex(&key.key) }).collect(),
+        signers: signers
+            .iter()
+            .map(|key| v1::AuditSigner { node_id: key.node.get(), public_key: to_hex(&key.key) })
+            .collect(),
     }))?;
     let mut has_fetched = false;
     let mut first = None;
@@ -178,7 +189,10 @@ fn send_all(
             at = sequence + 1;
             let entry = AuditEntry::decode(&stored).map_err(|error| {
                 tracing::error!(sequence, %error, "cannot read an audit log entry");
-                PublicError::new(ErrorKind::Unavailable, format!("this node cannot read entry {sequence}: try another control node"))
+                PublicError::new(
+                    ErrorKind::Unavailable,
+                    format!("this node cannot read entry {sequence}: try another control node"),
+                )
             })?;
             let follows_last = || last.as_ref().is_none_or(|(_, last)| AuditEntry::hash_of(last) == entry.previous);
             if has_fetched && (!follows_last() || at == end && AuditEntry::hash_of(&stored) != head.hash) {
@@ -191,9 +205,11 @@ fn send_all(
                 break 'all;
             }
             first.get_or_insert((sequence, entry.previous));
-            let all_of_it =
-                sight.is_whole() || (sight.covers(reach(&entry)) && !matches!(entry.outcome, state::AuditOutcome::Noted { .. }));
-            if let Some(entry) = filter.pick(sight, entry).filter(|entry| filter.before.is_none_or(|before| entry.time < before)) {
+            let all_of_it = sight.is_whole()
+                || (sight.covers(reach(&entry)) && !matches!(entry.outcome, state::AuditOutcome::Noted { .. }));
+            if let Some(entry) =
+                filter.pick(sight, entry).filter(|entry| filter.before.is_none_or(|before| entry.time < before))
+            {
                 put(Part::Entry(show::entry(&entry, &stored, all_of_it)))?;
                 sent += 1;
             }

@@ -1,11 +1,12 @@
 //! Audit entries for changes of the membership.
 //!
-//! Members are Raft's own entries, which carry no audit entry. So two commands enclose each change that an operator asks for. The first
-//! says who asked for what, and without it the change is not made. The second says how the change ended. If the second is missing, for
-//! example because the node died or the change cost the quorum, the audit log shows only the request.
+//! Members are Raft's own entries, which carry no audit entry. So two commands enclose each change that an operator
+//! asks for. The first says who asked for what, and without it the change is not made. The second says how the change
+//! ended. If the second is missing, for example because the node died or the change cost the quorum, the audit log
+//! shows only the request.
 //!
-//! **Left out**: changes that nodes make on their own. A leader hands over leadership when it stops. A member also reports its new address,
-//! but the registry has its own audit entry for that.
+//! **Left out**: changes that nodes make on their own. A leader hands over leadership when it stops. A member also
+//! reports its new address, but the registry has its own audit entry for that.
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -35,8 +36,12 @@ pub(super) async fn note_change<T: Send + 'static>(
     let note = MemberNote { node, change, phase: ChangePhase::Asked };
     let running = core.clone();
     let call = call.clone();
-    run_detached(core, "change of the membership", Box::pin(async move { run_between_notes(&running, &call, None, note, work).await }))
-        .await
+    run_detached(
+        core,
+        "change of the membership",
+        Box::pin(async move { run_between_notes(&running, &call, None, note, work).await }),
+    )
+    .await
 }
 
 /// Does the same for a change that a new node requests for itself.
@@ -74,10 +79,12 @@ async fn run_between_notes<T>(
             ChangePhase::Failed { reason: reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned() }
         }
     };
-    // The change may have taken all the time that the caller has, and the note must be written all the same. But do not wait for long: a node
-    // that has just removed itself hears from no quorum any more.
+    // The change may have taken all the time that the caller has, and the note must be written all the same. But do not
+    // wait for long: a node that has just removed itself hears from no quorum any more.
     let unhurried = Call { deadline: None, ..call.clone() };
-    match timeout(&*core.clock, NOTED_TIMEOUT, propose_note(core, &unhurried, by_node, MemberNote { phase, ..asked })).await {
+    match timeout(&*core.clock, NOTED_TIMEOUT, propose_note(core, &unhurried, by_node, MemberNote { phase, ..asked }))
+        .await
+    {
         Some(Ok(())) => {}
         Some(Err(error)) => tracing::warn!(
             kind = error.kind.name(),

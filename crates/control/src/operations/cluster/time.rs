@@ -1,4 +1,5 @@
-//! Moves cluster time back. This is never automatic, because clocks that are wrongly behind would then revive expired tokens.
+//! Moves cluster time back. This is never automatic, because clocks that are wrongly behind would then revive expired
+//! tokens.
 
 use std::sync::Arc;
 

@@ -24,17 +24,23 @@ use crate::{
     operations::{compute_end, members::show_named_ref, resolve::parse_required, write},
 };
 
-/// A member of the consumer's account comes before one of the cluster, and one that has a grant before one that has none.
+/// A member of the consumer's account comes before one of the cluster, and one that has a grant before one that has
+/// none.
 fn choose_member(state: &State, consumer: &ConsumerRef, name: &PrincipalName) -> Result<MemberRef, PublicError> {
     let [local, global] = [Some(consumer.account), None].map(|account| MemberRef { account, name: name.clone() });
-    let is_local = state.member(&local).map_err(corrupt)?.is_some() && state.read_grant(consumer, &global).map_err(corrupt)?.is_none();
+    let is_local = state.member(&local).map_err(corrupt)?.is_some()
+        && state.read_grant(consumer, &global).map_err(corrupt)?.is_none();
     Ok(if is_local { local } else { global })
 }
 
 pub(crate) static CREATE_GRANT: Operation<v1::CreateReadGrantRequest, v1::ReadGrantReply> =
     Operation::change("consumers.create_grant", Need::Of(CommandKind::CreateReadGrant.right()), &create_grant);
 
-async fn create_grant(core: Arc<Core>, call: Call, message: v1::CreateReadGrantRequest) -> Result<v1::ReadGrantReply, PublicError> {
+async fn create_grant(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::CreateReadGrantRequest,
+) -> Result<v1::ReadGrantReply, PublicError> {
     let target = parse_required("consumer", message.consumer)?;
     let name = parse::name("member", message.member)?;
     let plan = |state: &State, caller: &Caller| {
@@ -48,7 +54,11 @@ async fn create_grant(core: Arc<Core>, call: Call, message: v1::CreateReadGrantR
 pub(crate) static REVOKE_GRANT: Operation<v1::RevokeReadGrantRequest, v1::ReadGrantReply> =
     Operation::change("consumers.revoke_grant", Need::Of(CommandKind::RevokeReadGrant.right()), &revoke_grant);
 
-async fn revoke_grant(core: Arc<Core>, call: Call, message: v1::RevokeReadGrantRequest) -> Result<v1::ReadGrantReply, PublicError> {
+async fn revoke_grant(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::RevokeReadGrantRequest,
+) -> Result<v1::ReadGrantReply, PublicError> {
     let target = parse_required("consumer", message.consumer)?;
     let name = parse::name("member", message.member)?;
     let plan = |state: &State, caller: &Caller| {
@@ -60,17 +70,27 @@ async fn revoke_grant(core: Arc<Core>, call: Call, message: v1::RevokeReadGrantR
 
 fn show_change(core: &Core, reply: &state::Reply) -> Result<v1::ReadGrantReply, PublicError> {
     let ReplyBody::ReadGrantChanged { member } = &reply.body else { return Err(unexpected()) };
-    Ok(v1::ReadGrantReply { member: Some(show_named_ref(&core.consensus.local_state(), member)?), receipt: Some(reply.position.into()) })
+    Ok(v1::ReadGrantReply {
+        member: Some(show_named_ref(&core.consensus.local_state(), member)?),
+        receipt: Some(reply.position.into()),
+    })
 }
 
 pub(crate) static LIST_GRANTS: Operation<v1::ListReadGrantsRequest, v1::ListReadGrantsReply> =
     Operation::read("consumers.list_grants", Need::Of(Right::ReadMetadata), &list_grants);
 
-async fn list_grants(core: Arc<Core>, call: Call, message: v1::ListReadGrantsRequest) -> Result<v1::ListReadGrantsReply, PublicError> {
+async fn list_grants(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ListReadGrantsRequest,
+) -> Result<v1::ListReadGrantsReply, PublicError> {
     let target = parse_required("consumer", message.consumer)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let consumer = find_managed(state, caller, &target)?;
-    state.consumer(&consumer).map_err(corrupt)?.ok_or_else(|| from_rejection(Reason::NoConsumer { consumer: consumer.clone() }.into()))?;
+    state
+        .consumer(&consumer)
+        .map_err(corrupt)?
+        .ok_or_else(|| from_rejection(Reason::NoConsumer { consumer: consumer.clone() }.into()))?;
     let show = |(consumer, member)| {
         let grant = state.read_grant(&consumer, &member).map_err(corrupt)?.ok_or_else(unexpected)?;
         let created_ms = grant.created.get();
@@ -85,7 +105,11 @@ async fn list_grants(core: Arc<Core>, call: Call, message: v1::ListReadGrantsReq
 pub(crate) static CREATE_READ_TOKEN: Operation<v1::CreateReadTokenRequest, v1::ReadTokenReply> =
     Operation::repeatable_change("consumers.create_read_token", Need::Known, &create_read_token);
 
-async fn create_read_token(core: Arc<Core>, call: Call, message: v1::CreateReadTokenRequest) -> Result<v1::ReadTokenReply, PublicError> {
+async fn create_read_token(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::CreateReadTokenRequest,
+) -> Result<v1::ReadTokenReply, PublicError> {
     let target = parse_required("consumer", message.consumer)?;
     let token = ConsumerToken::generate(&*core.entropy);
     let plan = |state: &State, caller: &Caller| {
@@ -103,14 +127,17 @@ async fn create_read_token(core: Arc<Core>, call: Call, message: v1::CreateReadT
     })
 }
 
-/// Searches the member's grants, because it may have no role that shows the account. The error does not reveal what exists.
+/// Searches the member's grants, because it may have no role that shows the account. The error does not reveal what
+/// exists.
 fn find_granted(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ConsumerRef, PublicError> {
     let needs_login = || from_rejection(Reason::ReadNeedsLogin.into());
     let Principal::Operator { token } = caller.principal() else { return Err(needs_login()) };
     let operator = state.operator(token).map_err(corrupt)?.ok_or_else(needs_login)?;
     let member = operator.member().cloned().ok_or_else(needs_login)?;
     let mut found = None;
-    for (consumer, _) in state.list_read_grants(None).into_iter().filter(|(_, granted)| operator.members().any(|own| own == granted)) {
+    for (consumer, _) in
+        state.list_read_grants(None).into_iter().filter(|(_, granted)| operator.members().any(|own| own == granted))
+    {
         if lookup::is_same_consumer(target, &consumer, state).map_err(|error| error.public())?
             && found.replace(consumer.clone()).is_some_and(|other| other != consumer)
         {
@@ -123,9 +150,14 @@ fn find_granted(state: &State, caller: &Caller, target: &ConsumerTarget) -> Resu
 
 /// Nodes do not share their lookup ports, but `init` and `join` put each at the same distance from the node's API port.
 fn list_lookup_addresses(core: &Core) -> Option<Vec<String>> {
-    let split = |address: &str| address.rsplit_once(':').and_then(|(host, port)| Some((host.to_owned(), port.parse::<u16>().ok()?)));
+    let split = |address: &str| {
+        address.rsplit_once(':').and_then(|(host, port)| Some((host.to_owned(), port.parse::<u16>().ok()?)))
+    };
     let offset = core.lookups.as_ref()?.address.get()?.port().wrapping_sub(split(&core.advertised)?.1);
     let mut voters = core.consensus.membership().voters;
     voters.sort_by_key(|(node, _)| *node != core.node);
-    voters.iter().map(|(_, address)| split(address).map(|(host, port)| format!("{host}:{}", port.wrapping_add(offset)))).collect()
+    voters
+        .iter()
+        .map(|(_, address)| split(address).map(|(host, port)| format!("{host}:{}", port.wrapping_add(offset))))
+        .collect()
 }

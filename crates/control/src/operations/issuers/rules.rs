@@ -54,16 +54,32 @@ fn read_claims(claims: Vec<v1::Claim>) -> Result<Claims, FieldError> {
     Ok(read)
 }
 
-fn resolve_result(state: &State, caller: &Caller, issuer: &IssuerName, gives: Gives) -> Result<RuleResult, PublicError> {
+fn resolve_result(
+    state: &State,
+    caller: &Caller,
+    issuer: &IssuerName,
+    gives: Gives,
+) -> Result<RuleResult, PublicError> {
     Ok(match gives {
         Gives::Login(login) => {
-            let is_for_people = state.issuer(issuer).map_err(corrupt)?.ok_or_else(|| report_absent(issuer))?.settings.client_id.is_some();
+            let is_for_people = state
+                .issuer(issuer)
+                .map_err(corrupt)?
+                .ok_or_else(|| report_absent(issuer))?
+                .settings
+                .client_id
+                .is_some();
             let usual_ms = if is_for_people { PERSON_LOGIN_MS } else { PIPELINE_LOGIN_MS };
             RuleResult::Login(LoginTerms {
-                member: MemberTarget::read("member", parse::required("member", login.member)?)?.resolve(state, caller)?,
+                member: MemberTarget::read("member", parse::required("member", login.member)?)?
+                    .resolve(state, caller)?,
                 lifetime_ms: if login.lifetime_ms == 0 { usual_ms } else { login.lifetime_ms },
                 logins_max: if login.logins_max == 0 { USUAL_LOGINS_MAX } else { login.logins_max },
-                logins_per_minute: if login.logins_per_minute == 0 { USUAL_LOGINS_PER_MINUTE } else { login.logins_per_minute },
+                logins_per_minute: if login.logins_per_minute == 0 {
+                    USUAL_LOGINS_PER_MINUTE
+                } else {
+                    login.logins_per_minute
+                },
             })
         }
         Gives::Consumer(consumer) => {
@@ -71,9 +87,13 @@ fn resolve_result(state: &State, caller: &Caller, issuer: &IssuerName, gives: Gi
             RuleResult::Consumer(resolve::consumer(state, caller, &target)?)
         }
         Gives::Admission(admission) if admission.domains.is_empty() => RuleResult::Edge([KeyDomain::global()].into()),
-        Gives::Admission(admission) => {
-            RuleResult::Edge(admission.domains.into_iter().map(|domain| parse::name("domains", domain)).collect::<Result<DomainSet, _>>()?)
-        }
+        Gives::Admission(admission) => RuleResult::Edge(
+            admission
+                .domains
+                .into_iter()
+                .map(|domain| parse::name("domains", domain))
+                .collect::<Result<DomainSet, _>>()?,
+        ),
     })
 }
 
@@ -87,12 +107,14 @@ fn show_claims(claims: Claims) -> Vec<v1::Claim> {
 
 fn show_rule(state: &State, rule: &RuleRef, record: RuleRecord) -> Result<v1::Rule, PublicError> {
     let gives = match record.result {
-        RuleResult::Login(LoginTerms { member, lifetime_ms, logins_max, logins_per_minute }) => Gives::Login(v1::LoginRule {
-            member: Some(members::show_named_ref(state, &member)?),
-            lifetime_ms,
-            logins_max,
-            logins_per_minute,
-        }),
+        RuleResult::Login(LoginTerms { member, lifetime_ms, logins_max, logins_per_minute }) => {
+            Gives::Login(v1::LoginRule {
+                member: Some(members::show_named_ref(state, &member)?),
+                lifetime_ms,
+                logins_max,
+                logins_per_minute,
+            })
+        }
         RuleResult::Consumer(consumer) => {
             let account = show_reach(state, GrantScope::Account(consumer.account))?.account_name;
             Gives::Consumer(v1::ConsumerRef { account, ..v1::ConsumerRef::from(consumer) })
@@ -112,11 +134,16 @@ fn show_rule(state: &State, rule: &RuleRef, record: RuleRecord) -> Result<v1::Ru
 pub(crate) static CREATE_RULE: Operation<v1::CreateRuleRequest, v1::RuleReply> =
     Operation::change("issuers.create_rule", Need::Everywhere(CommandKind::CreateRule.right()), &create_rule);
 
-async fn create_rule(core: Arc<Core>, call: Call, message: v1::CreateRuleRequest) -> Result<v1::RuleReply, PublicError> {
+async fn create_rule(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::CreateRuleRequest,
+) -> Result<v1::RuleReply, PublicError> {
     let wanted = parse::required("rule", message.rule.clone())?;
     let rule = read_ref(wanted.issuer, wanted.name)?;
     let claims = read_claims(wanted.claims)?;
-    let gives = wanted.gives.ok_or_else(|| FieldError::new("rule", "must specify a login, a consumer or an admission"))?;
+    let gives =
+        wanted.gives.ok_or_else(|| FieldError::new("rule", "must specify a login, a consumer or an admission"))?;
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;
         let result = resolve_result(state, caller, &rule.issuer, gives.clone())?;
@@ -131,7 +158,11 @@ async fn create_rule(core: Arc<Core>, call: Call, message: v1::CreateRuleRequest
 pub(crate) static LIST_RULES: Operation<v1::ListRulesRequest, v1::ListRulesReply> =
     Operation::read("issuers.list_rules", Need::Everywhere(Right::ReadTokens), &list_rules);
 
-async fn list_rules(core: Arc<Core>, call: Call, message: v1::ListRulesRequest) -> Result<v1::ListRulesReply, PublicError> {
+async fn list_rules(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ListRulesRequest,
+) -> Result<v1::ListRulesReply, PublicError> {
     let issuer: Option<IssuerName> =
         Some(message.issuer).filter(|name| !name.is_empty()).map(|name| parse::name("issuer", name)).transpose()?;
     let (after, size) = parse_page(message.page)?;
@@ -140,23 +171,33 @@ async fn list_rules(core: Arc<Core>, call: Call, message: v1::ListRulesRequest) 
         state.issuer(issuer).map_err(corrupt)?.ok_or_else(|| report_absent(issuer))?;
     }
     let found = state.rules(issuer.as_ref(), after.as_ref(), size).map_err(corrupt)?;
-    let rules = found.items.into_iter().map(|(rule, record)| show_rule(state, &rule, record)).collect::<Result<_, _>>()?;
+    let rules =
+        found.items.into_iter().map(|(rule, record)| show_rule(state, &rule, record)).collect::<Result<_, _>>()?;
     Ok(v1::ListRulesReply { rules, next_page: page_token(found.next) })
 }
 
 pub(crate) static DELETE_RULE: Operation<v1::DeleteRuleRequest, v1::DeleteRuleReply> =
     Operation::change("issuers.delete_rule", Need::Everywhere(CommandKind::DeleteRule.right()), &delete_rule);
 
-async fn delete_rule(core: Arc<Core>, call: Call, message: v1::DeleteRuleRequest) -> Result<v1::DeleteRuleReply, PublicError> {
+async fn delete_rule(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::DeleteRuleRequest,
+) -> Result<v1::DeleteRuleReply, PublicError> {
     let rule = read_ref(message.issuer, message.name)?;
-    let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(CommandBody::DeleteRule { rule: rule.clone() })).await?;
+    let (_, reply) =
+        write::commit_command(&core, &call, |_, _| Ok(CommandBody::DeleteRule { rule: rule.clone() })).await?;
     Ok(v1::DeleteRuleReply { receipt: Some(reply.position.into()) })
 }
 
 pub(crate) static TEST: Operation<v1::TestTokenRequest, v1::TestTokenReply> =
     Operation::read("issuers.test", Need::Everywhere(Right::ReadTokens), &test_token);
 
-async fn test_token(core: Arc<Core>, call: Call, message: v1::TestTokenRequest) -> Result<v1::TestTokenReply, PublicError> {
+async fn test_token(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::TestTokenRequest,
+) -> Result<v1::TestTokenReply, PublicError> {
     core.require_everywhere(&call).await?;
     let (token, state) = match verify_with_newest_keys(&core, message.token.trim()).await? {
         (Ok(token), state) => (token, state),
@@ -173,6 +214,11 @@ async fn test_token(core: Arc<Core>, call: Call, message: v1::TestTokenRequest) 
         issuer: token.issuer.to_string(),
         purpose: purpose.map(Purpose::name).unwrap_or_default().to_owned(),
         claims: show_claims(token.audited_claims()),
-        rules: state.rules_of(&token.issuer).map_err(corrupt)?.into_iter().map(judge).collect::<Result<_, PublicError>>()?,
+        rules: state
+            .rules_of(&token.issuer)
+            .map_err(corrupt)?
+            .into_iter()
+            .map(judge)
+            .collect::<Result<_, PublicError>>()?,
     })
 }

@@ -20,14 +20,23 @@ use crate::{
 pub(crate) static CREATE_DOMAIN: Operation<v1::CreateDomainRequest, v1::CreateDomainReply> =
     Operation::change("keys.create_domain", Need::Everywhere(CommandKind::CreateDomain.right()), &create);
 
-async fn create(core: Arc<Core>, call: Call, message: v1::CreateDomainRequest) -> Result<v1::CreateDomainReply, PublicError> {
+async fn create(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::CreateDomainRequest,
+) -> Result<v1::CreateDomainReply, PublicError> {
     let domain: KeyDomain = parse::name("name", message.name)?;
     let (_, state) = core.require_everywhere(&call).await?;
-    // No edge holds a new domain. If the name is taken, `apply` rejects the command or repeats its first answer, so it needs no envelopes.
-    let recipients =
-        if state.has_domain(&domain) { Vec::new() } else { keys::recipients::list_first(&state, &domain, 0).map_err(corrupt)? };
+    // No edge holds a new domain. If the name is taken, `apply` rejects the command or repeats its first answer, so it
+    // needs no envelopes.
+    let recipients = if state.has_domain(&domain) {
+        Vec::new()
+    } else {
+        keys::recipients::list_first(&state, &domain, 0).map_err(corrupt)?
+    };
     let (epoch, _) = keys::make_next_epoch(&core, &state, &domain, recipients).await?;
-    let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(CommandBody::CreateDomain { epoch: epoch.clone() })).await?;
+    let (_, reply) =
+        write::commit_command(&core, &call, |_, _| Ok(CommandBody::CreateDomain { epoch: epoch.clone() })).await?;
     // This node, too, takes the key from its envelope.
     keys::refresh_ring(&core, &core.consensus.local_state());
     Ok(v1::CreateDomainReply { receipt: Some(reply.position.into()) })

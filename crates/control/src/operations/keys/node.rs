@@ -16,10 +16,17 @@ use crate::{
     operations::{nodes::revoke::find_node, write},
 };
 
-pub(crate) static ROTATE_NODE_KEYS: Operation<v1::RotateNodeKeysRequest, v1::RotateNodeKeysReply> =
-    Operation::change("keys.rotate_node_keys", Need::Everywhere(CommandKind::RequestNodeKeys.right()), &rotate_node_keys);
+pub(crate) static ROTATE_NODE_KEYS: Operation<v1::RotateNodeKeysRequest, v1::RotateNodeKeysReply> = Operation::change(
+    "keys.rotate_node_keys",
+    Need::Everywhere(CommandKind::RequestNodeKeys.right()),
+    &rotate_node_keys,
+);
 
-async fn rotate_node_keys(core: Arc<Core>, call: Call, message: v1::RotateNodeKeysRequest) -> Result<v1::RotateNodeKeysReply, PublicError> {
+async fn rotate_node_keys(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::RotateNodeKeysRequest,
+) -> Result<v1::RotateNodeKeysReply, PublicError> {
     let target = IdOrName::parse("node", message.node)?;
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;

@@ -31,12 +31,17 @@ pub(super) fn show_status(core: &Core, state: &State) -> Result<v1::RootStatus, 
 pub(crate) static ROTATE_ROOT: Operation<v1::RotateRootRequest, v1::RotateRootReply> =
     Operation::change("keys.rotate_root", Need::Everywhere(CommandKind::RotateRoot.right()), &rotate_root);
 
-async fn rotate_root(core: Arc<Core>, call: Call, _: v1::RotateRootRequest) -> Result<v1::RotateRootReply, PublicError> {
+async fn rotate_root(
+    core: Arc<Core>,
+    call: Call,
+    _: v1::RotateRootRequest,
+) -> Result<v1::RotateRootReply, PublicError> {
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;
         // The rotation would be complete at once, and the operator would believe that a root was replaced.
         if keepers::list_nodes(&core, state)?.iter().all(keepers::is_clear) {
-            let message = "no node has a keeper, so there is no root to rotate: add a [[keeper]] to each node, and restart it";
+            let message =
+                "no node has a keeper, so there is no root to rotate: add a [[keeper]] to each node, and restart it";
             return Err(PublicError::new(ErrorKind::Precondition, message));
         }
         Ok(CommandBody::RotateRoot)

@@ -1,5 +1,5 @@
-//! Requests a rotation of KEKs or a reseal, changes their settings, and shows their part of the key status. The leader does the work, in
-//! [`keys::jobs`].
+//! Requests a rotation of KEKs or a reseal, changes their settings, and shows their part of the key status. The leader
+//! does the work, in [`keys::jobs`].
 
 use std::sync::Arc;
 
@@ -37,12 +37,20 @@ pub(super) fn show_status(state: &State) -> Result<v1::RotationStatus, PublicErr
         kek_every_ms: settings.kek_every_ms.unwrap_or(0),
         reseal_after_rotation: settings.reseal_after_rotation,
         next_rotation_ms: next.map_or(0, UnixMillis::get),
-        in_progress: state.kek_rotation().map_err(corrupt)?.map(|rotation| show_rotation(state, &epochs, &rotation)).transpose()?,
+        in_progress: state
+            .kek_rotation()
+            .map_err(corrupt)?
+            .map(|rotation| show_rotation(state, &epochs, &rotation))
+            .transpose()?,
         reseals: reseals.collect::<Result<_, _>>()?,
     })
 }
 
-fn show_rotation(state: &State, epochs: &[KekEpochRecord], rotation: &KekRotationRecord) -> Result<v1::KekRotation, PublicError> {
+fn show_rotation(
+    state: &State,
+    epochs: &[KekEpochRecord],
+    rotation: &KekRotationRecord,
+) -> Result<v1::KekRotation, PublicError> {
     let mut shown = v1::KekRotation { began_ms: rotation.began.get(), reseal: rotation.reseal, ..Default::default() };
     for (domain, replaces) in &rotation.replaces {
         shown.domains.push(domain.to_string());
@@ -73,11 +81,16 @@ fn show_reseal(state: &State, store: Option<StoreId>, job: &ResealRecord) -> Res
 pub(crate) static ROTATE_KEK: Operation<v1::RotateKekRequest, v1::RotateKekReply> =
     Operation::change("keys.rotate_kek", Need::Everywhere(CommandKind::RotateKek.right()), &rotate_kek);
 
-async fn rotate_kek(core: Arc<Core>, call: Call, message: v1::RotateKekRequest) -> Result<v1::RotateKekReply, PublicError> {
+async fn rotate_kek(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::RotateKekRequest,
+) -> Result<v1::RotateKekReply, PublicError> {
     if message.domains.len() > DOMAINS_MAX {
         return Err(FieldError::new("domains", format!("has more than {DOMAINS_MAX} names")).into());
     }
-    let domains: Vec<KeyDomain> = message.domains.into_iter().map(|name| parse::name("domains", name)).collect::<Result<_, _>>()?;
+    let domains: Vec<KeyDomain> =
+        message.domains.into_iter().map(|name| parse::name("domains", name)).collect::<Result<_, _>>()?;
     let body = CommandBody::RotateKek { domains, reseal: message.reseal };
     let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(body.clone())).await?;
     Ok(v1::RotateKekReply { receipt: Some(reply.position.into()) })
@@ -92,7 +105,11 @@ async fn reseal(core: Arc<Core>, call: Call, _: v1::ResealRequest) -> Result<v1:
 }
 
 pub(crate) static CHANGE_SETTINGS: Operation<v1::ChangeKeySettingsRequest, v1::ChangeKeySettingsReply> =
-    Operation::change("keys.change_settings", Need::Everywhere(CommandKind::ChangeKeySettings.right()), &change_settings);
+    Operation::change(
+        "keys.change_settings",
+        Need::Everywhere(CommandKind::ChangeKeySettings.right()),
+        &change_settings,
+    );
 
 async fn change_settings(
     core: Arc<Core>,
@@ -100,7 +117,9 @@ async fn change_settings(
     message: v1::ChangeKeySettingsRequest,
 ) -> Result<v1::ChangeKeySettingsReply, PublicError> {
     let every = message.kek_every_ms.map(|every| KeyEdit::KekEvery(Some(every).filter(|every| *every > 0)));
-    let edits: Vec<_> = every.into_iter().chain(message.reseal_after_rotation.map(KeyEdit::ResealAfterRotation)).collect();
-    let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(CommandBody::ChangeKeySettings { edits: edits.clone() })).await?;
+    let edits: Vec<_> =
+        every.into_iter().chain(message.reseal_after_rotation.map(KeyEdit::ResealAfterRotation)).collect();
+    let (_, reply) =
+        write::commit_command(&core, &call, |_, _| Ok(CommandBody::ChangeKeySettings { edits: edits.clone() })).await?;
     Ok(v1::ChangeKeySettingsReply { receipt: Some(reply.position.into()) })
 }

@@ -21,7 +21,8 @@ use crate::{
 };
 
 pub(crate) static LABEL: Operation<v1::LabelNodeRequest, v1::LabelNodeReply> =
-    Operation::change("nodes.label", Need::Everywhere(CommandKind::LabelNode.right()), &label).with_map(|message| Some(&mut message.set));
+    Operation::change("nodes.label", Need::Everywhere(CommandKind::LabelNode.right()), &label)
+        .with_map(|message| Some(&mut message.set));
 
 async fn label(core: Arc<Core>, call: Call, message: v1::LabelNodeRequest) -> Result<v1::LabelNodeReply, PublicError> {
     let target = IdOrName::parse("node", message.node)?;

@@ -35,7 +35,11 @@ const REMOVED_AT_ONCE: usize = 100;
 pub(crate) static REMOVE: Operation<v1::RemoveNodeRequest, v1::RemoveNodeReply> =
     Operation::change("nodes.remove", Need::Everywhere(CommandKind::RemoveNode.right()), &remove);
 
-async fn remove(core: Arc<Core>, call: Call, message: v1::RemoveNodeRequest) -> Result<v1::RemoveNodeReply, PublicError> {
+async fn remove(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::RemoveNodeRequest,
+) -> Result<v1::RemoveNodeReply, PublicError> {
     let target = IdOrName::parse("node", message.node)?;
     // Wait for the newest state. In an older one, the name may still belong to the machine's predecessor.
     core.require_everywhere(&call).await?;
@@ -48,10 +52,15 @@ async fn remove(core: Arc<Core>, call: Call, message: v1::RemoveNodeRequest) -> 
     let state = core.consensus.local_state();
     let record = state.node_even_former(node).map_err(corrupt)?.ok_or_else(unexpected)?;
     let new_keys_ms = find_new_keys_ms(&state, node)?;
-    Ok(v1::RemoveNodeReply { node: Some(show_node(&state, node, record)?), receipt: Some(reply.position.into()), new_keys_ms })
+    Ok(v1::RemoveNodeReply {
+        node: Some(show_node(&state, node, record)?),
+        receipt: Some(reply.position.into()),
+        new_keys_ms,
+    })
 }
 
-/// Returns when the leader begins to replace the last of the epochs that a node knew when it left, or 0 if none is in use.
+/// Returns when the leader begins to replace the last of the epochs that a node knew when it left, or 0 if none is in
+/// use.
 pub(super) fn find_new_keys_ms(state: &State, node: NodeId) -> Result<u64, PublicError> {
     let mut latest = None;
     if state.has_left(node).map_err(corrupt)? {
@@ -63,7 +72,11 @@ pub(super) fn find_new_keys_ms(state: &State, node: NodeId) -> Result<u64, Publi
 }
 
 pub(crate) static REMOVE_UNSEEN: Operation<v1::RemoveUnseenNodesRequest, v1::RemoveUnseenNodesReply> =
-    Operation::repeatable_change("nodes.remove_unseen", Need::Everywhere(CommandKind::RemoveNode.right()), &remove_unseen);
+    Operation::repeatable_change(
+        "nodes.remove_unseen",
+        Need::Everywhere(CommandKind::RemoveNode.right()),
+        &remove_unseen,
+    );
 
 async fn remove_unseen(
     core: Arc<Core>,
@@ -84,7 +97,8 @@ async fn remove_unseen(
     unseen.truncate(REMOVED_AT_ONCE);
     drop(state);
     if !message.dry_run {
-        let removals = unseen.iter().map(|node| core.propose(&call, caller.principal(), CommandBody::RemoveNode { node: *node }));
+        let removals =
+            unseen.iter().map(|node| core.propose(&call, caller.principal(), CommandBody::RemoveNode { node: *node }));
         join_all(removals).await.into_iter().try_for_each(|removed| removed.map(drop))?;
     }
     let state = core.consensus.local_state();
@@ -107,9 +121,14 @@ fn list_unseen(core: &Core, state: &State, at_least: Duration) -> Result<Vec<Nod
     Ok(unseen)
 }
 
-/// Returns for how long an edge in good standing is certain to be unseen. Control nodes know that only from memory. If none remembers the
-/// edge, the time counts from this node's start or from the edge's joining, whichever was later.
-fn measure_absence(record: &NodeRecord, unseen_for: Option<Duration>, now: UnixMillis, running_for: Duration) -> Option<Duration> {
+/// Returns for how long an edge in good standing is certain to be unseen. Control nodes know that only from memory. If
+/// none remembers the edge, the time counts from this node's start or from the edge's joining, whichever was later.
+fn measure_absence(
+    record: &NodeRecord,
+    unseen_for: Option<Duration>,
+    now: UnixMillis,
+    running_for: Duration,
+) -> Option<Duration> {
     let is_edge = record.role == NodeRole::Edge && record.revoked.is_none();
     is_edge.then(|| unseen_for.unwrap_or_else(|| running_for.min(now.since(record.created))))
 }

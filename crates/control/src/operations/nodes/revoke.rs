@@ -20,7 +20,8 @@ use crate::{
 
 /// If the key epoch or the signer set changes meanwhile, the command must be made again. Try this many times.
 const ATTEMPTS_MAX: u32 = 4;
-/// The command has envelopes for this many edges, over all its epochs. The leader adds those of the others right afterwards.
+/// The command has envelopes for this many edges, over all its epochs. The leader adds those of the others right
+/// afterwards.
 const EDGES_AT_ONCE: usize = 3000;
 
 /// A new epoch, with its key until that is in the key ring.
@@ -31,8 +32,8 @@ struct PendingKek {
     kek: Kek,
 }
 
-/// Revokes a node in the caller's name. Every control node can open the key of the certificate authority (CA), so the CA is replaced, too.
-/// With `keep_authority` the caller vouches that nobody has the node's disk, and the CA is kept.
+/// Revokes a node in the caller's name. Every control node can open the key of the certificate authority (CA), so the
+/// CA is replaced, too. With `keep_authority` the caller vouches that nobody has the node's disk, and the CA is kept.
 pub(crate) async fn revoke(
     core: &Core,
     call: &Call,
@@ -49,10 +50,15 @@ pub(crate) async fn revoke(
         check_revocable(core, node, &record)?;
         if keep_authority && record.role != NodeRole::Control {
             let message = format!("{} is not a control node, so it never had the CA key", record.name);
-            return Err(PublicError::new(ErrorKind::InvalidArgument, message).with_reason(reason::NODE_NEVER_HAD_AUTHORITY));
+            return Err(
+                PublicError::new(ErrorKind::InvalidArgument, message).with_reason(reason::NODE_NEVER_HAD_AUTHORITY)
+            );
         }
         // Revoke the node's join tokens first. Otherwise it could join again right after its revocation.
-        for token in list_join_tokens(&state, node, &record)?.into_iter().filter(|token| token.is_usable(keys::now(core, &state))) {
+        for token in list_join_tokens(&state, node, &record)?
+            .into_iter()
+            .filter(|token| token.is_usable(keys::now(core, &state)))
+        {
             // Propose this without the request id, which belongs to the revocation.
             let call = Call { sent: None, ..call.clone() };
             core.propose(&call, caller.principal(), CommandBody::RevokeJoinToken { token: token.token_id }).await?;
@@ -74,17 +80,22 @@ pub(crate) async fn revoke(
             Err(error) => return Err(error),
             Ok(reply) => {
                 for PendingKek { domain, epoch, commitment, kek } in fresh {
-                    // The node is revoked in any case. If the key cannot be installed now, this node takes it from its envelope later.
+                    // The node is revoked in any case. If the key cannot be installed now, this node takes it from its
+                    // envelope later.
                     if let Err(error) = core.ring.install_kek(&domain, epoch, &Hash::from_bytes(commitment), kek) {
                         tracing::error!(%domain, %epoch, %error, "cannot load the new key epoch yet; retrying");
                     }
                 }
-                // Anyone who had the CA's key still has it, so replace the CA. If this fails, housekeeping does it later. If the CA is
-                // kept, this does nothing.
+                // Anyone who had the CA's key still has it, so replace the CA. If this fails, housekeeping does it
+                // later. If the CA is kept, this does nothing.
                 if let Err(error) = replace::rotate_if_exposed(core).await {
                     tracing::warn!(reason = error.message, "the CA certificate has not been rotated yet; retrying");
                 }
-                tracing::warn!(%node, name = %record.name, "revoked a node; it can no longer connect or decrypt new values");
+                tracing::warn!(
+                    %node,
+                    name = %record.name,
+                    "revoked a node; it can no longer connect or decrypt new values"
+                );
                 return Ok((node, reply));
             }
         }
@@ -92,7 +103,8 @@ pub(crate) async fn revoke(
     Err(PublicError::new(ErrorKind::Busy, "repeated conflicts with concurrent key or node changes: try again"))
 }
 
-/// Revokes the edge that the machine of a revoked one has joined as since its removal. The machine is barred by now, so no other can follow.
+/// Revokes the edge that the machine of a revoked one has joined as since its removal. The machine is barred by now, so
+/// no other can follow.
 pub(crate) async fn revoke_successor(core: &Core, call: &Call, former: NodeId) -> Result<Option<NodeId>, PublicError> {
     let state = core.newest_state().await?;
     let Some(record) = state.node_even_former(former).map_err(corrupt)? else { return Ok(None) };
@@ -104,7 +116,11 @@ pub(crate) async fn revoke_successor(core: &Core, call: &Call, former: NodeId) -
 }
 
 /// Lists the join tokens with which a node has joined. Whoever has its disk may have these tokens, too.
-pub(crate) fn list_join_tokens(state: &State, node: NodeId, record: &NodeRecord) -> Result<Vec<JoinTokenRecord>, PublicError> {
+pub(crate) fn list_join_tokens(
+    state: &State,
+    node: NodeId,
+    record: &NodeRecord,
+) -> Result<Vec<JoinTokenRecord>, PublicError> {
     let mut found = Vec::new();
     for token in state::read_all_pages(|after| state.join_tokens(after, PAGE_MAX)) {
         let token = token.map_err(corrupt)?;
@@ -115,9 +131,12 @@ pub(crate) fn list_join_tokens(state: &State, node: NodeId, record: &NodeRecord)
     Ok(found)
 }
 
-/// Finds a node by number or name, even a former one. If several nodes have had the name, this returns the one in good standing, or else
-/// the newest.
-pub(crate) fn find_node(state: &State, target: &IdOrName<NodeId, NodeName>) -> Result<(NodeId, NodeRecord), PublicError> {
+/// Finds a node by number or name, even a former one. If several nodes have had the name, this returns the one in good
+/// standing, or else the newest.
+pub(crate) fn find_node(
+    state: &State,
+    target: &IdOrName<NodeId, NodeName>,
+) -> Result<(NodeId, NodeRecord), PublicError> {
     let read = |node| state.node_even_former(node).map_err(corrupt).map(|record| record.map(|record| (node, record)));
     let mut found = target.id.map(read).transpose()?.flatten();
     if let (None, Some(name)) = (&found, &target.name) {
@@ -140,7 +159,8 @@ pub(super) fn find_changed_node(
     Ok((node, state.node_even_former(node).map_err(corrupt)?.ok_or_else(crate::error::unexpected)?))
 }
 
-/// Lists the nodes that had this name until they left or were revoked, by rising id. This reads every node that there ever was.
+/// Lists the nodes that had this name until they left or were revoked, by rising id. This reads every node that there
+/// ever was.
 pub(super) fn list_gone_named(state: &State, name: &NodeName) -> Result<Vec<NodeId>, PublicError> {
     let mut found = Vec::new();
     for node in state.each_node().chain(state::read_all_pages(|after| state.unlisted_nodes(after, PAGE_MAX))) {
@@ -151,21 +171,30 @@ pub(super) fn list_gone_named(state: &State, name: &NodeName) -> Result<Vec<Node
     Ok(found)
 }
 
-/// Refuses to revoke a control node that is still a member. If it votes, it would still count for quorums, but never answer.
+/// Refuses to revoke a control node that is still a member. If it votes, it would still count for quorums, but never
+/// answer.
 fn check_revocable(core: &Core, node: NodeId, record: &NodeRecord) -> Result<(), PublicError> {
     if record.role == NodeRole::Control && core.consensus.membership().is_member(node) {
         let name = &record.name;
         let message = format!("{name} is still a member of the cluster: remove it first, then revoke it");
-        return Err(PublicError::new(ErrorKind::Precondition, message).with_reason(reason::NODE_IS_MEMBER).with_argument("node", name));
+        return Err(PublicError::new(ErrorKind::Precondition, message)
+            .with_reason(reason::NODE_IS_MEMBER)
+            .with_argument("node", name));
     }
     Ok(())
 }
 
 /// Makes a new epoch for each domain whose new values the node can open.
-async fn make_epochs(core: &Core, state: &State, node: NodeId) -> Result<(Vec<NewEpoch>, Vec<PendingKek>), PublicError> {
+async fn make_epochs(
+    core: &Core,
+    state: &State,
+    node: NodeId,
+) -> Result<(Vec<NewEpoch>, Vec<PendingKek>), PublicError> {
     let domains = state.domains_still_held(node).map_err(corrupt)?;
-    let open = keys::all_epochs(state).map_err(corrupt)?.iter().filter(|epoch| epoch.state != KekState::Destroyed).count();
-    // The leader destroys old epochs within seconds. `apply` would reject for good, but clients try again when a node is busy.
+    let open =
+        keys::all_epochs(state).map_err(corrupt)?.iter().filter(|epoch| epoch.state != KekState::Destroyed).count();
+    // The leader destroys old epochs within seconds. `apply` would reject for good, but clients try again when a node
+    // is busy.
     if open + domains.len() > OPEN_EPOCHS_MAX {
         let message = "too many key epochs are in use, and the leader is removing old ones: try again";
         return Err(PublicError::new(ErrorKind::Busy, message).with_retry_after(std::time::Duration::from_secs(5)));
@@ -173,7 +202,8 @@ async fn make_epochs(core: &Core, state: &State, node: NodeId) -> Result<(Vec<Ne
     let mut made = Vec::new();
     let mut fresh = Vec::new();
     for domain in &domains {
-        let mut recipients = keys::recipients::list_first(state, domain, EDGES_AT_ONCE / domains.len()).map_err(corrupt)?;
+        let mut recipients =
+            keys::recipients::list_first(state, domain, EDGES_AT_ONCE / domains.len()).map_err(corrupt)?;
         recipients.retain(|(recipient, _)| *recipient != seal::Recipient::Node(node));
         let (new, kek) = keys::make_next_epoch(core, state, domain, recipients).await?;
         fresh.push(PendingKek { domain: domain.clone(), epoch: new.epoch, commitment: new.commitment, kek });
@@ -194,8 +224,13 @@ fn signer_set_without(core: &Core, state: &State, node: NodeId) -> Result<Option
 /// Returns true if the rejection may be due to a change in the meantime, so that another attempt may succeed.
 fn has_state_moved_on(now: &State, before: &State, node: NodeId) -> Result<bool, PublicError> {
     let epochs = |state: &State| keys::all_epochs(state).map_err(corrupt);
-    let signers = |state: &State| state.settings().map_err(corrupt).map(|settings| settings.map(|settings| settings.signer_set));
-    let stands = now.node(node).map_err(corrupt)?.is_some_and(|record| record.revoked.is_none()) || now.has_left(node).map_err(corrupt)?;
-    let nodes = |state: &State| Ok::<_, PublicError>((state.totals().map_err(corrupt)?.nodes, state.count_members().map_err(corrupt)?));
-    Ok(stands && (epochs(now)? != epochs(before)? || signers(now)? != signers(before)? || nodes(now)? != nodes(before)?))
+    let signers =
+        |state: &State| state.settings().map_err(corrupt).map(|settings| settings.map(|settings| settings.signer_set));
+    let stands = now.node(node).map_err(corrupt)?.is_some_and(|record| record.revoked.is_none())
+        || now.has_left(node).map_err(corrupt)?;
+    let nodes = |state: &State| {
+        Ok::<_, PublicError>((state.totals().map_err(corrupt)?.nodes, state.count_members().map_err(corrupt)?))
+    };
+    Ok(stands
+        && (epochs(now)? != epochs(before)? || signers(now)? != signers(before)? || nodes(now)? != nodes(before)?))
 }

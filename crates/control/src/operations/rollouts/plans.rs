@@ -7,8 +7,12 @@ const USUAL_SOAK_MS: u64 = 5 * 60 * 1000;
 
 pub(crate) fn parse_plan(message: v1::RolloutPlan) -> Result<RolloutPlan, FieldError> {
     let parse = |(place, text): (usize, &String)| {
-        let malformed =
-            || FieldError::new(format!("plan.stages[{place}]"), "must be a label such as canary=true, or a percentage such as 10%");
+        let malformed = || {
+            FieldError::new(
+                format!("plan.stages[{place}]"),
+                "must be a label such as canary=true, or a percentage such as 10%",
+            )
+        };
         parse_stage(text).ok_or_else(malformed)
     };
     let stages: Vec<PlanStage> = message.stages.iter().enumerate().map(parse).collect::<Result<_, _>>()?;

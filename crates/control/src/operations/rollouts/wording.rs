@@ -1,7 +1,7 @@
 //! Describes why a rollout is waiting or has ended.
 //!
-//! Audit exports contain the text of [`describe_event`], and `audit verify` compares it exactly. Rewording that function or anything it
-//! calls would make existing exports fail verification.
+//! Audit exports contain the text of [`describe_event`], and `audit verify` compares it exactly. Rewording that
+//! function or anything it calls would make existing exports fail verification.
 
 use std::time::Duration;
 
@@ -26,7 +26,9 @@ pub(crate) fn describe_step(step: &RolloutStep, record: &RolloutRecord, now: Uni
         RolloutStep::Soaking => describe_soak(record, now),
         RolloutStep::NoEdges => "this stage has no edges".to_owned(),
         RolloutStep::Silent(edges) => format!("waiting for a report from {}", name_edges(edges)),
-        RolloutStep::Unread => format!("the value has not been read on this stage's edges, or only within the last {}", roughly(soak)),
+        RolloutStep::Unread => {
+            format!("the value has not been read on this stage's edges, or only within the last {}", roughly(soak))
+        }
     };
     add_failures(described, record)
 }
@@ -38,7 +40,8 @@ pub(crate) fn describe_judgement(
     record: &RolloutRecord,
     now: UnixMillis,
 ) -> (String, String) {
-    let name = |id: &SecretId| secrets.iter().find(|secret| secret.id == id.to_string()).map_or("", |secret| &secret.name);
+    let name =
+        |id: &SecretId| secrets.iter().find(|secret| secret.id == id.to_string()).map_or("", |secret| &secret.name);
     let describe = |obstacle: &Obstacle| match obstacle {
         Obstacle::Paused => PAUSED.to_owned(),
         Obstacle::Gathering => "waiting for the edges to report their readers".to_owned(),
@@ -49,20 +52,30 @@ pub(crate) fn describe_judgement(
             let secret = name(secret);
             match state {
                 ReaderState::Idle => {
-                    format!("{reader} has read {secret}, but is idle, stopped, or a job that exits too soon to give evidence")
+                    format!(
+                        "{reader} has read {secret}, but is idle, stopped, or a job that exits too soon to give \
+                         evidence"
+                    )
                 }
                 ReaderState::Holding => format!("{reader} has not reread {secret}: restart it to try the new value"),
                 ReaderState::Following => format!("{reader} is not running with the new value of {secret} yet"),
-                ReaderState::Unconfirmed => format!("{reader} read the new value of {secret}, but has exited or shown no success"),
+                ReaderState::Unconfirmed => {
+                    format!("{reader} read the new value of {secret}, but has exited or shown no success")
+                }
                 ReaderState::Trying | ReaderState::ProvenOnce | ReaderState::Proven => {
                     format!("{reader} is still trying the new value of {secret}")
                 }
             }
         }
         Obstacle::OutsidePlan(secret, consumer) => {
-            format!("{consumer} reads {} only on edges that no stage includes: end the plan with a percentage", name(secret))
+            format!(
+                "{consumer} reads {} only on edges that no stage includes: end the plan with a percentage",
+                name(secret)
+            )
         }
-        Obstacle::NoReader(secret, silent) if silent.is_empty() => format!("no reader of {} is known on any edge", name(secret)),
+        Obstacle::NoReader(secret, silent) if silent.is_empty() => {
+            format!("no reader of {} is known on any edge", name(secret))
+        }
         Obstacle::NoReader(secret, silent) => {
             format!("no reader of {} is known, and there is no report from {}", name(secret), name_edges(silent))
         }
@@ -79,7 +92,9 @@ pub(crate) fn describe_judgement(
 /// Describes how a rollout has ended, including the failures that its plan has tolerated.
 pub(crate) fn describe_result(end: &RolloutEnd, record: &RolloutRecord) -> String {
     match (end, &record.failures) {
-        (RolloutEnd::Completed, Some(failures)) => format!("all stages passed, although {}", describe_failures(failures)),
+        (RolloutEnd::Completed, Some(failures)) => {
+            format!("all stages passed, although {}", describe_failures(failures))
+        }
         _ => describe_end(end),
     }
 }
@@ -116,12 +131,18 @@ pub(crate) fn describe_end(end: &RolloutEnd) -> String {
 pub(crate) fn describe_event(event: &RolloutEvent) -> String {
     let list = |texts: Vec<String>| if texts.is_empty() { "none".to_owned() } else { texts.join(",") };
     match event {
-        RolloutEvent::Reached { rollout, stage, of, edges } => format!("rollout {rollout} reached stage {stage} of {of} ({edges})"),
+        RolloutEvent::Reached { rollout, stage, of, edges } => {
+            format!("rollout {rollout} reached stage {stage} of {of} ({edges})")
+        }
         RolloutEvent::Paused { rollout, note } => add_note(&format!("rollout {rollout} was paused"), note),
         RolloutEvent::Resumed { rollout, note } => add_note(&format!("rollout {rollout} was resumed"), note),
-        RolloutEvent::Ended { rollout, end } if end.is_promotion() => format!("rollout {rollout} is complete: {}", describe_end(end)),
+        RolloutEvent::Ended { rollout, end } if end.is_promotion() => {
+            format!("rollout {rollout} is complete: {}", describe_end(end))
+        }
         RolloutEvent::Ended { rollout, end } => format!("rollout {rollout} was taken back: {}", describe_end(end)),
-        RolloutEvent::DefaultSet { plan } => format!("default stages: {}", list(plan.stages.iter().map(ToString::to_string).collect())),
+        RolloutEvent::DefaultSet { plan } => {
+            format!("default stages: {}", list(plan.stages.iter().map(ToString::to_string).collect()))
+        }
         RolloutEvent::Labelled { labels } => {
             format!("labels: {}", list(labels.iter().map(|(key, value)| format!("{key}={value}")).collect()))
         }

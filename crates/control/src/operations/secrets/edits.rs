@@ -1,12 +1,15 @@
 //! Edits the scopes, comment and reminder of a secret.
 //!
-//! From feature level 8 on, the edits go into the log as they are, and `apply` adds and removes scopes. Below it, a command can only replace
-//! all scopes. The leader then computes them from the newest state, and lets none of its other edits of scopes in between. It cannot hold back
-//! a request that replaces the scopes at another node, or one that changes the store's scopes.
+//! From feature level 8 on, the edits go into the log as they are, and `apply` adds and removes scopes. Below it, a
+//! command can only replace all scopes. The leader then computes them from the newest state, and lets none of its other
+//! edits of scopes in between. It cannot hold back a request that replaces the scopes at another node, or one that
+//! changes the store's scopes.
 
 use std::sync::Arc;
 
-use state::{CommandBody, CommandKind, Modifier, Principal, Reminder, ReminderEdit, SecretEdit, State, limits::ITEMS_MAX};
+use state::{
+    CommandBody, CommandKind, Modifier, Principal, Reminder, ReminderEdit, SecretEdit, State, limits::ITEMS_MAX,
+};
 use tokio::sync::SemaphorePermit;
 use types::{ScopeSet, SecretScopes, UnixMillis};
 use wire::{
@@ -44,7 +47,11 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditSecretRequest) -> Re
 pub(crate) static CHANGE: Operation<v1::ChangeSecretRequest, v1::EditSecretReply> =
     Operation::change("secrets.change", Need::Of(CommandKind::ChangeSecret.right()), &change).open_to_hand_over();
 
-async fn change(core: Arc<Core>, call: Call, message: v1::ChangeSecretRequest) -> Result<v1::EditSecretReply, PublicError> {
+async fn change(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ChangeSecretRequest,
+) -> Result<v1::EditSecretReply, PublicError> {
     let target = parse_required("secret", message.secret.clone())?;
     let edits = parse_edits(message.edits.clone())?;
     if edits.iter().any(depends_on_scopes)
@@ -54,7 +61,8 @@ async fn change(core: Arc<Core>, call: Call, message: v1::ChangeSecretRequest) -
     {
         // Send the id along, so that the leader recognises a retry.
         let request_id = call.sent.as_ref().map(|sent| sent.id.to_string()).unwrap_or_default();
-        return hand_to_leader(&core, &call, leader, CHANGE.name(), v1::ChangeSecretRequest { request_id, ..message }).await;
+        return hand_to_leader(&core, &call, leader, CHANGE.name(), v1::ChangeSecretRequest { request_id, ..message })
+            .await;
     }
     commit_edits(&core, &call, &target, &edits).await
 }
@@ -70,13 +78,22 @@ async fn change_as_previewed(
     let target = parse_required("secret", message.secret)?;
     let edits = parse_edits(message.edits)?;
     if !core.read(&call, |state, _| has_edit_lists(state)).await? {
-        return Err(crate::error::level_needed(ErrorKind::Level, "a previewed change", CommandKind::ChangeSecret.level()));
+        return Err(crate::error::level_needed(
+            ErrorKind::Level,
+            "a previewed change",
+            CommandKind::ChangeSecret.level(),
+        ));
     }
     let call = call.with_modifier(Modifier::ExpectLostAccess(message.tag));
     commit_edits(&core, &call, &target, &edits).await
 }
 
-async fn commit_edits(core: &Core, call: &Call, target: &SecretTarget, edits: &[SecretEdit]) -> Result<v1::EditSecretReply, PublicError> {
+async fn commit_edits(
+    core: &Core,
+    call: &Call,
+    target: &SecretTarget,
+    edits: &[SecretEdit],
+) -> Result<v1::EditSecretReply, PublicError> {
     let find = |state: &State, caller: &Caller| changeable_secret(state, caller, target);
     let _turn = wait_for_turn(core, call, edits).await?;
     let plan = |state: &State, _: Principal, secret: &ResolvedSecret| make_command(state, secret, edits);
@@ -87,18 +104,28 @@ async fn commit_edits(core: &Core, call: &Call, target: &SecretTarget, edits: &[
 
 pub(crate) fn parse_edits(messages: Vec<v1::SecretEdit>) -> Result<Vec<SecretEdit>, FieldError> {
     if messages.len() > ITEMS_MAX {
-        return Err(FieldError::too_large("edits", format_args!("has {} entries; the limit per request is {ITEMS_MAX}", messages.len())));
+        return Err(FieldError::too_large(
+            "edits",
+            format_args!("has {} entries; the limit per request is {ITEMS_MAX}", messages.len()),
+        ));
     }
     let parse = |message: v1::SecretEdit| {
         Ok(match message.edit {
             Some(Edit::Scopes(list)) => SecretEdit::SetScopes(parse::scopes("scopes", &list.scopes)?),
             Some(Edit::AddScopes(list)) => SecretEdit::AddScopes(parse_some_scopes("add_scopes.scopes", &list)?),
-            Some(Edit::RemoveScopes(list)) => SecretEdit::RemoveScopes(parse_some_scopes("remove_scopes.scopes", &list)?),
+            Some(Edit::RemoveScopes(list)) => {
+                SecretEdit::RemoveScopes(parse_some_scopes("remove_scopes.scopes", &list)?)
+            }
             Some(Edit::PlanExempt(is_exempt)) => SecretEdit::SetPlanExempt(is_exempt),
             Some(Edit::Comment(text)) => SecretEdit::SetComment(parse::name("comment", text)?),
             Some(Edit::ExpiresMs(ms)) => SecretEdit::SetExpiry(unless_zero(ms).map(UnixMillis::new)),
             Some(Edit::RotateEveryMs(ms)) => SecretEdit::SetRotation(unless_zero(ms)),
-            None => return Err(FieldError::new("edits", "has an edit that is empty or unsupported by this control node's version")),
+            None => {
+                return Err(FieldError::new(
+                    "edits",
+                    "has an edit that is empty or unsupported by this control node's version",
+                ));
+            }
         })
     };
     messages.into_iter().map(parse).collect()
@@ -126,7 +153,11 @@ fn has_edit_lists(state: &State) -> Result<bool, PublicError> {
 }
 
 /// Makes the command for the cluster's feature level.
-pub(super) fn make_command(state: &State, found: &ResolvedSecret, edits: &[SecretEdit]) -> Result<CommandBody, PublicError> {
+pub(super) fn make_command(
+    state: &State,
+    found: &ResolvedSecret,
+    edits: &[SecretEdit],
+) -> Result<CommandBody, PublicError> {
     let account = found.store.account;
     let store = found.store.id;
     let secret = found.id;
@@ -163,8 +194,8 @@ const fn depends_on_scopes(edit: &SecretEdit) -> bool {
     matches!(edit, SecretEdit::AddScopes(_) | SecretEdit::RemoveScopes(_))
 }
 
-/// Below feature level 8, waits until no other edit of scopes is under way at this node, and until the node has the newest state. Keep the
-/// permit until the command is applied.
+/// Below feature level 8, waits until no other edit of scopes is under way at this node, and until the node has the
+/// newest state. Keep the permit until the command is applied.
 pub(super) async fn wait_for_turn<'a>(
     core: &'a Core,
     call: &Call,
@@ -176,9 +207,11 @@ pub(super) async fn wait_for_turn<'a>(
     }
     // Strangers must not get into the queue.
     core.find(call, |_, _| Ok(())).await?;
-    let turn = seams::timeout(&*core.clock, call.time_left(core), core.scope_edits.acquire()).await.and_then(Result::ok);
     let turn =
-        turn.ok_or_else(|| PublicError::new(ErrorKind::Unavailable, "timed out waiting for other scope edits, so nothing was changed"))?;
+        seams::timeout(&*core.clock, call.time_left(core), core.scope_edits.acquire()).await.and_then(Result::ok);
+    let turn = turn.ok_or_else(|| {
+        PublicError::new(ErrorKind::Unavailable, "timed out waiting for other scope edits, so nothing was changed")
+    })?;
     core.identify_on_newest(call).await?;
     Ok(Some(turn))
 }

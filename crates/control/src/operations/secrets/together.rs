@@ -1,7 +1,8 @@
 //! Changes secrets that belong together, such as a certificate and its key, with one command.
 //!
-//! Every value is sealed, even one that its secret has already. `apply` leaves it out only if the version that was compared is still the
-//! current one. Otherwise a write in between could leave half of the secrets with somebody else's values.
+//! Every value is sealed, even one that its secret has already. `apply` leaves it out only if the version that was
+//! compared is still the current one. Otherwise a write in between could leave half of the secrets with somebody else's
+//! values.
 
 use std::sync::Arc;
 
@@ -51,10 +52,15 @@ struct FoundSecret {
 }
 
 pub(crate) static SET_VALUES: Operation<v1::SetValuesRequest, v1::SetValuesReply> =
-    Operation::change("secrets.set_values", Need::Of(CommandKind::SetValues.right()), &set_values).with_keys(|_| KeyUse::SEALS_VALUE);
+    Operation::change("secrets.set_values", Need::Of(CommandKind::SetValues.right()), &set_values)
+        .with_keys(|_| KeyUse::SEALS_VALUE);
 
 /// Gives secrets new values and creates others: all of them, or none.
-pub(super) async fn set_values(core: Arc<Core>, call: Call, message: v1::SetValuesRequest) -> Result<v1::SetValuesReply, PublicError> {
+pub(super) async fn set_values(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::SetValuesRequest,
+) -> Result<v1::SetValuesReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     check_count("values", message.values.len() + message.create.len(), "is empty: specify at least one secret")?;
     let parse = |(place, new)| parse_value(new).map_err(|error| error.under(format_args!("values[{place}]")));
@@ -65,24 +71,36 @@ pub(super) async fn set_values(core: Arc<Core>, call: Call, message: v1::SetValu
     let find = |state: &State, caller: &Caller| {
         let store = changeable_store(state, caller, &target)?;
         check_level(state)?;
-        let found = wanted.iter().map(|new| find_secret(&core, state, caller, &store, new)).collect::<Result<Vec<_>, _>>()?;
+        let found =
+            wanted.iter().map(|new| find_secret(&core, state, caller, &store, new)).collect::<Result<Vec<_>, _>>()?;
         Ok((store, found))
     };
     let plan = |state: &State, writer: Principal, (store, found): &(ResolvedStore, Vec<FoundSecret>)| {
         let key = SealingKey::for_store(&core, state, store.account, store.id, wanted.len() + items.len())?;
         let seal = |(new, FoundSecret { id, name, same_as }): (&WantedValue, &FoundSecret)| {
-            let value = key.seal(&core, (store.id, *id, name), value_ids::generate(&core, state, *id, writer), &new.value)?;
-            Ok(NewValue { secret: *id, value, same_as: *same_as, expect: new.expect, scopes: new.scopes, comment: new.comment.clone() })
+            let value =
+                key.seal(&core, (store.id, *id, name), value_ids::generate(&core, state, *id, writer), &new.value)?;
+            Ok(NewValue {
+                secret: *id,
+                value,
+                same_as: *same_as,
+                expect: new.expect,
+                scopes: new.scopes,
+                comment: new.comment.clone(),
+            })
         };
         let values = wanted.iter().zip(found).map(seal).collect::<Result<_, PublicError>>()?;
-        let create = items.iter().map(|item| item.seal(&core, state, &key, store.id, writer)).collect::<Result<_, _>>()?;
+        let create =
+            items.iter().map(|item| item.seal(&core, state, &key, store.id, writer)).collect::<Result<_, _>>()?;
         Ok(make_command(store, values, create, key.new_dek, own_plan.as_ref()))
     };
     let (found, reply) = commit(&core, &call, find, plan).await?;
     let recalled = outcome::recall_secrets(&core, &call, &reply)?;
     let (values, created, rollout) = match reply.body {
         ReplyBody::ValuesSet { values, created, .. } => (values, created, None),
-        ReplyBody::RolloutStarted { rollout, values, created, .. } => (values, created, Some(v1::Position::from(rollout))),
+        ReplyBody::RolloutStarted { rollout, values, created, .. } => {
+            (values, created, Some(v1::Position::from(rollout)))
+        }
         _ => return Err(unexpected()),
     };
     if let Some(mut secrets) = recalled {
@@ -92,7 +110,8 @@ pub(super) async fn set_values(core: Arc<Core>, call: Call, message: v1::SetValu
 
     let store = match found {
         Some((store, _)) => store.id,
-        // This is a retry, and something was deleted since the first attempt. The other secrets are still shown as they are.
+        // This is a retry, and something was deleted since the first attempt. The other secrets are still shown as they
+        // are.
         None => {
             let found = core.find(&call, |state, caller| changeable_store(state, caller, &target)).await;
             found.map_or(StoreId::from_bytes([0; 16]), |store| store.id)
@@ -102,7 +121,8 @@ pub(super) async fn set_values(core: Arc<Core>, call: Call, message: v1::SetValu
         None => show::secret_at_version(&core, store, id, reply.position, version),
         Some(_) => show::secret_after(&core, store, id, reply.position),
     });
-    let created = created.into_iter().zip(&items).map(|((id, _), item)| item.show_created(&core, store, id, reply.position));
+    let created =
+        created.into_iter().zip(&items).map(|((id, _), item)| item.show_created(&core, store, id, reply.position));
     Ok(v1::SetValuesReply {
         secrets: secrets.collect::<Result<_, _>>()?,
         created: created.collect::<Result<_, _>>()?,
@@ -139,18 +159,26 @@ fn parse_value(message: v1::NewValue) -> Result<WantedValue, FieldError> {
     })
 }
 
-/// Keeps the command out of the log while older nodes may be running. They would stop at a command that they do not know.
+/// Keeps the command out of the log while older nodes may be running. They would stop at a command that they do not
+/// know.
 fn check_level(state: &State) -> Result<(), PublicError> {
     let needed = CommandKind::SetValues.level();
     let level = state.feature_level().map_err(corrupt)?;
     if level < needed {
-        let message = format!("changing secrets together needs feature level {needed}, but the cluster is at level {level}");
+        let message =
+            format!("changing secrets together needs feature level {needed}, but the cluster is at level {level}");
         return Err(PublicError::new(ErrorKind::Level, message));
     }
     Ok(())
 }
 
-fn find_secret(core: &Core, state: &State, caller: &Caller, store: &ResolvedStore, new: &WantedValue) -> Result<FoundSecret, PublicError> {
+fn find_secret(
+    core: &Core,
+    state: &State,
+    caller: &Caller,
+    store: &ResolvedStore,
+    new: &WantedValue,
+) -> Result<FoundSecret, PublicError> {
     let (id, record) = resolve::secret_in_store(state, store, &new.secret)?;
     let same_as = find_same_version(core, state, caller, store, (id, &record), &new.value);
     Ok(FoundSecret { id, name: record.name, same_as })

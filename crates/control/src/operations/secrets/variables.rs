@@ -25,16 +25,25 @@ pub(crate) static SET_VARIABLES: Operation<v1::SetVariablesRequest, v1::SetValue
     Operation::change("secrets.set_variables", Need::Of(CommandKind::SetVariables.right()), &set_variables)
         .with_keys(|_| KeyUse::SEALS_VALUE);
 
-async fn set_variables(core: Arc<Core>, call: Call, message: v1::SetVariablesRequest) -> Result<v1::SetValuesReply, PublicError> {
+async fn set_variables(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::SetVariablesRequest,
+) -> Result<v1::SetValuesReply, PublicError> {
     super::check_count("plain", message.plain.len(), "is empty: specify the names of the variables")?;
     let names = message.plain.into_iter().map(|name| parse::name("plain", name)).collect::<Result<_, _>>()?;
-    together::set_values(core, call.with_modifier(Modifier::Plain(names)), parse::required("write", message.write)?).await
+    together::set_values(core, call.with_modifier(Modifier::Plain(names)), parse::required("write", message.write)?)
+        .await
 }
 
 pub(crate) static READ_VARIABLES: Operation<v1::ReadVariablesRequest, v1::ReadVariablesReply> =
     Operation::read("secrets.read_variables", Need::Of(Right::ReadMetadata), &read_variables).open_to_hand_over();
 
-async fn read_variables(core: Arc<Core>, call: Call, message: v1::ReadVariablesRequest) -> Result<v1::ReadVariablesReply, PublicError> {
+async fn read_variables(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ReadVariablesRequest,
+) -> Result<v1::ReadVariablesReply, PublicError> {
     if message.variables.len() > READ_MAX {
         return Err(FieldError::too_large("variables", format_args!("has more than {READ_MAX} entries")).into());
     }
@@ -47,10 +56,17 @@ async fn read_variables(core: Arc<Core>, call: Call, message: v1::ReadVariablesR
     let store = resolve::store(state, caller, &target)?;
     let mut variables = Vec::new();
     for wanted in &wanted {
-        if let Some((id, record)) = resolve::find_in_store(state, store.id, wanted)?.filter(|(id, _)| state.is_plain(*id)) {
+        if let Some((id, record)) =
+            resolve::find_in_store(state, store.id, wanted)?.filter(|(id, _)| state.is_plain(*id))
+        {
             let current = record.current_entry().ok_or_else(unexpected)?;
             let value = keys::open_value(&core, state, id, &record, current.value_id)?.expose().to_vec();
-            variables.push(v1::Variable { id: id.to_string(), name: record.name.to_string(), value, version: current.version.get() });
+            variables.push(v1::Variable {
+                id: id.to_string(),
+                name: record.name.to_string(),
+                value,
+                version: current.version.get(),
+            });
         }
     }
     Ok(v1::ReadVariablesReply { variables })

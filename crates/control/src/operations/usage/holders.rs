@@ -1,4 +1,5 @@
-//! Lists who holds a secret, from the nodes' reports. The list is only complete together with the nodes whose reports are missing.
+//! Lists who holds a secret, from the nodes' reports. The list is only complete together with the nodes whose reports
+//! are missing.
 
 use std::sync::Arc;
 
@@ -11,7 +12,11 @@ use crate::cluster::{holders::collect_holders, live::find_counted_domain};
 pub(crate) static HOLDERS: Operation<v1::ListHoldersRequest, v1::ListHoldersReply> =
     Operation::read("secrets.holders", Need::Of(Right::ReadMetadata), &list);
 
-async fn list(core: Arc<Core>, call: Call, message: v1::ListHoldersRequest) -> Result<v1::ListHoldersReply, PublicError> {
+async fn list(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ListHoldersRequest,
+) -> Result<v1::ListHoldersReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret.clone())?;
     let (caller, state) = core.identify_on_newest(&call).await?;
     let secret = resolve::secret(&state, &caller, &target)?;
@@ -20,8 +25,10 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListHoldersRequest) -> R
     }
     let sees_instances = caller.may(Right::ReadAudit, secret.store.reach());
     let domain = find_counted_domain(&state, secret.store.id);
-    let mut reply =
-        run_aside(move || collect_holders(&core, &state, (secret.id, &secret.record), domain, &message).map_err(corrupt)).await?;
+    let mut reply = run_aside(move || {
+        collect_holders(&core, &state, (secret.id, &secret.record), domain, &message).map_err(corrupt)
+    })
+    .await?;
     reply.holders.iter_mut().filter(|_| !sees_instances).for_each(|holder| holder.instance.clear());
     Ok(reply)
 }

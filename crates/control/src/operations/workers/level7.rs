@@ -1,5 +1,6 @@
-//! Uploads while the cluster is still at feature level 7. That level has no command for a whole change, so this node takes the steps one by
-//! one: it stores each value, adds the version, and deploys it. Two changes of one worker at the same time can undo each other.
+//! Uploads while the cluster is still at feature level 7. That level has no command for a whole change, so this node
+//! takes the steps one by one: it stores each value, adds the version, and deploys it. Two changes of one worker at the
+//! same time can undo each other.
 
 use std::sync::Arc;
 
@@ -31,10 +32,14 @@ pub(super) async fn upload(
     mut upload: Upload,
     contents: Vec<Bytes>,
 ) -> Result<v1::UploadWorkerReply, PublicError> {
-    let account = core.find(call, |state, caller| resolve::account(state, caller, upload.target.account.as_ref())).await?;
+    let account =
+        core.find(call, |state, caller| resolve::account(state, caller, upload.target.account.as_ref())).await?;
     let worker = v1::WorkerRef { account: account.to_string(), name: upload.target.name.to_string() };
     if core.first_response(call).await?.is_none() {
-        core.find(call, |state, caller| write::rehearse_command(core, state, caller, &plan_version(core, state, caller, &upload)?)).await?;
+        core.find(call, |state, caller| {
+            write::rehearse_command(core, state, caller, &plan_version(core, state, caller, &upload)?)
+        })
+        .await?;
         core.replicate_scripts(contents).await?;
         for (binding, wanted) in &mut upload.bindings {
             let Wanted::Value(value) = wanted else { continue };
@@ -43,16 +48,22 @@ pub(super) async fn upload(
             *wanted = Wanted::Other(Some(Target::OwnSecret(version)));
         }
     }
-    let (_, reply) = write::commit_command(core, call, |state, caller| plan_version(core, state, caller, &upload)).await?;
+    let (_, reply) =
+        write::commit_command(core, call, |state, caller| plan_version(core, state, caller, &upload)).await?;
     let ReplyBody::WorkerUploaded { number } = reply.body else { return Err(unexpected()) };
     let version = show_uploaded(core, call, &upload.target, number).await?;
     let mut receipt = Some(reply.position.into());
     if let Some(version) = version.as_ref().filter(|_| upload.deploys()) {
         // A request id stands for one command, so the second command gets one that follows from it.
-        let request_id = call.sent.as_ref().map(|sent| RequestId::from_bytes(sent.id.as_bytes().map(|byte| !byte)).to_string());
+        let request_id =
+            call.sent.as_ref().map(|sent| RequestId::from_bytes(sent.id.as_bytes().map(|byte| !byte)).to_string());
         let shares = vec![v1::WorkerShare { version_id: version.id.clone(), basis_points: 10_000 }];
-        let message =
-            v1::DeployWorkerRequest { worker: Some(worker), shares, request_id: request_id.unwrap_or_default(), ..Default::default() };
+        let message = v1::DeployWorkerRequest {
+            worker: Some(worker),
+            shares,
+            request_id: request_id.unwrap_or_default(),
+            ..Default::default()
+        };
         receipt = super::DEPLOY.run(core, call.clone(), message).await?.receipt;
     }
     Ok(v1::UploadWorkerReply { version, receipt })
@@ -73,14 +84,16 @@ fn plan_version(core: &Core, state: &State, caller: &Caller, upload: &Upload) ->
     if content.bindings.iter().any(|binding| matches!(binding.target, WorkerTarget::WorkerWithProps { .. })) {
         return Err(needs_level_8("a service binding with props"));
     }
-    let is_unstored = |target: &WorkerTarget| target.own_value().is_some_and(|(_, _, version)| version == Version::new(0));
+    let is_unstored =
+        |target: &WorkerTarget| target.own_value().is_some_and(|(_, _, version)| version == Version::new(0));
     content.bindings.retain(|binding| !binding.target.is_hidden() && !is_unstored(&binding.target));
-    let version = newest.filter(|(_, newest)| newest.content == content).map_or(planned.version, |(version, _)| version);
+    let version =
+        newest.filter(|(_, newest)| newest.content == content).map_or(planned.version, |(version, _)| version);
     Ok(CommandBody::UploadWorker { account, worker, version, content: Box::new(content) })
 }
 
-/// Stores the value of an own secret, and returns its version. The secret and its store are created if they are missing. Each step is
-/// counted, limited and audited as a call of its own.
+/// Stores the value of an own secret, and returns its version. The secret and its store are created if they are
+/// missing. Each step is counted, limited and audited as a call of its own.
 async fn store_value(
     core: &Arc<Core>,
     call: &Call,
@@ -107,7 +120,11 @@ async fn store_value(
     }
     let comment = format!("{binding} of the worker {}", worker.name);
     let new = v1::NewSecret { name, value: value.to_vec(), scopes: vec!["workers".to_owned()], comment };
-    let message = v1::CreateSecretsRequest { store: Some(v1::StoreRef { account, store }), secrets: vec![new], ..Default::default() };
+    let message = v1::CreateSecretsRequest {
+        store: Some(v1::StoreRef { account, store }),
+        secrets: vec![new],
+        ..Default::default()
+    };
     secrets::CREATE.run(core, call.clone(), message).await?;
     Ok(1)
 }

@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use state::{
     State,
-    record::{Deployment, VersionShare, WorkerBinding, WorkerLimitsRecord, WorkerModule, WorkerRecord, WorkerTarget, WorkerVersionRecord},
+    record::{
+        Deployment, VersionShare, WorkerBinding, WorkerLimitsRecord, WorkerModule, WorkerRecord, WorkerTarget,
+        WorkerVersionRecord,
+    },
 };
 use types::{AccountId, Hash, WorkerName, WorkerVersionId};
 use wire::{
@@ -44,7 +47,10 @@ pub(super) fn show_worker(
 }
 
 pub(super) fn show_deployment(deployment: &Deployment) -> v1::WorkerDeployment {
-    let share = |share: &VersionShare| v1::WorkerShare { version_id: share.version.to_string(), basis_points: share.basis_points.into() };
+    let share = |share: &VersionShare| v1::WorkerShare {
+        version_id: share.version.to_string(),
+        basis_points: share.basis_points.into(),
+    };
     v1::WorkerDeployment {
         id: deployment.id.to_string(),
         created_ms: deployment.created.get(),
@@ -93,7 +99,9 @@ fn show_binding(binding: &WorkerBinding) -> v1::WorkerBinding {
         WorkerTarget::Secret { store, name, .. } => {
             Target::Secret(v1::SecretRef { account: String::new(), store: store.to_string(), secret: name.to_string() })
         }
-        WorkerTarget::OwnSecret { version, .. } | WorkerTarget::HiddenSecret { version, .. } => Target::OwnSecret(version.get()),
+        WorkerTarget::OwnSecret { version, .. } | WorkerTarget::HiddenSecret { version, .. } => {
+            Target::OwnSecret(version.get())
+        }
         WorkerTarget::Text(text) => Target::Text(text.clone()),
         WorkerTarget::Json(json) => Target::Json(json.clone()),
         WorkerTarget::Worker { name, entrypoint } => show_callee(name, entrypoint, ""),

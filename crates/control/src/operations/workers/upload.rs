@@ -1,17 +1,21 @@
-//! Uploads a version of a worker. This node looks up names and seals the values of own secrets. `apply` then builds the version on the
-//! newest one and deploys it, all in one command.
+//! Uploads a version of a worker. This node looks up names and seals the values of own secrets. `apply` then builds the
+//! version on the newest one and deploys it, all in one command.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use state::{
-    BindingSource, CommandBody, CommandKind, GrantScope, Modifier, NewBinding, ReplyBody, State, WorkerCode, WorkerUpload,
+    BindingSource, CommandBody, CommandKind, GrantScope, Modifier, NewBinding, ReplyBody, State, WorkerCode,
+    WorkerUpload,
     limits::{WORKER_BINDINGS_MAX, WORKER_VERSION_BYTES_MAX},
     record::{BindingKind, ModuleKind, OWN_SECRETS_STORE, SecretRecord, WorkerContent, WorkerModule, WorkerTarget},
 };
 use storage::scripts::hash_of_script;
-use types::{AccountId, BindingName, DeploymentId, SecretId, SecretName, StoreId, StoreName, Version, WorkerName, WorkerVersionId, to_hex};
+use types::{
+    AccountId, BindingName, DeploymentId, SecretId, SecretName, StoreId, StoreName, Version, WorkerName,
+    WorkerVersionId, to_hex,
+};
 use wire::{
     ErrorKind, PublicError, parse,
     parse::{FieldError, SecretTarget, required},
@@ -60,7 +64,11 @@ fn key_use(message: &v1::UploadWorkerRequest) -> KeyUse {
 }
 
 /// Adds a version, and deploys it if the request asks for that.
-async fn upload(core: Arc<Core>, call: Call, message: v1::UploadWorkerRequest) -> Result<v1::UploadWorkerReply, PublicError> {
+async fn upload(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::UploadWorkerRequest,
+) -> Result<v1::UploadWorkerReply, PublicError> {
     let (upload, contents) = parse_upload(&core, message)?;
     let (_, state) = core.identify_on_newest(&call).await?;
     let is_one_command = state.feature_level().map_err(corrupt)? >= CommandKind::ChangeWorker.level();
@@ -80,8 +88,10 @@ async fn upload(core: Arc<Core>, call: Call, message: v1::UploadWorkerRequest) -
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::WorkerChanged { version, number } = reply.body else { return Err(unexpected()) };
     // By the time of a retry, the version may be gone, and its number may belong to a new worker of the same name.
-    let gone = v1::WorkerVersion { id: version.to_string(), number, created_ms: reply.time.get(), ..Default::default() };
-    let shown = show_uploaded(&core, &call, &upload.target, number).await?.filter(|shown| shown.id == gone.id).unwrap_or(gone);
+    let gone =
+        v1::WorkerVersion { id: version.to_string(), number, created_ms: reply.time.get(), ..Default::default() };
+    let shown =
+        show_uploaded(&core, &call, &upload.target, number).await?.filter(|shown| shown.id == gone.id).unwrap_or(gone);
     Ok(v1::UploadWorkerReply { version: Some(shown), receipt: Some(reply.position.into()) })
 }
 
@@ -93,7 +103,9 @@ pub(super) async fn show_uploaded(
     number: u32,
 ) -> Result<Option<v1::WorkerVersion>, PublicError> {
     let show = |state: &State, caller: &Caller| {
-        let versions = state.worker_versions(resolve::account(state, caller, target.account.as_ref())?, &target.name).map_err(corrupt)?;
+        let versions = state
+            .worker_versions(resolve::account(state, caller, target.account.as_ref())?, &target.name)
+            .map_err(corrupt)?;
         Ok(versions.iter().find(|(_, record)| record.number == number).map(|(id, record)| show_version(*id, record)))
     };
     core.find(call, show).await
@@ -102,8 +114,14 @@ pub(super) async fn show_uploaded(
 fn parse_upload(core: &Core, message: v1::UploadWorkerRequest) -> Result<(Upload, Vec<Bytes>), PublicError> {
     let target = parse_worker(message.worker)?;
     let script = required("script", message.script)?;
-    if script.bindings.len().max(message.removed_bindings.len()).max(message.removed_own_secrets.len()) > WORKER_BINDINGS_MAX {
-        return Err(FieldError::too_large("script.bindings", format_args!("has more than {WORKER_BINDINGS_MAX} entries")).into());
+    if script.bindings.len().max(message.removed_bindings.len()).max(message.removed_own_secrets.len())
+        > WORKER_BINDINGS_MAX
+    {
+        return Err(FieldError::too_large(
+            "script.bindings",
+            format_args!("has more than {WORKER_BINDINGS_MAX} entries"),
+        )
+        .into());
     }
     let (modules, contents) = read_modules(script.modules)?;
     let code = WorkerCode {
@@ -147,16 +165,24 @@ fn generate_version_id(core: &Core) -> WorkerVersionId {
 fn read_modules(modules: Vec<v1::WorkerModule>) -> Result<(Vec<WorkerModule>, Vec<Bytes>), PublicError> {
     let bytes: u64 = modules.iter().map(|module| module.content.len() as u64).sum();
     if bytes > WORKER_VERSION_BYTES_MAX {
-        return Err(
-            FieldError::too_large("script", format_args!("has {bytes} bytes; at most {WORKER_VERSION_BYTES_MAX} are allowed")).into()
-        );
+        return Err(FieldError::too_large(
+            "script",
+            format_args!("has {bytes} bytes; at most {WORKER_VERSION_BYTES_MAX} are allowed"),
+        )
+        .into());
     }
     let read = |(place, module): (usize, v1::WorkerModule)| -> Result<(WorkerModule, Bytes), FieldError> {
         let kind = ModuleKind::ALL.into_iter().find(|kind| kind.name() == module.kind);
         let known = || ModuleKind::ALL.map(ModuleKind::name).join(", ");
-        let kind =
-            kind.ok_or_else(|| FieldError::new(format!("script.modules[{place}].kind"), format_args!("must be one of {}", known())))?;
-        let shown = WorkerModule { name: module.name, kind, hash: hash_of_script(&module.content), bytes: module.content.len() as u64 };
+        let kind = kind.ok_or_else(|| {
+            FieldError::new(format!("script.modules[{place}].kind"), format_args!("must be one of {}", known()))
+        })?;
+        let shown = WorkerModule {
+            name: module.name,
+            kind,
+            hash: hash_of_script(&module.content),
+            bytes: module.content.len() as u64,
+        };
         Ok((shown, module.content))
     };
     Ok(modules.into_iter().enumerate().map(read).collect::<Result<_, _>>()?)
@@ -168,7 +194,12 @@ impl Upload {
     }
 
     /// Looks up the names in this state, and seals the values.
-    pub(super) fn plan(&self, core: &Core, state: &State, caller: &Caller) -> Result<(AccountId, WorkerUpload), PublicError> {
+    pub(super) fn plan(
+        &self,
+        core: &Core,
+        state: &State,
+        caller: &Caller,
+    ) -> Result<(AccountId, WorkerUpload), PublicError> {
         let account = resolve::account(state, caller, self.target.account.as_ref())?;
         let worker = &self.target.name;
         caller.require(GrantScope::Account(account))?;
@@ -197,8 +228,10 @@ impl Upload {
                 (Wanted::Value(_), None) => Err(unexpected()),
                 (Wanted::Other(target), _) => planner.resolve_target(name, target.clone()),
             };
-            let about =
-                |error: PublicError| PublicError { message: format!("the binding {}: {}", name.escape_debug(), error.message), ..error };
+            let about = |error: PublicError| PublicError {
+                message: format!("the binding {}: {}", name.escape_debug(), error.message),
+                ..error
+            };
             planned.bindings.push(NewBinding { name: name.clone(), source: source.map_err(about)? });
         }
         planned.new_dek = key.and_then(|key| key.new_dek);
@@ -206,14 +239,17 @@ impl Upload {
     }
 }
 
-/// Rejects a change of own secrets that would only add another version that fails. `apply` cannot decide this, because the reports of
-/// runners are not in the state.
+/// Rejects a change of own secrets that would only add another version that fails. `apply` cannot decide this, because
+/// the reports of runners are not in the state.
 fn check_code_starts(core: &Core, state: &State, account: AccountId, worker: &WorkerName) -> Result<(), PublicError> {
     if core.runners.of_account(account).find_stand_in(state, account, worker).map_err(corrupt)?.is_none() {
         return Ok(());
     }
-    let message = format!("the deployed version of {worker} fails to start, and the running version would keep its old secrets");
-    Err(PublicError::new(ErrorKind::Precondition, message).with_reason(reason::WORKER_NOT_STARTING).with_argument("worker", worker))
+    let message =
+        format!("the deployed version of {worker} fails to start, and the running version would keep its old secrets");
+    Err(PublicError::new(ErrorKind::Precondition, message)
+        .with_reason(reason::WORKER_NOT_STARTING)
+        .with_argument("worker", worker))
 }
 
 /// Turns the bindings of a request into those of a command.
@@ -249,13 +285,17 @@ impl Planner<'_> {
         Ok(BindingSource::Value { store: self.store, secret, name, value })
     }
 
-    /// Returns the newest version's secret if it has this value already, so that a pipeline which sets it at each run adds no versions. This
-    /// tells the caller nothing new: whoever may deploy a worker can read its secrets.
+    /// Returns the newest version's secret if it has this value already, so that a pipeline which sets it at each run
+    /// adds no versions. This tells the caller nothing new: whoever may deploy a worker can read its secrets.
     fn find_equal_value(&self, binding: &str, value: &[u8]) -> Option<WorkerTarget> {
         let (_, (store, secret, version)) = self.newest.as_ref()?.own_values().find(|(name, _)| *name == binding)?;
         let record = self.state.secret(store, secret).ok()??;
         let held = keys::open_value(self.core, self.state, secret, &record, record.version(version)?.value_id).ok()?;
-        (held.expose() == value && version == record.current).then_some(WorkerTarget::OwnSecret { store, secret, version })
+        (held.expose() == value && version == record.current).then_some(WorkerTarget::OwnSecret {
+            store,
+            secret,
+            version,
+        })
     }
 
     fn resolve_target(&self, binding: &str, target: Option<Target>) -> Result<BindingSource, PublicError> {
@@ -289,7 +329,9 @@ impl Planner<'_> {
             }
             Some(Target::VersionMetadata(_)) => WorkerTarget::VersionMetadata,
             Some(Target::Inherited(_)) => return Ok(BindingSource::Inherited),
-            Some(Target::OwnValue(_)) | None => return Err(invalid("its type is missing, or unknown to this version of Cinnabar")),
+            Some(Target::OwnValue(_)) | None => {
+                return Err(invalid("its type is missing, or unknown to this version of Cinnabar"));
+            }
         }))
     }
 
@@ -307,8 +349,8 @@ impl Planner<'_> {
     }
 }
 
-/// Returns the name of an own secret in its store, which is `WORKER--BINDING`. If that is no valid name, a hash after a single `-` keeps the
-/// pairs apart. A binding's name has no `-`, so the two forms never meet.
+/// Returns the name of an own secret in its store, which is `WORKER--BINDING`. If that is no valid name, a hash after a
+/// single `-` keeps the pairs apart. A binding's name has no `-`, so the two forms never meet.
 pub(super) fn name_own_secret(worker: &WorkerName, binding: &str) -> Result<SecretName, PublicError> {
     let plain = format!("{worker}--{}", BindingName::new(binding).map_err(invalid)?);
     SecretName::new(plain.clone()).or_else(|_| {
@@ -320,10 +362,21 @@ pub(super) fn name_own_secret(worker: &WorkerName, binding: &str) -> Result<Secr
 pub(crate) static ADD_BINDING: Operation<v1::AddWorkerBindingRequest, v1::UploadWorkerReply> =
     Operation::change("workers.add_binding", Need::Of(CommandKind::UploadWorker.right()), &add_binding);
 
-async fn add_binding(core: Arc<Core>, call: Call, message: v1::AddWorkerBindingRequest) -> Result<v1::UploadWorkerReply, PublicError> {
-    let binding = v1::WorkerBinding { name: message.name, target: message.secret.map(v1::worker_binding::Target::Secret) };
+async fn add_binding(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::AddWorkerBindingRequest,
+) -> Result<v1::UploadWorkerReply, PublicError> {
+    let binding =
+        v1::WorkerBinding { name: message.name, target: message.secret.map(v1::worker_binding::Target::Secret) };
     let script = Some(v1::WorkerScript { bindings: vec![binding], ..Default::default() });
-    let message = v1::UploadWorkerRequest { worker: message.worker, script, patch: true, deploy: message.deploy, ..Default::default() };
+    let message = v1::UploadWorkerRequest {
+        worker: message.worker,
+        script,
+        patch: true,
+        deploy: message.deploy,
+        ..Default::default()
+    };
     upload(core, call.with_modifier(Modifier::OnlyNewBindings), message).await
 }
 
@@ -335,8 +388,10 @@ mod tests {
     fn different_pairs_of_worker_and_binding_have_different_secrets() {
         let long_one = "L".repeat(254) + "1";
         let long_two = "L".repeat(254) + "2";
-        let pairs = [("a", "$X"), ("a-", "X"), ("a", "_X"), ("a", "b$$C"), ("a--b", "C"), ("a", &long_one), ("a", &long_two)];
-        let names = pairs.map(|(worker, binding)| name_own_secret(&worker.parse().unwrap(), binding).unwrap().to_string());
+        let pairs =
+            [("a", "$X"), ("a-", "X"), ("a", "_X"), ("a", "b$$C"), ("a--b", "C"), ("a", &long_one), ("a", &long_two)];
+        let names =
+            pairs.map(|(worker, binding)| name_own_secret(&worker.parse().unwrap(), binding).unwrap().to_string());
         assert_eq!(std::collections::BTreeSet::from_iter(&names).len(), pairs.len(), "{names:?}");
         assert_eq!(names[1], "a---X");
     }

@@ -34,7 +34,13 @@ async fn export_is_complete_at_a_voter_that_was_away_and_at_one_that_joined_late
         nodes.push(cluster.start(3).await);
         nodes[2].ready().await;
         others.edit_secret(comment("A", "back")).await.unwrap();
-        cluster.client(&[3]).list_audit(v1::ListAuditRequest { limit: 1000, ..Default::default() }).await.unwrap().missing.pop()
+        cluster
+            .client(&[3])
+            .list_audit(v1::ListAuditRequest { limit: 1000, ..Default::default() })
+            .await
+            .unwrap()
+            .missing
+            .pop()
     })
     .await;
     nodes.push(cluster.start(4).await);
@@ -46,7 +52,10 @@ async fn export_is_complete_at_a_voter_that_was_away_and_at_one_that_joined_late
     for since_ms in [0, whole[gap.first.midpoint(gap.last) as usize].time_ms] {
         let expected: Vec<_> = whole.iter().filter(|entry| entry.time_ms >= since_ms).cloned().collect();
         for node in [3, 4] {
-            assert!(export(&cluster.client(&[node]), since_ms).await.starts_with(&expected), "node {node} since {since_ms}");
+            assert!(
+                export(&cluster.client(&[node]), since_ms).await.starts_with(&expected),
+                "node {node} since {since_ms}"
+            );
         }
     }
 }

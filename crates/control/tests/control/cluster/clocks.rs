@@ -18,7 +18,8 @@ async fn leader_whose_clock_is_wrong_says_so_gives_way_and_dates_nothing_by_it()
     with_store(&all).await;
     let wrong = leader(&all).await;
     let node = &nodes[wrong as usize - 1];
-    let says = async |text: &str| until(text, async || node.control.readiness().report().contains(text).then_some(())).await;
+    let says =
+        async |text: &str| until(text, async || node.control.readiness().report().contains(text).then_some(())).await;
     says("[+] clock ready").await;
 
     cluster.set_clock(wrong, STEP_MS);
@@ -36,7 +37,12 @@ async fn leader_whose_clock_is_wrong_says_so_gives_way_and_dates_nothing_by_it()
     }
     // The node with the wrong clock does not end a token too early either.
     let grants = vec![v1::TokenGrant { role: "reporter".into(), ..Default::default() }];
-    let token = v1::CreateTokenRequest { name: "short".into(), grants, expires_in_ms: STEP_MS as u64 / 2, ..Default::default() };
+    let token = v1::CreateTokenRequest {
+        name: "short".into(),
+        grants,
+        expires_in_ms: STEP_MS as u64 / 2,
+        ..Default::default()
+    };
     let token = elsewhere.create_token(token).await.unwrap().token;
     cluster.client_with(&[wrong], &token).who_am_i(v1::WhoAmIRequest {}).await.unwrap();
     let status = elsewhere.cluster_status(v1::ClusterStatusRequest {}).await.unwrap();

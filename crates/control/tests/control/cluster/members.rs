@@ -1,4 +1,5 @@
-//! Adds and removes members and hands over leadership, through the public API. The simulation and `consensus` test lost disks.
+//! Adds and removes members and hands over leadership, through the public API. The simulation and `consensus` test lost
+//! disks.
 
 use std::sync::Arc;
 
@@ -71,7 +72,8 @@ async fn signers_are_the_members_whoever_is_asked_for_a_removal_and_whoever_hang
     let asking = tokio::spawn(async move { asks.cluster_remove(removal(3)).await });
     until("the removal is begun", async || {
         let entries = operator.list_audit(v1::ListAuditRequest::default()).await.unwrap().entries;
-        let newest = entries.into_iter().filter_map(|entry| entry.target).find(|target| !target.membership.is_empty())?;
+        let newest =
+            entries.into_iter().filter_map(|entry| entry.target).find(|target| !target.membership.is_empty())?;
         newest.membership.starts_with("remove").then_some(())
     })
     .await;
@@ -98,7 +100,8 @@ async fn signers_are_the_members_whoever_is_asked_for_a_removal_and_whoever_hang
     let state = cluster.state().await;
     let set = |version| state.signer_set_by_version(version).unwrap().unwrap();
     let nodes = |version| set(version).keys.iter().map(|member| member.node.get()).collect::<Vec<_>>();
-    // Node 3 was removed, added again and removed for good, and then node 2 was removed. The revocation found nothing to change.
+    // Node 3 was removed, added again and removed for good, and then node 2 was removed. The revocation found nothing
+    // to change.
     assert_eq!([1, 2, 3, 4, 5, 6].map(nodes), [vec![1], vec![1, 2, 3], vec![1, 2], vec![1, 2, 3], vec![1, 2], vec![1]]);
     assert_eq!(state.settings().unwrap().unwrap().signer_set, 6);
     for version in 1..6 {
@@ -116,7 +119,9 @@ async fn changes_of_the_membership_are_audited_before_and_after_with_who_asked_a
     until(text, async || second.control.readiness().report().contains(text).then_some(())).await;
     rejected(cluster.client(&[2]).cluster_members(v1::ClusterMembersRequest {}).await, ErrorKind::Unavailable);
     let mut health = HealthClient::new(cluster.channel(1, 2));
-    let mut serves = async || health.check(HealthCheckRequest::default()).await.unwrap().into_inner().status() == ServingStatus::Serving;
+    let mut serves = async || {
+        health.check(HealthCheckRequest::default()).await.unwrap().into_inner().status() == ServingStatus::Serving
+    };
     assert!(!serves().await);
     let operator = cluster.client(&[1]);
     cluster.grow(&operator, 2).await;
@@ -137,14 +142,29 @@ async fn changes_of_the_membership_are_audited_before_and_after_with_who_asked_a
     let log = AuditLog::open(Arc::new(RealDisk), AuditOptions::new(cluster.fixture(1).data().join("audit"))).unwrap();
     let stored = log.read(0..u64::MAX, usize::MAX).unwrap();
     drop(log);
-    assert!(stored.windows(2).all(|pair| AuditEntry::decode(&pair[1].1).unwrap().previous == AuditEntry::hash_of(&pair[0].1)));
-    assert_eq!(stored.last().map(|(sequence, entry)| (*sequence, AuditEntry::hash_of(entry))), Some((head.sequence, head.hash)));
+    assert!(
+        stored
+            .windows(2)
+            .all(|pair| AuditEntry::decode(&pair[1].1).unwrap().previous == AuditEntry::hash_of(&pair[0].1))
+    );
+    assert_eq!(
+        stored.last().map(|(sequence, entry)| (*sequence, AuditEntry::hash_of(entry))),
+        Some((head.sequence, head.hash))
+    );
     let told: Vec<_> = stored.iter().filter_map(|(_, entry)| told(&AuditEntry::decode(entry).unwrap())).collect();
-    let expected = [(2, "add", "done"), (2, "promote", "done"), (2, "transfer", "done"), (3, "promote", "failed"), (2, "remove", "done")];
-    let expected: Vec<_> = expected.into_iter().flat_map(|(node, change, end)| [(node, change, "asked"), (node, change, end)]).collect();
+    let expected = [
+        (2, "add", "done"),
+        (2, "promote", "done"),
+        (2, "transfer", "done"),
+        (3, "promote", "failed"),
+        (2, "remove", "done"),
+    ];
+    let expected: Vec<_> =
+        expected.into_iter().flat_map(|(node, change, end)| [(node, change, "asked"), (node, change, end)]).collect();
     assert_eq!(told, expected);
 
-    // The node that was asked has died halfway: node 2 is out of the log, but still a signer. The same command finishes the removal.
+    // The node that was asked has died halfway: node 2 is out of the log, but still a signer. The same command finishes
+    // the removal.
     cluster.let_all_sign().await;
     let left = cluster.start(1).await;
     left.ready().await;

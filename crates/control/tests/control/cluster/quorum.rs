@@ -38,16 +38,26 @@ pub(super) async fn own_view(operator: &Client) -> Vec<Option<(ErrorKind, String
         operator.cluster_status(v1::ClusterStatusRequest {}),
         operator.list_fleet(v1::ListFleetRequest::default()),
     );
-    vec![status.map_err(told).err(), members.map_err(told).err(), cluster.map_err(told).err(), fleet.map_err(told).err()]
+    vec![
+        status.map_err(told).err(),
+        members.map_err(told).err(),
+        cluster.map_err(told).err(),
+        fleet.map_err(told).err(),
+    ]
 }
 
 /// Creates a token that may read its account, but may not ask for the members of the cluster.
 async fn reporter(operator: &Client, name: &str) -> String {
     let grant = v1::TokenGrant { role: "reporter".into(), ..Default::default() };
-    operator.create_token(v1::CreateTokenRequest { name: name.into(), grants: vec![grant], ..Default::default() }).await.unwrap().token
+    operator
+        .create_token(v1::CreateTokenRequest { name: name.into(), grants: vec![grant], ..Default::default() })
+        .await
+        .unwrap()
+        .token
 }
 
-/// Waits until a call of this principal is on the node's disk. The node keeps it there for the audit log, because no quorum can write now.
+/// Waits until a call of this principal is on the node's disk. The node keeps it there for the audit log, because no
+/// quorum can write now.
 async fn until_noted(cluster: &Cluster, node: u64, principal: &str) {
     let dir = cluster.fixture(node).data().join("notes");
     let holds = |(_, content): &(_, Vec<u8>)| content.windows(principal.len()).any(|part| part == principal.as_bytes());
@@ -80,8 +90,9 @@ async fn node_without_a_quorum_names_no_leader_and_answers_from_its_own_view_unt
     let mut nodes: Vec<Option<Node<'_>>> = cluster.three().await.into_iter().map(Some).collect();
     with_store(&cluster.client(&[1])).await;
     create_secret(&cluster.client(&[1]), "A").await;
-    // Two of three nodes are killed and come back. The node that is left was the leader in the first round, and a follower in the second.
-    // Each round has its own token, because a note of the first round may still be on the same disk in the second.
+    // Two of three nodes are killed and come back. The node that is left was the leader in the first round, and a
+    // follower in the second. Each round has its own token, because a note of the first round may still be on the same
+    // disk in the second.
     let rounds = [(true, "first-nosy"), (false, "second-nosy")];
     for (as_leader, name) in rounds {
         let nosy = reporter(&cluster.client(&[1, 2, 3]), name).await;
@@ -94,15 +105,18 @@ async fn node_without_a_quorum_names_no_leader_and_answers_from_its_own_view_unt
         assert!(with.leaderless_ms.is_none() && with.members.iter().any(|row| row.progress.is_some()), "{with:?}");
         nodes.iter_mut().filter_map(Option::take).for_each(Node::kill);
 
-        // The node answers within the caller's deadline and says what it knows: nothing was proposed. On a busy machine the deadline may
-        // pass first, and then the test asks again.
+        // The node answers within the caller's deadline and says what it knows: nothing was proposed. On a busy machine
+        // the deadline may pass first, and then the test asks again.
         let mut edits = SecretsClient::new(cluster.channel(9, left));
         until("the node's own words", async || {
             let mut hasty = tonic::Request::new(comment("A", "x"));
             hasty.metadata_mut().insert("grpc-timeout", "3S".parse().unwrap());
-            hasty.metadata_mut().insert("authorization", format!("Bearer {}", cluster.fixture(1).first_token()).parse().unwrap());
+            hasty
+                .metadata_mut()
+                .insert("authorization", format!("Bearer {}", cluster.fixture(1).first_token()).parse().unwrap());
             let error = PublicError::from_status(&edits.edit(hasty).await.unwrap_err());
-            let is_own = matches!(error.kind, ErrorKind::Unavailable | ErrorKind::DeadlineExceeded) && !error.request_id.is_empty();
+            let is_own = matches!(error.kind, ErrorKind::Unavailable | ErrorKind::DeadlineExceeded)
+                && !error.request_id.is_empty();
             (is_own && !error.message.starts_with("no response")).then_some(())
         })
         .await;
@@ -118,7 +132,10 @@ async fn node_without_a_quorum_names_no_leader_and_answers_from_its_own_view_unt
         assert!(clock.monotonic() < AT_ONCE, "{:?}", clock.monotonic());
         assert!(without.leaderless_ms.is_some_and(|ms| u128::from(ms) >= A_WHILE.as_millis()), "{without:?}");
         let rows: Vec<_> = without.members.iter().map(|row| (row.member.as_ref().unwrap(), row.progress)).collect();
-        assert!(rows.len() == 3 && rows.iter().all(|(member, progress)| !member.leader && progress.is_none()), "{without:?}");
+        assert!(
+            rows.len() == 3 && rows.iter().all(|(member, progress)| !member.leader && progress.is_none()),
+            "{without:?}"
+        );
 
         // The node would not hear of a revocation. So after its lease it accepts no token.
         cluster.let_pass(left, A_WHILE * 2);
@@ -127,7 +144,11 @@ async fn node_without_a_quorum_names_no_leader_and_answers_from_its_own_view_unt
             assert_eq!(kind, ErrorKind::Unavailable, "{message}");
             assert!(message.contains("try another control node") && message.contains("/readyz"), "{message}");
         }
-        let missing = (1..=3).filter(|other| *other != left).map(|other| format!("control-{other}")).collect::<Vec<_>>().join(", ");
+        let missing = (1..=3)
+            .filter(|other| *other != left)
+            .map(|other| format!("control-{other}"))
+            .collect::<Vec<_>>()
+            .join(", ");
         until_reported(&node, &format!("; unreachable from this node: {missing}")).await;
 
         // The rejections must survive a kill.

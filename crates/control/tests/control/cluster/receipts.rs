@@ -30,9 +30,15 @@ impl Edge {
     async fn subscribe(cluster: &Cluster, edge: u64, node: u64) -> Self {
         let (up, messages) = mpsc::channel(8);
         let feature_level = state::FEATURE_LEVEL_MAX.get();
-        let hello = internal::Hello { cluster: CLUSTER.as_bytes().to_vec().into(), node: edge, feature_level, ..Default::default() };
+        let hello = internal::Hello {
+            cluster: CLUSTER.as_bytes().to_vec().into(),
+            node: edge,
+            feature_level,
+            ..Default::default()
+        };
         send(&up, Message::Hello(hello)).await;
-        let stream = FeedClient::new(cluster.channel(edge, node)).max_decoding_message_size(wire::FEED_MESSAGE_BYTES_MAX);
+        let stream =
+            FeedClient::new(cluster.channel(edge, node)).max_decoding_message_size(wire::FEED_MESSAGE_BYTES_MAX);
         let mut frames = { stream }.subscribe(ReceiverStream::new(messages)).await.unwrap().into_inner();
         let reads = tokio::spawn(async move {
             while let Ok(Some(frame)) = frames.message().await {
@@ -44,8 +50,13 @@ impl Edge {
 
     /// Acknowledges `position` with this hash of the chain.
     async fn acknowledge(&self, position: Position, hash: Hash) {
-        let position = internal::FeedPosition { generation: position.generation.get(), revision: position.revision.get() };
-        let ack = internal::Ack { position: Some(position), chain_hash: hash.as_bytes().to_vec().into(), ..Default::default() };
+        let position =
+            internal::FeedPosition { generation: position.generation.get(), revision: position.revision.get() };
+        let ack = internal::Ack {
+            position: Some(position),
+            chain_hash: hash.as_bytes().to_vec().into(),
+            ..Default::default()
+        };
         send(&self.up, Message::Ack(ack)).await;
     }
 }
@@ -92,12 +103,17 @@ struct HeardByTwo {
 impl internal::peers_server::Peers for HeardByTwo {
     type WatermarksStream = BoxStream<'static, Result<internal::WatermarksReply, Status>>;
 
-    async fn watermarks(&self, request: Request<internal::WatermarksRequest>) -> Result<Response<Self::WatermarksStream>, Status> {
+    async fn watermarks(
+        &self,
+        request: Request<internal::WatermarksRequest>,
+    ) -> Result<Response<Self::WatermarksStream>, Status> {
         if request.get_ref().from != 2 {
             return Err(Status::unavailable("the link is cut"));
         }
-        let durable = Some(internal::FeedPosition { generation: self.held.generation.get(), revision: self.held.revision.get() });
-        let row = internal::Watermark { node: EDGES[1], durable, connected: true, feature_level: 1, ..Default::default() };
+        let durable =
+            Some(internal::FeedPosition { generation: self.held.generation.get(), revision: self.held.revision.get() });
+        let row =
+            internal::Watermark { node: EDGES[1], durable, connected: true, feature_level: 1, ..Default::default() };
         let told = internal::WatermarksReply { rows: vec![row], standing: Some(internal::ControlStanding::default()) };
         let again = futures::stream::unfold(told.clone(), |told| async {
             RealClock::new().sleep(Duration::from_millis(500)).await;
@@ -106,7 +122,10 @@ impl internal::peers_server::Peers for HeardByTwo {
         Ok(Response::new(Box::pin(tokio_stream::once(Ok(told)).chain(again))))
     }
 
-    async fn hand_over(&self, _: Request<internal::HandOverRequest>) -> Result<Response<internal::HandOverReply>, Status> {
+    async fn hand_over(
+        &self,
+        _: Request<internal::HandOverRequest>,
+    ) -> Result<Response<internal::HandOverReply>, Status> {
         Err(Status::unavailable("not asked for here"))
     }
 
@@ -124,7 +143,8 @@ impl internal::peers_server::Peers for HeardByTwo {
 
 /// Waits until an edge is known to be connected to a control node. An empty name means that it is connected to none.
 async fn until_connected(client: &Client, edge: u64, control: &str) {
-    let known = async || fleet(client).await.iter().any(|row| row.node_id == edge && row.connected_to == control).then_some(());
+    let known =
+        async || fleet(client).await.iter().any(|row| row.node_id == edge && row.connected_to == control).then_some(());
     until(&format!("edge {edge} is known to be at {control:?}"), known).await;
 }
 
@@ -136,7 +156,11 @@ async fn receipt_is_the_same_at_every_node_wherever_edges_are_and_whichever_cont
     let all = [1, 2, 3].map(|node| cluster.client(&[node]));
     with_store(&all[0]).await;
     for row in fleet(&all[1]).await.iter().filter(|row| row.role() == v1::NodeRole::Edge) {
-        assert_eq!((row.seen_ms, row.durable, row.certificate_ends_ms, &row.connected_to[..]), (0, None, 0, ""), "it never came");
+        assert_eq!(
+            (row.seen_ms, row.durable, row.certificate_ends_ms, &row.connected_to[..]),
+            (0, None, 0, ""),
+            "it never came"
+        );
     }
 
     let (first, hash) = written(&all, "FIRST").await;
@@ -154,13 +178,18 @@ async fn receipt_is_the_same_at_every_node_wherever_edges_are_and_whichever_cont
     let (second, hash) = written(&all, "SECOND").await;
     one.acknowledge(second, hash).await;
     for client in &all {
-        let reached = until("the news of the other edge has come", async || Some(live(client, second).await).filter(|live| live.0 == 1));
+        let reached = until("the news of the other edge has come", async || {
+            Some(live(client, second).await).filter(|live| live.0 == 1)
+        });
         assert_eq!(reached.await, (1, 2, vec!["edge-102".to_owned()]));
         assert_eq!(status(client, "SECOND").await, v1::SecretStatus::Pending);
         let rows = fleet(client).await;
         let row = |id: u64| rows.iter().find(|row| row.node_id == id).unwrap();
         assert_eq!((&row(101).connected_to[..], &row(102).connected_to[..]), ("control-1", "control-3"));
-        assert_eq!((row(101).lag_revisions, row(102).lag_revisions), (Some(0), Some(second.revision.get() - first.revision.get())));
+        assert_eq!(
+            (row(101).lag_revisions, row(102).lag_revisions),
+            (Some(0), Some(second.revision.get() - first.revision.get()))
+        );
         assert!(row(101).certificate_ends_ms > 0 && row(102).certificate_ends_ms > 0 && row(102).seen_ms > 0);
         assert_eq!(rows.iter().filter(|row| row.connected_to == "leader").count(), 1);
         let controls = async || {
@@ -171,7 +200,8 @@ async fn receipt_is_the_same_at_every_node_wherever_edges_are_and_whichever_cont
         until("each node knows how the others stand", controls).await;
     }
 
-    // The edge's control node dies. The edge was seen a moment ago, so it still counts as behind until it connects elsewhere.
+    // The edge's control node dies. The edge was seen a moment ago, so it still counts as behind until it connects
+    // elsewhere.
     nodes.pop().unwrap().kill();
     let left = &all[..2];
     until_connected(&left[0], EDGES[1], "").await;
@@ -196,15 +226,23 @@ async fn receipt_is_the_same_at_every_node_wherever_edges_are_and_whichever_cont
     two.acknowledge(third, hash).await;
     for client in &all {
         until_connected(client, EDGES[1], "control-3").await;
-        until("both have it", async || client.wait_live(third, Duration::ZERO).await.unwrap().is_everywhere().then_some(())).await;
+        until("both have it", async || {
+            client.wait_live(third, Duration::ZERO).await.unwrap().is_everywhere().then_some(())
+        })
+        .await;
     }
 
-    // Now only the link between nodes 3 and 1 is cut. Then the edge at node 3 loses its disk and starts again, and only node 2 hears of it.
+    // Now only the link between nodes 3 and 1 is cut. Then the edge at node 3 loses its disk and starts again, and only
+    // node 2 hears of it.
     nodes.pop().unwrap().kill();
     let fake = cluster.stand_in(3, PeersServer::new(HeardByTwo { held: second })).await;
-    let at_two = async || Some(all[1].wait_live(third, Duration::ZERO).await.unwrap()).filter(|reply| reply.behind == ["edge-102"]);
+    let at_two = async || {
+        Some(all[1].wait_live(third, Duration::ZERO).await.unwrap()).filter(|reply| reply.behind == ["edge-102"])
+    };
     assert_eq!(until("node 2 hears it", at_two).await.controls_unheard, 0);
-    let at_one = async || Some(all[0].wait_live(third, Duration::ZERO).await.unwrap()).filter(|reply| reply.controls_unheard > 0);
+    let at_one = async || {
+        Some(all[0].wait_live(third, Duration::ZERO).await.unwrap()).filter(|reply| reply.controls_unheard > 0)
+    };
     let reply = until("node 1 hears that it lives", at_one).await;
     assert_eq!((reply.edges_live, reply.edges_known, reply.unheard.clone()), (2, 2, vec!["control-3".to_owned()]));
     assert!(!reply.is_everywhere());

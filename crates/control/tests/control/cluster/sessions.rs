@@ -16,7 +16,8 @@ fn with_bearer<M>(credential: &str, message: M) -> Request<M> {
 }
 
 async fn ask_code(routes: &Router, credential: &str) -> Result<v1::SignInCode, Code> {
-    let response = SessionsClient::new(routes.clone()).create_code(with_bearer(credential, v1::CreateSignInCodeRequest {})).await;
+    let response =
+        SessionsClient::new(routes.clone()).create_code(with_bearer(credential, v1::CreateSignInCodeRequest {})).await;
     response.map(tonic::Response::into_inner).map_err(|status| status.code())
 }
 
@@ -38,7 +39,10 @@ async fn session_works_at_every_dashboard_and_nowhere_else_until_it_or_its_token
     let operator = cluster.client(&[1, 2, 3]);
     with_store(&operator).await;
     let grants = vec![v1::TokenGrant { role: "super-administrator".to_owned(), ..Default::default() }];
-    let made = operator.create_token(v1::CreateTokenRequest { name: "ann".to_owned(), grants, ..Default::default() }).await.unwrap();
+    let made = operator
+        .create_token(v1::CreateTokenRequest { name: "ann".to_owned(), grants, ..Default::default() })
+        .await
+        .unwrap();
     let api = cluster.client_with(&[2], &made.token);
 
     let code = api.create_sign_in_code(v1::CreateSignInCodeRequest {}).await.unwrap();

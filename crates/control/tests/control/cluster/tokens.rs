@@ -1,5 +1,6 @@
-//! Operators' tokens on all nodes. A token that was made at one node is valid at the others, and a token that was revoked at one node is
-//! valid nowhere. This must also hold at followers that lag, and between two heartbeats every follower does.
+//! Operators' tokens on all nodes. A token that was made at one node is valid at the others, and a token that was
+//! revoked at one node is valid nowhere. This must also hold at followers that lag, and between two heartbeats every
+//! follower does.
 
 use std::time::Duration;
 
@@ -22,7 +23,8 @@ fn new_token() -> v1::CreateTokenRequest {
 /// Uses a token in every way: reads, a node's own view, a change, and a change that was answered before.
 async fn kinds(client: &Client, before: &str) -> Vec<Option<ErrorKind>> {
     let kind = |error: client::ClientError| error.kind();
-    let stored = v1::CreateAccountRequest { name: "repeated".to_owned(), request_id: before.to_owned(), ..Default::default() };
+    let stored =
+        v1::CreateAccountRequest { name: "repeated".to_owned(), request_id: before.to_owned(), ..Default::default() };
     vec![
         client.who_am_i(v1::WhoAmIRequest {}).await.map_err(kind).err(),
         show(client, "A").await.map_err(kind).err(),
@@ -49,14 +51,19 @@ async fn token_is_good_everywhere_once_made_and_nowhere_once_revoked_also_where_
         for node in [there, here] {
             assert_eq!(kinds(&holder(node), &before).await, [None; 6], "made at {here}, shown at {node}");
         }
-        cluster.client(&[there]).revoke_token(v1::RevokeTokenRequest { token_id: made.token_id, ..Default::default() }).await.unwrap();
+        cluster
+            .client(&[there])
+            .revoke_token(v1::RevokeTokenRequest { token_id: made.token_id, ..Default::default() })
+            .await
+            .unwrap();
         for node in 1..=3 {
             let rejected = kinds(&holder(node), &before).await;
             assert_eq!(rejected, [Some(ErrorKind::Unauthenticated); 6], "revoked at {there}, shown at {node}");
         }
     }
 
-    // This node hears its leader but lags far behind, so it does not know the new token. It must get the newest state before it rejects.
+    // This node hears its leader but lags far behind, so it does not know the new token. It must get the newest state
+    // before it rejects.
     let leads = leader(&operator).await;
     let operator = cluster.client(&[leads]);
     let lagging = leads % 3 + 1;
@@ -81,7 +88,10 @@ async fn token_is_good_everywhere_once_made_and_nowhere_once_revoked_also_where_
     assert_eq!(kinds, [Some(ErrorKind::DeadlineExceeded); 4], "{responses:?}");
     cluster.hold_back(lagging, false);
     let responses = own_view(&thief).await;
-    assert!(responses.iter().all(|response| matches!(response, Some((ErrorKind::Unauthenticated, _)))), "{responses:?}");
+    assert!(
+        responses.iter().all(|response| matches!(response, Some((ErrorKind::Unauthenticated, _)))),
+        "{responses:?}"
+    );
     for node in nodes {
         node.stop().await;
     }

@@ -89,7 +89,8 @@ async fn values_written_at_a_locked_node_are_sealed_by_one_that_has_the_keys() {
     assert_eq!((made.name.as_str(), made.current_version), ("A", 1));
     assert!(holds(&there, "A").await, "who wrote here reads it here");
     let filter = v1::AuditFilter { actions: vec!["create-secrets".into()], ..Default::default() };
-    let audited = there.list_audit(v1::ListAuditRequest { filter: Some(filter), ..Default::default() }).await.unwrap().entries;
+    let audited =
+        there.list_audit(v1::ListAuditRequest { filter: Some(filter), ..Default::default() }).await.unwrap().entries;
     let peer = audited[0].peer.strip_suffix(" via node:2").expect("the audit log names the node between");
     assert!(peer.starts_with("127.0.0.1:") && !peer.contains(' '), "{peer}");
     // A repeated request is recognised by its id, whichever node is asked.
@@ -130,7 +131,8 @@ async fn values_written_at_a_locked_node_are_sealed_by_one_that_has_the_keys() {
         assert_eq!([one, other].iter().filter(|status| status.is_success()).count(), 1, "{one} and {other}");
     }
     // Only a control node may hand a write over.
-    let request = internal::HandOverRequest { cluster: CLUSTER.as_bytes().to_vec(), from: 9, to: 1, ..Default::default() };
+    let request =
+        internal::HandOverRequest { cluster: CLUSTER.as_bytes().to_vec(), from: 9, to: 1, ..Default::default() };
     let edges = PeersClient::new(cluster.channel(9, 1)).hand_over(request).await.unwrap_err();
     assert_eq!(wire::PublicError::from_status(&edges).kind, ErrorKind::Denied, "{edges:?}");
 

@@ -1,4 +1,5 @@
-//! Several control nodes in one process. The first bootstraps the cluster. The others have joined and wait to be added as members.
+//! Several control nodes in one process. The first bootstraps the cluster. The others have joined and wait to be added
+//! as members.
 
 use std::{
     net::{SocketAddr, TcpListener},
@@ -64,7 +65,8 @@ impl control::ControlObserver for Brake {
     }
 }
 
-/// This machine's clock, for one node. A test can set its wall clock wrong, and can let extra time pass on its monotonic clock.
+/// This machine's clock, for one node. A test can set its wall clock wrong, and can let extra time pass on its
+/// monotonic clock.
 struct NodeClock {
     real: RealClock,
     ahead_ms: AtomicI64,
@@ -114,8 +116,12 @@ impl Cluster {
         for node in 2..=nodes {
             grounds.push(grounds[0].beside(NodeId::new(node), &addresses[0].to_string()));
         }
-        let member =
-            |(fixture, address)| Member { fixture, address: Mutex::new(address), clock: Arc::new(NodeClock::new()), brake: Arc::default() };
+        let member = |(fixture, address)| Member {
+            fixture,
+            address: Mutex::new(address),
+            clock: Arc::new(NodeClock::new()),
+            brake: Arc::default(),
+        };
         let cluster = Self {
             members: grounds.into_iter().zip(addresses).map(member).collect(),
             snapshot_entries: AtomicU64::new(100_000),
@@ -129,7 +135,8 @@ impl Cluster {
         cluster
     }
 
-    /// Does the work of enrolment: registers nodes, and lets all control nodes sign the feed. Node 1 must be stopped and the only voter.
+    /// Does the work of enrolment: registers nodes, and lets all control nodes sign the feed. Node 1 must be stopped
+    /// and the only voter.
     async fn join(&self, nodes: Vec<NewNode>) {
         let log = self.fixture(1).log().await;
         for node in nodes {
@@ -159,7 +166,8 @@ impl Cluster {
     pub(crate) async fn register_edges(&self, edges: &[u64]) {
         let log = self.fixture(1).log().await;
         for edge in edges {
-            log.propose(self.fixture(1).first_operator(), CommandBody::RegisterNode { node: self.new_edge(*edge) }).await;
+            log.propose(self.fixture(1).first_operator(), CommandBody::RegisterNode { node: self.new_edge(*edge) })
+                .await;
         }
         log.close().await;
     }
@@ -253,7 +261,9 @@ impl Cluster {
         if self.tells_addresses.load(Ordering::Relaxed) {
             let others = (1..=self.members.len() as u64).filter(|other| *other != node);
             config.voters.moved = others
-                .map(|other| (format!("control-{other}").parse().unwrap(), self.address(other).to_string().parse().unwrap()))
+                .map(|other| {
+                    (format!("control-{other}").parse().unwrap(), self.address(other).to_string().parse().unwrap())
+                })
                 .collect();
         }
         config
@@ -265,8 +275,12 @@ impl Cluster {
         let member = self.member(node);
         let clock = Arc::new(Shared(member.clock.clone()));
         let observer: Option<Arc<dyn control::ControlObserver>> = Some(member.brake.clone());
-        let options =
-            ControlOptions { level_max: Some(self.level_max), clock, observer, ..ControlOptions::new(self.config(node), metrics()) };
+        let options = ControlOptions {
+            level_max: Some(self.level_max),
+            clock,
+            observer,
+            ..ControlOptions::new(self.config(node), metrics())
+        };
         let control = threads.spawn(Control::start(options)).await.unwrap().unwrap();
         Node::new(control, &member.fixture, Some(threads))
     }
@@ -312,7 +326,8 @@ impl Cluster {
 
     /// A client with this token that asks one node and does not retry.
     pub(crate) fn once_with(&self, node: u64, token: &str) -> Client {
-        Client::new(reaching(&self.fixture(1).pki, [self.address(node).to_string()], token).retries(Retries::NONE)).unwrap()
+        Client::new(reaching(&self.fixture(1).pki, [self.address(node).to_string()], token).retries(Retries::NONE))
+            .unwrap()
     }
 
     pub(crate) fn channel(&self, edge: u64, node: u64) -> Channel {
@@ -324,7 +339,11 @@ impl Cluster {
     /// Serves something else in place of a stopped node, with its certificate and at its port.
     pub(crate) async fn stand_in<S>(&self, node: u64, service: S) -> StandIn
     where
-        S: tower::Service<http::Request<tonic::body::Body>, Response = http::Response<tonic::body::Body>, Error = std::convert::Infallible>,
+        S: tower::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<tonic::body::Body>,
+                Error = std::convert::Infallible,
+            >,
         S: tonic::server::NamedService + Clone + Send + Sync + 'static,
         S::Future: Send,
     {

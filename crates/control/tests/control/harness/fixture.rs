@@ -61,35 +61,43 @@ impl Fixture {
         let own = self.dir.path().join(format!("node-{node}"));
         let fixture = Self { dir: self.dir.clone(), own, pki: self.pki.clone(), node };
         std::fs::create_dir_all(fixture.data().join("identity")).unwrap();
-        runtime::write_secret_file(&fixture.at("root.key"), &runtime::read_secret_file(&self.at("root.key")).unwrap()).unwrap();
+        runtime::write_secret_file(&fixture.at("root.key"), &runtime::read_secret_file(&self.at("root.key")).unwrap())
+            .unwrap();
         fixture.make_keys();
-        let first = Peer { node: self.node, address: address.to_owned(), public_key: self.certificate(self.node).public_key };
+        let first =
+            Peer { node: self.node, address: address.to_owned(), public_key: self.certificate(self.node).public_key };
         Peers(vec![first]).write(&fixture.data().join("identity/peers")).unwrap();
         fixture
     }
 
     fn make_keys(&self) {
         runtime::write_secret_file(&self.at("signing.key"), &SigningKey::generate(&OsEntropy).to_file_bytes()).unwrap();
-        runtime::write_secret_file(&self.at("node.key"), &NodeKeyPair::generate(&OsEntropy).unwrap().to_file_bytes()).unwrap();
+        runtime::write_secret_file(&self.at("node.key"), &NodeKeyPair::generate(&OsEntropy).unwrap().to_file_bytes())
+            .unwrap();
     }
 
-    /// Writes the file that `cluster init` leaves for the first start, and returns the recovery key that the operator keeps.
+    /// Writes the file that `cluster init` leaves for the first start, and returns the recovery key that the operator
+    /// keeps.
     pub(crate) fn write_bootstrap(&self, operator_token: [u8; 32]) -> RecoveryKey {
         std::fs::create_dir_all(self.data()).unwrap();
         let (authority_certificate, authority_key) = self.pki.authority().unwrap();
         let key = RecoveryKey::generate(&OsEntropy).unwrap();
         let recovery = key.public();
-        let recovery = RecoveryKeys { signing: recovery.signing, envelope: recovery.opening.encode(), first_set: Vec::new() };
-        let bootstrap = BootstrapData { cluster: CLUSTER, operator_token, authority_certificate, authority_key, recovery };
+        let recovery =
+            RecoveryKeys { signing: recovery.signing, envelope: recovery.opening.encode(), first_set: Vec::new() };
+        let bootstrap =
+            BootstrapData { cluster: CLUSTER, operator_token, authority_certificate, authority_key, recovery };
         runtime::write_secret_file(&self.data().join("founding"), &bootstrap.encode().unwrap()).unwrap();
         key
     }
 
-    /// Makes the node unable to open any KEK: removes its root key, and replaces its envelope key by one that is not in the registry.
+    /// Makes the node unable to open any KEK: removes its root key, and replaces its envelope key by one that is not in
+    /// the registry.
     pub(crate) fn lock(&self) {
         std::fs::remove_file(self.at("root.key")).unwrap();
         std::fs::remove_file(self.at("node.key")).unwrap();
-        runtime::write_secret_file(&self.at("node.key"), &NodeKeyPair::generate(&OsEntropy).unwrap().to_file_bytes()).unwrap();
+        runtime::write_secret_file(&self.at("node.key"), &NodeKeyPair::generate(&OsEntropy).unwrap().to_file_bytes())
+            .unwrap();
     }
 
     pub(crate) fn at(&self, name: &str) -> PathBuf {
@@ -244,7 +252,11 @@ impl Fixture {
             let id = TokenId::from_bytes(OsEntropy.id());
             let hash = token.hash();
             let name = "tester".parse().unwrap();
-            log.propose(self.first_operator(), CommandBody::CreateOperatorToken { token: id, hash, name, grants, expires: None }).await;
+            log.propose(
+                self.first_operator(),
+                CommandBody::CreateOperatorToken { token: id, hash, name, grants, expires: None },
+            )
+            .await;
         }
         log.close().await;
         tokens.map(|token| token.text().expose().to_owned())

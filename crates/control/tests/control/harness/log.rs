@@ -25,7 +25,15 @@ impl Log {
         let level = FeatureLevel::new(1);
         let stamp = self.clock.wall();
         self.consensus
-            .propose(Command { level, principal, stamp, request: None, origin: Origin::default(), modifiers: Vec::new(), body })
+            .propose(Command {
+                level,
+                principal,
+                stamp,
+                request: None,
+                origin: Origin::default(),
+                modifiers: Vec::new(),
+                body,
+            })
             .await
     }
 
@@ -60,6 +68,9 @@ impl Log {
             dek: value.dek,
             domain: &domain,
         };
-        ring.open_value(&context, DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes }, &value.sealed).unwrap().expose().to_vec()
+        ring.open_value(&context, DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes }, &value.sealed)
+            .unwrap()
+            .expose()
+            .to_vec()
     }
 }

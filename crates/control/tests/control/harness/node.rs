@@ -57,7 +57,8 @@ impl<'a> Node<'a> {
         assert!(self.control.shutdown(TIMEOUT).await, "everything ends in time");
     }
 
-    /// Drops the node's tasks in the middle of their work and closes its sockets. It hands nothing over and tells nobody.
+    /// Drops the node's tasks in the middle of their work and closes its sockets. It hands nothing over and tells
+    /// nobody.
     pub(crate) fn kill(self) {
         assert!(self.threads.is_some(), "only a node on threads of its own can be killed");
     }

@@ -17,7 +17,8 @@ struct Vendor {
 }
 
 impl Vendor {
-    /// Both vendors demand a secret despite PKCE, and have no scope `groups`. Each stand-in takes the secret in only one of the listed ways.
+    /// Both vendors demand a secret despite PKCE, and have no scope `groups`. Each stand-in takes the secret in only
+    /// one of the listed ways.
     async fn register(operator: Client, takes_basic: bool) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -28,21 +29,31 @@ impl Vendor {
             "userinfo_endpoint": at("userinfo"), "scopes_supported": ["openid", "email", "profile"],
             "token_endpoint_auth_methods_supported": ["client_secret_post", "client_secret_basic"],
         });
-        let vendor =
-            Self { operator, provider: Arc::new(Provider { url: url.clone(), ..Default::default() }), signer, userinfo: Arc::default() };
+        let vendor = Self {
+            operator,
+            provider: Arc::new(Provider { url: url.clone(), ..Default::default() }),
+            signer,
+            userinfo: Arc::default(),
+        };
         let provider = vendor.provider.clone();
         let userinfo = vendor.userinfo.clone();
         let redeem = async move |headers: HeaderMap, form: String| {
             let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("app:{ENCODED}")));
-            if headers
-                .get("authorization")
-                .map_or(!takes_basic && form.ends_with(ENCODED), |sent| takes_basic && *sent == basic && !form.contains("client_id"))
-            {
-                return (StatusCode::OK, json!({"id_token": *provider.id_token.lock(), "access_token": "access"}).to_string());
+            if headers.get("authorization").map_or(!takes_basic && form.ends_with(ENCODED), |sent| {
+                takes_basic && *sent == basic && !form.contains("client_id")
+            }) {
+                return (
+                    StatusCode::OK,
+                    json!({"id_token": *provider.id_token.lock(), "access_token": "access"}).to_string(),
+                );
             }
             (
                 StatusCode::UNAUTHORIZED,
-                json!({"error": "invalid_client", "error_description": format!("{:?} {form}", headers.get("authorization"))}).to_string(),
+                json!({
+                    "error": "invalid_client",
+                    "error_description": format!("{:?} {form}", headers.get("authorization"))
+                })
+                .to_string(),
             )
         };
         let describe = async move |headers: HeaderMap| {
@@ -59,9 +70,18 @@ impl Vendor {
             .route("/token", post(redeem))
             .route("/userinfo", get(describe));
         tokio::spawn(async move { axum::serve(listener, routes).await });
-        let create = Some(v1::CreateIssuerRequest { url, client_id: "app".into(), scopes: vec!["groups".into()], ..Default::default() });
-        let reply = vendor.edit(v1::EditIssuerRequest { create, client_secret: SECRET.into(), ..Default::default() }).await;
-        assert_eq!([reply.unlisted_scopes.join(" "), reply.issuer.unwrap().scopes.join(" ")], ["groups", "groups email"]);
+        let create = Some(v1::CreateIssuerRequest {
+            url,
+            client_id: "app".into(),
+            scopes: vec!["groups".into()],
+            ..Default::default()
+        });
+        let reply =
+            vendor.edit(v1::EditIssuerRequest { create, client_secret: SECRET.into(), ..Default::default() }).await;
+        assert_eq!(
+            [reply.unlisted_scopes.join(" "), reply.issuer.unwrap().scopes.join(" ")],
+            ["groups", "groups email"]
+        );
         vendor
     }
 
@@ -77,7 +97,10 @@ impl Vendor {
     async fn add_rule_in(&self, account: &str, role: &str, claims: &[(&str, &str)]) {
         let member = Some(v1::MemberRef { account: account.into(), name: role.into() });
         let roles = vec![v1::TokenGrant { role: role.into(), account: account.into(), ..Default::default() }];
-        self.operator.create_member(v1::CreateMemberRequest { member: member.clone(), roles, ..Default::default() }).await.unwrap();
+        self.operator
+            .create_member(v1::CreateMemberRequest { member: member.clone(), roles, ..Default::default() })
+            .await
+            .unwrap();
         let claims = claims.iter().map(|&(name, value)| v1::Claim { name: name.into(), value: value.into() }).collect();
         let gives = Some(v1::rule::Gives::Login(v1::LoginRule { member, ..Default::default() }));
         let rule = Some(v1::Rule { issuer: "idp".into(), name: role.into(), claims, gives, ..Default::default() });
@@ -96,7 +119,8 @@ impl Vendor {
     }
 
     async fn list_roles(&self, login: &v1::LoginReply) -> String {
-        let caller = self.operator.token(client::Token::new(login.token.clone()).unwrap()).who_am_i(v1::WhoAmIRequest {}).await;
+        let caller =
+            self.operator.token(client::Token::new(login.token.clone()).unwrap()).who_am_i(v1::WhoAmIRequest {}).await;
         caller.map_or_else(|error| error.kind().name().to_owned(), |caller| caller.roles.join(" "))
     }
 }
@@ -115,13 +139,22 @@ async fn google_admits_by_domain_and_verified_address_and_one_call_revokes_a_per
     let renamed = sign_in("1", "a@acme.example").await;
     let bob = sign_in("2", "bob@acme.example").await;
     assert_eq!([&ana.name, &google.list_roles(&ana).await], ["ana@acme.example(admin/1)", "admin reporter"]);
-    let revoked = google.operator.revoke_logins(v1::RevokeLoginsRequest { user: "Ana@acme.example".into(), ..Default::default() }).await;
+    let revoked = google
+        .operator
+        .revoke_logins(v1::RevokeLoginsRequest { user: "Ana@acme.example".into(), ..Default::default() })
+        .await;
     assert_eq!(revoked.unwrap().count, 2);
     assert_eq!([google.list_roles(&renamed).await, google.list_roles(&bob).await], ["unauthenticated", "reporter"]);
 
-    let unverified = google.sign_in(json!({"sub": "4", "email": "cy@acme.example", "email_verified": false, "hd": "acme.example"})).await;
+    let unverified = google
+        .sign_in(json!({"sub": "4", "email": "cy@acme.example", "email_verified": false, "hd": "acme.example"}))
+        .await;
     assert_eq!(unverified.unwrap().name, "unverified:cy@acme.example(reporter/4)");
-    google.operator.revoke_logins(v1::RevokeLoginsRequest { user: "cy@acme.example".into(), ..Default::default() }).await.unwrap();
+    google
+        .operator
+        .revoke_logins(v1::RevokeLoginsRequest { user: "cy@acme.example".into(), ..Default::default() })
+        .await
+        .unwrap();
     *google.userinfo.lock() = Some(json!({"sub": "4", "email": "ana@acme.example"}));
     let mixed = google.sign_in(json!({"sub": "4", "email_verified": true, "hd": "acme.example"})).await.unwrap();
     assert_eq!(google.list_roles(&mixed).await, "reporter");
@@ -131,7 +164,8 @@ async fn google_admits_by_domain_and_verified_address_and_one_call_revokes_a_per
     for principal in ["ana@acme.example", "3"] {
         let filter = v1::AuditFilter { principal: principal.into(), outcome: "denied".into(), ..Default::default() };
         let request = v1::ListAuditRequest { filter: Some(filter), ..Default::default() };
-        until("the denial is audited", async || google.operator.list_audit(request.clone()).await.ok()?.entries.pop()).await;
+        until("the denial is audited", async || google.operator.list_audit(request.clone()).await.ok()?.entries.pop())
+            .await;
     }
 
     let joined = sign_in("1", "ana@acme.example").await;
@@ -154,28 +188,48 @@ async fn login_with_rules_of_two_accounts_is_listed_and_revoked_by_either_and_re
     let vendor = Vendor::register(node.operator(), true).await;
     let mut administrators = Vec::new();
     for (name, role) in [("bank", Some("admin")), ("club", Some("reporter")), ("farm", None)] {
-        vendor.operator.create_account(v1::CreateAccountRequest { name: name.into(), ..Default::default() }).await.unwrap();
+        vendor
+            .operator
+            .create_account(v1::CreateAccountRequest { name: name.into(), ..Default::default() })
+            .await
+            .unwrap();
         if let Some(role) = role {
             vendor.add_rule_in(name, role, &[("groups", "ops")]).await;
         }
-        let grants = vec![v1::TokenGrant { role: "super-administrator".into(), account: name.into(), ..Default::default() }];
-        let created = vendor.operator.create_token(v1::CreateTokenRequest { name: name.into(), grants, ..Default::default() }).await;
+        let grants =
+            vec![v1::TokenGrant { role: "super-administrator".into(), account: name.into(), ..Default::default() }];
+        let created = vendor
+            .operator
+            .create_token(v1::CreateTokenRequest { name: name.into(), grants, ..Default::default() })
+            .await;
         administrators.push((role, vendor.operator.token(client::Token::new(created.unwrap().token).unwrap())));
     }
     for (role, administrator) in administrators {
         let login = vendor.sign_in(json!({"sub": "bob", "groups": ["ops"]})).await.unwrap();
         let tokens = administrator.list_tokens(Default::default()).await.unwrap().tokens;
         let seen = tokens.iter().find(|token| token.token_id == login.token_id);
-        assert_eq!(seen.map(|token| (token.member.as_ref().unwrap().name.as_str(), token.grants.len())), role.map(|role| (role, 1)));
+        assert_eq!(
+            seen.map(|token| (token.member.as_ref().unwrap().name.as_str(), token.grants.len())),
+            role.map(|role| (role, 1))
+        );
         assert_eq!(login.name, "several/bob");
         if role != Some("admin") {
-            let rolled = administrator.roll_token(v1::RollTokenRequest { token_id: login.token_id.clone(), ..Default::default() }).await;
+            let rolled = administrator
+                .roll_token(v1::RollTokenRequest { token_id: login.token_id.clone(), ..Default::default() })
+                .await;
             assert_eq!(rolled.unwrap_err().error.message, format!("no token {}", login.token_id));
         }
-        let revoked = administrator.revoke_token(v1::RevokeTokenRequest { token_id: login.token_id.clone(), ..Default::default() }).await;
-        assert_eq!([revoked.is_ok(), vendor.list_roles(&login).await == "unauthenticated"], [role.is_some(); 2], "{role:?}");
+        let revoked = administrator
+            .revoke_token(v1::RevokeTokenRequest { token_id: login.token_id.clone(), ..Default::default() })
+            .await;
+        assert_eq!(
+            [revoked.is_ok(), vendor.list_roles(&login).await == "unauthenticated"],
+            [role.is_some(); 2],
+            "{role:?}"
+        );
     }
-    let revoked = vendor.operator.revoke_logins(v1::RevokeLoginsRequest { user: "bob".into(), ..Default::default() }).await;
+    let revoked =
+        vendor.operator.revoke_logins(v1::RevokeLoginsRequest { user: "bob".into(), ..Default::default() }).await;
     assert_eq!(revoked.unwrap().count, 1);
     node.stop().await;
 }
@@ -188,11 +242,22 @@ async fn entra_admits_without_userinfo_explains_an_overage_and_ignores_another_s
     entra.add_rule("admin", &[("oid", "7"), ("tid", "8")]).await;
     entra.add_rule("deployer", &[("groups", "ops")]).await;
     let ana = entra
-        .sign_in(json!({"sub": "AAA", "oid": "7", "tid": "8", "groups": ["ops"], "preferred_username": "ana@acme.example"}))
+        .sign_in(
+            json!({"sub": "AAA", "oid": "7", "tid": "8", "groups": ["ops"], "preferred_username": "ana@acme.example"}),
+        )
         .await
         .unwrap();
-    assert!(ana.name.starts_with("ana@") && ana.warning.contains("401") && entra.list_roles(&ana).await == "admin deployer", "{ana:?}");
-    assert!(entra.sign_in(json!({"sub": "BBB", "_claim_names": {"groups": "src1"}})).await.unwrap_err().contains("app roles"));
+    assert!(
+        ana.name.starts_with("ana@") && ana.warning.contains("401") && entra.list_roles(&ana).await == "admin deployer",
+        "{ana:?}"
+    );
+    assert!(
+        entra
+            .sign_in(json!({"sub": "BBB", "_claim_names": {"groups": "src1"}}))
+            .await
+            .unwrap_err()
+            .contains("app roles")
+    );
     let groups: Vec<_> = (0..200).map(|group| format!("{group:036}")).collect();
     let error = entra.sign_in(json!({"sub": "BBB", "groups": groups, "roles": ["Reader"]})).await.unwrap_err();
     assert!(error.contains(&groups[30]) && error.contains("Reader"), "{error}");

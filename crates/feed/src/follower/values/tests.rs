@@ -187,7 +187,9 @@ fn values_in_memory_go_to_the_table_that_comes_after_and_the_others_are_known_to
 
 fn set(state: &Propagated, changes: &BTreeMap<u8, Option<Vec<u8>>>) -> ChangeSet {
     let revision = state.position().revision.next().unwrap();
-    let changes = changes.iter().map(|(number, value)| state::Change { key: key(*number), value: value.clone().map(Bytes::from) });
+    let changes = changes
+        .iter()
+        .map(|(number, value)| state::Change { key: key(*number), value: value.clone().map(Bytes::from) });
     let position = Position::new(Generation::new(1), revision);
     ChangeSet::new(ChainId::new(0), position, UnixMillis::new(revision.get()), state.chain_hash(), changes.collect())
 }
@@ -195,8 +197,8 @@ fn set(state: &Propagated, changes: &BTreeMap<u8, Option<Vec<u8>>>) -> ChangeSet
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
-    /// A state that stores its large values elsewhere equals a state that holds all of them. It has the same state roots and the same
-    /// records, whenever values are written and however long old states are read.
+    /// A state that stores its large values elsewhere equals a state that holds all of them. It has the same state
+    /// roots and the same records, whenever values are written and however long old states are read.
     #[test]
     fn states_with_values_inline_and_elsewhere_are_the_same(
         steps in proptest::collection::vec(

@@ -7,8 +7,8 @@ use std::{
 };
 
 use feed::{
-    Anchor, CoreOptions, CoreParts, FeedError, FollowerCore, HandleOutcome, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, Tables,
-    VerifiedCheckpoint,
+    Anchor, CoreOptions, CoreParts, FeedError, FollowerCore, HandleOutcome, LARGE_VALUE_KEY, NoKeys, OpenTable,
+    Publish, Tables, VerifiedCheckpoint,
 };
 use seams::{
     Clock, Disk, Entropy, Table, TableBatch, TableError, TableRead,
@@ -124,7 +124,8 @@ impl TestTable {
         inner.between.clear();
     }
 
-    /// From now on a crash may lose flushed batches too, back to the previous crash. This gives a table far behind the log.
+    /// From now on a crash may lose flushed batches too, back to the previous crash. This gives a table far behind the
+    /// log.
     pub fn lag(&self) {
         self.0.lock().unwrap().lags = true;
     }
@@ -139,7 +140,11 @@ impl TestTable {
     }
 
     fn is_there(&self) -> Result<(), TableError> {
-        if self.0.lock().unwrap().gone { Err(TableError::Failed { operation: "open", source: "told to".into() }) } else { Ok(()) }
+        if self.0.lock().unwrap().gone {
+            Err(TableError::Failed { operation: "open", source: "told to".into() })
+        } else {
+            Ok(())
+        }
     }
 
     /// The number of large values in the table.
@@ -233,7 +238,10 @@ struct Split {
 
 impl Split {
     fn over(&self) -> SplitTable {
-        SplitTable::new(Box::new(self.table.clone()), ValueFiles::new(Arc::new(self.disk.clone()), "edge/values", LARGE_VALUE_KEY))
+        SplitTable::new(
+            Box::new(self.table.clone()),
+            ValueFiles::new(Arc::new(self.disk.clone()), "edge/values", LARGE_VALUE_KEY),
+        )
     }
 }
 
@@ -319,7 +327,8 @@ impl Edge {
         FollowerCore::open(options, parts)
     }
 
-    /// Cuts the power and turns it on again. Some unsynced data is lost. The witness stays, because readers remember what they saw.
+    /// Cuts the power and turns it on again. Some unsynced data is lost. The witness stays, because readers remember
+    /// what they saw.
     pub fn crash(&self, core: FollowerCore, entropy: &dyn Entropy) {
         drop(core);
         self.disk.crash(entropy);
@@ -338,7 +347,8 @@ impl Edge {
     /// Flips a bit at the place where a file holds `content`.
     pub fn corrupt_content(&self, part: &str, content: &[u8]) {
         let place = |path: &PathBuf| self.disk.read(path)?.windows(content.len()).position(|window| window == content);
-        let (path, place) = self.files(part).into_iter().find_map(|path| place(&path).map(|place| (path, place))).unwrap();
+        let (path, place) =
+            self.files(part).into_iter().find_map(|path| place(&path).map(|place| (path, place))).unwrap();
         self.disk.corrupt(&path, place as u64, 0x10).unwrap();
     }
 

@@ -52,7 +52,11 @@ pub fn served(
     room: usize,
 ) -> (Link<SubscribeUp, SubscribeDown>, tokio::task::JoinHandle<ServeEnd>) {
     let (link, ends) = line(room);
-    let server = Link { sender: Box::new(Sending(ends.sender)), receiver: Box::new(Receiving(ends.receiver)), peer: "edge".into() };
+    let server = Link {
+        sender: Box::new(Sending(ends.sender)),
+        receiver: Box::new(Receiving(ends.receiver)),
+        peer: "edge".into(),
+    };
     let serving = tokio::spawn(serve_subscriber(server, source.clone().into(), Session::new(node)));
     (link, serving)
 }
@@ -70,7 +74,8 @@ impl Dialer {
 impl Dial<SubscribeUp, SubscribeDown> for Dialer {
     fn dial(&self, _peer: usize) -> BoxFuture<'_, Result<Link<SubscribeUp, SubscribeDown>, DialError>> {
         let next = self.0.lock().unwrap().pop_front();
-        let rejected = || DialError { peer: "nobody".into(), source: Box::new(io::Error::from(io::ErrorKind::ConnectionRefused)) };
+        let rejected =
+            || DialError { peer: "nobody".into(), source: Box::new(io::Error::from(io::ErrorKind::ConnectionRefused)) };
         Box::pin(async move { next.ok_or_else(rejected) })
     }
 }

@@ -7,15 +7,18 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use feed::{
-    Acks, AcksOptions, Anchor, Handover, Inline, NoHandover, Publisher, PublisherOptions, PublisherParts, SigningKey, sign_signer_set,
+    Acks, AcksOptions, Anchor, Handover, Inline, NoHandover, Publisher, PublisherOptions, PublisherParts, SigningKey,
+    sign_signer_set,
 };
 use seams::sim::{ManualClock, SimEntropy};
 use state::{
-    BatchStatement, Change, ChangeSet, CheckpointStatement, GenerationPlan, Key, NewNode, Propagated, Signed, SignedGeneration, State,
-    TypedKey, begin_generation,
+    BatchStatement, Change, ChangeSet, CheckpointStatement, GenerationPlan, Key, NewNode, Propagated, Signed,
+    SignedGeneration, State, TypedKey, begin_generation,
     record::{HeadRecord, MemberKey, NodeRecord, NodeRole, RecoveryRecord, SettingsRecord, SignerSetRecord},
 };
-use types::{ChainId, ClusterId, Generation, Hash, LogIndex, NodeId, NodeName, Position, Revision, SecretId, UnixMillis, ValueId};
+use types::{
+    ChainId, ClusterId, Generation, Hash, LogIndex, NodeId, NodeName, Position, Revision, SecretId, UnixMillis, ValueId,
+};
 use wire::internal::{self as proto, SubscribeDown, subscribe_down::Message};
 
 pub use edge::{Edge, fault_of, take};
@@ -197,8 +200,9 @@ impl TestCluster {
         self.commit(vec![record(TypedKey::Recovery, recovery.encode())]);
     }
 
-    /// Restores the control plane from its snapshot of a revision, on another node and in a new generation. The recovery key signs the
-    /// generation, and its first revision is the one after `above`. Returns the signed statement.
+    /// Restores the control plane from its snapshot of a revision, on another node and in a new generation. The
+    /// recovery key signs the generation, and its first revision is the one after `above`. Returns the signed
+    /// statement.
     pub fn recover(&mut self, revision: u64, above: u64, node: NodeId, recovery: &SigningKey) -> SignedGeneration {
         let restored = state_of(&self.history[revision as usize]);
         let beginning = GenerationPlan {
@@ -336,12 +340,18 @@ impl TestCluster {
 
     pub fn checkpoint_of(&self, revision: u64, time: u64) -> Signed<CheckpointStatement> {
         let BatchStatement { cluster, chain, position, chain_hash, state_root } = self.sign_at(revision).statement;
-        let statement = CheckpointStatement { cluster, chain, position, chain_hash, state_root, time: UnixMillis::new(time) };
+        let statement =
+            CheckpointStatement { cluster, chain, position, chain_hash, state_root, time: UnixMillis::new(time) };
         signing_key().sign(statement, CONTROL, 1)
     }
 }
 
-fn publisher(clock: &Arc<ManualClock>, options: PublisherOptions, state: &State, handover: Arc<dyn Handover>) -> Arc<Publisher> {
+fn publisher(
+    clock: &Arc<ManualClock>,
+    options: PublisherOptions,
+    state: &State,
+    handover: Arc<dyn Handover>,
+) -> Arc<Publisher> {
     let parts = PublisherParts {
         clock: clock.clone(),
         offload: Arc::new(Inline),

@@ -50,7 +50,10 @@ impl Counters {
         let by = |name| self.moved(name).iter().map(|(_, by)| by).sum::<u64>();
         let statements = by("seals_signed_total");
         let checkpoints = by("checkpoints_signed_total");
-        format!("signed since: batches {statements}, checkpoints {checkpoints}; snapshots cut {}", by("snapshots_cut_total"))
+        format!(
+            "signed since: batches {statements}, checkpoints {checkpoints}; snapshots cut {}",
+            by("snapshots_cut_total")
+        )
     }
 
     pub(super) fn tell(&self, out: &mut String) -> Result<(), Failure> {

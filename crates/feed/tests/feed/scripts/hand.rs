@@ -1,5 +1,5 @@
-//! Messages that a script sends to an edge by itself, good ones and every kind of bad ones. Each continues the edge's state correctly,
-//! except for the one fault that its name tells.
+//! Messages that a script sends to an edge by itself, good ones and every kind of bad ones. Each continues the edge's
+//! state correctly, except for the one fault that its name tells.
 
 use std::sync::Arc;
 
@@ -10,12 +10,19 @@ use types::{ChainId, ClusterId, Hash, NodeId, Position, Revision, UnixMillis};
 use wire::internal::{GenerationBegun, SnapshotChunk, SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
 use super::{Args, Failure};
-use crate::harness::{CONTROL, TestCluster, START_MS, batch, checkpoint, down, key_of, other_key, put, recovery_key, signing_key};
+use crate::harness::{
+    CONTROL, START_MS, TestCluster, batch, checkpoint, down, key_of, other_key, put, recovery_key, signing_key,
+};
 
 const WRONG: Hash = Hash::from_bytes([7; 32]);
 
 /// The messages with the name `what`, for an edge that holds revision `held`.
-pub(super) fn make(cluster: &TestCluster, held: u64, what: &str, args: &mut Args<'_>) -> Result<Vec<SubscribeDown>, Failure> {
+pub(super) fn make(
+    cluster: &TestCluster,
+    held: u64,
+    what: &str,
+    args: &mut Args<'_>,
+) -> Result<Vec<SubscribeDown>, Failure> {
     match what {
         "checkpoint" => Ok(vec![checkpoint(&checkpoint_of(cluster, held, args)?)]),
         "snapshot" => snapshot_of(cluster, held, args),
@@ -44,14 +51,28 @@ fn batch_of(cluster: &TestCluster, held: usize, what: &str) -> Result<SubscribeD
         "gap" => batch(&rest[1..], Some(&good)),
         "repeat" => batch(&cluster.sets[held - 1..], Some(&good)),
         "wrong-hash" => batch(&with(ChangeSet::from_claims(first.header, first.changes.clone(), WRONG)), Some(&good)),
-        "changed-record" => batch(&with(ChangeSet::from_claims(first.header, vec![put(1, "another")], first.hash)), Some(&good)),
+        "changed-record" => {
+            batch(&with(ChangeSet::from_claims(first.header, vec![put(1, "another")], first.hash)), Some(&good))
+        }
         "other-branch" => {
             let header = first.header;
-            batch(&with(ChangeSet::new(ChainId::new(0), header.position, header.time, WRONG, first.changes.clone())), Some(&good))
+            batch(
+                &with(ChangeSet::new(ChainId::new(0), header.position, header.time, WRONG, first.changes.clone())),
+                Some(&good),
+            )
         }
         "other-chain" => {
             let header = first.header;
-            batch(&with(ChangeSet::new(ChainId::new(3), header.position, header.time, header.previous, first.changes.clone())), Some(&good))
+            batch(
+                &with(ChangeSet::new(
+                    ChainId::new(3),
+                    header.position,
+                    header.time,
+                    header.previous,
+                    first.changes.clone(),
+                )),
+                Some(&good),
+            )
         }
         "flipped-signature" => {
             let mut signed = good;
@@ -105,7 +126,11 @@ fn read_generation_start(cluster: &TestCluster, args: &mut Args<'_>) -> Result<V
 }
 
 /// Parses `checkpoint [time=MS] [of=REVISION] [WRONG]`. The time counts from the start.
-fn checkpoint_of(cluster: &TestCluster, held: u64, args: &mut Args<'_>) -> Result<Signed<CheckpointStatement>, Failure> {
+fn checkpoint_of(
+    cluster: &TestCluster,
+    held: u64,
+    args: &mut Args<'_>,
+) -> Result<Signed<CheckpointStatement>, Failure> {
     let of = args.key("of")?.unwrap_or(held);
     let time = START_MS + args.key("time")?.unwrap_or(1000);
     let mut good = cluster.checkpoint_of(of, time);
@@ -141,8 +166,10 @@ fn snapshot_of(cluster: &TestCluster, held: u64, args: &mut Args<'_>) -> Result<
     let cut = Cut::new(state.clone(), signed.encode(), None, 300);
     let mut begin = cut.begin(0);
     let mut chunks: Vec<SnapshotChunk> = (0..cut.chunks()).filter_map(|index| cut.make_chunk(index)).collect();
-    // The edge rightly takes over unchanged buckets that it already has, so the missing bucket must be one that has changed.
-    let changed = |bucket: &u16| before.bucket_hashes()[usize::from(*bucket)] != state.bucket_hashes()[usize::from(*bucket)];
+    // The edge rightly takes over unchanged buckets that it already has, so the missing bucket must be one that has
+    // changed.
+    let changed =
+        |bucket: &u16| before.bucket_hashes()[usize::from(*bucket)] != state.bucket_hashes()[usize::from(*bucket)];
     let lacking = move |chunk: &SnapshotChunk| buckets(chunk).into_iter().find(changed);
     match wrong {
         None | Some("by-other-key") => {}

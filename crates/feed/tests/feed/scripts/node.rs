@@ -2,7 +2,10 @@
 
 use std::{fmt::Write as _, sync::Arc, time::Duration};
 
-use feed::{Base, FeedError, Follower, FollowerOptions, FollowerParts, FollowerStatus, Inline, NoKeys, Publisher, VerifiedCheckpoint};
+use feed::{
+    Base, FeedError, Follower, FollowerOptions, FollowerParts, FollowerStatus, Inline, NoKeys, Publisher,
+    VerifiedCheckpoint,
+};
 use futures::FutureExt;
 use seams::{
     BoxFuture, Clock, Dial, DialError, Link,
@@ -14,7 +17,9 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use types::{Generation, NodeId, Position, Revision, UnixMillis};
-use wire::internal::{Hello, SubscribeDown, SubscribeUp, Welcome, subscribe_down::Message as Down, subscribe_up::Message as Up};
+use wire::internal::{
+    Hello, SubscribeDown, SubscribeUp, Welcome, subscribe_down::Message as Down, subscribe_up::Message as Up,
+};
 
 use super::{Args, Failure, words};
 use crate::harness::{CLUSTER, Edge, line, served};
@@ -199,7 +204,9 @@ impl Node {
         match part {
             "log" => self.machine.corrupt_content("edge/log/", format!("value of {};", args.number()?).as_bytes()),
             "mark" => [30, 4096 + 30].into_iter().try_for_each(|place| disk.corrupt("edge/mark".as_ref(), place, 1))?,
-            "snapshot" => disk.corrupt(self.machine.files("edge/snapshots").last().ok_or("no snapshot file")?, 200, 1)?,
+            "snapshot" => {
+                disk.corrupt(self.machine.files("edge/snapshots").last().ok_or("no snapshot file")?, 200, 1)?
+            }
             "table" => match args.next()?.as_str() {
                 "lacks-a-record" => table.tamper(|records| drop(records.pop_last())),
                 "changed" => table.tamper(|records| records.values_mut().last().unwrap()[0] ^= 1),
@@ -234,7 +241,9 @@ impl Node {
     pub(super) fn age(&self) -> String {
         let Some(running) = &self.running else { return "is down".into() };
         let Some(head) = running.status.borrow().published else { return "shows nothing".into() };
-        let Some((seen, wall, monotonic)) = self.told.newest else { return format!("{head}, of unknown age: no checkpoint") };
+        let Some((seen, wall, monotonic)) = self.told.newest else {
+            return format!("{head}, of unknown age: no checkpoint");
+        };
         if let Some(before) = seen.restored_wall.filter(|before| wall < *before) {
             return format!("{head}, of unknown age: the clock went back from {}", words::time(before));
         }
@@ -314,16 +323,26 @@ impl Node {
         self.told.states = positions.len();
         let checkpoints = self.machine.seen.checkpoints();
         for seen in &checkpoints[self.told.checkpoints..] {
-            let restored =
-                seen.restored_wall.map(|wall| format!(", as known before the restart, when the clock was at {}", words::time(wall)));
-            writeln!(out, "{name} knows {} to be current at {}{}", seen.position, words::time(seen.time), restored.unwrap_or_default())?;
+            let restored = seen
+                .restored_wall
+                .map(|wall| format!(", as known before the restart, when the clock was at {}", words::time(wall)));
+            writeln!(
+                out,
+                "{name} knows {} to be current at {}{}",
+                seen.position,
+                words::time(seen.time),
+                restored.unwrap_or_default()
+            )?;
             let clock = &self.machine.clock;
             self.told.newest = Some((*seen, clock.wall(), clock.monotonic()));
         }
         self.told.checkpoints = checkpoints.len();
         let files = self.machine.files("edge/snapshots");
-        let snapshots: Vec<String> = files.iter().filter_map(|path| path.file_stem()).map(|stem| stem.to_string_lossy().into()).collect();
-        for (verb, these, not) in [("writes", &snapshots, &self.told.snapshots), ("removes", &self.told.snapshots, &snapshots)] {
+        let snapshots: Vec<String> =
+            files.iter().filter_map(|path| path.file_stem()).map(|stem| stem.to_string_lossy().into()).collect();
+        for (verb, these, not) in
+            [("writes", &snapshots, &self.told.snapshots), ("removes", &self.told.snapshots, &snapshots)]
+        {
             for order in these.iter().filter(|order| !not.contains(order)) {
                 let order = u128::from_str_radix(order, 16)?;
                 let position = Position::new(Generation::new((order >> 64) as u32), Revision::new(order as u64));

@@ -64,13 +64,23 @@ pub(super) fn down(message: &SubscribeDown) -> String {
                 [first, .., last] => format!("batch {first} to {last}, {} sets, {signed}", sets.len()),
             }
         }
-        Some(Message::Checkpoint(checkpoint)) => match Signed::<CheckpointStatement>::decode(&checkpoint.checkpoint_encoded) {
-            Ok(signed) => format!("checkpoint of {} for {}", time(signed.statement.time), signed.statement.position),
-            Err(_) => "a checkpoint that is none".into(),
-        },
+        Some(Message::Checkpoint(checkpoint)) => {
+            match Signed::<CheckpointStatement>::decode(&checkpoint.checkpoint_encoded) {
+                Ok(signed) => {
+                    format!("checkpoint of {} for {}", time(signed.statement.time), signed.statement.position)
+                }
+                Err(_) => "a checkpoint that is none".into(),
+            }
+        }
         Some(Message::SnapshotBegin(begin)) => {
-            let after = begin.marks.last().map(|point| format!(", after {}", position(point.position))).unwrap_or_default();
-            format!("snapshot of {}{after}, chunks {} to {}", position(begin.position), begin.first_chunk, begin.chunks.saturating_sub(1))
+            let after =
+                begin.marks.last().map(|point| format!(", after {}", position(point.position))).unwrap_or_default();
+            format!(
+                "snapshot of {}{after}, chunks {} to {}",
+                position(begin.position),
+                begin.first_chunk,
+                begin.chunks.saturating_sub(1)
+            )
         }
         Some(Message::SnapshotChunk(chunk)) => format!("chunk {}, {} buckets", chunk.index, chunk.proof.len() / 2),
         Some(Message::SnapshotEnd(_)) => "end of the snapshot".into(),
@@ -80,12 +90,17 @@ pub(super) fn down(message: &SubscribeDown) -> String {
         Some(Message::Path(path)) => format!("the path is {:?}", path.nodes),
         Some(Message::Queued(queued)) => format!("queued at place {}", queued.place),
         Some(Message::Generation(begun)) => match state::SignedGeneration::decode(&begun.signed_encoded) {
-            Ok(signed) => format!("generation begins at {}, restored at {}", signed.statement.begins, signed.statement.restored),
+            Ok(signed) => {
+                format!("generation begins at {}, restored at {}", signed.statement.begins, signed.statement.restored)
+            }
             Err(_) => "a generation that is none".into(),
         },
         Some(Message::Refused(rejected)) => {
-            let wait =
-                if rejected.retry_after_ms > 0 { format!(", stay away for {}s", rejected.retry_after_ms / 1000) } else { String::new() };
+            let wait = if rejected.retry_after_ms > 0 {
+                format!(", stay away for {}s", rejected.retry_after_ms / 1000)
+            } else {
+                String::new()
+            };
             format!("refused, {}: {}{wait}", rejected.kind().as_str_name(), rejected.message)
         }
         None => "nothing".into(),

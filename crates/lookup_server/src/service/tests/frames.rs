@@ -61,7 +61,8 @@ impl Framed {
         let (stream, server) = tokio::io::duplex(self.pipe_bytes);
         let knows = CancellationToken::new();
         let known = knows.clone();
-        let served = tokio::spawn(async move { service.serve_frames(server, connection, LIMITS, || known.cancel()).await });
+        let served =
+            tokio::spawn(async move { service.serve_frames(server, connection, LIMITS, || known.cancel()).await });
         Caller { stream, received: Vec::new(), served, known: knows }
     }
 
@@ -116,7 +117,8 @@ async fn frames_of_a_user_with_several_consumers_are_answered_for_the_one_that_e
     let peers = vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }];
     let node = "edge-1".parse().unwrap();
     let options = ServiceOptions::default();
-    framed.service = Service::new(framed.fixture.lookup.clone(), Authenticator::new(peers), node, options, framed.stop.clone());
+    framed.service =
+        Service::new(framed.fixture.lookup.clone(), Authenticator::new(peers), node, options, framed.stop.clone());
     framed.connection.uid = Some(7);
     let mut caller = framed.connect();
     caller.send(&[0; 4]).await;
@@ -146,7 +148,9 @@ async fn open_connection_in_frames_obeys_new_rules() {
     let mut caller = framed.connect();
     caller.send(&[0; 4]).await;
     let request = ask(1, v1::GetRequest { consumer: Some(consumer("worker/web").into()), ..get("API_KEY") });
-    for (rules, outcome) in [(rule(), Ok(b"first".to_vec())), (vec![], Err(ErrorKind::Denied)), (rule(), Ok(b"first".to_vec()))] {
+    for (rules, outcome) in
+        [(rule(), Ok(b"first".to_vec())), (vec![], Err(ErrorKind::Denied)), (rule(), Ok(b"first".to_vec()))]
+    {
         framed.service.authenticator.replace_rules(rules);
         // The second request takes the short way of one that was answered before.
         for _ in 0..2 {
@@ -183,7 +187,8 @@ async fn frames_are_answered_by_tag_also_when_they_come_byte_by_byte() {
 #[tokio::test]
 async fn frames_of_nobody_are_rejected_before_any_lookup() {
     let framed = Framed::new();
-    for (hello, kind) in [(&b""[..], ErrorKind::Unauthenticated), (b"Bearer cbc_nonsense", ErrorKind::Unauthenticated)] {
+    for (hello, kind) in [(&b""[..], ErrorKind::Unauthenticated), (b"Bearer cbc_nonsense", ErrorKind::Unauthenticated)]
+    {
         let mut caller = framed.connect();
         let mut bytes = Vec::new();
         frames::append_bytes(hello, &mut bytes);
@@ -198,7 +203,9 @@ async fn frames_of_nobody_are_rejected_before_any_lookup() {
 async fn frames_that_are_none_end_the_connection_with_a_reason_after_what_was_good() {
     let framed = Framed::new();
     let rejected = Some((frames::TAG_OF_CONNECTION, Err(ErrorKind::InvalidArgument)));
-    for bad in [vec![0xff; 4], vec![0, 0, 0, 1, 0xff], ask(frames::TAG_OF_CONNECTION, get("API_KEY")), vec![0, 0, 0x20, 1]] {
+    for bad in
+        [vec![0xff; 4], vec![0, 0, 0, 1, 0xff], ask(frames::TAG_OF_CONNECTION, get("API_KEY")), vec![0, 0, 0x20, 1]]
+    {
         let mut caller = framed.greeted().await;
         caller.send(&[ask(1, get("API_KEY")), bad.clone()].concat()).await;
         assert_eq!(caller.reply().await, Some((1, Ok(b"first".to_vec()))), "{bad:?}");

@@ -81,7 +81,10 @@ async fn grpc_get_replies_with_value_version_position_age_and_edge() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let request = grpc.with_token(get("API_KEY"));
     let found = grpc.client.get(request).await.unwrap().into_inner();
-    assert_eq!((found.value.as_slice(), found.version, found.age_ms, found.edge.as_str()), (&b"first"[..], 1, Some(0), "edge-1"));
+    assert_eq!(
+        (found.value.as_slice(), found.version, found.age_ms, found.edge.as_str()),
+        (&b"first"[..], 1, Some(0), "edge-1")
+    );
     assert_eq!(found.position, Some(at(2).into()));
     let request = grpc.with_token(get("NOTHING"));
     assert_eq!(kind(grpc.client.get(request).await.unwrap_err()), ErrorKind::NotBound);
@@ -92,7 +95,11 @@ async fn grpc_get_replies_with_value_version_position_age_and_edge() {
 #[tokio::test]
 async fn grpc_without_a_credential_answers_nothing() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
-    assert_eq!(kind(grpc.client.get(get("API_KEY")).await.unwrap_err()), ErrorKind::Denied, "the uid of this process is mapped to nobody");
+    assert_eq!(
+        kind(grpc.client.get(get("API_KEY")).await.unwrap_err()),
+        ErrorKind::Denied,
+        "the uid of this process is mapped to nobody"
+    );
     let mut request = Request::new(get("API_KEY"));
     request.metadata_mut().insert("authorization", "Bearer cbc_nonsense".parse().unwrap());
     request.metadata_mut().insert(wire::REQUEST_ID_METADATA, "from-the-caller".parse().unwrap());
@@ -133,7 +140,8 @@ async fn grpc_get_many_keeps_the_order_and_fails_one_alone() {
     let wanted = vec![want("NOTHING"), want("not a name"), want("API_KEY")];
     let request = grpc.with_token(v1::GetManyRequest { wanted, ..Default::default() });
     let outcomes = grpc.client.get_many(request).await.unwrap().into_inner().outcomes;
-    let outcomes: Vec<_> = outcomes.into_iter().map(|outcome| outcome.into_result().map_err(|error| error.kind)).collect();
+    let outcomes: Vec<_> =
+        outcomes.into_iter().map(|outcome| outcome.into_result().map_err(|error| error.kind)).collect();
     assert_eq!(outcomes[0].as_ref().unwrap_err(), &ErrorKind::NotBound);
     assert_eq!(outcomes[1].as_ref().unwrap_err(), &ErrorKind::InvalidArgument);
     assert_eq!(outcomes[2].as_ref().unwrap().value, b"first");
@@ -171,7 +179,8 @@ async fn grpc_watch_follows_and_ends_with_the_credential() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let request = grpc.with_token(get("API_KEY"));
     let mut watch = grpc.client.watch(request).await.unwrap().into_inner();
-    let next = |reply: Option<v1::WatchReply>| reply.unwrap().outcome.unwrap().into_result().map_err(|error| error.kind);
+    let next =
+        |reply: Option<v1::WatchReply>| reply.unwrap().outcome.unwrap().into_result().map_err(|error| error.kind);
     assert_eq!(next(watch.message().await.unwrap()).unwrap().value, b"first");
     grpc.fixture.set(grpc.fixture.first(), "second");
     grpc.fixture.publish();
@@ -270,14 +279,20 @@ async fn grpc_replies_that_nobody_reads_are_bounded_and_their_bytes_come_back() 
     // Behind the real server, the body holds the place. Dropping only the head of the reply must not free it.
     let mut server = service.clone().into_server();
     let message = tonic::codegen::Bytes::from_static(b"\0\0\0\0\x0b\x12\x09\x0a\x07API_KEY");
-    let request = http::Request::post("/cinnabar.v1.Lookup/Get").header("authorization", format!("Bearer {}", grpc.token));
-    let request = request.header("content-type", "application/grpc").body(tonic::body::Body::new(Whole(Some(message)))).unwrap();
+    let request =
+        http::Request::post("/cinnabar.v1.Lookup/Get").header("authorization", format!("Bearer {}", grpc.token));
+    let request =
+        request.header("content-type", "application/grpc").body(tonic::body::Body::new(Whole(Some(message)))).unwrap();
     let (_, body) = server.call(request).await.unwrap().into_parts();
     assert_eq!(kind(service.get(grpc.with_token(get("API_KEY"))).await.unwrap_err()), ErrorKind::Busy);
     drop(body);
     service.get(grpc.with_token(get("API_KEY"))).await.unwrap();
     let list = service.list(grpc.with_token(v1::ListBoundRequest::default())).await.unwrap();
-    assert_eq!(kind(service.get(grpc.with_token(get("API_KEY"))).await.unwrap_err()), ErrorKind::Busy, "names count too");
+    assert_eq!(
+        kind(service.get(grpc.with_token(get("API_KEY"))).await.unwrap_err()),
+        ErrorKind::Busy,
+        "names count too"
+    );
     drop(list);
 }
 
@@ -299,8 +314,12 @@ async fn large_request_has_room_only_where_its_sender_is_known() {
     ] {
         // The header announces 192 KiB, and no data follows.
         let announced = tonic::codegen::Bytes::from_static(b"\0\0\x03\0\0");
-        let request = http::Request::post(format!("/cinnabar.v1.Lookup/{call}")).header("authorization", format!("Bearer {token}"));
-        let request = request.header("content-type", "application/grpc").body(tonic::body::Body::new(Whole(Some(announced)))).unwrap();
+        let request = http::Request::post(format!("/cinnabar.v1.Lookup/{call}"))
+            .header("authorization", format!("Bearer {token}"));
+        let request = request
+            .header("content-type", "application/grpc")
+            .body(tonic::body::Body::new(Whole(Some(announced))))
+            .unwrap();
         let reply = service.clone().into_server().call(request).await.unwrap();
         let status = Status::from_header_map(reply.headers()).unwrap();
         assert_eq!(status.code(), expected, "{call} {token:?}: {status:?}");
@@ -384,7 +403,13 @@ async fn grpc_stream_ends_after_a_lookup_that_still_waited_when_the_requests_end
     use tonic::codegen::{Body as _, Service as _, http};
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let node = "edge-1".parse().unwrap();
-    let service = Service::new(grpc.fixture.lookup.clone(), Authenticator::default(), node, ServiceOptions::default(), grpc.stop.clone());
+    let service = Service::new(
+        grpc.fixture.lookup.clone(),
+        Authenticator::default(),
+        node,
+        ServiceOptions::default(),
+        grpc.stop.clone(),
+    );
     let late = v1::Freshness { min_position: Some(at(3).into()), max_age_ms: None };
     let message = prost::Message::encode_to_vec(&v1::StreamRequest {
         tag: 1,
@@ -393,7 +418,8 @@ async fn grpc_stream_ends_after_a_lookup_that_still_waited_when_the_requests_end
         ..Default::default()
     });
     let framed = [&[0, 0, 0, 0, u8::try_from(message.len()).unwrap()], &message[..]].concat();
-    let request = http::Request::post("/cinnabar.v1.Lookup/Stream").header("authorization", format!("Bearer {}", grpc.token));
+    let request =
+        http::Request::post("/cinnabar.v1.Lookup/Stream").header("authorization", format!("Bearer {}", grpc.token));
     let request = request.body(tonic::body::Body::new(Whole(Some(framed.into())))).unwrap();
     let mut body = std::pin::pin!(service.into_server().call(request).await.unwrap().into_body());
     let mut frames = futures::stream::poll_fn(|context| body.as_mut().poll_frame(context));

@@ -82,11 +82,16 @@ async fn value_stands_alone_in_the_body_and_its_version_position_and_tag_in_head
 
     let (.., json) = http.ask("/v1/secrets/API_KEY", &[authorized[0], ("accept", "application/json")]).await;
     let json: serde_json::Value = serde_json::from_slice(&json).unwrap();
-    assert_eq!((json["text"].as_str(), json["base64"].as_str(), json["version"].as_u64()), (Some("first"), None, Some(1)));
+    assert_eq!(
+        (json["text"].as_str(), json["base64"].as_str(), json["version"].as_u64()),
+        (Some("first"), None, Some(1))
+    );
 
     let (status, _, body) = http.ask("/v1/secrets/API_KEY", &[authorized[0], ("if-none-match", &tag)]).await;
     assert_eq!((status, body.len()), (StatusCode::NOT_MODIFIED, 0));
-    for (second, expected) in [("*", StatusCode::NOT_MODIFIED), (&tag, StatusCode::NOT_MODIFIED), ("\"*\"", StatusCode::OK)] {
+    for (second, expected) in
+        [("*", StatusCode::NOT_MODIFIED), (&tag, StatusCode::NOT_MODIFIED), ("\"*\"", StatusCode::OK)]
+    {
         let headers = [authorized[0], ("if-none-match", "\"other\""), ("if-none-match", second)];
         assert_eq!(http.ask("/v1/secrets/API_KEY", &headers).await.0, expected, "{second}");
     }
@@ -107,11 +112,13 @@ async fn value_stands_alone_in_the_body_and_its_version_position_and_tag_in_head
 async fn short_way_answers_like_the_long_one_and_leaves_all_else_to_it() {
     let http = Http::new(vec![]).await;
     let token = http.token();
-    let get = |path: &str, more: &str| format!("GET /v1/secrets/{path} HTTP/1.1\r\nAuthorization: {token}\r\n{more}\r\n");
+    let get =
+        |path: &str, more: &str| format!("GET /v1/secrets/{path} HTTP/1.1\r\nAuthorization: {token}\r\n{more}\r\n");
     let plain = get("API_KEY", "Connection: keep-alive\r\n");
     let (response, left) = http.ask_plainly(&plain).await;
     let (_, head, _) = http.ask("/v1/secrets/API_KEY", &[("authorization", &token)]).await;
-    let mut expected: Vec<_> = head.headers().iter().map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
+    let mut expected: Vec<_> =
+        head.headers().iter().map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
     expected.extend(["HTTP/1.1 200 OK", "content-length: 5", "", "first"].map(String::from));
     let mut lines: Vec<_> = response.lines().filter(|line| !line.starts_with("date: ")).collect();
     expected.sort();
@@ -128,7 +135,13 @@ async fn short_way_answers_like_the_long_one_and_leaves_all_else_to_it() {
         "Authorization: x",
     ];
     let mut others = headers.map(|header| get("API_KEY", &format!("{header}\r\n"))).to_vec();
-    others.extend([get("API_KEY?previous", ""), get("NOTHING", ""), get("", ""), plain.replace("cbc_", "cbc_0"), plain[..30].to_owned()]);
+    others.extend([
+        get("API_KEY?previous", ""),
+        get("NOTHING", ""),
+        get("", ""),
+        plain.replace("cbc_", "cbc_0"),
+        plain[..30].to_owned(),
+    ]);
     others.extend([plain.replace("GET", "HEAD"), plain.replace("1.1", "1.0")]);
     for other in others {
         assert_eq!(http.ask_plainly(&format!("{plain}{plain}{other}")).await, (response.repeat(2), other));
@@ -159,16 +172,25 @@ async fn user_who_may_be_several_consumers_is_the_one_that_has_the_binding() {
     http.grpc.fixture.publish();
     for path in ["/v1/secrets", "/v1/secrets/API_KEY"] {
         let (status, _, body) = http.ask(path, &[]).await;
-        assert!(status == StatusCode::BAD_REQUEST && String::from_utf8_lossy(&body).contains("/v1/consumers/"), "{path}: {body:?}");
+        assert!(
+            status == StatusCode::BAD_REQUEST && String::from_utf8_lossy(&body).contains("/v1/consumers/"),
+            "{path}: {body:?}"
+        );
     }
 }
 
 #[tokio::test]
 async fn stranger_gets_no_value_and_no_word_of_what_there_is() {
     let http = Http::new(vec![]).await;
-    for path in ["/v1/secrets", "/v1/secrets/API_KEY", "/v1/secrets/NOTHING", "/v1/consumers/worker/web/secrets/API_KEY"] {
+    for path in
+        ["/v1/secrets", "/v1/secrets/API_KEY", "/v1/secrets/NOTHING", "/v1/consumers/worker/web/secrets/API_KEY"]
+    {
         assert_eq!(http.ask(path, &[]).await.0, StatusCode::FORBIDDEN, "{path}");
-        assert_eq!(http.ask(path, &[("authorization", "Bearer cbc_nonsense")]).await.0, StatusCode::UNAUTHORIZED, "{path}");
+        assert_eq!(
+            http.ask(path, &[("authorization", "Bearer cbc_nonsense")]).await.0,
+            StatusCode::UNAUTHORIZED,
+            "{path}"
+        );
     }
 }
 
@@ -207,7 +229,9 @@ async fn account_in_the_path_must_be_the_callers_even_without_a_consumer() {
     let http = Http::new(vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }]).await;
     let token = http.token();
     for headers in [&[("authorization", token.as_str())][..], &[]] {
-        for (account, is_own) in [(ACCOUNT.to_string(), true), ("ef".repeat(16), false), ("production".to_owned(), false)] {
+        for (account, is_own) in
+            [(ACCOUNT.to_string(), true), ("ef".repeat(16), false), ("production".to_owned(), false)]
+        {
             for rest in ["secrets", "secrets/API_KEY"] {
                 let (status, ..) = http.ask(&format!("/v1/accounts/{account}/{rest}"), headers).await;
                 assert_eq!(status, if is_own { StatusCode::OK } else { StatusCode::FORBIDDEN }, "{account}/{rest}");

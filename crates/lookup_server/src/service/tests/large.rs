@@ -1,4 +1,5 @@
-//! Large values are on a disk. Each protocol must read them outside the async threads, and must fail clearly if the disk does.
+//! Large values are on a disk. Each protocol must read them outside the async threads, and must fail clearly if the
+//! disk does.
 
 use std::{collections::BTreeMap, thread};
 
@@ -16,7 +17,8 @@ async fn large_value_on_a_stalled_disk_is_no_empty_secret_over_http() {
     let (disk, _) = on_disk(&mut grpc.fixture);
     let node = "edge-1".parse().unwrap();
     let stop = CancellationToken::new();
-    let service = Service::new(grpc.fixture.lookup.clone(), Authenticator::default(), node, ServiceOptions::default(), stop);
+    let service =
+        Service::new(grpc.fixture.lookup.clone(), Authenticator::default(), node, ServiceOptions::default(), stop);
     let token = grpc.with_token(()).metadata().get("authorization").unwrap().to_str().unwrap().to_owned();
     let request = http::Request::get("http://edge/v1/secrets/LARGE").header("authorization", token).body(()).unwrap();
     // While this thread has the lock, nobody can read from the disk.
@@ -46,7 +48,8 @@ async fn large_value_is_served_by_every_call() {
     let request = grpc.with_token(get("LARGE"));
     assert_eq!(grpc.client.get(request).await.unwrap().into_inner().value, value.as_bytes());
 
-    let request = grpc.with_token(v1::GetManyRequest { wanted: vec![want("API_KEY"), want("LARGE")], ..Default::default() });
+    let request =
+        grpc.with_token(v1::GetManyRequest { wanted: vec![want("API_KEY"), want("LARGE")], ..Default::default() });
     let outcomes = grpc.client.get_many(request).await.unwrap().into_inner().outcomes;
     let lens: Vec<_> = outcomes.into_iter().map(|outcome| outcome.into_result().unwrap().value.len()).collect();
     assert_eq!(lens, [5, value.len()]);

@@ -42,7 +42,9 @@ pub enum KvRead {
 
 impl Route {
     pub fn parse(method: &Method, uri: &Uri, mounts: &VaultMounts) -> Result<Self, Rejection> {
-        let query = |name: &str| form_urlencoded::parse(uri.query()?.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value);
+        let query = |name: &str| {
+            form_urlencoded::parse(uri.query()?.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value)
+        };
         let status = |name| query(name)?.parse().ok().filter(|status: &StatusCode| !status.is_informational());
         // These need no token. `KeepCallers` must recognize them, so they have no other spelling.
         match (method.as_str(), uri.path().trim_matches('/')) {
@@ -57,7 +59,8 @@ impl Route {
             (_, path) if path.len() > PATH_BYTES_MAX => return Err(Rejection::invalid("the path is too long")),
             _ => {}
         }
-        let path = percent_decode_str(uri.path()).decode_utf8().map_err(|_| Rejection::invalid("the path is not UTF-8"))?;
+        let path =
+            percent_decode_str(uri.path()).decode_utf8().map_err(|_| Rejection::invalid("the path is not UTF-8"))?;
         let segments: Vec<_> = path.split('/').filter(|segment| !segment.is_empty()).collect();
         match (method.as_str(), &segments[..]) {
             ("PUT" | "POST", ["v1", "auth", _, .., "login"]) => Ok(Self::Login),
@@ -73,12 +76,17 @@ impl Route {
                 Ok(Self::Mount { path: format!("{mount}/"), version })
             }
             ("GET" | "LIST", ["v1", mount, ..]) if !["sys", "auth"].contains(mount) => {
-                let lists =
-                    method == "LIST" || query("list").is_some_and(|flag| ["true", "t", "1"].contains(&flag.to_lowercase().as_str()));
-                Self::parse_kv(split_mount(&segments[1..].join("/"), mounts), lists, &query("version").unwrap_or_default())
+                let lists = method == "LIST"
+                    || query("list").is_some_and(|flag| ["true", "t", "1"].contains(&flag.to_lowercase().as_str()));
+                Self::parse_kv(
+                    split_mount(&segments[1..].join("/"), mounts),
+                    lists,
+                    &query("version").unwrap_or_default(),
+                )
             }
             _ => Err(Rejection::unsupported(
-                "Cinnabar serves only Vault's KV reads, with token, AppRole, JWT and Kubernetes logins. To write, use `cinnabar secret set`",
+                "Cinnabar serves only Vault's KV reads, with token, AppRole, JWT and Kubernetes logins. To write, \
+                 use `cinnabar secret set`",
             )),
         }
     }
@@ -90,8 +98,11 @@ impl Route {
             (_, ("metadata", path), true) => (KvRead::List, path),
             (_, ("metadata", path), false) => (KvRead::Metadata, path),
             (_, ("data", path), false) => {
-                let number: i64 =
-                    if version.is_empty() { 0 } else { version.parse().map_err(|_| Rejection::invalid("the version is not a number"))? };
+                let number: i64 = if version.is_empty() {
+                    0
+                } else {
+                    version.parse().map_err(|_| Rejection::invalid("the version is not a number"))?
+                };
                 (
                     KvRead::Data(if number > 0 {
                         VersionChoice::Exact(Version::new(number.unsigned_abs()))
@@ -103,7 +114,8 @@ impl Route {
             }
             _ => {
                 return Err(Rejection::unsupported(
-                    "read MOUNT/data/PATH, or list MOUNT/metadata/PATH. A mount with KV version 1 or a slash must be under [vault] in edge.toml",
+                    "read MOUNT/data/PATH, or list MOUNT/metadata/PATH. A mount with KV version 1 or a slash must \
+                     be under [vault] in edge.toml",
                 ));
             }
         };
@@ -113,20 +125,25 @@ impl Route {
 
 /// Returns the mount, its KV version, and the path below it.
 fn split_mount<'a>(path: &'a str, mounts: &'a VaultMounts) -> (&'a str, u8, &'a str) {
-    let configured = mounts.kv1_mounts.iter().map(|mount| (mount, 1)).chain(mounts.kv2_mounts.iter().map(|mount| (mount, 2)));
-    let matching = configured.filter_map(|(mount, version)| Some((mount.as_str(), version, strip_directory(path, mount)?)));
+    let configured =
+        mounts.kv1_mounts.iter().map(|mount| (mount, 1)).chain(mounts.kv2_mounts.iter().map(|mount| (mount, 2)));
+    let matching =
+        configured.filter_map(|(mount, version)| Some((mount.as_str(), version, strip_directory(path, mount)?)));
     let (first, rest) = path.split_once('/').unwrap_or((path, ""));
     matching.max_by_key(|(mount, ..)| mount.len()).unwrap_or((first, 2, rest))
 }
 
 /// Ignoring these headers would return an unwrapped value, or that of another namespace.
 pub(super) fn check_headers(headers: &HeaderMap) -> Result<(), Rejection> {
-    let is_other_than = |name, harmless: &[&str]| headers.get(name).is_some_and(|value| !harmless.iter().any(|text| value == text));
+    let is_other_than =
+        |name, harmless: &[&str]| headers.get(name).is_some_and(|value| !harmless.iter().any(|text| value == text));
     if is_other_than("x-vault-wrap-ttl", &["", "0", "0s"]) {
         return Err(Rejection::invalid("response wrapping is not supported"));
     }
     if is_other_than("x-vault-namespace", &["", "/", "root", "root/"]) {
-        return Err(Rejection::invalid("namespaces are not supported: unset VAULT_NAMESPACE, because the token determines the account"));
+        return Err(Rejection::invalid(
+            "namespaces are not supported: unset VAULT_NAMESPACE, because the token determines the account",
+        ));
     }
     Ok(())
 }
@@ -152,22 +169,28 @@ impl Login {
             Ok(Fields { jwt: Some(jwt), role, .. }) if jwt.trim().starts_with(prefixes::SIGNED_TOKEN) => {
                 let rule = role.filter(|role| !role.is_empty()).map(RuleName::new).transpose();
                 let rule = rule.map_err(|_| {
-                    Rejection::invalid("the role must name an issuer rule without its issuer, in lowercase letters, digits and '-'")
+                    Rejection::invalid(
+                        "the role must name an issuer rule without its issuer, in lowercase letters, digits and '-'",
+                    )
                 })?;
                 Ok(Self { secret: jwt.trim().to_owned(), rule, role_id: None })
             }
-            Ok(Fields { role_id: Some(role_id), secret_id: Some(secret), .. }) if secret.trim().starts_with(prefixes::CONSUMER_TOKEN) => {
+            Ok(Fields { role_id: Some(role_id), secret_id: Some(secret), .. })
+                if secret.trim().starts_with(prefixes::CONSUMER_TOKEN) =>
+            {
                 Ok(Self { secret: secret.trim().to_owned(), rule: None, role_id: Some(role_id.trim().to_owned()) })
             }
             _ => Err(Rejection::invalid(
-                "send JSON with a JWT as `jwt`, or with a consumer's name as `role_id` and its token (cbc_...) as `secret_id`",
+                "send JSON with a JWT as `jwt`, or with a consumer's name as `role_id` and its token (cbc_...) as \
+                 `secret_id`",
             )),
         }
     }
 
     pub(super) fn from_headers(headers: &HeaderMap) -> Self {
         let read = |name| headers.get(name)?.to_str().ok().filter(|text| !text.is_empty());
-        let bearer = || read("authorization")?.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+        let bearer =
+            || read("authorization")?.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
         Self::from_token(read("x-vault-token").or_else(|| Some(bearer()?.1)).unwrap_or_default())
     }
 

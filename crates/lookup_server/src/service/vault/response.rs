@@ -1,4 +1,5 @@
-//! Vault's response formats. Clients depend on details that Vault does not document, and each is noted where it applies.
+//! Vault's response formats. Clients depend on details that Vault does not document, and each is noted where it
+//! applies.
 
 use std::{
     fmt::Display,
@@ -49,9 +50,13 @@ impl From<LookupError> for Rejection {
             // Vault's Go client reports a missing secret only if there is no message.
             ErrorKind::Absent => (StatusCode::NOT_FOUND, Vec::new()),
             // Vault Agent logs in again only if it sees these words.
-            ErrorKind::Unauthenticated | ErrorKind::Revoked => (StatusCode::FORBIDDEN, vec![denied, "invalid token".to_owned(), message]),
+            ErrorKind::Unauthenticated | ErrorKind::Revoked => {
+                (StatusCode::FORBIDDEN, vec![denied, "invalid token".to_owned(), message])
+            }
             ErrorKind::Busy => (StatusCode::TOO_MANY_REQUESTS, vec![message]),
-            kind if kind.http_status() == 403 => (StatusCode::FORBIDDEN, vec![denied, format!("{message}. {}", kind.advice())]),
+            kind if kind.http_status() == 403 => {
+                (StatusCode::FORBIDDEN, vec![denied, format!("{message}. {}", kind.advice())])
+            }
             _ => (StatusCode::SERVICE_UNAVAILABLE, vec![message]),
         };
         Self { status, errors }
@@ -63,14 +68,17 @@ pub(super) fn wrap_data(data: impl Display) -> String {
 }
 
 fn wrap(data: impl Display, auth: &Value) -> String {
-    let fixed = r#""request_id":"","lease_id":"","renewable":false,"lease_duration":0,"wrap_info":null,"warnings":null"#;
+    let fixed =
+        r#""request_id":"","lease_id":"","renewable":false,"lease_duration":0,"wrap_info":null,"warnings":null"#;
     format!(r#"{{{fixed},"data":{data},"auth":{auth}}}"#)
 }
 
 /// A JSON object is passed through unparsed, so that large numbers keep their digits.
 pub(super) fn encode_fields(value: &[u8]) -> String {
     match std::str::from_utf8(value) {
-        Ok(text) if text.trim_start().starts_with('{') && serde_json::from_str::<IgnoredAny>(text).is_ok() => text.to_owned(),
+        Ok(text) if text.trim_start().starts_with('{') && serde_json::from_str::<IgnoredAny>(text).is_ok() => {
+            text.to_owned()
+        }
         Ok(text) => json!({ "value": text }).to_string(),
         Err(_) => json!({ "base64": BASE64_STANDARD.encode(value) }).to_string(),
     }
@@ -85,7 +93,8 @@ pub(super) fn encode_data(found: &OpenedValue, history: &History) -> String {
 pub(super) fn encode_metadata(History { current, created, versions }: &History) -> Value {
     // Vault reports 0 until it has dropped a version.
     let oldest = versions.keys().next().map(|version| version.get()).filter(|oldest| *oldest > 1).unwrap_or(0);
-    let described: Map<_, _> = versions.iter().map(|(version, created)| (version.to_string(), describe_version(*created))).collect();
+    let described: Map<_, _> =
+        versions.iter().map(|(version, created)| (version.to_string(), describe_version(*created))).collect();
     json!({
         "current_version": current.get(), "oldest_version": oldest, "max_versions": lookup::VERSIONS_MAX, "versions": described,
         "created_time": format_time(*created), "updated_time": format_time(*versions.get(current).unwrap_or(created)),
@@ -109,7 +118,8 @@ pub(super) fn encode_health(is_ready: bool, now: UnixMillis) -> Value {
     })
 }
 
-/// Describes a token. It is `renewable`, or Spring would never log in again, and `batch`, so that clients do not try to revoke it.
+/// Describes a token. It is `renewable`, or Spring would never log in again, and `batch`, so that clients do not try to
+/// revoke it.
 pub(super) struct Lease {
     pub(super) token: String,
     pub(super) consumer: ConsumerRef,

@@ -18,7 +18,8 @@ fn name_server(stream: &ClientTlsStream) -> u64 {
 #[tokio::test]
 async fn relays_that_name_each_other_pass_a_call_on_once_and_end_tls_only_for_the_feed() {
     let dir = tempfile::tempdir().unwrap();
-    let pki = TestPki::ensure(dir.path(), ClusterId::from_bytes([1; 16]), seams::Clock::wall(&RealClock::new())).unwrap();
+    let pki =
+        TestPki::ensure(dir.path(), ClusterId::from_bytes([1; 16]), seams::Clock::wall(&RealClock::new())).unwrap();
     let files = |node| pki.node(NodeId::new(node)).unwrap();
     let tls = |node| ServerTls::load(&files(node), ClientCertificates::Required).unwrap().with_feed();
     let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
@@ -31,8 +32,13 @@ async fn relays_that_name_each_other_pass_a_call_on_once_and_end_tls_only_for_th
     let (first, at_first) = bind().await;
     let (second, at_second) = bind().await;
     let mut calls = accept_tls(at_control, tls(1), limits.clone(), &tasks);
-    let tunnels = |upstreams: Vec<HostPort>| Tunnels { max: 1, nodes_only: false, list_upstreams: Box::new(move || upstreams.clone()) };
-    let mut subscribers = accept_at_relay(at_first, tls(2), limits.clone(), tunnels(vec![second.clone(), control]), &tasks);
+    let tunnels = |upstreams: Vec<HostPort>| Tunnels {
+        max: 1,
+        nodes_only: false,
+        list_upstreams: Box::new(move || upstreams.clone()),
+    };
+    let mut subscribers =
+        accept_at_relay(at_first, tls(2), limits.clone(), tunnels(vec![second.clone(), control]), &tasks);
     let _second = accept_at_relay(at_second, tls(3), limits, tunnels(vec![second, first.clone()]), &tasks);
 
     let edge = ClientTls::load(&files(4), Expect::Host { cluster: None }).unwrap().for_node_calls();
@@ -52,7 +58,8 @@ async fn relays_that_name_each_other_pass_a_call_on_once_and_end_tls_only_for_th
 #[tokio::test]
 async fn nodes_only_tunnel_opens_only_if_the_server_enforces_the_restriction() {
     let dir = tempfile::tempdir().unwrap();
-    let pki = TestPki::ensure(dir.path(), ClusterId::from_bytes([1; 16]), seams::Clock::wall(&RealClock::new())).unwrap();
+    let pki =
+        TestPki::ensure(dir.path(), ClusterId::from_bytes([1; 16]), seams::Clock::wall(&RealClock::new())).unwrap();
     let files = pki.node(NodeId::new(1)).unwrap();
     let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
     let limits = AcceptLimits::from(&ConnectionLimits::default());

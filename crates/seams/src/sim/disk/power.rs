@@ -1,9 +1,9 @@
 //! Decides what is left on the disk after a power loss.
 //!
-//! The contract is that of [`Disk`](crate::Disk): everything that was synced is still there. A disk may keep any part of the rest. A simple
-//! disk keeps writes in their order, and tears the last one. A file system with a cache writes pages back in its own order. So a later
-//! write may survive without an earlier one, or the end of a write without its beginning. A missing page has its old bytes, or zeros where
-//! the write would have changed them.
+//! The contract is that of [`Disk`](crate::Disk): everything that was synced is still there. A disk may keep any part
+//! of the rest. A simple disk keeps writes in their order, and tears the last one. A file system with a cache writes
+//! pages back in its own order. So a later write may survive without an earlier one, or the end of a write without its
+//! beginning. A missing page has its old bytes, or zeros where the write would have changed them.
 
 use std::{
     path::PathBuf,
@@ -37,11 +37,11 @@ pub struct Survived {
 const OWN: u64 = 0x0005_10e5_0f5e_c70c;
 
 impl SimDisk {
-    /// Simulates a power loss. Each file loses unsynced writes by one of the kinds of [`Loss`]. Unsynced changes of names are all lost, or
-    /// some of them survive: the first ones, or any. Do not use handles that were opened before.
+    /// Simulates a power loss. Each file loses unsynced writes by one of the kinds of [`Loss`]. Unsynced changes of
+    /// names are all lost, or some of them survive: the first ones, or any. Do not use handles that were opened before.
     ///
-    /// Losses that a simple disk would not have are drawn from a separate random stream. So this draws exactly as many numbers from
-    /// `entropy` as a [`Loss::Suffix`] does.
+    /// Losses that a simple disk would not have are drawn from a separate random stream. So this draws exactly as many
+    /// numbers from `entropy` as a [`Loss::Suffix`] does.
     pub fn crash(&self, entropy: &dyn Entropy) -> Survived {
         self.power_off(entropy, None)
     }
@@ -94,7 +94,10 @@ impl Inner {
                 0 => false,
                 1 => at < first,
                 // A change depends on earlier changes to the same name, or to a directory above it.
-                _ => own.number().is_multiple_of(2) && !change.what.iter().any(|path| lost.iter().any(|gone| path.starts_with(gone))),
+                _ => {
+                    own.number().is_multiple_of(2)
+                        && !change.what.iter().any(|path| lost.iter().any(|gone| path.starts_with(gone)))
+                }
             };
             if stays {
                 change.names.iter().for_each(|name| point(&mut self.durable, name));
@@ -108,8 +111,8 @@ impl Inner {
 }
 
 impl File {
-    /// Reduces the file to the content that survives. Returns true if that has a hole. `number` decides how, and must be the first number
-    /// drawn for this file.
+    /// Reduces the file to the content that survives. Returns true if that has a hole. `number` decides how, and must
+    /// be the first number drawn for this file.
     fn lose(&mut self, number: u64, entropy: &dyn Entropy, always: Option<Loss>) -> bool {
         let unsynced = std::mem::take(&mut self.unsynced);
         self.given_up = 0;
@@ -138,7 +141,9 @@ impl File {
                 false
             }
             Loss::Writes => scatter(&mut after, unsynced, &own),
-            Loss::Pages(bytes) => scatter(&mut after, unsynced.into_iter().flat_map(|change| pages(change, bytes)), &own),
+            Loss::Pages(bytes) => {
+                scatter(&mut after, unsynced.into_iter().flat_map(|change| pages(change, bytes)), &own)
+            }
         };
         self.now = after.clone();
         self.durable = after;
@@ -162,7 +167,8 @@ fn scatter(content: &mut Vec<u8>, changes: impl IntoIterator<Item = Unsynced>, o
         if let Unsynced::Write(offset, bytes) = change
             && zeros
         {
-            // A byte that was only written again has the same value before and after, so no state in between has another.
+            // A byte that was only written again has the same value before and after, so no state in between has
+            // another.
             let old = content.iter().skip(offset as usize).map(Some).chain(std::iter::repeat(None));
             let left = bytes.iter().zip(old).map(|(new, old)| if old == Some(new) { *new } else { 0 }).collect();
             File::apply(content, &Unsynced::Write(offset, left));

@@ -43,8 +43,8 @@ fn disk_full_fails_the_write_that_does_not_fit() {
 
 const PAGE: usize = 512;
 
-/// The content after a power loss, one byte for each page. The file had four durable pages of ones. Then unsynced pages were written: twos
-/// at 1 and 2, threes at 2 and 3, and fours at 5.
+/// The content after a power loss, one byte for each page. The file had four durable pages of ones. Then unsynced pages
+/// were written: twos at 1 and 2, threes at 2 and 3, and fours at 5.
 fn pages_after(loss: Loss, seed: u64) -> (Vec<u8>, Survived) {
     let disk = SimDisk::new();
     let path = Path::new("a/file");
@@ -76,7 +76,10 @@ fn disk_that_loses_writes_or_pages_keeps_later_ones_and_never_touches_what_was_s
         let seen = |is: &dyn Fn(&[u8]) -> bool| runs.iter().any(|(after, _)| is(after));
         assert!(seen(&|after| after == [1, 2, 3, 3, 0, 4]), "all of it is there");
         assert!(seen(&|after| after == [1, 1, 1, 1]), "nothing of it is there");
-        assert!(seen(&|after| after == [1, 1, 1, 1, 0, 4]), "the last write alone, old bytes where the others are missing");
+        assert!(
+            seen(&|after| after == [1, 1, 1, 1, 0, 4]),
+            "the last write alone, old bytes where the others are missing"
+        );
         assert!(seen(&|after| after.len() == 6 && after[1] == 0), "zeros where one is missing");
         let torn = seen(&|after| after[1] == 2 && after[2] == 1);
         assert_eq!(torn, loss == Loss::Pages(PAGE), "half of a write is there when pages are lost, and only then");
@@ -148,7 +151,13 @@ fn disk_crash_keeps_or_loses_changes_of_names_and_what_depends_on_a_lost_one_is_
         assert!(!moved || !names.iter().any(|name| name.starts_with("made")), "a file has one name");
         seen.insert((names.join(" "), moved));
     }
-    let expected = [("gone made old", false), ("gone made.new old", false), ("gone old", false), ("gone old", true), ("old", true)];
+    let expected = [
+        ("gone made old", false),
+        ("gone made.new old", false),
+        ("gone old", false),
+        ("gone old", true),
+        ("old", true),
+    ];
     for (names, moved) in expected {
         assert!(seen.contains(&(names.to_owned(), moved)), "{names} {moved}, of {seen:?}");
     }

@@ -8,9 +8,13 @@ impl Fixture {
     fn put_issuer(&mut self, name: &str, preset: Preset, client_id: Option<&str>) -> String {
         let url = format!("https://{name}.example");
         let client_id = client_id.map(str::to_owned);
-        let settings = Box::new(IssuerSettings { url, preset, fetches_keys: false, ca_pem: None, client_id, scopes: Vec::new() });
+        let settings =
+            Box::new(IssuerSettings { url, preset, fetches_keys: false, ca_pem: None, client_id, scopes: Vec::new() });
         let published = IssuerKeys { keys: Vec::new(), endpoints: None };
-        self.attempt(operator("root"), CommandBody::PutIssuer { issuer: name.parse().unwrap(), settings, published, replace: true })
+        self.attempt(
+            operator("root"),
+            CommandBody::PutIssuer { issuer: name.parse().unwrap(), settings, published, replace: true },
+        )
     }
 
     fn try_claims(&mut self, issuer: &str, claims: &str) -> String {
@@ -28,7 +32,10 @@ impl Fixture {
 fn upgrade_and_replacement_give_an_existing_issuer_no_more_roles_or_claims() {
     let mut fixture = Fixture::bootstrapped_at(8);
     fixture.put_issuer("old", Preset::Generic, Some("app"));
-    assert_eq!([fixture.try_claims("old", "memberOf=ops"), fixture.try_claims("old", "sub=1 ref=v*")], ["rule_too_wide", "claims_malformed"]);
+    assert_eq!(
+        [fixture.try_claims("old", "memberOf=ops"), fixture.try_claims("old", "sub=1 ref=v*")],
+        ["rule_too_wide", "claims_malformed"]
+    );
     for node in [1, 2].map(NodeId::new) {
         fixture.own(CommandBody::UpdateNode { node, address: None, feature_level: FEATURE_LEVEL_MAX }).result.unwrap();
     }
@@ -74,7 +81,8 @@ fn rule_needs_an_exact_claim_that_callers_cannot_choose() {
     let rule = RuleRef { issuer: "people".parse().unwrap(), ..name_rule(Preset::Generic) };
     let claims = [("/sub".to_owned(), "1".to_owned())].into();
     assert_eq!(
-        fixture.attempt(operator("root"), CommandBody::CreateRule { rule, claims, result: RuleResult::Consumer(shop()) }),
+        fixture
+            .attempt(operator("root"), CommandBody::CreateRule { rule, claims, result: RuleResult::Consumer(shop()) }),
         "rule_needs_member"
     );
 }

@@ -13,7 +13,10 @@ fn grant(expires: Option<UnixMillis>) -> CommandBody {
 impl Fixture {
     fn with_login() -> Self {
         let mut fixture = Self::with_issuers();
-        assert_eq!([fixture.add_rule(Preset::Github, "/repository_id", give_logins(100, 100)), fixture.log_in("ann")], ["done"; 2]);
+        assert_eq!(
+            [fixture.add_rule(Preset::Github, "/repository_id", give_logins(100, 100)), fixture.log_in("ann")],
+            ["done"; 2]
+        );
         fixture
     }
 
@@ -63,9 +66,16 @@ fn read_token_is_deleted_by_every_revocation_and_by_a_restore() {
         fixture.exchange("ann", "read");
         fixture.root(CommandBody::DeleteIssuer { issuer: name_rule(Preset::Gitlab).issuer }).result.unwrap();
         assert_eq!(fixture.count_read_tokens_at_edge(), 1);
-        assert_eq!(begin_generation(&fixture.state, &beginning(), signature).unwrap().state.read_token(hash("read")), Ok(None));
+        assert_eq!(
+            begin_generation(&fixture.state, &beginning(), signature).unwrap().state.read_token(hash("read")),
+            Ok(None)
+        );
         fixture.root(revocation.clone()).result.unwrap();
-        assert_eq!((fixture.count_read_tokens_at_edge(), fixture.state.list_read_grants(None).len()), (0, grants_left), "{revocation:?}");
+        assert_eq!(
+            (fixture.count_read_tokens_at_edge(), fixture.state.list_read_grants(None).len()),
+            (0, grants_left),
+            "{revocation:?}"
+        );
     }
 }
 
@@ -76,7 +86,8 @@ fn read_tokens_stay_within_their_limits_without_rejecting_anybody() {
     for logins in 1..=16 {
         let login = format!("dev{logins}");
         fixture.log_in(&login);
-        (0..=READ_TOKENS_PER_LOGIN_MAX).for_each(|run| assert_eq!(fixture.exchange(&login, &format!("{login}-{run}")), "done"));
+        (0..=READ_TOKENS_PER_LOGIN_MAX)
+            .for_each(|run| assert_eq!(fixture.exchange(&login, &format!("{login}-{run}")), "done"));
         assert_eq!(fixture.count_read_tokens_at_edge(), READ_TOKENS_MAX.min(logins * READ_TOKENS_PER_LOGIN_MAX));
     }
     fixture.root(CommandBody::DeleteConsumer { consumer: shop() }).result.unwrap();

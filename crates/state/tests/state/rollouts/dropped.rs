@@ -5,8 +5,13 @@ use state::{SecretEdit, limits::DROPPED_MAX};
 use super::*;
 
 fn retry(fixture: &mut Fixture, name: &str) -> Option<Position> {
-    let body =
-        CommandBody::RetryRollout { account: account("acme"), store: store("main"), secret: secret(name), version: None, plan: None };
+    let body = CommandBody::RetryRollout {
+        account: account("acme"),
+        store: store("main"),
+        secret: secret(name),
+        version: None,
+        plan: None,
+    };
     fixture.root(body).result.ok().map(|reply| reply.position)
 }
 
@@ -48,7 +53,14 @@ fn purge_destroys_expired_candidates_but_not_one_that_became_current() {
         fixture.apply(LEADER, None, CommandBody::PurgeCandidates).result.unwrap();
         assert_eq!(PAIR.map(|name| read_versions(&fixture, name)), [(1, versions), (2, 2)]);
     }
-    assert_eq!(fixture.state.records().filter(|(key, _)| matches!(key.keyspace(), Some(Keyspace::Value | Keyspace::Dropped))).count(), 3);
+    assert_eq!(
+        fixture
+            .state
+            .records()
+            .filter(|(key, _)| matches!(key.keyspace(), Some(Keyspace::Value | Keyspace::Dropped)))
+            .count(),
+        3
+    );
 }
 
 #[test]
@@ -66,11 +78,18 @@ fn exempt_secret_skips_the_default_plan_but_follows_an_explicit_one() {
     let store = store("main");
     fixture.root(CommandBody::SetDefaultPlan { account, store, plan: plan(&[canary()]) }).result.unwrap();
     fixture
-        .root(CommandBody::ChangeSecret { account, store, secret: secret("KEY"), edits: vec![SecretEdit::SetPlanExempt(true)] })
+        .root(CommandBody::ChangeSecret {
+            account,
+            store,
+            secret: secret("KEY"),
+            edits: vec![SecretEdit::SetPlanExempt(true)],
+        })
         .result
         .unwrap();
     delete_and_undelete(&mut fixture, "KEY");
-    let CommandBody::SetValuesByPlan { values, .. } = make_write(&mut fixture, &PAIR, plan(&[])) else { unreachable!() };
+    let CommandBody::SetValuesByPlan { values, .. } = make_write(&mut fixture, &PAIR, plan(&[])) else {
+        unreachable!()
+    };
     fixture.root(CommandBody::SetValues { account, store, values, create: Vec::new(), new_dek: None }).result.unwrap();
     assert_eq!(PAIR.map(|name| read_versions(&fixture, name)), [(1, 2), (2, 2)]);
     start(&mut fixture, &["KEY"], plan(&[canary()]));

@@ -25,7 +25,10 @@ impl RolloutFixture {
         fixture.root(CommandBody::CreateConsumer { consumer: consumer.clone() }).result.unwrap();
         let name = "main".parse().unwrap();
         let target = state::record::BoundTo::Store(store("main"));
-        fixture.root(CommandBody::Bind { consumer, name, store: store("main"), target, replace: false }).result.unwrap();
+        fixture
+            .root(CommandBody::Bind { consumer, name, store: store("main"), target, replace: false })
+            .result
+            .unwrap();
         Self { id: start(&mut fixture, names, plan), fixture, readers: BTreeMap::new(), dead: Vec::new() }
     }
 
@@ -37,11 +40,16 @@ impl RolloutFixture {
     fn judge(&mut self) -> Judgement {
         self.fixture.clock += SOAK_MS;
         let record = self.fixture.state.rollout(account("acme"), self.id).unwrap().unwrap();
-        let mut reports = vec![EdgeEvidence { stage: record.reach.stage(), has_soaked: true, ..EdgeEvidence::default() }; 12];
+        let mut reports =
+            vec![EdgeEvidence { stage: record.reach.stage(), has_soaked: true, ..EdgeEvidence::default() }; 12];
         for ((edge, name, consumer), state) in &self.readers {
             reports[*edge as usize].readers.entry(secret(name)).or_default().insert((*consumer).to_owned(), *state);
         }
-        let edges = (0..).zip(&reports).filter(|(edge, _)| !self.dead.contains(edge)).map(|(edge, it)| (NodeId::new(edge), it)).collect();
+        let edges = (0..)
+            .zip(&reports)
+            .filter(|(edge, _)| !self.dead.contains(edge))
+            .map(|(edge, it)| (NodeId::new(edge), it))
+            .collect();
         let evidence = Evidence { edges, is_recovering: false };
         let now = UnixMillis::new(self.fixture.clock);
         self.fixture.state.judge_rollout(self.id, &record, &evidence, now).unwrap().unwrap()
@@ -92,7 +100,10 @@ fn each_secret_needs_its_own_evidence_unless_it_is_known_to_be_unused() {
     test.set(&[2], "CERT", Proven);
     test.set(&[8], "KEY", Following);
     let Judgement { next, warning, untried, .. } = test.judge();
-    assert_eq!([next.err(), warning], [(); 2].map(|()| Some(Obstacle::OutsidePlan(secret("KEY"), "worker/web".into()))));
+    assert_eq!(
+        [next.err(), warning],
+        [(); 2].map(|()| Some(Obstacle::OutsidePlan(secret("KEY"), "worker/web".into())))
+    );
     assert_eq!(untried, [(secret("KEY"), ["worker/web".to_owned()].into())].into());
     test.dead = vec![8];
     assert_eq!(test.step(), Err(Obstacle::NoReader(secret("KEY"), vec!["edge-8".parse().unwrap()])));

@@ -62,13 +62,13 @@ impl Model {
 
     fn plan_cleanup(&self) -> Vec<Action> {
         let users = self.read_record().users;
-        let unknown = self.database.iter().filter(|name| users.iter().all(|user| user.name != **name)).cloned().collect();
+        let unknown =
+            self.database.iter().filter(|name| users.iter().all(|user| user.name != **name)).cloned().collect();
         let mut actions = vec![Action::Send(RotatorStep::Survey(UserSurvey { unknown, ..Default::default() }))];
         for user in users {
             match (user.state, user.old_since) {
-                (UserState::Retired, _) => {
-                    actions.extend([Action::Revoke(user.name.clone()), Action::Send(RotatorStep::Forget { user: user.name })])
-                }
+                (UserState::Retired, _) => actions
+                    .extend([Action::Revoke(user.name.clone()), Action::Send(RotatorStep::Forget { user: user.name })]),
                 (_, Some(old_since)) => actions.push(Action::Send(RotatorStep::Retire { user: user.name, old_since })),
                 _ => {}
             }
@@ -81,7 +81,12 @@ impl Model {
             Action::Send(step) => {
                 return self
                     .fixture
-                    .root(CommandBody::StepRotator { account: account("acme"), store: store("main"), secret: secret("KEY"), step })
+                    .root(CommandBody::StepRotator {
+                        account: account("acme"),
+                        store: store("main"),
+                        secret: secret("KEY"),
+                        step,
+                    })
                     .result
                     .is_ok();
             }
@@ -95,8 +100,9 @@ impl Model {
         let account = account("acme");
         let store = store("main");
         let secret = secret(PAIR[self.pick(2)]);
-        let version =
-            Version::new(self.fixture.state.secret(store, secret).unwrap().unwrap().newest.get().saturating_sub(self.pick(4) as u64));
+        let version = Version::new(
+            self.fixture.state.secret(store, secret).unwrap().unwrap().newest.get().saturating_sub(self.pick(4) as u64),
+        );
         let point = |to| CommandBody::MovePointer { account, store, secret, to, expect: None };
         let (name, body) = match self.pick(14) {
             0 => ("rollback", point(PointerMove::Rollback { to: version })),
@@ -104,7 +110,9 @@ impl Model {
             2 => ("promote", point(PointerMove::Promote)),
             3 => ("drop", point(PointerMove::DropCandidate)),
             4 => ("retry", CommandBody::RetryRollout { account, store, secret, version: Some(version), plan: None }),
-            5 => ("plan", CommandBody::SetDefaultPlan { account, store, plan: plan(&[canary()][..self.pick(3).min(1)]) }),
+            5 => {
+                ("plan", CommandBody::SetDefaultPlan { account, store, plan: plan(&[canary()][..self.pick(3).min(1)]) })
+            }
             6 => ("write", make_write(&mut self.fixture, &PAIR[..1], plan(&[]))),
             7 => ("delete", CommandBody::DeleteSecrets { account, store, secrets: vec![secret], force: true }),
             8 => ("delete store", CommandBody::DeleteStore { account, store, force: true }),
@@ -121,8 +129,9 @@ impl Model {
     /// Returns the users that the current value and the candidate name.
     fn list_served(&self, name: &str) -> Vec<String> {
         let record = self.fixture.state.secret(store("main"), secret(name)).unwrap().unwrap();
-        let find_user =
-            |version| self.named_users.get(&record.version(version).unwrap().value_id).map_or("owner", String::as_str).to_owned();
+        let find_user = |version| {
+            self.named_users.get(&record.version(version).unwrap().value_id).map_or("owner", String::as_str).to_owned()
+        };
         [record.current].into_iter().chain(record.candidate).map(find_user).collect()
     }
 }
@@ -167,7 +176,10 @@ fn no_current_or_candidate_value_ever_names_a_revoked_user() {
         assert_eq!(model.list_served("KEY"), Vec::from_iter(model.database), "seed {seed} leaves a usable old user");
         succeeded.extend(model.succeeded);
     }
-    assert_eq!(Vec::from_iter(succeeded), ["drop", "plan", "promote", "retire", "retry", "revert", "revoke", "rollback", "rotate"]);
+    assert_eq!(
+        Vec::from_iter(succeeded),
+        ["drop", "plan", "promote", "retire", "retry", "revert", "revoke", "rollback", "rotate"]
+    );
 }
 
 #[test]
@@ -188,7 +200,9 @@ fn departure_marks_the_users_that_the_node_may_have_served() {
     let mut model = Model::new(0);
     let remove = |model: &mut Model, node| {
         model.fixture.root(CommandBody::RemoveNode { node: NodeId::new(node) }).result.unwrap();
-        Vec::from_iter(model.read_record().users.into_iter().map(|user| user.lost_holders.unwrap().node.unwrap().to_string()))
+        Vec::from_iter(
+            model.read_record().users.into_iter().map(|user| user.lost_holders.unwrap().node.unwrap().to_string()),
+        )
     };
     assert_eq!(remove(&mut model, 3), ["edge-3"]);
     model.fixture.root(change(RotatorChange::Rotate { is_leaked: false })).result.unwrap();
@@ -210,19 +224,27 @@ fn user_of_another_group_cannot_be_retired_as_unmanaged() {
     let store = store("main");
     model.fixture.root(change(RotatorChange::Disable)).result.unwrap();
     for secret in PAIR.map(secret) {
-        let enable = RotatorChange::Enable { others: Vec::new(), schedule: RotatorSchedule { every_ms: 60_000, ..Default::default() } };
+        let enable = RotatorChange::Enable {
+            others: Vec::new(),
+            schedule: RotatorSchedule { every_ms: 60_000, ..Default::default() },
+        };
         for change in [enable, RotatorChange::Rotate { is_leaked: false }] {
             model.fixture.root(CommandBody::ChangeRotator { account, store, secret, change }).result.unwrap();
         }
     }
     model.plan_rotation().into_iter().for_each(|action| _ = model.perform(action));
     for secret in PAIR.map(secret) {
-        let step = RotatorStep::Survey(UserSurvey { unknown: vec!["user-0".into(), "owner".into()], ..Default::default() });
+        let step =
+            RotatorStep::Survey(UserSurvey { unknown: vec!["user-0".into(), "owner".into()], ..Default::default() });
         model.fixture.root(CommandBody::StepRotator { account, store, secret, step }).result.unwrap();
     }
     for (name, user) in [("CERT", "user-0"), ("KEY", "owner")] {
         let change = RotatorChange::Retire { user: user.into() };
-        let rejection = model.fixture.root(CommandBody::ChangeRotator { account, store, secret: secret(name), change }).result.unwrap_err();
+        let rejection = model
+            .fixture
+            .root(CommandBody::ChangeRotator { account, store, secret: secret(name), change })
+            .result
+            .unwrap_err();
         assert!(rejection.to_string().contains("belongs to another rotation"), "{rejection}");
     }
 }

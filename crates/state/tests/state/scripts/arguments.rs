@@ -4,15 +4,16 @@ use std::{collections::BTreeMap, error::Error};
 
 use goldenscript::ArgumentConsumer;
 use state::{
-    AuthorityShare, CommandBody, EnrolNode, EnvelopeHolder, Grant, GrantScope, MemberRef, NewSignerSet, NodeEnvelope, Permission, Role,
-    RotateAuthority, SecretEdit, TokenHolder,
+    AuthorityShare, CommandBody, EnrolNode, EnvelopeHolder, Grant, GrantScope, MemberRef, NewSignerSet, NodeEnvelope,
+    Permission, Role, RotateAuthority, SecretEdit, TokenHolder,
     record::{
-        AuthorityRecord, EnvelopeRecord, MemberKey, ModuleKind, NodeRole, SetSignature, WorkerBinding, WorkerContent, WorkerModule,
-        WorkerTarget,
+        AuthorityRecord, EnvelopeRecord, MemberKey, ModuleKind, NodeRole, SetSignature, WorkerBinding, WorkerContent,
+        WorkerModule, WorkerTarget,
     },
 };
 use types::{
-    AccountId, ConsumerRef, Hash, KekEpoch, KeyDomain, NodeId, SecretId, SecretName, StoreId, UnixMillis, Version, WorkerVersionId,
+    AccountId, ConsumerRef, Hash, KekEpoch, KeyDomain, NodeId, SecretId, SecretName, StoreId, UnixMillis, Version,
+    WorkerVersionId,
 };
 
 use super::Failure;
@@ -131,7 +132,9 @@ pub(super) fn role(name: &str) -> NodeRole {
 
 /// Parses `VERSION/SIGNER/MEMBER,MEMBER`.
 pub(super) fn signer_set(spec: &str) -> Result<NewSignerSet, Failure> {
-    let [version, signer, members] = spec.split('/').collect::<Vec<_>>()[..] else { return Err("a signer set has three parts".into()) };
+    let [version, signer, members] = spec.split('/').collect::<Vec<_>>()[..] else {
+        return Err("a signer set has three parts".into());
+    };
     let key = |node: &str| {
         let node = node.parse::<u64>()?;
         Ok(MemberKey { node: NodeId::new(node), key: [node as u8; 32] })
@@ -157,8 +160,13 @@ pub(super) fn holder(name: &str) -> Result<EnvelopeHolder, Failure> {
 pub(super) fn rotate_authority(args: &mut Args<'_>) -> Result<CommandBody, Failure> {
     let number: u32 = args.parse()?;
     let recipient = |name: &str| -> Result<_, Failure> { Ok((holder(name)?, EnvelopeRecord { bytes: vec![3; 40] })) };
-    let envelopes =
-        args.key("for").unwrap_or_default().split(',').filter(|name| !name.is_empty()).map(recipient).collect::<Result<_, _>>()?;
+    let envelopes = args
+        .key("for")
+        .unwrap_or_default()
+        .split(',')
+        .filter(|name| !name.is_empty())
+        .map(recipient)
+        .collect::<Result<_, _>>()?;
     let keep_ms = args.time("keep", 0)?.map_or(0, UnixMillis::get);
     let drop_after_ms = args.time("within", 0)?.map(UnixMillis::get);
     let authority = AuthorityRecord { certificate: vec![number as u8; 60], envelopes };
@@ -214,14 +222,22 @@ pub(super) fn upload_worker(args: &mut Args<'_>) -> Result<CommandBody, Failure>
     let mut bindings = Vec::new();
     if let Some(text) = args.key("own") {
         let (store, secret, _) = place(&text)?;
-        bindings.push(WorkerBinding { name: "OWN".into(), target: WorkerTarget::OwnSecret { store, secret, version: Version::new(1) } });
+        bindings.push(WorkerBinding {
+            name: "OWN".into(),
+            target: WorkerTarget::OwnSecret { store, secret, version: Version::new(1) },
+        });
     }
     for text in args.rest() {
         let (name, text) = text.split_once(':').ok_or("a binding is NAME:STORE/SECRET")?;
         let (store, secret, named) = place(text)?;
         bindings.push(WorkerBinding { name: name.into(), target: WorkerTarget::Secret { store, secret, name: named } });
     }
-    let module = WorkerModule { name: "index.js".into(), kind: ModuleKind::EsModule, hash: Hash::from_bytes(hash(&version)), bytes };
+    let module = WorkerModule {
+        name: "index.js".into(),
+        kind: ModuleKind::EsModule,
+        hash: Hash::from_bytes(hash(&version)),
+        bytes,
+    };
     let content = WorkerContent {
         annotations: BTreeMap::new(),
         main_module: module.name.clone(),

@@ -11,10 +11,16 @@ pub(super) fn parse_body(name: &str, args: &mut Args<'_>) -> Result<CommandBody,
     Ok(match name {
         "create-domain" => {
             let domain = args.parse()?;
-            let envelopes = args.rest().iter().map(|node| Ok(envelope(node.parse()?))).collect::<Result<_, Failure>>()?;
-            CommandBody::CreateDomain { epoch: NewEpoch { domain, epoch: KekEpoch::new(1), commitment: [1; 32], envelopes } }
+            let envelopes =
+                args.rest().iter().map(|node| Ok(envelope(node.parse()?))).collect::<Result<_, Failure>>()?;
+            CommandBody::CreateDomain {
+                epoch: NewEpoch { domain, epoch: KekEpoch::new(1), commitment: [1; 32], envelopes },
+            }
         }
-        "default-domain" => CommandBody::ChangeAccount { account: args.account()?, edits: vec![AccountEdit::DefaultDomain(args.parse()?)] },
+        "default-domain" => CommandBody::ChangeAccount {
+            account: args.account()?,
+            edits: vec![AccountEdit::DefaultDomain(args.parse()?)],
+        },
         _ => {
             let (account, store) = args.at()?;
             CommandBody::MoveStore { account, store, domain: args.parse()? }
@@ -29,13 +35,20 @@ impl Script {
         let domain = domains[0].clone();
         match &mut body {
             CommandBody::CreateStore { account, store, name } => {
-                return Ok(CommandBody::CreateStoreInDomain { account: *account, store: *store, name: name.clone(), domain });
+                return Ok(CommandBody::CreateStoreInDomain {
+                    account: *account,
+                    store: *store,
+                    name: name.clone(),
+                    domain,
+                });
             }
             CommandBody::CreateJoinToken { token, hash } => {
                 let domains = domains.into_iter().collect();
                 return Ok(CommandBody::CreateJoinTokenForDomains { token: token.clone(), hash: *hash, domains });
             }
-            CommandBody::EnrolNode(enrol) => enrol.envelopes.iter_mut().for_each(|envelope| envelope.domain = domain.clone()),
+            CommandBody::EnrolNode(enrol) => {
+                enrol.envelopes.iter_mut().for_each(|envelope| envelope.domain = domain.clone())
+            }
             CommandBody::KekEpoch { domain: named, .. } => *named = domain,
             CommandBody::RevokeNode { epochs, .. } => {
                 *epochs = domains.into_iter().map(|domain| NewEpoch { domain, ..epochs[0].clone() }).collect();
@@ -59,7 +72,10 @@ impl Script {
 
     fn wrap_in(&self, account: AccountId, dek: &mut NewDek, domains: &[KeyDomain]) -> Result<(), Failure> {
         dek.replaces = self.fixture.state.current_deks(account, &domains[0])?.current;
-        dek.wraps = domains.iter().map(|domain| state::record::WrappedDek { domain: domain.clone(), ..dek.wraps[0].clone() }).collect();
+        dek.wraps = domains
+            .iter()
+            .map(|domain| state::record::WrappedDek { domain: domain.clone(), ..dek.wraps[0].clone() })
+            .collect();
         Ok(())
     }
 

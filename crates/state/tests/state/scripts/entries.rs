@@ -5,8 +5,25 @@ use state::{AuditEntry, AuditOutcome, AuditRights, AuditTarget, Grant};
 /// Shows an audit entry on one line, and leaves out empty fields.
 pub(super) fn shown_entry(entry: &AuditEntry) -> String {
     let detail = entry.detail.clone().unwrap_or_default();
-    let AuditTarget { account, store, secrets, duplicated_from, value_modified, consumer, binding, node, token, member } = &entry.target;
-    let mut text = format!("#{} after {} {} by {:?}", entry.sequence, &entry.previous.to_string()[..8], entry.action, entry.principal);
+    let AuditTarget {
+        account,
+        store,
+        secrets,
+        duplicated_from,
+        value_modified,
+        consumer,
+        binding,
+        node,
+        token,
+        member,
+    } = &entry.target;
+    let mut text = format!(
+        "#{} after {} {} by {:?}",
+        entry.sequence,
+        &entry.previous.to_string()[..8],
+        entry.action,
+        entry.principal
+    );
     let parts = [
         ("account", account.map(|id| id.to_string())),
         ("store", store.map(|id| id.to_string())),

@@ -19,7 +19,9 @@ impl Script {
                 Some(record) => {
                     let versions: Vec<_> = record.versions.iter().map(|entry| entry.version.get()).collect();
                     let kept = match versions.as_slice() {
-                        [first, .., last] if versions.len() > 5 => format!("{first} to {last}, {} kept", versions.len()),
+                        [first, .., last] if versions.len() > 5 => {
+                            format!("{first} to {last}, {} kept", versions.len())
+                        }
                         _ => format!("{versions:?}"),
                     };
                     let mut scopes: Vec<_> = state.scopes_of(&record)?.iter().map(|scope| scope.name()).collect();
@@ -28,7 +30,8 @@ impl Script {
                     }
                     let optional = |version: Option<Version>| version.map_or("-".into(), |version| version.to_string());
                     format!(
-                        "{} scopes={} comment={:?} versions={kept} current={} previous={} candidate={} created={} modified={}",
+                        "{} scopes={} comment={:?} versions={kept} current={} previous={} candidate={} created={} \
+                         modified={}",
                         record.name,
                         scopes.join(","),
                         record.comment.as_str(),
@@ -48,9 +51,12 @@ impl Script {
                 Some(scopes) => format!("{:?}", scopes.iter().map(|scope| scope.name()).collect::<Vec<_>>()),
                 None => "as of every store".into(),
             },
-            "stores" => {
-                state.stores(args.account()?, None, 100, |_| true)?.items.iter().map(|(_, store)| format!("{}\n", store.name)).collect()
-            }
+            "stores" => state
+                .stores(args.account()?, None, 100, |_| true)?
+                .items
+                .iter()
+                .map(|(_, store)| format!("{}\n", store.name))
+                .collect(),
             "secrets" => {
                 let store = store(&args.next()?);
                 let mut names = Vec::new();
@@ -71,8 +77,15 @@ impl Script {
                 let Some(record) = state.worker(account, &worker)? else { return Ok(Some("none".into())) };
                 let mut text = format!("newest={} tags={:?} routes={:?}", record.newest, record.tags, record.routes);
                 for deployment in &record.deployments {
-                    let shares = deployment.shares.iter().map(|share| format!("{}:{}", share.version, share.basis_points));
-                    write!(text, "\ndeployed {} by {}: {}", deployment.id, deployment.author, shares.collect::<Vec<_>>().join(" "))?;
+                    let shares =
+                        deployment.shares.iter().map(|share| format!("{}:{}", share.version, share.basis_points));
+                    write!(
+                        text,
+                        "\ndeployed {} by {}: {}",
+                        deployment.id,
+                        deployment.author,
+                        shares.collect::<Vec<_>>().join(" ")
+                    )?;
                 }
                 let mut versions = state.worker_versions(account, &worker)?;
                 versions.sort_by_key(|(_, record)| record.number);
@@ -82,7 +95,8 @@ impl Script {
             }
             "account" => {
                 let record = state.account(args.account()?)?.ok_or("no such account")?;
-                let previous = record.previous_dek.map(|previous| format!("{} until {}", previous.dek, previous.until.get()));
+                let previous =
+                    record.previous_dek.map(|previous| format!("{} until {}", previous.dek, previous.until.get()));
                 let current = record.current_dek.map(|dek| dek.to_string());
                 format!("current={} previous={}", current.unwrap_or("-".into()), previous.unwrap_or("-".into()))
             }
@@ -101,7 +115,11 @@ impl Script {
                     let versions: Vec<_> = record.secret.versions.iter().map(|entry| entry.version.get()).collect();
                     let name = &record.secret.name;
                     let until = record.until.get();
-                    format!("{name} {id} deleted={} until={until} versions={versions:?} bytes={}\n", record.deleted.get(), record.bytes)
+                    format!(
+                        "{name} {id} deleted={} until={until} versions={versions:?} bytes={}\n",
+                        record.deleted.get(),
+                        record.bytes
+                    )
                 };
                 page.items.iter().map(line).collect()
             }
@@ -149,7 +167,8 @@ impl Script {
                     let expires = operator.token.expires.map_or("never".into(), |expires| expires.get().to_string());
                     let id = operator.token.token_id;
                     let holder = operator.member().map_or("itself".into(), ToString::to_string);
-                    let rights: Vec<_> = operator.rights.grants().iter().map(|g| format!("{}/{:?}", g.role.name(), g.scope)).collect();
+                    let rights: Vec<_> =
+                        operator.rights.grants().iter().map(|g| format!("{}/{:?}", g.role.name(), g.scope)).collect();
                     format!("{id} of {holder}, {permission}, expires {expires}: {}\n", rights.join(" "))
                 };
                 page.items.iter().map(line).collect()
@@ -161,9 +180,18 @@ impl Script {
                 let dek = dek(&args.next()?);
                 let record = state.dek(account, dek)?.ok_or("no such data key")?;
                 let epochs: Vec<_> = record.wraps.iter().map(|wrap| wrap.epoch.get()).collect();
-                format!("{:?} era={} epochs={epochs:?} uses={}", record.state, record.era, state.dek_uses(account, dek)?)
+                format!(
+                    "{:?} era={} epochs={epochs:?} uses={}",
+                    record.state,
+                    record.era,
+                    state.dek_uses(account, dek)?
+                )
             }
-            "sealing-dek" => match state.sealing_dek(args.account()?, &types::KeyDomain::global(), UnixMillis::new(self.fixture.clock))? {
+            "sealing-dek" => match state.sealing_dek(
+                args.account()?,
+                &types::KeyDomain::global(),
+                UnixMillis::new(self.fixture.clock),
+            )? {
                 SealingDek::Use(dek) => format!("use {}", dek.id),
                 SealingDek::Mint { replaces: Some(dek) } => format!("mint, replacing {dek}"),
                 SealingDek::Mint { replaces: None } => "mint the first".into(),
@@ -172,7 +200,8 @@ impl Script {
             "domains-of" => format!("{:?}", state.domains_of_node(types::NodeId::new(args.parse()?))?),
             "epochs" => {
                 let page = state.all_kek_epochs(None, 100)?;
-                let line = |epoch: &state::record::KekEpochRecord| format!("{} {} {:?}\n", epoch.domain, epoch.n, epoch.state);
+                let line =
+                    |epoch: &state::record::KekEpochRecord| format!("{} {} {:?}\n", epoch.domain, epoch.n, epoch.state);
                 page.items.iter().map(line).collect()
             }
             "binding" => match state.binding(&args.consumer()?, &args.parse()?)? {
@@ -197,7 +226,10 @@ impl Script {
                     let usable = if token.is_usable(state.last_time()) { "usable" } else { "not usable" };
                     let nodes: Vec<_> = token.enrolled.iter().map(|node| node.get()).collect();
                     let uses = token.uses_left;
-                    format!("{} {:?} by {} uses left={uses} nodes={nodes:?} {usable}\n", token.token_id, token.role, token.created_by)
+                    format!(
+                        "{} {:?} by {} uses left={uses} nodes={nodes:?} {usable}\n",
+                        token.token_id, token.role, token.created_by
+                    )
                 };
                 page.items.iter().map(line).collect()
             }
@@ -213,7 +245,10 @@ impl Script {
                     let issuing = trust.issuing;
                     let since = trust.since.get();
                     let exposed = trust.exposed.map(UnixMillis::get);
-                    format!("version={version} issuing={issuing} since={since} exposed={exposed:?}{}", former.collect::<String>())
+                    format!(
+                        "version={version} issuing={issuing} since={since} exposed={exposed:?}{}",
+                        former.collect::<String>()
+                    )
                 }
             },
             "authority" => {
@@ -233,7 +268,9 @@ impl Script {
             "sessions" => {
                 let now = UnixMillis::new(self.fixture.clock);
                 let mut valid = args.rest();
-                valid.retain(|name| matches!(state.token_of_session(SessionStage::SignedIn, hash(name), now), Ok(Some(_))));
+                valid.retain(|name| {
+                    matches!(state.token_of_session(SessionStage::SignedIn, hash(name), now), Ok(Some(_)))
+                });
                 format!("valid: [{}], {} records", valid.join(" "), count_session_records(state))
             }
             "last-outdating" => format!("{:?}", state.last_outdating()?.map(|change| change.index.get())),
@@ -250,13 +287,23 @@ impl Script {
                 None => "none".into(),
             },
             "held" => {
-                let show =
-                    |(domain, until): (types::KeyDomain, Option<UnixMillis>)| format!("{domain} until {:?}", until.map(UnixMillis::get));
-                format!("[{}]", state.domains_held_until(NodeId::new(args.parse()?))?.into_iter().map(show).collect::<Vec<_>>().join(", "))
+                let show = |(domain, until): (types::KeyDomain, Option<UnixMillis>)| {
+                    format!("{domain} until {:?}", until.map(UnixMillis::get))
+                };
+                format!(
+                    "[{}]",
+                    state
+                        .domains_held_until(NodeId::new(args.parse()?))?
+                        .into_iter()
+                        .map(show)
+                        .collect::<Vec<_>>()
+                        .join(", ")
+                )
             }
             "waiting" => {
                 let waiting = state.list_waiting_departures(&types::KeyDomain::global())?;
-                let shown: Vec<_> = waiting.iter().map(|(epoch, left)| format!("epoch {epoch} since {}", left.first.get())).collect();
+                let shown: Vec<_> =
+                    waiting.iter().map(|(epoch, left)| format!("epoch {epoch} since {}", left.first.get())).collect();
                 format!("[{}]", shown.join(", "))
             }
             "position" => format!("{} at {}", state.position(), state.last_time().get()),

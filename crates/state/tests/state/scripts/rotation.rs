@@ -11,9 +11,12 @@ impl Script {
     pub(super) fn rotation_body(&mut self, args: &mut Args<'_>) -> Result<CommandBody, Failure> {
         Ok(match args.next()?.as_str() {
             "settings" => {
-                let every = args.key("every").map(|text| (text != "never").then(|| duration(&text)).transpose()).transpose()?;
+                let every =
+                    args.key("every").map(|text| (text != "never").then(|| duration(&text)).transpose()).transpose()?;
                 let reseal = args.key("reseal").map(|text| KeyEdit::ResealAfterRotation(text == "yes"));
-                CommandBody::ChangeKeySettings { edits: every.map(KeyEdit::KekEvery).into_iter().chain(reseal).collect() }
+                CommandBody::ChangeKeySettings {
+                    edits: every.map(KeyEdit::KekEvery).into_iter().chain(reseal).collect(),
+                }
             }
             "rotate" => CommandBody::RotateKek {
                 reseal: args.flag("reseal"),
@@ -34,23 +37,39 @@ impl Script {
         Ok(ResealCursor { job: None, id: args.number("id")?.map_or(job.id, LogIndex::new), cursor: job.cursor })
     }
 
-    /// Parses `keys step ACCOUNT STORE SECRET from=DEK to=DEK [bytes=] [id=]`, which seals all values of one secret again.
+    /// Parses `keys step ACCOUNT STORE SECRET from=DEK to=DEK [bytes=] [id=]`, which seals all values of one secret
+    /// again.
     fn reseal_step(&self, args: &mut Args<'_>) -> Result<CommandBody, Failure> {
         let (account, store) = args.at()?;
         let id = secret(&args.next()?);
         let [replaces, to] = ["from", "to"].map(|key| dek(&args.key(key).unwrap_or_default()));
         let bytes = args.number("bytes")?.unwrap_or(8) as usize;
         let kept = self.list_kept(store)?.into_iter().find(|kept| kept.id == id).ok_or("no such secret")?;
-        let values = kept.values.keys().map(|value| ResealedValue { secret: id, replaces, value: sealed(*value, to, bytes) }).collect();
+        let values = kept
+            .values
+            .keys()
+            .map(|value| ResealedValue { secret: id, replaces, value: sealed(*value, to, bytes) })
+            .collect();
         let from = self.reseal_cursor(args)?;
         let last_done = Some(id);
-        let step = ResealStep { from, account, store, new_dek: None, values, last_done, secrets_done: 1, values_unreadable: 0 };
+        let step = ResealStep {
+            from,
+            account,
+            store,
+            new_dek: None,
+            values,
+            last_done,
+            secrets_done: 1,
+            values_unreadable: 0,
+        };
         Ok(CommandBody::ResealValues(Box::new(step)))
     }
 
     fn list_kept(&self, store: types::StoreId) -> Result<Vec<state::KeptSecret>, Failure> {
         let mut all: Vec<state::KeptSecret> = Vec::new();
-        while let Some(next) = self.fixture.state.next_kept_secret(Some(store), all.last().map(|last| (store, last.id)))? {
+        while let Some(next) =
+            self.fixture.state.next_kept_secret(Some(store), all.last().map(|last| (store, last.id)))?
+        {
             all.push(next);
         }
         Ok(all)
@@ -70,7 +89,11 @@ impl Script {
             deks += state.epoch_uses(&epoch.domain, epoch.n)?;
         }
         lines.push(format!("{deks} data keys\n"));
-        lines.extend(state.kek_rotation()?.map(|rotation| format!("rotation of {:?}, reseal={}\n", rotation.replaces, rotation.reseal)));
+        lines.extend(
+            state
+                .kek_rotation()?
+                .map(|rotation| format!("rotation of {:?}, reseal={}\n", rotation.replaces, rotation.reseal)),
+        );
         for (_, job) in state.reseals()? {
             let done = job.secrets_done;
             let all = job.secrets;

@@ -25,40 +25,70 @@ impl Script {
         }
         let account = args.account()?;
         if name == "limit-workers" {
-            let edit = WorkerLimitsEdit { version_bytes: args.number("bytes")?, versions: args.number("versions")?.map(|n| n as u32) };
+            let edit = WorkerLimitsEdit {
+                version_bytes: args.number("bytes")?,
+                versions: args.number("versions")?.map(|n| n as u32),
+            };
             return Ok(match args.number("all")? {
-                Some(bytes) => {
-                    CommandBody::ChangeAccount { account, edits: [edit.to_edits(), vec![state::AccountEdit::ScriptBytes(bytes)]].concat() }
-                }
+                Some(bytes) => CommandBody::ChangeAccount {
+                    account,
+                    edits: [edit.to_edits(), vec![state::AccountEdit::ScriptBytes(bytes)]].concat(),
+                },
                 None => CommandBody::EditWorkerLimits { account, edit },
             });
         }
         let worker: WorkerName = args.parse()?;
         Ok(match name {
-            "change-worker" => CommandBody::ChangeWorker { upload: Box::new(self.parse_upload(account, &worker, args)?), account, worker },
+            "change-worker" => CommandBody::ChangeWorker {
+                upload: Box::new(self.parse_upload(account, &worker, args)?),
+                account,
+                worker,
+            },
             "deploy-worker" => CommandBody::DeployWorker { account, worker, deployment: parse_deployment(args)? },
-            "deploy-worker-keeping-secrets" => CommandBody::DeployKeepingSecrets { account, worker, deployment: parse_deployment(args)? },
-            "delete-worker" => CommandBody::DeleteWorker { account, worker },
-            "edit-worker" => {
-                CommandBody::EditWorker { account, worker, tags: split_list(args, "tags"), routes: split_list(args, "routes") }
+            "deploy-worker-keeping-secrets" => {
+                CommandBody::DeployKeepingSecrets { account, worker, deployment: parse_deployment(args)? }
             }
+            "delete-worker" => CommandBody::DeleteWorker { account, worker },
+            "edit-worker" => CommandBody::EditWorker {
+                account,
+                worker,
+                tags: split_list(args, "tags"),
+                routes: split_list(args, "routes"),
+            },
             "configure-worker" => {
                 let path_routes = split_list(args, "paths");
                 let domains = split_list(args, "domains");
-                let edit = WorkerEdit { tags: None, path_routes, domains, private: args.key("private").map(|word| word == "yes") };
+                let edit = WorkerEdit {
+                    tags: None,
+                    path_routes,
+                    domains,
+                    private: args.key("private").map(|word| word == "yes"),
+                };
                 CommandBody::ConfigureWorker { account, worker, edit }
             }
             "retire-worker-versions" => {
-                let mut versions = |key| split_list(args, key).iter().flatten().map(|name| worker_version(name)).collect();
-                CommandBody::RetireWorkerVersions { account, worker, retired: versions("retired"), standing_in: versions("standing-in") }
+                let mut versions =
+                    |key| split_list(args, key).iter().flatten().map(|name| worker_version(name)).collect();
+                CommandBody::RetireWorkerVersions {
+                    account,
+                    worker,
+                    retired: versions("retired"),
+                    standing_in: versions("standing-in"),
+                }
             }
             name => return Err(format!("unknown command {name}").into()),
         })
     }
 
-    /// Parses `VERSION [code=] [bytes=] [deploy=no] [keep=TYPE,...] [remove=NAME,...] [BINDING...]`. Without `code`, it changes only bindings.
-    /// A binding is `NAME:own`, `NAME:text`, `NAME:inherit` or `NAME:STORE/SECRET`. With `times=`, each version gets an id of its own.
-    fn parse_upload(&mut self, account: AccountId, worker: &WorkerName, args: &mut Args<'_>) -> Result<WorkerUpload, Failure> {
+    /// Parses `VERSION [code=] [bytes=] [deploy=no] [keep=TYPE,...] [remove=NAME,...] [BINDING...]`. Without `code`, it
+    /// changes only bindings. A binding is `NAME:own`, `NAME:text`, `NAME:inherit` or `NAME:STORE/SECRET`. With
+    /// `times=`, each version gets an id of its own.
+    fn parse_upload(
+        &mut self,
+        account: AccountId,
+        worker: &WorkerName,
+        args: &mut Args<'_>,
+    ) -> Result<WorkerUpload, Failure> {
         let mut version = args.next()?;
         if self.fixture.state.worker_version(account, worker, worker_version(&version))?.is_some() {
             version = format!("n{}", self.fixture.state.worker(account, worker)?.map_or(0, |record| record.newest + 1));
@@ -67,13 +97,19 @@ impl Script {
         let bytes = args.number("bytes")?.unwrap_or(100);
         let code = args.key("code").map(|code| WorkerCode {
             main_module: "index.js".into(),
-            modules: vec![WorkerModule { name: "index.js".into(), kind: ModuleKind::EsModule, hash: Hash::from_bytes(hash(&code)), bytes }],
+            modules: vec![WorkerModule {
+                name: "index.js".into(),
+                kind: ModuleKind::EsModule,
+                hash: Hash::from_bytes(hash(&code)),
+                bytes,
+            }],
             compatibility_date: "2025-09-01".into(),
             compatibility_flags: Vec::new(),
         });
         let types = split_list(args, "keep").unwrap_or_default();
-        let is_kept =
-            |kind: &BindingKind| code.is_none() || *kind == BindingKind::OwnSecret || types.iter().any(|name| name == kind.name());
+        let is_kept = |kind: &BindingKind| {
+            code.is_none() || *kind == BindingKind::OwnSecret || types.iter().any(|name| name == kind.name())
+        };
         let keep = BindingKind::ALL.into_iter().filter(is_kept).collect();
         let deploy = args.key("deploy").is_none().then(|| DeploymentId::from_bytes(id(&version)));
         let removed_secrets = split_list(args, "remove").unwrap_or_default();
@@ -87,18 +123,35 @@ impl Script {
                     let own = format!("{worker}--{name}");
                     let key = self.fixture.current_dek(account).ok_or("no data key")?;
                     let value = sealed(self.fixture.value_id(), key, 8);
-                    BindingSource::Value { store: store(OWN_SECRETS_STORE), secret: secret(&own), name: own.parse()?, value }
+                    BindingSource::Value {
+                        store: store(OWN_SECRETS_STORE),
+                        secret: secret(&own),
+                        name: own.parse()?,
+                        value,
+                    }
                 }
-                (_, Some((place, named))) => {
-                    BindingSource::Target(WorkerTarget::Secret { store: store(place), secret: secret(named), name: named.parse()? })
-                }
+                (_, Some((place, named))) => BindingSource::Target(WorkerTarget::Secret {
+                    store: store(place),
+                    secret: secret(named),
+                    name: named.parse()?,
+                }),
                 _ => return Err("unknown target".into()),
             };
             bindings.push(NewBinding { name: name.into(), source });
         }
         let version = worker_version(&version);
         let annotations = BTreeMap::new();
-        Ok(WorkerUpload { version, code, annotations, bindings, keep, removed: Vec::new(), removed_secrets, deploy, new_dek: None })
+        Ok(WorkerUpload {
+            version,
+            code,
+            annotations,
+            bindings,
+            keep,
+            removed: Vec::new(),
+            removed_secrets,
+            deploy,
+            new_dek: None,
+        })
     }
 
     /// Shows the bindings of the newest version, and the versions that can read secrets.
@@ -109,12 +162,17 @@ impl Script {
         let record = state.worker(account, &worker)?.ok_or("no such worker")?;
         let (newest, version) = state.newest_worker_version(account, &worker)?.ok_or("no version")?;
         let bindings = version.content.bindings.iter().map(|binding| match binding.target.own_value() {
-            Some((_, _, value)) => format!("{}={}{value}", binding.name, if binding.target.is_hidden() { "hidden" } else { "own" }),
+            Some((_, _, value)) => {
+                format!("{}={}{value}", binding.name, if binding.target.is_hidden() { "hidden" } else { "own" })
+            }
             None => format!("{}={}", binding.name, binding.target.kind().name()),
         });
         let serving = state.worker_serving(account, &worker, &record)?;
-        let mut replaced: Vec<_> =
-            serving.replaced.iter().map(|old| format!("{}{}", old.version, if old.stands_in { "!" } else { "" })).collect();
+        let mut replaced: Vec<_> = serving
+            .replaced
+            .iter()
+            .map(|old| format!("{}{}", old.version, if old.stands_in { "!" } else { "" }))
+            .collect();
         if replaced.len() > 6 {
             replaced.splice(2..replaced.len() - 2, [format!("({} more)", replaced.len() - 4)]);
         }

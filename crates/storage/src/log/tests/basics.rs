@@ -31,7 +31,8 @@ fn log_read_keeps_to_range_and_bytes() {
     let disk = SimDisk::new();
     let (log, reader) = open(&disk, Drive::Inline).unwrap();
     append(&log, 0, entries(0, 40, 100)).unwrap();
-    let indexes = |range, bytes| reader.read(range, bytes).unwrap().into_iter().map(|(index, _)| index).collect::<Vec<_>>();
+    let indexes =
+        |range, bytes| reader.read(range, bytes).unwrap().into_iter().map(|(index, _)| index).collect::<Vec<_>>();
     assert_eq!(indexes(3..5, usize::MAX), [3, 4]);
     assert_eq!(indexes(3..40, 250), [3, 4]);
     assert_eq!(indexes(3..40, 1), [3], "at least one");

@@ -123,7 +123,8 @@ impl Run {
         };
     }
 
-    /// In half of the lives, the power fails while a group is being written. Its sync fails, and chance decides which bytes reach the disk.
+    /// In half of the lives, the power fails while a group is being written. Its sync fails, and chance decides which
+    /// bytes reach the disk.
     fn tear(&mut self) {
         if self.below(2) == 0 {
             let (log, reader) = open(&self.disk, Drive::Manual).unwrap();
@@ -160,8 +161,8 @@ fn history(seed: u64, loss: Option<Loss>) -> usize {
     run.cuts
 }
 
-/// These seeds are enough to catch a log that trusts a block because its last byte is there. The simulation tries others for as long as it
-/// runs.
+/// These seeds are enough to catch a log that trusts a block because its last byte is there. The simulation tries
+/// others for as long as it runs.
 const SEEDS: u64 = 20;
 
 #[test]
@@ -175,7 +176,8 @@ fn log_crashed_again_and_again_keeps_the_acknowledged_and_invents_nothing() {
 
 #[test]
 fn block_that_is_believed_for_its_end_is_caught_where_a_disk_writes_in_any_order() {
-    let caught = |loss| (0..SEEDS).find(|seed| catch_unwind(|| with(Mutation::EndBelieved, || history(*seed, loss))).is_err());
+    let caught =
+        |loss| (0..SEEDS).find(|seed| catch_unwind(|| with(Mutation::EndBelieved, || history(*seed, loss))).is_err());
     assert!(caught(None).is_some());
     assert_eq!(caught(Some(Loss::Suffix)), None, "on a disk that writes in order the end stands for all of it");
 }
@@ -203,8 +205,8 @@ fn with_pages(disk: &SimDisk, block: &[u8], kept: usize) -> SimDisk {
     disk
 }
 
-/// A torn block loses some pages. Then a new block of the same length is written in its place, and loses some pages too. No byte of the old
-/// block may show through the gaps.
+/// A torn block loses some pages. Then a new block of the same length is written in its place, and loses some pages
+/// too. No byte of the old block may show through the gaps.
 #[test]
 fn log_block_of_the_same_length_over_a_torn_one_revives_nothing_of_it() {
     let disk = SimDisk::new();
@@ -225,13 +227,18 @@ fn log_block_of_the_same_length_over_a_torn_one_revives_nothing_of_it() {
             let again = with_pages(&torn, &over, kept_of_new);
             let (_, reader) = open(&again, Drive::Inline).unwrap();
             let found = all(&reader);
-            let expected = if kept_of_new == all_pages { vec![(0, entry(0, 100)), (1, new.clone())] } else { vec![(0, entry(0, 100))] };
+            let expected = if kept_of_new == all_pages {
+                vec![(0, entry(0, 100)), (1, new.clone())]
+            } else {
+                vec![(0, entry(0, 100))]
+            };
             assert_eq!(found, expected, "{kept_of_old:b} of the old, {kept_of_new:b} of the new");
         }
     }
 }
 
-/// A process dies before it has synced the name of a new segment. The next process appends to that segment, and then the power fails.
+/// A process dies before it has synced the name of a new segment. The next process appends to that segment, and then
+/// the power fails.
 #[test]
 fn log_goes_on_in_a_segment_only_when_its_name_is_durable() {
     let disk = SimDisk::new();
@@ -254,7 +261,8 @@ fn log_goes_on_in_a_segment_only_when_its_name_is_durable() {
     assert_eq!(reader.next_index(), 3, "it was acknowledged");
 }
 
-/// Leaves the files of a process that died between creating a segment and writing its first block: old marks, and a segment without blocks.
+/// Leaves the files of a process that died between creating a segment and writing its first block: old marks, and a
+/// segment without blocks.
 fn without_its_first_block(disk: &SimDisk, segment: &str, marks: &[u8]) {
     let marks_file = disk.open(&Path::new(DIR).join("marks"), OpenMode::Write).unwrap();
     marks_file.write_all_at(marks, 0).unwrap();
@@ -327,7 +335,8 @@ fn log_end_whose_first_sector_was_lost_is_cut_and_does_not_come_back() {
     append(&log, 0, entries(0, 1, 100)).unwrap();
     let marks = disk.read(&Path::new(DIR).join("marks")).unwrap();
     append(&log, 1, vec![entry(1, 1800)]).unwrap();
-    // A disk may write the later sectors of a block first. Here the header is missing, and the mark is still the old one.
+    // A disk may write the later sectors of a block first. Here the header is missing, and the mark is still the old
+    // one.
     let write = |name: &str, offset: u64, bytes: &[u8]| {
         disk.open(&Path::new(DIR).join(name), seams::OpenMode::Write).unwrap().write_all_at(bytes, offset).unwrap();
     };

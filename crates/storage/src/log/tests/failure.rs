@@ -63,7 +63,8 @@ fn log_whose_sync_failed_stops_and_tells_all_who_wait() {
     assert!(now(log.append(30, Vec::new(), ignore())).is_err());
 }
 
-/// A sync fails, a restarted log shows the written entries, and then the power fails. Entries that the restart counted must survive.
+/// A sync fails, a restarted log shows the written entries, and then the power fails. Entries that the restart counted
+/// must survive.
 fn start_after_a_failed_sync_keeps_what_it_counts() {
     let disk = SimDisk::new();
     let (log, _reader) = open(&disk, Drive::Inline).unwrap();

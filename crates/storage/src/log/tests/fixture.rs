@@ -38,7 +38,8 @@ fn load(text: &str) -> SimDisk {
     for line in text.lines() {
         let (head, tail) = line.split_once(' ').unwrap();
         if head.len() == 4 {
-            let bytes: Vec<u8> = (0..tail.len()).step_by(2).map(|at| u8::from_str_radix(&tail[at..at + 2], 16).unwrap()).collect();
+            let bytes: Vec<u8> =
+                (0..tail.len()).step_by(2).map(|at| u8::from_str_radix(&tail[at..at + 2], 16).unwrap()).collect();
             let Some(file): &Option<Box<dyn seams::DiskFile>> = &file else { panic!("a line before its file") };
             file.write_all_at(&bytes, u64::from_str_radix(head, 16).unwrap()).unwrap();
         } else {
@@ -73,13 +74,18 @@ fn log_reads_format_1() {
 #[test]
 fn log_of_a_newer_format_rejects_to_open_and_says_so() {
     // For each file: the offset of the format number, the start value of the checksum, and the offset of the checksum.
-    for (name, at, seed, end) in [("0000000000000001.seg", 8, None, 508), ("marks", 4, Some(0u64), 4092), ("marks", 4100, Some(1), 8188)] {
+    for (name, at, seed, end) in
+        [("0000000000000001.seg", 8, None, 508), ("marks", 4, Some(0u64), 4092), ("marks", 4100, Some(1), 8188)]
+    {
         let disk = load(FORMAT_1);
         let path = Path::new(DIR).join(name);
         let mut bytes = disk.read(&path).unwrap();
         bytes[at] = 9;
         let start = if at > 4096 { 4096 } else { 0 };
-        let crc = crc32c::crc32c_append(seed.map_or(0, |place: u64| crc32c::crc32c(&place.to_le_bytes())), &bytes[start..end]);
+        let crc = crc32c::crc32c_append(
+            seed.map_or(0, |place: u64| crc32c::crc32c(&place.to_le_bytes())),
+            &bytes[start..end],
+        );
         bytes[end..end + 4].copy_from_slice(&crc.to_le_bytes());
         disk.open(&path, OpenMode::Write).unwrap().write_all_at(&bytes, 0).unwrap();
         let Err(error) = open(&disk, Drive::Inline) else { panic!("opened") };

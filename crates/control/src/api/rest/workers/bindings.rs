@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use wire::v1::{self, worker_binding::Target};
 
 use crate::api::rest::{
-    response::Failure,
     missing::{is_requested, reject_feature, unsupported},
+    response::Failure,
 };
 
 /// A binding, whatever its type.
@@ -22,8 +22,8 @@ pub(super) struct Binding {
 }
 
 impl Binding {
-    /// Converts a binding of an edit, where one with only a name and a type stays as it is. An own secret stays in any case, so it is left
-    /// out then. A text without a type is a secret.
+    /// Converts a binding of an edit, where one with only a name and a type stays as it is. An own secret stays in any
+    /// case, so it is left out then. A text without a type is a secret.
     pub(super) fn into_edit(mut self, account: &str) -> Option<Result<v1::WorkerBinding, Failure>> {
         if self.fields.values().all(Value::is_null) {
             return (self.kind != "secret_text")
@@ -35,7 +35,8 @@ impl Binding {
         Some(self.into_message(account))
     }
 
-    /// Converts the binding. A type or a field that Cinnabar cannot honour is rejected, because the script would miss it later.
+    /// Converts the binding. A type or a field that Cinnabar cannot honour is rejected, because the script would miss
+    /// it later.
     pub(super) fn into_message(mut self, account: &str) -> Result<v1::WorkerBinding, Failure> {
         let target = match self.kind.clone().as_str() {
             "plain_text" => Target::Text(self.take_text("text")?.unwrap_or_default()),
@@ -45,14 +46,16 @@ impl Binding {
                 let secret = self.take_text("secret_name")?.unwrap_or_default();
                 Target::Secret(v1::SecretRef { account: account.to_owned(), store, secret })
             }
-            // The API shows a secret without its value. A client that sends this back means the secret as it is, and not an empty one.
+            // The API shows a secret without its value. A client that sends this back means the secret as it is, and
+            // not an empty one.
             "secret_text" => match self.take_text("text")? {
                 Some(text) => Target::OwnValue(v1::WorkerValue { value: text.into_bytes() }),
                 None => Target::Inherited(true),
             },
             "service" => {
                 self.skip_if("environment", "production");
-                let props = self.fields.remove("props").filter(is_requested).map(|props| props.to_string()).unwrap_or_default();
+                let props =
+                    self.fields.remove("props").filter(is_requested).map(|props| props.to_string()).unwrap_or_default();
                 let name = self.take_text("service")?.unwrap_or_default();
                 let entrypoint = self.take_text("entrypoint")?.unwrap_or_default();
                 Target::Worker(v1::WorkerTarget { name, entrypoint, props })
@@ -62,7 +65,13 @@ impl Binding {
                 self.skip_if("version_id", "latest");
                 Target::Inherited(true)
             }
-            other => return Err(reject_feature(&format!("the type {} of the binding {}", other.escape_debug(), self.name.escape_debug()))),
+            other => {
+                return Err(reject_feature(&format!(
+                    "the type {} of the binding {}",
+                    other.escape_debug(),
+                    self.name.escape_debug()
+                )));
+            }
         };
         if let Some((field, _)) = self.fields.iter().find(|(_, value)| is_requested(value)) {
             return Err(self.reject_field(field, "is not supported by Cinnabar: remove it"));
@@ -84,7 +93,11 @@ impl Binding {
     }
 
     fn reject_field(&self, field: &str, reason: &str) -> Failure {
-        unsupported(format!("the field `{}` of the binding {} {reason}", field.escape_debug(), self.name.escape_debug()))
+        unsupported(format!(
+            "the field `{}` of the binding {} {reason}",
+            field.escape_debug(),
+            self.name.escape_debug()
+        ))
     }
 }
 
@@ -95,13 +108,19 @@ pub(super) fn render_bindings(script: &v1::WorkerScript) -> Vec<Value> {
         let name = &binding.name;
         match &binding.target {
             Some(Target::Secret(secret)) => {
-                json!({ "name": name, "type": "secrets_store_secret", "store_id": secret.store, "secret_name": secret.secret })
+                json!({
+                    "name": name,
+                    "type": "secrets_store_secret",
+                    "store_id": secret.store,
+                    "secret_name": secret.secret
+                })
             }
             Some(Target::OwnSecret(_) | Target::OwnValue(_)) => render_own_secret(name),
             Some(Target::Text(text)) => json!({ "name": name, "type": "plain_text", "text": text }),
             Some(Target::Json(text)) => json!({ "name": name, "type": "json", "json": parse(text) }),
             Some(Target::Worker(other)) => {
-                let mut shown = json!({ "name": name, "type": "service", "service": other.name, "environment": "production" });
+                let mut shown =
+                    json!({ "name": name, "type": "service", "service": other.name, "environment": "production" });
                 if !other.entrypoint.is_empty() {
                     shown["entrypoint"] = other.entrypoint.as_str().into();
                 }

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use state::limits::WORKER_MODULES_MAX;
 use wire::{ErrorKind, PublicError};
 
-use crate::api::rest::{response::Failure, request::RestRequest, body};
+use crate::api::rest::{body, request::RestRequest, response::Failure};
 
 /// Separates the parts of a response. A script is very unlikely to contain it.
 const BOUNDARY: &str = "cinnabar-5f1d0e7bb5c44a2f9c8e2f1f6f0a7d35";
@@ -29,26 +29,41 @@ pub(super) struct Part {
     pub(super) content: Bytes,
 }
 
-/// Reads the parts of a request, and takes its body for that. Returns the part that has the name `head` as JSON, and the others.
-pub(super) async fn read<T: DeserializeOwned>(request: &mut RestRequest, head: &str) -> Result<(T, Vec<Part>), Failure> {
+/// Reads the parts of a request, and takes its body for that. Returns the part that has the name `head` as JSON, and
+/// the others.
+pub(super) async fn read<T: DeserializeOwned>(
+    request: &mut RestRequest,
+    head: &str,
+) -> Result<(T, Vec<Part>), Failure> {
     let broken = |error: multer::Error| Failure::from(body::malformed(error));
     let too_large = |message: String| Failure::from(PublicError::new(ErrorKind::TooLarge, message));
     let boundary = multer::parse_boundary(&request.content_type).map_err(broken)?;
     let content = Bytes::from_owner(std::mem::take(&mut request.body));
-    let mut fields = Multipart::new(stream::once(std::future::ready(Ok::<_, std::convert::Infallible>(content))), boundary);
+    let mut fields =
+        Multipart::new(stream::once(std::future::ready(Ok::<_, std::convert::Infallible>(content))), boundary);
     let mut parsed = None;
     let mut parts = Vec::new();
     while let Some(field) = fields.next_field().await.map_err(broken)? {
         if field.index() > PARTS_MAX {
-            return Err(too_large(format!("the script has too many modules; at most {WORKER_MODULES_MAX} are allowed")));
+            return Err(too_large(format!(
+                "the script has too many modules; at most {WORKER_MODULES_MAX} are allowed"
+            )));
         }
-        let content_type = field.headers().get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default().to_owned();
+        let content_type = field
+            .headers()
+            .get(header::CONTENT_TYPE)
+            .and_then(|kind| kind.to_str().ok())
+            .unwrap_or_default()
+            .to_owned();
         let [name, file_name] = [field.name(), field.file_name()].map(|name| name.unwrap_or_default().to_owned());
         let content = field.bytes().await.map_err(broken)?;
         if name != head {
             parts.push(Part { name, file_name, content_type, content });
         } else if content.len() > HEAD_BYTES_MAX {
-            return Err(too_large(format!("the part `{head}` has {} bytes; at most {HEAD_BYTES_MAX} are allowed", content.len())));
+            return Err(too_large(format!(
+                "the part `{head}` has {} bytes; at most {HEAD_BYTES_MAX} are allowed",
+                content.len()
+            )));
         } else {
             parsed = Some(body::json(&content)?);
         }
@@ -64,7 +79,8 @@ pub(super) fn answer(main: &str, parts: &[Part]) -> Response<Body> {
         let name = name.replace('"', "%22").replace('\r', "%0D").replace('\n', "%0A");
         body.extend_from_slice(
             format!(
-                "--{BOUNDARY}\r\nContent-Disposition: form-data; name=\"{name}\"; filename=\"{name}\"\r\nContent-Type: {content_type}\r\n\r\n"
+                "--{BOUNDARY}\r\nContent-Disposition: form-data; name=\"{name}\"; filename=\"{name}\"\r\n\
+                 Content-Type: {content_type}\r\n\r\n"
             )
             .as_bytes(),
         );

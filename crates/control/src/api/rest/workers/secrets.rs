@@ -1,7 +1,7 @@
 //! The own secrets of a worker: `wrangler secret` and `wrangler versions secret`.
 //!
-//! Each of them is a secret in the store `worker-secrets`, sealed like any other. A version of the worker names a version of the value, so going back
-//! to an older version of the worker brings back its secrets, too.
+//! Each of them is a secret in the store `worker-secrets`, sealed like any other. A version of the worker names a
+//! version of the value, so going back to an older version of the worker brings back its secrets, too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,9 +18,9 @@ use super::{
     parts, read_newest_script, upload_version,
 };
 use crate::api::rest::{
-    response::{Envelope, Failure},
-    request::RestRequest,
     body,
+    request::RestRequest,
+    response::{Envelope, Failure},
 };
 
 /// A Worker secret.
@@ -58,7 +58,11 @@ struct Settings {
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn list_secrets(request: RestRequest) -> JsonResult {
-    Ok(answer_list(&request, read_secret_names(&request).await?.iter().map(|name| render_own_secret(name)), Value::from))
+    Ok(answer_list(
+        &request,
+        read_secret_names(&request).await?.iter().map(|name| render_own_secret(name)),
+        Value::from,
+    ))
 }
 
 /// Returns the name and type of a Worker's own secret.
@@ -73,7 +77,10 @@ pub(super) async fn show_secret(request: RestRequest) -> JsonResult {
         return Ok(answer(render_own_secret(&name)));
     }
     let rejection = Reason::NoOwnSecret { binding: name.escape_debug().to_string() };
-    Err(Failure::for_operation(crate::operations::workers::VERSIONS.name(), crate::error::from_rejection(rejection.into())))
+    Err(Failure::for_operation(
+        crate::operations::workers::VERSIONS.name(),
+        crate::error::from_rejection(rejection.into()),
+    ))
 }
 
 /// Returns the names of the newest version's own secrets, including those that another binding hides.
@@ -133,8 +140,8 @@ pub(super) async fn patch_latest(request: RestRequest) -> JsonResult {
     Ok(answer(json!({ "id": uuid_of(&changed.id), "number": changed.number })))
 }
 
-/// Replaces a Worker's bindings and deploys a new version. A binding with only a name and a type is unchanged. The Worker's own secrets are
-/// kept even if omitted.
+/// Replaces a Worker's bindings and deploys a new version. A binding with only a name and a type is unchanged. The
+/// Worker's own secrets are kept even if omitted.
 #[utoipa::path(
     patch, path = "/accounts/{account_id}/workers/scripts/{worker}/settings", tag = "workers",
     request_body(content_type = "multipart/form-data", description = "The `settings` part is JSON with a `bindings` list"),
@@ -145,7 +152,8 @@ pub(super) async fn edit_bindings(mut request: RestRequest) -> JsonResult {
     let account = request.param("account_id");
     let wanted = bindings.into_iter().filter_map(|binding| binding.into_edit(&account));
     let script = Some(v1::WorkerScript { bindings: wanted.collect::<Result<_, _>>()?, ..Default::default() });
-    // The client has read its list a moment ago. A secret that somebody has set since is not in it, and must not get lost.
+    // The client has read its list a moment ago. A secret that somebody has set since is not in it, and must not get
+    // lost.
     let keep_bindings = vec![BindingKind::OwnSecret.name().to_owned()];
     let message = v1::UploadWorkerRequest { script, patch: true, keep_bindings, deploy: true, ..Default::default() };
     let (version, receipt) = upload_version(&request, message).await?;
@@ -163,12 +171,19 @@ async fn apply_changes(
     for (name, secret) in secrets {
         match secret {
             Some(OwnSecret { text, .. }) => {
-                bindings.push(v1::WorkerBinding { name, target: Some(Target::OwnValue(v1::WorkerValue { value: text.into_bytes() })) });
+                bindings.push(v1::WorkerBinding {
+                    name,
+                    target: Some(Target::OwnValue(v1::WorkerValue { value: text.into_bytes() })),
+                });
             }
             None => removed_own_secrets.push(name),
         }
     }
     let annotations = annotations.into_iter().filter_map(|(name, note)| Some((name, note?))).collect();
     let script = Some(v1::WorkerScript { annotations, bindings, ..Default::default() });
-    upload_version(request, v1::UploadWorkerRequest { script, patch: true, removed_own_secrets, deploy, ..Default::default() }).await
+    upload_version(
+        request,
+        v1::UploadWorkerRequest { script, patch: true, removed_own_secrets, deploy, ..Default::default() },
+    )
+    .await
 }

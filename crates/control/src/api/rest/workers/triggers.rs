@@ -1,6 +1,7 @@
 //! These routes say where a worker answers: at its routes and domains. Wrangler also asks for zones and the like.
 //!
-//! Cinnabar has no zones: whoever runs an edge sends the requests there. So every domain belongs to one zone, which is the account itself.
+//! Cinnabar has no zones: whoever runs an edge sends the requests there. So every domain belongs to one zone, which is
+//! the account itself.
 
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, json};
@@ -11,10 +12,10 @@ use wire::{ErrorKind, PublicError, v1};
 use super::{JsonResult, answer, answer_list, read_worker, worker_in_path};
 use crate::{
     api::rest::{
-        response::{Envelope, Failure},
-        request::RestRequest,
         body,
         missing::{WAY_OUT, unsupported},
+        request::RestRequest,
+        response::{Envelope, Failure},
     },
     operations::{accounts, workers},
 };
@@ -108,17 +109,19 @@ pub(super) async fn disable_subdomain(request: RestRequest) -> JsonResult {
 }
 
 async fn set_private(request: &RestRequest, private: bool) -> JsonResult {
-    let worker = match edit_worker(request, v1::EditWorkerRequest { private: Some(private), ..Default::default() }).await {
-        // Wrangler sends this before the routes of every worker that has any. Those deploys must go on working until the level is raised.
-        Err(failure) if failure.kind() == ErrorKind::Level => {
-            tracing::warn!(
-                worker = request.param("worker"),
-                "this Worker is still reachable by name: `workers_dev = false` needs feature level 8"
-            );
-            read_worker(request).await?
-        }
-        edited => edited?,
-    };
+    let worker =
+        match edit_worker(request, v1::EditWorkerRequest { private: Some(private), ..Default::default() }).await {
+            // Wrangler sends this before the routes of every worker that has any. Those deploys must go on working
+            // until the level is raised.
+            Err(failure) if failure.kind() == ErrorKind::Level => {
+                tracing::warn!(
+                    worker = request.param("worker"),
+                    "this Worker is still reachable by name: `workers_dev = false` needs feature level 8"
+                );
+                read_worker(request).await?
+            }
+            edited => edited?,
+        };
     Ok(answer(render_subdomain(&worker)))
 }
 
@@ -143,8 +146,9 @@ pub(super) async fn set_schedules(request: RestRequest) -> JsonResult {
         return Ok(answer(json!({ "schedules": [] })));
     }
     Err(unsupported(format!(
-        "Cinnabar does not support cron triggers. The Worker's code is deployed and live, but its schedule is not. Remove \
-         `triggers.crons` from the configuration and call the Worker from an external scheduler, or {WAY_OUT}"
+        "Cinnabar does not support cron triggers. The Worker's code is deployed and live, but its schedule is \
+         not. Remove `triggers.crons` from the configuration and call the Worker from an external scheduler, or \
+         {WAY_OUT}"
     )))
 }
 
@@ -157,11 +161,15 @@ pub(super) async fn set_schedules(request: RestRequest) -> JsonResult {
 pub(super) async fn routes(request: RestRequest) -> JsonResult {
     let wanted: Vec<Route> = body::list(&request.body)?;
     // A pattern without a slash is a domain to us.
-    let pattern = |route: Route| if WorkerEdit::is_domain(&route.pattern) { format!("{}/", route.pattern) } else { route.pattern };
+    let pattern = |route: Route| {
+        if WorkerEdit::is_domain(&route.pattern) { format!("{}/", route.pattern) } else { route.pattern }
+    };
     let path_routes = Some(v1::WorkerLabels { labels: wanted.into_iter().map(pattern).collect() });
     let worker = edit_worker(&request, v1::EditWorkerRequest { path_routes, ..Default::default() }).await?;
     let shown = worker.routes.iter().filter(|route| !WorkerEdit::is_domain(route));
-    Ok(answer(shown.map(|route| json!({ "id": route, "pattern": route, "script": worker.name })).collect::<Vec<_>>().into()))
+    Ok(answer(
+        shown.map(|route| json!({ "id": route, "pattern": route, "script": worker.name })).collect::<Vec<_>>().into(),
+    ))
 }
 
 /// Previews a change of domains. Never reports a conflict.
@@ -200,7 +208,11 @@ async fn edit_worker(request: &RestRequest, message: v1::EditWorkerRequest) -> R
 pub(super) async fn zones(request: RestRequest) -> JsonResult {
     let name = request.query.get("name").unwrap_or_default();
     let account = request.query.get("account.id").unwrap_or_default();
-    Ok(answer_list(&request, [json!({ "id": account, "name": name, "status": "active", "account": { "id": account } })], Value::from))
+    Ok(answer_list(
+        &request,
+        [json!({ "id": account, "name": name, "status": "active", "account": { "id": account } })],
+        Value::from,
+    ))
 }
 
 /// Lists the routes of all Workers in an account.
@@ -213,7 +225,11 @@ pub(super) async fn zone_routes(request: RestRequest) -> JsonResult {
     let wanted = v1::ListWorkersRequest { account: request.param("account_id") };
     let workers = request.run(&workers::LIST, wanted).await?.workers;
     let all = workers.iter().flat_map(|worker| worker.routes.iter().map(move |route| (route, &worker.name)));
-    Ok(answer_list(&request, all.map(|(route, worker)| json!({ "id": route, "pattern": route, "script": worker })), Value::from))
+    Ok(answer_list(
+        &request,
+        all.map(|(route, worker)| json!({ "id": route, "pattern": route, "script": worker })),
+        Value::from,
+    ))
 }
 
 /// Lists the Workers that call this one. If there are any, wrangler asks for confirmation before deleting it.
@@ -223,7 +239,8 @@ pub(super) async fn zone_routes(request: RestRequest) -> JsonResult {
 )]
 pub(super) async fn references(request: RestRequest) -> JsonResult {
     let callers = read_worker(&request).await?.callers;
-    let incoming: Vec<_> = callers.iter().map(|caller| json!({ "service": caller, "environment": "production" })).collect();
+    let incoming: Vec<_> =
+        callers.iter().map(|caller| json!({ "service": caller, "environment": "production" })).collect();
     Ok(answer(json!({ "services": { "incoming": incoming } })))
 }
 
@@ -243,7 +260,8 @@ pub(super) async fn tails(request: RestRequest) -> JsonResult {
 )]
 pub(super) async fn tail(request: RestRequest) -> JsonResult {
     answer_if_account_visible(&request, Value::Null).await?;
-    let message = "`wrangler tail` does not work with Cinnabar: Worker output is in the `cinnabar worker run` log on each edge";
+    let message =
+        "`wrangler tail` does not work with Cinnabar: Worker output is in the `cinnabar worker run` log on each edge";
     Err(Failure::for_operation("workers.tail", PublicError::new(ErrorKind::Unsupported, message)))
 }
 

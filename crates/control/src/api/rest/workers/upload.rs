@@ -16,10 +16,10 @@ use super::{
 };
 use crate::{
     api::rest::{
-        response::{Envelope, Failure},
-        request::{RestRequest, LargeAsk},
         missing::{is_requested, reject_feature, unsupported},
         objects::time,
+        request::{LargeAsk, RestRequest},
+        response::{Envelope, Failure},
     },
     operations::workers,
 };
@@ -51,7 +51,10 @@ impl Metadata {
             (&self.tail_consumers, "Tail Workers (`tail_consumers`)"),
             (&self.streaming_tail_consumers, "Tail Workers (`streaming_tail_consumers`)"),
         ];
-        features.into_iter().find(|(value, _)| is_requested(value)).map_or(Ok(()), |(_, feature)| Err(reject_feature(feature)))
+        features
+            .into_iter()
+            .find(|(value, _)| is_requested(value))
+            .map_or(Ok(()), |(_, feature)| Err(reject_feature(feature)))
     }
 }
 
@@ -88,39 +91,63 @@ pub(super) async fn create_version(mut large: LargeAsk) -> JsonResult {
     Ok(answer(render_version(&uploaded)).with_receipt(receipt))
 }
 
-async fn add_version(request: &mut RestRequest, deploy: bool) -> Result<(v1::WorkerVersion, Option<v1::Receipt>), Failure> {
+async fn add_version(
+    request: &mut RestRequest,
+    deploy: bool,
+) -> Result<(v1::WorkerVersion, Option<v1::Receipt>), Failure> {
     let (metadata, parts): (Metadata, _) = parts::read(request, "metadata").await?;
     metadata.check_features()?;
     let Some(main_module) = metadata.main_module else {
-        let message = "this script uses the old syntax with `addEventListener`: export a default object with `fetch` instead";
+        let message =
+            "this script uses the old syntax with `addEventListener`: export a default object with `fetch` instead";
         return Err(unsupported(message.to_owned()));
     };
     let account = request.param("account_id");
     let keep_bindings = metadata.keep_bindings.unwrap_or_default();
     let script = v1::WorkerScript {
-        annotations: metadata.annotations.into_iter().flatten().filter_map(|(name, note)| Some((name, note?))).collect(),
+        annotations: metadata
+            .annotations
+            .into_iter()
+            .flatten()
+            .filter_map(|(name, note)| Some((name, note?)))
+            .collect(),
         modules: read_modules(parts, &main_module)?,
         main_module,
         compatibility_date: metadata.compatibility_date.unwrap_or_default(),
         compatibility_flags: metadata.compatibility_flags.unwrap_or_default(),
-        bindings: metadata.bindings.into_iter().flatten().map(|binding| binding.into_message(&account)).collect::<Result<_, _>>()?,
+        bindings: metadata
+            .bindings
+            .into_iter()
+            .flatten()
+            .map(|binding| binding.into_message(&account))
+            .collect::<Result<_, _>>()?,
         ..Default::default()
     };
-    // An upload keeps the own secrets, whether it asks for that or not. The one exception is `wrangler versions secret delete` of 4.86: it
-    // lists the secrets that stay, and asks to keep the other type of secrets only.
+    // An upload keeps the own secrets, whether it asks for that or not. The one exception is
+    // `wrangler versions secret delete` of 4.86: it lists the secrets that stay, and asks to keep the other type of
+    // secrets only.
     let asks_for = |kind: &str| keep_bindings.iter().any(|kept| kept == kind);
     let keep_own_secrets = deploy || asks_for("secret_text") || !asks_for("secret_key");
-    upload_version(request, v1::UploadWorkerRequest { script: Some(script), keep_own_secrets, keep_bindings, deploy, ..Default::default() })
-        .await
+    upload_version(
+        request,
+        v1::UploadWorkerRequest { script: Some(script), keep_own_secrets, keep_bindings, deploy, ..Default::default() },
+    )
+    .await
 }
 
-/// Names and types the modules. Cloudflare's libraries send all of them in fields named `files`, so the name of the file counts. If a field
-/// is named after the main module, the client names modules by their fields: curl, for one, cuts the directories off a file's name.
+/// Names and types the modules. Cloudflare's libraries send all of them in fields named `files`, so the name of the
+/// file counts. If a field is named after the main module, the client names modules by their fields: curl, for one,
+/// cuts the directories off a file's name.
 fn read_modules(parts: Vec<Part>, main_module: &str) -> Result<Vec<v1::WorkerModule>, Failure> {
     let by_field = parts.iter().any(|part| part.name == main_module);
     let read = |Part { name, file_name, content_type, content }| {
         let name = if by_field || file_name.is_empty() { name } else { file_name };
-        Ok(v1::WorkerModule { kind: module_kind(&name, &content_type)?.to_owned(), name, content, ..Default::default() })
+        Ok(v1::WorkerModule {
+            kind: module_kind(&name, &content_type)?.to_owned(),
+            name,
+            content,
+            ..Default::default()
+        })
     };
     // Nobody reads source maps here.
     parts.into_iter().filter(|part| part.content_type != "application/source-map").map(read).collect()
@@ -141,22 +168,26 @@ const MODULES: [(&str, &str); 8] = [
 fn module_kind(name: &str, content_type: &str) -> Result<&'static str, Failure> {
     let plain = content_type.split(';').next().unwrap_or_default().trim();
     let known = MODULES.into_iter().find(|(_, known)| *known == plain);
-    known.map(|(kind, _)| kind).ok_or_else(|| unsupported(format!("the module {name} has type {plain}, which Cinnabar cannot run")))
+    known
+        .map(|(kind, _)| kind)
+        .ok_or_else(|| unsupported(format!("the module {name} has type {plain}, which Cinnabar cannot run")))
 }
 
 /// Returns a version's modules. Wrangler 4.86 re-uploads them when it changes secrets.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/content/v2", tag = "workers",
     params(("version" = Option<String>, Query, description = "The version id (default: the latest version)")),
-    responses((status = 200, content_type = "multipart/form-data", description = "Each part is a module; the `cf-entrypoint` header names \
-        the main module")),
+    responses((status = 200, content_type = "multipart/form-data", description = "Each part is a module; the `cf-entrypoint` header names the main module")),
 )]
 pub(super) async fn content(request: RestRequest) -> Result<Response<Body>, Failure> {
     let wanted = (Some(worker_in_path(&request)), request.query.get("version").unwrap_or_default().to_owned());
     let script = request.run(&workers::CONTENT, wanted).await?;
     let part = |module: v1::WorkerModule| {
-        let content_type =
-            MODULES.into_iter().find(|(kind, _)| *kind == module.kind).map(|(_, known)| known.to_owned()).unwrap_or_default();
+        let content_type = MODULES
+            .into_iter()
+            .find(|(kind, _)| *kind == module.kind)
+            .map(|(_, known)| known.to_owned())
+            .unwrap_or_default();
         Part { name: module.name, file_name: String::new(), content_type, content: module.content }
     };
     Ok(parts::answer(&script.main_module, &script.modules.into_iter().map(part).collect::<Vec<_>>()))
@@ -165,8 +196,7 @@ pub(super) async fn content(request: RestRequest) -> Result<Response<Body>, Fail
 /// Returns the latest version's modules. Cloudflare's SDKs use this to download a Worker.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/scripts/{worker}", tag = "workers",
-    responses((status = 200, content_type = "multipart/form-data", description = "Each part is a module; the `cf-entrypoint` header names \
-        the main module")),
+    responses((status = 200, content_type = "multipart/form-data", description = "Each part is a module; the `cf-entrypoint` header names the main module")),
 )]
 pub(super) async fn download(request: RestRequest) -> Result<Response<Body>, Failure> {
     content(request).await
