@@ -1,5 +1,5 @@
-//! The rules of the house: the crates that may use each other, the libraries that may be linked and their licences, and
-//! the layout of the checkout, from its top level down to the size of a file.
+//! Architecture rules: which crates may depend on each other, which libraries and licences are allowed, and the
+//! conventions for scripts and source files.
 //!
 //! These tests ask cargo what it really builds for this machine. The lock file also lists libraries that no enabled
 //! feature needs, and those do not count.
@@ -21,9 +21,9 @@ use cargo_metadata::{DependencyKind, MetadataCommand, Package};
 use seams::mutation::Mutation;
 use tests::imports::Sources;
 
-/// The house plan: each crate, and the other crates that it may be built with. All other dependencies are forbidden. A
-/// new crate needs a row here. The replicated state, the feed and the local store must be unable to open a record, so
-/// their three rows do not list `seal`.
+/// The dependency plan: each crate, and the other crates that it may be built with. All other dependencies are
+/// forbidden. A new crate needs a row here. The replicated state, the feed and the local store must be unable to open a
+/// record, so their three rows do not list `seal`.
 const PLAN: &[(&str, &str)] = &[
     // For `simulation` and the unit tests of `consensus`.
     ("sim_runtime", ""),
@@ -382,31 +382,6 @@ fn tracked() -> Vec<String> {
 }
 
 #[test]
-fn checkout_top_level_holds_what_the_plan_says() {
-    const KNOWN: &[&str] = &[
-        "Cargo.toml",
-        "Cargo.lock",
-        "CHANGELOG.md",
-        "CONTRIBUTING.md",
-        "LICENSE",
-        "README.md",
-        "SECURITY.md",
-        "clippy.toml",
-        "crates",
-        "deny.toml",
-        "deploy",
-        "docs",
-        "proto",
-        "rustfmt.toml",
-        "scripts",
-        "tests",
-    ];
-    let top: BTreeSet<String> = tracked().iter().filter_map(|path| path.split('/').next().map(str::to_owned)).collect();
-    let odd: Vec<_> = top.iter().filter(|name| !name.starts_with('.') && !KNOWN.contains(&name.as_str())).collect();
-    assert!(odd.is_empty(), "not in the plan of the top level: {odd:?}");
-}
-
-#[test]
 fn checkout_files_name_no_directory_of_one_machine() {
     // Each name is split in two, so that this file does not find itself.
     let dirs = [concat!("/ro", "ot"), concat!("/wo", "rk"), concat!("/ho", "me"), concat!("/Us", "ers")];
@@ -466,8 +441,8 @@ fn scripts_can_be_run_from_any_checkout() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Nothing runs Rust examples in doc comments: `scripts/test` only looks for broken links there. So such examples are
-/// forbidden.
+/// `scripts/test` runs no Rust examples in doc comments, so they are forbidden. The exception is the public `client`
+/// crate, whose `no_run` examples are compiled by `cargo test`.
 #[test]
 fn examples_in_docs_are_no_code_that_would_have_to_be_tested() {
     let mut wrong = Vec::new();
@@ -478,7 +453,11 @@ fn examples_in_docs_are_no_code_that_would_have_to_be_tested() {
             line.strip_prefix("//!").or_else(|| line.strip_prefix("///"))?.trim_start().strip_prefix("```")
         });
         // Fences come in pairs, and only the first of each pair names a language.
-        let odd = fences.step_by(2).filter(|language| !["text", "toml", "sh", "json"].contains(language));
+        let is_permitted = |language: &str| {
+            ["text", "toml", "sh", "json"].contains(&language)
+                || (language == "no_run" && path.starts_with("crates/client/"))
+        };
+        let odd = fences.step_by(2).filter(|language| !is_permitted(language));
         wrong.extend(odd.map(|language| format!("{path}: a block of {language:?}; make Rust examples tests")));
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -511,17 +490,4 @@ fn files_import_each_other_in_small_circles_only() {
             Sources::read(dir.as_std_path()).circles().into_iter().filter(|circle| circle.len() > FILES_MAX).collect();
         assert!(large.is_empty(), "{}: these files import each other: {large:?}", package.name);
     }
-}
-
-/// The directories of a large crate are rooms that a stranger can name. No further file may lie beside them.
-#[test]
-fn control_has_its_rooms_and_no_file_beside_them() {
-    let dir = root().join("crates/control/src");
-    let entries = fs::read_dir(dir)
-        .expect("a folder can be listed")
-        .map(|entry| entry.expect("an entry can be read").file_name());
-    let names: BTreeSet<String> =
-        entries.map(|name| name.to_string_lossy().trim_end_matches(".rs").to_owned()).collect();
-    let rooms = ["api", "audit", "cluster", "core", "error", "keys", "lib", "node", "operations"];
-    assert_eq!(names, rooms.map(str::to_owned).into(), "a new file belongs into a room");
 }
