@@ -13,10 +13,10 @@ use super::{
 };
 
 pub(super) const TARGETS: &[Target] = &[
-    Target::new("archive", &["archive/src/format.rs", "archive/src/read.rs"], || vec![backup(&[record()])], outside)
+    Target::new("backup", &["backup/src/format.rs", "backup/src/read.rs"], || vec![backup(&[record()])], outside)
         .repaired(repair)
         .up_to(8 << 10, 4 << 20),
-    Target::new("archive_content", &["archive/src/format.rs", "archive/src/verify.rs"], contents, inside)
+    Target::new("backup_content", &["backup/src/format.rs", "backup/src/verify.rs"], contents, inside)
         .up_to(8 << 10, 4 << 20)
         .suite_inputs(200),
 ];

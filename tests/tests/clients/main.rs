@@ -1,7 +1,7 @@
 //! Programs that others wrote, against real control nodes with TLS. Everything that their users do must work in the way
 //! they know.
 
-mod alarms;
+mod alerts;
 mod dashboard;
 mod encodings;
 mod environments;

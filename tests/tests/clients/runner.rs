@@ -1,7 +1,7 @@
 //! `cinnabar worker run` keeps what works: through bad versions, bursts of deploys, crashes and hangs. It runs real
 //! `workerd`.
 
-mod stage;
+mod fixture;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -17,7 +17,7 @@ use tokio::{
 };
 use wire::v1;
 
-use self::stage::{Stage, own_secret, version, worker};
+use self::fixture::{Fixture, own_secret, version, worker};
 use super::fixture::TestCluster;
 
 const OVERRIDES: &str = "Cloudflare-Workers-Version-Overrides";
@@ -54,11 +54,11 @@ async fn read_until(stream: &mut TcpStream, text: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn last_version_that_started_answers_callers_and_bindings_until_a_better_one_listens() {
-    let stage = Stage::new("").await;
+    let fixture = Fixture::new("").await;
     let good = saying("1", "good");
     let web = worker("web", &[&version("1", FORWARD, &[call_api(None)])]);
-    stage.deploy(&[&worker("api", &[&good]), &web]);
-    stage.until_reported(&["api.1 running", "web.1 running"]).await;
+    fixture.deploy(&[&worker("api", &[&good]), &web]);
+    fixture.until_reported(&["api.1 running", "web.1 running"]).await;
 
     // The plan drops the good version. One bad version has a wrong entrypoint, and one throws its secret.
     let throws = version(
@@ -68,114 +68,115 @@ async fn last_version_that_started_answers_callers_and_bindings_until_a_better_o
     );
     let typo = version("2", FORWARD, &[call_api(Some("Typo"))]);
     let lacking = worker("pay", &[&version("2", "", &[own_secret(None, false)]), &saying("1", "without its key")]);
-    stage.deploy(&[&worker("api", &[&throws, &version("2", "broken (", &[])]), &lacking, &worker("web", &[&typo])]);
-    let reasons =
-        stage.until_reported(&["api.1 running", "api.3 failed", "pay.2 failed", "web.1 running", "web.2 failed"]).await;
+    fixture.deploy(&[&worker("api", &[&throws, &version("2", "broken (", &[])]), &lacking, &worker("web", &[&typo])]);
+    let reasons = fixture
+        .until_reported(&["api.1 running", "api.3 failed", "pay.2 failed", "web.1 running", "web.2 failed"])
+        .await;
     assert!(
         reasons.contains("Error: ***") && reasons.contains("its secret KEY") && reasons.contains("Typo"),
         "{reasons}"
     );
-    assert!(!stage.runner.log().contains("hunter2"));
-    assert_eq!(stage.runner.get("pay.localhost", "/").await.0, 503);
-    assert_says(&stage.runner, "web", "good").await;
-    stage.runner.kill_workerds();
+    assert!(!fixture.runner.log().contains("hunter2"));
+    assert_eq!(fixture.runner.get("pay.localhost", "/").await.0, 503);
+    assert_says(&fixture.runner, "web", "good").await;
+    fixture.runner.kill_workerds();
     for name in ["api.localhost", "web.localhost"] {
-        stage.runner.until_says(name, "/", "good").await;
+        fixture.runner.until_says(name, "/", "good").await;
     }
 
     // This version has a date that no `workerd` knows. It runs all the same.
     let mut better = version("4", "return Response.json(ctx.props)", &[]);
     better["compatibility_date"] = "2999-01-01".into();
-    stage.deploy(&[&worker("api", &[&better, &good]), &web]);
-    stage.until_reported(&["api.4 running", "web.1 running"]).await;
-    stage.runner.until_logs("does not support the compatibility date 2999-01-01").await;
-    assert_says(&stage.runner, "web", r#"{"role":"reader"}"#).await;
+    fixture.deploy(&[&worker("api", &[&better, &good]), &web]);
+    fixture.until_reported(&["api.4 running", "web.1 running"]).await;
+    fixture.runner.until_logs("does not support the compatibility date 2999-01-01").await;
+    assert_says(&fixture.runner, "web", r#"{"role":"reader"}"#).await;
 
     // A caller may choose a deployed version, even one without a share, but not a replaced one.
     let mut api = worker("api", &[&better, &saying("0a", "next"), &good]);
     api["shares"].as_array_mut().unwrap().push(json!({ "version": "0a", "basis_points": 0 }));
-    stage.deploy(&[&api]);
-    stage.until_reported(&["api.0a running", "api.4 running"]).await;
-    let mut visitor = stage.runner.visitor("api.localhost").await;
+    fixture.deploy(&[&api]);
+    fixture.until_reported(&["api.0a running", "api.4 running"]).await;
+    let mut visitor = fixture.runner.visitor("api.localhost").await;
     assert_eq!(visitor.ask("/", &[(OVERRIDES, "api=\"0-a\"")], "").await.version, "0a");
     assert_eq!(visitor.ask("/", &[(OVERRIDES, "api=\"1\"")], "").await.version, "4");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn own_secret_ends_with_its_deletion_and_with_the_edge() {
-    let stage = Stage::new("").await;
+    let fixture = Fixture::new("").await;
     let api = |withdrawn| {
         worker("api", &[&version("1", "return new Response(env.KEY)", &[own_secret(Some("one"), withdrawn)])])
     };
     let web = worker("web", &[&version("1", FORWARD, &[call_api(None)])]);
-    stage.deploy(&[&api(false), &web]);
-    stage.runner.until_says("web.localhost", "/", "one").await;
+    fixture.deploy(&[&api(false), &web]);
+    fixture.runner.until_says("web.localhost", "/", "one").await;
 
-    stage.reject("unavailable");
-    stage.runner.until_logs("cannot fetch deployments").await;
-    assert_says(&stage.runner, "api", "one").await;
+    fixture.reject("unavailable");
+    fixture.runner.until_logs("cannot fetch deployments").await;
+    assert_says(&fixture.runner, "api", "one").await;
     for kind in ["revoked", "too_stale"] {
-        stage.reject(kind);
+        fixture.reject(kind);
         until("each workerd to end", async || {
-            stage.runner.list_workerds().first().map_or(Ok(()), |pid| Err(format!("{pid:?}")))
+            fixture.runner.list_workerds().first().map_or(Ok(()), |pid| Err(format!("{pid:?}")))
         })
         .await;
-        assert_eq!((stage.runner.readiness().0, stage.runner.get("api.localhost", "/").await.0), (503, 503));
-        stage.deploy(&[&api(false), &web]);
-        stage.runner.until_says("web.localhost", "/", "one").await;
+        assert_eq!((fixture.runner.readiness().0, fixture.runner.get("api.localhost", "/").await.0), (503, 503));
+        fixture.deploy(&[&api(false), &web]);
+        fixture.runner.until_says("web.localhost", "/", "one").await;
     }
-    assert_eq!(stage.runner.log().matches("stopping all Workers").count(), 2);
+    assert_eq!(fixture.runner.log().matches("stopping all Workers").count(), 2);
 
-    stage.deploy(&[&api(true), &web]);
-    stage.until_reported(&["api.1 failed", "web.1 running"]).await;
-    assert_eq!(stage.runner.get("api.localhost", "/").await.0, 503);
+    fixture.deploy(&[&api(true), &web]);
+    fixture.until_reported(&["api.1 failed", "web.1 running"]).await;
+    assert_eq!(fixture.runner.get("api.localhost", "/").await.0, 503);
     until("the copy to end", async || {
-        Some(stage.runner.get("web.localhost", "/").await.0).filter(|status| *status == 503).ok_or(String::new())
+        Some(fixture.runner.get("web.localhost", "/").await.0).filter(|status| *status == 503).ok_or(String::new())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn worker_in_an_endless_loop_is_restarted_and_holds_up_no_other() {
-    let stage = Stage::new("[limits]\nbusy_max = \"2s\"\n").await;
+    let fixture = Fixture::new("[limits]\nbusy_max = \"2s\"\n").await;
     let spin = version("1", "while (request.url.endsWith('/spin')) {} return new Response('rested')", &[]);
-    stage.deploy(&[&worker("calm", &[&saying("1", "calm")]), &worker("spin", &[&spin])]);
-    stage.until_reported(&["calm.1 running", "spin.1 running"]).await;
-    let (spun, ()) = tokio::join!(stage.runner.get("spin.localhost", "/spin"), async {
-        until("the hang to be seen", async || match stage.runner.readiness() {
+    fixture.deploy(&[&worker("calm", &[&saying("1", "calm")]), &worker("spin", &[&spin])]);
+    fixture.until_reported(&["calm.1 running", "spin.1 running"]).await;
+    let (spun, ()) = tokio::join!(fixture.runner.get("spin.localhost", "/spin"), async {
+        until("the hang to be seen", async || match fixture.runner.readiness() {
             (200, words) if words.contains("busy or restarting: spin") => Ok(()),
             other => Err(format!("{other:?}")),
         })
         .await;
-        assert_says(&stage.runner, "calm", "calm").await;
+        assert_says(&fixture.runner, "calm", "calm").await;
     });
     assert_eq!(spun.0, 502);
-    stage.runner.until_says("spin.localhost", "/", "rested").await;
-    assert!(stage.runner.log().lines().any(|line| line.contains("limits.busy_max") && line.contains("\"spin\"")));
+    fixture.runner.until_says("spin.localhost", "/", "rested").await;
+    assert!(fixture.runner.log().lines().any(|line| line.contains("limits.busy_max") && line.contains("\"spin\"")));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn websocket_outlives_the_deploy_of_a_worker_that_its_own_calls() {
-    let stage = Stage::new("").await;
+    let fixture = Fixture::new("").await;
     let echo = "if (!request.headers.has('upgrade')) return env.API.fetch(request);
         const [client, server] = Object.values(new WebSocketPair());
         server.accept();
         server.addEventListener('message', ({ data }) => server.send(`echo ${data}`));
         return new Response(null, { status: 101, webSocket: client })";
     let chat = worker("chat", &[&version("1", echo, &[call_api(None)])]);
-    stage.deploy(&[&worker("api", &[&saying("1", "one")]), &chat]);
-    stage.runner.until_says("chat.localhost", "/", "one").await;
-    let mut socket = TcpStream::connect(stage.runner.http).await.unwrap();
+    fixture.deploy(&[&worker("api", &[&saying("1", "one")]), &chat]);
+    fixture.runner.until_says("chat.localhost", "/", "one").await;
+    let mut socket = TcpStream::connect(fixture.runner.http).await.unwrap();
     let head = "GET / HTTP/1.1\r\nHost: chat.localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
          Sec-WebSocket-Version: 13\r\n";
     socket.write_all(format!("{head}Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n").as_bytes()).await.unwrap();
     read_until(&mut socket, "\r\n\r\n").await;
 
-    stage.deploy(&[&worker("api", &[&saying("2", "two")]), &chat]);
-    stage.runner.until_says("chat.localhost", "/", "two").await;
+    fixture.deploy(&[&worker("api", &[&saying("2", "two")]), &chat]);
+    fixture.runner.until_says("chat.localhost", "/", "two").await;
     // The old process of `api` is unused and ends. That of `chat` stays beside the two new ones.
     until("a process to end", async || {
-        Some(stage.runner.list_workerds().len()).filter(|count| *count <= 3).ok_or(String::new())
+        Some(fixture.runner.list_workerds().len()).filter(|count| *count <= 3).ok_or(String::new())
     })
     .await;
     // This is a text frame with a mask of zeros.
@@ -185,7 +186,7 @@ async fn websocket_outlives_the_deploy_of_a_worker_that_its_own_calls() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn worker_has_a_cache_and_a_log_and_may_answer_early_but_cannot_reach_this_machine() {
-    let stage = Stage::new("network = [\"private\"]\n").await;
+    let fixture = Fixture::new("network = [\"private\"]\n").await;
     let script = "if (request.method == 'POST') return new Response('denied', { status: 401 });
         const url = new URL(request.url);
         if (url.pathname == '/long') console.log('x'.repeat(3e6));
@@ -193,16 +194,16 @@ async fn worker_has_a_cache_and_a_log_and_may_answer_early_but_cannot_reach_this
         await caches.default.put(request, new Response('kept'));
         const fetched = await fetch(`http://127.0.0.1:${env.PORT}`).then(() => 'reached', () => 'refused');
         return Response.json([url.pathname, await caches.default.match(request) ?? 'miss', request.cf, fetched])";
-    let own_port = json!({ "type": "text", "name": "PORT", "text": stage.runner.http.port().to_string() });
-    stage.deploy(&[&worker("all", &[&version("1", script, &[own_port])])]);
-    stage.runner.until_says("ALL.localhost.", "/a/../%62", r#"["/b","miss",{},"refused"]"#).await;
-    stage.runner.get("all.localhost", "/long").await;
-    stage.runner.until_logs("skipped a log line").await;
-    stage.runner.get("all.localhost", "/after").await;
-    stage.runner.until_logs(r#"at {\"path\":\"/after\"}"#).await;
+    let own_port = json!({ "type": "text", "name": "PORT", "text": fixture.runner.http.port().to_string() });
+    fixture.deploy(&[&worker("all", &[&version("1", script, &[own_port])])]);
+    fixture.runner.until_says("ALL.localhost.", "/a/../%62", r#"["/b","miss",{},"refused"]"#).await;
+    fixture.runner.get("all.localhost", "/long").await;
+    fixture.runner.until_logs("skipped a log line").await;
+    fixture.runner.get("all.localhost", "/after").await;
+    fixture.runner.until_logs(r#"at {\"path\":\"/after\"}"#).await;
 
     // The whole body is sent before the response is read, and the connection is used again.
-    let mut stream = TcpStream::connect(stage.runner.http).await.unwrap();
+    let mut stream = TcpStream::connect(fixture.runner.http).await.unwrap();
     for bytes in [5 << 20, 100 << 10, 10].repeat(5) {
         let head = format!("POST / HTTP/1.1\r\nHost: all.localhost\r\nContent-Length: {bytes}\r\n\r\n");
         stream.write_all(&[head.into_bytes(), vec![0; bytes]].concat()).await.unwrap();

@@ -54,7 +54,7 @@ fn position(receipt: Option<v1::Receipt>) -> Position {
 
 /// State that all clients and readers share.
 #[derive(Clone)]
-struct Stage {
+struct Fixture {
     recorder: Recorder,
     /// Holds one permit for each operation that may begin.
     allowed: Arc<Semaphore>,
@@ -63,7 +63,7 @@ struct Stage {
     over: Arc<AtomicBool>,
 }
 
-impl Stage {
+impl Fixture {
     fn new() -> Self {
         let recorder = Recorder::default();
         Self { recorder, allowed: Arc::new(Semaphore::new(0)), newest: Arc::default(), over: Arc::default() }
@@ -93,7 +93,7 @@ impl Stage {
 struct Caller {
     number: u32,
     operator: Operator,
-    stage: Stage,
+    fixture: Fixture,
     entropy: SimEntropy,
     /// The last version that this client saw of each key.
     seen: BTreeMap<u32, u64>,
@@ -117,10 +117,10 @@ impl Caller {
 
     /// Works until no more operations are allowed.
     async fn work(mut self) {
-        while let Ok(permit) = self.stage.allowed.clone().acquire_owned().await {
+        while let Ok(permit) = self.fixture.allowed.clone().acquire_owned().await {
             permit.forget();
             let key = (self.entropy.number() % u64::from(KEYS)) as u32;
-            let deletes = key == KEYS - 1 && self.stage.recorder.calls() > 3 * PHASE;
+            let deletes = key == KEYS - 1 && self.fixture.recorder.calls() > 3 * PHASE;
             let op = match self.entropy.number() % 10 {
                 0 if deletes => Op::Delete,
                 0..=3 => Op::Set { value: self.value(), expect: None },
@@ -133,15 +133,15 @@ impl Caller {
 
     /// Runs one operation and records it.
     async fn ask(&mut self, key: u32, op: Op) {
-        let began = self.stage.recorder.begin();
+        let began = self.fixture.recorder.begin();
         let outcome = self.send(key, op).await.unwrap_or_else(|error| rejected(&error));
-        self.stage.recorder.answered(self.number, key, op, began, outcome);
+        self.fixture.recorder.answered(self.number, key, op, began, outcome);
         match outcome {
             Outcome::Written { version, position } => {
                 self.seen.insert(key, version);
-                self.stage.acknowledged(position);
+                self.fixture.acknowledged(position);
             }
-            Outcome::Deleted { position } => self.stage.acknowledged(position),
+            Outcome::Deleted { position } => self.fixture.acknowledged(position),
             Outcome::Seen(version) => _ = self.seen.insert(key, version),
             _ => {}
         }
@@ -192,31 +192,31 @@ fn rejected(error: &ClientError) -> Outcome {
 }
 
 /// Looks up secrets at one edge until the load is over.
-async fn look(stage: Stage, edge: u32, reader: Reader, seed: u64) {
+async fn look(fixture: Fixture, edge: u32, reader: Reader, seed: u64) {
     let entropy = SimEntropy::new(seed);
     let mut seen = Position::default();
     let clock = RealClock::new();
-    while !stage.over.load(Ordering::Relaxed) {
+    while !fixture.over.load(Ordering::Relaxed) {
         let demanded = match entropy.number() % 3 {
             0 => None,
             1 => Some(seen),
-            _ => Some(stage.newest()),
+            _ => Some(fixture.newest()),
         };
         let key = (entropy.number() % u64::from(KEYS)) as u32;
-        seen = seen.max(look_once(&stage, edge, &reader, key, demanded).await.unwrap_or_default());
+        seen = seen.max(look_once(&fixture, edge, &reader, key, demanded).await.unwrap_or_default());
         clock.sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Runs one lookup and returns the position that it showed. It is recorded unless the error says nothing about the key.
 async fn look_once(
-    stage: &Stage,
+    fixture: &Fixture,
     edge: u32,
     reader: &Reader,
     key: u32,
     demanded: Option<Position>,
 ) -> Option<Position> {
-    let began = stage.recorder.begin();
+    let began = fixture.recorder.begin();
     let found = match demanded {
         Some(position) => reader.get_at(&name(key), position).await,
         None => reader.get(&name(key)).await,
@@ -239,7 +239,7 @@ async fn look_once(
         }
         Err(error) => panic!("edge {edge} refused: {error}: {}", error.error),
     };
-    stage.recorder.shown(edge, key, demanded, began, shown);
+    fixture.recorder.shown(edge, key, demanded, began, shown);
     match shown {
         Shown::Value { position, .. } => Some(position),
         Shown::Absent => Some(Position::default()),
@@ -248,16 +248,16 @@ async fn look_once(
 
 /// Runs the load while one leader is killed and the next is cut off, and returns everything that was seen.
 async fn seen_under_faults(fleet: &mut Fleet) -> History {
-    let stage = Stage::new();
+    let fixture = Fixture::new();
     let controls = fleet.names(Role::Control);
     let callers = (0..CLIENTS).map(|number| {
         let mut order: Vec<&str> = controls.iter().map(String::as_str).collect();
         order.rotate_left(number as usize % controls.len());
         let mut operator = fleet.operator_at(&order);
         operator.client = operator.client.timeout(PATIENT);
-        let stage = stage.clone();
+        let fixture = fixture.clone();
         let entropy = SimEntropy::new(u64::from(number));
-        Caller { number, operator, stage, entropy, seen: BTreeMap::new(), values: 0 }
+        Caller { number, operator, fixture, entropy, seen: BTreeMap::new(), values: 0 }
     });
     let mut making: JoinSet<Caller> = callers.map(Caller::create_all).collect();
     let mut made = Vec::new();
@@ -265,51 +265,54 @@ async fn seen_under_faults(fleet: &mut Fleet) -> History {
         made.push(caller.expect("a client makes its keys"));
     }
     for key in 0..KEYS {
-        stage.recorder.bound(fleet.operator().bind(&name(key), &name(key)).await);
+        fixture.recorder.bound(fleet.operator().bind(&name(key), &name(key)).await);
     }
     let mut working: JoinSet<()> = made.into_iter().map(Caller::work).collect();
     let mut looking = JoinSet::new();
     for (edge, name) in (1_u32..).zip(fleet.names(Role::Edge)) {
         for reader in 0..READERS {
-            looking.spawn(look(stage.clone(), edge, fleet.reader(&name), u64::from(edge << 8 | reader)));
+            looking.spawn(look(fixture.clone(), edge, fleet.reader(&name), u64::from(edge << 8 | reader)));
         }
     }
 
-    stage.go_on(PHASE).await;
+    fixture.go_on(PHASE).await;
     let leader = fleet.leader().await;
     fleet.kill(&leader);
-    stage.go_on(PHASE).await;
+    fixture.go_on(PHASE).await;
     fleet.launch(&leader);
-    stage.go_on(PHASE).await;
+    fixture.go_on(PHASE).await;
     fleet.until_health(&leader, "/readyz", 200).await;
     let leader = fleet.leader().await;
     fleet.net.part_from_all(&leader);
-    stage.go_on(PHASE).await;
+    fixture.go_on(PHASE).await;
     fleet.net.mend();
-    stage.go_on(PHASE).await;
+    fixture.go_on(PHASE).await;
     fleet.until_health(&leader, "/readyz", 200).await;
-    stage.go_on(PHASE).await;
+    fixture.go_on(PHASE).await;
 
-    stage.allowed.close();
+    fixture.allowed.close();
     while let Some(ended) = working.join_next().await {
         ended.expect("a client works to the end");
     }
-    stage.over.store(true, Ordering::Relaxed);
+    fixture.over.store(true, Ordering::Relaxed);
     while let Some(ended) = looking.join_next().await {
         ended.expect("a reader looks to the end");
     }
     // In the end both edges must show the result.
-    let last = stage.newest();
+    let last = fixture.newest();
     for (edge, name) in (1_u32..).zip(fleet.names(Role::Edge)) {
         let reader = fleet.reader(&name);
         for key in 0..KEYS {
             until(&format!("{name} to answer at {last}"), async || {
-                look_once(&stage, edge, &reader, key, Some(last)).await.map(drop).ok_or_else(|| "not synced".to_owned())
+                look_once(&fixture, edge, &reader, key, Some(last))
+                    .await
+                    .map(drop)
+                    .ok_or_else(|| "not synced".to_owned())
             })
             .await;
         }
     }
-    stage.recorder.history()
+    fixture.recorder.history()
 }
 
 fn count(history: &History, which: impl Fn(&Outcome) -> bool) -> usize {

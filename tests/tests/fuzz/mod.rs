@@ -172,12 +172,12 @@ const HARMLESS: &[(&str, &str)] = &[
     ),
     ("control/src/operations/browse.rs", "fields of a decoded message, each checked by its type"),
     ("dashboard/src/pages/import.rs", "a file that it hands to `import_file`, which has a target"),
-    ("gateway/src/answer/error_code.rs", "at most 16 KiB, parsed by the JSON library and compared with a word list"),
+    ("gateway/src/response/error_code.rs", "at most 16 KiB, parsed by the JSON library and compared with a word list"),
     ("consensus/src/integrity/marker.rs", "a word and a number, cut only by the standard library's searches"),
     ("wire/src/kind.rs", "a number"),
     ("lookup_server/src/service/vault/response.rs", "a stored value, which the JSON library only validates"),
     ("control/src/cluster/issuers/provider.rs", "a response of bounded length, which the JSON library only reformats"),
-    ("state/src/refusal/template.rs", "sentences that `apply` wrote, cut only by the standard library's searches"),
+    ("state/src/rejection/template.rs", "sentences that `apply` wrote, cut only by the standard library's searches"),
     (
         "wire/src/codec.rs",
         "fields are passed over by the library's own function and counted; what it may do wrong, the targets of \

@@ -16,7 +16,7 @@ use tests::{
 };
 use tokio::{net::UnixListener, sync::watch};
 
-pub(super) struct Stage {
+pub(super) struct Fixture {
     pub(super) runner: Runner,
     edge: Arc<Edge>,
     _dir: TempDir,
@@ -58,7 +58,7 @@ pub(super) fn own_secret(value: Option<&str>, withdrawn: bool) -> Value {
     json!({ "type": "own_secret", "name": "KEY", "path": path, "withdrawn": withdrawn })
 }
 
-impl Stage {
+impl Fixture {
     /// `more` is as for [`Runner::start`].
     pub(super) async fn new(more: &str) -> Self {
         let dir = TempDir::new().unwrap();
