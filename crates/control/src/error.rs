@@ -3,8 +3,7 @@
 
 use consensus::{ProposeError, ReadError};
 use seal::SealError;
-use state::{Rejection, RejectionKind};
-use types::FeatureLevel;
+use state::{Feature, Rejection, RejectionKind};
 use wire::{ErrorKind, PublicError, reason};
 
 const STOPPED: &str = "this control node has stopped: try another node, and check this node's log";
@@ -38,8 +37,9 @@ pub(crate) fn no_quorum(message: impl Into<String>) -> PublicError {
     PublicError::new(ErrorKind::Unavailable, message).with_reason(reason::NO_MAJORITY)
 }
 
-/// Reports that `what` is not possible before the cluster is raised to the level `needed`.
-pub(crate) fn level_needed(kind: ErrorKind, what: &str, needed: FeatureLevel) -> PublicError {
+/// Reports that `what` is not possible before the cluster is raised to the level of `feature`.
+pub(crate) fn level_needed(kind: ErrorKind, what: &str, feature: Feature) -> PublicError {
+    let needed = feature.level();
     PublicError::new(kind, format!("{what} needs feature level {needed}"))
         .with_reason(reason::LEVEL_NEEDED)
         .with_argument("needed", needed)

@@ -16,6 +16,8 @@ use types::{
     mutation::{self, Mutation},
 };
 
+use crate::Feature;
+
 /// A role. Roles are stored by their place, so new ones come last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Role {
@@ -39,11 +41,11 @@ impl Role {
 
     /// Nodes below this feature level cannot decode the role, so no command may have it before the level is in force.
     pub const fn level(self) -> FeatureLevel {
-        FeatureLevel::new(match self {
-            Self::Backup => 8,
-            Self::Rotator => 9,
-            _ => 1,
-        })
+        match self {
+            Self::Backup => Feature::BackupRole.level(),
+            Self::Rotator => Feature::Rotators.level(),
+            _ => FeatureLevel::new(1),
+        }
     }
 
     pub const fn name(self) -> &'static str {

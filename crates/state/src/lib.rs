@@ -34,6 +34,7 @@ mod change_set;
 mod command;
 mod content;
 mod digest;
+mod feature;
 mod format;
 mod generation;
 mod key;
@@ -68,6 +69,7 @@ pub use command::{
 };
 pub use content::Content;
 pub use digest::{bucket_of, leaf as record_hash};
+pub use feature::Feature;
 pub use format::FormatError;
 pub use generation::{
     GenerationError, GenerationPlan, GenerationStatement, NewGeneration, REVISIONS_SPARED, SignedGeneration,
@@ -95,18 +97,7 @@ pub use statement::{
 use types::FeatureLevel;
 
 /// The newest feature level that this build can apply. A node stops when its log or stream has a newer one.
-///
-/// | level | what is new |
-/// |---|---|
-/// | 1 | everything that is not listed below |
-/// | 2 | [`CommandBody::EditQuota`], which changes one limit and leaves the others alone |
-/// | 3 | members; permissions and rolling of operator tokens; account limits; undeleting secrets; reminders; notes of calls |
-/// | 4 | undeleting stores; audit entries list the rights that tokens and members were given, or had |
-/// | 5 | scopes of stores, which secrets can follow; secrets without scopes; dropped candidates are deleted; access by recovery key |
-/// | 6 | a list of the consumers that read a secret lately |
-/// | 7 | workers: versions and deployments |
-/// | 8 | [`CommandBody::SetValues`], which changes several secrets together; workers change in one command, and own their secrets; rejections are stored as [`Reason`]s; key domains; sessions in the dashboard; edges that leave; issuers and logins; rollouts |
-/// | 9 | replacing a node's keys; resetting cluster time; retries keep the first ids and versions; `apply` guards the own secrets of workers; rollouts follow readers; dropped candidates are retained |
+/// [`Feature`] lists what each level adds.
 ///
 /// A new cluster starts at this level, or at a lower one if `CINNABAR_LEVEL_MAX` limits its first node. Every build
 /// must be able to replay the logs of older clusters, so `apply` keeps the behaviour of each older level.

@@ -27,11 +27,11 @@ use std::{collections::BTreeMap, fmt};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use types::FeatureLevel;
 
+use crate::Feature;
+
 pub use kind::RejectionKind;
 pub use reasons::Reason;
 
-/// The level since which rejections are stored as reasons.
-const LEVEL: FeatureLevel = FeatureLevel::new(8);
 /// The first byte of a stored reason is at least this.
 const REASON_TAG: u8 = 64;
 /// Any rejection has this argument if it is about one binding of a worker.
@@ -78,7 +78,7 @@ impl Rejection {
     pub(crate) fn for_level(self, level: FeatureLevel) -> Self {
         match &self.form {
             Form::Reason(number, arguments)
-                if level < LEVEL
+                if !Feature::StoredReasons.is_enabled_at(level)
                     && let Some(sentence) = frozen::write(*number, arguments) =>
             {
                 Self { kind: self.kind, form: Form::Sentence(sentence) }

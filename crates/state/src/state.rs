@@ -41,9 +41,9 @@ pub use rollouts::{RolloutStep, RolloutSurvey, StageCount};
 pub use rotation::{KeptSecret, Unused};
 
 use crate::{
-    AuditEntry, ChangeSet, CommandKind, Content, EnvelopeHolder, JobId, Key, Prefix, Propagated, RecordError,
-    Rejection, Reply, TypedKey, digest, key,
-    key::RecordKey,
+    AuditEntry, ChangeSet, Content, EnvelopeHolder, Feature, JobId, Key, Prefix, Propagated, RecordError, Rejection,
+    Reply, TypedKey, digest,
+    key::{self, RecordKey},
     limits::{DEK_AGE, Quota},
     map::Records,
     propagated::decode_content,
@@ -245,6 +245,11 @@ impl State {
         }
     }
 
+    /// Whether the cluster's feature level enables `feature`.
+    pub fn supports(&self, feature: Feature) -> Result<bool, RecordError> {
+        Ok(feature.is_enabled_at(self.feature_level()?))
+    }
+
     /// The feature level in force; 1 in an empty state.
     pub fn feature_level(&self) -> Result<FeatureLevel, RecordError> {
         Ok(self.settings()?.map_or(FeatureLevel::new(1), |settings| settings.feature_level))
@@ -286,7 +291,7 @@ impl State {
         let (Some(id), Some(settings)) = (current, self.settings()?) else {
             return Ok(SealingDek::Mint { replaces: current });
         };
-        let deletes_unused = settings.feature_level >= CommandKind::DeleteUnusedDeks.level();
+        let deletes_unused = settings.supports(Feature::UnusedDekDeletion);
         let age_max =
             Duration::from_millis(settings.dek_age_max_ms).min(if deletes_unused { DEK_AGE } else { Duration::MAX });
         let dek = self.dek(account, id)?.filter(|dek| {

@@ -23,8 +23,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 use bytes::Bytes;
 use seams::{Disk, mutation, mutation::Mutation};
 use state::{
-    CallNotes, CallRow, Command, CommandBody, CommandKind, GrantScope, NotedPrincipal, Principal, RejectionKind,
-    RequestKey,
+    CallNotes, CallRow, Command, CommandBody, Feature, GrantScope, NotedPrincipal, Principal, RejectionKind, RequestKey,
 };
 use storage::{Drive, LogError, LogOptions, LogReader, LogWriter, completion};
 use types::{Hash, PrincipalName, RequestId, TokenId};
@@ -233,7 +232,7 @@ pub(crate) async fn write_notes(core: Arc<Core>, mut spool: Spool) {
 async fn propose_oldest(core: &Core, spool: &Spool) -> Result<(), Arc<LogError>> {
     let Some((index, stored)) = spool.oldest()? else { return Ok(()) };
     let level =
-        core.consensus.local_state().feature_level().ok().filter(|level| *level >= CommandKind::NoteCalls.level());
+        core.consensus.local_state().feature_level().ok().filter(|level| Feature::AuditedCalls.is_enabled_at(*level));
     let Some(level) = level else { return Ok(()) };
     let hash = CallNotes::hash_of(&stored);
     let Ok(notes) = CallNotes::decode(&stored) else {

@@ -3,7 +3,7 @@
 //! The state keeps only the day of a read ([`state::record::ReadersRecord`]). So most reports say nothing new, and
 //! these add nothing to the replicated log.
 
-use state::{CommandBody, CommandKind, ReportedRead, limits::READS_NOTED_MAX};
+use state::{CommandBody, Feature, ReportedRead, limits::READS_NOTED_MAX};
 use types::{ConsumerKind, ConsumerName, NodeId, SecretId, StoreId};
 use wire::{
     ErrorKind, PublicError,
@@ -29,9 +29,12 @@ pub(crate) async fn note(core: &Core, node: NodeId, report: ReadsReport) -> Resu
 pub(crate) async fn note_all(core: &Core, reads: Vec<ReportedRead>) -> Result<(), PublicError> {
     let new = {
         let state = core.consensus.local_state();
-        let needed = CommandKind::NoteReads.level();
-        if state.feature_level().map_err(corrupt)? < needed {
-            return Err(crate::error::level_needed(ErrorKind::Precondition, "recording secret reads", needed));
+        if !state.supports(Feature::ReadTracking).map_err(corrupt)? {
+            return Err(crate::error::level_needed(
+                ErrorKind::Precondition,
+                "recording secret reads",
+                Feature::ReadTracking,
+            ));
         }
         let mut new = Vec::new();
         for read in reads {

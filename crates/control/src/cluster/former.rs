@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use runtime::jobs::{Job, Outcome, step};
-use state::{CommandBody, CommandKind, RecordError, limits::ITEMS_MAX};
+use state::{CommandBody, Feature, RecordError, limits::ITEMS_MAX};
 use wire::PublicError;
 
 use crate::{core::Core, error::corrupt, keys};
@@ -47,7 +47,7 @@ fn forget_acknowledgements(core: &Core) {
 /// Proposes at most one command.
 async fn unlist_due_nodes(core: &Core) -> Result<Outcome, PublicError> {
     let state = core.consensus.local_state();
-    if state.feature_level().map_err(corrupt)? < CommandKind::UnlistNodes.level() {
+    if !state.supports(Feature::NodeRemoval).map_err(corrupt)? {
         return Ok(Outcome::Done);
     }
     let now = keys::now(core, &state);

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use runtime::jobs::{Job, step};
 
 use state::{
-    CommandBody, CommandKind, State,
+    CommandBody, Feature, State,
     limits::WORKER_DRAIN,
     record::{ReplacedVersion, WorkerRecord},
 };
@@ -173,7 +173,7 @@ async fn retire_versions(core: &Core) -> Result<(), PublicError> {
 fn plan_retirements(core: &Core) -> Result<Vec<CommandBody>, state::RecordError> {
     let state = core.consensus.local_state();
     let mut commands = Vec::new();
-    if state.feature_level()? < CommandKind::RetireWorkerVersions.level() {
+    if !state.supports(Feature::WorkerVersionRetirement)? {
         return Ok(commands);
     }
     for account in state.accounts_with_workers() {

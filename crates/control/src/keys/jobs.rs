@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use runtime::jobs::{Job, Outcome, step};
-use state::CommandBody;
+use state::{CommandBody, Feature};
 use tokio::sync::Mutex;
 use types::Backoff;
 use wire::{ErrorKind, PublicError};
@@ -73,7 +73,7 @@ impl KeyWork {
 /// Returns false if there is nothing to delete.
 async fn delete_unused(core: &Core) -> Result<bool, PublicError> {
     let state = core.consensus.local_state();
-    if state.feature_level().map_err(corrupt)? < CommandBody::DeleteUnusedDeks.kind().level() {
+    if !state.supports(Feature::UnusedDekDeletion).map_err(corrupt)? {
         return Ok(false);
     }
     let unused = keys::run_blocking(move || state.find_unused(1)).await?.map_err(corrupt)?;

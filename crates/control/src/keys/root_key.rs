@@ -7,7 +7,7 @@
 //! then replaces the KEKs.
 
 use seal::FileRoot;
-use state::{CommandBody, CommandKind, Principal, State};
+use state::{CommandBody, Feature, Principal, State};
 use wire::{PublicError, v1};
 
 use crate::{
@@ -36,7 +36,7 @@ pub(crate) fn count_epochs(state: &State) -> Result<usize, PublicError> {
 pub(crate) fn list_blockers(core: &Core, state: &State) -> Result<Vec<String>, PublicError> {
     let mut blockers: Vec<_> = keepers::list_control_nodes(core, state)?.iter().filter_map(describe_blocker).collect();
     let level = state.feature_level().map_err(corrupt)?;
-    let needed = CommandKind::RetireRootKey.level();
+    let needed = Feature::RootKeyRetirement.level();
     if level < needed {
         blockers.push(format!("the feature level is {level}, not {needed}"));
     } else if blockers.is_empty() {

@@ -16,7 +16,7 @@
 use std::time::Duration;
 
 use state::{
-    CommandBody, KekStep, NewEpoch, RecordError, State,
+    CommandBody, Feature, KekStep, NewEpoch, RecordError, State,
     limits::DEPARTURES_SHARED_FOR,
     record::{KekEpochRecord, KekRotationRecord, KekState},
 };
@@ -37,7 +37,7 @@ const PAUSE_PER_NODE: Duration = Duration::from_millis(50);
 /// Proposes one command. Returns false if there is nothing to do now.
 pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> {
     let state = core.consensus.local_state();
-    if state.feature_level().map_err(corrupt)? < CommandBody::FinishKekRotation.kind().level() {
+    if !state.supports(Feature::KekRotation).map_err(corrupt)? {
         return Ok(false);
     }
     let epochs = keys::all_epochs(&state).map_err(corrupt)?;

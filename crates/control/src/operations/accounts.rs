@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use state::{AccountEdit, CommandBody, CommandKind, GrantScope, LimitsEdit, ReplyBody, Right, State};
+use state::{AccountEdit, CommandBody, CommandKind, Feature, GrantScope, LimitsEdit, ReplyBody, Right, State};
 use types::{AccountId, KeyDomain};
 use wire::{
     PublicError,
@@ -162,7 +162,7 @@ async fn set_quota(
         if !quota_alone {
             return Ok(CommandBody::EditLimits { account: Some(account), edit });
         }
-        if state.feature_level().map_err(corrupt)? >= CommandKind::EditQuota.level() {
+        if state.supports(Feature::QuotaEdits).map_err(corrupt)? {
             return Ok(CommandBody::EditQuota { account, stores, secrets, value_bytes });
         }
         // Below level 2, a quota can only be set as a whole. If two changes come at the same moment, the later one

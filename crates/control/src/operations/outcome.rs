@@ -6,7 +6,7 @@
 //! present. Without a request id, and below feature level 9, the versions come from the command's reply.
 
 use state::{
-    Reply, State,
+    Feature, Reply, State,
     record::{OutcomeRecord, SecretOutcome},
 };
 use types::{SecretId, StoreId, Version};
@@ -67,7 +67,7 @@ pub(super) fn show_secret(
     }
     let (Some((store, id)), state) = (found, core.consensus.local_state()) else { return Ok(None) };
     // Without a stored outcome, timestamps keep later secrets and versions out of the response.
-    if state.feature_level().map_err(corrupt)? < OutcomeRecord::LEVEL
+    if !state.supports(Feature::RequestOutcomes).map_err(corrupt)?
         && let Some(record) = state.secret(store, id).map_err(corrupt)?
     {
         if record.created > reply.time {

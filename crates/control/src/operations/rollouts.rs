@@ -7,7 +7,8 @@ pub(crate) mod wording;
 use std::sync::Arc;
 
 use state::{
-    CommandBody, CommandKind, Obstacle, Principal, ReplyBody, Right, RolloutAction, RolloutStep, StageCount, State,
+    CommandBody, CommandKind, Feature, Obstacle, Principal, ReplyBody, Right, RolloutAction, RolloutStep, StageCount,
+    State,
     limits::{PAGE_MAX, ROLLOUT_TEXT_BYTES_MAX},
     record::{RolloutEnd, RolloutRecord},
 };
@@ -26,12 +27,12 @@ use crate::{
     },
     cluster::usage,
     core::Core,
-    error::{corrupt, level_needed, unexpected},
+    error::{corrupt, unexpected},
     keys,
     operations::{
         lists,
         resolve::{self, ResolvedSecret, parse_required},
-        write::{commit_command, commit_confirmed},
+        write::{commit_command, commit_confirmed, require_feature},
     },
 };
 
@@ -201,7 +202,7 @@ async fn retry(
     let plan = message.plan.map(plans::parse_plan).transpose()?;
     let make_command = |state: &State, caller: &Caller| {
         let ResolvedSecret { store, id: secret, .. } = resolve::secret(state, caller, &target)?;
-        require_level(state, "retrying a rollout")?;
+        require_feature(state, Feature::RolloutRetry, "retrying a rollout")?;
         Ok(CommandBody::RetryRollout { account: store.account, store: store.id, secret, version, plan: plan.clone() })
     };
     let (_, reply) = commit_command(&core, &call, make_command).await?;
@@ -211,16 +212,6 @@ async fn retry(
         .await?
         .or_else(|| Some(v1::Rollout { id: Some(id.into()), ..Default::default() }));
     Ok(v1::RetryRolloutReply { rollout, receipt: Some(reply.position.into()) })
-}
-
-/// Keeps a command out of the log while nodes may be running that cannot decode it.
-pub(crate) fn require_level(state: &State, what: &str) -> Result<(), PublicError> {
-    let needed = CommandKind::RetryRollout.level();
-    if state.feature_level().map_err(corrupt)? < needed {
-        Err(level_needed(ErrorKind::Level, what, needed))
-    } else {
-        Ok(())
-    }
 }
 
 pub(crate) static SET_DEFAULT: Operation<v1::SetDefaultPlanRequest, v1::SetDefaultPlanReply> =

@@ -11,10 +11,8 @@ mod variables;
 use std::{collections::BTreeSet, sync::Arc};
 
 use state::{
-    CommandBody, CommandKind, GrantScope, Modifier, NewSecret, NewValue, PointerMove, Principal, Reminder, ReplyBody,
-    Right, SecretEdit, Stage, State,
-    limits::ITEMS_MAX,
-    record::{OutcomeRecord, SecretRecord},
+    CommandBody, CommandKind, Feature, GrantScope, Modifier, NewSecret, NewValue, PointerMove, Principal, Reminder,
+    ReplyBody, Right, SecretEdit, Stage, State, limits::ITEMS_MAX, record::SecretRecord,
 };
 use types::{Comment, Position, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, UnixMillis, ValueId, Version};
 use wire::{
@@ -135,16 +133,13 @@ pub(super) fn changeable_secret(
 /// Converts scopes to those that the cluster's feature level can store. Older levels have no scopes of stores: a secret
 /// that would follow its store gets `workers` there, which every store has, and a secret without any scope is rejected.
 fn scopes_for_level(state: &State, scopes: SecretScopes) -> Result<SecretScopes, PublicError> {
-    if state.feature_level().map_err(corrupt)? >= CommandKind::EditStore.level() {
+    if state.supports(Feature::StoreScopes).map_err(corrupt)? {
         return Ok(scopes);
     }
     match scopes.within(ScopeSet::WORKERS) {
         none if none.is_empty() => {
-            let error = crate::error::level_needed(
-                ErrorKind::InvalidArgument,
-                "a secret without scopes",
-                state::CommandKind::EditStore.level(),
-            );
+            let error =
+                crate::error::level_needed(ErrorKind::InvalidArgument, "a secret without scopes", Feature::StoreScopes);
             Err(error.with_subject("scopes"))
         }
         some => Ok(some.into()),
@@ -289,7 +284,7 @@ async fn set_value(
     let plan = |state: &State, writer: Principal, (found, same_as): &(ResolvedSecret, Option<Version>)| {
         // An edit's stored outcome could name the version of a write that got in between, so `apply` must compare the
         // versions there.
-        let stores_outcomes = state.feature_level().map_err(corrupt)? >= OutcomeRecord::LEVEL;
+        let stores_outcomes = state.supports(Feature::RequestOutcomes).map_err(corrupt)?;
         // Even the value that the secret has already ends a rollout, because some edges serve another one.
         if *same_as == Some(found.record.current)
             && state.staged(found.id).map_err(corrupt)?.is_none()
@@ -310,7 +305,7 @@ async fn set_value(
             &value,
         )?;
         // Below the level of rollouts, every value is current at once.
-        let has_rollouts = state.feature_level().map_err(corrupt)? >= CommandKind::SetValuesByPlan.level();
+        let has_rollouts = state.supports(Feature::Rollouts).map_err(corrupt)?;
         let own_plan = own_plan.as_ref().filter(|_| has_stages || has_rollouts);
         if same_as.is_some() || own_plan.is_some() {
             let new = NewValue { secret, value, same_as: *same_as, expect, scopes, comment };

@@ -8,7 +8,8 @@ mod upload;
 use std::sync::Arc;
 
 use state::{
-    AccountEdit, CommandBody, CommandKind, GrantScope, NewDeployment, Right, State, WorkerEdit, WorkerLimitsEdit,
+    AccountEdit, CommandBody, CommandKind, Feature, GrantScope, NewDeployment, Right, State, WorkerEdit,
+    WorkerLimitsEdit,
     record::{OutcomeRecord, VersionShare, WorkerRecord, WorkerTarget, WorkerVersionRecord},
 };
 use types::{AccountId, DeploymentId, RoutePattern, WorkerName, WorkerVersionId};
@@ -27,7 +28,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::corrupt,
+    error::{corrupt, level_needed},
     operations::{outcome, resolve, write},
 };
 
@@ -75,14 +76,6 @@ async fn check_deployer(core: Arc<Core>, call: Call, account: String) -> Result<
     core.find(&call, check).await
 }
 
-fn has_level_8(state: &State) -> Result<bool, PublicError> {
-    Ok(state.feature_level().map_err(corrupt)? >= CommandKind::ChangeWorker.level())
-}
-
-fn needs_level_8(what: &str) -> PublicError {
-    crate::error::level_needed(ErrorKind::Level, what, types::FeatureLevel::new(8))
-}
-
 /// Lists the versions of a worker, newest first.
 fn list_versions(
     state: &State,
@@ -124,7 +117,7 @@ async fn deploy(
             shares: shares.clone(),
         };
         let worker = target.name.clone();
-        Ok(if message.force || !has_level_8(state)? {
+        Ok(if message.force || !state.supports(Feature::AtomicWorkerChanges).map_err(corrupt)? {
             CommandBody::DeployWorker { account, worker, deployment: new }
         } else {
             CommandBody::DeployKeepingSecrets { account, worker, deployment: new }
@@ -180,11 +173,15 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Re
     let plan = |state: &State, caller: &Caller| {
         let (account, record) = find_worker(state, caller, &target)?;
         let worker = target.name.clone();
-        if is_partial && has_level_8(state)? {
+        if is_partial && state.supports(Feature::AtomicWorkerChanges).map_err(corrupt)? {
             return Ok(CommandBody::ConfigureWorker { account, worker, edit: edit.clone() });
         }
         if edit.private == Some(true) {
-            return Err(needs_level_8("disabling access to a Worker by name"));
+            return Err(level_needed(
+                ErrorKind::Level,
+                "disabling access to a Worker by name",
+                Feature::AtomicWorkerChanges,
+            ));
         }
         Ok(CommandBody::EditWorker {
             account,

@@ -16,7 +16,7 @@
 //!    target, it is looked up once more in the newest state. The name may belong to something else by now.
 
 use futures::future::BoxFuture;
-use state::{Command, CommandBody, CommandKind, Modifier, Principal, Reason, Reply, ReplyBody, RequestKey, State};
+use state::{Command, CommandBody, Feature, Modifier, Principal, Reason, Reply, ReplyBody, RequestKey, State};
 use types::KeyDomain;
 use wire::{ErrorKind, PublicError};
 
@@ -126,6 +126,14 @@ pub(crate) fn rehearse_command(
     convert_judgement(state.rehearse_body(caller.principal(), body, core.now()))
 }
 
+/// Rejects `what` unless `feature` is enabled. This keeps a command out of the log while some nodes cannot decode it.
+pub(super) fn require_feature(state: &State, feature: Feature, what: &str) -> Result<(), PublicError> {
+    if !state.supports(feature).map_err(error::corrupt)? {
+        return Err(error::level_needed(ErrorKind::Level, what, feature));
+    }
+    Ok(())
+}
+
 pub(crate) fn convert_judgement<T>(judged: Result<Result<T, state::Rejection>, state::Halt>) -> Result<T, PublicError> {
     let judged = judged.map_err(|halt| {
         tracing::error!(%halt, "cannot check a command");
@@ -156,7 +164,7 @@ impl Core {
                 modifiers: call.modifiers.clone(),
                 body,
             };
-            if command.level < Modifier::LEVEL && !command.modifiers.is_empty() {
+            if !Feature::Modifiers.is_enabled_at(command.level) && !command.modifiers.is_empty() {
                 convert_judgement(state.rehearse_modified(
                     principal,
                     &command.body,
@@ -166,7 +174,8 @@ impl Core {
             }
             // From level 9 on, `apply` decides this. At level 7, an upload itself writes own secrets with these
             // commands.
-            if command.level == CommandKind::ChangeWorker.level()
+            if Feature::WorkerOwnedSecrets.is_enabled_at(command.level)
+                && !Feature::OwnedSecretGuard.is_enabled_at(command.level)
                 && let Some(reason) = state.check_own_secret_write(&command.body).map_err(error::corrupt)?
             {
                 return Err(error::from_rejection(reason.into()));
@@ -190,7 +199,11 @@ impl Core {
     async fn state_at_level_for(&self, body: &CommandBody, modifiers: &[Modifier]) -> Result<State, PublicError> {
         let command = body.kind().name();
         let needed = body.kind().level();
-        let needed = if modifiers.iter().all(Modifier::is_precondition) { needed } else { needed.max(Modifier::LEVEL) };
+        let needed = if modifiers.iter().all(Modifier::is_precondition) {
+            needed
+        } else {
+            needed.max(Feature::Modifiers.level())
+        };
         let mut state = self.consensus.local_state();
         if state.feature_level().map_err(error::corrupt)? < needed {
             state = self.newest_state().await?;

@@ -4,14 +4,14 @@ use types::SecretId;
 
 use super::{Halt, View};
 use crate::{
-    Modifier, RecordError, State, key,
+    Feature, RecordError, State, key,
     record::{AuthorsRecord, SecretRecord},
 };
 
 pub(super) fn note_newest(view: &mut View<'_>, secret: SecretId, record: &SecretRecord) -> Result<(), Halt> {
     let known = view.read(key::Authors { secret })?.unwrap_or_default();
     if let Some(author) = view.author.filter(|author| known.runs.last().is_none_or(|(_, last)| last != *author))
-        && view.level()? >= Modifier::LEVEL
+        && view.supports(Feature::VersionAuthors)?
     {
         let mut runs: Vec<_> =
             record.versions.iter().filter_map(|entry| known.find_run(entry.version)).cloned().collect();

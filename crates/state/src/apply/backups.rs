@@ -8,7 +8,7 @@ use types::LogIndex;
 
 use super::{Halt, Verdict, View};
 use crate::{
-    CommandKind, RecordError, ReplyBody, State, key,
+    CommandKind, Feature, RecordError, ReplyBody, State, key,
     record::{LastBackupRecord, OutdatingRecord},
 };
 
@@ -22,7 +22,7 @@ pub(super) fn note(view: &mut View<'_>, index: LogIndex) -> Verdict<ReplyBody> {
 
 /// Notes that this command outdates every earlier backup.
 pub(super) fn outdate(view: &mut View<'_>) -> Result<(), Halt> {
-    if view.level()? >= CommandKind::NoteBackup.level() {
+    if view.supports(Feature::BackupTracking)? {
         view.put(key::LastOutdating, &OutdatingRecord { index: view.index, time: view.time });
     }
     Ok(())

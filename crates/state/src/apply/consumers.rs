@@ -1,6 +1,6 @@
 //! Consumers, their tokens and their bindings.
 
-use types::{BindingName, ConsumerRef, FeatureLevel, Scope, StoreId, TokenId, UnixMillis};
+use types::{BindingName, ConsumerRef, Scope, StoreId, TokenId, UnixMillis};
 
 use super::{
     Halt, Identity, Verdict, View, gate, issuers,
@@ -9,15 +9,12 @@ use super::{
     secrets::{SecretRef, find_secret},
 };
 use crate::{
-    CommandKind, GrantScope, Prefix, Reason, ReplyBody, TypedKey, key,
+    CommandKind, Feature, GrantScope, Prefix, Reason, ReplyBody, TypedKey, key,
     limits::{BINDINGS_PER_CONSUMER_MAX, CONSUMERS_PER_ACCOUNT_MAX, TOKENS_PER_CONSUMER_MAX},
     record::{
         BindingRecord, BindingTarget, BoundTo, ConsumerRecord, ConsumerTokenRecord, ConsumerUsageRecord, RuleResult,
     },
 };
-
-/// The level since which a binding cannot take the place of a secret in a store that is beyond the caller's reach.
-const SHADOWS_LEVEL: FeatureLevel = FeatureLevel::new(8);
 
 pub(super) fn create(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<ReplyBody> {
     let account = consumer.account;
@@ -172,7 +169,7 @@ pub(super) fn bind(
         }
         None => {}
     }
-    if view.level()? >= SHADOWS_LEVEL {
+    if view.supports(Feature::BindingShadowCheck)? {
         check_shadowing(view, identity, consumer, name)?;
     }
     let mut usage = read_usage(view, consumer)?;

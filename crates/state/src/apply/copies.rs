@@ -6,10 +6,12 @@
 use types::{AccountId, ConsumerKind, Scope, StoreId, Version};
 
 use super::{
-    Halt, Identity, Verdict, View, domains, gate, reject, rotation, secrets,
-    secrets::{SecretRef, find_secret},
+    Halt, Identity, Verdict, View, domains, gate, reject,
+    secrets::{self, SecretRef, find_secret},
 };
-use crate::{CopiedSecret, GrantScope, NewDek, NewSecret, Reason, ReplyBody, Right, key, record::SecretRecord};
+use crate::{
+    CopiedSecret, Feature, GrantScope, NewDek, NewSecret, Reason, ReplyBody, Right, key, record::SecretRecord,
+};
 
 pub(super) fn duplicate(
     view: &mut View<'_>,
@@ -59,7 +61,7 @@ fn inherit(view: &mut View<'_>, source: SecretRef, source_version: Version, item
         view.put(key::Plain { secret: item.id }, &());
     }
     // Whoever could open the source knows the copy, too.
-    if view.level()? >= rotation::LEVEL {
+    if view.supports(Feature::KekRotation)? {
         let sealed = view.read(key::Value { secret: source.secret, value: entry.value_id })?;
         let sealed = sealed.ok_or(Halt::Broken { what: "a version refers to a missing value" })?;
         let mut origin = view.state.origin(source.secret, entry, &sealed.domain)?;

@@ -8,7 +8,7 @@ use types::{AccountId, KeyDomain, StoreId, mutation, mutation::Mutation};
 
 use super::{Halt, Verdict, View, domains, reject};
 use crate::{
-    NewDek, Reason, Rejection, RejectionKind, ReplyBody, Rewrap, SealedInput, key,
+    Feature, NewDek, Reason, Rejection, RejectionKind, ReplyBody, Rewrap, SealedInput, key,
     limits::{DEK_GRACE, ITEMS_MAX, WRAP_BYTES_MAX, WRAPS_MAX},
     record::{AccountRecord, CurrentDeksRecord, DekRecord, DekState, PreviousDek, WrappedDek},
 };
@@ -18,7 +18,7 @@ pub(super) fn count_use(view: &mut View<'_>, account: AccountId, store: StoreId,
     let domain = domains::read_store_domain(view, store)?;
     let deks = read_current(view, account, &domain)?;
     let settings = view.settings()?;
-    if value.domain != domain && settings.feature_level >= domains::LEVEL {
+    if value.domain != domain && settings.supports(Feature::KeyDomains) {
         return reject(Reason::ValueOfOtherDomain { sealed_in: value.domain.clone(), domain });
     }
     let previous = deks.previous.filter(|previous| previous.dek == value.dek && view.time < previous.until);
@@ -59,7 +59,7 @@ pub(super) fn mint(view: &mut View<'_>, account: AccountId, dek: &NewDek, grace:
 /// Makes a data key current. `stale` is the kind of rejection for a proposer that did not know the newest data key or
 /// epoch.
 fn install(view: &mut View<'_>, account: AccountId, new: &NewDek, grace: bool, stale: RejectionKind) -> Verdict<()> {
-    let has_domains = view.level()? >= domains::LEVEL;
+    let has_domains = view.supports(Feature::KeyDomains)?;
     let domain = new.wraps.first().filter(|_| has_domains).map_or_else(KeyDomain::global, |wrap| wrap.domain.clone());
     let before = read_current(view, account, &domain)?;
     let settings = view.settings()?;

@@ -13,7 +13,7 @@
 
 use std::collections::VecDeque;
 
-use types::{AccountId, FeatureLevel, SecretId, StoreId, StoreName, Version};
+use types::{AccountId, SecretId, StoreId, StoreName, Version};
 
 use super::{
     Halt, Verdict, View, limits, reject, reminders, rollouts,
@@ -21,15 +21,11 @@ use super::{
     stores,
 };
 use crate::{
-    Key, Keyspace, Prefix, Reason, Reminder, ReplyBody, TypedKey, key,
+    Feature, Key, Keyspace, Prefix, Reason, Reminder, ReplyBody, TypedKey, key,
     limits::{DELETED_SWEPT_MAX, Limits},
     record::{DeletedRecord, DeletedStoreRecord, HoldingsRecord, RolloutEnd, SecretRecord, StoreRecord},
     state::trim_to_fit,
 };
-
-/// The level since which stores can be undeleted. Below it, the deleted secrets of a store are destroyed with the
-/// store.
-const STORES_LEVEL: FeatureLevel = FeatureLevel::new(4);
 
 /// Keeps copies of the secrets that one command deletes.
 pub(super) struct Trash {
@@ -44,7 +40,7 @@ pub(super) struct Trash {
 
 impl Trash {
     pub(super) fn new(view: &View<'_>, account: AccountId) -> Result<Self, Halt> {
-        let limits = match view.level()? >= limits::LEVEL {
+        let limits = match view.supports(Feature::SecretUndelete)? {
             true => Some(view.state.limits(account)?)
                 .filter(|limits| limits.undelete_window_ms > 0 && limits.undelete_secrets > 0),
             false => None,
@@ -137,7 +133,7 @@ pub(super) fn forget_secret(view: &mut View<'_>, store: StoreId, secret: SecretI
 }
 
 pub(super) fn keep_store(view: &mut View<'_>, store: StoreId, record: &StoreRecord) -> Result<(), Halt> {
-    if view.level()? >= STORES_LEVEL {
+    if view.supports(Feature::StoreUndelete)? {
         let deleted = DeletedStoreRecord { store: record.clone(), deleted: view.time };
         view.put(key::DeletedStore { account: record.account, store }, &deleted);
     }

@@ -10,16 +10,13 @@
 //!
 //! So an edge can open a value only if the value's store has belonged to one of the edge's domains.
 
-use types::{FeatureLevel, KeyDomain, StoreId};
+use types::{KeyDomain, StoreId};
 
 use super::{Halt, Verdict, View, reject};
 use crate::{
-    CommandKind, Reason,
+    Reason,
     key::{self, RecordKey},
 };
-
-/// The level since which there are domains besides `global`.
-pub(super) const LEVEL: FeatureLevel = CommandKind::CreateDomain.level();
 
 pub(super) fn check_exists(view: &View<'_>, domain: &KeyDomain) -> Verdict<()> {
     if view.state.has_domain(domain) { Ok(()) } else { reject(Reason::NoDomain { domain: domain.clone() }) }

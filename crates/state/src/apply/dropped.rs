@@ -15,7 +15,7 @@ use super::{
     view::View,
 };
 use crate::{
-    Reason, ReplyBody, key,
+    Feature, Reason, ReplyBody, key,
     limits::ROTATE_INTERVAL_MAX_MS,
     record::{DroppedRecord, RolloutEnd, RolloutPlan},
 };
@@ -32,7 +32,7 @@ pub(super) fn retain(view: &mut View<'_>, at: SecretRef, version: Version) -> Re
     } else {
         window
     };
-    if view.level()? < rollouts::EVIDENCE_LEVEL || window.is_zero() {
+    if !view.supports(Feature::RolloutRetry)? || window.is_zero() {
         return Ok(false);
     }
     // This command has already deleted the rollout from the view.

@@ -4,7 +4,7 @@ use types::{NodeId, TokenId};
 
 use super::{Halt, Identity, Verdict, View, authorities, keks, nodes, registry, reject};
 use crate::{
-    EnrolNode, EnvelopeHolder, Keyspace, NewJoinToken, NewNode, Prefix, Reason, ReplyBody, key,
+    EnrolNode, EnvelopeHolder, Feature, Keyspace, NewJoinToken, NewNode, Prefix, Reason, ReplyBody, key,
     limits::{
         JOIN_TOKEN_AGE_MAX, JOIN_TOKEN_KEPT, JOIN_TOKEN_NODES_LISTED, JOIN_TOKEN_USES_MAX, JOIN_TOKENS_MAX,
         WRAP_BYTES_MAX,
@@ -53,7 +53,7 @@ fn check_token(view: &View<'_>, new: &NewJoinToken) -> Verdict<()> {
     if new.expires <= view.time || new.expires > view.time.plus(JOIN_TOKEN_AGE_MAX) {
         return reject(Reason::JoinTokenLifetime { max_hours: JOIN_TOKEN_AGE_MAX.as_secs() / 3600 });
     }
-    let max = if view.level()? >= registry::LEVEL { JOIN_TOKEN_USES_MAX } else { JOIN_TOKEN_NODES_LISTED };
+    let max = if view.supports(Feature::LargeFleets)? { JOIN_TOKEN_USES_MAX } else { JOIN_TOKEN_NODES_LISTED };
     if new.uses == 0 || new.uses > max {
         return reject(Reason::JoinTokenUses { max, count: new.uses });
     }
@@ -112,7 +112,7 @@ pub(super) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody
     if let Some(domains) = view.read(key::JoinTokenDomains { token: token.token_id })? {
         view.put(key::NodeDomains { node: enrol.node.id }, &domains);
     }
-    if view.level()? >= registry::LEVEL {
+    if view.supports(Feature::LargeFleets)? {
         let owner = NodeKeyRecord { node: enrol.node.id, token: Some(token.token_id) };
         view.put(key::NodeKey::for_public_key(&enrol.node.public_key), &owner);
     }

@@ -1,12 +1,12 @@
 //! Builds the audit entry of a command.
 
-use types::{AccountId, ConsumerRef, FeatureLevel, PrincipalName};
+use types::{AccountId, ConsumerRef, PrincipalName};
 
 use super::{Halt, Identity, View, identity_entry, operators};
 use crate::{
     AccountEdit, AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, Command, CommandBody,
-    CommandKind, Grant, GrantScope, MemberRef, Modifier, NewEpoch, NodePublicKeys, Origin, Permission, Principal,
-    Rejection, Reply, ReplyBody, RotatorStep, TokenHolder, key,
+    CommandKind, Feature, Grant, GrantScope, MemberRef, Modifier, NewEpoch, NodePublicKeys, Origin, Permission,
+    Principal, Rejection, Reply, ReplyBody, RotatorStep, TokenHolder, key,
     limits::{DOMAINS_MAX, GRANTS_MAX, REACH_MAX},
     record::{AuditHeadRecord, BoundTo, OperatorTokenRecord, RuleResult},
     state::{member_of, own_account},
@@ -16,11 +16,6 @@ use crate::{
 const TEXT_BYTES_MAX: usize = 128;
 /// The deletion of a store may end many more rollouts than an entry should list.
 const ROLLOUT_EVENTS_MAX: usize = 100;
-/// The level since which entries list rights.
-const RIGHTS_LEVEL: FeatureLevel = FeatureLevel::new(4);
-/// The level since which the entry of a consumer's roll names the old token. A restore needs that to repeat the
-/// withdrawal.
-const ROLLED_CONSUMER_TOKEN_LEVEL: FeatureLevel = FeatureLevel::new(8);
 
 /// Builds the entry and moves the head of the audit chain. There is no entry for a tick, a report of reads, trials or a
 /// backup, a step of a reseal or the retirement of a worker's versions that succeeds, because these change nothing that
@@ -49,7 +44,7 @@ pub(super) fn append_audit_entry(
     let head: AuditHeadRecord = view.read(key::AuditHead)?.unwrap_or_default();
     let mut target = describe_target(&command.body);
     let mut detail = describe_detail(&command.body);
-    if view.level()? >= RIGHTS_LEVEL
+    if view.supports(Feature::AuditedRoles)?
         && let Some(about) = find_affected_rights(view, &command.body)?
     {
         target.account = target.account.or(about.account);
@@ -57,7 +52,7 @@ pub(super) fn append_audit_entry(
         detail = Some(AuditDetail { member: known.member.or(about.member), rights: Some(about.rights), ..known });
     }
     if let CommandBody::RollConsumerToken { replaces, .. } = &command.body
-        && view.level()? >= ROLLED_CONSUMER_TOKEN_LEVEL
+        && view.supports(Feature::AuditedConsumerTokenRolls)?
     {
         detail = Some(AuditDetail { replaced: Some(*replaces), ..AuditDetail::default() });
     }

@@ -5,7 +5,7 @@ use types::{AccountId, BindingName, ConsumerRef, NodeId, TokenId, UnixMillis, mu
 
 use super::{Stop, Verdict, View, logins, operators, reject};
 use crate::{
-    Command, CommandBody, CommandKind, GrantScope, Modifier, Operator, Principal, Reason, RecordError, Right, State,
+    Command, CommandBody, CommandKind, Feature, GrantScope, Operator, Principal, Reason, RecordError, Right, State,
     TokenHolder, key,
     record::RequestOwner,
     state::{managed_within, member_of},
@@ -33,7 +33,7 @@ impl Identity {
 pub(super) fn identify_caller(view: &View<'_>, command: &Command) -> Verdict<Identity> {
     let needed = command.level.max(command.body.kind().level());
     let level = view.state.feature_level()?;
-    let needed = if command.modifiers.is_empty() { needed } else { needed.max(Modifier::LEVEL) };
+    let needed = if command.modifiers.is_empty() { needed } else { needed.max(Feature::Modifiers.level()) };
     if needed > level {
         return reject(Reason::CommandNeedsLevel { command: command.body.kind().name(), needed, level });
     }
@@ -112,7 +112,7 @@ pub(super) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
         // A control node with `join.voter` records its own admission.
         (CommandBody::NoteMembership(note), _)
             if matches!(identity, Identity::Node(node) if note.node == Some(*node))
-                && view.state.feature_level()?.get() >= 9 =>
+                && view.state.supports(Feature::JoinAsVoter)? =>
         {
             Ok(())
         }

@@ -10,7 +10,7 @@ use types::{IssuerName, UnixMillis, to_millis};
 
 use super::{Halt, Verdict, View, domains, issuer_options, reject, rule_claims};
 use crate::{
-    IssuerEdit, Keyspace, Modifier, Prefix, Reason, ReplyBody, RuleRef, key,
+    Feature, IssuerEdit, Keyspace, Modifier, Prefix, Reason, ReplyBody, RuleRef, key,
     limits::{ISSUERS_MAX, LOGIN_AGE_MAX, LOGINS_MAX, RULES_MAX},
     record::{
         Claims, IssuerKeys, IssuerRecord, IssuerSettings, IssuersEdition, LoginTerms, Preset, RuleRecord, RuleResult,
@@ -23,7 +23,7 @@ pub(super) fn put(
     (settings, published): (&IssuerSettings, &IssuerKeys),
     replace: bool,
 ) -> Verdict<ReplyBody> {
-    let has_options = view.level()? >= Modifier::LEVEL;
+    let has_options = view.supports(Feature::IssuerOptions)?;
     let is_same_use = |old: &IssuerSettings| {
         (&old.url, old.client_id.is_some()) == (&settings.url, settings.client_id.is_some())
             && (old.preset == settings.preset || has_options && old.preset == Preset::Generic)
@@ -104,7 +104,10 @@ pub(super) fn create_rule(
 ) -> Verdict<ReplyBody> {
     let settings = find_issuer(view, &rule.issuer)?.settings;
     rule_claims::check(view, &rule.issuer, &settings, claims)?;
-    if settings.client_id.is_some() && matches!(result, RuleResult::Consumer(_)) && view.level()? >= Modifier::LEVEL {
+    if settings.client_id.is_some()
+        && matches!(result, RuleResult::Consumer(_))
+        && view.supports(Feature::IssuerOptions)?
+    {
         return reject(Reason::RuleNeedsMember { issuer: rule.issuer.clone() });
     }
     check_result(view, settings.preset, result)?;

@@ -2,9 +2,9 @@
 
 use types::{KekEpoch, KeyDomain};
 
-use super::{Verdict, View, deks, departures, domains, registry, reject, rotation};
+use super::{Verdict, View, deks, departures, domains, reject};
 use crate::{
-    EnvelopeHolder, KekStep, Keyspace, NewEpoch, Prefix, Reason, ReplyBody, key,
+    EnvelopeHolder, Feature, KekStep, Keyspace, NewEpoch, Prefix, Reason, ReplyBody, key,
     limits::{DESTROYED_EPOCHS_KEPT, ENVELOPES_MAX, ITEMS_MAX, OPEN_EPOCHS_MAX, WRAP_BYTES_MAX},
     record::{EnvelopeRecord, KekEpochRecord, KekState, NodeRole},
 };
@@ -17,7 +17,7 @@ pub(super) fn step_epoch(
 ) -> Verdict<ReplyBody> {
     match step {
         KekStep::Announce { commitment, envelopes } => {
-            if view.level()? >= domains::LEVEL {
+            if view.supports(Feature::KeyDomains)? {
                 domains::check_exists(view, domain)?;
             }
             let new = NewEpoch { domain: domain.clone(), epoch, commitment: *commitment, envelopes: envelopes.clone() };
@@ -29,7 +29,7 @@ pub(super) fn step_epoch(
         }
         KekStep::Activate => {
             let record = find_epoch(view, domain, epoch, &[KekState::Announced])?;
-            if view.level()? >= rotation::LEVEL {
+            if view.supports(Feature::KekRotation)? {
                 // A revocation has come in between, and the revoked node may have this epoch.
                 if view.state.active_kek_epoch(domain)?.is_some_and(|active| active.n > epoch) {
                     return reject(Reason::EpochOvertaken { epoch, domain: domain.clone() });
@@ -107,7 +107,7 @@ fn activate(view: &mut View<'_>, record: KekEpochRecord) -> Verdict<()> {
 }
 
 fn destroy(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch) -> Verdict<()> {
-    let is_paced = view.level()? >= registry::LEVEL;
+    let is_paced = view.supports(Feature::LargeFleets)?;
     // The envelopes of a large fleet go in steps, so that no command takes long. The leader repeats the command until
     // none is left.
     let is_repeatable = is_paced && view.state.has_envelopes(domain, epoch);
@@ -192,7 +192,7 @@ fn check_key_holder(view: &View<'_>, node: types::NodeId, domain: &KeyDomain) ->
         _ => return reject(Reason::NodeMayHoldNoKey { node }),
     };
     let is_named = view.read(key::NodeDomains { node })?.map_or(domain.is_global(), |named| named.contains(domain));
-    if role == NodeRole::Edge && !is_named && view.level()? >= domains::LEVEL {
+    if role == NodeRole::Edge && !is_named && view.supports(Feature::KeyDomains)? {
         return reject(Reason::NodeOutsideDomain { node, domain: domain.clone() });
     }
     Ok(())

@@ -2,20 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use types::{AccountId, FeatureLevel};
+use types::AccountId;
 
 use super::{Halt, Verdict, View, domains, operators, reject, stores};
 use crate::{
-    AccountEdit, LimitsEdit, Reason, ReplyBody, key,
+    AccountEdit, Feature, LimitsEdit, Reason, ReplyBody, key,
     limits::{
         UNDELETE_BYTES_MAX, UNDELETE_SECRETS_MAX, UNDELETE_WINDOW_MAX, WORKER_VERSION_BYTES_MAX, WORKER_VERSIONS_MAX,
     },
     record::{HoldingsRecord, LimitsRecord},
     state::own_account,
 };
-
-/// The level since which these limits exist. Below it, nothing is counted or limited by them.
-pub(super) const LEVEL: FeatureLevel = FeatureLevel::new(3);
 
 pub(super) fn change_account(view: &mut View<'_>, account: AccountId, edits: &[AccountEdit]) -> Verdict<ReplyBody> {
     view.account(account)?;
@@ -85,7 +82,7 @@ pub(super) fn holdings(view: &View<'_>, account: AccountId) -> Result<HoldingsRe
 /// Counts a new token that belongs to an account. If there is no room for it, expired tokens are removed.
 pub(super) fn reserve_token(view: &mut View<'_>, account: Option<AccountId>) -> Verdict<()> {
     let Some(account) = account else { return Ok(()) };
-    if view.level()? < LEVEL {
+    if !view.supports(Feature::AccountLimits)? {
         return Ok(());
     }
     let most = view.state.limits(account)?.tokens;
@@ -106,13 +103,13 @@ pub(super) fn reserve_token(view: &mut View<'_>, account: Option<AccountId>) -> 
 /// Stops counting a token that is removed.
 pub(super) fn release_token(view: &mut View<'_>, account: Option<AccountId>) -> Result<(), Halt> {
     let Some(account) = account else { return Ok(()) };
-    if view.level()? < LEVEL {
+    if !view.supports(Feature::AccountLimits)? {
         return Ok(());
     }
     view.update(key::Holdings { account: Some(account) }, |held| held.tokens = held.tokens.saturating_sub(1))
 }
 
-/// Counts the existing tokens when the cluster reaches [`LEVEL`].
+/// Counts the existing tokens when the cluster enables [`Feature::AccountLimits`].
 pub(super) fn count_existing_tokens(view: &mut View<'_>) -> Result<(), Halt> {
     let mut tokens = BTreeMap::<AccountId, u32>::new();
     operators::visit_operators(view, |operator| {

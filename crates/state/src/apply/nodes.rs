@@ -8,8 +8,8 @@ use super::{
     Verdict, View, authorities, deks, departures, enrolment, keks, limits, readers, registry, reject, rotators,
 };
 use crate::{
-    CallNotes, ChangePhase, EnvelopeHolder, Grant, GrantScope, InitCluster, Keyspace, MemberChange, MemberNote,
-    NewEpoch, NewNode, NewSignerSet, Prefix, Reason, ReplyBody, Role, key,
+    CallNotes, ChangePhase, EnvelopeHolder, Feature, Grant, GrantScope, InitCluster, Keyspace, MemberChange,
+    MemberNote, NewEpoch, NewNode, NewSignerSet, Prefix, Reason, ReplyBody, Role, key,
     limits::{ADDRESS_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX, SIGNERS_MAX, WRAP_BYTES_MAX},
     record::{
         DomainSet, KekState, NodeRecord, NodeRole, OperatorTokenRecord, RolloutEvent, SettingsRecord, SignerSetRecord,
@@ -75,7 +75,7 @@ pub(super) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody
         expires: None,
     };
     super::operators::insert(view, init.operator_token, &token, None)?;
-    if init.settings.feature_level >= readers::LEVEL {
+    if init.settings.supports(Feature::ReadTracking) {
         readers::begin_recording(view);
     }
     Ok(ReplyBody::Initialized)
@@ -330,13 +330,13 @@ pub(super) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Verdict<Repl
     }
     settings.feature_level = to;
     view.put(key::Settings, &settings);
-    if to == limits::LEVEL {
+    if to == Feature::AccountLimits.level() {
         limits::count_existing_tokens(view)?;
     }
-    if to == readers::LEVEL {
+    if to == Feature::ReadTracking.level() {
         readers::begin_recording(view);
     }
-    if to == super::workers::LEVEL {
+    if to == Feature::WorkerOwnedSecrets.level() {
         super::worker_uploads::migrate_workers(view)?;
     }
     Ok(ReplyBody::LevelRaised)

@@ -1,17 +1,15 @@
 //! Operators' tokens.
 
-use types::{FeatureLevel, PrincipalName, TokenId, UnixMillis};
+use types::{PrincipalName, TokenId, UnixMillis};
 
 use super::{Halt, Verdict, View, limits, logins, members, reject, sessions};
 use crate::{
-    Grant, GrantScope, Keyspace, Operator, Permission, Prefix, Reason, ReplyBody, Right, Role, TokenHolder, key,
+    Feature, Grant, GrantScope, Keyspace, Operator, Permission, Prefix, Reason, ReplyBody, Right, Role, TokenHolder,
+    key,
     limits::{EXPIRED_REMOVED_MAX, GRANTS_MAX, OPERATOR_TOKENS_MAX, REACH_MAX, TOKENS_PER_MEMBER_MAX},
     record::{OperatorTokenRecord, TokenTermsRecord},
     state::{member_of, own_account},
 };
-
-/// Since this level, expired tokens make room for new ones everywhere.
-const LEVEL: FeatureLevel = FeatureLevel::new(7);
 
 pub(super) const RECOVERY_GRANT: Grant = Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster };
 
@@ -81,7 +79,7 @@ pub(super) fn create_with_terms(
                 return members::reject_beyond_home(member, *beyond);
             }
             let mut held = view.state.member_tokens(member).len();
-            if held >= TOKENS_PER_MEMBER_MAX && view.level()? >= LEVEL {
+            if held >= TOKENS_PER_MEMBER_MAX && view.supports(Feature::ExpiredTokenEviction)? {
                 held -= drop_expired(view, |operator| operator.member() == Some(member))?;
             }
             if held >= TOKENS_PER_MEMBER_MAX {
@@ -123,7 +121,7 @@ pub(super) fn insert(
         return reject(Reason::TokenExists { token });
     }
     limits::reserve_token(view, own_account(&record.grants, member_of(terms)))?;
-    if view.totals()?.operator_tokens >= OPERATOR_TOKENS_MAX && view.level()? >= LEVEL {
+    if view.totals()?.operator_tokens >= OPERATOR_TOKENS_MAX && view.supports(Feature::ExpiredTokenEviction)? {
         drop_expired(view, |_| true)?;
     }
     let mut totals = view.totals()?;
@@ -245,7 +243,7 @@ pub(super) fn drop_expired(view: &mut View<'_>, belongs: impl Fn(&Operator) -> b
             expired.push(operator.token.token_id);
         }
     })?;
-    if view.level()? >= LEVEL {
+    if view.supports(Feature::ExpiredTokenEviction)? {
         expired.truncate(EXPIRED_REMOVED_MAX);
     }
     for token in &expired {

@@ -11,9 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{
-    Comment, ConsumerRef, FeatureLevel, ScopeSet, SecretId, StoreId, StoreName, Version, WorkerName, WorkerVersionId,
-};
+use types::{Comment, ConsumerRef, ScopeSet, SecretId, StoreId, StoreName, Version, WorkerName, WorkerVersionId};
 
 use super::{
     Halt, Verdict, View, cascade, deks, reject,
@@ -22,7 +20,7 @@ use super::{
     workers::{Versions, WorkerRef},
 };
 use crate::{
-    BindingSource, CommandBody, NewSecret, Reason, Stage, TypedKey, WorkerUpload, key,
+    BindingSource, CommandBody, Feature, NewSecret, Reason, Stage, TypedKey, WorkerUpload, key,
     limits::{OWN_SECRETS_KEPT_MAX, OWN_SECRETS_MAX, OWN_VALUES_DROPPED_MAX},
     record::{BoundTo, OWN_SECRETS_STORE, SecretRecord, WorkerContent, WorkerTarget, WorkerVersionRecord},
 };
@@ -33,7 +31,7 @@ type NamedValues = BTreeMap<(StoreId, SecretId), BTreeSet<Version>>;
 /// Since feature level 9. At level 8, the proposer checks the same rule on its own state.
 pub(super) fn reject_direct_write(view: &View<'_>, body: &CommandBody) -> Verdict<()> {
     match view.state.check_own_secret_write(body)? {
-        Some(reason) if view.level()? >= FeatureLevel::new(9) => reject(reason),
+        Some(reason) if view.supports(Feature::OwnedSecretGuard)? => reject(reason),
         _ => Ok(()),
     }
 }

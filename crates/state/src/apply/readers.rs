@@ -1,16 +1,11 @@
 //! Records which consumers read which secrets.
 
-use types::FeatureLevel;
-
 use super::{Verdict, View, reject, secrets::SecretRef};
 use crate::{
     Reason, ReplyBody, ReportedRead, key,
     limits::READS_NOTED_MAX,
     record::{ReadersRecord, ReadersSinceRecord},
 };
-
-/// The level since which readers are recorded.
-pub(super) const LEVEL: FeatureLevel = FeatureLevel::new(6);
 
 /// Remembers when recording began. A secret without readers may have been read before that.
 pub(super) fn begin_recording(view: &mut View<'_>) {

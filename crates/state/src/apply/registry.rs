@@ -3,17 +3,14 @@
 //! The first command that needs the indexes builds them. A restore writes nodes without `apply`, and deletes the
 //! summary, so that they are completed again.
 
-use types::{FeatureLevel, NodeId};
+use types::NodeId;
 
 use super::{Halt, Verdict, View, reject};
 use crate::{
-    CommandKind, Keyspace, NewNode, Prefix, Reason, key,
+    Feature, Keyspace, NewNode, Prefix, Reason, key,
     limits::{MEMBER_NODES_MAX, NODES_MAX},
     record::{NodeKeyRecord, NodeRecord, NodeRole, RegistryRecord},
 };
-
-/// The level since which nodes can leave, and the registry has indexes.
-pub(super) const LEVEL: FeatureLevel = CommandKind::RemoveNode.level();
 
 /// Returns true if any node has ever had this id.
 pub(super) fn is_id_taken(view: &View<'_>, node: NodeId) -> bool {
@@ -23,7 +20,7 @@ pub(super) fn is_id_taken(view: &View<'_>, node: NodeId) -> bool {
 /// Checks that the key of a new node was never used, that its name is free, and that there is room. Adds it to the
 /// indexes.
 pub(super) fn admit(view: &mut View<'_>, node: &NewNode) -> Verdict<()> {
-    if view.level()? < LEVEL {
+    if !view.supports(Feature::LargeFleets)? {
         return check_by_scan(view, node);
     }
     let mut registry = complete_indexes(view)?;

@@ -10,7 +10,7 @@ use types::{mutation, mutation::Mutation};
 
 use super::{Halt, Identity, Verdict, View, reject};
 use crate::{
-    Command, CommandBody, Keyspace, Prefix, Reason, Rejection, RejectionKind, Reply, key,
+    Command, CommandBody, Feature, Keyspace, Prefix, Reason, Rejection, RejectionKind, Reply, key,
     limits::{REQUEST_AGE, REQUESTS_MAX, REQUESTS_SWEPT_MAX},
     propagated::decode_content,
     record::{OutcomeRecord, RequestAgeRecord, RequestRecord, SecretOutcome, SecretRecord},
@@ -49,7 +49,7 @@ pub(super) fn remember_response(
     view.put(key::Request { owner, request: request.id }, &record);
     view.put(key::RequestAge { index: view.index }, &RequestAgeRecord { owner, request: request.id, expires });
     if result.is_ok()
-        && view.level()? >= OutcomeRecord::LEVEL
+        && view.supports(Feature::RequestOutcomes)?
         && let Some(outcome) = read_outcome(view, &command.body)?
     {
         view.put(key::RequestOutcome { owner, request: request.id }, &outcome);

@@ -17,14 +17,14 @@
 
 use std::collections::BTreeSet;
 
-use types::{AccountId, FeatureLevel, NodeId, Position, SecretId, StoreId, UnixMillis, Version};
+use types::{AccountId, NodeId, Position, SecretId, StoreId, UnixMillis, Version};
 
 use super::{
     Halt, Verdict, View, backups, reject,
     secrets::{self, SecretRef},
 };
 use crate::{
-    CommandKind, HealthReport, NewValue, Prefix, Reason, ReplyBody, RolloutAction, RolloutDecision, RolloutStep, key,
+    Feature, HealthReport, NewValue, Prefix, Reason, ReplyBody, RolloutAction, RolloutDecision, RolloutStep, key,
     limits::{
         ENDED_ROLLOUTS_KEPT, HEALTH_REPORTS_MAX, LABEL_BYTES_MAX, ROLLOUT_TEXT_BYTES_MAX, SOAK_MAX_DAYS,
         STAGED_PER_STORE_MAX, STAGES_MAX,
@@ -34,9 +34,6 @@ use crate::{
         RolloutPlan, RolloutRecord, SelectionRecord, StagedRecord,
     },
 };
-
-/// Rollouts that begin at this level follow their secrets' readers.
-pub(super) const EVIDENCE_LEVEL: FeatureLevel = CommandKind::DecideRollout.level();
 
 fn check_plan(plan: &RolloutPlan) -> Verdict<()> {
     if plan.stages.len() > STAGES_MAX {
@@ -156,7 +153,7 @@ pub(super) fn start(
         failures: None,
         end: None,
     };
-    if view.level()? >= EVIDENCE_LEVEL {
+    if view.supports(Feature::RolloutEvidence)? {
         view.put(key::Selection { rollout }, &SelectionRecord::default());
     }
     move_on(view, key::Rollout { account, rollout }, record)?;

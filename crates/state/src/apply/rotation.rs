@@ -2,17 +2,14 @@
 //! activates epochs, and wraps data keys again, by the commands for those steps. So any leader can continue where
 //! another one stopped.
 
-use types::{FeatureLevel, KekEpoch, KeyDomain};
+use types::{KekEpoch, KeyDomain};
 
 use super::{Halt, Verdict, View, reject, reseal};
 use crate::{
-    CommandKind, KeyEdit, Keyspace, Prefix, Reason, ReplyBody, key,
+    KeyEdit, Keyspace, Prefix, Reason, ReplyBody, key,
     limits::{KEK_INTERVAL_MAX_DAYS, KEK_INTERVAL_MIN_DAYS},
     record::KekRotationRecord,
 };
-
-/// The level since which keys are rotated, and unused data keys are deleted.
-pub(super) const LEVEL: FeatureLevel = CommandKind::RotateKek.level();
 
 const DAY_MS: u64 = 86_400_000;
 

@@ -4,13 +4,13 @@ use types::IssuerName;
 
 use super::{Verdict, View, reject};
 use crate::{
-    List, Modifier, Reason,
+    Feature, List, Reason,
     limits::{CLAIM_BYTES_MAX, CLAIMS_MAX},
     record::{Claims, IssuerSettings, Preset, name_claim},
 };
 
 pub(super) fn check(view: &View<'_>, issuer: &IssuerName, settings: &IssuerSettings, claims: &Claims) -> Verdict<()> {
-    let has_options = view.level()? >= Modifier::LEVEL;
+    let has_options = view.supports(Feature::IssuerOptions)?;
     let fits = |text: &str| (1..=CLAIM_BYTES_MAX).contains(&text.len()) && !text.contains('*');
     let is_valid = |(name, value): (&String, &String)| {
         fits(name) && fits(value.strip_suffix('*').filter(|_| has_options).unwrap_or(value))

@@ -3,20 +3,17 @@
 use std::collections::BTreeSet;
 
 use types::{
-    AccountId, FeatureLevel, ScopeSet, SecretId, SecretScopes, StoreId, ValueId, Version, mutation, mutation::Mutation,
+    AccountId, ScopeSet, SecretId, SecretScopes, StoreId, ValueId, Version,
+    mutation::{self, Mutation},
 };
 
 use super::{Halt, Verdict, View, authors, deks, dropped, reject, reminders, rollouts, secret_edits, variables};
 use crate::{
-    CommandKind, NewDek, NewSecret, NewValue, PointerMove, Prefix, Reason, Reminder, ReplyBody, SealedInput,
-    SecretEdit, Stage, key,
+    Feature, NewDek, NewSecret, NewValue, PointerMove, Prefix, Reason, Reminder, ReplyBody, SealedInput, SecretEdit,
+    Stage, key,
     limits::{DROPPED_MAX, ITEMS_MAX, VERSIONS_MAX},
     record::{RolloutEnd, RolloutPlan, SecretRecord, ValueRecord, VersionEntry},
 };
-
-/// The level since which a secret can follow its store's scopes or have none, and since which a dropped candidate is
-/// deleted if it was never live.
-const LEVEL: FeatureLevel = CommandKind::EditStore.level();
 
 #[derive(Clone, Copy)]
 pub(super) struct SecretRef {
@@ -149,7 +146,7 @@ fn store_value(view: &mut View<'_>, at: SecretRef, value: &SealedInput) -> Verdi
 }
 
 pub(super) fn check_scopes(view: &View<'_>, scopes: SecretScopes) -> Verdict<()> {
-    if scopes.within(ScopeSet::default()).is_empty() && view.level()? < LEVEL {
+    if scopes.within(ScopeSet::default()).is_empty() && !view.supports(Feature::StoreScopes)? {
         return reject(Reason::SecretNeedsScope);
     }
     Ok(())
@@ -323,7 +320,7 @@ pub(super) fn set_value(
 pub(super) fn drop_candidate(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord) -> Result<(), Halt> {
     let Some(staged) = record.candidate.take() else { return Ok(()) };
     let was_live = staged == record.current || record.previous == Some(staged);
-    if view.level()? < LEVEL || was_live || dropped::retain(view, at, staged)? {
+    if !view.supports(Feature::CandidateCleanup)? || was_live || dropped::retain(view, at, staged)? {
         return Ok(());
     }
     if let Some(entry) = record.version(staged) {
@@ -412,7 +409,7 @@ pub(super) fn move_pointer(
             if to != record.current {
                 set_current(&mut record, to);
             }
-            if record.candidate == Some(to) && view.level()? >= LEVEL {
+            if record.candidate == Some(to) && view.supports(Feature::CandidateCleanup)? {
                 record.candidate = None;
             }
         }

@@ -5,17 +5,16 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use types::{
-    AccountId, FeatureLevel, LogIndex, NodeId, Position, PrincipalName, ScopeSet, SecretId, StoreId, TokenId,
-    UnixMillis, mutation, mutation::Mutation,
+    AccountId, LogIndex, NodeId, Position, PrincipalName, ScopeSet, SecretId, StoreId, TokenId, UnixMillis,
+    mutation::{self, Mutation},
 };
 
 use super::{Halt, Verdict, reject};
 use crate::{
-    Change, ChangeSet, CommandKind, Key, Modifier, Prefix, Reason, State, TypedKey,
+    Change, ChangeSet, Feature, Key, Modifier, Prefix, Reason, State, TypedKey,
     change_set::record_bytes,
     format::Stored,
-    key,
-    key::RecordKey,
+    key::{self, RecordKey},
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX, RECORD_BYTES_MAX},
     propagated::decode,
     record::{
@@ -111,10 +110,9 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The feature level in force; 1 before there are settings.
-    pub(super) fn level(&self) -> Result<FeatureLevel, Halt> {
-        let settings = self.read(key::Settings)?;
-        Ok(settings.map_or(FeatureLevel::new(1), |settings| settings.feature_level))
+    /// Whether `feature` is enabled, taking this command's own writes into account.
+    pub(super) fn supports(&self, feature: Feature) -> Result<bool, Halt> {
+        Ok(self.read(key::Settings)?.is_some_and(|settings| settings.supports(feature)))
     }
 
     pub(super) fn account(&self, account: AccountId) -> Verdict<AccountRecord> {
@@ -229,7 +227,7 @@ fn next_position(position: Position) -> Option<Position> {
 impl View<'_> {
     /// Marks a token whose expiry is the end of a grace period.
     pub(super) fn note_rolled(&mut self, token: TokenId) -> Result<(), Halt> {
-        if self.level()? >= CommandKind::ResetTime.level() {
+        if self.supports(Feature::TokenRollTime)? {
             self.put(key::TokenRolled { token }, &{ self.time });
         }
         Ok(())

@@ -15,10 +15,10 @@ use types::{ConsumerRef, WorkerVersionId};
 use super::{
     Identity, Verdict, View, consumers, reject,
     worker_uploads::{binding_name, check_secrets_exist, name_binding_in_rejection},
-    workers::{LEVEL, WorkerRef, author},
+    workers::{WorkerRef, author},
 };
 use crate::{
-    List, NewDeployment, Reason, ReplyBody, key,
+    Feature, List, NewDeployment, Reason, ReplyBody, key,
     limits::{WORKER_DEPLOYMENTS_KEPT, WORKER_REPLACED_BINDINGS_MAX, WORKER_REPLACED_MAX, WORKER_SHARES_MAX},
     record::{BoundTo, Deployment, ReplacedVersion, WorkerServingRecord, WorkerVersionRecord},
 };
@@ -47,7 +47,7 @@ pub(super) fn deploy(
     };
     record.deployments.insert(0, deployment);
     record.deployments.truncate(WORKER_DEPLOYMENTS_KEPT);
-    let serving = if view.level()? >= LEVEL {
+    let serving = if view.supports(Feature::WorkerVersionRetirement)? {
         for version in record.deployed().filter(|version| !answered.contains(version)) {
             check_secrets_exist(view, &find_version(view, at, version)?.content)?;
         }
@@ -77,7 +77,7 @@ fn restore_identities(
     new: &NewDeployment,
 ) -> Verdict<ReplyBody> {
     for share in &new.shares {
-        if view.level()? >= LEVEL && !has_identity(view, at, share.version) {
+        if view.supports(Feature::WorkerVersionRetirement)? && !has_identity(view, at, share.version) {
             give_identity(view, identity, at, share.version)?;
         }
     }
@@ -189,7 +189,7 @@ fn has_identity(view: &View<'_>, at: WorkerRef<'_>, version: WorkerVersionId) ->
 }
 
 pub(super) fn take_identity(view: &mut View<'_>, at: WorkerRef<'_>, version: WorkerVersionId) -> Verdict<()> {
-    if view.level()? < LEVEL || has_identity(view, at, version) {
+    if !view.supports(Feature::WorkerVersionRetirement)? || has_identity(view, at, version) {
         consumers::delete(view, &ConsumerRef::worker_version(at.account, at.worker, version))?;
     }
     Ok(())

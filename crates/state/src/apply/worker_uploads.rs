@@ -7,10 +7,10 @@ use types::{BindingName, ConsumerRef, NameError, WorkerVersionId};
 
 use super::{
     Halt, Identity, Stop, Verdict, View, consumers, own_secrets, reject, worker_deployments,
-    workers::{LEVEL, Versions, WorkerRef, author},
+    workers::{Versions, WorkerRef, author},
 };
 use crate::{
-    Keyspace, NewDeployment, Prefix, Reason, ReplyBody, TypedKey, WorkerUpload,
+    Feature, Keyspace, NewDeployment, Prefix, Reason, ReplyBody, TypedKey, WorkerUpload,
     limits::{OWN_SECRET_BYTES_MAX, WORKER_BINDINGS_MAX, WORKER_MODULES_MAX, WORKERS_PER_ACCOUNT_MAX},
     record::{
         BoundTo, VersionShare, WorkerContent, WorkerLimitsRecord, WorkerRecord, WorkerTarget, WorkerUsageRecord,
@@ -84,7 +84,7 @@ fn add_version(
     let (mut kept, dropped) = drop_old_versions(view, at, &mut record, limits.versions)?;
     view.put(at.version_key(id), &uploaded);
     view.put(at.key(), &record);
-    if view.level()? >= LEVEL {
+    if view.supports(Feature::WorkerOwnedSecrets)? {
         own_secrets::adopt(view, at, &uploaded.content)?;
         kept.push((id, uploaded));
         own_secrets::check_counts(&kept)?;
@@ -120,7 +120,7 @@ fn check_content(content: &WorkerContent, limits: &WorkerLimitsRecord) -> Verdic
 
 /// Checks that each secret is there and that workers may use it.
 fn check_secrets(view: &View<'_>, at: WorkerRef<'_>, content: &WorkerContent) -> Verdict<()> {
-    if view.level()? >= LEVEL {
+    if view.supports(Feature::WorkerSecretChecks)? {
         check_secrets_exist(view, content)?;
     }
     // Messages name the worker itself, because a version has no identity before it runs.

@@ -1,17 +1,14 @@
 //! Workers as a whole: their labels, routes and limits, and their deletion. `worker_uploads.rs` adds versions,
 //! `worker_deployments.rs` decides which of them run, and `own_secrets.rs` keeps the secrets that belong to one worker.
 
-use types::{AccountId, FeatureLevel, PrincipalName, RoutePattern, WorkerName, WorkerVersionId};
+use types::{AccountId, PrincipalName, RoutePattern, WorkerName, WorkerVersionId};
 
 use super::{Halt, Identity, Verdict, View, own_secrets, reject, worker_deployments::take_identity};
 use crate::{
-    CommandKind, Reason, ReplyBody, WorkerEdit, key,
+    Feature, Reason, ReplyBody, WorkerEdit, key,
     limits::WORKER_LABELS_MAX,
     record::{WorkerRecord, WorkerServingRecord, WorkerVersionRecord},
 };
-
-/// The level since which a worker changes in one command, and owns its secrets.
-pub(super) const LEVEL: FeatureLevel = CommandKind::ChangeWorker.level();
 
 pub(super) type Versions = Vec<(WorkerVersionId, WorkerVersionRecord)>;
 
@@ -66,7 +63,7 @@ pub(super) fn delete(view: &mut View<'_>, at: WorkerRef<'_>) -> Verdict<ReplyBod
         view.delete(at.version_key(*version));
     }
     view.delete(at.key());
-    if view.level()? >= LEVEL {
+    if view.supports(Feature::WorkerOwnedSecrets)? {
         own_secrets::remove_unused(view, at, &Vec::new(), &versions)?;
         view.delete(at.serving_key());
         view.delete(at.usage_key());
@@ -104,7 +101,7 @@ pub(super) fn edit(
     }
     if let Some(routes) = routes {
         // Since level 8, two spellings of one pattern are the same route.
-        let compares_patterns = view.level()? >= LEVEL;
+        let compares_patterns = view.supports(Feature::NormalizedRoutes)?;
         let parse = |route: &String| {
             route.parse::<RoutePattern>().ok().filter(|_| compares_patterns).ok_or_else(|| route.clone())
         };

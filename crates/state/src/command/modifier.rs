@@ -24,9 +24,9 @@ pub enum Modifier {
 }
 
 impl Modifier {
-    pub const LEVEL: FeatureLevel = FeatureLevel::new(9);
+    pub const LEVEL: FeatureLevel = crate::Feature::Modifiers.level();
 
-    /// A precondition can only reject its command. Below [`Self::LEVEL`], the proposer checks it instead.
+    /// A precondition can only reject its command. Until modifiers are enabled, the proposer checks it instead.
     pub const fn is_precondition(&self) -> bool {
         matches!(self, Self::ExpectLostAccess(_) | Self::OnlyNewBindings)
     }

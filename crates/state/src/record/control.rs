@@ -82,10 +82,6 @@ pub enum OutcomeRecord {
 }
 stored!(OutcomeRecord, "the outcome of a request");
 
-impl OutcomeRecord {
-    pub const LEVEL: types::FeatureLevel = types::FeatureLevel::new(9);
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretOutcome {
     pub id: SecretId,

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use types::{ClusterId, FeatureLevel, NodeId, NodeName, UnixMillis};
 
 use crate::{
+    Feature,
     format::stored,
     limits::{Quota, SIGNERS_MAX},
 };
@@ -37,6 +38,11 @@ pub struct SettingsRecord {
 stored!(SettingsRecord, "a settings record");
 
 impl SettingsRecord {
+    /// Whether the cluster's feature level enables `feature`.
+    pub fn supports(&self, feature: Feature) -> bool {
+        feature.is_enabled_at(self.feature_level)
+    }
+
     /// The settings of a new cluster. Edges serve for 7 days while offline. The lease is 60 s. A data key seals 2^20
     /// values at most.
     pub fn defaults(cluster: ClusterId) -> Self {

@@ -57,7 +57,9 @@ fn frozen_sentences_never_change() {
 #[test]
 fn stored_bytes_have_the_sentence_below_level_8_and_no_wording_since() {
     let rejection = Rejection::from(Reason::NoWorker { worker: "api".parse().unwrap() });
-    for (level, bytes) in [(OLD, &b"\x00\x0dno worker api"[..]), (LEVEL, b"\x40\xa0\x06\x01\x06worker\x03api")] {
+    for (level, bytes) in
+        [(OLD, &b"\x00\x0dno worker api"[..]), (Feature::StoredReasons.level(), b"\x40\xa0\x06\x01\x06worker\x03api")]
+    {
         let stored = rejection.clone().for_level(level);
         assert_eq!(format::encode_behind(&[], &stored), bytes);
         assert_eq!(format::decode_body("a refusal", 0, bytes), Ok(stored));

@@ -10,7 +10,7 @@ use types::{AccountId, SecretId, StoreId, ValueId};
 
 use super::State;
 use crate::{
-    CommandKind, Prefix, RecordError, TypedKey, key,
+    Feature, Prefix, RecordError, TypedKey, key,
     propagated::decode_content as decode,
     record::{DeletedRecord, SecretRecord},
 };
@@ -65,8 +65,8 @@ impl State {
             None => self.secrets_by_id(store)?,
         };
         let records: Vec<_> = records.into_iter().filter(|(_, record)| !record.deleting).collect();
-        let kept_since = if secrets.is_some() { CommandKind::Undelete } else { CommandKind::UndeleteStore }.level();
-        if self.feature_level()? < kept_since || limits.undelete_window_ms == 0 || limits.undelete_secrets == 0 {
+        let undelete = if secrets.is_some() { Feature::SecretUndelete } else { Feature::StoreUndelete };
+        if !self.supports(undelete)? || limits.undelete_window_ms == 0 || limits.undelete_secrets == 0 {
             return Ok(DeletionPreview { secrets: records.len(), ..DeletionPreview::default() });
         }
 

@@ -6,7 +6,7 @@ use types::{AccountId, ConsumerRef, SecretId, Version, WorkerName, WorkerVersion
 
 use super::State;
 use crate::{
-    CommandKind, Prefix, RecordError, key,
+    Feature, Prefix, RecordError, key,
     limits::SCRIPT_QUOTA_USUAL,
     propagated::decode_content as decode,
     record::{ReplacedVersion, WorkerLimitsRecord, WorkerUsageRecord, WorkerVersionRecord},
@@ -71,7 +71,7 @@ impl State {
     pub(crate) fn replaced_version(&self, consumer: &ConsumerRef) -> Result<Option<ReplacedVersion>, RecordError> {
         let Some((worker, version)) = consumer.split_worker_version() else { return Ok(None) };
         match self.worker(consumer.account, &worker)? {
-            Some(record) if self.feature_level()? >= CommandKind::ChangeWorker.level() => Ok(self
+            Some(record) if self.supports(Feature::WorkerVersionRetirement)? => Ok(self
                 .worker_serving(consumer.account, &worker, &record)?
                 .replaced
                 .into_iter()

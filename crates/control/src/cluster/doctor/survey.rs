@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use consensus::{Clocks, DataFault, Health, Membership, Status};
 use runtime::tls::Validity;
-use state::{CommandKind, State, record::NodeRole};
+use state::{Feature, State, record::NodeRole};
 use types::{FeatureLevel, IssuerName, NodeId, Position, UnixMillis};
 use wire::{
     PublicError,
@@ -159,7 +159,7 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
     let level = state.feature_level().map_err(corrupt)?;
     let backup = snapshots::describe(core, state)?;
     // At lower levels each node knows only the backups that it has saved itself, and the schedule runs at the leader.
-    let knows_backups = level >= CommandKind::NoteBackup.level() || leader == Some(core.node);
+    let knows_backups = Feature::BackupTracking.is_enabled_at(level) || leader == Some(core.node);
     let mut failing_issuers = Vec::new();
     for (issuer, (modified, reason)) in core.doctor.fetch_failures() {
         // An issuer that was replaced or deleted since is mended.

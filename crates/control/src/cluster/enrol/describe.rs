@@ -1,8 +1,7 @@
 //! What `cinnabar join` learns before it writes a configuration: role and addresses from the token, and settings from
 //! `Describe`.
 
-use state::{State, record::NodeRole};
-use types::FeatureLevel;
+use state::{Feature, State, record::NodeRole};
 use wire::{PublicError, internal::DescribeJoinReply};
 
 use super::{join::role_name, terms::no_token};
@@ -11,7 +10,7 @@ use crate::{core::Core, error::corrupt, keys};
 /// Returns the end of a join token. Below feature level 9 it is empty, because the new node may run a release that
 /// cannot parse it.
 pub(crate) fn format_hints(core: &Core, state: &State, role: NodeRole) -> Result<String, PublicError> {
-    if state.feature_level().map_err(corrupt)? < FeatureLevel::new(9) {
+    if !state.supports(Feature::JoinHints).map_err(corrupt)? {
         return Ok(String::new());
     }
     let mut voters = core.consensus.membership().voters;

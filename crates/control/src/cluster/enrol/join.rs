@@ -4,7 +4,7 @@
 use runtime::config::HostPort;
 use seal::NodePublicKey;
 use state::{
-    CommandKind, EnrolNode, NewNode, NodeEnvelope, Principal, ReplyBody, State,
+    EnrolNode, Feature, NewNode, NodeEnvelope, Principal, ReplyBody, State,
     record::{DomainSet, EnvelopeRecord, KekState, MemberKey, NodeRole},
 };
 use types::{FeatureLevel, NodeId, NodeName};
@@ -104,8 +104,7 @@ fn explain_taken(state: &State, name: &NodeName, role: NodeRole) -> Result<Publi
             "this node's key was registered before and cannot be reused: empty its data directory and restart it";
         return Ok(PublicError::new(ErrorKind::AlreadyExists, message));
     }
-    let can_be_removed =
-        role != NodeRole::Control && state.feature_level().map_err(corrupt)? >= CommandKind::RemoveNode.level();
+    let can_be_removed = role != NodeRole::Control && state.supports(Feature::NodeRemoval).map_err(corrupt)?;
     let step = if can_be_removed {
         format!("`cinnabar node remove {name}`, and restart this node")
     } else {

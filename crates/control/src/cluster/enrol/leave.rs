@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use runtime::listen::Peer;
-use state::{CommandBody, CommandKind, Principal, State, record::NodeRole};
+use state::{CommandBody, Feature, Principal, State, record::NodeRole};
 use types::NodeName;
 use wire::{ErrorKind, PublicError, internal::LeaveReply};
 
@@ -55,7 +55,7 @@ pub(super) async fn remove_predecessor(
     let is_alike = (proof.is_of_pod() || record.labels == terms.labels)
         && state.domains_of_node(node).map_err(corrupt)? == terms.domains;
     if (terms.role, record.role) != (NodeRole::Edge, NodeRole::Edge)
-        || state.feature_level().map_err(corrupt)? < CommandKind::RemoveNode.level()
+        || !state.supports(Feature::NodeRemoval).map_err(corrupt)?
     {
         return Ok(());
     }

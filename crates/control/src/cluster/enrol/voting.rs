@@ -14,7 +14,8 @@ use runtime::{
     jobs::{Job, JobResult, Outcome, step},
     listen::Peer,
 };
-use types::{Backoff, FeatureLevel};
+use state::Feature;
+use types::Backoff;
 use wire::{
     ErrorKind, PublicError,
     internal::{BecomeMemberRequest, enrol_client::EnrolClient},
@@ -95,7 +96,7 @@ pub(crate) async fn admit(
     if state.signer_set().map_err(corrupt)?.is_none_or(|set| set.key_of(node).is_none()) {
         return reject("this node was removed from the cluster, or is not a control node");
     }
-    if state.feature_level().map_err(corrupt)? < FeatureLevel::new(9) {
+    if !state.supports(Feature::JoinAsVoter).map_err(corrupt)? {
         return reject(
             "`join.voter` requires feature level 9: use `cinnabar cluster add` and `cinnabar cluster promote`",
         );

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use state::{CommandBody, CommandKind, State, record::LastBackupRecord};
+use state::{CommandBody, Feature, State, record::LastBackupRecord};
 use types::{LogIndex, UnixMillis, to_millis};
 use wire::{PublicError, v1};
 
@@ -17,7 +17,7 @@ const SCHEDULED_AGE_MIN: Duration = Duration::from_secs(60);
 /// Records that this node has saved the state at `index`, and tells the other control nodes.
 pub(crate) fn note_saved(core: &Arc<Core>, index: LogIndex) {
     core.backups.remember(LastBackupRecord { index, saved: core.now() });
-    if !core.consensus.local_state().feature_level().is_ok_and(|level| level >= CommandKind::NoteBackup.level()) {
+    if !core.consensus.local_state().supports(Feature::BackupTracking).unwrap_or(false) {
         return;
     }
     let noting = core.clone();

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use state::{
-    CommandBody, CommandKind, KeyEdit, State,
+    CommandBody, CommandKind, Feature, KeyEdit, State,
     limits::DOMAINS_MAX,
     record::{KekEpochRecord, KekRotationRecord, KekState, ResealRecord},
 };
@@ -29,7 +29,7 @@ use crate::{
 pub(super) fn show_status(state: &State) -> Result<v1::RotationStatus, PublicError> {
     let settings = state.key_settings().map_err(corrupt)?;
     let epochs = keys::all_epochs(state).map_err(corrupt)?;
-    let is_available = state.feature_level().map_err(corrupt)? >= CommandKind::RotateKek.level();
+    let is_available = state.supports(Feature::KekRotation).map_err(corrupt)?;
     let next = rotate::list_due_times(state, &epochs)?.into_iter().map(|(_, at)| at).min().filter(|_| is_available);
     let reseals = state.reseals().map_err(corrupt)?.into_iter().map(|(store, job)| show_reseal(state, store, &job));
     Ok(v1::RotationStatus {

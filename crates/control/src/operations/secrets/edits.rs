@@ -8,7 +8,8 @@
 use std::sync::Arc;
 
 use state::{
-    CommandBody, CommandKind, Modifier, Principal, Reminder, ReminderEdit, SecretEdit, State, limits::ITEMS_MAX,
+    CommandBody, CommandKind, Feature, Modifier, Principal, Reminder, ReminderEdit, SecretEdit, State,
+    limits::ITEMS_MAX,
 };
 use tokio::sync::SemaphorePermit;
 use types::{ScopeSet, SecretScopes, UnixMillis};
@@ -32,7 +33,7 @@ use crate::{
     operations::{
         outcome,
         resolve::{ResolvedSecret, parse_required},
-        write::{commit, convert_judgement},
+        write::{commit, convert_judgement, require_feature},
     },
 };
 
@@ -78,11 +79,7 @@ async fn change_as_previewed(
     let target = parse_required("secret", message.secret)?;
     let edits = parse_edits(message.edits)?;
     if !core.read(&call, |state, _| has_edit_lists(state)).await? {
-        return Err(crate::error::level_needed(
-            ErrorKind::Level,
-            "a previewed change",
-            CommandKind::ChangeSecret.level(),
-        ));
+        return Err(crate::error::level_needed(ErrorKind::Level, "a previewed change", Feature::SecretEditLists));
     }
     let call = call.with_modifier(Modifier::ExpectLostAccess(message.tag));
     commit_edits(&core, &call, &target, &edits).await
@@ -149,7 +146,7 @@ fn unless_zero(ms: u64) -> Option<u64> {
 }
 
 fn has_edit_lists(state: &State) -> Result<bool, PublicError> {
-    Ok(state.feature_level().map_err(corrupt)? >= CommandKind::ChangeSecret.level())
+    state.supports(Feature::SecretEditLists).map_err(corrupt)
 }
 
 /// Makes the command for the cluster's feature level.
@@ -162,7 +159,7 @@ pub(super) fn make_command(
     let store = found.store.id;
     let secret = found.id;
     if edits.iter().any(|edit| matches!(edit, SecretEdit::SetPlanExempt(_))) {
-        crate::operations::rollouts::require_level(state, "exempting a secret from the default plan")?;
+        require_feature(state, Feature::PlanExemptions, "exempting a secret from the default plan")?;
     }
     if has_edit_lists(state)? {
         return Ok(CommandBody::ChangeSecret { account, store, secret, edits: edits.to_vec() });

@@ -6,7 +6,9 @@
 
 use std::sync::Arc;
 
-use state::{CommandBody, CommandKind, NewDek, NewSecret, NewValue, Principal, ReplyBody, State, record::RolloutPlan};
+use state::{
+    CommandBody, CommandKind, Feature, NewDek, NewSecret, NewValue, Principal, ReplyBody, State, record::RolloutPlan,
+};
 use types::{Comment, SecretId, SecretName, SecretScopes, StoreId, Version};
 use wire::{
     ErrorKind, PublicError, parse,
@@ -162,7 +164,7 @@ fn parse_value(message: v1::NewValue) -> Result<WantedValue, FieldError> {
 /// Keeps the command out of the log while older nodes may be running. They would stop at a command that they do not
 /// know.
 fn check_level(state: &State) -> Result<(), PublicError> {
-    let needed = CommandKind::SetValues.level();
+    let needed = Feature::AtomicSecretWrites.level();
     let level = state.feature_level().map_err(corrupt)?;
     if level < needed {
         let message =

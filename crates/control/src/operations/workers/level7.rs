@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use state::{
-    CommandBody, ReplyBody, State,
+    CommandBody, Feature, ReplyBody, State,
     record::{OWN_SECRETS_STORE, WorkerTarget},
 };
 use types::{RequestId, Version};
@@ -15,14 +15,11 @@ use wire::{
     v1::{self, worker_binding::Target},
 };
 
-use super::{
-    needs_level_8,
-    upload::{Upload, Wanted, name_own_secret, show_uploaded},
-};
+use super::upload::{Upload, Wanted, name_own_secret, show_uploaded};
 use crate::{
     api::{call::Call, caller::Caller},
     core::Core,
-    error::{corrupt, from_rejection, unexpected},
+    error::{corrupt, from_rejection, level_needed, unexpected},
     operations::{resolve, secrets, stores, write},
 };
 
@@ -82,7 +79,7 @@ fn plan_version(core: &Core, state: &State, caller: &Caller, upload: &Upload) ->
         record.check_deployed_alone(*newest).map_err(from_rejection)?;
     }
     if content.bindings.iter().any(|binding| matches!(binding.target, WorkerTarget::WorkerWithProps { .. })) {
-        return Err(needs_level_8("a service binding with props"));
+        return Err(level_needed(ErrorKind::Level, "a service binding with props", Feature::ServiceBindingProps));
     }
     let is_unstored =
         |target: &WorkerTarget| target.own_value().is_some_and(|(_, _, version)| version == Version::new(0));

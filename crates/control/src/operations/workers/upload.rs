@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use state::{
-    BindingSource, CommandBody, CommandKind, GrantScope, Modifier, NewBinding, ReplyBody, State, WorkerCode,
+    BindingSource, CommandBody, CommandKind, Feature, GrantScope, Modifier, NewBinding, ReplyBody, State, WorkerCode,
     WorkerUpload,
     limits::{WORKER_BINDINGS_MAX, WORKER_VERSION_BYTES_MAX},
     record::{BindingKind, ModuleKind, OWN_SECRETS_STORE, SecretRecord, WorkerContent, WorkerModule, WorkerTarget},
@@ -71,7 +71,7 @@ async fn upload(
 ) -> Result<v1::UploadWorkerReply, PublicError> {
     let (upload, contents) = parse_upload(&core, message)?;
     let (_, state) = core.identify_on_newest(&call).await?;
-    let is_one_command = state.feature_level().map_err(corrupt)? >= CommandKind::ChangeWorker.level();
+    let is_one_command = state.supports(Feature::AtomicWorkerChanges).map_err(corrupt)?;
     drop(state);
     if !is_one_command {
         return level7::upload(&core, &call, upload, contents).await;

@@ -1,0 +1,153 @@
+//! Features, and the feature level that enables each of them.
+//!
+//! Old and new builds run together during an upgrade, so new behaviour stays disabled until an operator raises the
+//! cluster's level. Code that depends on the level names a feature: `state.supports(Feature::KeyDomains)`. A new
+//! command needs no such check, because its own level in `command/kind.rs` is enforced for it.
+//!
+//! **Never change the level of a released feature.** Two builds would apply the same log differently, and their
+//! replicas would diverge.
+
+use types::FeatureLevel;
+
+macro_rules! features {
+    ($($(#[$description:meta])+ $feature:ident: level $level:literal;)*) => {
+        /// Behaviour that was added after feature level 1. Only levels are stored and sent, never features.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Feature {
+            $($(#[$description])+ $feature,)*
+        }
+
+        impl Feature {
+            /// All features, ordered by level.
+            pub const ALL: &'static [Self] = &[$(Self::$feature,)*];
+
+            /// The lowest level at which the feature is enabled.
+            pub const fn level(self) -> FeatureLevel {
+                match self {
+                    $(Self::$feature => FeatureLevel::new($level),)*
+                }
+            }
+        }
+    };
+}
+
+features! {
+    /// One limit of a quota can change without overwriting the others.
+    QuotaEdits: level 2;
+
+    /// Members with roles, and operator tokens that have permissions and can be rolled.
+    Members: level 3;
+    /// Each account's operator tokens are counted and limited.
+    AccountLimits: level 3;
+    /// Deleted secrets are retained and can be undeleted.
+    SecretUndelete: level 3;
+    /// Secrets can have expiry and rotation reminders.
+    Reminders: level 3;
+    /// The audit log includes API calls.
+    AuditedCalls: level 3;
+
+    /// Deleted stores can be undeleted. Previously, their deleted secrets were destroyed with them.
+    StoreUndelete: level 4;
+    /// Audit entries list the roles of the affected token or member.
+    AuditedRoles: level 4;
+
+    /// A secret can follow its store's scopes, or have none.
+    StoreScopes: level 5;
+    /// A dropped candidate that was never live is deleted, and a rollback to the candidate unstages it.
+    CandidateCleanup: level 5;
+    /// The recovery key can create an operator token.
+    AccessRecovery: level 5;
+
+    /// The recent readers of each secret are recorded.
+    ReadTracking: level 6;
+
+    /// Workers, with versions and deployments.
+    Workers: level 7;
+    /// Expired operator tokens are evicted at the member and cluster limits too, in bounded batches.
+    ExpiredTokenEviction: level 7;
+
+    /// One command can change several secrets.
+    AtomicSecretWrites: level 8;
+    /// A command carries a list of metadata edits, so `apply` adds and removes scopes atomically.
+    SecretEditLists: level 8;
+    /// One command uploads and deploys a worker, or changes part of its configuration.
+    AtomicWorkerChanges: level 8;
+    /// Workers own their secrets, and their bytes are counted.
+    WorkerOwnedSecrets: level 8;
+    /// A replaced worker version keeps its identity until the leader retires it.
+    WorkerVersionRetirement: level 8;
+    /// Uploads and deployments are rejected if a bound secret is missing.
+    WorkerSecretChecks: level 8;
+    /// A service binding can pass `props` to its target.
+    ServiceBindingProps: level 8;
+    /// Two spellings of one pattern are the same route.
+    NormalizedRoutes: level 8;
+    /// Rejections are stored as reasons instead of sentences.
+    StoredReasons: level 8;
+    /// A binding cannot shadow a secret in a store that is beyond the caller's reach.
+    BindingShadowCheck: level 8;
+    /// The audit entry of a consumer token roll names the old token, so a restore can revoke it again.
+    AuditedConsumerTokenRolls: level 8;
+    /// Key domains other than `global`.
+    KeyDomains: level 8;
+    /// Planned KEK rotation and re-encryption, with the origins of copied values.
+    KekRotation: level 8;
+    /// Unused data keys are deleted, and current ones are replaced sooner.
+    UnusedDekDeletion: level 8;
+    /// The root key file can be retired.
+    RootKeyRetirement: level 8;
+    /// The state records the newest backup, and the last change that outdates backups.
+    BackupTracking: level 8;
+    /// The `backup` role.
+    BackupRole: level 8;
+    /// Edges and relays can leave without being revoked, and former nodes are unlisted.
+    NodeRemoval: level 8;
+    /// The node registry is indexed, join tokens allow more uses, and envelopes are deleted in batches.
+    LargeFleets: level 8;
+    /// Control nodes share which receipts they wait for, so edges can acknowledge on demand.
+    OnDemandAcks: level 8;
+    /// Sign-in to the dashboard.
+    DashboardSessions: level 8;
+    /// SSO and workload identity.
+    Issuers: level 8;
+    /// New values can reach the edges in stages.
+    Rollouts: level 8;
+
+    /// Commands can carry modifiers.
+    Modifiers: level 9;
+    /// A retry returns the ids and versions of the first attempt.
+    RequestOutcomes: level 9;
+    /// Direct writes to a worker's own secrets are rejected by `apply` instead of the proposer.
+    OwnedSecretGuard: level 9;
+    /// The author of each secret version is recorded.
+    VersionAuthors: level 9;
+    /// Issuer options, prefixes in rules, and stricter checks of rules.
+    IssuerOptions: level 9;
+    /// New rollouts follow the readers of their secrets.
+    RolloutEvidence: level 9;
+    /// Dropped candidates are retained and can be rolled out again.
+    RolloutRetry: level 9;
+    /// A secret can be exempt from its store's default rollout plan.
+    PlanExemptions: level 9;
+    /// Log time can be moved back.
+    TimeReset: level 9;
+    /// The time at which a token was rolled is recorded.
+    TokenRollTime: level 9;
+    /// A node can replace its keys.
+    NodeKeyReplacement: level 9;
+    /// Join tokens end with hints for the joining node.
+    JoinHints: level 9;
+    /// A control node with `join.voter` becomes a voter without an operator.
+    JoinAsVoter: level 9;
+    /// Automatic rotation of secrets, and the `rotator` role.
+    Rotators: level 9;
+}
+
+impl Feature {
+    pub fn is_enabled_at(self, level: FeatureLevel) -> bool {
+        level >= self.level()
+    }
+}
+
+#[cfg(test)]
+mod tests;
