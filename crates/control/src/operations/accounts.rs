@@ -19,7 +19,7 @@ use crate::{
     },
     core::Core,
     error::corrupt,
-    operations::{resolve, show, write},
+    operations::{legacy, resolve, show, write},
 };
 
 fn show_account(state: &State, id: AccountId) -> Result<v1::Account, PublicError> {
@@ -165,13 +165,7 @@ async fn set_quota(
         if state.supports(Feature::QuotaEdits).map_err(corrupt)? {
             return Ok(CommandBody::EditQuota { account, stores, secrets, value_bytes });
         }
-        // Below level 2, a quota can only be set as a whole. If two changes come at the same moment, the later one
-        // overwrites the other.
-        let mut quota = state.quota(account).map_err(corrupt)?;
-        quota.stores = stores.unwrap_or(quota.stores);
-        quota.secrets = secrets.unwrap_or(quota.secrets);
-        quota.value_bytes = value_bytes.unwrap_or(quota.value_bytes);
-        Ok(CommandBody::SetQuota { account, quota: Some(quota) })
+        legacy::quotas::make_command(state, account, &edit)
     };
     let (body, _) = write::commit_command(&core, &call, plan).await?;
     let account = match body {

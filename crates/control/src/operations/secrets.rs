@@ -14,7 +14,7 @@ use state::{
     CommandBody, CommandKind, Feature, GrantScope, Modifier, NewSecret, NewValue, PointerMove, Principal, Reminder,
     ReplyBody, Right, SecretEdit, Stage, State, limits::ITEMS_MAX, record::SecretRecord,
 };
-use types::{Comment, Position, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, UnixMillis, ValueId, Version};
+use types::{Comment, Position, SecretId, SecretName, SecretScopes, StoreId, UnixMillis, ValueId, Version};
 use wire::{
     ErrorKind, PublicError, parse,
     parse::{FieldError, IdOrName, SecretTarget, StoreTarget},
@@ -45,11 +45,10 @@ use crate::{
     },
     core::Core,
     error::{corrupt, unexpected},
-    keys,
-    keys::SealingKey,
+    keys::{self, SealingKey},
     operations::{
-        resolve,
-        resolve::{ResolvedSecret, ResolvedStore, parse_required},
+        legacy::{self, scopes::scopes_for_level},
+        resolve::{self, ResolvedSecret, ResolvedStore, parse_required},
         rollouts::plans::parse_plan,
         show, value_ids,
         write::{commit, commit_command, commit_confirmed},
@@ -128,22 +127,6 @@ pub(super) fn changeable_secret(
     let secret = resolve::secret(state, caller, target)?;
     caller.require(secret.store.reach())?;
     Ok(secret)
-}
-
-/// Converts scopes to those that the cluster's feature level can store. Older levels have no scopes of stores: a secret
-/// that would follow its store gets `workers` there, which every store has, and a secret without any scope is rejected.
-fn scopes_for_level(state: &State, scopes: SecretScopes) -> Result<SecretScopes, PublicError> {
-    if state.supports(Feature::StoreScopes).map_err(corrupt)? {
-        return Ok(scopes);
-    }
-    match scopes.within(ScopeSet::WORKERS) {
-        none if none.is_empty() => {
-            let error =
-                crate::error::level_needed(ErrorKind::InvalidArgument, "a secret without scopes", Feature::StoreScopes);
-            Err(error.with_subject("scopes"))
-        }
-        some => Ok(some.into()),
-    }
 }
 
 /// Rejects an empty list, and one that is too long for a command, before any work is done for it.
@@ -267,7 +250,7 @@ async fn set_value(
     let scopes = message.scopes.map(|list| parse::scopes("scopes", &list.scopes)).transpose()?;
     let comment: Option<Comment> = message.comment.map(|text| parse::name("comment", text)).transpose()?;
     let other_edits = SecretEdit::from_fields(scopes, comment.as_ref());
-    let _turn = edits::wait_for_turn(&core, &call, &other_edits).await?;
+    let _turn = legacy::secret_edits::wait_for_turn(&core, &call, &other_edits).await?;
     let find = |state: &State, caller: &Caller| {
         let found = changeable_secret(state, caller, &target)?;
         // During a rollout, `apply` alone judges the expected version.

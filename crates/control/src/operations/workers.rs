@@ -1,9 +1,8 @@
 //! Workers: scripts that developers deploy. An upload adds a version, and a deployment says which versions answer
 //! requests.
 
-mod level7;
 mod show;
-mod upload;
+pub(super) mod upload;
 
 use std::sync::Arc;
 
@@ -32,9 +31,9 @@ use crate::{
     operations::{outcome, resolve, write},
 };
 
-struct NamedWorker {
-    account: Option<AccountTarget>,
-    name: WorkerName,
+pub(crate) struct NamedWorker {
+    pub(crate) account: Option<AccountTarget>,
+    pub(crate) name: WorkerName,
 }
 
 fn parse_worker(worker: Option<v1::WorkerRef>) -> Result<NamedWorker, PublicError> {

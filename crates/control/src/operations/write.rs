@@ -27,6 +27,7 @@ use crate::{
     },
     core::Core,
     error, keys,
+    operations::legacy,
 };
 
 /// A command is planned this many times before the caller is told to try again.
@@ -164,22 +165,7 @@ impl Core {
                 modifiers: call.modifiers.clone(),
                 body,
             };
-            if !Feature::Modifiers.is_enabled_at(command.level) && !command.modifiers.is_empty() {
-                convert_judgement(state.rehearse_modified(
-                    principal,
-                    &command.body,
-                    &std::mem::take(&mut command.modifiers),
-                    self.now(),
-                ))?;
-            }
-            // From level 9 on, `apply` decides this. At level 7, an upload itself writes own secrets with these
-            // commands.
-            if Feature::WorkerOwnedSecrets.is_enabled_at(command.level)
-                && !Feature::OwnedSecretGuard.is_enabled_at(command.level)
-                && let Some(reason) = state.check_own_secret_write(&command.body).map_err(error::corrupt)?
-            {
-                return Err(error::from_rejection(reason.into()));
-            }
+            legacy::checks::check_before_proposing(self, &state, &mut command)?;
             drop(state);
             let planned = first_planned_id(&command.body);
             // From here on, `apply` makes the audit entry.

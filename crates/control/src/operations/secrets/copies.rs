@@ -12,7 +12,7 @@ use wire::{
     v1,
 };
 
-use super::{changeable_secret, changeable_store, check_count, parse_each, scopes_for_level, with_subject};
+use super::{changeable_secret, changeable_store, check_count, parse_each, with_subject};
 use crate::{
     api::{
         call::Call,
@@ -21,13 +21,13 @@ use crate::{
     },
     core::Core,
     error::{corrupt, unexpected},
-    keys,
-    keys::SealingKey,
+    keys::{self, SealingKey},
     operations::{
-        outcome, resolve,
-        resolve::{ResolvedSecret, ResolvedStore, parse_required},
-        show, write,
-        write::commit,
+        legacy::scopes::scopes_for_level,
+        outcome,
+        resolve::{self, ResolvedSecret, ResolvedStore, parse_required},
+        show,
+        write::{self, commit},
     },
 };
 

@@ -1,17 +1,10 @@
 //! Edits the scopes, comment and reminder of a secret.
 //!
-//! From feature level 8 on, the edits go into the log as they are, and `apply` adds and removes scopes. Below it, a
-//! command can only replace all scopes. The leader then computes them from the newest state, and lets none of its other
-//! edits of scopes in between. It cannot hold back a request that replaces the scopes at another node, or one that
-//! changes the store's scopes.
+//! The edits go into the log as they are, and `apply` adds and removes scopes.
 
 use std::sync::Arc;
 
-use state::{
-    CommandBody, CommandKind, Feature, Modifier, Principal, Reminder, ReminderEdit, SecretEdit, State,
-    limits::ITEMS_MAX,
-};
-use tokio::sync::SemaphorePermit;
+use state::{CommandBody, CommandKind, Feature, Modifier, Principal, Reminder, SecretEdit, State, limits::ITEMS_MAX};
 use types::{ScopeSet, SecretScopes, UnixMillis};
 use wire::{
     ErrorKind, PublicError, parse,
@@ -20,7 +13,7 @@ use wire::{
     v1::secret_edit::Edit,
 };
 
-use super::{changeable_secret, scopes_for_level};
+use super::changeable_secret;
 use crate::{
     api::{
         call::Call,
@@ -31,9 +24,9 @@ use crate::{
     core::Core,
     error::corrupt,
     operations::{
-        outcome,
+        legacy, outcome,
         resolve::{ResolvedSecret, parse_required},
-        write::{commit, convert_judgement, require_feature},
+        write::{commit, require_feature},
     },
 };
 
@@ -55,11 +48,7 @@ async fn change(
 ) -> Result<v1::EditSecretReply, PublicError> {
     let target = parse_required("secret", message.secret.clone())?;
     let edits = parse_edits(message.edits.clone())?;
-    if edits.iter().any(depends_on_scopes)
-        && !call.handed_over
-        && !has_edit_lists(&core.consensus.local_state())?
-        && let Some(leader) = core.leader().await.filter(|leader| *leader != core.node)
-    {
+    if let Some(leader) = legacy::secret_edits::find_leader_to_forward_to(&core, &call, &edits).await? {
         // Send the id along, so that the leader recognises a retry.
         let request_id = call.sent.as_ref().map(|sent| sent.id.to_string()).unwrap_or_default();
         return hand_to_leader(&core, &call, leader, CHANGE.name(), v1::ChangeSecretRequest { request_id, ..message })
@@ -78,7 +67,7 @@ async fn change_as_previewed(
 ) -> Result<v1::EditSecretReply, PublicError> {
     let target = parse_required("secret", message.secret)?;
     let edits = parse_edits(message.edits)?;
-    if !core.read(&call, |state, _| has_edit_lists(state)).await? {
+    if !core.read(&call, |state, _| state.supports(Feature::SecretEditLists).map_err(corrupt)).await? {
         return Err(crate::error::level_needed(ErrorKind::Level, "a previewed change", Feature::SecretEditLists));
     }
     let call = call.with_modifier(Modifier::ExpectLostAccess(message.tag));
@@ -92,7 +81,7 @@ async fn commit_edits(
     edits: &[SecretEdit],
 ) -> Result<v1::EditSecretReply, PublicError> {
     let find = |state: &State, caller: &Caller| changeable_secret(state, caller, target);
-    let _turn = wait_for_turn(core, call, edits).await?;
+    let _turn = legacy::secret_edits::wait_for_turn(core, call, edits).await?;
     let plan = |state: &State, _: Principal, secret: &ResolvedSecret| make_command(state, secret, edits);
     let (secret, reply) = commit(core, call, find, plan).await?;
     let secret = outcome::show_secret(core, call, &reply, secret.map(|secret| (secret.store.id, secret.id)), None)?;
@@ -145,70 +134,22 @@ fn unless_zero(ms: u64) -> Option<u64> {
     (ms > 0).then_some(ms)
 }
 
-fn has_edit_lists(state: &State) -> Result<bool, PublicError> {
-    state.supports(Feature::SecretEditLists).map_err(corrupt)
-}
-
 /// Makes the command for the cluster's feature level.
 pub(super) fn make_command(
     state: &State,
     found: &ResolvedSecret,
     edits: &[SecretEdit],
 ) -> Result<CommandBody, PublicError> {
-    let account = found.store.account;
-    let store = found.store.id;
-    let secret = found.id;
     if edits.iter().any(|edit| matches!(edit, SecretEdit::SetPlanExempt(_))) {
         require_feature(state, Feature::PlanExemptions, "exempting a secret from the default plan")?;
     }
-    if has_edit_lists(state)? {
-        return Ok(CommandBody::ChangeSecret { account, store, secret, edits: edits.to_vec() });
+    if !state.supports(Feature::SecretEditLists).map_err(corrupt)? {
+        return legacy::secret_edits::make_command(state, found, edits);
     }
-    let mut scopes = None;
-    let mut comment = None;
-    let mut reminder = ReminderEdit::default();
-    for edit in edits {
-        match edit {
-            SecretEdit::SetScopes(new) => scopes = Some(*new),
-            SecretEdit::AddScopes(_) | SecretEdit::RemoveScopes(_) | SecretEdit::SetPlanExempt(_) => {}
-            SecretEdit::SetComment(new) => comment = Some(new.clone()),
-            SecretEdit::SetExpiry(new) => reminder.expires = Some(*new),
-            SecretEdit::SetRotation(new) => reminder.rotate_every_ms = Some(*new),
-        }
-    }
-    if edits.iter().any(depends_on_scopes) {
-        scopes = Some(convert_judgement(state.scopes_after(secret, &found.record, edits))?);
-    }
-    let scopes = scopes.map(|scopes| scopes_for_level(state, scopes)).transpose()?;
-    Ok(if reminder == ReminderEdit::default() {
-        CommandBody::EditSecret { account, store, secret, scopes, comment }
-    } else {
-        CommandBody::EditWithReminder { account, store, secret, scopes, comment, reminder }
+    Ok(CommandBody::ChangeSecret {
+        account: found.store.account,
+        store: found.store.id,
+        secret: found.id,
+        edits: edits.to_vec(),
     })
-}
-
-const fn depends_on_scopes(edit: &SecretEdit) -> bool {
-    matches!(edit, SecretEdit::AddScopes(_) | SecretEdit::RemoveScopes(_))
-}
-
-/// Below feature level 8, waits until no other edit of scopes is under way at this node, and until the node has the
-/// newest state. Keep the permit until the command is applied.
-pub(super) async fn wait_for_turn<'a>(
-    core: &'a Core,
-    call: &Call,
-    edits: &[SecretEdit],
-) -> Result<Option<SemaphorePermit<'a>>, PublicError> {
-    let changes_scopes = edits.iter().any(|edit| depends_on_scopes(edit) || matches!(edit, SecretEdit::SetScopes(_)));
-    if !changes_scopes || has_edit_lists(&core.consensus.local_state())? {
-        return Ok(None);
-    }
-    // Strangers must not get into the queue.
-    core.find(call, |_, _| Ok(())).await?;
-    let turn =
-        seams::timeout(&*core.clock, call.time_left(core), core.scope_edits.acquire()).await.and_then(Result::ok);
-    let turn = turn.ok_or_else(|| {
-        PublicError::new(ErrorKind::Unavailable, "timed out waiting for other scope edits, so nothing was changed")
-    })?;
-    core.identify_on_newest(call).await?;
-    Ok(Some(turn))
 }

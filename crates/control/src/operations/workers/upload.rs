@@ -24,7 +24,7 @@ use wire::{
 };
 use zeroize::Zeroizing;
 
-use super::{NamedWorker, level7, not_found, parse_worker, show::show_version};
+use super::{NamedWorker, not_found, parse_worker, show::show_version};
 use crate::{
     api::{
         call::Call,
@@ -33,20 +33,23 @@ use crate::{
     },
     core::Core,
     error::{corrupt, unexpected},
-    keys,
-    keys::SealingKey,
-    operations::{resolve, resolve::parse_required, value_ids, write},
+    keys::{self, SealingKey},
+    operations::{
+        legacy,
+        resolve::{self, parse_required},
+        value_ids, write,
+    },
 };
 
 /// A parsed request. Its values are wiped when it is dropped.
-pub(super) struct Upload {
-    pub(super) target: NamedWorker,
-    pub(super) bindings: Vec<(String, Wanted)>,
+pub(crate) struct Upload {
+    pub(crate) target: NamedWorker,
+    pub(crate) bindings: Vec<(String, Wanted)>,
     /// The command, still without its bindings.
     outline: WorkerUpload,
 }
 
-pub(super) enum Wanted {
+pub(crate) enum Wanted {
     Value(Zeroizing<Vec<u8>>),
     Other(Option<Target>),
 }
@@ -74,7 +77,7 @@ async fn upload(
     let is_one_command = state.supports(Feature::AtomicWorkerChanges).map_err(corrupt)?;
     drop(state);
     if !is_one_command {
-        return level7::upload(&core, &call, upload, contents).await;
+        return legacy::worker_uploads::upload(&core, &call, upload, contents).await;
     }
     let plan = |state: &State, caller: &Caller| {
         let (account, planned) = upload.plan(&core, state, caller)?;
@@ -96,7 +99,7 @@ async fn upload(
 }
 
 /// Shows the version that an upload has made. It may be gone if the request is a late repetition.
-pub(super) async fn show_uploaded(
+pub(crate) async fn show_uploaded(
     core: &Core,
     call: &Call,
     target: &NamedWorker,
@@ -189,12 +192,12 @@ fn read_modules(modules: Vec<v1::WorkerModule>) -> Result<(Vec<WorkerModule>, Ve
 }
 
 impl Upload {
-    pub(super) fn deploys(&self) -> bool {
+    pub(crate) fn deploys(&self) -> bool {
         self.outline.deploy.is_some()
     }
 
     /// Looks up the names in this state, and seals the values.
-    pub(super) fn plan(
+    pub(crate) fn plan(
         &self,
         core: &Core,
         state: &State,
@@ -351,7 +354,7 @@ impl Planner<'_> {
 
 /// Returns the name of an own secret in its store, which is `WORKER--BINDING`. If that is no valid name, a hash after a
 /// single `-` keeps the pairs apart. A binding's name has no `-`, so the two forms never meet.
-pub(super) fn name_own_secret(worker: &WorkerName, binding: &str) -> Result<SecretName, PublicError> {
+pub(crate) fn name_own_secret(worker: &WorkerName, binding: &str) -> Result<SecretName, PublicError> {
     let plain = format!("{worker}--{}", BindingName::new(binding).map_err(invalid)?);
     SecretName::new(plain.clone()).or_else(|_| {
         let readable: String = plain.replace('$', "_").chars().take(230).collect();

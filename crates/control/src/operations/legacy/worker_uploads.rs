@@ -15,15 +15,21 @@ use wire::{
     v1::{self, worker_binding::Target},
 };
 
-use super::upload::{Upload, Wanted, name_own_secret, show_uploaded};
 use crate::{
     api::{call::Call, caller::Caller},
     core::Core,
     error::{corrupt, from_rejection, level_needed, unexpected},
-    operations::{resolve, secrets, stores, write},
+    operations::{
+        resolve, secrets, stores,
+        workers::{
+            self,
+            upload::{Upload, Wanted, name_own_secret, show_uploaded},
+        },
+        write,
+    },
 };
 
-pub(super) async fn upload(
+pub(crate) async fn upload(
     core: &Arc<Core>,
     call: &Call,
     mut upload: Upload,
@@ -61,7 +67,7 @@ pub(super) async fn upload(
             request_id: request_id.unwrap_or_default(),
             ..Default::default()
         };
-        receipt = super::DEPLOY.run(core, call.clone(), message).await?.receipt;
+        receipt = workers::DEPLOY.run(core, call.clone(), message).await?.receipt;
     }
     Ok(v1::UploadWorkerReply { version, receipt })
 }

@@ -1,0 +1,93 @@
+//! Edits of a secret's metadata before [`Feature::SecretEditLists`].
+//!
+//! The older commands can only replace all scopes. To add or remove some, the leader computes the result from the
+//! newest state, and runs its scope edits one at a time. It cannot hold back a request that replaces the scopes at
+//! another node, or one that changes the store's scopes.
+
+use state::{CommandBody, Feature, ReminderEdit, SecretEdit, State};
+use tokio::sync::SemaphorePermit;
+use types::NodeId;
+use wire::{ErrorKind, PublicError};
+
+use super::scopes::scopes_for_level;
+use crate::{
+    api::call::Call,
+    core::Core,
+    error::corrupt,
+    operations::{resolve::ResolvedSecret, write::convert_judgement},
+};
+
+fn has_edit_lists(state: &State) -> Result<bool, PublicError> {
+    state.supports(Feature::SecretEditLists).map_err(corrupt)
+}
+
+/// Returns the leader if it must compute the new scopes and is not this node.
+pub(crate) async fn find_leader_to_forward_to(
+    core: &Core,
+    call: &Call,
+    edits: &[SecretEdit],
+) -> Result<Option<NodeId>, PublicError> {
+    if !edits.iter().any(depends_on_scopes) || call.handed_over || has_edit_lists(&core.consensus.local_state())? {
+        return Ok(None);
+    }
+    Ok(core.leader().await.filter(|leader| *leader != core.node))
+}
+
+/// Translates a list of edits into a command that has one field for each option.
+pub(crate) fn make_command(
+    state: &State,
+    found: &ResolvedSecret,
+    edits: &[SecretEdit],
+) -> Result<CommandBody, PublicError> {
+    let account = found.store.account;
+    let store = found.store.id;
+    let secret = found.id;
+
+    let mut scopes = None;
+    let mut comment = None;
+    let mut reminder = ReminderEdit::default();
+    for edit in edits {
+        match edit {
+            SecretEdit::SetScopes(new) => scopes = Some(*new),
+            SecretEdit::AddScopes(_) | SecretEdit::RemoveScopes(_) | SecretEdit::SetPlanExempt(_) => {}
+            SecretEdit::SetComment(new) => comment = Some(new.clone()),
+            SecretEdit::SetExpiry(new) => reminder.expires = Some(*new),
+            SecretEdit::SetRotation(new) => reminder.rotate_every_ms = Some(*new),
+        }
+    }
+    if edits.iter().any(depends_on_scopes) {
+        scopes = Some(convert_judgement(state.scopes_after(secret, &found.record, edits))?);
+    }
+    let scopes = scopes.map(|scopes| scopes_for_level(state, scopes)).transpose()?;
+    Ok(if reminder == ReminderEdit::default() {
+        CommandBody::EditSecret { account, store, secret, scopes, comment }
+    } else {
+        CommandBody::EditWithReminder { account, store, secret, scopes, comment, reminder }
+    })
+}
+
+const fn depends_on_scopes(edit: &SecretEdit) -> bool {
+    matches!(edit, SecretEdit::AddScopes(_) | SecretEdit::RemoveScopes(_))
+}
+
+/// Below feature level 8, waits until no other edit of scopes is under way at this node, and until the node has the
+/// newest state. Keep the permit until the command is applied.
+pub(crate) async fn wait_for_turn<'a>(
+    core: &'a Core,
+    call: &Call,
+    edits: &[SecretEdit],
+) -> Result<Option<SemaphorePermit<'a>>, PublicError> {
+    let changes_scopes = edits.iter().any(|edit| depends_on_scopes(edit) || matches!(edit, SecretEdit::SetScopes(_)));
+    if !changes_scopes || has_edit_lists(&core.consensus.local_state())? {
+        return Ok(None);
+    }
+    // Strangers must not get into the queue.
+    core.find(call, |_, _| Ok(())).await?;
+    let turn =
+        seams::timeout(&*core.clock, call.time_left(core), core.scope_edits.acquire()).await.and_then(Result::ok);
+    let turn = turn.ok_or_else(|| {
+        PublicError::new(ErrorKind::Unavailable, "timed out waiting for other scope edits, so nothing was changed")
+    })?;
+    core.identify_on_newest(call).await?;
+    Ok(Some(turn))
+}
