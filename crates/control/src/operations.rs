@@ -5,14 +5,11 @@
 //! Each gRPC service has the module of its name. `CONTRIBUTING.md` has the steps for adding an operation.
 
 pub(crate) mod accounts;
-mod apps;
 pub(crate) mod audit;
-pub(crate) mod authority;
 pub(crate) mod bindings;
 pub(crate) mod browse;
 pub(crate) mod cluster;
 pub(crate) mod consumers;
-pub(crate) mod deleted;
 pub(crate) mod doctor;
 pub(crate) mod exclusions;
 pub(crate) mod fleet;
@@ -41,7 +38,6 @@ pub(crate) mod status;
 pub(crate) mod stores;
 pub(crate) mod tokens;
 pub(crate) mod usage;
-pub(crate) mod value_ids;
 pub(crate) mod workers;
 pub(crate) mod write;
 

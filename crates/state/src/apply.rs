@@ -19,68 +19,37 @@
 //!
 //! **Failure**: A [`Rejection`] is an outcome like a [`Reply`]. A [`Halt`] stops the node before anything has changed.
 
-mod admissions;
-mod authorities;
-mod authors;
+mod access;
 mod backups;
-mod cascade;
-mod consumers;
-mod copies;
-mod deks;
-mod deleted;
-mod departures;
-mod domain_commands;
-mod domains;
-mod dropped;
-mod enrolment;
 mod entry;
 mod gate;
 mod identity_entry;
-mod issuer_options;
-mod issuers;
-mod keks;
+mod keys;
 mod limits;
-mod logins;
-mod logouts;
-mod members;
-mod node_keys;
 mod nodes;
-mod operators;
-mod own_secrets;
-mod preconditions;
-mod read_grants;
-mod readers;
-mod registry;
-mod reminders;
 mod requests;
-mod reseal;
 mod rollouts;
-mod root;
-mod rotation;
-mod rotator_guard;
 mod rotators;
-mod rule_claims;
-mod secret_edits;
 mod secrets;
-mod sessions;
-mod stores;
 mod time;
-mod variables;
 mod verdict;
 mod view;
-mod worker_deployments;
-mod worker_uploads;
 mod workers;
 
 use std::sync::Arc;
 
 use types::{FeatureLevel, LogIndex, UnixMillis, mutation, mutation::Mutation};
 
+use access::{consumers, issuer_options, issuers, logins, logouts, members, operators, read_grants, sessions};
 use gate::Identity;
+use keys::{deks, domain_commands, kek_rotation, keks, reseal, root};
+use nodes::{admissions, authorities, departures, enrolment, node_keys};
+use rollouts::dropped;
+use secrets::{cascade, copies, deleted, preconditions, readers, stores};
 pub use verdict::Halt;
 use verdict::{Stop, Verdict, reject, split_rejection};
 use view::View;
-use workers::WorkerRef;
+use workers::{WorkerRef, own_secrets};
 
 use crate::{
     Applied, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, LimitsEdit, Modifier, Principal, Reason, Rejection,
@@ -256,7 +225,7 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
 fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Verdict<ReplyBody> {
     own_secrets::reject_direct_write(view, body)?;
     preconditions::check(view, body)?;
-    rotator_guard::reject_direct_write(view, body)?;
+    rotators::guard::reject_direct_write(view, body)?;
     match body {
         CommandBody::InitCluster(init) => nodes::init(view, init),
         CommandBody::CreateAccount { account, name } => stores::create_account(view, *account, name),
@@ -293,17 +262,17 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::RetryRollout { account, store, secret, version, plan } => {
             let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
             let reply = dropped::retry(view, at, *version, plan.as_ref())?;
-            rotator_guard::confirm_served_users(view, at).map(|()| reply)
+            rotators::guard::confirm_served_users(view, at).map(|()| reply)
         }
         CommandBody::PurgeCandidates => dropped::purge(view),
         CommandBody::RecordRolloutHealth { node, trials } => rollouts::record_rollout_health(view, *node, trials),
         CommandBody::LabelNode { node, set, remove } => nodes::label(view, *node, set, remove),
         CommandBody::EditSecret { account, store, secret, scopes, comment } => {
             let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
-            secret_edits::edit(view, at, &SecretEdit::from_fields(*scopes, comment.as_ref()))
+            secrets::edits::edit(view, at, &SecretEdit::from_fields(*scopes, comment.as_ref()))
         }
         CommandBody::ChangeSecret { account, store, secret, edits } => {
-            secret_edits::edit(view, secrets::SecretRef { account: *account, store: *store, secret: *secret }, edits)
+            secrets::edits::edit(view, secrets::SecretRef { account: *account, store: *store, secret: *secret }, edits)
         }
         CommandBody::DeleteSecrets { account, store, secrets, force } => {
             cascade::delete_secrets(view, *account, *store, secrets, *force)
@@ -312,7 +281,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
             let at = secrets::SecretRef { account: *account, store: *store, secret: *source };
             copies::duplicate(view, at, *source_version, item, new_dek.as_ref())
         }
-        CommandBody::MovePointer { account, store, secret, to, expect } => rotator_guard::move_pointer(
+        CommandBody::MovePointer { account, store, secret, to, expect } => rotators::guard::move_pointer(
             view,
             secrets::SecretRef { account: *account, store: *store, secret: *secret },
             *to,
@@ -363,9 +332,9 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::MintDek { account, dek, grace } => deks::mint(view, *account, dek, *grace),
         CommandBody::RewrapDeks { items } => deks::rewrap(view, items),
         CommandBody::KekEpoch { domain, epoch, step } => keks::step_epoch(view, domain, *epoch, step),
-        CommandBody::ChangeKeySettings { edits } => rotation::change_settings(view, edits),
-        CommandBody::RotateKek { domains, reseal } => rotation::request(view, domains, *reseal),
-        CommandBody::FinishKekRotation => rotation::finish(view),
+        CommandBody::ChangeKeySettings { edits } => kek_rotation::change_settings(view, edits),
+        CommandBody::RotateKek { domains, reseal } => kek_rotation::request(view, domains, *reseal),
+        CommandBody::FinishKekRotation => kek_rotation::finish(view),
         CommandBody::StartReseal => reseal::start(view),
         CommandBody::ResealValues(step) => reseal::step(view, step),
         CommandBody::FinishReseal(place) => reseal::finish(view, *place),
@@ -430,7 +399,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         }
         CommandBody::EditWithReminder { account, store, secret, scopes, comment, reminder } => {
             let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
-            secret_edits::edit(
+            secrets::edits::edit(
                 view,
                 at,
                 &[SecretEdit::from_fields(*scopes, comment.as_ref()), reminder.to_edits()].concat(),
@@ -470,10 +439,10 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::AdmitEdge { admission, enrol } => admissions::admit(view, admission, enrol),
         CommandBody::NoteReads { reads } => readers::note_reads(view, reads),
         CommandBody::UploadWorker { account, worker, version, content } => {
-            worker_uploads::upload(view, identity, WorkerRef { account: *account, worker }, *version, content)
+            workers::uploads::upload(view, identity, WorkerRef { account: *account, worker }, *version, content)
         }
         CommandBody::DeployWorker { account, worker, deployment } => {
-            worker_deployments::deploy(view, identity, WorkerRef { account: *account, worker }, deployment)
+            workers::deployments::deploy(view, identity, WorkerRef { account: *account, worker }, deployment)
         }
         CommandBody::DeleteWorker { account, worker } => workers::delete(view, WorkerRef { account: *account, worker }),
         CommandBody::EditWorker { account, worker, tags, routes } => {
@@ -481,10 +450,10 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         }
         CommandBody::EditWorkerLimits { account, edit } => limits::change_account(view, *account, &edit.to_edits()),
         CommandBody::ChangeWorker { account, worker, upload } => {
-            worker_uploads::change(view, identity, WorkerRef { account: *account, worker }, upload)
+            workers::uploads::change(view, identity, WorkerRef { account: *account, worker }, upload)
         }
         CommandBody::DeployKeepingSecrets { account, worker, deployment } => {
-            worker_deployments::deploy_keeping_secrets(
+            workers::deployments::deploy_keeping_secrets(
                 view,
                 identity,
                 WorkerRef { account: *account, worker },
@@ -495,7 +464,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
             workers::configure(view, WorkerRef { account: *account, worker }, edit)
         }
         CommandBody::RetireWorkerVersions { account, worker, retired, standing_in } => {
-            worker_deployments::retire(view, WorkerRef { account: *account, worker }, retired, standing_in)
+            workers::deployments::retire(view, WorkerRef { account: *account, worker }, retired, standing_in)
         }
         CommandBody::ChangeAccount { account, edits } => limits::change_account(view, *account, edits),
         CommandBody::CreateDomain { epoch } => domain_commands::create(view, epoch),

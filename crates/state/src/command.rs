@@ -15,10 +15,10 @@
 mod account_edit;
 mod body;
 mod identity;
+mod kek_rotation;
 mod kind;
 mod modifier;
 mod rollouts;
-mod rotation;
 mod rotators;
 mod secret_edit;
 mod workers;
@@ -37,10 +37,10 @@ pub use body::{
     WorkerLimitsEdit,
 };
 pub use identity::{Admission, IssuerEdit, NewLogin, RuleMatch};
+pub use kek_rotation::{KeyEdit, ResealCursor, ResealStep, ResealedValue};
 pub use kind::CommandKind;
 pub use modifier::Modifier;
 pub use rollouts::{HealthReport, RolloutAction, RolloutDecision};
-pub use rotation::{KeyEdit, ResealCursor, ResealStep, ResealedValue};
 pub use rotators::{RotatorChange, RotatorStep, UserSurvey};
 pub use secret_edit::{ReminderEdit, SecretEdit};
 pub use workers::{BindingSource, NewBinding, WorkerCode, WorkerEdit, WorkerUpload};

@@ -5,13 +5,13 @@ mod control;
 mod deleted;
 mod enrolment;
 mod issuers;
+mod kek_rotation;
 mod keys;
 mod members;
 mod nodes;
 mod readers;
 mod registry;
 mod rollouts;
-mod rotation;
 mod rotators;
 mod secrets;
 mod sessions;
@@ -31,6 +31,7 @@ pub use issuers::{
     JoinedRules, LoginRecord, LoginTerms, Preset, PublicKey, RuleLoginsRecord, RuleRecord, RuleResult, SignInEndpoints,
     name_claim,
 };
+pub use kek_rotation::{KekRotationRecord, KeySettingsRecord, OriginRecord, ResealRecord};
 pub use keys::{
     CurrentDeksRecord, DekRecord, DekState, DomainSet, EnvelopeRecord, KekEpochRecord, KekState, RootKeyRetiredRecord,
     RootRotationRecord, WrappedDek,
@@ -45,7 +46,6 @@ pub use rollouts::{
     DroppedRecord, Failures, HealthOutcome, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent,
     RolloutHealthRecord, RolloutPlan, RolloutRecord, SelectionRecord, StagedRecord,
 };
-pub use rotation::{KekRotationRecord, KeySettingsRecord, OriginRecord, ResealRecord};
 pub use rotators::{LostHolders, RotatedUser, RotatorRecord, RotatorSchedule, Urgency, UserState};
 pub use secrets::{AccountRecord, AuthorsRecord, PreviousDek, SecretRecord, StoreRecord, ValueRecord, VersionEntry};
 pub use sessions::{SessionRecord, SessionStage};

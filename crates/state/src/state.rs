@@ -9,6 +9,7 @@ mod deleted;
 mod domains;
 mod evidence;
 mod issuers;
+mod kek_rotation;
 mod lists;
 mod load;
 mod operators;
@@ -18,7 +19,6 @@ mod readers;
 mod registry;
 mod rollouts;
 mod root;
-mod rotation;
 mod workers;
 
 use std::{ops::Deref, sync::Arc, time::Duration};
@@ -31,6 +31,7 @@ use types::{
 
 pub use deleted::DeletedStore;
 pub use evidence::{EdgeEvidence, Evidence, Judgement, Obstacle, ReaderState};
+pub use kek_rotation::{KeptSecret, Unused};
 pub use lists::{Page, read_all_pages};
 pub use load::LoadError;
 pub use operators::Operator;
@@ -38,7 +39,6 @@ pub(crate) use operators::{managed_within, member_of, own_account};
 pub use preview::DeletionPreview;
 pub(crate) use preview::trim_to_fit;
 pub use rollouts::{RolloutStep, RolloutSurvey, StageCount};
-pub use rotation::{KeptSecret, Unused};
 
 use crate::{
     AuditEntry, ChangeSet, Content, EnvelopeHolder, Feature, JobId, Key, Prefix, Propagated, RecordError, Rejection,

@@ -5,6 +5,7 @@
 //! the newest state if there is a quorum. The audit log gets each change through two separate commands
 //! ([`note_change`]), and `apply` checks the grants again with the first one.
 
+mod authority;
 mod notes;
 mod time;
 
@@ -16,9 +17,9 @@ use state::{CommandKind, GrantScope, MemberChange, Right, State, record::NodeRol
 use types::{LogIndex, NodeId, to_millis};
 use wire::{ErrorKind, PublicError, reason, v1};
 
+pub(crate) use self::authority::{FINISH_AUTHORITY, ROTATE_AUTHORITY, SHOW_AUTHORITY};
 use self::notes::note_change;
 pub(crate) use self::time::RESET_TIME;
-pub(crate) use super::authority::{FINISH_AUTHORITY, ROTATE_AUTHORITY, SHOW_AUTHORITY};
 use crate::{
     api::{
         call::Call,

@@ -2,9 +2,9 @@
 //! to the status.
 
 mod domains;
+mod kek_rotation;
 mod node;
 mod root;
-mod rotation;
 
 use std::sync::Arc;
 
@@ -16,9 +16,9 @@ use wire::{PublicError, v1};
 
 pub(crate) use self::{
     domains::{CREATE_DOMAIN, LIST_DOMAINS},
+    kek_rotation::{CHANGE_SETTINGS, RESEAL, ROTATE_KEK},
     node::ROTATE_NODE_KEYS,
     root::ROTATE_ROOT,
-    rotation::{CHANGE_SETTINGS, RESEAL, ROTATE_KEK},
 };
 use crate::{
     api::{
@@ -43,7 +43,7 @@ async fn status(core: Arc<Core>, call: Call, message: v1::KeyStatusRequest) -> R
         domains: list_domains(&state).map_err(corrupt)?,
         keepers: Some(keepers),
         root: Some(root::show_status(&core, &state)?),
-        rotation: Some(rotation::show_status(&state)?),
+        rotation: Some(kek_rotation::show_status(&state)?),
         now_ms: keys::now(&core, &state).get(),
     })
 }

@@ -4,8 +4,10 @@
 //! operation ends.
 
 mod copies;
+pub(crate) mod deleted;
 pub(crate) mod edits;
 mod together;
+pub(super) mod value_ids;
 mod variables;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -24,13 +26,13 @@ use zeroize::Zeroizing;
 
 pub(crate) use self::{
     copies::{COPY_ACROSS, DUPLICATE},
+    deleted::{DESTROY, LIST_DELETED, UNDELETE},
     edits::{CHANGE, CHANGE_AS_PREVIEWED, EDIT},
     together::SET_VALUES,
     variables::{READ_VARIABLES, SET_VARIABLES},
 };
 pub(crate) use super::{
     browse::BROWSE,
-    deleted::{DESTROY, LIST_DELETED, UNDELETE},
     usage::{PREVIEW_CHANGE, USAGE, holders::HOLDERS},
 };
 use super::{
@@ -50,7 +52,7 @@ use crate::{
         legacy::{self, scopes::scopes_for_level},
         resolve::{self, ResolvedSecret, ResolvedStore, parse_required},
         rollouts::plans::parse_plan,
-        show, value_ids,
+        show,
         write::{commit, commit_command, commit_confirmed},
     },
 };

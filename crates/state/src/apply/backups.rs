@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// A slow save may end after one that began later, so the higher index stays.
-pub(super) fn note(view: &mut View<'_>, index: LogIndex) -> Verdict<ReplyBody> {
+pub(crate) fn note(view: &mut View<'_>, index: LogIndex) -> Verdict<ReplyBody> {
     if view.read(key::LastBackup)?.is_none_or(|last| last.index <= index) {
         view.put(key::LastBackup, &LastBackupRecord { index: index.min(view.index), saved: view.time });
     }
@@ -21,7 +21,7 @@ pub(super) fn note(view: &mut View<'_>, index: LogIndex) -> Verdict<ReplyBody> {
 }
 
 /// Notes that this command outdates every earlier backup.
-pub(super) fn outdate(view: &mut View<'_>) -> Result<(), Halt> {
+pub(crate) fn outdate(view: &mut View<'_>) -> Result<(), Halt> {
     if view.supports(Feature::BackupTracking)? {
         view.put(key::LastOutdating, &OutdatingRecord { index: view.index, time: view.time });
     }
@@ -30,7 +30,7 @@ pub(super) fn outdate(view: &mut View<'_>) -> Result<(), Halt> {
 
 /// Lists the commands that always outdate backups. The removal of a scope and the replacement of a binding call
 /// [`outdate`] themselves. A new root is not among them, because the recovery key alone opens a backup.
-pub(super) const fn always_outdates(kind: CommandKind) -> bool {
+pub(crate) const fn always_outdates(kind: CommandKind) -> bool {
     use CommandKind as Kind;
     matches!(
         kind,

@@ -2,7 +2,7 @@
 
 use types::{AccountId, ConsumerRef, PrincipalName};
 
-use super::{Halt, Identity, View, identity_entry, operators};
+use super::{Halt, Identity, View, access::operators, identity_entry};
 use crate::{
     AccountEdit, AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, Command, CommandBody,
     CommandKind, Feature, Grant, GrantScope, MemberRef, Modifier, NewEpoch, NodePublicKeys, Origin, Permission,
@@ -20,7 +20,7 @@ const ROLLOUT_EVENTS_MAX: usize = 100;
 /// Builds the entry and moves the head of the audit chain. There is no entry for a tick, a report of reads, trials or a
 /// backup, a step of a reseal or the retirement of a worker's versions that succeeds, because these change nothing that
 /// people manage.
-pub(super) fn append_audit_entry(
+pub(crate) fn append_audit_entry(
     view: &mut View<'_>,
     identity: Option<&Identity>,
     command: &Command,

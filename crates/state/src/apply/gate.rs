@@ -3,7 +3,11 @@
 
 use types::{AccountId, BindingName, ConsumerRef, NodeId, TokenId, UnixMillis, mutation, mutation::Mutation};
 
-use super::{Stop, Verdict, View, logins, operators, reject};
+use super::{
+    Stop, Verdict, View,
+    access::{logins, operators},
+    reject,
+};
 use crate::{
     Command, CommandBody, CommandKind, Feature, GrantScope, Operator, Principal, Reason, RecordError, Right, State,
     TokenHolder, key,
@@ -12,7 +16,7 @@ use crate::{
 };
 
 /// A caller that the state knows.
-pub(super) enum Identity {
+pub(crate) enum Identity {
     Operator(Box<Operator>),
     Node(NodeId),
     System,
@@ -20,7 +24,7 @@ pub(super) enum Identity {
 
 impl Identity {
     /// The owner of the caller's request ids. The bootstrap has none.
-    pub(super) fn owner(&self) -> Option<RequestOwner> {
+    pub(crate) fn owner(&self) -> Option<RequestOwner> {
         match self {
             Self::Operator(operator) => Some(RequestOwner::Token(operator.token.token_id)),
             Self::Node(node) => Some(RequestOwner::Node(*node)),
@@ -30,7 +34,7 @@ impl Identity {
 }
 
 /// Identifies the caller, and checks that the command's feature level is in force.
-pub(super) fn identify_caller(view: &View<'_>, command: &Command) -> Verdict<Identity> {
+pub(crate) fn identify_caller(view: &View<'_>, command: &Command) -> Verdict<Identity> {
     let needed = command.level.max(command.body.kind().level());
     let level = view.state.feature_level()?;
     let needed = if command.modifiers.is_empty() { needed } else { needed.max(Feature::Modifiers.level()) };
@@ -43,7 +47,7 @@ pub(super) fn identify_caller(view: &View<'_>, command: &Command) -> Verdict<Ide
     }
 }
 
-pub(super) fn identify_principal(state: &State, principal: Principal, now: UnixMillis) -> Verdict<Identity> {
+pub(crate) fn identify_principal(state: &State, principal: Principal, now: UnixMillis) -> Verdict<Identity> {
     match principal {
         Principal::System => Ok(Identity::System),
         Principal::Node { node } => match state.node(node)? {
@@ -63,7 +67,7 @@ pub(super) fn identify_principal(state: &State, principal: Principal, now: UnixM
 
 /// Checks that a caller has `right` on `target`. A caller without any rights there gets the same answer as if the
 /// target did not exist.
-pub(super) fn permit(identity: &Identity, right: Right, target: GrantScope) -> Verdict<()> {
+pub(crate) fn permit(identity: &Identity, right: Right, target: GrantScope) -> Verdict<()> {
     match identity {
         Identity::System if right == Right::Housekeep => Ok(()),
         Identity::System => reject(Reason::BootstrapOnlyFounds),
@@ -104,7 +108,7 @@ fn reaches_into(grant: GrantScope, account: GrantScope) -> bool {
 }
 
 /// Checks that the caller may do everything that a command needs.
-pub(super) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBody) -> Verdict<()> {
+pub(crate) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBody) -> Verdict<()> {
     let permitted = list_needs(view, body)?.into_iter().try_for_each(|(right, target)| permit(identity, right, target));
     match (body, permitted) {
         (CommandBody::InitCluster(_), _) if matches!(identity, Identity::System) => Ok(()),

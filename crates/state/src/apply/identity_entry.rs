@@ -8,7 +8,7 @@ use crate::{
     record::{Claims, IssuerKeys, RuleResult, name_claim},
 };
 
-pub(super) fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
+pub(crate) fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
     Some(match body {
         CommandBody::PutIssuer { issuer, settings, published, .. } => describe_issuer(
             issuer,
@@ -38,7 +38,7 @@ pub(super) fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
     })
 }
 
-pub(super) fn describe_modifier(modifier: &Modifier) -> Vec<(String, String)> {
+pub(crate) fn describe_modifier(modifier: &Modifier) -> Vec<(String, String)> {
     match modifier {
         Modifier::EditIssuer(edits) => edits.iter().map(describe_edit).collect(),
         Modifier::JoinRules(rules) => {

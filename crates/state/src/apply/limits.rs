@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use types::AccountId;
 
-use super::{Halt, Verdict, View, domains, operators, reject, stores};
+use super::{Halt, Verdict, View, access::operators, keys::domains, reject, secrets::stores};
 use crate::{
     AccountEdit, Feature, LimitsEdit, Reason, ReplyBody, key,
     limits::{
@@ -14,7 +14,7 @@ use crate::{
     state::own_account,
 };
 
-pub(super) fn change_account(view: &mut View<'_>, account: AccountId, edits: &[AccountEdit]) -> Verdict<ReplyBody> {
+pub(crate) fn change_account(view: &mut View<'_>, account: AccountId, edits: &[AccountEdit]) -> Verdict<ReplyBody> {
     view.account(account)?;
     let mut workers = view.state.worker_limits(account)?;
     for edit in edits {
@@ -33,7 +33,7 @@ pub(super) fn change_account(view: &mut View<'_>, account: AccountId, edits: &[A
     Ok(ReplyBody::LimitsSet)
 }
 
-pub(super) fn edit(view: &mut View<'_>, account: Option<AccountId>, edit: &LimitsEdit) -> Verdict<ReplyBody> {
+pub(crate) fn edit(view: &mut View<'_>, account: Option<AccountId>, edit: &LimitsEdit) -> Verdict<ReplyBody> {
     let LimitsEdit { stores, secrets, value_bytes, tokens, undelete_window_ms, undelete_secrets, undelete_bytes } =
         *edit;
     let of_quota = stores.or(secrets).or(value_bytes).is_some();
@@ -75,12 +75,12 @@ pub(super) fn edit(view: &mut View<'_>, account: Option<AccountId>, edit: &Limit
     Ok(ReplyBody::LimitsSet)
 }
 
-pub(super) fn holdings(view: &View<'_>, account: AccountId) -> Result<HoldingsRecord, Halt> {
+pub(crate) fn holdings(view: &View<'_>, account: AccountId) -> Result<HoldingsRecord, Halt> {
     Ok(view.read(key::Holdings { account: Some(account) })?.unwrap_or_default())
 }
 
 /// Counts a new token that belongs to an account. If there is no room for it, expired tokens are removed.
-pub(super) fn reserve_token(view: &mut View<'_>, account: Option<AccountId>) -> Verdict<()> {
+pub(crate) fn reserve_token(view: &mut View<'_>, account: Option<AccountId>) -> Verdict<()> {
     let Some(account) = account else { return Ok(()) };
     if !view.supports(Feature::AccountLimits)? {
         return Ok(());
@@ -101,7 +101,7 @@ pub(super) fn reserve_token(view: &mut View<'_>, account: Option<AccountId>) -> 
 }
 
 /// Stops counting a token that is removed.
-pub(super) fn release_token(view: &mut View<'_>, account: Option<AccountId>) -> Result<(), Halt> {
+pub(crate) fn release_token(view: &mut View<'_>, account: Option<AccountId>) -> Result<(), Halt> {
     let Some(account) = account else { return Ok(()) };
     if !view.supports(Feature::AccountLimits)? {
         return Ok(());
@@ -110,7 +110,7 @@ pub(super) fn release_token(view: &mut View<'_>, account: Option<AccountId>) -> 
 }
 
 /// Counts the existing tokens when the cluster enables [`Feature::AccountLimits`].
-pub(super) fn count_existing_tokens(view: &mut View<'_>) -> Result<(), Halt> {
+pub(crate) fn count_existing_tokens(view: &mut View<'_>) -> Result<(), Halt> {
     let mut tokens = BTreeMap::<AccountId, u32>::new();
     operators::visit_operators(view, |operator| {
         if let Some(account) = own_account(&operator.token.grants, operator.member()) {

@@ -1,11 +1,23 @@
 //! Commands about the cluster itself: its foundation, its nodes, its signers and its feature level.
 
+pub(super) mod admissions;
+pub(super) mod authorities;
+pub(super) mod departures;
+pub(super) mod enrolment;
+pub(super) mod node_keys;
+pub(super) mod registry;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use types::{FeatureLevel, KekEpoch, KeyDomain, NodeId, VALUE_BYTES_MAX};
 
 use super::{
-    Verdict, View, authorities, deks, departures, enrolment, keks, limits, readers, registry, reject, rotators,
+    Halt, Verdict, View,
+    access::operators,
+    keys::{deks, keks},
+    limits, reject, rotators,
+    secrets::readers,
+    workers,
 };
 use crate::{
     CallNotes, ChangePhase, EnvelopeHolder, Feature, Grant, GrantScope, InitCluster, Keyspace, MemberChange,
@@ -20,7 +32,7 @@ use crate::{
 const REASON_BYTES_MAX: usize = 255;
 
 /// Changes nothing. The audit log has the note, because this command was accepted.
-pub(super) fn note_membership(note: &MemberNote) -> Verdict<ReplyBody> {
+pub(crate) fn note_membership(note: &MemberNote) -> Verdict<ReplyBody> {
     let address = matches!(&note.change, MemberChange::Add { address } if address.len() > ADDRESS_BYTES_MAX);
     let reason = matches!(&note.phase, ChangePhase::Failed { reason } if reason.len() > REASON_BYTES_MAX);
     if address || reason {
@@ -29,14 +41,14 @@ pub(super) fn note_membership(note: &MemberNote) -> Verdict<ReplyBody> {
     Ok(ReplyBody::MembershipNoted)
 }
 
-pub(super) fn note_calls(notes: &CallNotes) -> Verdict<ReplyBody> {
+pub(crate) fn note_calls(notes: &CallNotes) -> Verdict<ReplyBody> {
     if notes.is_within_bounds() {
         return Ok(ReplyBody::CallsNoted);
     }
     reject(Reason::CallNotesTooLarge)
 }
 
-pub(super) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody> {
+pub(crate) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody> {
     if view.has(key::Settings) {
         return reject(Reason::ClusterExists);
     }
@@ -74,7 +86,7 @@ pub(super) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody
         created: view.time,
         expires: None,
     };
-    super::operators::insert(view, init.operator_token, &token, None)?;
+    operators::insert(view, init.operator_token, &token, None)?;
     if init.settings.supports(Feature::ReadTracking) {
         readers::begin_recording(view);
     }
@@ -99,7 +111,7 @@ fn check_settings(init: &InitCluster) -> Verdict<()> {
     reject(wrong)
 }
 
-pub(super) fn register(view: &mut View<'_>, node: &NewNode) -> Verdict<ReplyBody> {
+pub(crate) fn register(view: &mut View<'_>, node: &NewNode) -> Verdict<ReplyBody> {
     check_node(node)?;
     if registry::is_id_taken(view, node.id) {
         return reject(Reason::NodeIdTaken { node: node.id });
@@ -121,7 +133,7 @@ fn check_node(node: &NewNode) -> Verdict<()> {
     check_labels(&node.labels)
 }
 
-pub(super) fn check_labels(labels: &BTreeMap<String, String>) -> Verdict<()> {
+pub(crate) fn check_labels(labels: &BTreeMap<String, String>) -> Verdict<()> {
     if labels.len() > LABELS_MAX || labels.iter().any(|(key, value)| key.len().max(value.len()) > LABEL_BYTES_MAX) {
         return reject(Reason::TooManyLabels { max: LABELS_MAX, max_bytes: LABEL_BYTES_MAX });
     }
@@ -138,7 +150,7 @@ fn check_address(role: NodeRole, address: Option<&String>) -> Verdict<()> {
 }
 
 /// Stores what a node reports about itself.
-pub(super) fn update(
+pub(crate) fn update(
     view: &mut View<'_>,
     node: NodeId,
     address: Option<&String>,
@@ -153,7 +165,7 @@ pub(super) fn update(
     Ok(ReplyBody::NodeUpdated)
 }
 
-pub(super) fn label(
+pub(crate) fn label(
     view: &mut View<'_>,
     node: NodeId,
     set: &BTreeMap<String, String>,
@@ -173,7 +185,7 @@ pub(super) fn label(
 
 /// The fate of a revoked node's keys.
 #[derive(PartialEq)]
-pub(super) enum NodeKeys {
+pub(crate) enum NodeKeys {
     /// Somebody may have them. If they open the certificate authority's key, the authority must be replaced.
     Exposed,
     /// Nobody has the node's disk, so the authority can stay.
@@ -182,7 +194,7 @@ pub(super) enum NodeKeys {
 
 /// Revokes a node in one command: its registration ends, its envelopes are deleted, new epochs replace those that it
 /// could open, and the data keys in use seal nothing more.
-pub(super) fn revoke(
+pub(crate) fn revoke(
     view: &mut View<'_>,
     node: NodeId,
     epochs: &[NewEpoch],
@@ -223,13 +235,13 @@ pub(super) fn revoke(
     Ok(ReplyBody::NodeRevoked)
 }
 
-pub(super) fn check_one_epoch_per_domain(epochs: &[NewEpoch]) -> Verdict<()> {
+pub(crate) fn check_one_epoch_per_domain(epochs: &[NewEpoch]) -> Verdict<()> {
     let domains: BTreeSet<_> = epochs.iter().map(|epoch| &epoch.domain).collect();
     if domains.len() == epochs.len() { Ok(()) } else { reject(Reason::RevocationRepeatsDomain) }
 }
 
 /// Makes the epochs of a revocation active. There must be one for each domain in `opened`.
-pub(super) fn replace_epochs(
+pub(crate) fn replace_epochs(
     view: &mut View<'_>,
     node: NodeId,
     epochs: &[NewEpoch],
@@ -258,7 +270,7 @@ fn stop_signing(view: &mut View<'_>, node: NodeId, signer_set: Option<&NewSigner
 }
 
 /// Deletes a node's envelopes. Returns their epochs, in rising order.
-pub(super) fn drop_envelopes(view: &mut View<'_>, node: NodeId) -> Vec<(KeyDomain, KekEpoch)> {
+pub(crate) fn drop_envelopes(view: &mut View<'_>, node: NodeId) -> Vec<(KeyDomain, KekEpoch)> {
     let mut dropped = Vec::new();
     for key::KekEpoch { domain, epoch } in view.state.keys_of(&Prefix::keyspace(Keyspace::KekEpoch)) {
         let key = key::Envelope { domain: domain.clone(), epoch, recipient: EnvelopeHolder::Node(node) };
@@ -273,14 +285,14 @@ pub(super) fn drop_envelopes(view: &mut View<'_>, node: NodeId) -> Vec<(KeyDomai
 /// Adopts the next signer set. The proposer has verified the signatures, because that takes keys and time. Here only
 /// their number and their signers are checked. Everyone who follows the chain of signer sets verifies the signatures
 /// again.
-pub(super) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Verdict<ReplyBody> {
+pub(crate) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Verdict<ReplyBody> {
     let NewSignerSet { version, threshold, keys, signatures } = new;
     let mut settings = view.settings()?;
     if settings.signer_set.checked_add(1) != Some(*version) {
         return reject(Reason::SignerSetNotNext { version: *version, current: settings.signer_set });
     }
     let Some(before) = view.read(key::SignerSet { version: settings.signer_set })? else {
-        return Err(super::Halt::Broken { what: "the current signer set is missing" }.into());
+        return Err(Halt::Broken { what: "the current signer set is missing" }.into());
     };
     let set = SignerSetRecord {
         version: *version,
@@ -318,7 +330,7 @@ fn check_signers(view: &View<'_>, set: &SignerSetRecord) -> Verdict<()> {
 }
 
 /// Raises the feature level. A level that this build does not know has already stopped the node.
-pub(super) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Verdict<ReplyBody> {
+pub(crate) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Verdict<ReplyBody> {
     let mut settings = view.settings()?;
     if settings.feature_level.next() != Some(to) {
         return reject(Reason::LevelNotNext { level: settings.feature_level, to });
@@ -337,7 +349,7 @@ pub(super) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Verdict<Repl
         readers::begin_recording(view);
     }
     if to == Feature::WorkerOwnedSecrets.level() {
-        super::worker_uploads::migrate_workers(view)?;
+        workers::uploads::migrate_workers(view)?;
     }
     Ok(ReplyBody::LevelRaised)
 }

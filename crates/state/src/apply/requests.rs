@@ -18,7 +18,7 @@ use crate::{
 
 /// Returns the first answer if this is a retry, and `None` if the request is new. Rejects an id that was used for a
 /// different request.
-pub(super) fn recall_response(
+pub(crate) fn recall_response(
     view: &View<'_>,
     identity: &Identity,
     command: &Command,
@@ -32,7 +32,7 @@ pub(super) fn recall_response(
     }
 }
 
-pub(super) fn remember_response(
+pub(crate) fn remember_response(
     view: &mut View<'_>,
     identity: &Identity,
     command: &Command,
@@ -103,7 +103,7 @@ fn read_outcome(view: &View<'_>, body: &CommandBody) -> Result<Option<OutcomeRec
 }
 
 /// Forgets a few requests that have expired, or the oldest ones if there are too many.
-pub(super) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
+pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
     let ages = Prefix::keyspace(Keyspace::RequestAge);
     let mut totals = view.totals()?;
     let before = totals;

@@ -15,6 +15,8 @@
 //! 3. No change waits for a rollout. One that touches the pointers of a secret ends the rollout first. A store has so
 //!    few staged secrets that there is always room for that in the change set.
 
+pub(super) mod dropped;
+
 use std::collections::BTreeSet;
 
 use types::{AccountId, NodeId, Position, SecretId, StoreId, UnixMillis, Version};
@@ -59,7 +61,7 @@ fn check_plan(plan: &RolloutPlan) -> Verdict<()> {
 }
 
 /// Returns the plan that a write follows, or `None` if its values become current at once.
-pub(super) fn choose_plan(view: &View<'_>, store: StoreId, own: Option<&RolloutPlan>) -> Verdict<Option<RolloutPlan>> {
+pub(crate) fn choose_plan(view: &View<'_>, store: StoreId, own: Option<&RolloutPlan>) -> Verdict<Option<RolloutPlan>> {
     // The labels of a default plan were checked when it was set. If their edges have left, its rollouts wait, and the
     // writes do not fail.
     let Some(plan) = own else { return Ok(view.read(key::DefaultPlan { store })?) };
@@ -81,7 +83,7 @@ pub(super) fn choose_plan(view: &View<'_>, store: StoreId, own: Option<&RolloutP
     Ok(Some(plan.clone()))
 }
 
-pub(super) fn set_default(
+pub(crate) fn set_default(
     view: &mut View<'_>,
     account: AccountId,
     store: StoreId,
@@ -99,7 +101,7 @@ pub(super) fn set_default(
 
 /// Finds the rollout that has these values and this plan already. A job that repeats its write must not send it back to
 /// the first stage.
-pub(super) fn find_repeated(
+pub(crate) fn find_repeated(
     view: &View<'_>,
     (account, store): (AccountId, StoreId),
     values: &[NewValue],
@@ -126,7 +128,7 @@ pub(super) fn find_repeated(
 }
 
 /// Starts the rollout of the candidates that this command has written, and returns its id.
-pub(super) fn start(
+pub(crate) fn start(
     view: &mut View<'_>,
     (account, store): (AccountId, StoreId),
     secrets: Vec<(SecretId, Version)>,
@@ -267,7 +269,7 @@ fn forget_oldest_ends(view: &mut View<'_>, account: AccountId) -> Result<(), Hal
 
 /// Ends the rollout of a secret that is about to be changed, and returns true if it had one. The caller must then
 /// promote or drop this secret's candidate. Those of the other secrets follow `why`.
-pub(super) fn overtake(view: &mut View<'_>, at: SecretRef, why: RolloutEnd) -> Result<bool, Halt> {
+pub(crate) fn overtake(view: &mut View<'_>, at: SecretRef, why: RolloutEnd) -> Result<bool, Halt> {
     let Some(staged) = view.read(key::Staged { secret: at.secret })? else { return Ok(false) };
     view.delete(key::Staged { secret: at.secret });
     let running = key::Rollout { account: at.account, rollout: staged.rollout };
@@ -278,7 +280,7 @@ pub(super) fn overtake(view: &mut View<'_>, at: SecretRef, why: RolloutEnd) -> R
 }
 
 /// Ends all rollouts of a store.
-pub(super) fn overtake_all(
+pub(crate) fn overtake_all(
     view: &mut View<'_>,
     account: AccountId,
     store: StoreId,
@@ -289,7 +291,7 @@ pub(super) fn overtake_all(
         .try_for_each(|(at, record)| end(view, at, record, why.clone(), None))
 }
 
-pub(super) fn steer(
+pub(crate) fn steer(
     view: &mut View<'_>,
     at: key::Rollout,
     store: StoreId,
@@ -319,7 +321,7 @@ pub(super) fn steer(
 
 /// Applies the leader's decision. `seen` has the stage, its start and the number of failed edges on which that was
 /// based.
-pub(super) fn decide(
+pub(crate) fn decide(
     view: &mut View<'_>,
     at: key::Rollout,
     seen: (u32, UnixMillis, u32),
@@ -345,7 +347,7 @@ pub(super) fn decide(
 
 /// Takes the step that is due for a rollout of feature level 8. A failure or a pause may have come in since the leader
 /// proposed this.
-pub(super) fn step(view: &mut View<'_>, at: key::Rollout) -> Verdict<ReplyBody> {
+pub(crate) fn step(view: &mut View<'_>, at: key::Rollout) -> Verdict<ReplyBody> {
     let rollout = at.rollout;
     let mut record = view.require(at.clone(), || Reason::RolloutNotRunning { rollout })?;
     match view.state.find_rollout_step(rollout, &record, view.time)? {
@@ -362,7 +364,7 @@ pub(super) fn step(view: &mut View<'_>, at: key::Rollout) -> Verdict<ReplyBody> 
 }
 
 /// Records the reports that are new, and skips the others.
-pub(super) fn record_rollout_health(view: &mut View<'_>, node: NodeId, trials: &[HealthReport]) -> Verdict<ReplyBody> {
+pub(crate) fn record_rollout_health(view: &mut View<'_>, node: NodeId, trials: &[HealthReport]) -> Verdict<ReplyBody> {
     if trials.len() > HEALTH_REPORTS_MAX {
         return reject(Reason::TooManyTrials { count: trials.len(), max: HEALTH_REPORTS_MAX });
     }

@@ -6,17 +6,21 @@
 //! ```
 //!
 //! **Invariants**
-//! 1. The current versions of a group belong to one issued user, and so do its candidates. `rotator_guard.rs` holds
+//! 1. The current versions of a group belong to one issued user, and so do its candidates. `rotators/guard.rs` holds
 //!    other commands to this.
 //! 2. A retired user has no versions, and is never issued again.
+
+pub(super) mod guard;
 
 use std::time::Duration;
 
 use types::{ORIGINAL_USER, SecretId, StoreId, Version};
 
 use super::{
-    Halt, Verdict, View, deks, deleted, reject, reminders, rollouts, secrets,
-    secrets::{SecretRef, find_secret},
+    Halt, Verdict, View,
+    keys::deks,
+    reject, rollouts,
+    secrets::{self, SecretRef, deleted, find_secret, reminders},
 };
 use crate::{
     Prefix, Reason, RecordError, ReplyBody, RotatorChange, RotatorStep, SealedInput, Stage, State, UserSurvey, key,
@@ -43,12 +47,12 @@ impl State {
     }
 }
 
-pub(super) struct Group {
+pub(crate) struct Group {
     first: SecretRef,
-    pub(super) record: RotatorRecord,
+    pub(crate) record: RotatorRecord,
 }
 
-pub(super) fn change(view: &mut View<'_>, at: SecretRef, change: &RotatorChange) -> Verdict<ReplyBody> {
+pub(crate) fn change(view: &mut View<'_>, at: SecretRef, change: &RotatorChange) -> Verdict<ReplyBody> {
     match change {
         RotatorChange::Enable { others, schedule } => enable(view, at, others, *schedule)?,
         RotatorChange::Disable => {
@@ -64,7 +68,7 @@ pub(super) fn change(view: &mut View<'_>, at: SecretRef, change: &RotatorChange)
     Ok(ReplyBody::RotatorChanged)
 }
 
-pub(super) fn step(view: &mut View<'_>, at: SecretRef, step: &RotatorStep) -> Verdict<ReplyBody> {
+pub(crate) fn step(view: &mut View<'_>, at: SecretRef, step: &RotatorStep) -> Verdict<ReplyBody> {
     let mut group = Group::load(view, at)?;
     match step {
         RotatorStep::Begin { user } => group.begin(view, user)?,
@@ -97,7 +101,7 @@ pub(super) fn step(view: &mut View<'_>, at: SecretRef, step: &RotatorStep) -> Ve
 }
 
 /// A node's readers can outlive it: they may run on other machines, or its machine may rejoin as a new node.
-pub(super) fn note_departure(view: &mut View<'_>, node: &NodeRecord) -> Result<(), Halt> {
+pub(crate) fn note_departure(view: &mut View<'_>, node: &NodeRecord) -> Result<(), Halt> {
     if node.role == NodeRole::Relay {
         return Ok(());
     }
@@ -175,7 +179,7 @@ fn make_user(view: &View<'_>, name: &str, state: UserState, versions: Vec<Versio
 }
 
 impl Group {
-    pub(super) fn load(view: &View<'_>, at: SecretRef) -> Verdict<Self> {
+    pub(crate) fn load(view: &View<'_>, at: SecretRef) -> Verdict<Self> {
         let name = find_secret(view, at)?.name;
         let Some(mut record) = view.state.rotator(at.store, at.secret)? else {
             return reject(Reason::SecretNotRotated { secret: name });
@@ -185,7 +189,7 @@ impl Group {
         Ok(Self { first: SecretRef { secret: record.secrets[0], ..at }, record })
     }
 
-    pub(super) fn save(&self, view: &mut View<'_>) {
+    pub(crate) fn save(&self, view: &mut View<'_>) {
         view.put(key::Rotator { store: self.first.store, secret: self.first.secret }, &self.record);
     }
 

@@ -1,5 +1,16 @@
 //! Secrets: their values, versions and pointers.
 
+pub(super) mod authors;
+pub(super) mod cascade;
+pub(super) mod copies;
+pub(super) mod deleted;
+pub(super) mod edits;
+pub(super) mod preconditions;
+pub(super) mod readers;
+pub(super) mod reminders;
+pub(super) mod stores;
+pub(super) mod variables;
+
 use std::collections::BTreeSet;
 
 use types::{
@@ -7,7 +18,12 @@ use types::{
     mutation::{self, Mutation},
 };
 
-use super::{Halt, Verdict, View, authors, deks, dropped, reject, reminders, rollouts, secret_edits, variables};
+use super::{
+    Halt, Verdict, View,
+    keys::deks,
+    reject,
+    rollouts::{self, dropped},
+};
 use crate::{
     Feature, NewDek, NewSecret, NewValue, PointerMove, Prefix, Reason, Reminder, ReplyBody, SealedInput, SecretEdit,
     Stage, key,
@@ -16,20 +32,20 @@ use crate::{
 };
 
 #[derive(Clone, Copy)]
-pub(super) struct SecretRef {
-    pub(super) account: AccountId,
-    pub(super) store: StoreId,
-    pub(super) secret: SecretId,
+pub(crate) struct SecretRef {
+    pub(crate) account: AccountId,
+    pub(crate) store: StoreId,
+    pub(crate) secret: SecretId,
 }
 
 impl SecretRef {
-    pub(super) const fn key(self) -> key::Secret {
+    pub(crate) const fn key(self) -> key::Secret {
         key::Secret { store: self.store, secret: self.secret }
     }
 }
 
 /// Creates secrets, each with its reminder.
-pub(super) fn create_with_reminders(
+pub(crate) fn create_with_reminders(
     view: &mut View<'_>,
     (account, store): (AccountId, StoreId),
     items: &[NewSecret],
@@ -49,7 +65,7 @@ pub(super) fn create_with_reminders(
     Ok(reply)
 }
 
-pub(super) fn create(
+pub(crate) fn create(
     view: &mut View<'_>,
     account: AccountId,
     store: StoreId,
@@ -80,7 +96,7 @@ fn insert_all(
 }
 
 /// Counts new secrets, if the account's quota has room for them.
-pub(super) fn reserve_quota(view: &mut View<'_>, account: AccountId, more: usize) -> Verdict<()> {
+pub(crate) fn reserve_quota(view: &mut View<'_>, account: AccountId, more: usize) -> Verdict<()> {
     let mut usage = view.usage(account)?;
     let quota = view.state.quota(account)?;
     if usage.secrets as usize + more > quota.secrets as usize && !mutation::is_on(Mutation::QuotaIgnored) {
@@ -92,7 +108,7 @@ pub(super) fn reserve_quota(view: &mut View<'_>, account: AccountId, more: usize
 }
 
 /// Creates a secret with its first version.
-pub(super) fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, item: &NewSecret) -> Verdict<Version> {
+pub(crate) fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, item: &NewSecret) -> Verdict<Version> {
     let at = SecretRef { account, store, secret: item.id };
     check_scopes(view, item.scopes)?;
     let by_name = key::SecretName { store, name: item.name.clone() };
@@ -145,7 +161,7 @@ fn store_value(view: &mut View<'_>, at: SecretRef, value: &SealedInput) -> Verdi
     Ok(())
 }
 
-pub(super) fn check_scopes(view: &View<'_>, scopes: SecretScopes) -> Verdict<()> {
+pub(crate) fn check_scopes(view: &View<'_>, scopes: SecretScopes) -> Verdict<()> {
     if scopes.within(ScopeSet::default()).is_empty() && !view.supports(Feature::StoreScopes)? {
         return reject(Reason::SecretNeedsScope);
     }
@@ -153,7 +169,7 @@ pub(super) fn check_scopes(view: &View<'_>, scopes: SecretScopes) -> Verdict<()>
 }
 
 /// Finds a secret of this account and store, unless it is being deleted.
-pub(super) fn find_secret(view: &View<'_>, at: SecretRef) -> Verdict<SecretRecord> {
+pub(crate) fn find_secret(view: &View<'_>, at: SecretRef) -> Verdict<SecretRecord> {
     view.store(at.account, at.store)?;
     match view.read(at.key())? {
         Some(record) if !record.deleting => Ok(record),
@@ -194,7 +210,7 @@ fn check_replaced_version(
 
 /// Gives secrets new values and creates others. Each follows the rules of its own command, and one rejection discards
 /// them all.
-pub(super) fn set_values(
+pub(crate) fn set_values(
     view: &mut View<'_>,
     (account, store): (AccountId, StoreId),
     values: &[NewValue],
@@ -233,7 +249,7 @@ pub(super) fn set_values(
             if repeated.is_none() && rollouts::overtake(view, at, RolloutEnd::Replaced)? {
                 end_candidate(view, at, record, false)?;
             }
-            secret_edits::edit(view, at, &edits)?;
+            edits::edit(view, at, &edits)?;
             same
         } else {
             let is_staged = plan.is_some() && (has_own_plan || !view.state.is_plan_exempt(new.secret));
@@ -261,7 +277,7 @@ pub(super) fn set_values(
 }
 
 /// Does the same as [`set_value`], but a value that is to become current follows the store's default plan.
-pub(super) fn set_value_by_default_plan(
+pub(crate) fn set_value_by_default_plan(
     view: &mut View<'_>,
     at: SecretRef,
     value: &SealedInput,
@@ -280,7 +296,7 @@ pub(super) fn set_value_by_default_plan(
 }
 
 /// Adds a version, and returns its number.
-pub(super) fn set_value(
+pub(crate) fn set_value(
     view: &mut View<'_>,
     at: SecretRef,
     value: &SealedInput,
@@ -295,7 +311,7 @@ pub(super) fn set_value(
     if replaced.is_some() && rollouts::overtake(view, at, RolloutEnd::Replaced)? {
         drop_candidate(view, at, &mut record)?;
     }
-    secret_edits::apply_edits(view, at, &mut record, edits)?;
+    edits::apply_edits(view, at, &mut record, edits)?;
     record.modified = view.time;
     store_value(view, at, value)?;
     let version = record.newest.next().ok_or(Halt::Broken { what: "a version number overflowed" })?;
@@ -317,7 +333,7 @@ pub(super) fn set_value(
 
 /// Drops the candidate, if there is one. If it was never live, its value may have been staged by mistake. So it is
 /// hidden or deleted, because it could still be read by its version number.
-pub(super) fn drop_candidate(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord) -> Result<(), Halt> {
+pub(crate) fn drop_candidate(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord) -> Result<(), Halt> {
     let Some(staged) = record.candidate.take() else { return Ok(()) };
     let was_live = staged == record.current || record.previous == Some(staged);
     if !view.supports(Feature::CandidateCleanup)? || was_live || dropped::retain(view, at, staged)? {
@@ -331,7 +347,7 @@ pub(super) fn drop_candidate(view: &mut View<'_>, at: SecretRef, record: &mut Se
 }
 
 /// Promotes or drops the candidate of a rollout that has ended, and writes the secret.
-pub(super) fn end_candidate(
+pub(crate) fn end_candidate(
     view: &mut View<'_>,
     at: SecretRef,
     mut record: SecretRecord,
@@ -382,7 +398,7 @@ fn prune_versions(
     Ok(())
 }
 
-pub(super) fn move_pointer(
+pub(crate) fn move_pointer(
     view: &mut View<'_>,
     at: SecretRef,
     to: PointerMove,
@@ -441,7 +457,7 @@ pub(super) fn move_pointer(
 }
 
 /// Replaces the sealed value of a version with the same plaintext, sealed again.
-pub(super) fn reseal(
+pub(crate) fn reseal(
     view: &mut View<'_>,
     at: SecretRef,
     version: Version,

@@ -11,7 +11,12 @@
 
 use types::{Generation, Position, Revision, TokenId, UnixMillis};
 
-use super::{Halt, Identity, Verdict, View, deks, logins, reject, sessions};
+use super::{
+    Halt, Identity, Verdict, View,
+    access::{logins, sessions},
+    keys::deks,
+    reject,
+};
 use crate::{
     Keyspace, Prefix, Propagated, Reason, RecordError, ReplyBody, State,
     format::Stored,
@@ -35,7 +40,7 @@ impl State {
     }
 
     /// Returns the time in a stamp, or zero if the stamp predates the last reset.
-    pub(super) fn read_stamp(&self, stamp: UnixMillis) -> Result<UnixMillis, RecordError> {
+    pub(crate) fn read_stamp(&self, stamp: UnixMillis) -> Result<UnixMillis, RecordError> {
         Ok(UnixMillis::new(stamp.get().saturating_sub(u64::from(self.count_time_resets()?) << RESETS_SHIFT)))
     }
 }
@@ -51,7 +56,7 @@ impl Propagated {
 }
 
 /// The view already has the corrected time.
-pub(super) fn reset(view: &mut View<'_>, caller: &Identity) -> Verdict<ReplyBody> {
+pub(crate) fn reset(view: &mut View<'_>, caller: &Identity) -> Verdict<ReplyBody> {
     let state = view.state;
     let to = view.time;
     let last = view.read(key::TimeReset)?;
@@ -80,7 +85,7 @@ pub(super) fn reset(view: &mut View<'_>, caller: &Identity) -> Verdict<ReplyBody
     )
 }
 
-pub(super) fn continue_reset(view: &mut View<'_>) -> Verdict<ReplyBody> {
+pub(crate) fn continue_reset(view: &mut View<'_>) -> Verdict<ReplyBody> {
     match view.read(key::TimeReset)?.filter(|reset| !reset.is_complete) {
         Some(reset) => correct_records(view, reset),
         None => Ok(ReplyBody::TimeReset { from: view.time }),

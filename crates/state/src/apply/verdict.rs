@@ -26,12 +26,12 @@ pub enum Halt {
     Broken { what: &'static str },
 }
 
-pub(super) enum Stop {
+pub(crate) enum Stop {
     Rejected(Rejection),
     Halt(Halt),
 }
 
-pub(super) type Verdict<T> = Result<T, Stop>;
+pub(crate) type Verdict<T> = Result<T, Stop>;
 
 impl From<Rejection> for Stop {
     fn from(rejection: Rejection) -> Self {
@@ -46,12 +46,12 @@ impl<T: Into<Halt>> From<T> for Stop {
 }
 
 /// Ends a handler with a rejection, which is usually just a [`Reason`](crate::Reason).
-pub(super) fn reject<T>(rejection: impl Into<Rejection>) -> Verdict<T> {
+pub(crate) fn reject<T>(rejection: impl Into<Rejection>) -> Verdict<T> {
     Err(Stop::Rejected(rejection.into()))
 }
 
 /// Separates rejections, which are outcomes for the caller, from halts, which stop the node.
-pub(super) fn split_rejection<T>(result: Verdict<T>) -> Result<Result<T, Rejection>, Halt> {
+pub(crate) fn split_rejection<T>(result: Verdict<T>) -> Result<Result<T, Rejection>, Halt> {
     match result {
         Ok(value) => Ok(Ok(value)),
         Err(Stop::Rejected(rejection)) => Ok(Err(rejection)),

@@ -26,49 +26,49 @@ use crate::{
 /// The written records, by rising key. `None` stands for a deleted one.
 pub(crate) type Overlay = BTreeMap<Key, Option<Bytes>>;
 
-pub(super) struct View<'a> {
-    pub(super) state: &'a State,
-    pub(super) index: LogIndex,
-    pub(super) time: UnixMillis,
+pub(crate) struct View<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) index: LogIndex,
+    pub(crate) time: UnixMillis,
     /// The audit entry lists these, because a command does not show which rollouts it starts or overtakes.
-    pub(super) rollout_events: Vec<RolloutEvent>,
-    pub(super) modifiers: &'a [Modifier],
-    pub(super) author: Option<&'a PrincipalName>,
+    pub(crate) rollout_events: Vec<RolloutEvent>,
+    pub(crate) modifiers: &'a [Modifier],
+    pub(crate) author: Option<&'a PrincipalName>,
     overlay: Overlay,
 }
 
 impl<'a> View<'a> {
-    pub(super) const fn new(state: &'a State, index: LogIndex, time: UnixMillis) -> Self {
+    pub(crate) const fn new(state: &'a State, index: LogIndex, time: UnixMillis) -> Self {
         Self { state, index, time, rollout_events: Vec::new(), modifiers: &[], author: None, overlay: BTreeMap::new() }
     }
 
-    pub(super) fn read<K: RecordKey>(&self, key: K) -> Result<Option<K::Record>, Halt> {
+    pub(crate) fn read<K: RecordKey>(&self, key: K) -> Result<Option<K::Record>, Halt> {
         let key = key.encode();
         Ok(self.stored(&key).map(|bytes| decode(&key, bytes)).transpose()?)
     }
 
     /// Like [`View::read`], but rejects the command if there is no such record.
-    pub(super) fn require<K: RecordKey>(&self, key: K, missing: impl FnOnce() -> Reason) -> Verdict<K::Record> {
+    pub(crate) fn require<K: RecordKey>(&self, key: K, missing: impl FnOnce() -> Reason) -> Verdict<K::Record> {
         match self.read(key)? {
             Some(record) => Ok(record),
             None => reject(missing()),
         }
     }
 
-    pub(super) fn has(&self, key: impl Into<TypedKey>) -> bool {
+    pub(crate) fn has(&self, key: impl Into<TypedKey>) -> bool {
         self.stored(&key.into().encode()).is_some()
     }
 
-    pub(super) fn stored(&self, key: &Key) -> Option<&[u8]> {
+    pub(crate) fn stored(&self, key: &Key) -> Option<&[u8]> {
         self.overlay.get(key).map_or_else(|| self.state.stored(key), Option::as_deref)
     }
 
-    pub(super) fn put<K: RecordKey>(&mut self, key: K, record: &K::Record) {
+    pub(crate) fn put<K: RecordKey>(&mut self, key: K, record: &K::Record) {
         self.overlay.insert(key.encode(), Some(record.to_stored()));
     }
 
     /// Changes a record, which starts from its default if it does not exist yet.
-    pub(super) fn update<K: RecordKey<Record: Default>>(
+    pub(crate) fn update<K: RecordKey<Record: Default>>(
         &mut self,
         key: K,
         change: impl FnOnce(&mut K::Record),
@@ -80,16 +80,16 @@ impl<'a> View<'a> {
     }
 
     /// Stores a record under a second key.
-    pub(super) fn copy_record<K: RecordKey>(&mut self, from: K, to: impl RecordKey<Record = K::Record>) {
+    pub(crate) fn copy_record<K: RecordKey>(&mut self, from: K, to: impl RecordKey<Record = K::Record>) {
         self.overlay.insert(to.encode(), self.stored(&from.encode()).map(Bytes::copy_from_slice));
     }
 
-    pub(super) fn delete(&mut self, key: impl Into<TypedKey>) {
+    pub(crate) fn delete(&mut self, key: impl Into<TypedKey>) {
         self.overlay.insert(key.into().encode(), None);
     }
 
     /// Returns whether a prefix has any records. It must be a prefix of records that only control nodes hold.
-    pub(super) fn any(&self, prefix: &Prefix) -> bool {
+    pub(crate) fn any(&self, prefix: &Prefix) -> bool {
         let start = (Bound::Included(prefix.as_bytes()), Bound::Unbounded);
         let mut written =
             self.overlay.range::<[u8], _>(start).take_while(|(key, _)| key.as_bytes().starts_with(prefix.as_bytes()));
@@ -97,13 +97,13 @@ impl<'a> View<'a> {
             || self.state.scan_control(prefix).any(|(key, _)| !self.overlay.contains_key(key))
     }
 
-    pub(super) fn discard(&mut self) {
+    pub(crate) fn discard(&mut self) {
         self.overlay.clear();
         self.rollout_events.clear();
     }
 
     /// The settings. Only the very first command finds a cluster without them.
-    pub(super) fn settings(&self) -> Verdict<SettingsRecord> {
+    pub(crate) fn settings(&self) -> Verdict<SettingsRecord> {
         match self.read(key::Settings)? {
             Some(settings) => Ok(settings),
             None => reject(Reason::ClusterNotFounded),
@@ -111,16 +111,16 @@ impl<'a> View<'a> {
     }
 
     /// Whether `feature` is enabled, taking this command's own writes into account.
-    pub(super) fn supports(&self, feature: Feature) -> Result<bool, Halt> {
+    pub(crate) fn supports(&self, feature: Feature) -> Result<bool, Halt> {
         Ok(self.read(key::Settings)?.is_some_and(|settings| settings.supports(feature)))
     }
 
-    pub(super) fn account(&self, account: AccountId) -> Verdict<AccountRecord> {
+    pub(crate) fn account(&self, account: AccountId) -> Verdict<AccountRecord> {
         self.require(key::Account { account }, || Reason::NoAccount { account })
     }
 
     /// Finds a store of this account, unless it is being deleted.
-    pub(super) fn store(&self, account: AccountId, store: StoreId) -> Verdict<StoreRecord> {
+    pub(crate) fn store(&self, account: AccountId, store: StoreId) -> Verdict<StoreRecord> {
         match self.read(key::Store { store })? {
             Some(record) if record.account == account && !record.deleting => Ok(record),
             _ => reject(Reason::NoStore { store }),
@@ -128,40 +128,40 @@ impl<'a> View<'a> {
     }
 
     /// Finds a secret, unless it or its store is being deleted.
-    pub(super) fn live_secret(&self, store: StoreId, secret: SecretId) -> Result<Option<SecretRecord>, Halt> {
+    pub(crate) fn live_secret(&self, store: StoreId, secret: SecretId) -> Result<Option<SecretRecord>, Halt> {
         let has_store = self.read(key::Store { store })?.is_some_and(|record| !record.deleting);
         Ok(self.read(key::Secret { store, secret })?.filter(|record| has_store && !record.deleting))
     }
 
     /// Finds a node, even if it was revoked.
-    pub(super) fn node(&self, node: NodeId) -> Verdict<NodeRecord> {
+    pub(crate) fn node(&self, node: NodeId) -> Verdict<NodeRecord> {
         self.require(key::Node { node }, || Reason::NoNode { node })
     }
 
-    pub(super) fn is_active_control_node(&self, node: NodeId) -> Result<bool, Halt> {
+    pub(crate) fn is_active_control_node(&self, node: NodeId) -> Result<bool, Halt> {
         Ok(self.read(key::Node { node })?.is_some_and(|record| record.is_active_control()))
     }
 
-    pub(super) fn authority(&self) -> Result<AuthorityRecord, Halt> {
+    pub(crate) fn authority(&self) -> Result<AuthorityRecord, Halt> {
         self.read(key::Authority)?.ok_or(Halt::Broken { what: "the CA record is missing" })
     }
 
     /// Returns the scopes that count for a secret: its own, or those of its store.
-    pub(super) fn scopes_of(&self, secret: &SecretRecord) -> Result<ScopeSet, Halt> {
+    pub(crate) fn scopes_of(&self, secret: &SecretRecord) -> Result<ScopeSet, Halt> {
         let of_store = self.read(key::StoreScopes { store: secret.store })?;
         Ok(secret.scopes.within(of_store.unwrap_or(ScopeSet::WORKERS)))
     }
 
-    pub(super) fn usage(&self, account: AccountId) -> Result<UsageRecord, Halt> {
+    pub(crate) fn usage(&self, account: AccountId) -> Result<UsageRecord, Halt> {
         Ok(self.read(key::Usage { account })?.unwrap_or_default())
     }
 
-    pub(super) fn totals(&self) -> Result<TotalsRecord, Halt> {
+    pub(crate) fn totals(&self) -> Result<TotalsRecord, Halt> {
         Ok(self.read(key::Totals)?.unwrap_or_default())
     }
 
     /// Changes a count. There is no record for a count of zero.
-    pub(super) fn change_count(
+    pub(crate) fn change_count(
         &mut self,
         key: impl RecordKey<Record = u64>,
         change: impl FnOnce(u64) -> Option<u64>,
@@ -175,18 +175,18 @@ impl<'a> View<'a> {
     }
 
     /// The writes to records that only control nodes hold.
-    pub(super) fn into_control_writes(mut self) -> Overlay {
+    pub(crate) fn into_control_writes(mut self) -> Overlay {
         self.overlay.retain(|key, _| !key.is_propagated());
         self.overlay
     }
 
     /// The position that this command's change set gets, if it has one.
-    pub(super) fn next_position(&self) -> Result<Position, Halt> {
+    pub(crate) fn next_position(&self) -> Result<Position, Halt> {
         next_position(self.state.position()).ok_or(Halt::Broken { what: "the revision overflowed" })
     }
 
     /// Builds the change set from the writes to propagated records; `None` if they have changed nothing.
-    pub(super) fn change_set(&self) -> Verdict<Option<Arc<ChangeSet>>> {
+    pub(crate) fn change_set(&self) -> Verdict<Option<Arc<ChangeSet>>> {
         let mut changes = Vec::new();
         for (key, value) in &self.overlay {
             let size = record_bytes(key, value.as_deref());
@@ -226,7 +226,7 @@ fn next_position(position: Position) -> Option<Position> {
 
 impl View<'_> {
     /// Marks a token whose expiry is the end of a grace period.
-    pub(super) fn note_rolled(&mut self, token: TokenId) -> Result<(), Halt> {
+    pub(crate) fn note_rolled(&mut self, token: TokenId) -> Result<(), Halt> {
         if self.supports(Feature::TokenRollTime)? {
             self.put(key::TokenRolled { token }, &{ self.time });
         }

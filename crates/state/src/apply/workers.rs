@@ -1,51 +1,57 @@
-//! Workers as a whole: their labels, routes and limits, and their deletion. `worker_uploads.rs` adds versions,
-//! `worker_deployments.rs` decides which of them run, and `own_secrets.rs` keeps the secrets that belong to one worker.
+//! Workers as a whole: their labels, routes and limits, and their deletion. `workers/uploads.rs` adds versions,
+//! `workers/deployments.rs` decides which of them run, and `workers/own_secrets.rs` keeps the secrets that belong to
+//! one worker.
+
+pub(super) mod deployments;
+pub(super) mod own_secrets;
+pub(super) mod uploads;
 
 use types::{AccountId, PrincipalName, RoutePattern, WorkerName, WorkerVersionId};
 
-use super::{Halt, Identity, Verdict, View, own_secrets, reject, worker_deployments::take_identity};
+use self::deployments::take_identity;
+use super::{Halt, Identity, Verdict, View, reject};
 use crate::{
     Feature, Reason, ReplyBody, WorkerEdit, key,
     limits::WORKER_LABELS_MAX,
     record::{WorkerRecord, WorkerServingRecord, WorkerVersionRecord},
 };
 
-pub(super) type Versions = Vec<(WorkerVersionId, WorkerVersionRecord)>;
+pub(crate) type Versions = Vec<(WorkerVersionId, WorkerVersionRecord)>;
 
 /// The worker that a command is about.
 #[derive(Clone, Copy)]
-pub(super) struct WorkerRef<'a> {
-    pub(super) account: AccountId,
-    pub(super) worker: &'a WorkerName,
+pub(crate) struct WorkerRef<'a> {
+    pub(crate) account: AccountId,
+    pub(crate) worker: &'a WorkerName,
 }
 
 impl WorkerRef<'_> {
-    pub(super) fn key(self) -> key::Worker {
+    pub(crate) fn key(self) -> key::Worker {
         key::Worker { account: self.account, worker: self.worker.clone() }
     }
 
-    pub(super) fn version_key(self, version: WorkerVersionId) -> key::WorkerVersion {
+    pub(crate) fn version_key(self, version: WorkerVersionId) -> key::WorkerVersion {
         key::WorkerVersion { account: self.account, worker: self.worker.clone(), version }
     }
 
-    pub(super) fn serving_key(self) -> key::WorkerServing {
+    pub(crate) fn serving_key(self) -> key::WorkerServing {
         key::WorkerServing { account: self.account, worker: self.worker.clone() }
     }
 
-    pub(super) fn usage_key(self) -> key::WorkerUsage {
+    pub(crate) fn usage_key(self) -> key::WorkerUsage {
         key::WorkerUsage { account: self.account, worker: self.worker.clone() }
     }
 
-    pub(super) fn find(self, view: &View<'_>) -> Verdict<WorkerRecord> {
+    pub(crate) fn find(self, view: &View<'_>) -> Verdict<WorkerRecord> {
         view.require(self.key(), || Reason::NoWorker { worker: self.worker.clone() })
     }
 
-    pub(super) fn serving(self, view: &View<'_>, record: &WorkerRecord) -> Result<WorkerServingRecord, Halt> {
+    pub(crate) fn serving(self, view: &View<'_>, record: &WorkerRecord) -> Result<WorkerServingRecord, Halt> {
         Ok(view.read(self.serving_key())?.unwrap_or_else(|| record.implied_serving()))
     }
 }
 
-pub(super) fn author(identity: &Identity) -> Verdict<PrincipalName> {
+pub(crate) fn author(identity: &Identity) -> Verdict<PrincipalName> {
     match identity {
         Identity::Operator(operator) => Ok(operator.token.name.clone()),
         Identity::Node(_) | Identity::System => reject(Reason::DeployNeedsOperator),
@@ -53,7 +59,7 @@ pub(super) fn author(identity: &Identity) -> Verdict<PrincipalName> {
 }
 
 /// Deletes a worker with its versions and its own secrets. Limits keep them within one change set.
-pub(super) fn delete(view: &mut View<'_>, at: WorkerRef<'_>) -> Verdict<ReplyBody> {
+pub(crate) fn delete(view: &mut View<'_>, at: WorkerRef<'_>) -> Verdict<ReplyBody> {
     let record = at.find(view)?;
     for version in record.running(&at.serving(view, &record)?) {
         take_identity(view, at, version)?;
@@ -72,7 +78,7 @@ pub(super) fn delete(view: &mut View<'_>, at: WorkerRef<'_>) -> Verdict<ReplyBod
 }
 
 /// Changes labels, routes of one kind or both, and whether the worker is reached by its name.
-pub(super) fn configure(view: &mut View<'_>, at: WorkerRef<'_>, change: &WorkerEdit) -> Verdict<ReplyBody> {
+pub(crate) fn configure(view: &mut View<'_>, at: WorkerRef<'_>, change: &WorkerEdit) -> Verdict<ReplyBody> {
     let record = at.find(view)?;
     let serving = at.serving(view, &record)?;
     if let Some(private) = change.private.filter(|private| *private != serving.private) {
@@ -82,7 +88,7 @@ pub(super) fn configure(view: &mut View<'_>, at: WorkerRef<'_>, change: &WorkerE
 }
 
 /// Changes labels and routes. `None` leaves a field as it is.
-pub(super) fn edit(
+pub(crate) fn edit(
     view: &mut View<'_>,
     at: WorkerRef<'_>,
     tags: Option<&Vec<String>>,

@@ -31,7 +31,7 @@ pub(super) struct Destruction {
 )]
 pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Secret>>, Failure> {
     let wanted = lists::DeletedQuery { store: request.store(), window: request.window()? };
-    let found = request.run(&operations::deleted::LIST_NUMBERED, wanted).await?;
+    let found = request.run(&operations::secrets::deleted::LIST_NUMBERED, wanted).await?;
     Ok(RestResponse::from_page(&request.query, found, Secret::from))
 }
 

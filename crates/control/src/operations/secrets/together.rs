@@ -17,7 +17,7 @@ use wire::{
 };
 use zeroize::Zeroizing;
 
-use super::{NewItem, changeable_store, check_count, find_same_version};
+use super::{NewItem, changeable_store, check_count, find_same_version, value_ids};
 use crate::{
     api::{
         call::Call,
@@ -28,10 +28,10 @@ use crate::{
     error::{corrupt, unexpected},
     keys::SealingKey,
     operations::{
-        outcome, resolve,
-        resolve::{ResolvedStore, parse_required},
+        outcome,
+        resolve::{self, ResolvedStore, parse_required},
         rollouts::plans::parse_plan,
-        show, value_ids,
+        show,
         write::commit,
     },
 };

@@ -37,7 +37,8 @@ use crate::{
     operations::{
         legacy,
         resolve::{self, parse_required},
-        value_ids, write,
+        secrets::value_ids,
+        write,
     },
 };
 

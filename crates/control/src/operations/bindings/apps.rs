@@ -1,0 +1,122 @@
+//! An app is a shortcut for ordinary records: the store `shop`, the consumer `worker/shop`, and a binding between them.
+//!
+//! Front ends import secrets after this. So a store that has secrets but no binding was not left by an interrupted run.
+
+use std::sync::Arc;
+
+use state::{CommandBody, GrantScope, Reason, Right, State, limits::PAGE_MAX, record::BoundTo};
+use types::{BindingName, Scope, ScopeSet, StoreId, StoreName};
+use wire::{ErrorKind, PublicError, parse, parse::ConsumerTarget, v1};
+
+use crate::{
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
+    core::Core,
+    error::{corrupt, from_rejection},
+    operations::{
+        resolve::{self, parse_required},
+        show, write,
+    },
+};
+
+pub(crate) static CREATE_APP: Operation<v1::CreateAppRequest, v1::CreateAppReply> =
+    Operation::repeatable_change("bindings.create_app", Need::Of(Right::Bind), &create_app);
+
+async fn create_app(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::CreateAppRequest,
+) -> Result<v1::CreateAppReply, PublicError> {
+    let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
+    let name: StoreName = parse::name("name", target.name.to_string())?;
+    call.count_change(&core)?;
+    // Several machines may do this at once, and each step can lose that race.
+    'plan: for _ in 0..4 {
+        let plan = |state: &State, caller: &Caller| {
+            Ok((caller.principal(), plan_steps(&core, state, caller, &target, &name)?))
+        };
+        let (principal, (mut reply, steps)) = core.read(&call, plan).await?;
+        if reply.name_in_use && !message.reuse && !message.dry_run {
+            return Err(PublicError::new(
+                ErrorKind::AlreadyExists,
+                format!("a store or consumer named {name} is already in use"),
+            ));
+        }
+        for step in if message.dry_run { Vec::new() } else { steps } {
+            match core.propose(&call, principal, step).await {
+                Err(error) if error.kind == ErrorKind::AlreadyExists => continue 'plan,
+                done => reply.receipt = Some(done?.position.into()),
+            }
+        }
+        return Ok(reply);
+    }
+    Err(PublicError::new(ErrorKind::Busy, "the app is being changed concurrently: try again"))
+}
+
+fn plan_steps(
+    core: &Core,
+    state: &State,
+    caller: &Caller,
+    target: &ConsumerTarget,
+    name: &StoreName,
+) -> Result<(v1::CreateAppReply, Vec<CommandBody>), PublicError> {
+    let consumer = resolve::consumer(state, caller, target)?;
+    let account = consumer.account;
+    let scope = Scope::of_kind(consumer.kind);
+    caller.require(GrantScope::Account(account))?;
+    let existing = state.store_by_name(account, name).map_err(corrupt)?.map(|(id, _)| id);
+    let store = existing.unwrap_or_else(|| StoreId::from_bytes(core.entropy.id()));
+    let mut steps =
+        Vec::from_iter(existing.is_none().then(|| CommandBody::CreateStore { account, store, name: name.clone() }));
+
+    let scopes = state.store_scopes(store).map_err(corrupt)?.unwrap_or(ScopeSet::WORKERS);
+    let has_secrets = state.has_secrets(store);
+    if !scopes.contains(scope) && has_secrets {
+        let message = format!(
+            "the store {name} exists without the scope {scope}: choose another name, or edit the store's scopes"
+        );
+        return Err(PublicError::new(ErrorKind::AlreadyExists, message));
+    } else if !scopes.contains(scope) {
+        steps.push(CommandBody::EditStore {
+            account,
+            store,
+            scopes: scopes.iter().filter(|_| existing.is_some()).chain([scope]).collect(),
+        });
+    }
+    if state.consumer(&consumer).map_err(corrupt)?.is_none() {
+        steps.push(CommandBody::CreateConsumer { consumer: consumer.clone() });
+    }
+
+    let bindings = state::read_all_pages(|after| state.bindings(&consumer, after, PAGE_MAX, |_| true))
+        .map(|bound| bound.map_err(corrupt));
+    let bindings = bindings
+        .map(|bound| bound.and_then(|(name, record)| show::binding(state, &consumer, &name, &record)))
+        .collect::<Result<Vec<_>, _>>()?;
+    let is_bound = bindings.iter().any(|bound| bound.store_id == store.to_string() && bound.secret_id.is_empty());
+    if !is_bound {
+        let name: BindingName = parse::name("name", types::name_store_binding(name.as_str()))?;
+        let taken = bindings.iter().find(|bound| bound.name == name.as_str());
+        if taken.is_some_and(|taken| !taken.target_deleted) {
+            return Err(from_rejection(Reason::BindingExists { consumer, binding: name }.into()));
+        }
+        steps.push(CommandBody::Bind {
+            consumer,
+            name,
+            store,
+            target: BoundTo::Store(store),
+            replace: taken.is_some(),
+        });
+    }
+    // This finds missing rights and full quotas before the first change.
+    steps.iter().try_for_each(|step| match step {
+        CommandBody::CreateStore { .. } | CommandBody::CreateConsumer { .. } => {
+            write::rehearse_command(core, state, caller, step)
+        }
+        _ => write::authorize_command(core, state, caller, step),
+    })?;
+    let name_in_use = !is_bound && (has_secrets || bindings.iter().any(|bound| !bound.target_deleted));
+    Ok((v1::CreateAppReply { name_in_use, has_store: existing.is_some(), receipt: None }, steps))
+}

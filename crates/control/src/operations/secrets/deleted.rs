@@ -1,0 +1,123 @@
+//! Deleted secrets: list them, bring them back, or destroy them.
+
+use std::sync::Arc;
+
+use state::{CommandBody, CommandKind, Right, State, record::DeletedRecord};
+use types::{SecretId, Version};
+use wire::{
+    PublicError,
+    parse::{FieldError, SecretTarget, StoreTarget},
+    v1,
+};
+
+use crate::{
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
+    core::Core,
+    error::corrupt,
+    operations::{
+        lists, outcome, page_token, parse_page,
+        resolve::{self, parse_required},
+        search::Search,
+        show, write,
+    },
+};
+
+pub(crate) static LIST_DELETED: Operation<v1::ListDeletedSecretsRequest, v1::ListSecretsReply> =
+    Operation::read("secrets.list_deleted", Need::Of(Right::ReadMetadata), &list);
+pub(crate) static LIST_NUMBERED: Operation<lists::DeletedQuery, lists::CountedPage<v1::Secret>> =
+    LIST_DELETED.variant(&lists::deleted);
+
+/// Lists the deleted secrets of a store that can be brought back, sorted by id.
+async fn list(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ListDeletedSecretsRequest,
+) -> Result<v1::ListSecretsReply, PublicError> {
+    let target: StoreTarget = parse_required("store", message.store)?;
+    let (after, size) = parse_page(message.page)?;
+    let v1::SecretFilter { search, unused_for_ms: None } = message.filter.clone().unwrap_or_default() else {
+        return Err(FieldError::new("filter.unused_for_ms", "cannot be used for deleted secrets").into());
+    };
+    let (state, store) =
+        core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
+    let search = Search::new(&search);
+    let reads_one_page = search.matches_all();
+    let list = move || {
+        let found = state
+            .deleted_secrets(store, after.as_ref(), size, |deleted| search.matches(&deleted.secret))
+            .map_err(corrupt)?;
+        let shown = |(id, record): &(SecretId, DeletedRecord)| show::deleted(&state, *id, record);
+        Ok(v1::ListSecretsReply {
+            secrets: found.items.iter().map(shown).collect::<Result<_, _>>()?,
+            next_page: page_token(found.next),
+            filter: message.filter,
+            ..Default::default()
+        })
+    };
+    if reads_one_page { list() } else { lists::run_aside(list).await }
+}
+
+pub(crate) static UNDELETE: Operation<v1::UndeleteSecretRequest, v1::UndeleteSecretReply> =
+    Operation::change("secrets.undelete", Need::Of(CommandKind::Undelete.right()), &undelete);
+
+async fn undelete(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::UndeleteSecretRequest,
+) -> Result<v1::UndeleteSecretReply, PublicError> {
+    let target: SecretTarget = parse_required("secret", message.secret)?;
+    let plan = |state: &State, caller: &Caller| {
+        let (store, secret) = resolve::deleted(state, caller, &target)?;
+        Ok(CommandBody::Undelete { account: store.account, store: store.id, secret })
+    };
+    let (body, reply) = write::commit_command(&core, &call, plan).await?;
+    let back = match body {
+        Some(CommandBody::Undelete { store, secret, .. }) => Some((store, secret)),
+        // A repeated request no longer finds the secret among the deleted ones, so look among the others.
+        _ => core
+            .find(&call, |state, caller| resolve::secret(state, caller, &target))
+            .await
+            .ok()
+            .map(|found| (found.store.id, found.id)),
+    };
+    let state::ReplyBody::SecretUndeleted { current } = reply.body else { return Err(crate::error::unexpected()) };
+    let secret = outcome::show_secret(&core, &call, &reply, back, Some(current))?;
+    Ok(v1::UndeleteSecretReply { secret, receipt: Some(reply.position.into()) })
+}
+
+pub(crate) static DESTROY: Operation<v1::DestroySecretRequest, v1::DestroySecretReply> =
+    Operation::change("secrets.destroy", Need::Of(CommandKind::Destroy.right()), &destroy);
+
+/// Destroys a deleted secret, or one version of a secret.
+async fn destroy(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::DestroySecretRequest,
+) -> Result<v1::DestroySecretReply, PublicError> {
+    let target: SecretTarget = parse_required("secret", message.secret)?;
+    let version = (message.version > 0).then(|| Version::new(message.version));
+    let plan = |state: &State, caller: &Caller| {
+        let (store, secret) = match version {
+            None => resolve::deleted(state, caller, &target)?,
+            Some(version) => {
+                let found = resolve::secret(state, caller, &target)?;
+                if !message.force
+                    && state.values_needed_by_worker(found.store.account, found.id).map_err(corrupt)?.contains(&version)
+                {
+                    let message = format!(
+                        "a retained Worker version needs version {version} of this secret; keep it, or use force"
+                    );
+                    return Err(PublicError::new(wire::ErrorKind::Precondition, message));
+                }
+                (found.store, found.id)
+            }
+        };
+        Ok(CommandBody::Destroy { account: store.account, store: store.id, secret, version })
+    };
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
+    Ok(v1::DestroySecretReply { receipt: Some(reply.position.into()) })
+}

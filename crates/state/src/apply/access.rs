@@ -1,0 +1,12 @@
+//! Who may call the cluster and read secrets: members, operator tokens, consumers, issuers, logins and sessions.
+
+pub(super) mod consumers;
+pub(super) mod issuer_options;
+pub(super) mod issuers;
+pub(super) mod logins;
+pub(super) mod logouts;
+pub(super) mod members;
+pub(super) mod operators;
+pub(super) mod read_grants;
+pub(super) mod rule_claims;
+pub(super) mod sessions;

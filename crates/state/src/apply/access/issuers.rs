@@ -1,0 +1,188 @@
+//! Issuers and their rules, since feature level 8.
+//!
+//! **Invariants**
+//! 1. Every rule has a claim that only chosen callers of its issuer can have.
+//! 2. A rule is deleted with its issuer, its member or its consumer. So a later one with the same name inherits
+//!    nothing.
+//! 3. Every change that could alter an edge's verdict on a token writes a new [`IssuersEdition`].
+
+use types::{IssuerName, UnixMillis, to_millis};
+
+use super::{issuer_options, rule_claims};
+use crate::{
+    Feature, IssuerEdit, Keyspace, Modifier, Prefix, Reason, ReplyBody, RuleRef,
+    apply::{Halt, Verdict, View, keys::domains, reject},
+    key,
+    limits::{ISSUERS_MAX, LOGIN_AGE_MAX, LOGINS_MAX, RULES_MAX},
+    record::{
+        Claims, IssuerKeys, IssuerRecord, IssuerSettings, IssuersEdition, LoginTerms, Preset, RuleRecord, RuleResult,
+    },
+};
+
+pub(crate) fn put(
+    view: &mut View<'_>,
+    issuer: &IssuerName,
+    (settings, published): (&IssuerSettings, &IssuerKeys),
+    replace: bool,
+) -> Verdict<ReplyBody> {
+    let has_options = view.supports(Feature::IssuerOptions)?;
+    let is_same_use = |old: &IssuerSettings| {
+        (&old.url, old.client_id.is_some()) == (&settings.url, settings.client_id.is_some())
+            && (old.preset == settings.preset || has_options && old.preset == Preset::Generic)
+    };
+    let all = view.state.issuers()?;
+    match view.read(key::Issuer { issuer: issuer.clone() })? {
+        Some(_) if !replace => return reject(Reason::IssuerExists { issuer: issuer.clone() }),
+        // The rules were written for the claims of the former one.
+        Some(old) if !is_same_use(&old.settings) => {
+            return reject(Reason::IssuerDiffers { issuer: issuer.clone() });
+        }
+        Some(old) if old.settings.preset != settings.preset => {
+            rule_claims::check_existing(view, issuer, settings.preset)?
+        }
+        None if all.len() >= ISSUERS_MAX => return reject(Reason::TooManyIssuers { max: ISSUERS_MAX }),
+        _ => {}
+    }
+    // A token finds only one of two twins. So the holders of one would be judged by the rules of the other.
+    let is_twin = |other: &IssuerRecord| {
+        (&other.settings.url, &other.settings.client_id) == (&settings.url, &settings.client_id)
+            && other.published.keys.iter().any(|theirs| published.keys.iter().any(|ours| ours.public == theirs.public))
+    };
+    if let Some((issuer, _)) = all.into_iter().find(|(name, other)| name != issuer && is_twin(other)) {
+        return reject(Reason::IssuerHasTwin { issuer });
+    }
+    let reply = write_issuer(view, issuer, settings, published);
+    // These could widen somebody's access, so an issuer from an earlier level gets them only on request.
+    if has_options && settings.client_id.is_some() && view.state.issuer(issuer)?.is_none() {
+        issuer_options::edit(view, issuer, &[IssuerEdit::AllRules(true), IssuerEdit::Userinfo(true)])?;
+    }
+    if let [Modifier::EditIssuer(edits)] = view.modifiers {
+        issuer_options::edit(view, issuer, edits)?;
+    }
+    Ok(reply)
+}
+
+fn write_issuer(
+    view: &mut View<'_>,
+    issuer: &IssuerName,
+    settings: &IssuerSettings,
+    published: &IssuerKeys,
+) -> ReplyBody {
+    let record = IssuerRecord { settings: settings.clone(), published: published.clone(), modified: view.time };
+    view.put(key::Issuer { issuer: issuer.clone() }, &record);
+    begin_edition(view);
+    ReplyBody::IssuersChanged
+}
+
+/// Stores keys that a node has fetched. A slow fetch must not undo a later change, so the command names the record that
+/// it began with.
+pub(crate) fn note_keys(
+    view: &mut View<'_>,
+    issuer: &IssuerName,
+    published: &IssuerKeys,
+    modified: UnixMillis,
+) -> Verdict<ReplyBody> {
+    let record = find_issuer(view, issuer)?;
+    if record.modified != modified {
+        return reject(Reason::IssuerChanged { issuer: issuer.clone() });
+    }
+    Ok(write_issuer(view, issuer, &record.settings, published))
+}
+
+pub(crate) fn delete(view: &mut View<'_>, issuer: &IssuerName) -> Verdict<ReplyBody> {
+    find_issuer(view, issuer)?;
+    remove_rules(view, |rule, _| rule.issuer == *issuer)?;
+    view.delete(key::Issuer { issuer: issuer.clone() });
+    issuer_options::remove(view, issuer)?;
+    begin_edition(view);
+    Ok(ReplyBody::IssuersChanged)
+}
+
+pub(crate) fn create_rule(
+    view: &mut View<'_>,
+    rule: &RuleRef,
+    claims: &Claims,
+    result: &RuleResult,
+) -> Verdict<ReplyBody> {
+    let settings = find_issuer(view, &rule.issuer)?.settings;
+    rule_claims::check(view, &rule.issuer, &settings, claims)?;
+    if settings.client_id.is_some()
+        && matches!(result, RuleResult::Consumer(_))
+        && view.supports(Feature::IssuerOptions)?
+    {
+        return reject(Reason::RuleNeedsMember { issuer: rule.issuer.clone() });
+    }
+    check_result(view, settings.preset, result)?;
+    if view.has(key::Rule { rule: rule.clone() }) {
+        return reject(Reason::RuleExists { rule: rule.clone() });
+    }
+    if view.state.keys(&Prefix::keyspace(Keyspace::Rule)).count() >= RULES_MAX {
+        return reject(Reason::TooManyRules { max: RULES_MAX });
+    }
+    let record = RuleRecord { claims: claims.clone(), result: result.clone(), made: view.index, created: view.time };
+    view.put(key::Rule { rule: rule.clone() }, &record);
+    if matches!(result, RuleResult::Consumer(_)) {
+        view.put(key::LookupRule { rule: rule.clone() }, &record);
+        begin_edition(view);
+    }
+    Ok(ReplyBody::IssuersChanged)
+}
+
+fn check_result(view: &View<'_>, preset: Preset, result: &RuleResult) -> Verdict<()> {
+    match result {
+        RuleResult::Login(LoginTerms { member, lifetime_ms, logins_max, logins_per_minute }) => {
+            let is_count = |count: &u32| (1..=LOGINS_MAX).contains(count);
+            if !(1000..=to_millis(LOGIN_AGE_MAX)).contains(lifetime_ms)
+                || !is_count(logins_max)
+                || !is_count(logins_per_minute)
+            {
+                return reject(Reason::LoginTermsInvalid {
+                    max_hours: LOGIN_AGE_MAX.as_secs() / 3600,
+                    max: LOGINS_MAX,
+                });
+            }
+            view.require(key::Member { member: member.clone() }, || Reason::NoMember { member: member.name.clone() })
+                .map(drop)
+        }
+        RuleResult::Consumer(consumer) => view
+            .require(key::Consumer { consumer: consumer.clone() }, || Reason::NoConsumer { consumer: consumer.clone() })
+            .map(drop),
+        RuleResult::Edge(_) if preset != Preset::Kubernetes => reject(Reason::AdmissionNeedsKubernetes),
+        RuleResult::Edge(held) if held.is_empty() => reject(Reason::NoDomainNamed),
+        RuleResult::Edge(held) => held.iter().try_for_each(|domain| domains::check_exists(view, domain)),
+    }
+}
+
+pub(crate) fn delete_rule(view: &mut View<'_>, rule: &RuleRef) -> Verdict<ReplyBody> {
+    view.require(key::Rule { rule: rule.clone() }, || Reason::NoRule { rule: rule.clone() })?;
+    remove_rule(view, rule);
+    Ok(ReplyBody::IssuersChanged)
+}
+
+/// Removes the rules that `is_meant` chooses. [`RULES_MAX`] ensures that they fit into one change set.
+pub(crate) fn remove_rules(view: &mut View<'_>, is_meant: impl Fn(&RuleRef, &RuleResult) -> bool) -> Result<(), Halt> {
+    for key in view.state.keys_of::<key::Rule>(&Prefix::keyspace(Keyspace::Rule)) {
+        if view.read(key.clone())?.is_some_and(|record| is_meant(&key.rule, &record.result)) {
+            remove_rule(view, &key.rule);
+        }
+    }
+    Ok(())
+}
+
+/// The rule's logins end at once. Their records stay until they expire.
+fn remove_rule(view: &mut View<'_>, rule: &RuleRef) {
+    view.delete(key::Rule { rule: rule.clone() });
+    view.delete(key::RuleLogins { rule: rule.clone() });
+    if view.has(key::LookupRule { rule: rule.clone() }) {
+        view.delete(key::LookupRule { rule: rule.clone() });
+        begin_edition(view);
+    }
+}
+
+fn find_issuer(view: &View<'_>, issuer: &IssuerName) -> Verdict<IssuerRecord> {
+    view.require(key::Issuer { issuer: issuer.clone() }, || Reason::NoIssuer { issuer: issuer.clone() })
+}
+
+fn begin_edition(view: &mut View<'_>) {
+    view.put(key::IssuersEdition, &IssuersEdition { index: view.index, time: view.time });
+}

@@ -1,0 +1,166 @@
+//! Logins, since feature level 8. A login is a short-lived token of a member, which a rule has given for a signed
+//! identity.
+//!
+//! **Invariants**
+//! 1. A login counts only against the limits of its rule. So pipelines cannot use up the tokens of a member, an account
+//!    or the cluster.
+//! 2. A login ends with its rule, and with a restore. Both delete the [`RuleLoginsRecord`] that counts it.
+//! 3. Soon after a login has expired, none of its records is left.
+//! 4. A login makes no token that outlives it, and nothing that could give such a token later.
+
+use std::time::Duration;
+
+use types::{TokenId, UnixMillis};
+
+use crate::{
+    CommandBody, Keyspace, Modifier, NewLogin, Permission, Prefix, Reason, ReplyBody, RuleMatch, RuleRef,
+    apply::{Halt, Verdict, View, reject},
+    key,
+    limits::LOGINS_SWEPT_MAX,
+    record::{
+        JoinedRules, LoginRecord, LoginTerms, NodeRole, OperatorTokenRecord, RuleLoginsRecord, RuleResult,
+        TokenTermsRecord,
+    },
+};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+pub(crate) fn create(view: &mut View<'_>, login: &NewLogin) -> Verdict<ReplyBody> {
+    let rule = &login.matched.rule;
+    let token = login.token;
+    let hash = login.hash;
+    let terms = match find_result(view, &login.matched)? {
+        RuleResult::Login(terms) if terms.member == login.member => terms,
+        _ => return reject(Reason::NoRule { rule: rule.clone() }),
+    };
+    if view.has(key::OperatorToken { hash }) || view.has(key::OperatorTokenId { token }) {
+        return reject(Reason::TokenExists { token });
+    }
+    count_login(view, rule, &terms)?;
+    let mut joined = JoinedRules::default();
+    let mut lifetime_ms = terms.lifetime_ms;
+    if let [Modifier::JoinRules(others)] = view.modifiers
+        && view.state.issuer_options(&rule.issuer)?.all_rules
+    {
+        for other in others {
+            let RuleResult::Login(terms) = find_result(view, other)? else { continue };
+            count_login(view, &other.rule, &terms)?;
+            lifetime_ms = lifetime_ms.min(terms.lifetime_ms);
+            joined.rules.push((other.rule.clone(), terms.member));
+        }
+        view.put(key::JoinedRules { token }, &joined);
+    }
+    let expires = view.time.plus(Duration::from_millis(lifetime_ms));
+    let record = OperatorTokenRecord {
+        token_id: token,
+        name: login.name.clone(),
+        grants: Vec::new(),
+        created: view.time,
+        expires: Some(expires),
+    };
+    view.put(key::OperatorToken { hash }, &record);
+    view.put(key::OperatorTokenId { token }, &hash);
+    view.put(
+        key::TokenTerms { token },
+        &TokenTermsRecord { member: Some(terms.member), permission: Permission::Edit, reach: Vec::new() },
+    );
+    view.put(key::Login { token }, &LoginRecord { rule: rule.clone(), made: view.index, expires });
+    view.put(key::LoginUntil { until: expires, token }, &());
+    Ok(ReplyBody::LoggedIn { expires })
+}
+
+/// Returns the result of a rule, unless the rule was deleted after the token had matched it.
+pub(crate) fn find_result(view: &View<'_>, matched: &RuleMatch) -> Verdict<RuleResult> {
+    match view.read(key::Rule { rule: matched.rule.clone() })? {
+        Some(record) if record.made == matched.made => Ok(record.result),
+        _ => reject(Reason::NoRule { rule: matched.rule.clone() }),
+    }
+}
+
+fn count_login(view: &mut View<'_>, rule: &RuleRef, terms: &LoginTerms) -> Verdict<()> {
+    let key = key::RuleLogins { rule: rule.clone() };
+    let none = RuleLoginsRecord { since: view.index, held: 0, minute_began: view.time, in_minute: 0 };
+    let mut logins = view.read(key.clone())?.unwrap_or(none);
+    if view.time.since(logins.minute_began) >= MINUTE {
+        (logins.minute_began, logins.in_minute) = (view.time, 0);
+    }
+    if logins.held >= terms.logins_max {
+        return reject(Reason::TooManyLogins { rule: rule.clone(), max: terms.logins_max });
+    }
+    if logins.in_minute >= terms.logins_per_minute {
+        return reject(Reason::LoginsTooFast { rule: rule.clone(), max: terms.logins_per_minute });
+    }
+    view.put(key, &RuleLoginsRecord { held: logins.held + 1, in_minute: logins.in_minute + 1, ..logins });
+    Ok(())
+}
+
+/// Removes the records of a login, except its sessions. Returns false, and does nothing, if the token is no login.
+pub(crate) fn remove(view: &mut View<'_>, token: TokenId) -> Result<bool, Halt> {
+    let Some(login) = view.read(key::Login { token })? else { return Ok(false) };
+    if let Some(hash) = view.read(key::OperatorTokenId { token })? {
+        view.delete(key::OperatorToken { hash });
+    }
+    view.delete(key::OperatorTokenId { token });
+    view.delete(key::TokenTerms { token });
+    view.delete(key::Login { token });
+    view.delete(key::LoginUntil { until: login.expires, token });
+    view.delete(key::JoinedRules { token });
+    for rule in view.state.list_rules_of_login(token, &login)? {
+        let key = key::RuleLogins { rule };
+        match view.read(key.clone())?.filter(|logins| logins.counts(&login)) {
+            Some(logins) if logins.held > 1 => view.put(key, &RuleLoginsRecord { held: logins.held - 1, ..logins }),
+            Some(_) => view.delete(key),
+            None => {}
+        }
+    }
+    Ok(true)
+}
+
+/// Removes some logins that have expired. Their sessions have expired with them, and have a sweep of their own.
+pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
+    let all = Prefix::keyspace(Keyspace::LoginUntil);
+    let state = view.state;
+    let now = view.time;
+    let mut expired = state.keys_of::<key::LoginUntil>(&all).take(LOGINS_SWEPT_MAX).take_while(|key| key.until <= now);
+    expired.try_for_each(|key| remove(view, key.token).map(drop))
+}
+
+/// Rejects a command by which a login would make a token that outlives it. It may make no operator's token at all,
+/// because even a short-lived one could make the next. So could an issuer, a rule or a control node.
+pub(crate) fn check_new_token(view: &View<'_>, caller: TokenId, body: &CommandBody) -> Verdict<()> {
+    let reject_login = |reason: Reason| if view.has(key::Login { token: caller }) { reject(reason) } else { Ok(()) };
+    let expires: Option<UnixMillis> = match body {
+        CommandBody::CreateOperatorToken { .. }
+        | CommandBody::CreateToken { .. }
+        | CommandBody::RollOperatorToken { .. } => {
+            return reject_login(Reason::LoginMakesNoToken);
+        }
+        CommandBody::PutIssuer { .. } | CommandBody::EditIssuer { .. } | CommandBody::CreateRule { .. } => {
+            return reject_login(Reason::LoginMakesNoRule);
+        }
+        CommandBody::CreateJoinToken { token, .. } | CommandBody::CreateJoinTokenForDomains { token, .. }
+            if token.role == NodeRole::Control =>
+        {
+            return reject_login(Reason::LoginAdmitsNoControlNode);
+        }
+        CommandBody::CreateConsumerToken { expires, .. }
+        | CommandBody::RollConsumerToken { expires, .. }
+        | CommandBody::CreateReadGrant { expires, .. } => *expires,
+        CommandBody::CreateJoinToken { token, .. } | CommandBody::CreateJoinTokenForDomains { token, .. } => {
+            Some(token.expires)
+        }
+        _ => return Ok(()),
+    };
+    match view.read(key::Login { token: caller })? {
+        Some(login) if expires.is_none_or(|expires| expires > login.expires) => {
+            let seconds = login.expires.since(view.time).as_secs();
+            let is_grant = matches!(body, CommandBody::CreateReadGrant { .. });
+            reject(if is_grant {
+                Reason::GrantOutlivesLogin { seconds }
+            } else {
+                Reason::TokenOutlivesLogin { seconds }
+            })
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,68 @@
+//! Revokes logins before they expire, with their dashboard sessions and read tokens.
+
+use std::collections::BTreeSet;
+
+use types::{IssuerName, PrincipalName, TokenId};
+
+use super::{logins, read_grants, sessions};
+use crate::{
+    Keyspace, Prefix, Reason, ReplyBody,
+    apply::{Identity, Verdict, View, reject},
+    key,
+};
+
+pub(crate) fn revoke_own(view: &mut View<'_>, identity: &Identity) -> Verdict<ReplyBody> {
+    match identity {
+        Identity::Operator(caller) if view.state.is_login(caller.token.token_id)? => {
+            revoke(view, [caller.token.token_id])
+        }
+        _ => reject(Reason::TokenIsNoLogin),
+    }
+}
+
+/// Goes by issuer and subject, so it also finds logins from before a change of name.
+pub(crate) fn revoke_person(view: &mut View<'_>, user: &PrincipalName) -> Verdict<ReplyBody> {
+    let mut logins = Vec::new();
+    let mut meant = BTreeSet::new();
+    for key::Login { token } in view.state.keys_of(&Prefix::keyspace(Keyspace::Login)) {
+        let Some((login, record)) = view.read(key::Login { token })?.zip(view.state.operator_by_id(token)?) else {
+            continue;
+        };
+        let Some(member) = view.state.token_terms(token)?.and_then(|terms| terms.member) else { continue };
+        let name = PrincipalName::split_label(record.name.as_str()).map_or(record.name.as_str(), |(_, login)| login);
+        let subject = [member.name.as_str(), PrincipalName::SEVERAL_MEMBERS]
+            .iter()
+            .find_map(|start| name.strip_prefix(start)?.strip_prefix('/'));
+        let person = (login.rule.issuer, subject.unwrap_or(name).to_owned());
+        if record.name.is_called(user.as_str()) || person.1 == user.as_str() {
+            meant.insert(person.clone());
+        }
+        logins.push((token, person));
+    }
+    if meant.is_empty() {
+        return reject(Reason::NoLogins);
+    }
+    revoke(view, logins.into_iter().filter(|(_, person)| meant.contains(person)).map(|(token, _)| token))
+}
+
+/// Revokes the logins that have several rules, if their issuer has gone back to the first match.
+pub(crate) fn revoke_joined(view: &mut View<'_>, issuer: &IssuerName) -> Verdict<()> {
+    if view.read(key::IssuerOptions { issuer: issuer.clone() })?.is_none_or(|options| options.all_rules) {
+        return Ok(());
+    }
+    let mut tokens = Vec::new();
+    for key::JoinedRules { token } in view.state.keys_of(&Prefix::keyspace(Keyspace::JoinedRules)) {
+        tokens.extend(view.read(key::Login { token })?.filter(|login| login.rule.issuer == *issuer).map(|_| token));
+    }
+    revoke(view, tokens).map(drop)
+}
+
+fn revoke(view: &mut View<'_>, tokens: impl IntoIterator<Item = TokenId>) -> Verdict<ReplyBody> {
+    let mut count = 0;
+    for token in tokens {
+        count += u32::from(logins::remove(view, token)?);
+        sessions::remove_all(view, token)?;
+    }
+    read_grants::remove_revoked_tokens(view)?;
+    Ok(ReplyBody::LoginsRevoked { count })
+}

@@ -1,0 +1,274 @@
+//! Operators' tokens.
+
+use types::{PrincipalName, TokenId, UnixMillis};
+
+use super::{logins, members, sessions};
+use crate::{
+    Feature, Grant, GrantScope, Keyspace, Operator, Permission, Prefix, Reason, ReplyBody, Right, Role, TokenHolder,
+    apply::{Halt, Verdict, View, limits, reject},
+    key,
+    limits::{EXPIRED_REMOVED_MAX, GRANTS_MAX, OPERATOR_TOKENS_MAX, REACH_MAX, TOKENS_PER_MEMBER_MAX},
+    record::{OperatorTokenRecord, TokenTermsRecord},
+    state::{member_of, own_account},
+};
+
+pub(crate) const RECOVERY_GRANT: Grant = Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster };
+
+/// The parts of a token that are new even if it replaces another one.
+pub(crate) struct NewToken {
+    pub(crate) token: TokenId,
+    pub(crate) hash: [u8; 32],
+    pub(crate) expires: Option<UnixMillis>,
+}
+
+pub(crate) fn create(
+    view: &mut View<'_>,
+    new: &NewToken,
+    name: &PrincipalName,
+    grants: &[Grant],
+) -> Verdict<ReplyBody> {
+    check_grant_count(grants)?;
+    check_expiry(view, new.expires)?;
+    check_scopes_exist(view, grants)?;
+    insert(view, new.hash, &build_record(view, new, name, grants), None)?;
+    Ok(ReplyBody::OperatorTokenCreated { token: new.token })
+}
+
+/// Creates a Super Administrator's token for the holder of the recovery key.
+pub(crate) fn recover(view: &mut View<'_>, new: &NewToken) -> Verdict<ReplyBody> {
+    create(view, new, &recovery_name()?, &[RECOVERY_GRANT])
+}
+
+/// The name that stands for the holder of the recovery key.
+pub(crate) fn recovery_name() -> Result<PrincipalName, Halt> {
+    "recovery".parse().map_err(|_| Halt::Broken { what: "the recovery token name is invalid" })
+}
+
+fn check_grant_count(grants: &[Grant]) -> Verdict<()> {
+    if grants.is_empty() || grants.len() > GRANTS_MAX {
+        return reject(Reason::TokenRoleCount { count: grants.len(), max: GRANTS_MAX });
+    }
+    Ok(())
+}
+
+fn build_record(view: &View<'_>, new: &NewToken, name: &PrincipalName, grants: &[Grant]) -> OperatorTokenRecord {
+    let NewToken { token, expires, .. } = *new;
+    OperatorTokenRecord { token_id: token, name: name.clone(), grants: grants.to_vec(), created: view.time, expires }
+}
+
+/// Creates a token with a permission, either with roles of its own or with those of a member.
+pub(crate) fn create_with_terms(
+    view: &mut View<'_>,
+    new: &NewToken,
+    holder: &TokenHolder,
+    permission: Permission,
+    reach: &[GrantScope],
+) -> Verdict<ReplyBody> {
+    check_expiry(view, new.expires)?;
+    if reach.len() > REACH_MAX {
+        return reject(Reason::ReachTooLong { count: reach.len(), max: REACH_MAX });
+    }
+    let (record, member) = match holder {
+        TokenHolder::Own { name, grants } => {
+            check_grant_count(grants)?;
+            check_scopes_exist(view, grants)?;
+            (build_record(view, new, name, grants), None)
+        }
+        TokenHolder::Member(member) => {
+            members::find_member(view, member)?;
+            if let Some(beyond) = reach.iter().find(|reach| !member.home().covers(**reach)) {
+                return members::reject_beyond_home(member, *beyond);
+            }
+            let mut held = view.state.member_tokens(member).len();
+            if held >= TOKENS_PER_MEMBER_MAX && view.supports(Feature::ExpiredTokenEviction)? {
+                held -= drop_expired(view, |operator| operator.member() == Some(member))?;
+            }
+            if held >= TOKENS_PER_MEMBER_MAX {
+                return reject(Reason::TooManyMemberTokens { member: member.clone(), max: TOKENS_PER_MEMBER_MAX });
+            }
+            (build_record(view, new, &member.name, &[]), Some(member.clone()))
+        }
+    };
+    reach.iter().try_for_each(|scope| check_scope_exists(view, *scope))?;
+    let terms = TokenTermsRecord { member, permission, reach: reach.to_vec() };
+    insert(view, new.hash, &record, Some(&terms))?;
+    Ok(ReplyBody::OperatorTokenCreated { token: new.token })
+}
+
+fn check_scopes_exist(view: &View<'_>, grants: &[Grant]) -> Verdict<()> {
+    grants.iter().try_for_each(|grant| check_scope_exists(view, grant.scope))
+}
+
+/// Checks that the target of a grant exists.
+pub(crate) fn check_scope_exists(view: &View<'_>, scope: GrantScope) -> Verdict<()> {
+    match scope {
+        GrantScope::Cluster => Ok(()),
+        GrantScope::Account(account) => view.account(account).map(drop),
+        GrantScope::Store(account, store) => view.store(account, store).map(drop),
+    }
+}
+
+/// Stores a token under its hash and its id.
+pub(crate) fn insert(
+    view: &mut View<'_>,
+    hash: [u8; 32],
+    record: &OperatorTokenRecord,
+    terms: Option<&TokenTermsRecord>,
+) -> Verdict<()> {
+    let token = record.token_id;
+    let key = key::OperatorToken { hash };
+    let by_id = key::OperatorTokenId { token };
+    if view.has(key.clone()) || view.has(by_id.clone()) {
+        return reject(Reason::TokenExists { token });
+    }
+    limits::reserve_token(view, own_account(&record.grants, member_of(terms)))?;
+    if view.totals()?.operator_tokens >= OPERATOR_TOKENS_MAX && view.supports(Feature::ExpiredTokenEviction)? {
+        drop_expired(view, |_| true)?;
+    }
+    let mut totals = view.totals()?;
+    if totals.operator_tokens >= OPERATOR_TOKENS_MAX {
+        return reject(Reason::TooManyTokens { max: OPERATOR_TOKENS_MAX });
+    }
+    totals.operator_tokens += 1;
+    view.put(key::Totals, &totals);
+    view.put(key, record);
+    view.put(by_id, &hash);
+    if let Some(terms) = terms {
+        view.put(key::TokenTerms { token }, terms);
+        if let Some(member) = &terms.member {
+            view.put(key::MemberToken { member: member.clone(), token }, &());
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn check_expiry(view: &View<'_>, expires: Option<UnixMillis>) -> Verdict<()> {
+    match expires {
+        Some(expires) if expires <= view.time => reject(Reason::ExpiryInPast),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn revoke(view: &mut View<'_>, token: TokenId) -> Verdict<ReplyBody> {
+    let Some(hash) = view.read(key::OperatorTokenId { token })? else { return reject_unknown_token(token) };
+    let before = list_administrators(view)?;
+    if before == [token] {
+        return reject(Reason::LastAdministratorToken);
+    }
+    remove(view, token, hash)?;
+    Ok(ReplyBody::OperatorTokenRevoked)
+}
+
+/// Removes a token with everything that belongs to it.
+pub(crate) fn remove(view: &mut View<'_>, token: TokenId, hash: [u8; 32]) -> Result<(), Halt> {
+    if logins::remove(view, token)? {
+        return sessions::remove_all(view, token);
+    }
+    let record = view.read(key::OperatorToken { hash })?;
+    let terms = view.read(key::TokenTerms { token })?;
+    if let Some(record) = &record {
+        limits::release_token(view, own_account(&record.grants, member_of(terms.as_ref())))?;
+    }
+    view.update(key::Totals, |totals| totals.operator_tokens = totals.operator_tokens.saturating_sub(1))?;
+    view.delete(key::OperatorToken { hash });
+    view.delete(key::OperatorTokenId { token });
+    view.delete(key::TokenRolled { token });
+    sessions::remove_all(view, token)?;
+    if let Some(terms) = terms {
+        view.delete(key::TokenTerms { token });
+        if let Some(member) = terms.member {
+            view.delete(key::MemberToken { member, token });
+        }
+    }
+    Ok(())
+}
+
+/// Creates a token that replaces another one and has the same rights.
+pub(crate) fn roll(
+    view: &mut View<'_>,
+    replaces: TokenId,
+    new: &NewToken,
+    old_until: Option<UnixMillis>,
+) -> Verdict<ReplyBody> {
+    let Some(hash) = view.read(key::OperatorTokenId { token: replaces })? else {
+        return reject_unknown_token(replaces);
+    };
+    let Some(old) = view.read(key::OperatorToken { hash })? else { return reject_unknown_token(replaces) };
+    if view.has(key::Login { token: replaces }) {
+        return reject(Reason::LoginCannotBeRolled);
+    }
+    let terms = view.read(key::TokenTerms { token: replaces })?;
+    let expires = new.expires.or(old.expires);
+    check_expiry(view, expires)?;
+    let old_until = old_until.filter(|until| *until > view.time);
+    match old_until {
+        None => remove(view, replaces, hash)?,
+        Some(_) if new.token == replaces => {
+            return reject(Reason::GraceNeedsNewId);
+        }
+        Some(until) => {
+            let until = old.expires.map_or(until, |expires| expires.min(until));
+            view.put(key::OperatorToken { hash }, &OperatorTokenRecord { expires: Some(until), ..old.clone() });
+            view.note_rolled(replaces)?;
+        }
+    }
+    let record = OperatorTokenRecord { token_id: new.token, created: view.time, expires, ..old };
+    insert(view, new.hash, &record, terms.as_ref())?;
+    let check = new.hash.first_chunk().map_or(0, |start| u64::from_be_bytes(*start));
+    Ok(ReplyBody::OperatorTokenRolled { token: new.token, check })
+}
+
+/// The response for a token that does not exist, or that the caller must not know of.
+pub(crate) fn reject_unknown_token<T>(token: TokenId) -> Verdict<T> {
+    reject(Reason::NoToken { token })
+}
+
+/// The tokens that can administer the cluster.
+pub(crate) fn list_administrators(view: &View<'_>) -> Result<Vec<TokenId>, Halt> {
+    let mut found = Vec::new();
+    visit_operators(view, |operator| {
+        let alive = operator.token.expires.is_none_or(|expires| view.time < expires);
+        if alive && operator.rights.allows(Right::ManageTokens, GrantScope::Cluster) {
+            found.push(operator.token.token_id);
+        }
+    })?;
+    Ok(found)
+}
+
+/// Removes the expired tokens among those that `belongs` chooses, as far as they fit into one command. Returns their
+/// number.
+pub(crate) fn drop_expired(view: &mut View<'_>, belongs: impl Fn(&Operator) -> bool) -> Result<usize, Halt> {
+    let mut expired = Vec::new();
+    visit_operators(view, |operator| {
+        if operator.token.expires.is_some_and(|expires| expires <= view.time) && belongs(operator) {
+            expired.push(operator.token.token_id);
+        }
+    })?;
+    if view.supports(Feature::ExpiredTokenEviction)? {
+        expired.truncate(EXPIRED_REMOVED_MAX);
+    }
+    for token in &expired {
+        if let Some(hash) = view.read(key::OperatorTokenId { token: *token })? {
+            remove(view, *token, hash)?;
+        }
+    }
+    Ok(expired.len())
+}
+
+/// Calls `look` for each token that existed before this command. It sees the changes that this command has made to
+/// them. Logins are left out: they count in no limit, and the cluster must stay open when their provider is down.
+pub(crate) fn visit_operators(view: &View<'_>, mut look: impl FnMut(&Operator)) -> Result<(), Halt> {
+    for key in view.state.keys_of::<key::OperatorToken>(&Prefix::keyspace(Keyspace::OperatorToken)) {
+        let Some(record) = view.read(key)? else { continue };
+        if view.has(key::Login { token: record.token_id }) {
+            continue;
+        }
+        let terms = view.read(key::TokenTerms { token: record.token_id })?;
+        let member = match member_of(terms.as_ref()) {
+            Some(member) => view.read(key::Member { member: member.clone() })?,
+            None => None,
+        };
+        look(&Operator::new(record, terms, member));
+    }
+    Ok(())
+}

@@ -1,0 +1,204 @@
+//! Data keys: which one a value must be sealed under, how often, and how one replaces another.
+//!
+//! An account has one current data key in each key domain.
+
+use std::collections::BTreeSet;
+
+use types::{AccountId, KeyDomain, StoreId, mutation, mutation::Mutation};
+
+use super::domains;
+use crate::{
+    Feature, NewDek, Reason, Rejection, RejectionKind, ReplyBody, Rewrap, SealedInput,
+    apply::{Halt, Verdict, View, reject},
+    key,
+    limits::{DEK_GRACE, ITEMS_MAX, WRAP_BYTES_MAX, WRAPS_MAX},
+    record::{AccountRecord, CurrentDeksRecord, DekRecord, DekState, PreviousDek, WrappedDek},
+};
+
+/// Counts a use of the data key that has sealed a value, if this key is still accepted for the store.
+pub(crate) fn count_use(view: &mut View<'_>, account: AccountId, store: StoreId, value: &SealedInput) -> Verdict<()> {
+    let domain = domains::read_store_domain(view, store)?;
+    let deks = read_current(view, account, &domain)?;
+    let settings = view.settings()?;
+    if value.domain != domain && settings.supports(Feature::KeyDomains) {
+        return reject(Reason::ValueOfOtherDomain { sealed_in: value.domain.clone(), domain });
+    }
+    let previous = deks.previous.filter(|previous| previous.dek == value.dek && view.time < previous.until);
+    if deks.current != Some(value.dek) && previous.is_none() && !mutation::is_on(Mutation::GraceEndless) {
+        return reject(Reason::DataKeyNotCurrent);
+    }
+    // A key of an earlier era may have been deleted.
+    let dek = view.require(key::Dek { account, dek: value.dek }, || Reason::DataKeyNotCurrent)?;
+    if dek.era != settings.dek_era {
+        return reject(Reason::DataKeyExposed);
+    }
+    if dek.wrap(&value.domain).is_none() {
+        return reject(Reason::DataKeyOfOtherDomain { domain: value.domain.clone() });
+    }
+    let key = key::DekUses { account, dek: value.dek };
+    let uses: u64 = view.read(key.clone())?.unwrap_or(0);
+    if uses >= settings.dek_uses_max {
+        return reject(Reason::DataKeyUsedUp);
+    }
+    view.put(key, &(uses + 1));
+    Ok(())
+}
+
+/// Installs the data key that a command brings with its value. If another key has become current meanwhile, the sealer
+/// must use that one.
+pub(crate) fn install_if_new(view: &mut View<'_>, account: AccountId, new_dek: Option<&NewDek>) -> Verdict<()> {
+    match new_dek {
+        Some(dek) => install(view, account, dek, true, RejectionKind::Reseal),
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn mint(view: &mut View<'_>, account: AccountId, dek: &NewDek, grace: bool) -> Verdict<ReplyBody> {
+    install(view, account, dek, grace, RejectionKind::Precondition)?;
+    Ok(ReplyBody::DekMinted { dek: dek.id })
+}
+
+/// Makes a data key current. `stale` is the kind of rejection for a proposer that did not know the newest data key or
+/// epoch.
+fn install(view: &mut View<'_>, account: AccountId, new: &NewDek, grace: bool, stale: RejectionKind) -> Verdict<()> {
+    let has_domains = view.supports(Feature::KeyDomains)?;
+    let domain = new.wraps.first().filter(|_| has_domains).map_or_else(KeyDomain::global, |wrap| wrap.domain.clone());
+    let before = read_current(view, account, &domain)?;
+    let settings = view.settings()?;
+    if new.replaces != before.current {
+        return reject(Rejection::from(Reason::DataKeyReplaced).with_kind(stale));
+    }
+    let key = key::Dek { account, dek: new.id };
+    if view.has(key.clone()) {
+        return reject(Reason::DataKeyIdTaken { key: new.id });
+    }
+    check_wraps(view, &new.wraps, if has_domains { 1 } else { WRAPS_MAX }, stale)?;
+    for wrap in &new.wraps {
+        view.change_count(epoch_uses_key(wrap), |uses| uses.checked_add(1))?;
+    }
+    let after = replace_current(view, account, before, new, grace)?;
+    put_current(view, account, domain, after)?;
+    let dek = DekRecord {
+        account,
+        id: new.id,
+        wraps: new.wraps.clone(),
+        created: view.time,
+        state: DekState::Active,
+        era: settings.dek_era,
+    };
+    view.put(key, &dek);
+    Ok(())
+}
+
+fn read_current(view: &View<'_>, account: AccountId, domain: &KeyDomain) -> Verdict<CurrentDeksRecord> {
+    let record = view.account(account)?;
+    if domain.is_global() {
+        return Ok(record.global_deks());
+    }
+    Ok(view.read(key::CurrentDeks { account, domain: domain.clone() })?.unwrap_or_default())
+}
+
+fn put_current(view: &mut View<'_>, account: AccountId, domain: KeyDomain, deks: CurrentDeksRecord) -> Verdict<()> {
+    if domain.is_global() {
+        let record = AccountRecord { current_dek: deks.current, previous_dek: deks.previous, ..view.account(account)? };
+        view.put(key::Account { account }, &record);
+    } else {
+        view.put(key::CurrentDeks { account, domain }, &deks);
+    }
+    Ok(())
+}
+
+/// Returns the current data keys after `new` has replaced one. Keys that may not seal any longer are retired.
+fn replace_current(
+    view: &mut View<'_>,
+    account: AccountId,
+    before: CurrentDeksRecord,
+    new: &NewDek,
+    grace: bool,
+) -> Result<CurrentDeksRecord, Halt> {
+    let (kept, dropped) = if grace { (before.current, None) } else { (None, before.current) };
+    for dek in before.previous.map(|previous| previous.dek).into_iter().chain(dropped) {
+        let key = key::Dek { account, dek };
+        if let Some(old) = view.read(key.clone())? {
+            view.put(key, &DekRecord { state: DekState::Retired, ..old });
+        }
+    }
+    Ok(CurrentDeksRecord {
+        current: Some(new.id),
+        previous: kept.map(|dek| PreviousDek { dek, until: view.time.plus(DEK_GRACE) }),
+    })
+}
+
+fn check_wraps(view: &View<'_>, wraps: &[WrappedDek], max: usize, stale: RejectionKind) -> Verdict<()> {
+    let domains: BTreeSet<_> = wraps.iter().map(|wrap| &wrap.domain).collect();
+    if wraps.is_empty() || wraps.len() > max || domains.len() != wraps.len() {
+        return reject(Reason::WrapCount { max });
+    }
+    wraps.iter().try_for_each(|wrap| check_wrap(view, wrap, stale))
+}
+
+fn check_wrap(view: &View<'_>, wrap: &WrappedDek, stale: RejectionKind) -> Verdict<()> {
+    if wrap.bytes.is_empty() || wrap.bytes.len() > WRAP_BYTES_MAX {
+        return reject(Reason::WrapLength { bytes: wrap.bytes.len(), max: WRAP_BYTES_MAX });
+    }
+    match view.state.active_kek_epoch(&wrap.domain)? {
+        Some(active) if active.n == wrap.epoch => Ok(()),
+        Some(active) => {
+            let reason = Reason::EpochNotActive { active: active.n, domain: wrap.domain.clone(), epoch: wrap.epoch };
+            reject(Rejection::from(reason).with_kind(stale))
+        }
+        None => reject(Reason::NoActiveEpoch { domain: wrap.domain.clone() }),
+    }
+}
+
+/// Keeps the counts of the epochs for a data key that belongs to no account.
+pub(crate) fn replace_wrap(view: &mut View<'_>, old: Option<&WrappedDek>, new: Option<&WrappedDek>) -> Verdict<()> {
+    if let Some(new) = new {
+        check_wrap(view, new, RejectionKind::Reseal)?;
+        view.change_count(epoch_uses_key(new), |uses| uses.checked_add(1))?;
+    }
+    Ok(old.into_iter().try_for_each(|old| view.change_count(epoch_uses_key(old), |uses| uses.checked_sub(1)))?)
+}
+
+fn epoch_uses_key(wrap: &WrappedDek) -> key::EpochUses {
+    key::EpochUses { domain: wrap.domain.clone(), epoch: wrap.epoch }
+}
+
+/// Wraps data keys again. An item is skipped if its key is not wrapped by the epoch that it names, because somebody
+/// else has done the work.
+pub(crate) fn rewrap(view: &mut View<'_>, items: &[Rewrap]) -> Verdict<ReplyBody> {
+    if items.is_empty() || items.len() > ITEMS_MAX {
+        return reject(Reason::DataKeyCount { count: items.len(), max: ITEMS_MAX });
+    }
+    let mut count = 0;
+    for item in items {
+        check_wrap(view, &item.wrap, RejectionKind::Precondition)?;
+        let key = key::Dek { account: item.account, dek: item.dek };
+        let mut dek: DekRecord = view.require(key.clone(), || Reason::NoDataKey { key: item.dek })?;
+        let Some(wrap) = dek.wraps.iter_mut().find(|wrap| wrap.domain == item.wrap.domain && wrap.epoch == item.from)
+        else {
+            continue;
+        };
+        view.change_count(epoch_uses_key(wrap), |uses| uses.checked_sub(1))?;
+        view.change_count(epoch_uses_key(&item.wrap), |uses| uses.checked_add(1))?;
+        *wrap = item.wrap.clone();
+        view.put(key, &dek);
+        count += 1;
+    }
+    Ok(ReplyBody::DeksRewrapped { count })
+}
+
+/// Begins a new era, so that no existing data key seals anything more. Returns its number.
+pub(crate) fn begin_era(view: &mut View<'_>) -> Verdict<u32> {
+    let mut settings = view.settings()?;
+    settings.dek_era = settings.dek_era.saturating_add(1);
+    view.put(key::Settings, &settings);
+    Ok(settings.dek_era)
+}
+
+/// Deletes a data key. Its account may go on naming it as current until the next value brings a new one.
+pub(crate) fn delete(view: &mut View<'_>, dek: &DekRecord) -> Result<(), Halt> {
+    view.delete(key::Dek { account: dek.account, dek: dek.id });
+    view.delete(key::DekUses { account: dek.account, dek: dek.id });
+    dek.wraps.iter().try_for_each(|wrap| view.change_count(epoch_uses_key(wrap), |uses| uses.checked_sub(1)))
+}

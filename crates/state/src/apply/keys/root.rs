@@ -1,0 +1,54 @@
+//! Rotations of the root, and the end of root key files.
+//!
+//! The root of a node is its keeper, which this crate never sees. So a rotation only records when it was asked for, and
+//! each node then locks its keys anew. A root key file is the older kind of root: it lies on a control node's disk, and
+//! opens every epoch.
+
+use std::time::Duration;
+
+use crate::{
+    EnvelopeHolder, Keyspace, Prefix, Reason, ReplyBody,
+    apply::{Verdict, View, reject},
+    key,
+    record::{KekState, RootKeyRetiredRecord, RootRotationRecord},
+};
+
+pub(crate) fn rotate(view: &mut View<'_>) -> Verdict<ReplyBody> {
+    // Two rotations within one millisecond must differ, too.
+    let earliest = view.read(key::RootRotation)?.map(|last| last.began.plus(Duration::from_millis(1)));
+    let began = view.time.max(earliest.unwrap_or_default());
+    view.put(key::RootRotation, &RootRotationRecord { began });
+    Ok(ReplyBody::RootRotationBegun { began })
+}
+
+/// Deletes all envelopes for root key files. From now on, the state takes no new ones.
+pub(crate) fn retire_root_key(view: &mut View<'_>) -> Verdict<ReplyBody> {
+    check_other_envelopes(view)?;
+    for envelope in view.state.keys_of::<key::Envelope>(&Prefix::keyspace(Keyspace::Envelope)) {
+        if matches!(envelope.recipient, EnvelopeHolder::Root(_)) {
+            view.delete(envelope);
+        }
+    }
+    if !view.has(key::RootKeyRetired) {
+        view.put(key::RootKeyRetired, &RootKeyRetiredRecord { since: view.time });
+    }
+    Ok(ReplyBody::RootKeyRetired)
+}
+
+/// Checks that no epoch needs a root key file: the recovery key and every control node can open each of them.
+fn check_other_envelopes(view: &View<'_>) -> Verdict<()> {
+    let controls: Vec<_> = view.state.control_nodes()?.into_iter().map(|(node, _)| node).collect();
+    for key in view.state.keys_of::<key::KekEpoch>(&Prefix::keyspace(Keyspace::KekEpoch)) {
+        let Some(record) = view.read(key)?.filter(|record| record.state != KekState::Destroyed) else { continue };
+        let domain = record.domain;
+        let epoch = record.n;
+        let lacks = |recipient| !view.has(key::Envelope { domain: domain.clone(), epoch, recipient });
+        if lacks(EnvelopeHolder::Recovery) {
+            return reject(Reason::EpochNotSealedForRecovery { epoch, domain });
+        }
+        if let Some(node) = controls.iter().copied().find(|node| lacks(EnvelopeHolder::Node(*node))) {
+            return reject(Reason::EpochNotSealedForNode { epoch, domain, node });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,144 @@
+//! Edges and relays that leave in good faith, since feature level 8.
+//!
+//! An autoscaler removes machines all day, and a new KEK costs an envelope for every node. So a departure ends the
+//! node's identity at once, but only notes that its epochs must be replaced. The leader does that once for all nodes
+//! that have left meanwhile.
+//!
+//! | when | registry, which edges hold too | only at control nodes |
+//! |---|---|---|
+//! | the node leaves | its record is marked as revoked | a record of the former node; its envelopes are deleted |
+//! | a later epoch becomes active | | the time is noted, up to which the node could open new values |
+//! | a day later | its record is deleted | |
+//!
+//! **Invariants**
+//! 1. Edges and relays see no difference between a departure and a revocation.
+//! 2. The node with the highest id stays in the registry. So a restore, and whoever else takes the next id from there,
+//!    gives none twice.
+//! 3. Control nodes stay in the registry, because edges must reject the signatures of revoked ones.
+
+use std::collections::BTreeMap;
+
+use types::{KekEpoch, KeyDomain, NodeId, UnixMillis};
+
+use super::registry;
+use crate::{
+    NewEpoch, Reason, ReplyBody,
+    apply::{Halt, Verdict, View, keys::deks, nodes, reject, rotators},
+    key,
+    limits::{FORMER_NODES_LISTED_FOR, ITEMS_MAX},
+    record::{Departure, DeparturesRecord, FormerNodeRecord, LastRevokedRecord, NodeRecord, NodeRole},
+};
+
+/// Ends the identity of an edge or relay. A node that is gone already stays as it is, because shutdown hooks may run
+/// twice.
+pub(crate) fn remove(view: &mut View<'_>, node: NodeId) -> Verdict<ReplyBody> {
+    if view.has(key::FormerNode { node }) {
+        return Ok(ReplyBody::NodeRemoved { node });
+    }
+    let record = view.node(node)?;
+    if record.role == NodeRole::Control {
+        return reject(Reason::ControlNodeCannotLeave { node: record.name });
+    }
+    if record.revoked.is_some() {
+        return Ok(ReplyBody::NodeRemoved { node });
+    }
+    registry::release(view, node, &record)?;
+    rotators::note_departure(view, &record)?;
+    view.delete(key::Certified { node });
+    let mut epochs = Vec::new();
+    for (domain, newest) in nodes::drop_envelopes(view, node).into_iter().collect::<BTreeMap<_, _>>() {
+        if view.state.active_kek_epoch(&domain)?.is_some_and(|active| active.n <= newest) {
+            let key = key::Departures { domain: domain.clone(), epoch: newest };
+            if !view.has(key.clone()) {
+                view.put(key, &DeparturesRecord { first: view.time, replaced: None });
+            }
+            epochs.push((domain, newest));
+        }
+    }
+    let record = NodeRecord { envelope_key: Vec::new(), revoked: Some(view.time), ..record };
+    view.put(key::Node { node }, &record);
+    put_former(view, node, record, Some(Departure { epochs, revoked: None }))?;
+    Ok(ReplyBody::NodeRemoved { node })
+}
+
+fn put_former(view: &mut View<'_>, node: NodeId, record: NodeRecord, departure: Option<Departure>) -> Result<(), Halt> {
+    let labels = if departure.is_none() { record.labels } else { BTreeMap::new() };
+    let kept = NodeRecord { envelope_key: Vec::new(), labels, ..record };
+    let domains = view.state.domains_of_node(node)?;
+    view.put(key::FormerNode { node }, &FormerNodeRecord { node: kept, domains, departure });
+    Ok(())
+}
+
+/// Notes that an epoch has become active, which nodes that left before it was announced do not know.
+pub(crate) fn note_replacement(view: &mut View<'_>, domain: &KeyDomain, active: KekEpoch) -> Result<(), Halt> {
+    for (epoch, departures) in view.state.list_waiting_departures(domain)? {
+        if epoch < active {
+            view.put(
+                key::Departures { domain: domain.clone(), epoch },
+                &DeparturesRecord { replaced: Some(view.time), ..departures },
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Revokes a node that has left. The epochs that it knows are replaced now, if the leader has not done that yet.
+pub(crate) fn revoke(
+    view: &mut View<'_>,
+    node: NodeId,
+    mut former: FormerNodeRecord,
+    epochs: &[NewEpoch],
+) -> Verdict<ReplyBody> {
+    let Some(departure) = former.departure.as_mut().filter(|departure| departure.revoked.is_none()) else {
+        return reject(Reason::NodeRevokedAlready { node });
+    };
+    departure.revoked = Some(view.time);
+    view.put(key::FormerNode { node }, &former);
+    nodes::check_one_epoch_per_domain(epochs)?;
+    if !epochs.is_empty() {
+        deks::begin_era(view)?;
+    }
+    nodes::replace_epochs(view, node, epochs, &view.state.domains_still_held(node)?)?;
+    note_revoked(view, node)?;
+    Ok(ReplyBody::NodeRevoked)
+}
+
+/// Lets the count of exposed secrets find this revoked node without a scan of the former ones.
+fn note_revoked(view: &mut View<'_>, node: NodeId) -> Result<(), Halt> {
+    for (domain, until) in view.state.domains_held_until(node)? {
+        let key = key::LastRevoked { domain };
+        let revoked = LastRevokedRecord { until: until.unwrap_or(view.time), node };
+        if view.read(key.clone())?.is_none_or(|last| last < revoked) {
+            view.put(key, &revoked);
+        }
+    }
+    Ok(())
+}
+
+/// Takes former nodes out of the registry, and so out of every edge's copy. Nodes that are not due are skipped.
+pub(crate) fn unlist(view: &mut View<'_>, nodes: &[NodeId]) -> Verdict<ReplyBody> {
+    let highest = registry::complete_indexes(view)?.highest;
+    let mut count = 0;
+    for &node in nodes.iter().take(ITEMS_MAX).filter(|node| **node != highest) {
+        let Some(record) = view.read(key::Node { node })?.filter(|record| record.is_due_to_be_unlisted(view.time))
+        else {
+            continue;
+        };
+        if !view.has(key::FormerNode { node }) {
+            put_former(view, node, record, None)?;
+            note_revoked(view, node)?;
+        }
+        view.delete(key::Node { node });
+        view.delete(key::NodeDomains { node });
+        view.delete(key::ReplacedKeys { node });
+        count += 1;
+    }
+    Ok(ReplyBody::NodesUnlisted { count })
+}
+
+impl NodeRecord {
+    /// Returns true if this is an edge or relay whose identity ended so long ago that the registry need not list it.
+    pub fn is_due_to_be_unlisted(&self, now: UnixMillis) -> bool {
+        self.role != NodeRole::Control && self.revoked.is_some_and(|ended| ended.plus(FORMER_NODES_LISTED_FOR) <= now)
+    }
+}

@@ -1,0 +1,206 @@
+//! Join tokens, and the command by which a node joins with one.
+
+use types::{NodeId, TokenId};
+
+use super::{authorities, registry};
+use crate::{
+    EnrolNode, EnvelopeHolder, Feature, Keyspace, NewJoinToken, NewNode, Prefix, Reason, ReplyBody,
+    apply::{Halt, Identity, Verdict, View, keys::keks, nodes, reject},
+    key,
+    limits::{
+        JOIN_TOKEN_AGE_MAX, JOIN_TOKEN_KEPT, JOIN_TOKEN_NODES_LISTED, JOIN_TOKEN_USES_MAX, JOIN_TOKENS_MAX,
+        WRAP_BYTES_MAX,
+    },
+    record::{AuthorityRecord, EnvelopeRecord, JoinTokenRecord, KekState, NodeKeyRecord, NodeRole},
+};
+
+pub(crate) fn create_token(
+    view: &mut View<'_>,
+    identity: &Identity,
+    new: &NewJoinToken,
+    hash: [u8; 32],
+) -> Verdict<ReplyBody> {
+    view.settings()?;
+    let Identity::Operator(creator) = identity else {
+        return reject(Reason::JoinTokenNeedsOperator);
+    };
+    check_token(view, new)?;
+    let kept = sweep_tokens(view)?;
+    if kept >= JOIN_TOKENS_MAX {
+        return reject(Reason::TooManyJoinTokens { max: JOIN_TOKENS_MAX });
+    }
+    let key = key::JoinToken { hash };
+    let by_id = key::JoinTokenId { token: new.id };
+    if view.has(key.clone()) || view.has(by_id.clone()) {
+        return reject(Reason::JoinTokenExists { token: new.id });
+    }
+    let record = JoinTokenRecord {
+        token_id: new.id,
+        role: new.role,
+        name: new.name.clone(),
+        labels: new.labels.clone(),
+        created_by: creator.token.name.clone(),
+        created: view.time,
+        expires: new.expires,
+        uses_left: new.uses,
+        revoked: None,
+        enrolled: Vec::new(),
+    };
+    view.put(key, &record);
+    view.put(by_id, &hash);
+    Ok(ReplyBody::JoinTokenCreated { token: new.id })
+}
+
+fn check_token(view: &View<'_>, new: &NewJoinToken) -> Verdict<()> {
+    if new.expires <= view.time || new.expires > view.time.plus(JOIN_TOKEN_AGE_MAX) {
+        return reject(Reason::JoinTokenLifetime { max_hours: JOIN_TOKEN_AGE_MAX.as_secs() / 3600 });
+    }
+    let max = if view.supports(Feature::LargeFleets)? { JOIN_TOKEN_USES_MAX } else { JOIN_TOKEN_NODES_LISTED };
+    if new.uses == 0 || new.uses > max {
+        return reject(Reason::JoinTokenUses { max, count: new.uses });
+    }
+    if new.name.is_some() && new.uses != 1 {
+        return reject(Reason::NamedJoinTokenUses);
+    }
+    nodes::check_labels(&new.labels)
+}
+
+/// Removes tokens that expired so long ago that nobody needs to see them. Returns how many are left.
+fn sweep_tokens(view: &mut View<'_>) -> Result<usize, Halt> {
+    let mut kept = 0;
+    for key in view.state.keys_of::<key::JoinToken>(&Prefix::keyspace(Keyspace::JoinToken)) {
+        match view.read(key.clone())? {
+            Some(token) if token.expires.plus(JOIN_TOKEN_KEPT) <= view.time => {
+                view.delete(key);
+                view.delete(key::JoinTokenId { token: token.token_id });
+                view.delete(key::JoinTokenDomains { token: token.token_id });
+            }
+            _ => kept += 1,
+        }
+    }
+    Ok(kept)
+}
+
+pub(crate) fn revoke_token(view: &mut View<'_>, token: TokenId) -> Verdict<ReplyBody> {
+    let Some(hash) = view.read(key::JoinTokenId { token })? else {
+        return reject(Reason::NoJoinToken { token });
+    };
+    let Some(record) = view.read(key::JoinToken { hash })? else {
+        return Err(Halt::Broken { what: "a join token id refers to a missing token" }.into());
+    };
+    if record.revoked.is_none() {
+        view.put(key::JoinToken { hash }, &JoinTokenRecord { revoked: Some(view.time), ..record });
+    }
+    Ok(ReplyBody::JoinTokenRevoked)
+}
+
+/// Lets a node join in one command: it uses the token, and gives the node its registration, its envelopes and its place
+/// in the signer set. If a node missed the response and asks again, it gets the same answer, and the token is not used
+/// again.
+pub(crate) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody> {
+    let key = key::JoinToken { hash: enrol.token };
+    let Some(mut token) = view.read(key.clone())? else { return reject_token() };
+    if let Some(node) = view.state.find_enrolled_node(&token, &enrol.node.public_key)? {
+        return Ok(ReplyBody::NodeEnrolled { node });
+    }
+    if !token.is_usable(view.time) {
+        return reject_token();
+    }
+    check_node_matches_token(&token, &enrol.node)?;
+    if registry::is_id_taken(view, enrol.node.id) {
+        return reject(Reason::JoiningIdTaken { node: enrol.node.id });
+    }
+    nodes::register(view, &enrol.node)?;
+    if let Some(domains) = view.read(key::JoinTokenDomains { token: token.token_id })? {
+        view.put(key::NodeDomains { node: enrol.node.id }, &domains);
+    }
+    if view.supports(Feature::LargeFleets)? {
+        let owner = NodeKeyRecord { node: enrol.node.id, token: Some(token.token_id) };
+        view.put(key::NodeKey::for_public_key(&enrol.node.public_key), &owner);
+    }
+    token.uses_left -= 1;
+    if token.enrolled.len() >= JOIN_TOKEN_NODES_LISTED as usize {
+        token.enrolled.remove(0);
+    }
+    token.enrolled.push(enrol.node.id);
+    view.put(key, &token);
+    hand_over_keys(view, enrol)?;
+    authorities::note_joined_node(view, enrol.node.id)?;
+    Ok(ReplyBody::NodeEnrolled { node: enrol.node.id })
+}
+
+/// The response for every invalid token, whether it is unknown, used up, expired or revoked. A stranger learns nothing
+/// from it.
+fn reject_token<T>() -> Verdict<T> {
+    reject(Reason::JoinTokenInvalid)
+}
+
+fn check_node_matches_token(token: &JoinTokenRecord, node: &NewNode) -> Verdict<()> {
+    if node.role != token.role
+        || token.name.as_ref().is_some_and(|name| *name != node.name)
+        || node.labels != token.labels
+    {
+        return reject(Reason::NodeDiffersFromToken);
+    }
+    Ok(())
+}
+
+/// Gives a node the keys that its role needs.
+pub(crate) fn hand_over_keys(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<()> {
+    let node = enrol.node.id;
+    let role = enrol.node.role;
+    if role == NodeRole::Relay && !enrol.envelopes.is_empty() {
+        return reject(Reason::RelayWithEnvelope);
+    }
+    for one in &enrol.envelopes {
+        let epoch = view.read(key::KekEpoch { domain: one.domain.clone(), epoch: one.epoch })?;
+        // An epoch that was destroyed meanwhile is not needed any more.
+        if epoch.is_some_and(|epoch| epoch.state != KekState::Destroyed) {
+            keks::put_envelopes(view, &one.domain, one.epoch, &[(EnvelopeHolder::Node(node), one.envelope.clone())])?;
+        }
+    }
+    match (role, &enrol.authority, &enrol.signer_set) {
+        (NodeRole::Control, Some(share), Some(set)) => {
+            authorities::check_number(view, share.number)?;
+            if set.keys.iter().all(|member| member.node != node) {
+                return reject(Reason::ControlNodeNotSigner);
+            }
+            nodes::set_signers(view, set)?;
+            share_authority(view, node, &share.envelope)
+        }
+        (NodeRole::Edge | NodeRole::Relay, None, None) => Ok(()),
+        _ => reject(Reason::KeysDoNotFitRole),
+    }
+}
+
+fn share_authority(view: &mut View<'_>, node: NodeId, envelope: &EnvelopeRecord) -> Verdict<()> {
+    let mut authority = view.authority()?;
+    authority.envelopes.push((EnvelopeHolder::Node(node), envelope.clone()));
+    put_authority(view, authority)
+}
+
+/// Deletes a node's envelope of the authority's key. Returns whether it had one.
+pub(crate) fn unshare_authority(view: &mut View<'_>, node: NodeId) -> Verdict<bool> {
+    let Some(mut authority) = view.read(key::Authority)? else { return Ok(false) };
+    if authority.envelope(EnvelopeHolder::Node(node)).is_none() {
+        return Ok(false);
+    }
+    authority.envelopes.retain(|(recipient, _)| *recipient != EnvelopeHolder::Node(node));
+    put_authority(view, authority)?;
+    Ok(true)
+}
+
+/// Stores the authority, with its envelopes in order.
+pub(crate) fn put_authority(view: &mut View<'_>, mut authority: AuthorityRecord) -> Verdict<()> {
+    authority.envelopes.sort_by_key(|(recipient, _)| *recipient);
+    let fits = |bytes: &[u8]| !bytes.is_empty() && bytes.len() <= WRAP_BYTES_MAX;
+    let distinct = authority.envelopes.is_sorted_by(|(one, _), (next, _)| one < next);
+    if !fits(&authority.certificate)
+        || !authority.envelopes.iter().all(|(_, envelope)| fits(&envelope.bytes))
+        || !distinct
+    {
+        return reject(Reason::AuthorityMalformed { max_bytes: WRAP_BYTES_MAX });
+    }
+    view.put(key::Authority, &authority);
+    Ok(())
+}

@@ -1,0 +1,104 @@
+//! Keeps the indexes by which a node joins without a scan of the registry, since feature level 8.
+//!
+//! The first command that needs the indexes builds them. A restore writes nodes without `apply`, and deletes the
+//! summary, so that they are completed again.
+
+use types::NodeId;
+
+use crate::{
+    Feature, Keyspace, NewNode, Prefix, Reason,
+    apply::{Halt, Verdict, View, reject},
+    key,
+    limits::{MEMBER_NODES_MAX, NODES_MAX},
+    record::{NodeKeyRecord, NodeRecord, NodeRole, RegistryRecord},
+};
+
+/// Returns true if any node has ever had this id.
+pub(crate) fn is_id_taken(view: &View<'_>, node: NodeId) -> bool {
+    view.has(key::Node { node }) || view.has(key::FormerNode { node })
+}
+
+/// Checks that the key of a new node was never used, that its name is free, and that there is room. Adds it to the
+/// indexes.
+pub(crate) fn admit(view: &mut View<'_>, node: &NewNode) -> Verdict<()> {
+    if !view.supports(Feature::LargeFleets)? {
+        return check_by_scan(view, node);
+    }
+    let mut registry = complete_indexes(view)?;
+    check_key_unused(view, &node.public_key)?;
+    if let Some(holder) = view.read(key::NodeName { name: node.name.clone() })?
+        && view.read(key::Node { node: holder })?.is_some_and(|record| record.revoked.is_none())
+    {
+        return reject(Reason::NodeNameTaken { node: node.name.clone() });
+    }
+    if registry.members >= MEMBER_NODES_MAX {
+        return reject(Reason::TooManyNodes { max: MEMBER_NODES_MAX });
+    }
+    let record = node.to_record(view.time);
+    add_to_indexes(view, &mut registry, node.id, &record);
+    view.put(key::Registry, &registry);
+    Ok(())
+}
+
+pub(crate) fn check_key_unused(view: &View<'_>, public_key: &[u8]) -> Verdict<()> {
+    let Some(owner) = view.read(key::NodeKey::for_public_key(public_key))? else { return Ok(()) };
+    let former = view.read(key::FormerNode { node: owner.node })?;
+    let record = former.map_or_else(|| view.node(owner.node), |former| Ok(former.node))?;
+    reject(Reason::NodeKeyTaken { node: record.name })
+}
+
+/// Below feature level 8, revoked nodes count for ever.
+fn check_by_scan(view: &View<'_>, node: &NewNode) -> Verdict<()> {
+    for key in view.state.keys_of::<key::Node>(&Prefix::keyspace(Keyspace::Node)) {
+        let Some(other) = view.read(key)? else { continue };
+        if other.public_key == node.public_key {
+            return reject(Reason::NodeKeyTaken { node: other.name });
+        }
+        if other.name == node.name && other.revoked.is_none() {
+            return reject(Reason::NodeNameTaken { node: node.name.clone() });
+        }
+    }
+    if view.totals()?.nodes >= NODES_MAX {
+        return reject(Reason::TooManyNodes { max: NODES_MAX });
+    }
+    Ok(())
+}
+
+/// Builds the indexes unless they are complete, and returns the summary. Call this before the command changes a node.
+pub(crate) fn complete_indexes(view: &mut View<'_>) -> Result<RegistryRecord, Halt> {
+    if let Some(registry) = view.read(key::Registry)? {
+        return Ok(registry);
+    }
+    let state = view.state;
+    let mut registry = RegistryRecord::default();
+    for node in state.each_node() {
+        let (node, record) = node?;
+        add_to_indexes(view, &mut registry, node, &record);
+    }
+    view.put(key::Registry, &registry);
+    Ok(registry)
+}
+
+fn add_to_indexes(view: &mut View<'_>, registry: &mut RegistryRecord, node: NodeId, record: &NodeRecord) {
+    let key = key::NodeKey::for_public_key(&record.public_key);
+    if !view.has(key.clone()) {
+        view.put(key, &NodeKeyRecord { node, token: None });
+    }
+    registry.highest = registry.highest.max(node);
+    if record.revoked.is_none() {
+        view.put(key::NodeName { name: record.name.clone() }, &node);
+        registry.members += 1;
+        registry.controls.extend((record.role == NodeRole::Control).then_some(node));
+    }
+}
+
+/// Frees the name and the place of a node whose identity ends.
+pub(crate) fn release(view: &mut View<'_>, node: NodeId, record: &NodeRecord) -> Result<(), Halt> {
+    view.delete(key::KeysRequested { node });
+    let Some(mut registry) = view.read(key::Registry)? else { return Ok(()) };
+    registry.members = registry.members.saturating_sub(1);
+    registry.controls.remove(&node);
+    view.put(key::Registry, &registry);
+    view.delete(key::NodeName { name: record.name.clone() });
+    Ok(())
+}

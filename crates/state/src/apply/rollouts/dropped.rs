@@ -1,0 +1,105 @@
+//! Retains dropped candidates for the undelete window, because a provider may have shown the value only once.
+//!
+//! Such a candidate stays among its secret's versions, so reseals, exposure reports and `Destroy` treat it like any
+//! other. A [`DroppedRecord`] hides it from lookups. That record may outlive its version until the next purge: version
+//! numbers are not reused.
+
+use std::time::Duration;
+
+use types::Version;
+
+use crate::{
+    Feature, Reason, ReplyBody,
+    apply::{
+        rollouts,
+        secrets::{self, SecretRef},
+        verdict::{Halt, Verdict, reject},
+        view::View,
+    },
+    key,
+    limits::ROTATE_INTERVAL_MAX_MS,
+    record::{DroppedRecord, RolloutEnd, RolloutPlan},
+};
+
+const PURGED_PER_COMMAND_MAX: usize = 300;
+
+/// Marks a candidate as dropped. Returns false if it is not retained, so that the caller must destroy it.
+pub(crate) fn retain(view: &mut View<'_>, at: SecretRef, version: Version) -> Result<bool, Halt> {
+    let state = view.state;
+    let window = Duration::from_millis(view.state.limits(at.account)?.undelete_window_ms);
+    // Edges forget the uncertain holders of a destroyed version, so only retirement may destroy a rotated one.
+    let window = if view.has(key::Rotated { secret: at.secret }) {
+        Duration::from_millis(ROTATE_INTERVAL_MAX_MS)
+    } else {
+        window
+    };
+    if !view.supports(Feature::RolloutRetry)? || window.is_zero() {
+        return Ok(false);
+    }
+    // This command has already deleted the rollout from the view.
+    let rollout = match state.staged(at.secret)? {
+        Some(staged) => state.rollout(at.account, staged.rollout)?.map(|record| (staged.rollout, record.plan)),
+        None => None,
+    };
+    view.put(
+        key::Dropped { secret: at.secret, version },
+        &DroppedRecord { store: at.store, until: view.time.plus(window), rollout },
+    );
+    Ok(true)
+}
+
+/// Starts a new rollout of a dropped candidate, together with the others of its old rollout whose secrets were not
+/// written since.
+pub(crate) fn retry(
+    view: &mut View<'_>,
+    at: SecretRef,
+    version: Option<Version>,
+    plan: Option<&RolloutPlan>,
+) -> Verdict<ReplyBody> {
+    let record = secrets::find_secret(view, at)?;
+    let version = version.unwrap_or(record.newest);
+    let Some(dropped) =
+        view.read(key::Dropped { secret: at.secret, version })?.filter(|_| record.version(version).is_some())
+    else {
+        return reject(Reason::NothingToRetry { secret: record.name, version });
+    };
+    let Some(plan) = rollouts::choose_plan(view, at.store, plan.or(dropped.rollout.as_ref().map(|(_, plan)| plan)))?
+    else {
+        return reject(Reason::RetryNeedsPlan { secret: record.name });
+    };
+    let mut values = vec![(at.secret, version)];
+    for (secret, version, other) in view.state.list_dropped()? {
+        let is_sibling = secret != at.secret && other.rollout.is_some() && other.rollout == dropped.rollout;
+        if is_sibling
+            && view
+                .live_secret(at.store, secret)?
+                .is_some_and(|it| it.newest == version && it.version(version).is_some())
+        {
+            values.push((secret, version));
+        }
+    }
+    for &(secret, version) in &values {
+        let at = SecretRef { secret, ..at };
+        rollouts::overtake(view, at, RolloutEnd::Replaced)?;
+        let mut record = secrets::find_secret(view, at)?;
+        secrets::drop_candidate(view, at, &mut record)?;
+        (record.candidate, record.modified) = (Some(version), view.time);
+        view.put(at.key(), &record);
+        view.delete(key::Dropped { secret, version });
+    }
+    let rollout = rollouts::start(view, (at.account, at.store), values.clone(), plan)?;
+    Ok(ReplyBody::RolloutStarted { rollout, values, created: Vec::new(), modified: true })
+}
+
+pub(crate) fn purge(view: &mut View<'_>) -> Verdict<ReplyBody> {
+    let expired = view.state.list_expired_candidates(view.time)?;
+    for &(store, secret, version) in expired.iter().take(PURGED_PER_COMMAND_MAX) {
+        view.delete(key::Dropped { secret, version });
+        let Some(mut record) = view.read(key::Secret { store, secret })? else { continue };
+        for entry in record.versions.extract_if(.., |entry| entry.version == version) {
+            view.delete(key::Value { secret, value: entry.value_id });
+        }
+        view.put(key::Secret { store, secret }, &record);
+    }
+    Ok(ReplyBody::Stepped { done: expired.len() <= PURGED_PER_COMMAND_MAX })
+}

@@ -1,0 +1,86 @@
+//! Keeps ordinary commands from leading a rotated secret to a revoked user, or to one user's name with another's
+//! password.
+
+use types::{SecretId, Version};
+
+use super::Group;
+use crate::{
+    CommandBody, PointerMove, Prefix, Reason, ReplyBody,
+    apply::{
+        Verdict, View, reject,
+        secrets::{self, SecretRef, find_secret},
+    },
+    key,
+    record::SecretRecord,
+};
+
+/// A copy or a deleted secret would keep a password beyond its revocation, and a deploy could write an old one back.
+pub(crate) fn reject_direct_write(view: &View<'_>, body: &CommandBody) -> Verdict<()> {
+    use CommandBody::*;
+    let is_rotated = |secret: &SecretId| view.has(key::Rotated { secret: *secret });
+    let (&account, &store, rotated) = match body {
+        SetValue { account, store, secret, .. }
+        | Destroy { account, store, secret, .. }
+        | DuplicateSecret { account, store, source: secret, .. } => (account, store, Some(*secret).filter(is_rotated)),
+        SetValues { account, store, values, .. } | SetValuesByPlan { account, store, values, .. } => {
+            (account, store, values.iter().map(|new| new.secret).find(is_rotated))
+        }
+        CopySecrets { account, from, items, .. } => {
+            (account, from, items.iter().map(|item| item.source).find(is_rotated))
+        }
+        DeleteSecrets { account, store, secrets, .. } => (account, store, secrets.iter().copied().find(is_rotated)),
+        DeleteStore { account, store, .. } => {
+            (account, store, view.state.keys_of::<key::Rotator>(&Prefix::rotators(*store)).next().map(|key| key.secret))
+        }
+        _ => return Ok(()),
+    };
+    let Some(secret) = rotated else { return Ok(()) };
+    reject(Reason::SecretIsRotated { secret: find_secret(view, SecretRef { account, store, secret })?.name })
+}
+
+/// Moves a secret's pointers, and with them those of its group.
+pub(crate) fn move_pointer(
+    view: &mut View<'_>,
+    at: SecretRef,
+    to: PointerMove,
+    expect: Option<Version>,
+) -> Verdict<ReplyBody> {
+    let reply = secrets::move_pointer(view, at, to, expect)?;
+    let Some(record) = view.state.rotator(at.store, at.secret)? else { return Ok(reply) };
+    let current = (&at.secret, &find_secret(view, at)?.current);
+    let mut users = record.users.iter().map(|user| record.secrets.iter().zip(&user.versions));
+    for (&secret, &to) in
+        users.find(|versions| versions.clone().any(|version| version == current)).into_iter().flatten()
+    {
+        secrets::move_pointer(view, SecretRef { secret, ..at }, PointerMove::Rollback { to }, None)?;
+    }
+    confirm_served_users(view, at).map(|()| reply)
+}
+
+/// Checks the users that a command has left current or made a candidate, and restarts their overlap.
+pub(crate) fn confirm_served_users(view: &mut View<'_>, at: SecretRef) -> Verdict<()> {
+    if !view.has(key::Rotated { secret: at.secret }) {
+        return Ok(());
+    }
+    let mut group = Group::load(view, at)?;
+    let records: Vec<SecretRecord> = group
+        .record
+        .secrets
+        .iter()
+        .map(|&secret| find_secret(view, SecretRef { secret, ..at }))
+        .collect::<Verdict<_>>()?;
+    let served: [Vec<_>; 2] = [
+        records.iter().map(|record| record.current).collect(),
+        records.iter().filter_map(|record| record.candidate).collect(),
+    ];
+    for versions in served.iter().filter(|versions| !versions.is_empty()) {
+        match group.record.users.iter_mut().find(|user| user.versions == *versions) {
+            Some(user) if !user.is_missing && user.generation == view.state.generation() => {
+                (user.old_since, user.has_sessions) = (None, false)
+            }
+            _ => return reject(Reason::VersionHasNoUser),
+        }
+    }
+    group.save(view);
+    Ok(())
+}

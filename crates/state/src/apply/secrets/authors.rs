@@ -1,0 +1,30 @@
+//! Records who wrote each version. The audit log does too, but it is pruned, and few people may read it.
+
+use types::SecretId;
+
+use crate::{
+    Feature, RecordError, State,
+    apply::{Halt, View},
+    key,
+    record::{AuthorsRecord, SecretRecord},
+};
+
+pub(crate) fn note_newest(view: &mut View<'_>, secret: SecretId, record: &SecretRecord) -> Result<(), Halt> {
+    let known = view.read(key::Authors { secret })?.unwrap_or_default();
+    if let Some(author) = view.author.filter(|author| known.runs.last().is_none_or(|(_, last)| last != *author))
+        && view.supports(Feature::VersionAuthors)?
+    {
+        let mut runs: Vec<_> =
+            record.versions.iter().filter_map(|entry| known.find_run(entry.version)).cloned().collect();
+        runs.dedup();
+        runs.push((record.newest, author.clone()));
+        view.put(key::Authors { secret }, &AuthorsRecord { runs });
+    }
+    Ok(())
+}
+
+impl State {
+    pub fn authors(&self, secret: SecretId) -> Result<AuthorsRecord, RecordError> {
+        Ok(self.read_control(key::Authors { secret })?.unwrap_or_default())
+    }
+}

@@ -1,0 +1,278 @@
+//! Keeps deleted secrets and stores for a while, undeletes them, and destroys them.
+//!
+//! A deleted secret disappears from edges and consumers at once. Control nodes keep copies of its record and its sealed
+//! values, and put them back to undelete it. A reseal covers these copies too. They can still be opened after any
+//! rotation, because their data keys are kept, and a KEK epoch is destroyed only when it wraps none of them. If a
+//! revoked node could open the values, the secret is listed as exposed again.
+//!
+//! A secret is kept for a limited time, in log time. Each account may also keep only so many secrets and bytes, and its
+//! oldest secrets are destroyed first.
+//!
+//! A deleted store is remembered as long as any of its secrets is kept. The store must be undeleted first. It gets its
+//! old id, so grants and bindings work again. Then each of its secrets can be undeleted.
+
+use std::collections::VecDeque;
+
+use types::{AccountId, SecretId, StoreId, StoreName, Version};
+
+use super::{SecretRef, find_secret, reminders, reserve_quota, stores};
+use crate::{
+    Feature, Key, Keyspace, Prefix, Reason, Reminder, ReplyBody, TypedKey,
+    apply::{Halt, Verdict, View, limits, reject, rollouts},
+    key,
+    limits::{DELETED_SWEPT_MAX, Limits},
+    record::{DeletedRecord, DeletedStoreRecord, HoldingsRecord, RolloutEnd, SecretRecord, StoreRecord},
+    state::trim_to_fit,
+};
+
+/// Keeps copies of the secrets that one command deletes.
+pub(crate) struct Trash {
+    account: AccountId,
+    /// The limits of the account; `None` if nothing is kept.
+    limits: Option<Limits>,
+    /// The place in the account's older copies up to which they have been considered for destruction.
+    after: Option<Key>,
+    /// The secrets that this command has kept, the oldest first.
+    kept: VecDeque<(StoreId, SecretId)>,
+}
+
+impl Trash {
+    pub(crate) fn new(view: &View<'_>, account: AccountId) -> Result<Self, Halt> {
+        let limits = match view.supports(Feature::SecretUndelete)? {
+            true => Some(view.state.limits(account)?)
+                .filter(|limits| limits.undelete_window_ms > 0 && limits.undelete_secrets > 0),
+            false => None,
+        };
+        Ok(Self { account, limits, after: None, kept: VecDeque::new() })
+    }
+
+    /// Keeps a secret that is being deleted, if it fits. If not all versions fit, only the current and the previous one
+    /// are kept.
+    pub(crate) fn keep_secret(
+        &mut self,
+        view: &mut View<'_>,
+        at: SecretRef,
+        record: &SecretRecord,
+        reminder: Reminder,
+    ) -> Result<(), Halt> {
+        let Some(limits) = self.limits else { return Ok(()) };
+        let SecretRef { account, store, secret } = at;
+        let bytes_of =
+            |value| view.stored(&TypedKey::Value { secret, value }.encode()).map_or(0, |bytes| bytes.len() as u64);
+        let Some((copy, bytes)) = trim_to_fit(record, limits.undelete_bytes, bytes_of) else { return Ok(()) };
+        for entry in &copy.versions {
+            view.copy_record(
+                key::Value { secret, value: entry.value_id },
+                key::DeletedValue { secret, value: entry.value_id },
+            );
+        }
+        let until = view.time.plus(std::time::Duration::from_millis(limits.undelete_window_ms));
+        let deleted = view.time;
+        let index = view.index;
+        let record = DeletedRecord { secret: copy, reminder, deleted, until, index, bytes };
+        view.put(key::Deleted { store, secret }, &record);
+        view.put(key::DeletedUntil { until, store, secret }, &());
+        view.put(key::DeletedOf { account, index, store, secret }, &());
+        self.kept.push_back((store, secret));
+        let mut held = limits::holdings(view, account)?;
+        held.deleted_secrets += 1;
+        held.deleted_bytes += bytes;
+        view.put(key::Holdings { account: Some(account) }, &held);
+        self.make_room(view, limits)
+    }
+
+    /// Destroys the oldest copies while there are too many.
+    fn make_room(&mut self, view: &mut View<'_>, limits: Limits) -> Result<(), Halt> {
+        let full = |held: &HoldingsRecord| {
+            held.deleted_secrets > limits.undelete_secrets || held.deleted_bytes > limits.undelete_bytes
+        };
+        while full(&limits::holdings(view, self.account)?) {
+            let all = Prefix::deleted_of(self.account);
+            if let Some((key, _)) = view.state.scan_control_after(&all, self.after.clone().as_ref()).next() {
+                self.after = Some(key.clone());
+                if let Ok(TypedKey::DeletedOf { store, secret, .. }) = key.decode() {
+                    destroy(view, store, secret)?;
+                }
+            } else {
+                let Some((store, secret)) = self.kept.pop_front() else { break };
+                destroy(view, store, secret)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Destroys the copy of a deleted secret. Returns how many records it had.
+pub(crate) fn destroy(view: &mut View<'_>, store: StoreId, secret: SecretId) -> Result<usize, Halt> {
+    let Some(record) = view.read(key::Deleted { store, secret })? else { return Ok(1) };
+    for entry in &record.secret.versions {
+        view.delete(key::DeletedValue { secret, value: entry.value_id });
+    }
+    let account = record.secret.account;
+    view.delete(key::Deleted { store, secret });
+    view.delete(key::DeletedUntil { until: record.until, store, secret });
+    view.delete(key::DeletedOf { account, index: record.index, store, secret });
+    let mut held = limits::holdings(view, account)?;
+    held.deleted_secrets = held.deleted_secrets.saturating_sub(1);
+    held.deleted_bytes = held.deleted_bytes.saturating_sub(record.bytes);
+    view.put(key::Holdings { account: Some(account) }, &held);
+    forget_secret(view, store, secret);
+    forget_store(view, account, store);
+    Ok(record.secret.versions.len() + 3)
+}
+
+/// Forgets a secret's settings once neither it nor a copy is left.
+pub(crate) fn forget_secret(view: &mut View<'_>, store: StoreId, secret: SecretId) {
+    if !view.has(key::Secret { store, secret }) && !view.has(key::Deleted { store, secret }) {
+        view.delete(key::PlanExempt { secret });
+        view.delete(key::Plain { secret });
+        view.delete(key::Authors { secret });
+    }
+}
+
+pub(crate) fn keep_store(view: &mut View<'_>, store: StoreId, record: &StoreRecord) -> Result<(), Halt> {
+    if view.supports(Feature::StoreUndelete)? {
+        let deleted = DeletedStoreRecord { store: record.clone(), deleted: view.time };
+        view.put(key::DeletedStore { account: record.account, store }, &deleted);
+    }
+    Ok(())
+}
+
+/// Returns whether a store that is being removed can be undeleted. This depends on the level at which it was deleted,
+/// not on the current one.
+pub(crate) fn is_store_kept(view: &View<'_>, account: AccountId, store: StoreId) -> bool {
+    view.has(key::DeletedStore { account, store })
+}
+
+/// Forgets a deleted store when its data is removed and none of its secrets is kept.
+pub(crate) fn forget_store(view: &mut View<'_>, account: AccountId, store: StoreId) {
+    let key = key::DeletedStore { account, store };
+    if view.has(key.clone()) && !view.has(key::Store { store }) && !view.any(&Prefix::deleted(store)) {
+        view.delete(key);
+        view.delete(key::DeletedStoreScopes { store });
+        view.delete(key::StoreDomain { store });
+        view.delete(key::DefaultPlan { store });
+    }
+}
+
+/// Deletes the record of a store whose secrets are removed. Its scopes are kept if it can be undeleted.
+pub(crate) fn remove_store(view: &mut View<'_>, account: AccountId, store: StoreId) -> Result<(), Halt> {
+    if let Some(scopes) = view.read(key::StoreScopes { store })? {
+        view.delete(key::StoreScopes { store });
+        view.put(key::DeletedStoreScopes { store }, &scopes);
+    }
+    view.delete(key::Store { store });
+    forget_store(view, account, store);
+    Ok(())
+}
+
+/// Undeletes a store, under its own name or another one. Its secrets stay deleted.
+pub(crate) fn undelete_store(
+    view: &mut View<'_>,
+    (account, store): (AccountId, StoreId),
+    name: Option<&StoreName>,
+) -> Verdict<ReplyBody> {
+    view.account(account)?;
+    let key = key::DeletedStore { account, store };
+    let record = match view.read(key.clone())? {
+        Some(record) if view.state.keeps_any(store, view.time)? => record,
+        _ => return reject(Reason::NoDeletedStore { store }),
+    };
+    let name = name.unwrap_or(&record.store.name).clone();
+    if view.has(key::Store { store }) {
+        return reject(Reason::StoreBeingCleared { store: name.clone() });
+    }
+    if view.has(key::StoreName { account, name: name.clone() }) {
+        return reject(Reason::DeletedStoreNameTaken { store: name.clone() });
+    }
+    stores::insert(view, store, &StoreRecord { name, modified: view.time, ..record.store })?;
+    view.delete(key);
+    if let Some(scopes) = view.read(key::DeletedStoreScopes { store })? {
+        view.delete(key::DeletedStoreScopes { store });
+        view.put(key::StoreScopes { store }, &scopes);
+    }
+    Ok(ReplyBody::StoreUndeleted { store })
+}
+
+/// Destroys copies whose time is over. Each command destroys only a limited number.
+pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
+    let mut changes = 0;
+    for key in view.state.keys(&Prefix::keyspace(Keyspace::DeletedUntil)) {
+        let TypedKey::DeletedUntil { until, store, secret } = key else { continue };
+        if view.time < until || changes >= DELETED_SWEPT_MAX {
+            break;
+        }
+        changes += destroy(view, store, secret)?;
+    }
+    Ok(())
+}
+
+/// Finds a deleted secret of this account and store that can be undeleted.
+fn find_deleted(view: &View<'_>, SecretRef { account, store, secret }: SecretRef) -> Verdict<DeletedRecord> {
+    view.store(account, store)?;
+    match view.read(key::Deleted { store, secret })? {
+        Some(record) if record.secret.account == account && view.time < record.until => Ok(record),
+        _ => reject(Reason::NoDeletedSecret { secret }),
+    }
+}
+
+pub(crate) fn undelete(view: &mut View<'_>, at: SecretRef) -> Verdict<ReplyBody> {
+    let record = find_deleted(view, at)?;
+    let SecretRef { account, store, secret } = at;
+    let key = key::Secret { store, secret };
+    let name = record.secret.name.clone();
+    if view.has(key.clone()) {
+        return reject(Reason::SecretBeingCleared { secret: name.clone() });
+    }
+    let by_name = key::SecretName { store, name: name.clone() };
+    if view.has(by_name.clone()) {
+        return reject(Reason::DeletedSecretNameTaken { secret: name.clone() });
+    }
+    reserve_quota(view, account, 1)?;
+    for entry in &record.secret.versions {
+        view.copy_record(
+            key::DeletedValue { secret, value: entry.value_id },
+            key::Value { secret, value: entry.value_id },
+        );
+    }
+    let back = SecretRecord { modified: view.time, ..record.secret };
+    view.put(by_name, &secret);
+    view.put(key, &back);
+    destroy(view, store, secret)?;
+    reminders::put(view, at, &back, record.reminder);
+    Ok(ReplyBody::SecretUndeleted { current: back.current })
+}
+
+/// Destroys a deleted secret, or one version of a secret that exists.
+pub(crate) fn destroy_secret_or_version(
+    view: &mut View<'_>,
+    at: SecretRef,
+    version: Option<Version>,
+) -> Verdict<ReplyBody> {
+    let Some(version) = version else {
+        if let Err(missing) = find_deleted(view, at) {
+            // A secret must be deleted first, because destroying it cannot be undone.
+            let record = find_secret(view, at).map_err(|_| missing)?;
+            return reject(Reason::SecretNotDeleted { secret: record.name.clone() });
+        }
+        destroy(view, at.store, at.secret)?;
+        return Ok(ReplyBody::SecretDestroyed);
+    };
+    let mut record = find_secret(view, at)?;
+    if version == record.current {
+        return reject(Reason::VersionIsCurrent { version, secret: record.name.clone() });
+    }
+    let Some(entry) = record.version(version).copied() else {
+        return reject(Reason::NoVersion { secret: record.name.clone(), version });
+    };
+    if record.candidate == Some(version) {
+        rollouts::overtake(view, at, RolloutEnd::Deleted)?;
+    }
+    view.delete(key::Value { secret: at.secret, value: entry.value_id });
+    record.versions.retain(|entry| entry.version != version);
+    record.previous = record.previous.filter(|previous| *previous != version);
+    record.candidate = record.candidate.filter(|candidate| *candidate != version);
+    record.modified = view.time;
+    view.put(key::Secret { store: at.store, secret: at.secret }, &record);
+    Ok(ReplyBody::SecretDestroyed)
+}

@@ -1,0 +1,90 @@
+//! Edits the metadata of a secret. Every command that changes scopes, comment or reminder of an existing secret ends in
+//! [`apply_edits`].
+
+use types::{SecretId, SecretScopes};
+
+use super::{SecretRef, check_scopes, find_secret, reminders};
+use crate::{
+    List, Reason, Rejection, ReplyBody, SecretEdit, State,
+    apply::{Halt, Verdict, View, backups, reject, verdict::split_rejection},
+    key,
+    record::SecretRecord,
+};
+
+pub(crate) fn edit(view: &mut View<'_>, at: SecretRef, edits: &[SecretEdit]) -> Verdict<ReplyBody> {
+    let before = find_secret(view, at)?;
+    let mut record = before.clone();
+    apply_edits(view, at, &mut record, edits)?;
+    // Edges get every record that is written, so do not write one that has not changed.
+    if record != before {
+        record.modified = view.time;
+        view.put(at.key(), &record);
+    }
+    Ok(ReplyBody::SecretEdited)
+}
+
+/// Changes `record`, which the caller must write. The reminder has a record of its own, and is written here.
+pub(crate) fn apply_edits(
+    view: &mut View<'_>,
+    at: SecretRef,
+    record: &mut SecretRecord,
+    edits: &[SecretEdit],
+) -> Verdict<()> {
+    let scopes_before = view.scopes_of(record)?;
+    for edit in edits {
+        match edit {
+            SecretEdit::SetScopes(scopes) => {
+                check_scopes(view, *scopes)?;
+                record.scopes = *scopes;
+            }
+            SecretEdit::AddScopes(added) => {
+                // If nothing is new, a secret that follows its store goes on doing so.
+                let scopes = view.scopes_of(record)?;
+                if scopes.with(*added) != scopes {
+                    record.scopes = scopes.with(*added).into();
+                }
+            }
+            SecretEdit::RemoveScopes(removed) => {
+                let scopes = view.scopes_of(record)?;
+                if let Some(missing) = removed.without(scopes).iter().next() {
+                    return reject(Reason::NoScopeToRemove {
+                        secret: record.name.clone(),
+                        scope: missing,
+                        scopes: List::new(scopes.iter()),
+                    });
+                }
+                record.scopes = scopes.without(*removed).into();
+            }
+            SecretEdit::SetComment(comment) => record.comment = comment.clone(),
+            SecretEdit::SetExpiry(expires) => {
+                reminders::edit(view, at, record, |reminder| reminder.expires = *expires)?
+            }
+            SecretEdit::SetPlanExempt(true) => view.put(key::PlanExempt { secret: at.secret }, &()),
+            SecretEdit::SetPlanExempt(false) => view.delete(key::PlanExempt { secret: at.secret }),
+            SecretEdit::SetRotation(every_ms) => {
+                reminders::check_interval(*every_ms)?;
+                reminders::edit(view, at, record, |reminder| reminder.rotate_every_ms = *every_ms)?;
+            }
+        }
+    }
+    if !scopes_before.without(view.scopes_of(record)?).is_empty() {
+        backups::outdate(view)?;
+    }
+    Ok(())
+}
+
+impl State {
+    /// Returns the scopes that a secret would have after these edits, or the [`Rejection`] of an edit. It changes
+    /// nothing and checks no rights.
+    pub fn scopes_after(
+        &self,
+        secret: SecretId,
+        record: &SecretRecord,
+        edits: &[SecretEdit],
+    ) -> Result<Result<SecretScopes, Rejection>, Halt> {
+        let at = SecretRef { account: record.account, store: record.store, secret };
+        let mut view = View::new(self, self.applied, self.time);
+        let mut record = record.clone();
+        split_rejection(apply_edits(&mut view, at, &mut record, edits).map(|()| record.scopes))
+    }
+}

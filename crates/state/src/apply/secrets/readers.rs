@@ -1,0 +1,45 @@
+//! Records which consumers read which secrets.
+
+use super::SecretRef;
+use crate::{
+    Reason, ReplyBody, ReportedRead,
+    apply::{Verdict, View, reject},
+    key,
+    limits::READS_NOTED_MAX,
+    record::{ReadersRecord, ReadersSinceRecord},
+};
+
+/// Remembers when recording began. A secret without readers may have been read before that.
+pub(crate) fn begin_recording(view: &mut View<'_>) {
+    let since = view.time;
+    view.put(key::ReadersSince, &ReadersSinceRecord { since });
+}
+
+pub(crate) fn note_reads(view: &mut View<'_>, reads: &[ReportedRead]) -> Verdict<ReplyBody> {
+    if reads.len() > READS_NOTED_MAX {
+        return reject(Reason::TooManyReads { count: reads.len(), max: READS_NOTED_MAX });
+    }
+    for read in reads {
+        let store = read.store;
+        let secret = read.secret;
+        // The secret may have been deleted since it was read.
+        let record = view.read(key::Secret { store, secret })?;
+        if record.is_none_or(|record| record.deleting) {
+            continue;
+        }
+        let key = key::Readers { store, secret };
+        let mut readers: ReadersRecord = view.read(key.clone())?.unwrap_or_default();
+        if readers.add(read, view.time) {
+            view.put(key, &readers);
+        }
+    }
+    Ok(ReplyBody::ReadsNoted)
+}
+
+/// Forgets the readers of a secret that is deleted.
+pub(crate) fn forget(view: &mut View<'_>, SecretRef { store, secret, .. }: SecretRef) {
+    let key = key::Readers { store, secret };
+    if view.has(key.clone()) {
+        view.delete(key);
+    }
+}

@@ -1,0 +1,111 @@
+//! Accounts, stores and quotas.
+
+use types::{AccountId, AccountName, ScopeSet, StoreId, StoreName, VALUE_BYTES_MAX};
+
+use crate::{
+    LimitsEdit, Prefix, Reason, ReplyBody,
+    apply::{Verdict, View, backups, keys::domains, reject},
+    key,
+    limits::{ACCOUNTS_MAX, Quota},
+    record::{AccountRecord, StoreRecord},
+};
+
+pub(crate) fn create_account(view: &mut View<'_>, account: AccountId, name: &AccountName) -> Verdict<ReplyBody> {
+    view.settings()?;
+    if view.has(key::Account { account }) {
+        return reject(Reason::AccountExists { account });
+    }
+    let mut totals = view.totals()?;
+    if totals.accounts >= ACCOUNTS_MAX {
+        return reject(Reason::TooManyAccounts { max: ACCOUNTS_MAX });
+    }
+    totals.accounts += 1;
+    view.put(key::Totals, &totals);
+    let record = AccountRecord { name: name.clone(), created: view.time, current_dek: None, previous_dek: None };
+    view.put(key::Account { account }, &record);
+    Ok(ReplyBody::AccountCreated { account })
+}
+
+pub(crate) fn create_store(
+    view: &mut View<'_>,
+    account: AccountId,
+    store: StoreId,
+    name: &StoreName,
+) -> Verdict<ReplyBody> {
+    view.account(account)?;
+    // Deleted secrets that can be undeleted are stored under the id of their store.
+    if view.has(key::Store { store }) || view.any(&Prefix::deleted(store)) {
+        return reject(Reason::StoreIdTaken { store });
+    }
+    if view.has(key::StoreName { account, name: name.clone() }) {
+        return reject(Reason::StoreExists { store: name.clone() });
+    }
+    let record = StoreRecord { account, name: name.clone(), created: view.time, modified: view.time, deleting: false };
+    insert(view, store, &record)?;
+    let domain = view.state.default_domain(account)?;
+    domains::assign(view, key::StoreDomain { store }, &domain)?;
+    Ok(ReplyBody::StoreCreated { store })
+}
+
+/// Changes the scopes of a store.
+pub(crate) fn edit(view: &mut View<'_>, account: AccountId, store: StoreId, scopes: ScopeSet) -> Verdict<ReplyBody> {
+    let record = view.store(account, store)?;
+    let key = key::StoreScopes { store };
+    let before = view.read(key.clone())?.unwrap_or(ScopeSet::WORKERS);
+    if !before.without(scopes).is_empty() {
+        backups::outdate(view)?;
+    }
+    if before != scopes {
+        if scopes == ScopeSet::WORKERS {
+            view.delete(key)
+        } else {
+            view.put(key, &scopes)
+        }
+        view.put(key::Store { store }, &StoreRecord { modified: view.time, ..record });
+    }
+    Ok(ReplyBody::StoreEdited)
+}
+
+/// Stores a store under its id and its name, if the quota has room for it.
+pub(crate) fn insert(view: &mut View<'_>, store: StoreId, record: &StoreRecord) -> Verdict<()> {
+    let account = record.account;
+    let mut usage = view.usage(account)?;
+    let quota = view.state.quota(account)?;
+    if usage.stores >= quota.stores {
+        return reject(Reason::StoreQuotaReached { count: usage.stores, max: quota.stores });
+    }
+    usage.stores += 1;
+    view.put(key::Usage { account }, &usage);
+    view.put(key::StoreName { account, name: record.name.clone() }, &store);
+    view.put(key::Store { store }, record);
+    Ok(())
+}
+
+pub(crate) fn set_quota(view: &mut View<'_>, account: AccountId, quota: Option<Quota>) -> Verdict<ReplyBody> {
+    view.account(account)?;
+    match quota {
+        None => view.delete(key::Quota { account }),
+        Some(quota) if quota.value_bytes as usize <= VALUE_BYTES_MAX => view.put(key::Quota { account }, &quota),
+        Some(quota) => {
+            return reject(Reason::ValueQuotaTooLarge { bytes: quota.value_bytes, max: VALUE_BYTES_MAX });
+        }
+    }
+    Ok(ReplyBody::QuotaSet)
+}
+
+/// Changes the named limits of a quota. The others stay as they are now, so two edits of different limits do not undo
+/// each other.
+pub(crate) fn edit_quota(view: &mut View<'_>, account: AccountId, edit: &LimitsEdit) -> Verdict<ReplyBody> {
+    let LimitsEdit { stores, secrets, value_bytes, .. } = *edit;
+    view.account(account)?;
+    if stores.or(secrets).or(value_bytes).is_none() {
+        return reject(Reason::NoQuotaNamed);
+    }
+    let now = view.state.quota(account)?;
+    let quota = Quota {
+        stores: stores.unwrap_or(now.stores),
+        secrets: secrets.unwrap_or(now.secrets),
+        value_bytes: value_bytes.unwrap_or(now.value_bytes),
+    };
+    set_quota(view, account, Some(quota))
+}

@@ -1,0 +1,211 @@
+//! Decides which versions of a worker answer requests, and which may read secrets.
+//!
+//! Each running version has an identity of its own: the consumer `worker/NAME.VERSION`, with a binding for each of its
+//! secrets. So a lookup by a worker is judged like any other, two running versions can read different secrets under one
+//! name, and a version that no longer runs reads nothing.
+//!
+//! A replaced version keeps its identity for a while, because it answers until its successor listens. Below feature
+//! level 8, that lasts until the next deployment. Since then the leader retires it, when runners have reported that
+//! they do not need it.
+
+use std::collections::BTreeSet;
+
+use types::{ConsumerRef, WorkerVersionId};
+
+use super::{
+    WorkerRef, author,
+    uploads::{binding_name, check_secrets_exist, name_binding_in_rejection},
+};
+use crate::{
+    Feature, List, NewDeployment, Reason, ReplyBody,
+    apply::{Identity, Verdict, View, access::consumers, reject},
+    key,
+    limits::{WORKER_DEPLOYMENTS_KEPT, WORKER_REPLACED_BINDINGS_MAX, WORKER_REPLACED_MAX, WORKER_SHARES_MAX},
+    record::{BoundTo, Deployment, ReplacedVersion, WorkerServingRecord, WorkerVersionRecord},
+};
+
+/// Decides which versions answer requests from now on.
+pub(crate) fn deploy(
+    view: &mut View<'_>,
+    identity: &Identity,
+    at: WorkerRef<'_>,
+    new: &NewDeployment,
+) -> Verdict<ReplyBody> {
+    let mut record = at.find(view)?;
+    if record.deployments.first().is_some_and(|newest| newest.id == new.id) {
+        return restore_identities(view, identity, at, new);
+    }
+    check_shares(new)?;
+    let served = at.serving(view, &record)?;
+    let answered = record.deployed().collect::<Vec<_>>();
+    let ran = record.running(&served);
+    let deployment = Deployment {
+        id: new.id,
+        created: view.time,
+        author: author(identity)?,
+        message: new.message.clone(),
+        shares: new.shares.clone(),
+    };
+    record.deployments.insert(0, deployment);
+    record.deployments.truncate(WORKER_DEPLOYMENTS_KEPT);
+    let serving = if view.supports(Feature::WorkerVersionRetirement)? {
+        for version in record.deployed().filter(|version| !answered.contains(version)) {
+            check_secrets_exist(view, &find_version(view, at, version)?.content)?;
+        }
+        let serving = replace_versions(view, at, served, &answered, new)?;
+        view.put(at.serving_key(), &serving);
+        serving
+    } else {
+        at.serving(view, &record)?
+    };
+    let runs = record.running(&serving);
+    for version in ran.difference(&runs) {
+        take_identity(view, at, *version)?;
+    }
+    for version in runs.difference(&ran) {
+        give_identity(view, identity, at, *version)?;
+    }
+    view.put(at.key(), &record);
+    restore_identities(view, identity, at, new)
+}
+
+/// Somebody may have deleted the identity of a version by hand. Since level 8, deploying the version again brings it
+/// back.
+fn restore_identities(
+    view: &mut View<'_>,
+    identity: &Identity,
+    at: WorkerRef<'_>,
+    new: &NewDeployment,
+) -> Verdict<ReplyBody> {
+    for share in &new.shares {
+        if view.supports(Feature::WorkerVersionRetirement)? && !has_identity(view, at, share.version) {
+            give_identity(view, identity, at, share.version)?;
+        }
+    }
+    Ok(ReplyBody::WorkerDeployed)
+}
+
+/// Deploys, unless that would undo a change of own secrets. Only an older version can do that, because a newer one
+/// builds on the change.
+pub(crate) fn deploy_keeping_secrets(
+    view: &mut View<'_>,
+    identity: &Identity,
+    at: WorkerRef<'_>,
+    new: &NewDeployment,
+) -> Verdict<ReplyBody> {
+    let answering: Vec<_> = at.find(view)?.deployed().collect();
+    let live = answering.iter().map(|version| find_version(view, at, *version)).collect::<Verdict<Vec<_>>>()?;
+    if let Some(live) = live.into_iter().max_by_key(|version| version.number) {
+        let mut changed = BTreeSet::new();
+        for share in new.shares.iter().filter(|share| !answering.contains(&share.version)) {
+            let wanted = find_version(view, at, share.version)?;
+            if wanted.number < live.number {
+                let before: BTreeSet<_> = live.content.own_values().collect();
+                let after: BTreeSet<_> = wanted.content.own_values().collect();
+                changed.extend(before.symmetric_difference(&after).map(|(name, _)| (*name).to_owned()));
+            }
+        }
+        if !changed.is_empty() {
+            return reject(Reason::SecretsChanged { secrets: List::new(changed) });
+        }
+    }
+    deploy(view, identity, at, new)
+}
+
+fn check_shares(new: &NewDeployment) -> Verdict<()> {
+    let sum: u32 = new.shares.iter().map(|share| u32::from(share.basis_points)).sum();
+    if new.shares.is_empty() || new.shares.len() > WORKER_SHARES_MAX {
+        return reject(Reason::ShareCount { max: WORKER_SHARES_MAX });
+    }
+    if sum != 10_000 {
+        return reject(Reason::SharesNotWhole);
+    }
+    if new
+        .shares
+        .iter()
+        .enumerate()
+        .any(|(place, share)| new.shares[..place].iter().any(|before| before.version == share.version))
+    {
+        return reject(Reason::VersionNamedTwice);
+    }
+    Ok(())
+}
+
+/// Moves the versions that have `answered` to the replaced ones. If these become too many, some go. The oldest stays
+/// longest, because it is the last one that is known to start.
+fn replace_versions(
+    view: &View<'_>,
+    at: WorkerRef<'_>,
+    served: WorkerServingRecord,
+    answered: &[WorkerVersionId],
+    new: &NewDeployment,
+) -> Verdict<WorkerServingRecord> {
+    let just_replaced =
+        answered.iter().map(|version| ReplacedVersion { version: *version, since: view.time, stands_in: false });
+    let mut weighed = Vec::new();
+    for replaced in
+        just_replaced.chain(served.replaced).filter(|old| new.shares.iter().all(|share| share.version != old.version))
+    {
+        let content = find_version(view, at, replaced.version)?.content;
+        weighed.push((replaced, content.bindings.iter().filter(|binding| binding.target.secret().is_some()).count()));
+    }
+    while weighed.len() > WORKER_REPLACED_MAX
+        || weighed.iter().map(|(_, bindings)| bindings).sum::<usize>() > WORKER_REPLACED_BINDINGS_MAX
+    {
+        let before_oldest = weighed.len().saturating_sub(1);
+        let idle = weighed[..before_oldest].iter().rposition(|(replaced, _)| !replaced.stands_in);
+        weighed.remove(idle.unwrap_or(before_oldest));
+    }
+    Ok(WorkerServingRecord { replaced: weighed.into_iter().map(|(replaced, _)| replaced).collect(), ..served })
+}
+
+/// Notes which replaced versions still answer at some runner, and ends the `retired` ones. The leader may have decided
+/// this before a rollback and another deployment, so a version whose drain is not over stays.
+pub(crate) fn retire(
+    view: &mut View<'_>,
+    at: WorkerRef<'_>,
+    retired: &[WorkerVersionId],
+    standing_in: &[WorkerVersionId],
+) -> Verdict<ReplyBody> {
+    let Some(record) = view.read(at.key())? else { return Ok(ReplyBody::WorkerEdited) };
+    let mut serving = at.serving(view, &record)?;
+    for replaced in std::mem::take(&mut serving.replaced) {
+        let replaced = ReplacedVersion { stands_in: standing_in.contains(&replaced.version), ..replaced };
+        if retired.contains(&replaced.version) && replaced.is_drained(view.time) {
+            take_identity(view, at, replaced.version)?;
+        } else {
+            serving.replaced.push(replaced);
+        }
+    }
+    view.put(at.serving_key(), &serving);
+    Ok(ReplyBody::WorkerEdited)
+}
+
+fn find_version(view: &View<'_>, at: WorkerRef<'_>, version: WorkerVersionId) -> Verdict<WorkerVersionRecord> {
+    view.require(at.version_key(version), || Reason::NoWorkerVersion { worker: at.worker.clone(), version })
+}
+
+fn has_identity(view: &View<'_>, at: WorkerRef<'_>, version: WorkerVersionId) -> bool {
+    view.has(key::Consumer { consumer: ConsumerRef::worker_version(at.account, at.worker, version) })
+}
+
+pub(crate) fn take_identity(view: &mut View<'_>, at: WorkerRef<'_>, version: WorkerVersionId) -> Verdict<()> {
+    if !view.supports(Feature::WorkerVersionRetirement)? || has_identity(view, at, version) {
+        consumers::delete(view, &ConsumerRef::worker_version(at.account, at.worker, version))?;
+    }
+    Ok(())
+}
+
+/// Lets a version read its secrets.
+fn give_identity(view: &mut View<'_>, identity: &Identity, at: WorkerRef<'_>, version: WorkerVersionId) -> Verdict<()> {
+    let record = find_version(view, at, version)?;
+    let consumer = ConsumerRef::worker_version(at.account, at.worker, version);
+    consumers::create(view, &consumer)?;
+    for binding in &record.content.bindings {
+        let Some((store, secret)) = binding.target.secret() else { continue };
+        let name = binding_name(&binding.name)?;
+        consumers::bind(view, identity, &consumer, &name, (store, BoundTo::Secret(secret)), false)
+            .map_err(|stop| name_binding_in_rejection(&binding.name, stop))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,214 @@
+//! The own secrets of workers, since feature level 8.
+//!
+//! An own secret is a secret in the store `worker-secrets`, so it is sealed, sent and read like any other. A record
+//! that names its worker makes the difference: the secret does not count toward the account's quota, and it lives as
+//! long as a kept version of that worker names it.
+//!
+//! **Invariants**
+//! 1. A value that a kept version names is never pruned.
+//! 2. A secret that is bound like one of any store, by anybody, is never removed here. It is an ordinary secret from
+//!    then on.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use types::{Comment, ConsumerRef, ScopeSet, SecretId, StoreId, StoreName, Version, WorkerName, WorkerVersionId};
+
+use super::{Versions, WorkerRef};
+use crate::{
+    BindingSource, CommandBody, Feature, NewSecret, Reason, Stage, TypedKey, WorkerUpload,
+    apply::{
+        Halt, Verdict, View,
+        keys::deks,
+        reject,
+        secrets::{self, SecretRef, cascade, stores},
+    },
+    key,
+    limits::{OWN_SECRETS_KEPT_MAX, OWN_SECRETS_MAX, OWN_VALUES_DROPPED_MAX},
+    record::{BoundTo, OWN_SECRETS_STORE, SecretRecord, WorkerContent, WorkerTarget, WorkerVersionRecord},
+};
+
+/// The own secrets that some versions name, each with the versions of its value.
+type NamedValues = BTreeMap<(StoreId, SecretId), BTreeSet<Version>>;
+
+/// Since feature level 9. At level 8, the proposer checks the same rule on its own state.
+pub(crate) fn reject_direct_write(view: &View<'_>, body: &CommandBody) -> Verdict<()> {
+    match view.state.check_own_secret_write(body)? {
+        Some(reason) if view.supports(Feature::OwnedSecretGuard)? => reject(reason),
+        _ => Ok(()),
+    }
+}
+
+/// Stores the new values of an upload, and puts their versions into `content`.
+pub(crate) fn store_values(
+    view: &mut View<'_>,
+    at: WorkerRef<'_>,
+    upload: &WorkerUpload,
+    content: &mut WorkerContent,
+) -> Verdict<()> {
+    deks::install_if_new(view, at.account, upload.new_dek.as_ref())?;
+    for new in &upload.bindings {
+        let BindingSource::Value { store, secret, name, value } = &new.source else { continue };
+        let store = *store;
+        let secret = *secret;
+        prepare_store(view, at, store)?;
+        let version = match view.read(key::SecretName { store, name: name.clone() })? {
+            Some(known) if known == secret => {
+                if let Some(owner) = read_owner(view, secret)?.filter(|owner| owner != at.worker) {
+                    return reject(Reason::SecretOfOtherWorker {
+                        secret: name.clone(),
+                        worker: owner,
+                        binding: new.name.clone(),
+                    });
+                }
+                let place = SecretRef { account: at.account, store, secret };
+                secrets::set_value(view, place, value, None, Stage::Current, &[])?;
+                secrets::find_secret(view, place)?.current
+            }
+            None if !view.has(TypedKey::Secret { store, secret }) && !view.has(TypedKey::Deleted { store, secret }) => {
+                let comment = Comment::new(format!("{} of the worker {}", new.name, at.worker)).unwrap_or_default();
+                let item = NewSecret {
+                    id: secret,
+                    name: name.clone(),
+                    scopes: ScopeSet::WORKERS.into(),
+                    comment,
+                    value: value.clone(),
+                };
+                view.put(key::SecretOwner { secret }, at.worker);
+                secrets::insert(view, at.account, store, &item)?
+            }
+            // The seal binds the value to the secret's id.
+            _ => return reject(Reason::OwnSecretChanged),
+        };
+        for binding in content.bindings.iter_mut().filter(|binding| binding.name == new.name) {
+            binding.target = WorkerTarget::OwnSecret { store, secret, version };
+        }
+    }
+    Ok(())
+}
+
+/// Creates the store for own secrets if it is missing. If it has another id than the sealer expected, the value must be
+/// sealed again.
+fn prepare_store(view: &mut View<'_>, at: WorkerRef<'_>, store: StoreId) -> Verdict<()> {
+    let name = StoreName::new(OWN_SECRETS_STORE)
+        .map_err(|_| Halt::Broken { what: "the store for Worker secrets has an invalid name" })?;
+    match view.read(key::StoreName { account: at.account, name: name.clone() })? {
+        Some(known) if known == store => Ok(()),
+        None if !view.has(TypedKey::Store { store }) => stores::create_store(view, at.account, store, &name).map(drop),
+        _ => reject(Reason::OwnStoreChanged),
+    }
+}
+
+fn read_owner(view: &View<'_>, secret: SecretId) -> Result<Option<WorkerName>, Halt> {
+    view.read(key::SecretOwner { secret })
+}
+
+/// Gives a worker those of a version's own secrets that nobody owns yet. They come from an older level, or were made or
+/// undeleted by hand.
+pub(crate) fn adopt(view: &mut View<'_>, at: WorkerRef<'_>, content: &WorkerContent) -> Result<(), Halt> {
+    for (_, (store, secret, _)) in content.own_values() {
+        if read_owner(view, secret)?.is_none() && view.live_secret(store, secret)?.is_some() {
+            view.put(key::SecretOwner { secret }, at.worker);
+            view.update(key::Usage { account: at.account }, |usage| usage.secrets = usage.secrets.saturating_sub(1))?;
+        }
+    }
+    Ok(())
+}
+
+fn list_named_values(versions: &[(WorkerVersionId, WorkerVersionRecord)]) -> NamedValues {
+    let mut named = NamedValues::new();
+    for (_, (store, secret, version)) in versions.iter().flat_map(|(_, version)| version.content.own_values()) {
+        named.entry((store, secret)).or_default().insert(version);
+    }
+    named
+}
+
+/// Rejects a version that takes a worker over its limits. It is the last one in `kept`. A worker that was over them
+/// before may stay so.
+pub(crate) fn check_counts(kept: &Versions) -> Verdict<()> {
+    let Some(((_, new), older)) = kept.split_last() else { return Ok(()) };
+    let count = new.content.own_values().count();
+    let before = older.last().map_or(0, |(_, last)| last.content.own_values().count());
+    if count > OWN_SECRETS_MAX.max(before) {
+        return reject(Reason::TooManyOwnSecrets { count, max: OWN_SECRETS_MAX });
+    }
+    if list_named_values(kept).len() > OWN_SECRETS_KEPT_MAX.max(list_named_values(older).len()) {
+        return reject(Reason::TooManyKeptSecrets { max: OWN_SECRETS_KEPT_MAX });
+    }
+    Ok(())
+}
+
+/// Removes the own secrets that only `dropped` versions name, and old values that no `kept` version names.
+pub(crate) fn remove_unused(
+    view: &mut View<'_>,
+    at: WorkerRef<'_>,
+    kept: &Versions,
+    dropped: &Versions,
+) -> Result<(), Halt> {
+    let named = list_named_values(kept);
+    let mut unused = Vec::new();
+    let mut values_left = OWN_VALUES_DROPPED_MAX;
+    for (store, secret) in list_named_values(dropped).into_keys() {
+        let is_owned = read_owner(view, secret)?.as_ref() == Some(at.worker);
+        let Some(record) = view.live_secret(store, secret)?.filter(|_| is_owned) else { continue };
+        let place = SecretRef { account: at.account, store, secret };
+        let is_bound_as_stored =
+            |target: &WorkerTarget| matches!(target, WorkerTarget::Secret { secret: bound, .. } if *bound == secret);
+        let is_shared = is_bound_by_others(view, at, secret)
+            || kept
+                .iter()
+                .flat_map(|(_, version)| &version.content.bindings)
+                .any(|binding| is_bound_as_stored(&binding.target));
+        match (named.get(&(store, secret)), is_shared) {
+            (Some(_), true) => {}
+            (Some(versions), false) => drop_values(view, place, record, versions, &mut values_left),
+            (None, true) => {
+                view.delete(key::SecretOwner { secret });
+                view.update(key::Usage { account: at.account }, |usage| usage.secrets += 1)?;
+            }
+            (None, false) => unused.push((place, record)),
+        }
+    }
+    cascade::destroy_secrets(view, unused)
+}
+
+fn is_bound_by_others(view: &View<'_>, at: WorkerRef<'_>, secret: SecretId) -> bool {
+    let is_own_version =
+        |consumer: &ConsumerRef| consumer.split_worker_version().is_some_and(|(worker, _)| worker == *at.worker);
+    view.state.bound_by(BoundTo::Secret(secret)).iter().any(|(consumer, _)| !is_own_version(consumer))
+}
+
+/// Deletes values that are older than the newest `named` one and are not needed, but no more than `left`.
+fn drop_values(
+    view: &mut View<'_>,
+    at: SecretRef,
+    mut record: SecretRecord,
+    named: &BTreeSet<Version>,
+    left: &mut usize,
+) {
+    let pointed = [Some(record.current), record.previous, record.candidate];
+    let is_unused = |version: &Version| {
+        Some(version) < named.last() && !named.contains(version) && !pointed.contains(&Some(*version))
+    };
+    let unused: Vec<_> =
+        record.versions.iter().filter(|entry| is_unused(&entry.version)).take(*left).copied().collect();
+    *left -= unused.len();
+    for entry in &unused {
+        view.delete(key::Value { secret: at.secret, value: entry.value_id });
+    }
+    record.versions.retain(|entry| !unused.contains(entry));
+    view.put(key::Secret { store: at.store, secret: at.secret }, &record);
+}
+
+/// Adds up the stored bytes of the values that these versions name.
+pub(crate) fn measure_values(view: &View<'_>, kept: &Versions) -> Result<u64, Halt> {
+    let mut bytes = 0;
+    for ((store, secret), named) in list_named_values(kept) {
+        let entries = view.live_secret(store, secret)?.map(|record| record.versions).unwrap_or_default();
+        for entry in entries.iter().filter(|entry| named.contains(&entry.version)) {
+            bytes += view
+                .stored(&TypedKey::Value { secret, value: entry.value_id }.encode())
+                .map_or(0, |value| value.len() as u64);
+        }
+    }
+    Ok(bytes)
+}

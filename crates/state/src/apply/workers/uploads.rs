@@ -1,0 +1,243 @@
+//! Adds versions of workers. Since feature level 8, one command stores the values of own secrets, adds the version and
+//! deploys it. So a rejection at any of these steps leaves nothing behind.
+
+use std::collections::BTreeSet;
+
+use types::{BindingName, ConsumerRef, NameError, WorkerVersionId};
+
+use super::{Versions, WorkerRef, author, deployments, own_secrets};
+use crate::{
+    Feature, Keyspace, NewDeployment, Prefix, Reason, ReplyBody, TypedKey, WorkerUpload,
+    apply::{Halt, Identity, Stop, Verdict, View, access::consumers, reject},
+    limits::{OWN_SECRET_BYTES_MAX, WORKER_BINDINGS_MAX, WORKER_MODULES_MAX, WORKERS_PER_ACCOUNT_MAX},
+    record::{
+        BoundTo, VersionShare, WorkerContent, WorkerLimitsRecord, WorkerRecord, WorkerTarget, WorkerUsageRecord,
+        WorkerVersionRecord,
+    },
+};
+
+/// Adds a version with exactly this content. The same version is added once, however often it is sent.
+pub(crate) fn upload(
+    view: &mut View<'_>,
+    identity: &Identity,
+    at: WorkerRef<'_>,
+    version: WorkerVersionId,
+    content: &WorkerContent,
+) -> Verdict<ReplyBody> {
+    view.account(at.account)?;
+    let number = match view.read(at.version_key(version))? {
+        Some(known) => known.number,
+        None => add_version(view, identity, at, version, content.clone())?,
+    };
+    Ok(ReplyBody::WorkerUploaded { number })
+}
+
+/// Adds a version that builds on the newest one, and deploys it if the upload asks for that.
+pub(crate) fn change(
+    view: &mut View<'_>,
+    identity: &Identity,
+    at: WorkerRef<'_>,
+    upload: &WorkerUpload,
+) -> Verdict<ReplyBody> {
+    view.account(at.account)?;
+    let newest = view.state.newest_worker_version(at.account, at.worker)?;
+    let mut content = upload.build_on(newest.as_ref().map(|(_, newest)| &newest.content))?;
+    if let (Some((newest, _)), None, Some(_)) = (&newest, &upload.code, upload.deploy) {
+        at.find(view)?.check_deployed_alone(*newest)?;
+    }
+    own_secrets::store_values(view, at, upload, &mut content)?;
+    let (version, number) = match newest {
+        Some((version, newest)) if newest.content == content => (version, newest.number),
+        _ => (upload.version, add_version(view, identity, at, upload.version, content)?),
+    };
+    if let Some(id) = upload.deploy {
+        // If this version answers alone already, its deployment stays.
+        let record = at.find(view)?;
+        let id = record.deployments.first().filter(|_| record.deployed().eq([version])).map_or(id, |newest| newest.id);
+        let alone =
+            NewDeployment { id, message: String::new(), shares: vec![VersionShare { version, basis_points: 10_000 }] };
+        deployments::deploy(view, identity, at, &alone)?;
+    }
+    Ok(ReplyBody::WorkerChanged { version, number })
+}
+
+/// Stores a version as the newest one, and returns its number.
+fn add_version(
+    view: &mut View<'_>,
+    identity: &Identity,
+    at: WorkerRef<'_>,
+    id: WorkerVersionId,
+    content: WorkerContent,
+) -> Verdict<u32> {
+    let limits = view.state.worker_limits(at.account)?;
+    check_content(&content, &limits)?;
+    check_secrets(view, at, &content)?;
+    let mut record = match view.read(at.key())? {
+        Some(record) => record,
+        None => new_record(view, at)?,
+    };
+    record.newest += 1;
+    let uploaded =
+        WorkerVersionRecord { number: record.newest, created: view.time, author: author(identity)?, content };
+    let (mut kept, dropped) = drop_old_versions(view, at, &mut record, limits.versions)?;
+    view.put(at.version_key(id), &uploaded);
+    view.put(at.key(), &record);
+    if view.supports(Feature::WorkerOwnedSecrets)? {
+        own_secrets::adopt(view, at, &uploaded.content)?;
+        kept.push((id, uploaded));
+        own_secrets::check_counts(&kept)?;
+        own_secrets::remove_unused(view, at, &kept, &dropped)?;
+        reserve_bytes(view, at, &kept)?;
+    }
+    Ok(record.newest)
+}
+
+fn new_record(view: &View<'_>, at: WorkerRef<'_>) -> Verdict<WorkerRecord> {
+    if view.state.scan(&Prefix::workers(at.account)).count() >= WORKERS_PER_ACCOUNT_MAX {
+        return reject(Reason::TooManyWorkers { max: WORKERS_PER_ACCOUNT_MAX });
+    }
+    Ok(WorkerRecord { created: view.time, newest: 0, tags: Vec::new(), routes: Vec::new(), deployments: Vec::new() })
+}
+
+fn check_content(content: &WorkerContent, limits: &WorkerLimitsRecord) -> Verdict<()> {
+    let bytes: u64 = content.modules.iter().map(|module| module.bytes).sum();
+    if bytes > limits.version_bytes {
+        return reject(Reason::ScriptTooLarge { bytes, max: limits.version_bytes });
+    }
+    if content.modules.len() > WORKER_MODULES_MAX {
+        return reject(Reason::TooManyModules { count: content.modules.len(), max: WORKER_MODULES_MAX });
+    }
+    if content.bindings.len() > WORKER_BINDINGS_MAX {
+        return reject(Reason::TooManyWorkerBindings { count: content.bindings.len(), max: WORKER_BINDINGS_MAX });
+    }
+    if !content.modules.iter().any(|module| module.name == content.main_module) {
+        return reject(Reason::MainModuleMissing);
+    }
+    Ok(())
+}
+
+/// Checks that each secret is there and that workers may use it.
+fn check_secrets(view: &View<'_>, at: WorkerRef<'_>, content: &WorkerContent) -> Verdict<()> {
+    if view.supports(Feature::WorkerSecretChecks)? {
+        check_secrets_exist(view, content)?;
+    }
+    // Messages name the worker itself, because a version has no identity before it runs.
+    let consumer = ConsumerRef::worker(at.account, at.worker);
+    for binding in &content.bindings {
+        let Some((store, secret)) = binding.target.secret() else { continue };
+        binding_name(&binding.name)?;
+        consumers::resolve_target(view, &consumer, store, BoundTo::Secret(secret))
+            .map_err(|stop| name_binding_in_rejection(&binding.name, stop))?;
+    }
+    Ok(())
+}
+
+pub(crate) fn binding_name(name: &str) -> Verdict<BindingName> {
+    BindingName::new(name).or_else(|error| {
+        let binding = name.to_owned();
+        reject(match error {
+            NameError::Empty { .. } => Reason::BindingNameEmpty,
+            NameError::TooLong { got, max, .. } => Reason::BindingNameTooLong { binding, bytes: got, max },
+            NameError::Character { found, place, .. } => {
+                Reason::BindingNameInvalid { binding, character: format!("{found:?}"), place }
+            }
+        })
+    })
+}
+
+/// Says in a rejection which binding it is about.
+pub(crate) fn name_binding_in_rejection(name: &str, stop: Stop) -> Stop {
+    match stop {
+        Stop::Rejected(rejection) => rejection.in_worker_binding(name).into(),
+        halt @ Stop::Halt(_) => halt,
+    }
+}
+
+/// Checks that no secret of a version was deleted, and no value of an own secret destroyed.
+pub(crate) fn check_secrets_exist(view: &View<'_>, content: &WorkerContent) -> Verdict<()> {
+    for binding in &content.bindings {
+        let Some((store, secret)) = binding.target.secret() else { continue };
+        let shown = || binding.name.escape_debug().to_string();
+        match (&binding.target, view.live_secret(store, secret)?) {
+            (WorkerTarget::Secret { name, .. }, None) => {
+                return reject(Reason::BoundSecretDeleted { binding: shown(), secret: name.clone() });
+            }
+            (WorkerTarget::OwnSecret { version, .. }, record)
+                if record.as_ref().is_none_or(|record| record.version(*version).is_none()) =>
+            {
+                return reject(Reason::OwnValueDeleted { binding: shown() });
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Makes room for one more version, and returns the versions that stay and those that go. Running versions stay. A
+/// deployment is removed as soon as one of its versions is.
+fn drop_old_versions(
+    view: &mut View<'_>,
+    at: WorkerRef<'_>,
+    record: &mut WorkerRecord,
+    most: u32,
+) -> Verdict<(Versions, Versions)> {
+    let mut kept = view.state.worker_versions(at.account, at.worker)?;
+    kept.sort_by_key(|(_, stored)| stored.number);
+    let running = record.running(&at.serving(view, record)?);
+    let excess = (kept.len() + 1).saturating_sub(most as usize);
+    let old: Vec<_> =
+        kept.iter().map(|(version, _)| *version).filter(|version| !running.contains(version)).take(excess).collect();
+    for version in &old {
+        view.delete(at.version_key(*version));
+    }
+    record.deployments.retain(|deployment| deployment.shares.iter().all(|share| !old.contains(&share.version)));
+    Ok(kept.into_iter().partition(|(version, _)| !old.contains(version)))
+}
+
+/// Counts the bytes that the kept versions of a worker hold, if the account has room. A worker that does not grow
+/// always has room.
+fn reserve_bytes(view: &mut View<'_>, at: WorkerRef<'_>, kept: &Versions) -> Verdict<()> {
+    let before = view.read(at.usage_key())?.unwrap_or_default();
+    let after = measure_usage(view, kept)?;
+    let account = view.state.worker_usage(at.account)?;
+    let exceeds = |all: u64, before, after, max| {
+        Some(all.saturating_sub(before) + after).filter(|total| after > before && *total > max)
+    };
+    let max = view.state.script_quota(at.account)?;
+    if let Some(bytes) = exceeds(account.script_bytes, before.script_bytes, after.script_bytes, max) {
+        return reject(Reason::ScriptQuotaReached { bytes, max });
+    }
+    if let Some(bytes) = exceeds(account.secret_bytes, before.secret_bytes, after.secret_bytes, OWN_SECRET_BYTES_MAX) {
+        return reject(Reason::OwnSecretQuotaReached { bytes, max: OWN_SECRET_BYTES_MAX });
+    }
+    view.put(at.usage_key(), &after);
+    Ok(())
+}
+
+/// Adds up the modules and the values that versions name. What several of them share counts once.
+fn measure_usage(view: &View<'_>, kept: &Versions) -> Result<WorkerUsageRecord, Halt> {
+    let modules: BTreeSet<_> = kept
+        .iter()
+        .flat_map(|(_, version)| &version.content.modules)
+        .map(|module| (module.hash, module.bytes))
+        .collect();
+    let script_bytes = modules.into_iter().map(|(_, bytes)| bytes).sum();
+    Ok(WorkerUsageRecord { script_bytes, secret_bytes: own_secrets::measure_values(view, kept)?, returned_to: None })
+}
+
+/// Brings the workers of older levels up to level 8: they get their own secrets, and their bytes are counted. No limit
+/// rejects anything here, and edges see no change.
+pub(crate) fn migrate_workers(view: &mut View<'_>) -> Result<(), Halt> {
+    for key in view.state.keys(&Prefix::keyspace(Keyspace::Worker)) {
+        let TypedKey::Worker { account, worker } = key else { continue };
+        let at = WorkerRef { account, worker: &worker };
+        let kept = view.state.worker_versions(account, &worker)?;
+        for (_, version) in &kept {
+            own_secrets::adopt(view, at, &version.content)?;
+        }
+        let returned_to = view.state.worker(account, &worker)?.and_then(|record| record.find_returned_version(&kept));
+        let usage = WorkerUsageRecord { returned_to, ..measure_usage(view, &kept)? };
+        view.put(at.usage_key(), &usage);
+    }
+    Ok(())
+}
