@@ -12,15 +12,18 @@
 //! decoding the rest. The proposer puts ids, time stamps and sealed bytes into the command, because `apply` has no
 //! clock and no randomness.
 
+mod access;
 mod account_edit;
 mod body;
-mod identity;
 mod kek_rotation;
+mod keys;
 mod kind;
 mod modifier;
+mod nodes;
 mod rollouts;
 mod rotators;
 mod secret_edit;
+mod secrets;
 mod workers;
 
 use std::fmt;
@@ -29,21 +32,22 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::{FeatureLevel, NodeId, RequestId, UnixMillis};
 
-pub use account_edit::AccountEdit;
-pub use body::{
-    AuthorityShare, ChangePhase, CommandBody, CopiedSecret, EnrolNode, InitCluster, KekStep, LimitsEdit, MemberChange,
-    MemberNote, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewNode, NewSecret, NewSignerSet, NewValue,
-    NodeEnvelope, PointerMove, Reminder, ReportedRead, Rewrap, RotateAuthority, SealedInput, Stage, TokenHolder,
-    WorkerLimitsEdit,
-};
-pub use identity::{Admission, IssuerEdit, NewLogin, RuleMatch};
+pub use access::{Admission, IssuerEdit, NewLogin, RuleMatch, TokenHolder};
+pub use account_edit::{AccountEdit, LimitsEdit, WorkerLimitsEdit};
+pub use body::CommandBody;
 pub use kek_rotation::{KeyEdit, ResealCursor, ResealStep, ResealedValue};
+pub use keys::{KekStep, NewDek, NewEpoch, Rewrap};
 pub use kind::CommandKind;
 pub use modifier::Modifier;
+pub use nodes::{
+    AuthorityShare, ChangePhase, EnrolNode, InitCluster, MemberChange, MemberNote, NewJoinToken, NewNode, NewSignerSet,
+    NodeEnvelope, RotateAuthority,
+};
 pub use rollouts::{HealthReport, RolloutAction, RolloutDecision};
 pub use rotators::{RotatorChange, RotatorStep, UserSurvey};
 pub use secret_edit::{ReminderEdit, SecretEdit};
-pub use workers::{BindingSource, NewBinding, WorkerCode, WorkerEdit, WorkerUpload};
+pub use secrets::{CopiedSecret, NewSecret, NewValue, PointerMove, Reminder, ReportedRead, SealedInput, Stage};
+pub use workers::{BindingSource, NewBinding, NewDeployment, WorkerCode, WorkerEdit, WorkerUpload};
 
 use crate::{FEATURE_LEVEL_MAX, format, format::FormatError, limits::CHANGE_SET_BYTES_MAX};
 

@@ -6,8 +6,6 @@
 use serde::{Deserialize, Serialize};
 use types::KeyDomain;
 
-use super::WorkerLimitsEdit;
-
 /// One change of an account's settings. The position of a variant is stored, so add new ones at the end. Older nodes
 /// cannot decode a new variant: propose it only at the feature level that adds it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +18,34 @@ pub enum AccountEdit {
     ScriptBytes(u64),
     /// Sets the key domain of new stores. Existing stores stay where they are.
     DefaultDomain(KeyDomain),
+}
+
+/// Limits to change. `None` leaves a limit as it is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LimitsEdit {
+    /// The most stores. This limit and the next two can only be set for one account, not as a default.
+    pub stores: Option<u32>,
+    /// The most secrets in all stores together.
+    pub secrets: Option<u32>,
+    /// The most bytes of one value.
+    pub value_bytes: Option<u32>,
+    /// The most operator tokens that reach only this account.
+    pub tokens: Option<u32>,
+    /// Deleted secrets can be undeleted for this time. 0 turns this off.
+    pub undelete_window_ms: Option<u64>,
+    /// The most deleted secrets that are kept.
+    pub undelete_secrets: Option<u32>,
+    /// The most bytes of their sealed values.
+    pub undelete_bytes: Option<u64>,
+}
+
+/// Limits of workers to change. `None` leaves a limit as it is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerLimitsEdit {
+    /// The most bytes of all modules of one version.
+    pub version_bytes: Option<u64>,
+    /// The most versions that are kept of one worker.
+    pub versions: Option<u32>,
 }
 
 impl WorkerLimitsEdit {

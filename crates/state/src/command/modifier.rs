@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use types::{FeatureLevel, SecretName};
 
-use super::identity::{IssuerEdit, RuleMatch};
+use super::access::{IssuerEdit, RuleMatch};
 
 /// Variants are stored by position, so new ones come last.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use types::{DeploymentId, SecretId, SecretName, StoreId, Version, WorkerVersionI
 use super::{NewDek, SealedInput};
 use crate::{
     List, Reason, Rejection,
-    record::{BindingKind, WorkerBinding, WorkerContent, WorkerModule, WorkerTarget},
+    record::{BindingKind, VersionShare, WorkerBinding, WorkerContent, WorkerModule, WorkerTarget},
 };
 
 /// Since this day scripts can call the methods of other workers, and a secret in `env` is such a worker.
@@ -201,4 +201,15 @@ fn check_date(content: &WorkerContent) -> Result<(), Rejection> {
         return Ok(());
     }
     Err(Reason::CompatibilityDateTooOld { earliest: CALLS_SINCE }.into())
+}
+
+/// A deployment to be made.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewDeployment {
+    /// Random, chosen by the proposer.
+    pub id: DeploymentId,
+    /// A note; may be empty.
+    pub message: String,
+    /// One or two versions with their shares.
+    pub shares: Vec<VersionShare>,
 }

@@ -1,11 +1,11 @@
-//! The commands by which somebody with a signed identity gets in. `apply` verifies no token: the proposer has done
-//! that.
+//! The parts of commands about tokens, issuers and logins. `apply` verifies no signed identity token: the proposer has
+//! done that.
 
 use serde::{Deserialize, Serialize};
 use types::{LogIndex, PrincipalName, TokenId, UnixMillis};
 
 use crate::{
-    MemberRef, RuleRef,
+    Grant, MemberRef, RuleRef,
     record::{Claims, ClientSecret},
 };
 
@@ -46,4 +46,18 @@ pub enum IssuerEdit {
     Userinfo(bool),
     RedirectUri(String),
     IdentifyingClaims(Vec<String>),
+}
+
+/// Decides which roles an operator's token has.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TokenHolder {
+    /// The token has the roles that this member has at the moment of use.
+    Member(MemberRef),
+    /// The token has roles of its own, which never change.
+    Own {
+        /// The holder's name, for the audit log.
+        name: PrincipalName,
+        /// At least one.
+        grants: Vec<Grant>,
+    },
 }

@@ -1,0 +1,63 @@
+//! The parts of commands about data keys and KEK epochs.
+
+use serde::{Deserialize, Serialize};
+use types::{AccountId, DekId, KekEpoch, KeyDomain};
+
+use crate::{
+    EnvelopeHolder,
+    record::{EnvelopeRecord, WrappedDek},
+};
+
+/// A data key that should become the current one of an account in a key domain.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewDek {
+    pub id: DekId,
+    /// The wrap under the domain's active epoch. Since feature level 8 there must be exactly one.
+    pub wraps: Vec<WrappedDek>,
+    /// The data key that this one replaces. `apply` rejects the command if another key is current by now, so that two
+    /// sealers do not replace each other's keys.
+    pub replaces: Option<DekId>,
+}
+
+/// A data key that is wrapped again under another KEK epoch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rewrap {
+    pub account: AccountId,
+    pub dek: DekId,
+    /// The epoch that wraps the key now. The item is skipped if the key has moved to another epoch meanwhile.
+    pub from: KekEpoch,
+    pub wrap: WrappedDek,
+}
+
+/// A KEK epoch that becomes active at once, because a node was revoked or the domain is new.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewEpoch {
+    pub domain: KeyDomain,
+    /// One more than the newest epoch of the domain.
+    pub epoch: KekEpoch,
+    /// Lets a node check the key that it opened.
+    pub commitment: [u8; 32],
+    pub envelopes: Vec<(EnvelopeHolder, EnvelopeRecord)>,
+}
+
+/// A step in the life of a KEK epoch. An epoch is announced, becomes active, retires and is destroyed, in this order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KekStep {
+    /// Makes a new epoch known, so that nodes can fetch their envelopes.
+    Announce {
+        /// Lets a node check the key that it opened.
+        commitment: [u8; 32],
+        envelopes: Vec<(EnvelopeHolder, EnvelopeRecord)>,
+    },
+    /// Adds envelopes for recipients that have none, such as a new node.
+    AddEnvelopes {
+        /// One envelope per recipient.
+        envelopes: Vec<(EnvelopeHolder, EnvelopeRecord)>,
+    },
+    /// New data keys are wrapped under it from now on. The epoch that was active retires.
+    Activate,
+    /// Retires an epoch that was announced but never activated.
+    Retire,
+    /// Makes every node delete the key. This is rejected while the epoch wraps a data key.
+    Destroy,
+}

@@ -1,0 +1,185 @@
+//! The parts of commands about nodes: bootstrap, enrolment, signers, the certificate authority and Raft membership.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use types::{ClusterId, FeatureLevel, KekEpoch, KeyDomain, NodeId, NodeName, PrincipalName, TokenId, UnixMillis};
+
+use crate::{
+    EnvelopeHolder,
+    record::{
+        AuthorityRecord, EnvelopeRecord, MemberKey, NodeRecord, NodeRole, RecoveryRecord, SetSignature, SettingsRecord,
+    },
+};
+
+/// A node to register.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewNode {
+    pub id: NodeId,
+    pub name: NodeName,
+    pub role: NodeRole,
+    /// Its identity key, as SubjectPublicKeyInfo.
+    #[serde(with = "crate::packed::vec")]
+    pub public_key: Vec<u8>,
+    /// Its public key for envelopes; empty for a relay.
+    #[serde(with = "crate::packed::vec")]
+    pub envelope_key: Vec<u8>,
+    pub labels: BTreeMap<String, String>,
+    /// The address at which others reach it, `host:port`. Only control nodes have one.
+    pub address: Option<String>,
+    /// The highest feature level that it supports.
+    pub feature_level: FeatureLevel,
+}
+
+impl NewNode {
+    pub(crate) fn to_record(&self, created: UnixMillis) -> NodeRecord {
+        let Self { id: _, name, role, public_key, envelope_key, labels, address, feature_level } = self.clone();
+        NodeRecord { name, role, public_key, envelope_key, labels, address, feature_level, created, revoked: None }
+    }
+}
+
+/// A join token to create.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewJoinToken {
+    pub id: TokenId,
+    /// The role of the nodes that join with it.
+    pub role: NodeRole,
+    /// The name that the node gets, whatever name it asks for. It requires `uses` to be 1. With `None`, the node
+    /// chooses its name.
+    pub name: Option<NodeName>,
+    /// The labels that the nodes get.
+    pub labels: BTreeMap<String, String>,
+    /// The number of nodes that may join with it.
+    pub uses: u32,
+    /// The token is rejected from this moment of log time on.
+    pub expires: UnixMillis,
+}
+
+/// An envelope of a KEK epoch for a joining node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeEnvelope {
+    pub domain: KeyDomain,
+    pub epoch: KekEpoch,
+    pub envelope: EnvelopeRecord,
+}
+
+/// The signer set that follows the current one. The proposer has verified the signatures. They are stored for everyone
+/// who verifies the chain of signer sets later.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewSignerSet {
+    /// One more than the version in force.
+    pub version: u32,
+    /// The number of members that must sign the next set.
+    pub threshold: u32,
+    /// The members, by rising node id.
+    pub keys: Vec<MemberKey>,
+    /// Signatures by members of the current set, at least as many as its threshold.
+    pub signatures: Vec<SetSignature>,
+}
+
+/// The private key of the issuing certificate authority, encrypted for a joining control node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuthorityShare {
+    /// The authority's number. `apply` compares it, because the authority may have been replaced meanwhile.
+    pub number: u32,
+    pub envelope: EnvelopeRecord,
+}
+
+/// A certificate authority that replaces the issuing one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RotateAuthority {
+    /// One more than the number of the issuing authority.
+    pub number: u32,
+    /// Its certificate, and its private key encrypted for every control node in good standing and for the recovery key.
+    pub authority: AuthorityRecord,
+    /// A certificate for the new authority's key, signed by the old one, in DER. With it, clients that know only the
+    /// old authority can trust the new authority too.
+    #[serde(with = "crate::packed::vec")]
+    pub crossed: Vec<u8>,
+    /// The old authority stays trusted for at least this time, in log time. An operator can end this earlier.
+    pub keep_ms: u64,
+    /// The old authority is dropped after this time, even if nodes still need it.
+    pub drop_after_ms: Option<u64>,
+}
+
+/// Everything that is needed for a node to join.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EnrolNode {
+    /// The hash of the join token that the node presented.
+    pub token: [u8; 32],
+    /// The node. Its role and labels must be those of the token, and so must its name if the token gives one.
+    pub node: NewNode,
+    /// One envelope for each KEK epoch that is not destroyed and that the proposer can open. A relay gets none.
+    pub envelopes: Vec<NodeEnvelope>,
+    /// Present for control nodes only.
+    pub authority: Option<AuthorityShare>,
+    /// The next signer set, which includes the node. Present for control nodes only.
+    pub signer_set: Option<NewSignerSet>,
+}
+
+/// The first content of a new cluster.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InitCluster {
+    /// The cluster's id, which never changes. It must equal the one in `settings`.
+    pub cluster: ClusterId,
+    pub settings: SettingsRecord,
+    /// The members of signer set 1, by rising node id.
+    pub signers: Vec<MemberKey>,
+    /// The number of members that must sign the next set.
+    pub threshold: u32,
+    /// SHA-256 of the first operator's token. The token gets the role Super Administrator for the whole cluster.
+    pub operator_token: [u8; 32],
+    pub operator_token_id: TokenId,
+    pub operator: PrincipalName,
+    /// The key domain of the first KEK epoch, which is active at once.
+    pub domain: KeyDomain,
+    pub commitment: [u8; 32],
+    pub envelopes: Vec<(EnvelopeHolder, EnvelopeRecord)>,
+    pub nodes: Vec<NewNode>,
+    /// The certificate authority. Its private key is encrypted for the first control nodes and for the recovery key.
+    pub authority: AuthorityRecord,
+    /// The public halves of the offline recovery key. With `None`, a lost cluster can never be restored.
+    pub recovery: Option<RecoveryRecord>,
+}
+
+/// A change of the Raft membership, or of the leader. Raft makes the change with log entries of its own, so the state
+/// holds nothing of it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MemberChange {
+    /// Adds a node as a learner, or changes its address.
+    Add {
+        /// The address, `host:port`; at most [`ADDRESS_BYTES_MAX`](crate::limits::ADDRESS_BYTES_MAX) bytes.
+        address: String,
+    },
+    /// A learner becomes a voter.
+    Promote,
+    /// Removes a learner or voter.
+    Remove {
+        /// Removes the node even if no quorum is reachable afterwards.
+        force: bool,
+    },
+    /// Hands leadership to the named node, or to one that the leader chooses.
+    Transfer,
+}
+
+/// The progress of a membership change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ChangePhase {
+    /// Somebody asked for the change. It starts only after this note is in the log.
+    Asked,
+    Done,
+    /// The change failed, or its outcome is unknown.
+    Failed {
+        /// The reason, in at most 255 bytes.
+        reason: String,
+    },
+}
+
+/// A note of a membership change for the audit log. There is one before the change and one after it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberNote {
+    /// The node that the change is about. For a transfer, `None` lets the leader choose its successor.
+    pub node: Option<NodeId>,
+    pub change: MemberChange,
+    pub phase: ChangePhase,
+}
