@@ -165,7 +165,8 @@ impl Core {
                 modifiers: call.modifiers.clone(),
                 body,
             };
-            legacy::checks::check_before_proposing(self, &state, &mut command)?;
+            convert_judgement(legacy::checks::check_and_strip_preconditions(self, &state, &mut command))?;
+            legacy::checks::reject_own_secret_write(&state, &command)?;
             drop(state);
             let planned = first_planned_id(&command.body);
             // From here on, `apply` makes the audit entry.

@@ -18,6 +18,7 @@ use crate::{
     },
     core::Core,
     error::{corrupt, unexpected},
+    operations::write,
 };
 
 /// By default, people and services have this long to switch to the new CA.
@@ -67,7 +68,7 @@ async fn finish(
         caller.require(GrantScope::Cluster)?;
         Ok(CommandBody::FinishAuthority { number: authority::issuing_number(state)?, force: message.force })
     };
-    super::write::commit_command(&core, &call, plan).await?;
+    write::commit_command(&core, &call, plan).await?;
     show_authorities(&core.newest_state().await?, true)
 }
 

@@ -1,21 +1,29 @@
 //! Checks that the proposer runs on its own state at feature levels where `apply` does not run them yet.
 
-use state::{Command, Feature, State};
+use state::{Command, Feature, Halt, Rejection, State};
 use wire::PublicError;
 
 use crate::{
     core::Core,
     error::{corrupt, from_rejection},
-    operations::write::convert_judgement,
 };
 
-/// Runs the checks that `apply` lacks at the command's level, and removes modifiers that older nodes cannot decode.
-pub(crate) fn check_before_proposing(core: &Core, state: &State, command: &mut Command) -> Result<(), PublicError> {
-    if !Feature::Modifiers.is_enabled_at(command.level) && !command.modifiers.is_empty() {
-        let preconditions = std::mem::take(&mut command.modifiers);
-        convert_judgement(state.rehearse_modified(command.principal, &command.body, &preconditions, core.now()))?;
+/// Before [`Feature::Modifiers`], checks the command's preconditions and removes them: older nodes cannot decode them.
+pub(crate) fn check_and_strip_preconditions(
+    core: &Core,
+    state: &State,
+    command: &mut Command,
+) -> Result<Result<(), Rejection>, Halt> {
+    if Feature::Modifiers.is_enabled_at(command.level) || command.modifiers.is_empty() {
+        return Ok(Ok(()));
     }
 
+    let preconditions = std::mem::take(&mut command.modifiers);
+    state.rehearse_modified(command.principal, &command.body, &preconditions, core.now())
+}
+
+/// Before [`Feature::OwnedSecretGuard`], rejects a direct write to a worker's own secret.
+pub(crate) fn reject_own_secret_write(state: &State, command: &Command) -> Result<(), PublicError> {
     // Before workers own their secrets, an upload itself writes those secrets with ordinary commands.
     if Feature::WorkerOwnedSecrets.is_enabled_at(command.level)
         && !Feature::OwnedSecretGuard.is_enabled_at(command.level)
