@@ -4,7 +4,7 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
-use cli::{BenchCommon, Global};
+use cli_core::{BenchCommon, Global};
 use client::Client;
 use dev_cluster::{
     cluster::{Cluster, Watchers},

@@ -112,7 +112,7 @@ impl Fleet {
         let recovery = recovery.display().to_string();
         let init = ["--context", CONTEXT, "cluster", "init", "--config", &config, "--recovery-key-file", &recovery];
         self.run_command(&name, &init).await?;
-        let contexts = cli::Contexts::load(&self.path("contexts", "toml"))?;
+        let contexts = cli_core::Contexts::load(&self.path("contexts", "toml"))?;
         let context = contexts.contexts.get(CONTEXT).context("`cluster init` did not create a context")?;
         self.operator = Some((context.ca.clone(), context.token.clone().into()));
         self.start_node(&name).await.map(drop)

@@ -28,7 +28,7 @@ mod usage;
 mod voters;
 mod write;
 
-use cli::{BenchCommand, Failure, Global, Output};
+use cli_core::{BenchCommand, Failure, Global, Output};
 use runtime::{
     config::{LogConfig, LogFormat},
     process, telemetry,

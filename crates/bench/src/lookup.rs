@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
-use cli::BenchLookup;
+use cli_core::BenchLookup;
 use client::{Client, Frames};
 use dev_cluster::cluster::{self, Watchers};
 use http_body_util::{BodyExt, Empty};

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cli::BenchPropagate;
+use cli_core::BenchPropagate;
 use client::Client;
 use dev_cluster::cluster::Watchers;
 use seams::Clock;

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use cli::{Failure, Output};
+use cli_core::{Failure, Output};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 

@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, fs, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
-use cli::BenchScale;
+use cli_core::BenchScale;
 use seams::Clock;
 use types::Position;
 

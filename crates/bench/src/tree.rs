@@ -12,7 +12,7 @@ mod stage;
 mod storm;
 
 use anyhow::{Result, ensure};
-use cli::{BenchPropagate, BenchRow};
+use cli_core::{BenchPropagate, BenchRow};
 
 use crate::{environment::Environment, machine, node, report::Report};
 use stage::{Run, Sizes};

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cli::BenchWrite;
+use cli_core::BenchWrite;
 use seams::Clock;
 
 use crate::{

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use cli::BenchWrite;
+use cli_core::BenchWrite;
 use client::Client;
 use dev_cluster::cluster::Watchers;
 use runtime::RealClock;

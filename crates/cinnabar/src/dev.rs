@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use cli::{Context, Contexts, DevArgs, EdgeContext, Failure, Global, Keyboard, Output, failed};
+use cli_core::{Context, Contexts, DevArgs, EdgeContext, Failure, Global, Keyboard, Output, failed};
 use dev_cluster::{
     cluster::Cluster,
     prepare::{self, Admission, Ports},

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use cli::{Failure, failed, misused};
+use cli_core::{Failure, failed, misused};
 use gateway::GatewayConfig;
 use runtime::{
     config::{self, Checks},

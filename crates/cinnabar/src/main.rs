@@ -17,7 +17,10 @@ mod workers;
 use std::{io::Write, process::ExitCode};
 
 use clap::CommandFactory;
-use cli::{Cli, ClusterCommand, Command, Failure, GatewayCommand, NodeCommand, Output, TokenCommand, WorkerCommand};
+use cli_core::{
+    AuditCommand, Cli, ClusterCommand, Command, Failure, GatewayCommand, NodeCommand, Output, RotatorCommand,
+    SnapshotCommand, TokenCommand, WorkerCommand,
+};
 use node_admin::{audit, init, keepers, leave, recover, snapshot};
 use runtime::listen::PassedSockets;
 
@@ -25,7 +28,7 @@ use runtime::listen::PassedSockets;
 static ZEROING: zeroizing_alloc::ZeroAlloc<mimalloc::MiMalloc> = zeroizing_alloc::ZeroAlloc(mimalloc::MiMalloc);
 
 fn main() -> ExitCode {
-    let Cli { global, command } = match cli::read_command_line() {
+    let Cli { global, command } = match agent::read_command_line() {
         Ok(cli) => cli,
         Err(failure) => return report(&failure),
     };
@@ -78,8 +81,20 @@ fn main() -> ExitCode {
                 workers::config(&global, &consumer, &edge).await
             }
             Command::Gateway(GatewayCommand::Run { config, edge }) => gateway::run(&config, edge).await,
-            Command::Audit(command) => audit::run(&global, command).await,
-            Command::Snapshot(command) => snapshot::run(&global, command).await,
+            Command::Rotator(RotatorCommand::Run(arguments)) => rotator::run(&global, arguments).await,
+            Command::Exec(arguments) => agent::exec(&global, arguments).await,
+            Command::Render(arguments) => agent::render(&global, arguments).await,
+            Command::Get(arguments) => agent::get(&global, arguments).await,
+            Command::Watch(arguments) => agent::watch(&global, arguments).await,
+            Command::Audit(AuditCommand::Verify(arguments)) => audit::run_verify(&global, arguments).await,
+            Command::Audit(AuditCommand::Export(arguments)) if let Some(dir) = arguments.data.from_data.clone() => {
+                audit::run_export(&global, dir, arguments).await
+            }
+            Command::Snapshot(SnapshotCommand::Save(arguments)) if let Some(dir) = arguments.data.from_data.clone() => {
+                snapshot::run_save(&global, dir, arguments).await
+            }
+            Command::Snapshot(SnapshotCommand::Verify(arguments)) => snapshot::run_verify(&global, arguments).await,
+            Command::Snapshot(SnapshotCommand::Restore(arguments)) => snapshot::run_restore(&global, arguments).await,
             Command::Bench(command) => Box::pin(bench::run(&global, command)).await,
             command => cli::run(&global, command).await,
         }

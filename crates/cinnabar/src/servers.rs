@@ -3,7 +3,7 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use cli::{ConfigCommand, ControlArgs, Failure, Global, Output, ServerArgs, failed, misused};
+use cli_core::{ConfigCommand, ControlArgs, Failure, Global, Output, ServerArgs, failed, misused};
 use control::{Control, ControlOptions};
 use edge::{Edge, EdgeOptions};
 use keeper::KeyStore;
@@ -162,8 +162,8 @@ pub(crate) fn config(global: &Global, command: ConfigCommand) -> Result<(), Fail
         "control" => inspect_config(output, &command, "a control node", Preflight::check_control),
         "workers" => inspect_config(output, &command, "`cinnabar worker run`", check_workers_files),
         "gateway" => inspect_config(output, &command, "`cinnabar gateway run`", check_gateway_files),
-        "rotator" => inspect_config(output, &command, "`cinnabar rotator run`", |_, _: &cli::RotatorConfig| ()),
-        "render" => inspect_config(output, &command, "`cinnabar render`", |_, _: &cli::RenderConfig| ()),
+        "rotator" => inspect_config(output, &command, "`cinnabar rotator run`", |_, _: &rotator::RotatorConfig| ()),
+        "render" => inspect_config(output, &command, "`cinnabar render`", |_, _: &agent::RenderConfig| ()),
         _ => inspect_config(output, &command, "an edge node", Preflight::check_edge),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use cli::{Failure, Global, Output, WorkerRun, failed, misused};
+use cli_core::{Failure, Global, Output, WorkerRun, failed, misused};
 use runtime::{
     RealClock,
     config::{self, WorkersConfig},

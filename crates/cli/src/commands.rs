@@ -20,7 +20,6 @@ mod issuers;
 mod keys;
 mod levels;
 mod login;
-mod lookups;
 mod nodes;
 mod progress;
 mod readers;
@@ -37,37 +36,12 @@ mod tokens;
 mod usage;
 mod workers;
 
+use cli_core::{AuditCommand, Command, Failure, Global, Session, SnapshotCommand};
 use futures::future::LocalBoxFuture;
-use runtime::{
-    config::{LogConfig, LogFormat},
-    telemetry,
-};
 
-pub use snapshots::{LogEnd, SavedBackup, choose_backup_destination};
-
-use crate::{
-    AuditCommand, Command, Failure, Global, SnapshotCommand,
-    agent::{exec, render},
-    session::Session,
-};
-
-pub use tokens::recover as recover_access;
-
-/// Runs an operator command. The binary runs servers, `dev`, `bench`, `config` and `completion` itself.
+/// Runs an operator command. Fails for a command that the binary should have dispatched to another crate.
 pub fn run(global: &Global, command: Command) -> LocalBoxFuture<'_, Result<(), Failure>> {
-    // Box the future, so that the commands are compiled in this crate. Every crate that awaits an `async fn` compiles
-    // it again.
-    Box::pin(async move {
-        if global.verbose {
-            trace_calls()?;
-        }
-        let session = Session::new(global);
-        dispatch_command(&session, command).await.map_err(|failure| failure.with_options_of(global))?;
-        crate::trust::refresh(&session).await;
-        session.say_changed_cluster();
-        session.warn_of_token_expiry();
-        Ok(())
-    })
+    Session::run(global, async move |session| dispatch_command(session, command).await)
 }
 
 async fn dispatch_command(session: &Session, command: Command) -> Result<(), Failure> {
@@ -108,15 +82,15 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Snapshot(SnapshotCommand::Save(arguments)) => {
             snapshots::save(session, &arguments.file, arguments.force).await
         }
-        Command::Exec(arguments) => exec::run(session, arguments).await,
-        Command::Render(arguments) => render::run(session, arguments).await,
-        Command::Get(arguments) => lookups::get(session, arguments).await,
-        Command::Watch(arguments) => lookups::watch(session, arguments).await,
         Command::Worker(command) => workers::run(session, command).await,
         Command::SecretsStore(command) => secrets_store::run(session, command).await,
         Command::Cluster(command) => cluster::run(session, command).await,
         Command::Audit(AuditCommand::Verify(_))
         | Command::Snapshot(SnapshotCommand::Verify(_) | SnapshotCommand::Restore(_))
+        | Command::Exec(_)
+        | Command::Render(_)
+        | Command::Get(_)
+        | Command::Watch(_)
         | Command::Dev(_)
         | Command::Init(_)
         | Command::Join(_)
@@ -129,11 +103,4 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         | Command::Completion { .. }
         | Command::Bench(_) => Err(Failure::failed("this is not an operator command")),
     }
-}
-
-/// Logs each call on stderr for `-v`: the server, the request id, the outcome and the time that it took. It never logs
-/// messages, because they may hold values and tokens.
-fn trace_calls() -> Result<(), Failure> {
-    let config = LogConfig { format: LogFormat::Pretty, filter: "client=debug".to_owned() };
-    telemetry::init_logging(&config).map_err(|error| Failure::failed(error.to_string()))
 }

@@ -5,23 +5,11 @@ pub(crate) mod vault;
 
 use std::{path::Path, time::Duration};
 
+use cli_core::{Failure, value};
 use import_file::{Entry, Fault, ReadOptions, locked};
-
-use crate::{Failure, FileForm, value};
 
 /// A rejection shows at most this many faults.
 const FAULTS_SHOWN: usize = 40;
-
-impl From<FileForm> for import_file::FileForm {
-    fn from(form: FileForm) -> Self {
-        match form {
-            FileForm::Env => Self::Env,
-            FileForm::Json => Self::Json,
-            FileForm::Export => Self::Export,
-            FileForm::Docker => Self::Docker,
-        }
-    }
-}
 
 /// Reads a file, or stdin for `-`, within this time.
 ///

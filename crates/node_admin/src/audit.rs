@@ -15,10 +15,10 @@ mod tests;
 use std::{
     fs::File,
     io::{self, BufRead, BufReader},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
-use cli::{AuditCommand, AuditVerify, Command, Failure, Global, Output};
+use cli_core::{AuditExport, AuditVerify, Failure, Global, Output};
 use serde::Serialize;
 use state::AuditEntry;
 use types::{Hash, NodeId};
@@ -29,16 +29,16 @@ pub use check::{Checked, Checker};
 /// Read at most this many bytes as one line. An entry may name thousands of secrets, in hex and in Base64.
 const LINE_BYTES_MAX: u64 = 4 << 20;
 
-/// Runs the audit commands that need no cluster, and passes the others to the `cli` crate.
-pub async fn run(global: &Global, command: AuditCommand) -> Result<(), Failure> {
+/// Runs `audit verify`.
+pub async fn run_verify(global: &Global, arguments: AuditVerify) -> Result<(), Failure> {
     let global = global.clone();
-    match command {
-        AuditCommand::Verify(arguments) => off_the_async_threads(move || verify(&global, &arguments)).await,
-        AuditCommand::Export(arguments) if let Some(dir) = arguments.data.from_data.clone() => {
-            off_the_async_threads(move || from_data::export(&global, &dir, &arguments)).await
-        }
-        command => cli::run(&global, Command::Audit(command)).await,
-    }
+    off_the_async_threads(move || verify(&global, &arguments)).await
+}
+
+/// Runs `audit export --from-data`.
+pub async fn run_export(global: &Global, dir: PathBuf, arguments: AuditExport) -> Result<(), Failure> {
+    let global = global.clone();
+    off_the_async_threads(move || from_data::export(&global, &dir, &arguments)).await
 }
 
 /// `audit verify` prints this.

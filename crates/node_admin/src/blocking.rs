@@ -1,6 +1,6 @@
 //! Work on backups, exports and data directories blocks, so it gets a thread of its own.
 
-use cli::Failure;
+use cli_core::Failure;
 
 pub(crate) async fn off_the_async_threads(
     work: impl FnOnce() -> Result<(), Failure> + Send + 'static,

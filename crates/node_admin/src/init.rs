@@ -8,7 +8,7 @@
 use std::io::{self, IsTerminal};
 
 use anyhow::{Context as _, Result, bail};
-use cli::{ClusterInit, Context, Contexts, Destination, Failure, Global, Output, failed, misused};
+use cli_core::{ClusterInit, Context, Contexts, Destination, Failure, Global, Output, failed, misused};
 use enrol::{Layout, certificates_pem};
 use keeper::KeyStore;
 use runtime::config::{self, ControlConfig};

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use cli::{Failure, Global, KeeperCommand, KeeperPkcs11, Output, failed, misused};
+use cli_core::{Failure, Global, KeeperCommand, KeeperPkcs11, Output, failed, misused};
 use keeper::{CallError, EXIT_REJECTED, KeeperError, KeeperTestResult, KeyStore, pkcs11::HsmKey};
 use runtime::{
     DataLock,

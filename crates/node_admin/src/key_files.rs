@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use cli::{Failure, Global};
+use cli_core::{Failure, Global};
 use runtime::SecretFileError;
 use seal::RecoveryKey;
 use zeroize::Zeroizing;
@@ -15,7 +15,7 @@ pub(crate) fn is_stdin(path: &Path) -> bool {
 pub fn read_recovery_key(file: Option<&Path>, global: &Global) -> Result<RecoveryKey, Failure> {
     let text = match file.filter(|file| !is_stdin(file)) {
         Some(file) => key_file("the recovery key", file)?,
-        None => cli::value::read(None, "recovery key", global.timeout)?,
+        None => cli_core::value::read(None, "recovery key", global.timeout)?,
     };
     let text = std::str::from_utf8(&text).map_err(|_| Failure::usage("the recovery key is not text"))?;
     RecoveryKey::parse(text.trim()).map_err(|error| Failure::usage(error.to_string()))
@@ -24,7 +24,7 @@ pub fn read_recovery_key(file: Option<&Path>, global: &Global) -> Result<Recover
 /// Reads a file that only its owner may read.
 pub(crate) fn key_file(what: &str, file: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let read = runtime::read_secret_file(file).map_err(|error| match &error {
-        SecretFileError::Io { source, .. } => cli::explain_unreadable(what, file, source),
+        SecretFileError::Io { source, .. } => cli_core::arguments::explain_unreadable(what, file, source),
         _ => Failure::usage(types::with_causes(&error)),
     });
     read.map(Zeroizing::new)

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use cli::{Failure, Global, Output, failed, misused};
+use cli_core::{Failure, Global, Output, failed, misused};
 use enrol::Layout;
 use keeper::{KeyName, KeyStore};
 use runtime::{

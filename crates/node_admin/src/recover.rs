@@ -6,7 +6,8 @@ use std::{
     time::Duration,
 };
 
-use cli::{Failure, Global};
+use cli_core::{Failure, Global, Session, print_new_token, value};
+use client::{Client, Config, Tls};
 use runtime::{OsEntropy, RealClock};
 use seal::OperatorToken;
 use seams::{Clock, Entropy};
@@ -19,6 +20,7 @@ use crate::snapshot::read_recovery_key;
 /// The token works for a day, which is enough to create a permanent one.
 const LIFETIME: Duration = Duration::from_secs(86_400);
 
+/// Without a context, `at` names a control node and the file with its CA certificate.
 pub async fn run(global: &Global, key: Option<&Path>, at: Option<(String, PathBuf)>) -> Result<(), Failure> {
     let key = read_recovery_key(key, global)?;
     let entropy = OsEntropy;
@@ -37,5 +39,19 @@ pub async fn run(global: &Global, key: Option<&Path>, at: Option<(String, PathBu
     };
     let shown =
         v1::TokenReply { token_id: id.to_string(), token: token.text().expose().to_owned(), expires_ms: expires.get() };
-    cli::recover_access(global, at, request, shown).await
+
+    let session = Session::new(global);
+    let client = match at {
+        None => session.control()?,
+        Some((control, ca_file)) => connect_without_context(global, control, &ca_file)?,
+    };
+    client.recover_access(request).await?;
+    print_new_token(&session, shown)
+}
+
+fn connect_without_context(global: &Global, control: String, ca_file: &Path) -> Result<Client, Failure> {
+    let ca_pem = value::read_text("CA certificate", ca_file, global.timeout)?.to_string();
+    let config = Config::tls([control], Tls { ca_pem, ..Tls::default() }).timeout(global.timeout).control_only();
+    Client::new(config)
+        .map_err(|error| Failure::usage(format!("--control or --ca cannot be used: {}", types::with_causes(&error))))
 }

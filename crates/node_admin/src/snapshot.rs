@@ -13,11 +13,11 @@ pub use crate::key_files::read_recovery_key;
 use std::{
     fs::File,
     io::{self, IsTerminal, Read},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use backup::{BackupError, CheckedBackup, OpenedBackup, Origin};
-use cli::{Command, Failure, Global, Output, SnapshotCommand, SnapshotVerify, failed, misused};
+use cli_core::{Failure, Global, Output, SnapshotRestore, SnapshotSave, SnapshotVerify, failed, misused};
 use keeper::{KeyName, KeyStore};
 use runtime::config;
 use seal::{NodeKeyPair, RecoveryKey};
@@ -29,17 +29,22 @@ use crate::{
     key_files::{is_stdin, key_file},
 };
 
-/// Runs `snapshot`.
-pub async fn run(global: &Global, command: SnapshotCommand) -> Result<(), Failure> {
+/// Runs `snapshot save --from-data`.
+pub async fn run_save(global: &Global, dir: PathBuf, arguments: SnapshotSave) -> Result<(), Failure> {
     let global = global.clone();
-    match command {
-        SnapshotCommand::Save(arguments) if let Some(dir) = arguments.data.from_data.clone() => {
-            off_the_async_threads(move || from_data::save(&global, &dir, &arguments)).await
-        }
-        SnapshotCommand::Save(_) => cli::run(&global, Command::Snapshot(command)).await,
-        SnapshotCommand::Verify(arguments) => off_the_async_threads(move || verify(&global, &arguments)).await,
-        SnapshotCommand::Restore(arguments) => off_the_async_threads(move || restore::run(&global, &arguments)).await,
-    }
+    off_the_async_threads(move || from_data::save(&global, &dir, &arguments)).await
+}
+
+/// Runs `snapshot verify`.
+pub async fn run_verify(global: &Global, arguments: SnapshotVerify) -> Result<(), Failure> {
+    let global = global.clone();
+    off_the_async_threads(move || verify(&global, &arguments)).await
+}
+
+/// Runs `snapshot restore`.
+pub async fn run_restore(global: &Global, arguments: SnapshotRestore) -> Result<(), Failure> {
+    let global = global.clone();
+    off_the_async_threads(move || restore::run(&global, &arguments)).await
 }
 
 /// `snapshot verify` prints this.
@@ -274,7 +279,7 @@ fn node_key(file: &Path, global: &Global) -> Result<NodeKeyPair, Failure> {
         )));
     }
     let bytes = if is_stdin(file) {
-        cli::value::read(Some(file), "node's key", global.timeout)?
+        cli_core::value::read(Some(file), "node's key", global.timeout)?
     } else {
         key_file("the node's key", file)?
     };

@@ -14,7 +14,7 @@ use std::{
     sync::Arc,
 };
 
-use cli::{Failure, FromData, Global, Output, failed, misused};
+use cli_core::{Failure, FromData, Global, Output, failed, misused};
 use consensus::{AuditLog, AuditOptions, Salvaged};
 use feed::SigningKey;
 use keeper::{KeeperError, KeyName, KeyStore};

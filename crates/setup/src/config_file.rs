@@ -10,7 +10,7 @@
 
 use std::{fs, io, path::Path};
 
-use cli::{Failure, failed, misused};
+use cli_core::{Failure, failed, misused};
 use runtime::config::{self, Checks};
 use toml::{Table, Value};
 

@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use cli::{Context, Contexts, Destination, EdgeContext, Failure, Global, InitArgs, failed, misused};
+use cli_core::{Context, Contexts, Destination, EdgeContext, Failure, Global, InitArgs, failed, misused};
 use client::{Client, Config, Tls, Token};
 use control::{Control, ControlOptions};
 use enrol::{Layout, Proof, certificates_pem};

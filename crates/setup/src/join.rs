@@ -2,7 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
-use cli::{Failure, Global, JoinArgs, failed, misused, system::quote_for_shell};
+use cli_core::{Failure, Global, JoinArgs, failed, misused, system::quote_for_shell};
 use enrol::{EnrolError, Layout, Proof};
 use keeper::KeyStore;
 use node_admin::identity::require_working_keepers;
@@ -53,7 +53,7 @@ impl<'a> Join<'a> {
         }
         let machine = Machine::inspect(global, &arguments.machine)?;
         let options = &arguments.machine;
-        let bytes = cli::value::read(
+        let bytes = cli_core::value::read(
             Some(&*arguments.token_file).filter(|file| *file != Path::new("-")),
             "join token",
             global.timeout,

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use cli::{
+use cli_core::{
     Failure, misused,
     system::{SERVICE_USER, run_tool},
 };

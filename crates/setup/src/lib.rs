@@ -15,7 +15,7 @@ mod keepers;
 mod machine;
 mod settings;
 
-use cli::{Failure, Global, InitArgs, JoinArgs};
+use cli_core::{Failure, Global, InitArgs, JoinArgs};
 use futures::future::LocalBoxFuture;
 
 // The futures are boxed so that they are compiled in this crate only.

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use cli::{
+use cli_core::{
     Failure, Global, MachineArgs, Output, failed, misused,
     system::{CONFIG_DIRECTORY, SERVICE_USER, query_node, quote_for_shell, run_tool},
 };

@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use cli::{Failure, failed, misused};
+use cli_core::{Failure, failed, misused};
 use runtime::{
     RealClock,
     config::{ControlConfig, EdgeConfig, HostPort},

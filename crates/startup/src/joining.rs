@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use cli::{Failure, failed};
+use cli_core::{Failure, failed};
 use enrol::{JoinOptions, JoinPin, Layout, NodeKey, OPERATOR_TOKEN_FILE, Proof};
 use feed::SigningKey;
 use keeper::{KeyName, KeyStore, NodeKeys};

@@ -3,7 +3,7 @@
 
 use std::{net::SocketAddr, path::Path, time::Duration};
 
-use cli::{Failure, failed};
+use cli_core::{Failure, failed};
 use keeper::{KeyStore, NodeKeys};
 use runtime::{
     RealClock,

@@ -17,7 +17,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use cli::Failure;
+use cli_core::Failure;
 use enrol::{Layout, Proof};
 use keeper::KeyFiles;
 use runtime::{RealDisk, config::EdgeConfig};

@@ -1,12 +1,12 @@
 //! Runs `account` and `quota`.
 
+use cli_core::{AccountCommand, Failure, QuotaCommand, Session};
 use display::{format_duration, format_time};
 use serde::Serialize;
 use types::to_millis;
 use wire::v1;
 
-use super::{Session, deletion, domains, fetch};
-use crate::{AccountCommand, Failure, QuotaCommand};
+use super::{deletion, domains, fetch};
 
 #[derive(Serialize)]
 struct AccountRow {

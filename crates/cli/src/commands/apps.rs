@@ -2,6 +2,7 @@
 
 mod local_edge;
 
+use cli_core::{AppCommand, AppCreate, Failure, ImportArgs, Session, misused};
 use import_file::{Entry, ReadOptions};
 use runtime::config::ConsumerPattern;
 use types::StoreName;
@@ -9,7 +10,7 @@ use wire::{ErrorKind, v1};
 
 use self::local_edge::LocalEdge;
 use super::{fetch, imports};
-use crate::{AppCommand, AppCreate, Failure, ImportArgs, import, misused, session::Session};
+use crate::import;
 
 pub(super) async fn run(session: &Session, command: AppCommand) -> Result<(), Failure> {
     match command {

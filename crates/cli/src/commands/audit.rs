@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use audit_file::{AuditEnd, AuditEntryLine, AuditLine};
+use cli_core::{AuditExport, AuditFilters, AuditList, Destination, Failure, Session, arguments::parse_past_time};
 use display::{
     audit::{describe_caller, describe_target, find_shared_names},
     non_empty, or_dash,
@@ -11,25 +12,6 @@ use display::{
 use indicatif::ProgressBar;
 use serde::Serialize;
 use wire::v1::{self, export_audit_reply::Part};
-
-use super::Session;
-use crate::{
-    Destination, Failure,
-    grammar::{AuditExport, AuditFilters, AuditList},
-};
-
-fn parse_past_time(option: &str, text: &str) -> Result<u64, Failure> {
-    display::audit::parse_past_time(text).map_err(|problem| Failure::usage(format!("{option} {problem}")))
-}
-
-impl AuditFilters {
-    /// Returns the times that `--since` and `--before` leave, in milliseconds.
-    pub fn read_times(&self) -> Result<std::ops::Range<u64>, Failure> {
-        let read =
-            |option, text: &Option<String>, open| text.as_ref().map_or(Ok(open), |text| parse_past_time(option, text));
-        Ok(read("--since", &self.since, 0)?..read("--before", &self.before, u64::MAX)?)
-    }
-}
 
 fn build_filter(session: &Session, filters: AuditFilters) -> Result<v1::AuditFilter, Failure> {
     let time = |option, text: Option<String>| text.map_or(Ok(0), |text| parse_past_time(option, &text));

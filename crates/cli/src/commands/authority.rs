@@ -1,13 +1,13 @@
 //! Runs `cluster ca show|rotate|finish`.
 
+use cli_core::{CaCommand, Failure, Session, trust::store_authorities};
 use display::{some_or_dash, time_or_none};
 
 use serde::Serialize;
 use types::{join_first, to_millis};
 use wire::v1;
 
-use super::{Session, snapshots};
-use crate::{CaCommand, Failure, trust::store_authorities};
+use super::snapshots;
 
 /// Name at most this many nodes.
 const NAMED_MAX: usize = 16;

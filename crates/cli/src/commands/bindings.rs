@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use cli_core::{BindingCommand, Failure, Session};
 use client::Client;
 use display::{describe_exclusion, format_consumer, format_time, or_dash};
 use serde::Serialize;
 use types::name_store_binding;
 use wire::v1;
 
-use super::{Session, fetch, readers};
-use crate::{BindingCommand, Failure};
+use super::{fetch, readers};
 
 /// A binding that names no store refers to this one.
 const USUAL_STORE: &str = "default";

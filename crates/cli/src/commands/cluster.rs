@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use cli_core::{ClusterCommand, Failure, Session};
 use client::{Client, ClientError};
 use display::{format_time, or_dash, some_or_dash};
 use serde::Serialize;
 use wire::{ErrorKind, v1};
 
-use super::{Session, authority, doctor::FindingRow, levels};
-use crate::{ClusterCommand, Failure};
+use super::{authority, doctor::FindingRow, levels};
 
 /// Ask this often whether a learner has caught up.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,12 +1,12 @@
 //! Runs `consumer`.
 
+use cli_core::{ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand, Failure, Session, print_new_token};
 use display::{format_consumer, format_time, some_or_dash, time_or_none};
 use serde::Serialize;
 use types::to_millis;
 use wire::v1;
 
-use super::{Session, fetch, tokens};
-use crate::{ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand, Failure};
+use super::fetch;
 
 #[derive(Serialize)]
 struct ConsumerRow {
@@ -201,7 +201,7 @@ async fn print_token_and_wait(
     reply: v1::ConsumerTokenReply,
     wait: bool,
 ) -> Result<(), Failure> {
-    tokens::print_new_token(
+    print_new_token(
         session,
         v1::TokenReply { token_id: reply.token_id, token: reply.token, expires_ms: reply.expires_ms },
     )?;

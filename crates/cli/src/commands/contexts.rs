@@ -1,12 +1,12 @@
 //! Runs `context list|use|add|ca|remove`.
 
+use cli_core::{Context, ContextCommand, Contexts, Failure, Global, Session, make_quick_client, value};
 use display::or_dash;
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, environment};
-use crate::{Context, ContextCommand, Contexts, Failure, Global, session::make_quick_client, value};
+use super::environment;
 
 #[derive(Serialize)]
 struct ContextRow {
@@ -54,7 +54,7 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
         ContextCommand::Add { name, control, ca, no_token, edge: edge_urls, consumer_token_file } => {
             edge_urls.iter().try_for_each(|url| client::parse_edge_urls(url).map(drop)).map_err(Failure::usage)?;
             let consumer_token_file =
-                consumer_token_file.map(std::path::absolute).transpose().map_err(crate::misused)?;
+                consumer_token_file.map(std::path::absolute).transpose().map_err(cli_core::misused)?;
             let ca = value::read_text("CA certificate", &ca, session.global.timeout)?.to_string();
             let token = if no_token {
                 String::new()

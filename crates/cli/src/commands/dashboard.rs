@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
+use cli_core::{Failure, Session};
 use display::format_time;
 use serde::Serialize;
 use wire::{ErrorKind, v1};
-
-use super::Session;
-use crate::Failure;
 
 /// Each further control node gets this long to answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);

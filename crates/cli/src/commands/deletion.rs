@@ -1,9 +1,8 @@
 //! Describes what a deletion destroys for good. People read this before they confirm, and again afterwards.
 
+use cli_core::Failure;
 use client::Client;
 use wire::{ErrorKind, v1};
-
-use crate::Failure;
 
 /// Asks the cluster what a deletion would destroy. Without any secrets, this is about the whole store. If the cluster
 /// cannot tell, the deletion goes on without a preview.

@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
+use cli_core::{Failure, Session};
 use client::ClientError;
 use display::non_empty;
 use display::remedies::{self, find_remedy};
@@ -14,8 +15,7 @@ use serde::Serialize;
 use types::{escape_invisible, join_first, roughly};
 use wire::{ErrorKind, reason, v1};
 
-use super::{Session, fetch};
-use crate::Failure;
+use super::fetch;
 
 /// A node without a quorum needs up to 3 s to be sure of that.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);

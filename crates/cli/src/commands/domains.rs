@@ -1,12 +1,12 @@
 //! Runs `key domain`, and shows key domains in other commands.
 
+use cli_core::{DomainCommand, Failure, Session};
 use client::Client;
 use display::format_time;
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, fetch};
-use crate::{DomainCommand, Failure};
+use super::fetch;
 
 /// Every cluster has this domain. An older control node names no domain, because it knows no other.
 const GLOBAL: &str = "global";

@@ -18,11 +18,9 @@ use std::{
     process::Command,
 };
 
+use cli_core::{Contexts, Failure, Session, system::quote_for_shell};
 use serde_json::{Map, Value};
 use wire::v1;
-
-use super::Session;
-use crate::{Contexts, Failure, system::quote_for_shell};
 
 /// Programs for Cloudflare's API read the token from this variable.
 const TOKEN: &str = "CLOUDFLARE_API_TOKEN";

@@ -1,9 +1,8 @@
 //! Reads the records and lists that several commands need from the cluster.
 
+use cli_core::Failure;
 use client::{Client, ClientError};
 use wire::{ErrorKind, v1};
-
-use crate::Failure;
 
 /// Fetches all pages of a list.
 pub(super) async fn all_pages<T, F>(mut page: impl FnMut(v1::Page) -> F) -> Result<Vec<T>, ClientError>

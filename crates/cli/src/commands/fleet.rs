@@ -2,12 +2,12 @@
 
 mod tree;
 
+use cli_core::{Failure, Session};
 use display::{format_position, format_time, non_empty, role_name, some_or_dash, time_or_none};
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, domains, fetch, status::NEVER};
-use crate::Failure;
+use super::{domains, fetch, status::NEVER};
 
 #[derive(Default, Serialize)]
 struct FleetRow {

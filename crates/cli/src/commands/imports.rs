@@ -5,6 +5,7 @@ mod write;
 
 use std::{collections::BTreeMap, path::Path};
 
+use cli_core::{Context, Contexts, Failure, ImportArgs, Session, value};
 use client::Client;
 use display::{format_scopes, non_empty, or_dash, some_or_dash};
 use import_file::{Entry, ReadOptions, locked};
@@ -12,14 +13,10 @@ use serde::Serialize;
 use wire::{ErrorKind, parse::SCOPES_NONE, v1};
 use zeroize::Zeroizing;
 
-use super::{Session, fetch, usage};
-use crate::{
-    Context, Contexts, Failure, ImportArgs, import,
-    import::{
-        api,
-        api::{Api, RemoteSecret},
-    },
-    value,
+use super::{fetch, usage};
+use crate::import::{
+    self,
+    api::{self, Api, RemoteSecret},
 };
 
 /// Clients of such an API read their token from this variable.

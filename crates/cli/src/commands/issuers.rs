@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use cli_core::{Failure, IssuerCommand, IssuerCreate, IssuerOptions, RuleCommand, RuleCreate, Session, value};
 use client::Client;
 use display::{
     format_time,
@@ -12,8 +13,7 @@ use serde::Serialize;
 use types::to_millis;
 use wire::{ErrorKind, v1, v1::rule::Gives};
 
-use super::{Session, fetch, roles};
-use crate::{Failure, IssuerCommand, IssuerCreate, RuleCommand, RuleCreate, grammar::IssuerOptions, value};
+use super::{fetch, roles};
 
 #[derive(Serialize)]
 struct IssuerRow {

@@ -6,8 +6,9 @@ mod root;
 pub(super) mod rotation;
 mod status;
 
-use super::{Session, domains};
-use crate::{Failure, KeyCommand, RotateCommand};
+use cli_core::{Failure, KeyCommand, RotateCommand, Session};
+
+use super::domains;
 
 pub(super) async fn run(session: &Session, command: KeyCommand) -> Result<(), Failure> {
     match command {

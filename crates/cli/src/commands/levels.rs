@@ -1,11 +1,9 @@
 //! Runs `cluster level`.
 
+use cli_core::{Failure, LevelArgs, LevelCommand, Session};
 use display::{non_empty, role_name, some_or_dash, yes_or_no};
 use serde::Serialize;
 use wire::v1;
-
-use super::Session;
-use crate::{Failure, LevelArgs, LevelCommand};
 
 #[derive(Serialize)]
 struct LevelRow {

@@ -5,12 +5,12 @@ mod browser;
 
 use std::time::Duration;
 
+use cli_core::{Contexts, Failure, LoginArgs, Session, rejects_caller, value};
 use client::{ClientError, Token};
 use runtime::RealClock;
 use wire::{ErrorKind, v1};
 
-use super::{Session, status};
-use crate::{Contexts, Failure, LoginArgs, agent::edge_reader::rejects_caller, value};
+use super::status;
 
 /// A login lasts a day at most. One more hour allows for clocks that differ.
 const LOGIN_MS_MAX: u64 = 25 * 60 * 60 * 1000;
@@ -95,7 +95,7 @@ async fn exchange_identity(session: &Session, arguments: &LoginArgs) -> Result<S
     let token = match &arguments.id_token_file {
         Some(file) => Some(value::read_signed_token(Some(file.as_path()), session.global.timeout)?),
         None if arguments.issuer.is_some() || arguments.port.is_some() || arguments.no_browser => None,
-        None => crate::job_identity::fetch_token(&described.audience, session.global.timeout).await?,
+        None => cli_core::job_identity::fetch_token(&described.audience, session.global.timeout).await?,
     };
     let request = match token {
         Some(token) => v1::LoginRequest { token, ..Default::default() },

@@ -2,13 +2,13 @@
 
 use std::{collections::HashMap, time::Duration};
 
+use cli_core::{Destination, Failure, JoinTokenCommand, NodeCommand, NodeKind, Session};
 use display::{format_duration, format_time, or_dash, role_name, some_or_dash, time_or_none, yes_or_no};
 use serde::Serialize;
 use types::to_millis;
 use wire::v1;
 
-use super::{Session, domains, fetch, snapshots};
-use crate::{Destination, Failure, JoinTokenCommand, NodeCommand, NodeKind};
+use super::{domains, fetch, snapshots};
 
 /// The table of join tokens shows the last nodes that have joined with each.
 const NODES_SHOWN_MAX: usize = 5;

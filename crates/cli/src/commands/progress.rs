@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
+use cli_core::{Failure, Output};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::{Instant, sleep};
-
-use crate::{Failure, Output};
 
 const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
 /// Without a terminal, two lines are at least this far apart.

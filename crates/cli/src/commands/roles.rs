@@ -1,12 +1,12 @@
 //! Runs `role`, which manages members and their roles.
 
+use cli_core::{Failure, Output, RoleCommand, Session};
 use client::Client;
 use display::{format_time, or_dash};
 use serde::Serialize;
 use wire::{ErrorKind, v1};
 
-use super::{Session, fetch};
-use crate::{Failure, Output, RoleCommand};
+use super::fetch;
 
 #[derive(Serialize)]
 struct MemberRow {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cli_core::{Failure, PlanArgs, RolloutCommand, Session, StagingArgs, SteerArgs};
 use client::{Client, ClientError};
 use display::{
     format_time, non_empty, or_dash,
@@ -18,8 +19,7 @@ use wire::{
     v1::{self, RolloutAction, RolloutState},
 };
 
-use super::{Session, fetch};
-use crate::{Failure, PlanArgs, RolloutCommand, StagingArgs, SteerArgs};
+use super::fetch;
 
 /// Edges report their readers within this time.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,7 +1,8 @@
-//! Runs `rotator` and `secret rotate`.
+//! Runs `secret rotate`, and the `rotator` commands other than `rotator run`.
 
 use std::time::Duration;
 
+use cli_core::{Failure, RotatorCommand, Session};
 use client::Client;
 use display::{format_time, name_user_state, non_empty};
 use serde::Serialize;
@@ -12,7 +13,6 @@ use wire::{
 };
 
 use super::fetch::explain_old_node;
-use crate::{Failure, grammar::RotatorCommand, rotator, rotator::pause, session::Session};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A rotator that has begun has two minutes to test its user.
@@ -66,7 +66,7 @@ impl From<v1::Rotator> for GroupRow {
 
 pub(super) async fn run(session: &Session, command: RotatorCommand) -> Result<(), Failure> {
     match command {
-        RotatorCommand::Run(arguments) => rotator::run(session.out, arguments).await,
+        RotatorCommand::Run(_) => Err(Failure::failed("this is not an operator command")),
         RotatorCommand::List => {
             let listed = session
                 .control()?
@@ -199,7 +199,7 @@ async fn wait_for_rotation(
             limit = limit.max(STEP_TIMEOUT);
         }
         waited = if is_rolling_out { Duration::ZERO } else { waited + POLL_INTERVAL };
-        pause(POLL_INTERVAL).await;
+        pause().await;
     }
     Err(Failure::with_kind(
         ErrorKind::DeadlineExceeded,
@@ -269,4 +269,9 @@ fn print_groups(session: &Session, groups: Vec<v1::Rotator>) -> Result<(), Failu
         }
     }
     Ok(())
+}
+
+#[expect(clippy::disallowed_methods, reason = "a command runs on the real clock alone")]
+async fn pause() {
+    tokio::time::sleep(POLL_INTERVAL).await;
 }

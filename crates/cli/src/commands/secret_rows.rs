@@ -1,12 +1,12 @@
 //! Prints secrets: one with all its fields, or many in a table.
 
+use cli_core::{Failure, Session};
 use client::Client;
 use display::{format_duration, format_scopes, format_time, or_dash, some_or_dash, time_or_none};
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, fetch, readers};
-use crate::Failure;
+use super::{fetch, readers};
 
 #[derive(Serialize)]
 pub(super) struct SecretRow {

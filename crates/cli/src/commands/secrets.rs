@@ -1,5 +1,6 @@
 //! Runs `secret`.
 
+use cli_core::{Failure, SecretCommand, Session, arguments, value};
 use client::Client;
 use display::{format_time, or_dash, some_or_dash};
 use runtime::RealClock;
@@ -7,8 +8,11 @@ use serde::Serialize;
 use types::to_millis;
 use wire::{v1, v1::secret_edit::Edit};
 
-use super::{Session, deletion, fetch, imports, readers, rollouts, secret_rows, secret_rows::SecretRow, usage};
-use crate::{Failure, SecretCommand, arguments, value};
+use super::{
+    deletion, fetch, imports, readers, rollouts,
+    secret_rows::{self, SecretRow},
+    usage,
+};
 
 #[derive(Serialize)]
 struct VersionRow {

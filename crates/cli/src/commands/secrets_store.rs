@@ -5,18 +5,15 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use cli_core::{
+    AliasSecretCommand, AliasStoreCommand, Failure, Global, PageArgs, QuotaCommand, RemoteArgs, SecretArgs,
+    SecretsStoreCommand, Session, ValueArgs, value,
+};
 use client::ClientError;
 use wire::{ErrorKind, v1};
 use zeroize::Zeroizing;
 
-use super::{Session, accounts, fetch, secret_rows::SecretRow, stores, usage};
-use crate::{
-    Failure, Global, QuotaCommand,
-    grammar::{
-        AliasSecretCommand, AliasStoreCommand, PageArgs, RemoteArgs, SecretArgs, SecretsStoreCommand, ValueArgs,
-    },
-    value,
-};
+use super::{accounts, fetch, secret_rows::SecretRow, stores, usage};
 
 /// `cinnabar dev` writes this context.
 const LOCAL: &str = "dev";

@@ -1,11 +1,11 @@
 //! Runs `status` and `whoami`.
 
+use cli_core::{Failure, Session};
 use display::{format_position, or_dash, some_or_dash, time_or_none, yes_or_no};
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, keys::keepers::KeepersReport, roles, snapshots::BackupsReport};
-use crate::Failure;
+use super::{keys::keepers::KeepersReport, roles, snapshots::BackupsReport};
 
 #[derive(Serialize)]
 struct StatusReport {

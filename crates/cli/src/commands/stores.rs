@@ -1,13 +1,13 @@
 //! Runs `store`.
 
+use cli_core::{Failure, Session, StoreCommand};
 use client::Client;
 use display::{format_scopes, format_time, some_or_dash, time_or_none};
 use serde::Serialize;
 use types::join_first;
 use wire::v1;
 
-use super::{Session, deletion, domains, fetch, keys::rotation, rollouts::PlanRow, usage};
-use crate::{Failure, StoreCommand};
+use super::{deletion, domains, fetch, keys::rotation, rollouts::PlanRow, usage};
 
 /// A question names at most this many edges.
 const EDGES_SHOWN: usize = 5;

@@ -1,22 +1,12 @@
 //! Runs `token`, which manages the tokens of people and pipelines.
 
-use std::path::PathBuf;
-
-use client::{Client, Config, Tls};
+use cli_core::{Failure, Output, Permission, Session, TokenCommand, print_new_token};
 use display::{format_time, or_dash, some_or_dash, time_or_none};
 use serde::Serialize;
 use types::to_millis;
-use wire::{internal, v1};
+use wire::v1;
 
-use super::{Session, fetch, roles};
-use crate::{Failure, Global, Output, Permission, TokenCommand, value};
-
-#[derive(Serialize)]
-struct NewToken {
-    token_id: String,
-    token: String,
-    expires: Option<String>,
-}
+use super::{fetch, roles};
 
 #[derive(Serialize)]
 struct TokenRow {
@@ -117,38 +107,4 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
             Ok(())
         }
     }
-}
-
-/// Registers a token that the recovery key has signed for, and shows it. Without a context, `at` names a control node
-/// and the file with its CA certificate.
-pub async fn recover(
-    global: &Global,
-    at: Option<(String, PathBuf)>,
-    request: internal::RecoverRequest,
-    token: v1::TokenReply,
-) -> Result<(), Failure> {
-    let session = Session::new(global);
-    let client = match at {
-        None => session.control()?,
-        Some((control, ca)) => {
-            let ca_pem = value::read_text("CA certificate", &ca, global.timeout)?.to_string();
-            let config =
-                Config::tls([control], Tls { ca_pem, ..Tls::default() }).timeout(global.timeout).control_only();
-            Client::new(config).map_err(|error| {
-                Failure::usage(format!("--control or --ca cannot be used: {}", types::with_causes(&error)))
-            })?
-        }
-    };
-    client.recover_access(request).await?;
-    print_new_token(&session, token)
-}
-
-pub(super) fn print_new_token(session: &Session, reply: v1::TokenReply) -> Result<(), Failure> {
-    let made = NewToken { token_id: reply.token_id, token: reply.token, expires: time_or_none(reply.expires_ms) };
-    let expires = some_or_dash(made.expires.as_ref());
-    session
-        .out
-        .record(&made, &[("token id", made.token_id.clone()), ("token", made.token.clone()), ("expires", expires)])?;
-    session.out.say("save it now: it is not shown again");
-    Ok(())
 }

@@ -5,6 +5,7 @@ mod holders;
 
 use std::io::IsTerminal;
 
+use cli_core::{Failure, Session, UsageArgs};
 use client::{Client, ClientError};
 use display::{format_consumer, or_dash, some_or_dash};
 use serde::Serialize;
@@ -14,10 +15,9 @@ use wire::{
 };
 
 use super::{
-    Session, fetch,
+    fetch,
     readers::{describe_absent_edges, format_day},
 };
-use crate::{Failure, grammar::UsageArgs};
 
 /// This takes the place of a preview. Silence would look as if nobody were cut off.
 const NO_PREVIEW: &str = "warning: the control node is too old to report which consumers will lose access";

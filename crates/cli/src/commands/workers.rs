@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use cli_core::{Failure, Session, WorkerCommand, WorkerRelease};
 use client::Client;
 use display::{format_time, some_or_dash};
 use serde::Serialize;
 use types::escape_invisible;
 use wire::v1;
 
-use super::{Session, bindings};
-use crate::{Failure, WorkerCommand, WorkerRelease};
+use super::bindings;
 
 /// So many digits of a version's id are shown, and are enough to name it.
 const ID_DIGITS: usize = 8;

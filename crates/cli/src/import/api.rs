@@ -11,14 +11,13 @@
 
 use std::{error::Error, path::Path, time::Duration};
 
+use cli_core::Failure;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::{Request, StatusCode, Uri, body::Bytes, header};
 use runtime::http::{PooledClient, pooled_client};
 use serde::Deserialize;
 use wire::ErrorKind;
 use zeroize::Zeroizing;
-
-use crate::Failure;
 
 /// Ask for this many secrets a page. The API is not known to return more.
 const PAGE_SIZE: usize = 100;

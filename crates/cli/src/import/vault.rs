@@ -3,6 +3,7 @@
 
 use std::{path::Path, time::Duration};
 
+use cli_core::Failure;
 use futures::{StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::{HeaderMap, Request, StatusCode, Uri, body::Bytes, header::HeaderValue};
@@ -18,7 +19,6 @@ use wire::ErrorKind;
 use zeroize::Zeroizing;
 
 use super::api::{classify_status, sanitize_message};
-use crate::Failure;
 
 const CONCURRENT_REQUESTS: usize = 8;
 /// Vault's default limit for a request, and so for a secret.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditEnd, AuditEntryLine, AuditLine};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
-use cli::Failure;
+use cli_core::Failure;
 use consensus::{AuditCut, CutSignature, audit_head_signing_bytes};
 use state::AuditEntry;
 use types::{ClusterId, Hash, LogIndex, NodeId, UnixMillis, from_hex, to_hex};

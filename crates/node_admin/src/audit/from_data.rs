@@ -7,7 +7,7 @@ use std::{ops::Range, path::Path};
 
 use audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd, AuditLine, AuditSignerLine};
 use bytes::Bytes;
-use cli::{AuditExport, Destination, Failure, Global, Output, failed};
+use cli_core::{AuditExport, Destination, Failure, Global, Output, failed};
 use consensus::{AuditCut, AuditLog, audit_head_signing_bytes};
 use state::AuditEntry;
 use types::{Hash, to_hex};

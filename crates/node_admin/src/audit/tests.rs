@@ -3,7 +3,7 @@
 use audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd, AuditEntryLine, AuditLine, AuditSignerLine};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
-use cli::Failure;
+use cli_core::Failure;
 use consensus::{AuditCut, audit_head_signing_bytes};
 use feed::SigningKey;
 use runtime::OsEntropy;

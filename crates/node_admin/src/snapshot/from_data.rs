@@ -4,7 +4,7 @@
 use std::{io, path::Path};
 
 use backup::{BackupError, Draft, Identity};
-use cli::{Failure, Global, LogEnd, Output, SavedBackup, SnapshotSave, choose_backup_destination, failed};
+use cli_core::{Failure, Global, LogEnd, Output, SavedBackup, SnapshotSave, choose_backup_destination, failed};
 use runtime::{OsEntropy, RealClock};
 use seams::Clock;
 

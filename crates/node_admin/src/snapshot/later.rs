@@ -8,7 +8,7 @@
 
 use std::{collections::BTreeMap, ops::RangeInclusive, path::Path};
 
-use cli::{Failure, SnapshotRestore, failed};
+use cli_core::{Failure, SnapshotRestore, failed};
 use state::{AuditEntry, AuditOutcome, State, record::AuditHeadRecord};
 use types::{ClusterId, Hash, NodeId, UnixMillis, to_hex};
 

@@ -34,7 +34,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use backup::{OpenedBackup, Origin};
-use cli::{Failure, Global, Output, SnapshotRestore, failed, misused};
+use cli_core::{Failure, Global, Output, SnapshotRestore, failed, misused};
 use consensus::{AuditLog, AuditOptions, AuditSink};
 use enrol::{Issuer, Layout, Peers};
 use keeper::KeyStore;

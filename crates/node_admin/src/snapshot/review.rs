@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use cli::{Failure, Output};
+use cli_core::{Failure, Output};
 use serde::Serialize;
 use state::{
     Grant, GrantScope, Keyspace, Operator, State, TypedKey,

@@ -8,6 +8,10 @@ use std::{
     time::Duration,
 };
 
+use cli_core::{
+    AppAccess, Failure, Session, failed, misused,
+    system::{CONFIG_DIRECTORY, SERVICE_USER, query_node, run_tool},
+};
 use disk::FileAccess;
 use nix::unistd::{Group, User};
 use runtime::config::{self, ConsumerPattern, EdgeConfig};
@@ -16,12 +20,6 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
 use types::{AccountId, Position};
 use wire::{ErrorKind, local::LocalView};
-
-use crate::{
-    AppAccess, Failure, failed, misused,
-    session::Session,
-    system::{CONFIG_DIRECTORY, SERVICE_USER, query_node, run_tool},
-};
 
 /// Something that was created a moment ago gets this long to reach the edge.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);

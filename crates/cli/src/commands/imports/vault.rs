@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cli_core::{Failure, ImportArgs, Session};
 use client::{Client, ClientError};
 use display::some_or_dash;
 use import_file::{Entry, vault::Mount};
@@ -14,8 +15,7 @@ use wire::{ErrorKind, v1};
 
 use super::{check_import, new_secret, new_value, write};
 use crate::{
-    Failure, ImportArgs,
-    commands::{Session, fetch, rollouts},
+    commands::{fetch, rollouts},
     import::vault::{Vault, VaultSecret},
 };
 

@@ -3,12 +3,13 @@
 //! It is not possible if the file is larger than a change set, or if the cluster is too old. Services may then see old
 //! and new values side by side, so both cases print a warning, even with `--quiet`.
 
+use cli_core::{Failure, Session, StagingArgs};
 use client::{Client, ClientError};
 use indicatif::{ProgressBar, ProgressStyle};
 use wire::{ErrorKind, v1};
 
-use super::{Action, ImportRow, Session, make_row, print_rows};
-use crate::{Failure, StagingArgs, commands::rollouts};
+use super::{Action, ImportRow, make_row, print_rows};
+use crate::commands::rollouts;
 
 /// One call writes at most so many secrets, with so many bytes in their values. Their records then fit into one change
 /// set.

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use cli_core::{Failure, Output};
 use display::{non_empty, role_name, some_or_dash, time_or_none};
 use serde::Serialize;
 use types::{escape_invisible, join_first};
 use wire::v1;
-
-use crate::{Failure, Output};
 
 /// A sentence names at most this many nodes.
 const NAMED_MAX: usize = 5;

@@ -2,16 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use cli_core::{Failure, Session};
 use wire::v1::{self, KeyReplacement};
 
 use super::keepers::KeepersReport;
-use crate::{
-    Failure,
-    commands::{
-        Session,
-        progress::{Progress, follow_job},
-    },
-};
+use crate::commands::progress::{Progress, follow_job};
 
 pub(super) async fn rotate(session: &Session, nodes: Vec<String>, no_wait: bool) -> Result<(), Failure> {
     let out = session.out;

@@ -1,17 +1,12 @@
 //! Runs `key rotate root`, and shows the root's part of `key status`.
 
+use cli_core::{Failure, RotateRoot, Session};
 use display::{format_time, time_or_none};
 use serde::Serialize;
 use wire::{ErrorKind, v1};
 
 use super::keepers::KeepersReport;
-use crate::{
-    Failure, RotateRoot,
-    commands::{
-        Session,
-        progress::{Progress, follow_job},
-    },
-};
+use crate::commands::progress::{Progress, follow_job};
 
 #[derive(Serialize)]
 pub(super) struct RootReport {

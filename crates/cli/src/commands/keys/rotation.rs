@@ -2,20 +2,14 @@
 
 use std::time::Duration;
 
+use cli_core::{Failure, KeySettings, RotateKek, Session, arguments::parse_duration};
 use display::{format_duration, format_time, non_empty, time_or_none, yes_or_no};
 use serde::Serialize;
 use tokio::time::Instant;
 use types::to_millis;
 use wire::{ErrorKind, v1};
 
-use crate::{
-    Failure, KeySettings, RotateKek,
-    arguments::parse_duration,
-    commands::{
-        Session,
-        progress::{Progress, follow_job},
-    },
-};
+use crate::commands::progress::{Progress, follow_job};
 
 /// A rotation waits some seconds for the nodes, so a job may stand still for this long, whatever --timeout says.
 const TIMEOUT_MIN: Duration = Duration::from_secs(20);

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use cli_core::{Failure, Output, Session};
 use display::format_time;
 use serde::Serialize;
 use types::roughly;
 use wire::v1;
 
 use super::{keepers::KeepersReport, root::RootReport, rotation::RotationReport};
-use crate::{Failure, Output, commands::Session};
 
 #[derive(Serialize)]
 struct KeyReport {

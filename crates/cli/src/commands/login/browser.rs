@@ -6,6 +6,7 @@
 
 use std::{future::ready, io, io::IsTerminal, net::Ipv4Addr, process::Stdio, time::Duration};
 
+use cli_core::{Failure, LoginArgs, Output, failed};
 use futures::{StreamExt, future::OptionFuture, stream::FuturesUnordered};
 use hyper::{
     Request, Response, StatusCode,
@@ -23,8 +24,6 @@ use tokio::{
     time::timeout,
 };
 use wire::{ErrorKind, v1};
-
-use crate::{Failure, LoginArgs, Output, failed};
 
 const USUAL_REDIRECT_URI: &str = "http://127.0.0.1/callback";
 /// Browsers open connections in advance, and may never use them. So several are read at once, each for a limited time.

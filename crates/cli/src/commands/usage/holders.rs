@@ -1,11 +1,12 @@
 //! Prints the holders or the denials of a secret, and always the nodes whose reports are missing.
 
+use cli_core::Session;
 use client::Client;
 use display::format_time;
 use serde::Serialize;
 use wire::{ErrorKind, v1};
 
-use super::{Failure, Session, UsageArgs, fetch, or_dash};
+use super::{Failure, UsageArgs, fetch, or_dash};
 use display::non_empty;
 
 #[derive(Serialize)]

@@ -1,0 +1,69 @@
+//! The sources of a reader's token. None of them yields an operator token.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use cli_core::{Failure, Session, job_identity::GitHub, trust, value};
+use wire::{ErrorKind, v1};
+
+pub(crate) const TOKEN_FILE_VARIABLE: &str = "CINNABAR_CONSUMER_TOKEN_FILE";
+/// GitLab delivers a job's JWT only in a variable.
+pub(crate) const TOKEN_VARIABLE: &str = "CINNABAR_CONSUMER_TOKEN";
+
+pub(crate) enum Credential {
+    File(PathBuf),
+    Variable,
+    /// A job's JWT with this audience.
+    GitHub(GitHub, String),
+    /// The control plane exchanges the context's login for a consumer token.
+    Login(Box<Session>),
+}
+
+impl Credential {
+    /// Only a login fills in more than the token.
+    pub(crate) async fn fetch(
+        &self,
+        consumer: &v1::ConsumerRef,
+        timeout: Duration,
+    ) -> Result<v1::ReadTokenReply, Failure> {
+        let token = match self {
+            Self::File(path) => {
+                let is_from_variable =
+                    runtime::variable(TOKEN_FILE_VARIABLE).is_some_and(|named| Path::new(&named) == path);
+                let origin = if is_from_variable { format!(" ({TOKEN_FILE_VARIABLE})") } else { String::new() };
+                let text = value::read_text(&format!("consumer token{origin}"), path, timeout)?;
+                client::Token::new(text.clone())
+                    .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
+                text.to_string()
+            }
+            Self::Variable => runtime::text_variable(TOKEN_VARIABLE).unwrap_or_default(),
+            Self::GitHub(github, audience) => github.fetch_token(audience, timeout).await?,
+            Self::Login(session) => {
+                let reply = session
+                    .control()?
+                    .create_read_token(v1::CreateReadTokenRequest { consumer: Some(consumer.clone()) })
+                    .await?;
+                trust::refresh(session).await;
+                return Ok(reply);
+            }
+        };
+        if token.trim().starts_with(types::prefixes::OPERATOR_TOKEN) {
+            let message = "an operator token is never sent to an edge: create a consumer token with `cinnabar consumer \
+                 token create`";
+            return Err(Failure::with_kind(ErrorKind::Unauthenticated, message));
+        }
+        Ok(v1::ReadTokenReply { token, ..Default::default() })
+    }
+
+    /// Returns the least time between two renewals, or none if the token cannot change. Stdin and pipes can be read
+    /// only once.
+    pub(crate) fn find_renewal_pause(&self) -> Option<Duration> {
+        match self {
+            Self::File(path) => (path != Path::new("-") && path.is_file()).then_some(Duration::ZERO),
+            Self::Variable => None,
+            Self::GitHub(..) | Self::Login(_) => Some(Duration::from_secs(10)),
+        }
+    }
+}

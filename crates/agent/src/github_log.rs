@@ -1,0 +1,119 @@
+//! Masks values in the log of a GitHub Actions job.
+//!
+//! The runner takes `::add-mask::VALUE` lines from a step's output. Such a line contains the value, so it must not
+//! follow a redirection such as `2>&1 | tee test.log`. It is therefore written to the pipe that a step's first process
+//! shares with the runner. Masks apply to the whole job, so a reader in the background can use whichever step is
+//! running.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io::{self, Write},
+    os::fd::AsFd,
+    path::PathBuf,
+    thread::sleep,
+    time::Duration,
+};
+
+use cli_core::Output;
+use parking_lot::Mutex;
+use wire::v1;
+
+const PAUSE: Duration = Duration::from_millis(20);
+/// The limit of each wait for the runner.
+const PAUSES_MAX: u32 = 200;
+
+pub(crate) struct GitHubLog {
+    out: Output,
+    masked_tags: Mutex<BTreeSet<u64>>,
+}
+
+impl GitHubLog {
+    /// Returns none outside a job.
+    pub(crate) fn open(out: Output) -> Option<Self> {
+        runtime::text_variable("GITHUB_ACTIONS").filter(|value| value == "true")?;
+        Some(Self { out, masked_tags: Mutex::default() })
+    }
+
+    pub(crate) fn mask<'a>(&self, values: impl IntoIterator<Item = &'a v1::Found>) -> io::Result<()> {
+        let new = values
+            .into_iter()
+            .filter(|found| !found.value.trim_ascii().is_empty() && self.masked_tags.lock().insert(found.tag));
+        // The runner also masks each line of a value.
+        let escape =
+            |value| String::from_utf8_lossy(value).replace('%', "%25").replace('\r', "%0D").replace('\n', "%0A");
+        let commands: Vec<_> = new.map(|found| format!("::add-mask::{}\n", escape(&found.value))).collect();
+        if commands.is_empty() {
+            return Ok(());
+        }
+        let Some(mut pipe) =
+            (0..PAUSES_MAX).map(|_| open_runner_pipe().ok_or_else(|| sleep(PAUSE))).find_map(Result::ok)
+        else {
+            self.out.warn("values are not masked in the job's log: no step's output leads to the runner");
+            return Ok(());
+        };
+        // After an unfinished line, the runner would print the command instead of following it.
+        pipe.write_all(format!("\n{}", commands.concat()).as_bytes())
+            .inspect_err(|_| self.masked_tags.lock().clear())?;
+        // It reads stdout and stderr independently, so a value could overtake its mask.
+        let is_unread = |_: &u32| rustix::io::ioctl_fionread(&pipe).is_ok_and(|bytes| bytes > 0);
+        (0..PAUSES_MAX).take_while(is_unread).chain([0]).for_each(|_| sleep(PAUSE));
+        Ok(())
+    }
+}
+
+fn open_runner_pipe() -> Option<File> {
+    let own = std::process::id();
+    let ancestors: Vec<u32> = std::iter::successors(Some(own), |pid| find_parent(*pid)).collect();
+    let own_step = ancestors.into_iter().rfind(|pid| has_variable(*pid, "GITHUB_ACTIONS=true"));
+    open_step_output(own_step.unwrap_or(own)).or_else(|| {
+        // A runner has its own temporary directory, and one job at a time.
+        let job = format!("RUNNER_TEMP={}", runtime::text_variable("RUNNER_TEMP")?);
+        let is_in_job = |pid| has_variable(pid, &job) && has_variable(pid, "GITHUB_ACTIONS=true");
+
+        let is_step = |pid: &u32| {
+            is_in_job(*pid) && !std::iter::successors(find_parent(*pid), |pid| find_parent(*pid)).any(is_in_job)
+        };
+        list_processes().filter(is_step).find_map(open_step_output)
+    })
+}
+
+fn open_step_output(step: u32) -> Option<File> {
+    let runner = find_parent(step)?;
+    let runner_files = fs::read_dir(format!("/proc/{runner}/fd")).into_iter().flatten().flatten();
+    let runner_files: BTreeSet<_> = runner_files.flat_map(|entry| entry.path().read_link()).collect();
+    [2, 1].into_iter().find_map(|fd| {
+        let link = format!("/proc/{step}/fd/{fd}");
+        // In a container job the runner is not visible, but a filter such as `tee` is.
+        let is_filtered = |file: &PathBuf| {
+            list_processes().any(|pid| fs::read_link(format!("/proc/{pid}/fd/0")).is_ok_and(|stdin| stdin == *file))
+        };
+        let file = fs::read_link(&link)
+            .ok()
+            .filter(|file| runner == 0 && !is_filtered(file) || runner_files.contains(file))?;
+        if fs::metadata(&link).ok()?.is_file() || file.ends_with("null") {
+            return None;
+        }
+        // A socket or another user's pipe cannot be opened, but this process may have inherited it.
+        if fs::read_link("/proc/self/fd/2").ok()? == file {
+            return io::stderr().as_fd().try_clone_to_owned().ok().map(File::from);
+        }
+        File::options().append(true).open(link).ok()
+    })
+}
+
+fn list_processes() -> impl Iterator<Item = u32> {
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
+fn find_parent(pid: u32) -> Option<u32> {
+    fs::read_to_string(format!("/proc/{pid}/status"))
+        .ok()?
+        .lines()
+        .find_map(|line| line.strip_prefix("PPid:")?.trim().parse().ok())
+}
+
+fn has_variable(pid: u32, assignment: &str) -> bool {
+    fs::read(format!("/proc/{pid}/environ"))
+        .is_ok_and(|all| all.split(|byte| *byte == 0).any(|entry| entry == assignment.as_bytes()))
+}

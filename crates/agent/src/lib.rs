@@ -1,0 +1,48 @@
+//! Delivers secrets from an edge to a service: [`exec()`] as environment variables, [`render()`] as files, and [`get`]
+//! and [`watch`] on stdout.
+//!
+//! `exec --on-change restart` and `render --watch` keep running beside the service. They apply new values, and report
+//! the versions in use and failed rollout candidates to the edge.
+//!
+//! **Invariants**
+//! 1. The agent reads as a consumer, and never sends an operator token to an edge.
+//! 2. It needs the control plane only to exchange a login for a consumer token.
+
+mod candidate;
+mod credential;
+mod edge_choice;
+mod edge_reader;
+mod exec;
+mod github_log;
+mod in_use;
+mod launch;
+mod lookups;
+mod render;
+mod supervise;
+mod variables;
+
+use cli_core::{ExecArgs, Failure, Global, LookupArgs, RenderArgs, Session};
+use futures::future::LocalBoxFuture;
+
+pub use render::plan::Plan as RenderConfig;
+pub use supervise::read_command_line;
+
+/// Starts a command with secrets in its environment.
+pub fn exec(global: &Global, arguments: ExecArgs) -> LocalBoxFuture<'_, Result<(), Failure>> {
+    Session::run(global, async move |session| exec::run(session, arguments).await)
+}
+
+/// Writes secrets to files.
+pub fn render(global: &Global, arguments: RenderArgs) -> LocalBoxFuture<'_, Result<(), Failure>> {
+    Session::run(global, async move |session| render::run(session, arguments).await)
+}
+
+/// Prints a secret's value.
+pub fn get(global: &Global, arguments: LookupArgs) -> LocalBoxFuture<'_, Result<(), Failure>> {
+    Session::run(global, async move |session| lookups::get(session, arguments).await)
+}
+
+/// Prints a secret's value, and then each new one.
+pub fn watch(global: &Global, arguments: LookupArgs) -> LocalBoxFuture<'_, Result<(), Failure>> {
+    Session::run(global, async move |session| lookups::watch(session, arguments).await)
+}

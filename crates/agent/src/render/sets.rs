@@ -1,0 +1,414 @@
+//! Decides when each set of files is written, and when its commands run.
+//!
+//! Commands that become due in one pass run one after the other, in the order of the plan. Commands of other passes do
+//! not wait for them, and neither do the files of other sets.
+
+use std::{
+    fs,
+    io::{self, IsTerminal},
+    pin::pin,
+};
+
+use cli_core::{Failure, Output};
+use futures::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
+use runtime::follow::Cause;
+use tokio::time::{Instant, timeout_at};
+use types::{Backoff, join_first};
+use wire::v1;
+
+use super::{
+    RETRY,
+    contents::{Content, FileValues},
+    files::{self, Access, Prepared},
+    plan::{Plan, Target},
+    reload::run_command,
+    suspects::Suspects,
+    template::Unfilled,
+};
+use crate::{
+    candidate::Candidate,
+    edge_reader::EdgeReader,
+    in_use::{self, InUse},
+};
+
+/// A message names at most this many files.
+const FILES_SHOWN: usize = 10;
+
+pub(super) struct Sets<'a> {
+    plan: &'a Plan,
+    edge: &'a EdgeReader,
+    pub(super) suspects: &'a Suspects,
+    in_use: &'a InUse,
+    sets: Vec<FileSet<'a>>,
+    reloads: Vec<Reload<'a>>,
+    /// Each command ends with its place in `reloads`.
+    running: FuturesUnordered<LocalBoxFuture<'a, (usize, Result<(), String>)>>,
+    reports: FuturesUnordered<LocalBoxFuture<'a, ()>>,
+    /// The contents and candidates of the last pass, while a set that it skipped still needs them.
+    deferred: Option<(Vec<Content>, Vec<FileValues>)>,
+    passes: u64,
+    out: Output,
+    is_watching: bool,
+}
+
+struct FileSet<'a> {
+    /// Each file has its place in the plan beside it.
+    files: Vec<(usize, &'a Target)>,
+    /// The files as the last pass or command left them.
+    left: Vec<Option<Access>>,
+    /// A pass has left this set out, because one of its commands was running.
+    was_skipped: bool,
+    /// The set is held back while it has a problem.
+    problem: Problem,
+    written: FileValues,
+    /// The tags that the files had when all their commands last succeeded.
+    working: Option<Vec<u64>>,
+}
+
+/// An `on_change` command, and the files that have it.
+struct Reload<'a> {
+    words: &'a [String],
+    files: Vec<&'a Target>,
+    set: usize,
+    /// The pass that made the command due.
+    due_since: Option<u64>,
+    is_running: bool,
+    problem: Problem,
+}
+
+/// The last failure of something that is tried again.
+struct Problem {
+    failure: Option<Failure>,
+    is_told: bool,
+    backoff: Backoff,
+    retry_at: Option<Instant>,
+}
+
+impl<'a> Sets<'a> {
+    pub(super) fn new(
+        plan: &'a Plan,
+        edge: &'a EdgeReader,
+        (suspects, in_use): (&'a Suspects, &'a InUse),
+        out: Output,
+        is_watching: bool,
+    ) -> Self {
+        let make_set = |files| FileSet {
+            files,
+            left: Vec::new(),
+            was_skipped: false,
+            problem: Problem::NONE,
+            written: FileValues::default(),
+            working: None,
+        };
+        let sets: Vec<_> = plan.group_files().into_iter().map(make_set).collect();
+        let mut files: Vec<_> =
+            sets.iter().enumerate().flat_map(|(set, one)| one.files.iter().map(move |file| (*file, set))).collect();
+        files.sort_by_key(|((place, _), _)| *place);
+        let mut reloads: Vec<Reload<'a>> = Vec::new();
+        for ((_, target), set) in files.into_iter().filter(|((_, target), _)| !target.on_change.is_empty()) {
+            let words = &target.on_change[..];
+            match reloads.iter_mut().find(|reload| reload.words == words) {
+                Some(reload) => reload.files.push(target),
+                None => {
+                    let files = vec![target];
+                    reloads.push(Reload {
+                        words,
+                        files,
+                        set,
+                        due_since: None,
+                        is_running: false,
+                        problem: Problem::NONE,
+                    });
+                }
+            }
+        }
+        let running = FuturesUnordered::new();
+        let reports = FuturesUnordered::new();
+        Self {
+            plan,
+            edge,
+            suspects,
+            in_use,
+            sets,
+            reloads,
+            running,
+            reports,
+            deferred: None,
+            passes: 0,
+            out,
+            is_watching,
+        }
+    }
+
+    /// Makes a pass. It prepares the changed files of all sets, and then renames those of each set that is complete.
+    pub(super) fn write(&mut self, contents: Vec<Content>, values: &[FileValues]) {
+        self.passes += 1;
+        let prepared: Vec<_> =
+            (0..self.sets.len()).map(|set| (!self.is_busy(set)).then(|| self.prepare_set(set, &contents))).collect();
+        for (set, prepared) in prepared.into_iter().enumerate() {
+            self.sets[set].was_skipped = prepared.is_none();
+            if let Some(prepared) = prepared {
+                self.replace_set(set, prepared);
+                self.note_values(set, values);
+            }
+        }
+        self.deferred = self.sets.iter().any(|set| set.was_skipped).then(|| (contents, values.to_vec()));
+    }
+
+    /// Writes a skipped set as soon as each of its commands has run once. At the next pass, a retry might keep it busy
+    /// again.
+    fn write_deferred(&mut self, set: usize) {
+        let is_waiting =
+            |reload: &Reload<'_>| reload.set == set && reload.due_since.is_some() && reload.problem.retry_at.is_none();
+        let is_ready = self.sets[set].was_skipped && !self.reloads.iter().any(is_waiting);
+        let Some((contents, values)) = self.deferred.take_if(|_| is_ready) else { return };
+        self.passes += 1;
+        self.sets[set].was_skipped = false;
+        self.replace_set(set, self.prepare_set(set, &contents));
+        self.note_values(set, &values);
+        self.deferred = self.sets.iter().any(|set| set.was_skipped).then_some((contents, values));
+    }
+
+    fn note_values(&mut self, set: usize, values: &[FileValues]) {
+        let set = &mut self.sets[set];
+        let files = || set.files.iter().map(|(place, _)| &values[*place]);
+        let mut candidates: Vec<_> = files().flat_map(|file| file.candidates.clone()).collect();
+        if set.problem.failure.is_some() {
+            // The edge has served them, although no program gets them.
+            candidates.retain(|candidate| !set.written.tags.contains(&candidate.tag));
+            return self.report_failure(candidates, "render cannot write the files that use the value".to_owned());
+        }
+        set.written = FileValues { tags: files().flat_map(|file| file.tags.clone()).collect(), candidates };
+    }
+
+    /// A service keeps its old values until the commands of their files have succeeded.
+    fn describe_use(&mut self) -> v1::ReportUseRequest {
+        let mut report = v1::ReportUseRequest::default();
+        for (number, set) in self.sets.iter_mut().enumerate() {
+            let is_pending = |reload: &Reload<'_>| {
+                reload.set == number && (reload.due_since.is_some() || reload.problem.failure.is_some())
+            };
+            if set.problem.failure.is_none() && !self.reloads.iter().any(is_pending) {
+                set.working = Some(set.written.tags.clone());
+            }
+            let working = set.working.as_deref().unwrap_or_default();
+            report.tags.extend(working);
+            report.pending_tags.extend(set.written.tags.iter().filter(|tag| !working.contains(tag)));
+            report.partial |= set.working.is_none();
+        }
+        report
+    }
+
+    /// If a report is lost, the next failure repeats it.
+    fn report_failure(&self, candidates: Vec<Candidate>, reason: String) {
+        let edge = self.edge;
+        let out = self.out;
+        self.reports.push(Box::pin(async move {
+            for candidate in candidates {
+                if let Err(failure) = candidate.report_failure(edge, &reason).await {
+                    out.warn(&format!("cannot report a rollout failure: {failure}"));
+                }
+            }
+        }));
+    }
+
+    /// Tells if a pass is needed although no value and no template has changed.
+    pub(super) fn need_writing(&self) -> bool {
+        let is_needed = |set: &FileSet<'_>| {
+            set.was_skipped
+                || set.problem.retry_at.is_some_and(|at| at <= Instant::now())
+                || set.left != set.read_access()
+        };
+        self.sets.iter().enumerate().any(|(number, set)| !self.is_busy(number) && is_needed(set))
+    }
+
+    pub(super) fn are_all_held_back(&self) -> bool {
+        self.sets.iter().all(|set| set.problem.failure.is_some())
+    }
+
+    /// Runs each due command once. Returns one failure, with the messages of all.
+    pub(super) async fn finish(mut self) -> Result<(), Failure> {
+        self.start_due_commands();
+        while let Some((number, ended)) = self.running.next().await {
+            self.note_end(number, ended);
+            self.reloads[number].due_since = None;
+            self.start_due_commands();
+        }
+        while self.reports.next().await.is_some() {}
+        in_use::report_once(self.edge, self.describe_use()).await;
+        for candidate in self.sets.iter().filter(|set| set.working.is_some()).flat_map(|set| &set.written.candidates) {
+            if let Err(failure) = candidate.report(self.edge, v1::UseResult::Success, None).await {
+                self.out.warn(&format!("cannot report to a rollout: {failure}"));
+            }
+        }
+        let failures: Vec<_> = self.problems().filter_map(|problem| problem.failure.take()).collect();
+        let message = failures.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
+        failures.first().map_or(Ok(()), |first| Err(Failure::with_code(first.code(), message)))
+    }
+
+    /// Returns when no command is running, or at `deadline`. Unfinished commands continue.
+    pub(super) async fn run_commands_until(&mut self, deadline: Instant) {
+        self.start_due_commands();
+        while let Ok(Some((number, ended))) = timeout_at(deadline, self.running.next()).await {
+            self.note_end(number, ended);
+            self.start_due_commands();
+        }
+    }
+
+    /// Does `work`. Meanwhile it runs the due commands, repeats those that fail, and says each new problem once.
+    pub(super) async fn run_commands_during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        let out = self.out;
+        loop {
+            self.problems().for_each(|problem| problem.tell(out));
+            self.in_use.set(self.describe_use());
+            let now = Instant::now();
+            self.start_due_commands();
+            let next_retry =
+                self.reloads.iter().filter_map(|reload| reload.problem.retry_at).filter(|at| *at > now).min();
+            tokio::select! {
+                biased;
+                Some((number, ended)) = self.running.next() => {
+                    self.note_end(number, ended);
+                    self.write_deferred(self.reloads[number].set);
+                }
+                Some(()) = self.reports.next() => {}
+                done = &mut work => return done,
+                _ = timeout_at(next_retry.unwrap_or(now), std::future::pending::<()>()), if next_retry.is_some() => {}
+            }
+        }
+    }
+
+    fn problems(&mut self) -> impl Iterator<Item = &mut Problem> + use<'_, 'a> {
+        self.sets
+            .iter_mut()
+            .map(|set| &mut set.problem)
+            .chain(self.reloads.iter_mut().map(|reload| &mut reload.problem))
+    }
+
+    fn is_busy(&self, set: usize) -> bool {
+        self.reloads.iter().any(|reload| reload.set == set && reload.is_running)
+    }
+
+    fn prepare_set(&self, set: usize, contents: &[Content]) -> Result<Vec<Prepared<'a>>, Failure> {
+        let prepare = |&(place, target): &(usize, &'a Target)| match &contents[place] {
+            Ok(content) => files::prepare(target, content, self.plan.dir()),
+            Err(Unfilled::Mistake(failure) | Unfilled::Value(failure)) => Err(failure.clone()),
+        };
+        self.sets[set].files.iter().map(prepare).filter_map(Result::transpose).collect()
+    }
+
+    fn replace_set(&mut self, number: usize, prepared: Result<Vec<Prepared<'a>>, Failure>) {
+        let replaced = prepared.and_then(files::put_in_place);
+        let set = &mut self.sets[number];
+        set.left = set.read_access();
+        let names = name_files(set.files.iter().map(|(_, target)| *target));
+        let replaced = match replaced {
+            Ok(replaced) => replaced,
+            Err(failure) => return set.problem.note(failure.prefixed(&format!("cannot update {names}: "))),
+        };
+        for file in &replaced {
+            if file.is_new_content {
+                self.out.say(&format!("wrote {}", file.target.path.display()));
+            }
+            if let Some(change) = file.describe_new_access() {
+                self.out.warn(&change);
+            }
+        }
+        if set.problem.clear() {
+            self.out.warn(&format!("resumed updating {names}"));
+        }
+        for reload in self.reloads.iter_mut().filter(|reload| reload.set == number) {
+            let is_changed = replaced.iter().any(|file| file.is_new_content && file.target.on_change == reload.words);
+            let is_left_over =
+                reload.due_since.is_none() && reload.files.iter().any(|target| files::is_marker_left_over(target));
+            if is_changed || is_left_over {
+                (reload.due_since, reload.problem.retry_at) = (Some(self.passes), None);
+            }
+        }
+    }
+
+    fn start_due_commands(&mut self) {
+        for number in 0..self.reloads.len() {
+            let reload = &self.reloads[number];
+            let is_due = reload.due_since.is_some() && reload.problem.retry_at.is_none_or(|at| at <= Instant::now());
+            let must_wait = self
+                .reloads
+                .iter()
+                .any(|other| other.is_running && (other.set == reload.set || other.due_since == reload.due_since));
+            if is_due && !must_wait && self.sets[reload.set].problem.failure.is_none() {
+                let words = reload.words;
+                let limit = Target::choose_time_limit(&reload.files);
+                let keeps_terminal = !self.is_watching && io::stdin().is_terminal();
+                let locks: Vec<_> = reload.files.iter().filter_map(|target| files::lock_marker(target)).collect();
+                self.running.push(Box::pin(async move {
+                    let ended = run_command(words, limit, keeps_terminal).await;
+                    drop(locks);
+                    (number, ended)
+                }));
+                self.reloads[number].is_running = true;
+            }
+        }
+    }
+
+    fn note_end(&mut self, number: usize, ended: Result<(), String>) {
+        let reload = &mut self.reloads[number];
+        reload.is_running = false;
+        // A command may move its file, or change the mode. That must not cause another pass, and so another run.
+        let set = &mut self.sets[reload.set];
+        set.left = set.read_access();
+        let names = name_files(reload.files.iter().copied());
+        if self.is_watching {
+            let suspects = self.suspects;
+            let edge = self.edge;
+            suspects.note_result(number, &set.written.candidates, &ended);
+            // The next look repeats the report, and shows an error.
+            self.reports.push(Box::pin(async move { drop(suspects.report(edge).await) }));
+        }
+        if let Err(reason) = ended {
+            reload
+                .problem
+                .note(Failure::failed(format!("the on_change command for {names} is still pending: {reason}")));
+            let candidates = if self.is_watching { Vec::new() } else { set.written.candidates.clone() };
+            return self.report_failure(candidates, reason);
+        }
+        reload.due_since = None;
+        // A marker that cannot be removed only costs another run.
+        reload.files.iter().for_each(|target| drop(fs::remove_file(files::name_marker(target))));
+        if reload.problem.clear() {
+            self.out.warn(&format!("the on_change command for {names} succeeded"));
+        }
+    }
+}
+
+impl FileSet<'_> {
+    fn read_access(&self) -> Vec<Option<Access>> {
+        self.files.iter().map(|(_, target)| Access::read(&target.path)).collect()
+    }
+}
+
+impl Problem {
+    const NONE: Self = Self { failure: None, is_told: false, backoff: RETRY, retry_at: None };
+
+    fn note(&mut self, failure: Failure) {
+        self.is_told &= self.failure.as_ref().is_some_and(|earlier| failure.is_same_cause(earlier));
+        self.failure = Some(failure);
+        self.retry_at = Some(Instant::now() + self.backoff.next_pause());
+    }
+
+    fn tell(&mut self, out: Output) {
+        if let Some(failure) = self.failure.as_ref().filter(|_| !self.is_told) {
+            out.warn(&failure.to_string());
+            self.is_told = true;
+        }
+    }
+
+    /// Returns whether there was a failure.
+    fn clear(&mut self) -> bool {
+        std::mem::replace(self, Self::NONE).failure.is_some()
+    }
+}
+
+fn name_files<'a>(files: impl Iterator<Item = &'a Target>) -> String {
+    join_first(&files.map(|target| target.path.display().to_string()).collect::<Vec<_>>(), FILES_SHOWN)
+}

@@ -1,0 +1,49 @@
+//! The process that the user started. It stands for the command towards a shell, systemd or a container runtime.
+
+use std::{ffi::OsStr, io, io::Write};
+
+use cli_core::Output;
+use rustix::process::{Signal, WaitStatus};
+
+use super::{
+    handover::{self, Role},
+    signals::{self, SignalInbox},
+    systemd::NotifyProxy,
+    tree::{ProcessTree, list_children},
+};
+
+/// Starts the supervisor, and relays all signals to it. Returns how it ended.
+pub(super) async fn run(out: Output) -> io::Result<WaitStatus> {
+    let mut tree = ProcessTree::new(out)?;
+    let inbox = SignalInbox::new()?;
+    let arguments: Vec<_> = std::env::args_os().collect();
+    let arguments: Vec<&OsStr> = arguments.iter().map(AsRef::as_ref).collect();
+    let inherited = list_children();
+    let proxy = NotifyProxy::bind()?;
+    let (supervisor, mut relay) =
+        handover::start(Role::Supervisor, &[&arguments], proxy.iter().map(NotifyProxy::variable).collect())?;
+    tree.watch_child(supervisor);
+    loop {
+        // Only a supervisor that was killed leaves processes behind. Inherited children, such as a logger of the
+        // calling script, stay.
+        if let Some(status) =
+            tree.child_status().filter(|status| status.exited() || list_children().is_subset(&inherited))
+        {
+            return Ok(status);
+        }
+        tokio::select! {
+            biased;
+            signal = inbox.next() => {
+                // This fails only if the supervisor has ended.
+                let _ = relay.write_all(&[u8::try_from(signal.as_raw()).unwrap_or(0)]);
+                if signal == Signal::TSTP {
+                    signals::suspend_process()?;
+                }
+            }
+            ended = tree.advance(true) => if let Some(status) = ended {
+                return Ok(status);
+            },
+            Some(never) = async { Some(proxy.as_ref()?.forward(out).await) } => match never {},
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Starts this program again in another role, and hands it its work through a pipe.
+//!
+//! The supervisor gets the front's arguments this way, and has a name of its own. So `pkill` finds only the front. If
+//! it found both, they would take its signal for one that went to the whole group.
+//!
+//! The process that becomes the command gets the command and the values. It is needed because signals must be unblocked
+//! between `fork` and `exec`, where safe Rust cannot run.
+//!
+//! The pipe carries lists of texts. Each list and each text begins with its length.
+
+use std::{
+    ffi::{OsStr, OsString},
+    fs::File,
+    io::{self, PipeWriter, Read, Write},
+    os::{
+        fd::{AsRawFd, RawFd},
+        unix::{
+            ffi::{OsStrExt, OsStringExt},
+            process::CommandExt,
+        },
+    },
+    process::Command,
+};
+
+use cli_core::{Cli, Failure, OnChange};
+use rustix::{
+    io::FdFlags,
+    process::{Pid, Signal},
+};
+
+use super::{explain, signals, systemd};
+use crate::launch::{self, HANDOVER};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    Supervisor,
+    Command,
+}
+
+impl Role {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Supervisor => "exec-supervisor",
+            Self::Command => "exec-command",
+        }
+    }
+}
+
+/// The role of this process, and the descriptor of the pipe from its parent.
+pub(super) struct Handover {
+    role: Role,
+    pipe: RawFd,
+}
+
+/// Returns the parsed arguments of this process. A process that `exec` started on the way to its command gets them from
+/// its parent, or becomes the command here.
+///
+/// Call this before any thread starts, because a supervisor must block signals in all threads.
+pub fn read_command_line() -> Result<Cli, Failure> {
+    match Handover::find() {
+        None => {
+            let cli = Cli::from_arguments();
+            if matches!(&cli.command, cli_core::Command::Exec(exec) if exec.on_change == OnChange::Restart) {
+                signals::block_all().map_err(explain)?;
+            }
+            Ok(cli)
+        }
+        Some(handover) if handover.role == Role::Supervisor => {
+            let arguments = handover.receive_arguments().map_err(explain)?;
+            Ok(Cli::parse_from_arguments(&arguments).unwrap_or_else(|error| error.exit()))
+        }
+        Some(handover) => Err(handover.become_command().unwrap_or_else(explain)),
+    }
+}
+
+/// Starts a child in `role`, and sends it `lists`. Returns the child and the pipe to it.
+pub(super) fn start(
+    role: Role,
+    lists: &[&[&OsStr]],
+    variables: Vec<(&str, OsString)>,
+) -> io::Result<(Pid, PipeWriter)> {
+    let (reader, mut writer) = io::pipe()?;
+    rustix::io::fcntl_setfd(&reader, FdFlags::empty())?;
+    // This path leads to the running program even after an upgrade has replaced its file.
+    let mut command = Command::new("/proc/self/exe");
+    // Newer versions of systemd also identify the recipient of sockets by its pidfd. That check is optional.
+    command.arg0(role.name()).envs(variables).env_remove("LISTEN_PIDFDID");
+    let child = command.env(HANDOVER, format!("{} {}", role.name(), reader.as_raw_fd())).spawn()?;
+    drop(reader);
+    // This fails only if the child has ended, and the caller learns that by waiting for it.
+    let _ = lists.iter().try_for_each(|list| write_list(&mut writer, list));
+    Ok((Pid::from_child(&child), writer))
+}
+
+impl Handover {
+    pub(super) fn find() -> Option<Self> {
+        let text = runtime::text_variable(HANDOVER)?;
+        let (name, pipe) = text.split_once(' ')?;
+        Some(Self {
+            role: [Role::Supervisor, Role::Command].into_iter().find(|role| role.name() == name)?,
+            pipe: pipe.parse().ok()?,
+        })
+    }
+
+    /// Returns the pipe, and closes the inherited descriptor, so that the command does not get it.
+    pub(super) fn into_relay(self) -> io::Result<File> {
+        let pipe = self.open_pipe()?;
+        nix::unistd::close(self.pipe)?;
+        Ok(pipe)
+    }
+
+    /// Safe Rust cannot own an inherited descriptor, so this opens the pipe again.
+    fn open_pipe(&self) -> io::Result<File> {
+        File::open(format!("/proc/self/fd/{}", self.pipe))
+    }
+
+    fn receive_arguments(&self) -> io::Result<Vec<OsString>> {
+        nix::sys::prctl::set_name(&std::ffi::CString::new(self.role.name())?)?;
+        read_list(&mut self.open_pipe()?)
+    }
+
+    /// Returns only if the command cannot be started.
+    fn become_command(self) -> io::Result<Failure> {
+        // If both processes above are killed at once, nobody is left to end the command.
+        rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+        let mut pipe = self.into_relay()?;
+        let command = read_list(&mut pipe)?;
+        let mut environment = read_list(&mut pipe)?;
+        environment.extend(systemd::claim_pid_variables().into_iter().flat_map(|(name, pid)| [name.into(), pid]));
+        signals::unblock_all()?;
+        Ok(launch::become_command(
+            &command,
+            environment.as_chunks().0.iter().map(|[name, value]| (name.as_os_str(), value.as_os_str())),
+        ))
+    }
+}
+
+fn write_list(pipe: &mut impl Write, list: &[&OsStr]) -> io::Result<()> {
+    pipe.write_all(&list.len().to_ne_bytes())?;
+    for text in list {
+        pipe.write_all(&text.len().to_ne_bytes())?;
+        pipe.write_all(text.as_bytes())?;
+    }
+    Ok(())
+}
+
+/// Reads no byte beyond the list, because the front's signals follow in the same pipe.
+fn read_list(pipe: &mut impl Read) -> io::Result<Vec<OsString>> {
+    let mut list = Vec::new();
+    for _ in 0..read_length(pipe)? {
+        let mut text = vec![0; read_length(pipe)?];
+        pipe.read_exact(&mut text)?;
+        list.push(OsString::from_vec(text));
+    }
+    Ok(list)
+}
+
+fn read_length(pipe: &mut impl Read) -> io::Result<usize> {
+    let mut bytes = [0; size_of::<usize>()];
+    pipe.read_exact(&mut bytes)?;
+    Ok(usize::from_ne_bytes(bytes))
+}

@@ -1,0 +1,409 @@
+//! Parses the arguments of this process, and reports errors without repeating a value.
+//!
+//! People sometimes type a secret's value where an option or a name belongs. An error that repeated it would put it
+//! into the log of a CI job.
+
+use std::{error::Error as _, ffi::OsString, io, num::ParseIntError, path::Path, time::Duration};
+
+use clap::{
+    Arg, Command, CommandFactory, FromArgMatches,
+    builder::StyledStr,
+    error::{ContextKind, ContextValue, Error, ErrorKind},
+};
+
+use crate::{Cli, Failure, overview::group_commands};
+
+/// This advice follows when somebody typed a value as an argument.
+const TYPED: &str = "secret values are read from stdin: `printf %s \"$VALUE\" | cinnabar …`. If you passed one as an argument, it \
+     is in your shell history";
+/// People try these options to pass a secret's value.
+const FOR_VALUES: [&str; 6] = ["--value", "--secret", "--password", "--token", "--data", "--text"];
+/// Commands that people know from other tools: the parent command, the guesses, and the hint that replaces clap's
+/// suggestion.
+const GUESSES: &[(&str, &[&str], &str)] = &[
+    ("", &["run", "env"], "to run a program with its secrets: `cinnabar exec APP -- COMMAND`"),
+    ("", &["setup", "bootstrap"], "`cinnabar init` creates a cluster; `cinnabar dev` starts a local one to try"),
+    ("", &["restore"], "`cinnabar snapshot restore` restores a backup; `cinnabar secret undelete` restores a secret"),
+    (
+        "",
+        &["server", "serve", "start"],
+        "`cinnabar control` and `cinnabar edge` run a node; `cinnabar dev` runs a local cluster",
+    ),
+    ("", &["agent", "template"], "`cinnabar render` writes secrets to files; `cinnabar exec` passes them to a program"),
+    ("", &["kv", "put", "set", "write", "list", "ls", "import"], "see `cinnabar secret --help`"),
+    ("", &["read", "export"], "values are read as a consumer: see `cinnabar get` and `cinnabar render`"),
+    ("", &["rotate"], "`cinnabar secret set` rotates a secret; `cinnabar key rotate` rotates encryption keys"),
+    ("", &["policy", "rbac", "user", "member"], "see `cinnabar role --help`"),
+    (
+        "",
+        &["auth", "sso", "oidc"],
+        "`cinnabar login` signs you in; `cinnabar issuer` configures SSO and workload identity",
+    ),
+    ("", &["unseal"], "nodes unseal automatically: see `cinnabar keeper --help`"),
+    ("", &["health"], "`cinnabar doctor` checks the cluster's health"),
+    ("", &["upgrade"], "install the new version and restart each node, then see `cinnabar cluster level`"),
+    ("", &["version"], "use `cinnabar --version`"),
+    ("snapshot", &["create", "take"], "use `cinnabar snapshot save FILE`"),
+    ("secret", &["get", "read"], "operators cannot read values. Read it as a consumer: `cinnabar get KIND/NAME VAR`"),
+    ("secret", &["export"], "operators cannot read values. `cinnabar render` writes a consumer's secrets to files"),
+    ("secret", &["duplicate"], "`cinnabar secret copy` copies a secret without showing its value"),
+    (
+        "secret",
+        &["rename", "move"],
+        "secrets cannot be renamed. `cinnabar secret copy` copies one without showing its value",
+    ),
+];
+/// People try these verbs on anything, and may mean one of the verbs beside them.
+const SYNONYMS: [(&str, &[&str]); 8] = [
+    ("rm", &["delete", "remove", "revoke"]),
+    ("remove", &["delete", "revoke"]),
+    ("delete", &["remove", "revoke"]),
+    ("ls", &["list"]),
+    ("add", &["create"]),
+    ("new", &["create"]),
+    ("put", &["set", "edit"]),
+    ("update", &["set", "edit"]),
+];
+/// These commands read a secret's value or a token, so people may have typed it as an argument.
+const TAKES_VALUE: [&str; 5] = ["secret", "secret create", "secret set", "login", "context add"];
+/// Errors show this in place of a text that may be a value.
+const HIDDEN: &str = "…";
+
+impl Cli {
+    /// Parses the arguments of this process. Exits if they ask for help or are wrong.
+    pub fn from_arguments() -> Self {
+        let arguments: Vec<OsString> = std::env::args_os().collect();
+        Self::parse_from_arguments(&arguments).unwrap_or_else(|error| error.exit())
+    }
+
+    pub fn parse_from_arguments(arguments: &[OsString]) -> Result<Self, Error> {
+        let matches = ignore_empty_variables(group_commands(Self::command())).try_get_matches_from(arguments);
+        let parsed = matches.and_then(|mut matches| Self::from_arg_matches_mut(&mut matches));
+        parsed.map_err(|error| {
+            if asks_for_one_version(&error, arguments) {
+                explain_version_option()
+            } else {
+                hide_values(error, arguments)
+            }
+        })
+    }
+}
+
+/// Returns whether somebody wrote `--version 3` and meant a version of a secret. clap would print the program's
+/// version.
+fn asks_for_one_version(error: &Error, arguments: &[OsString]) -> bool {
+    let is_number = |text: &OsString| text.to_str().is_some_and(|text| text.parse::<u64>().is_ok());
+    error.kind() == ErrorKind::DisplayVersion
+        && arguments.windows(2).any(|pair| pair[0] == "--version" && is_number(&pair[1]))
+}
+
+fn explain_version_option() -> Error {
+    let message = "--version shows the version of cinnabar, so nothing was done. For a version of a secret: `cinnabar \
+         secret rollback STORE/NAME VERSION`, `cinnabar secret destroy STORE/NAME --exact VERSION`, `cinnabar get \
+         KIND/NAME VAR --exact VERSION`";
+    Cli::command().error(ErrorKind::ArgumentConflict, message)
+}
+
+/// Lets no option take its value from an environment variable that is empty. clap would take the empty text as a
+/// choice.
+fn ignore_empty_variables(command: Command) -> Command {
+    let is_empty = |option: &Arg| {
+        option.get_env().is_some_and(|name| name.to_str().is_some_and(|name| runtime::variable(name).is_none()))
+    };
+    command
+        .mut_args(|option| if is_empty(&option) { option.env(None::<&'static str>) } else { option })
+        .mut_subcommands(ignore_empty_variables)
+}
+
+/// Removes any text that may be a secret's value from an error. `arguments` begin with the program's name.
+fn hide_values(mut error: Error, arguments: &[OsString]) -> Error {
+    let place = match error.kind() {
+        ErrorKind::UnknownArgument => ContextKind::InvalidArg,
+        ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
+        ErrorKind::InvalidValue | ErrorKind::ValueValidation => ContextKind::InvalidValue,
+        _ => return error,
+    };
+    let Some(ContextValue::String(text)) = error.get(place).cloned() else { return error };
+    let suggested = [ContextKind::SuggestedArg, ContextKind::SuggestedSubcommand, ContextKind::SuggestedValue];
+    let has_similar = suggested.into_iter().any(|kind| error.get(kind).is_some());
+    let is_word = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
+    let meant =
+        if place == ContextKind::InvalidSubcommand { find_synonym(&find_command_words(&error), &text) } else { None };
+    let command = find_command_words(&error);
+    let guess = GUESSES.iter().find(|(parent, words, _)| {
+        place == ContextKind::InvalidSubcommand && *parent == command && words.contains(&&*text)
+    });
+    // clap gives an empty text when a value is missing.
+    let is_harmless = text.is_empty()
+        || meant.is_some()
+        || guess.is_some()
+        || (has_similar && is_word && place != ContextKind::InvalidArg);
+    let option = if place == ContextKind::InvalidArg { parse_option_name(&text) } else { None };
+    // `--value x` and `--password=x` came with a value. Other unknown options are only misspelt.
+    let brings_value = option.is_none() || text.contains('=') || option.is_some_and(|name| FOR_VALUES.contains(&name));
+    let shown = if is_harmless { text.clone() } else { option.unwrap_or(HIDDEN).to_owned() };
+    // clap suggests passing the text as a value, and repeats it.
+    error.remove(ContextKind::Suggested);
+    let mut advice = None;
+    if !is_harmless && place != ContextKind::InvalidValue {
+        // The place tells which argument is meant, where its text must not.
+        let at = arguments.iter().position(|argument| argument.to_str() == Some(text.as_str()));
+        advice = match at {
+            _ if command.is_empty() && place == ContextKind::InvalidSubcommand => {
+                Some("`cinnabar --help` lists the commands".to_owned())
+            }
+            _ if brings_value && TAKES_VALUE.contains(&command.as_str()) => Some(TYPED.to_owned()),
+            Some(at) if shown == HIDDEN => Some(format!(
+                "see argument {at} after `cinnabar` ({} characters, hidden in case it is a secret)",
+                text.chars().count()
+            )),
+            _ => None,
+        };
+    }
+    if let Some(verb) = meant {
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![verb.to_owned()]));
+    }
+    if let Some((.., instead)) = guess {
+        error.remove(ContextKind::SuggestedSubcommand);
+        advice = Some((*instead).to_owned());
+    }
+    if let Some(advice) = advice {
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(advice)]));
+    }
+    error.insert(place, ContextValue::String(shown));
+    match (describe_number_range(&error), error.get(ContextKind::InvalidArg)) {
+        (Some(wanted), Some(option)) => {
+            let message = format!("invalid value '{HIDDEN}' for '{option}': {wanted}\n");
+            Error::raw(error.kind(), message).with_cmd(&Cli::command())
+        }
+        _ => error,
+    }
+}
+
+/// Says which numbers an option takes, if the error is about a number. clap passes on the words of the standard
+/// library.
+fn describe_number_range(error: &Error) -> Option<String> {
+    let reason = error.source()?;
+    if reason.is::<ParseIntError>() {
+        return Some("expected an integer".to_owned());
+    }
+    let reason = reason.to_string();
+    let (least, most) = reason.split_once(" is not in ")?.1.split_once("..")?;
+    let upper_end = most.strip_prefix('=').map(|most| format!(" to {most}")).unwrap_or_default();
+    Some(format!("expected an integer from {least}{upper_end}"))
+}
+
+/// Returns the words of the command that an error is about, such as `secret create`. For a wrong command of `secret`
+/// this is `secret`.
+fn find_command_words(error: &Error) -> String {
+    let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
+    let words = usage.split_whitespace().skip_while(|word| *word != "cinnabar").skip(1);
+    words
+        .take_while(|word| word.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-') && !word.starts_with('-'))
+        .collect::<Vec<_>>()
+        .join(" ")
+}
+
+/// Returns the verb of this command that somebody may mean by another word for it.
+fn find_synonym(command: &str, verb: &str) -> Option<&'static str> {
+    let mut found = Cli::command();
+    for word in command.split_whitespace() {
+        found = found.find_subcommand(word)?.clone();
+    }
+    let (_, verbs) = SYNONYMS.iter().find(|(known, _)| *known == verb)?;
+    verbs.iter().copied().find(|verb| found.find_subcommand(verb).is_some())
+}
+
+/// Returns the option's name from `--name` or `--name=value`, or `None` if the text has another form.
+fn parse_option_name(text: &str) -> Option<&str> {
+    let name = text.split('=').next()?;
+    let letters = name.strip_prefix("--").or_else(|| name.strip_prefix('-').filter(|letter| letter.len() == 1))?;
+    let is_name = letters.starts_with(|c: char| c.is_ascii_lowercase())
+        && letters.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
+    is_name.then_some(name)
+}
+
+/// Parses a duration. Unlike the library's error, this one repeats no part of the text.
+pub fn parse_duration(text: &str) -> Result<Duration, &'static str> {
+    humantime::parse_duration(text)
+        .map_err(|_| "invalid duration: expected a number and a unit, such as 500ms, 30s, 2m or 90d")
+}
+
+/// Rejects `NAME=VALUE` where a name belongs. The error repeats neither part,
+/// because a value in Base64 may end with `=`, and then looks like a name itself.
+pub(crate) fn reject_value(name: &str) -> Result<(), Failure> {
+    match name.split_once('=') {
+        Some(_) => Err(Failure::usage(format!("a name cannot contain `=`: {TYPED}"))),
+        None => Ok(()),
+    }
+}
+
+/// Names that end like this are those of files.
+const FILE_ENDINGS: [&str; 11] = ["cbsnap", "cer", "crt", "env", "json", "key", "pem", "toml", "token", "txt", "vars"];
+
+/// Reports that a file cannot be read. If neither the file nor a directory for it exists, the text may be a value in
+/// the wrong place, so the error leaves it out.
+pub fn explain_unreadable(what: &str, path: &Path, error: &io::Error) -> Failure {
+    let has_dir = path.parent().is_some_and(|dir| !dir.as_os_str().is_empty() && dir.is_dir());
+    let is_file_name =
+        has_dir || path.extension().is_some_and(|ending| FILE_ENDINGS.iter().any(|known| ending == *known));
+    match error.kind() {
+        io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename | io::ErrorKind::NotADirectory if !is_file_name => {
+            Failure::usage(format!("cannot read {what}: no such file (the name is hidden in case it is a secret)"))
+        }
+        _ => Failure::usage(format!("cannot read {what} from {}: {error}", path.display())),
+    }
+}
+
+/// Parses the date, time or age given for `option` into milliseconds since the epoch.
+pub fn parse_past_time(option: &str, text: &str) -> Result<u64, Failure> {
+    display::audit::parse_past_time(text).map_err(|problem| Failure::usage(format!("{option} {problem}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    fn rejection(arguments: &[&str]) -> String {
+        let arguments: Vec<OsString> = [&["cinnabar"], arguments].concat().into_iter().map(Into::into).collect();
+        Cli::parse_from_arguments(&arguments).expect_err("it is refused").render().to_string()
+    }
+
+    #[test]
+    fn rejection_repeats_no_argument_that_may_be_a_value() {
+        for arguments in [
+            &["secret", "create", "default/K", "s3cret"][..],
+            &["secret", "create", "default/K", "--value", "s3cret"],
+            &["secret", "create", "default/K", "--value=s3cret"],
+            &["secret", "set", "default/K", "-----BEGIN s3cret-----"],
+            &["secret", "s3cret"],
+            &["login", "s3cret"],
+            &["login", "--s3cret"],
+        ] {
+            let said = rejection(arguments);
+            assert!(!said.contains("s3cret") && said.contains("read from stdin"), "{arguments:?}: {said}");
+        }
+        for arguments in [
+            &["secret", "set", "default/K", "--cas", "s3cret"][..],
+            &["secret", "rollback", "default/K", "s3cret"],
+            &["secret", "list", "default", "--format", "s3cret"],
+            &["secret", "list", "default", "--timeout", "s3cret"],
+            &["secret", "list", "default", "--timeout", "7s3cret"],
+            &["dev", "--edges", "s3cret"],
+            &["xyzzy-s3cret-xyzzy-12345"],
+        ] {
+            let said = rejection(arguments);
+            assert!(!said.contains("s3cret") && !said.contains("cret"), "{arguments:?}: {said}");
+        }
+        for name in ["GREETING=s3cret", "default/GREETING=s3cret", "s3cret="] {
+            let said = reject_value(name).unwrap_err().to_string();
+            assert!(said.contains("read from stdin") && !said.contains("s3cret"), "{said}");
+        }
+    }
+
+    #[test]
+    fn rejection_names_options_and_commands_that_are_misspelt() {
+        assert!(rejection(&["secret", "creat"]).contains("'creat'"), "{}", rejection(&["secret", "creat"]));
+        assert!(rejection(&["secret", "create", "default/K", "--comments", "x"]).contains("'--comments'"));
+        assert!(rejection(&["secret", "list", "default", "--format", "jsn"]).contains("'jsn'"));
+        assert!(
+            rejection(&["secret", "get", "default/K"]).contains("as a consumer"),
+            "{}",
+            rejection(&["secret", "get", "default/K"])
+        );
+        let unknown = rejection(&["secret", "list", "default", "--frobnicate"]);
+        assert!(unknown.contains("'--frobnicate'") && !unknown.contains("read from stdin"), "{unknown}");
+        let synonym = rejection(&["secret", "rm", "default/K"]);
+        assert!(synonym.contains("'delete'") && !synonym.contains("read from stdin"), "{synonym}");
+    }
+
+    #[test]
+    fn rejected_number_says_which_are_taken() {
+        for (arguments, wanted) in [
+            (
+                &["secret", "set", "default/K", "--generate", "8"][..],
+                "for '--generate <LENGTH>': expected an integer from 16 to 4096",
+            ),
+            (&["secret", "set", "default/K", "--cas", "latest"], "for '--cas <VERSION>': expected an integer"),
+        ] {
+            assert!(rejection(arguments).contains(wanted), "{}", rejection(arguments));
+        }
+    }
+
+    #[test]
+    fn argument_too_many_is_found_by_its_place() {
+        let said = rejection(&["secret", "undelete", "default/A", "default/s3cret"]);
+        assert!(
+            said.contains("see argument 4 after") && !said.contains("s3cret") && !said.contains("read from stdin"),
+            "{said}"
+        );
+    }
+
+    #[test]
+    fn version_of_a_secret_is_not_taken_for_the_programs_own() {
+        for arguments in [
+            &["secret", "destroy", "default/K", "--version", "1", "--yes"][..],
+            &["get", "worker/web", "K", "--version", "2"],
+        ] {
+            assert!(rejection(arguments).contains("nothing was done"), "{arguments:?}");
+        }
+        assert_eq!(
+            rejection(&["secret", "destroy", "--version"]),
+            format!("cinnabar-secret-destroy {}\n", env!("CARGO_PKG_VERSION"))
+        );
+    }
+
+    #[test]
+    fn free_text_may_begin_with_a_dash() {
+        for arguments in [
+            &["secret", "create", "default/K", "--comment", "- first"][..],
+            &["secret", "set", "default/K", "--comment", "--"],
+            &["secret", "edit", "default/K", "--comment", "-x"],
+            &["secrets-store", "secret", "create", "default", "--name", "K", "--value", "-----BEGIN"],
+            &["secrets-store", "secret", "create", "default", "--name", "K", "--comment", "-c"],
+        ] {
+            assert!(Cli::try_parse_from([&["cinnabar"], arguments].concat()).is_ok(), "{arguments:?}");
+        }
+    }
+
+    #[test]
+    fn guessed_command_works_or_points_to_the_right_one() {
+        for arguments in [&["cinnabar", "backup", "save", "a.cbsnap"][..], &["cinnabar", "ui"]] {
+            assert!(Cli::try_parse_from(arguments).is_ok(), "{arguments:?}");
+        }
+        for (guess, hint) in [
+            ("run -- npm start", "cinnabar exec"),
+            ("setup", "cinnabar init"),
+            ("backup", "save"),
+            ("backup create", "snapshot save"),
+            ("xyzzy", "lists the commands"),
+        ] {
+            let error = rejection(&guess.split(' ').collect::<Vec<_>>());
+            assert!(
+                error.contains(hint) && !error.contains("shell history") && !error.contains("similar"),
+                "{guess}: {error}"
+            );
+        }
+    }
+
+    #[test]
+    fn hints_are_reachable_and_name_real_commands() {
+        for (parent, guesses, hint) in GUESSES {
+            for guess in *guesses {
+                assert!(
+                    rejection(&parent.split_whitespace().chain([*guess]).collect::<Vec<_>>()).contains(hint),
+                    "{guess}"
+                );
+            }
+            for command in hint.split('`').skip(1).step_by(2) {
+                assert_ne!(
+                    Cli::try_parse_from(command.split(' ')).err().map(|error| error.kind()),
+                    Some(ErrorKind::InvalidSubcommand),
+                    "{command}"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,414 @@
+//! Contexts. Each one has the address and the CA of a cluster, a token, and the account to work in. A user has one file
+//! of contexts, with mode 0600.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use runtime::SecretFileError;
+use serde::{Deserialize, Serialize};
+use toml_edit::{DocumentMut, Item, RawString, Table, TomlError};
+use zeroize::Zeroizing;
+
+/// The context file could not be read or written, or no context could be chosen.
+#[derive(Debug, thiserror::Error)]
+pub enum ContextError {
+    #[error("cannot locate the context file: set HOME, XDG_CONFIG_HOME or CINNABAR_CONFIG")]
+    NoPlace,
+    /// The file cannot be read, or others can read it.
+    #[error(transparent)]
+    File(#[from] SecretFileError),
+    #[error("{} is not a context file: {reason}", path.display())]
+    Invalid {
+        path: PathBuf,
+        /// The text of the line is left out, because it could hold a token.
+        reason: String,
+    },
+    #[error("cannot write {}", path.display())]
+    Disk {
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
+    #[error(
+        "no context {name:?}{origin}; known contexts: {known}. Add one with `cinnabar context add`, or start \
+         `cinnabar dev`"
+    )]
+    Unknown {
+        name: String,
+        /// Says which variable has the name, if one has.
+        origin: &'static str,
+        /// The names of all contexts, separated by commas.
+        known: String,
+    },
+    /// There is no context, because a variable names a file that does not exist.
+    #[error(
+        "context file {} (set by CINNABAR_CONFIG) does not exist: create it with `cinnabar dev` or `cinnabar \
+         context add`",
+        path.display()
+    )]
+    NoFile { path: PathBuf },
+    /// No context was named, and none is current.
+    #[error(
+        "no context is selected: choose one with `cinnabar context use NAME`, start `cinnabar dev`, or add one \
+         with `cinnabar context add`"
+    )]
+    None,
+}
+
+/// A cluster, and the token for it.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Context {
+    /// The address of a control node, as HOST:PORT.
+    pub control: String,
+    /// The certificates of the cluster's certificate authorities, as PEM.
+    pub ca: String,
+    /// The operator's token. It is never printed to a terminal.
+    pub token: String,
+    /// The account that commands use, by id or name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub edges: Vec<EdgeContext>,
+    /// The addresses of all control nodes, as the cluster last reported them. Commands try them when `control` is
+    /// unreachable.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<String>,
+    /// Remote edges as `https://HOST:PORT`. Readers use them instead of the first of `edges`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub edge_urls: Vec<String>,
+    /// The consumer token or JWT for remote edges.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consumer_token_file: Option<PathBuf>,
+    /// The token came from `login --oidc`, so readers can use its member's grants.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub oidc: bool,
+}
+
+impl Context {
+    /// Returns the addresses of all known control nodes, beginning with `control`.
+    pub fn addresses(&self) -> Vec<String> {
+        let others = self.members.iter().filter(|address| **address != self.control);
+        std::iter::once(&self.control).chain(others).cloned().collect()
+    }
+}
+
+/// An edge on this machine that `get`, `watch`, `exec` and `render` can use. The first is the default.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EdgeContext {
+    /// The name for `--edge`.
+    pub name: String,
+    /// The path of its UNIX socket.
+    pub socket: PathBuf,
+}
+
+/// The CLI's saved connections. `cinnabar context` writes this file. It holds tokens, so it is rejected if other users
+/// can read it.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Contexts {
+    /// The name of the current context.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub current: Option<String>,
+    #[serde(default)]
+    pub contexts: BTreeMap<String, Context>,
+    /// The contexts as TOML, as they were read. [`Contexts::save`] writes only what has changed since.
+    #[serde(skip)]
+    read: String,
+}
+
+impl Contexts {
+    /// Returns the path of the context file. It is `$CINNABAR_CONFIG`, or else `cinnabar/contexts.toml` below
+    /// `$XDG_CONFIG_HOME` or `$HOME/.config`.
+    pub fn path() -> Result<PathBuf, ContextError> {
+        if let Some(file) = runtime::variable("CINNABAR_CONFIG") {
+            return Ok(file.into());
+        }
+        // The rules for XDG variables say that a relative path does not count.
+        let dir = runtime::variable("XDG_CONFIG_HOME")
+            .map(PathBuf::from)
+            .filter(|dir| dir.is_absolute())
+            .or_else(|| runtime::variable("HOME").map(|home| Path::new(&home).join(".config")));
+        Ok(dir.ok_or(ContextError::NoPlace)?.join("cinnabar").join("contexts.toml"))
+    }
+
+    /// Reads the file. Without a file there are no contexts.
+    ///
+    /// # Errors
+    /// [`ContextError`] when the file is open to others, corrupt or unreadable.
+    pub fn load(path: &Path) -> Result<Self, ContextError> {
+        let bytes = match runtime::read_secret_file(path) {
+            Err(SecretFileError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+                return Ok(Self::default());
+            }
+            read => Zeroizing::new(read?),
+        };
+        let text = str::from_utf8(&bytes)
+            .map_err(|_| ContextError::Invalid { path: path.into(), reason: "it is not text".to_owned() })?;
+        Self::parse(path, text)
+    }
+
+    /// Parses the text of a context file. `path` appears only in the error.
+    pub fn parse(path: &Path, text: &str) -> Result<Self, ContextError> {
+        let invalid = |reason: &str| ContextError::Invalid { path: path.into(), reason: reason.to_owned() };
+        let contexts: Self = toml::from_str(text).map_err(|error| invalid(error.message()))?;
+        let read = toml::to_string(&contexts).map_err(|error| invalid(&error.to_string()))?;
+        Ok(Self { read, ..contexts })
+    }
+
+    /// Reads the file, lets `change` edit the contexts, and writes what has changed. If `change` fails, the file stays
+    /// as it was.
+    pub fn change<T, E: From<ContextError>>(
+        path: &Path,
+        change: impl FnOnce(&mut Self) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let mut contexts = Self::load(path)?;
+        let changed = change(&mut contexts)?;
+        contexts.save(path)?;
+        Ok(changed)
+    }
+
+    /// Writes what has changed since these contexts were read. Comments stay, and so does what
+    /// other commands have written meanwhile. The file is replaced in one step, so that a crash
+    /// leaves either the old or the new one. If the path is a link, the file behind it is replaced.
+    pub fn save(&self, path: &Path) -> Result<(), ContextError> {
+        let disk = |source| ContextError::Disk { path: path.into(), source };
+        let invalid =
+            |error: TomlError| ContextError::Invalid { path: path.into(), reason: error.message().to_owned() };
+        let file = follow_links(path);
+        if fs::metadata(&file).is_ok_and(|found| !found.is_file()) {
+            return Err(disk(io::Error::other("it is not a regular file")));
+        }
+        let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        fs::create_dir_all(dir).map_err(disk)?;
+        // Two commands at once must not undo each other's change. Some network disks have no locks, and there this is
+        // left to chance.
+        let lock = fs::File::open(dir).map_err(disk)?;
+        let _ = lock.lock();
+        let (text, read) = match fs::read_to_string(&file) {
+            Ok(text) => (text, self.read.as_str()),
+            // A new file gets all contexts.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => (String::new(), ""),
+            Err(error) => return Err(disk(error)),
+        };
+        let has_windows_lines = text.contains("\r\n");
+        let mut document: DocumentMut = text.parse().map_err(invalid)?;
+        let after = toml::to_string(self).map_err(|error| disk(io::Error::other(error)))?;
+        let before: DocumentMut = read.parse().map_err(invalid)?;
+        let after: DocumentMut = after.parse().map_err(invalid)?;
+        apply_changes(document.as_table_mut(), before.as_table(), after.as_table());
+        let written = document.to_string();
+        let text = if has_windows_lines { written.replace("\r\n", "\n").replace('\n', "\r\n") } else { written };
+        disk::replace_file(&file, text.as_bytes(), None).map_err(disk)
+    }
+
+    /// Returns the context called `name`, or the current one.
+    pub fn choose(&self, name: Option<&str>) -> Result<(&str, &Context), ContextError> {
+        let none = || match runtime::variable("CINNABAR_CONFIG").map(PathBuf::from) {
+            Some(path) if !path.exists() => ContextError::NoFile { path },
+            _ => ContextError::None,
+        };
+        let name = name.or(self.current.as_deref()).ok_or_else(none)?;
+        let known = || self.contexts.keys().cloned().collect::<Vec<_>>().join(", ");
+        let is_variable = runtime::variable("CINNABAR_CONTEXT").is_some_and(|value| value == *name);
+        let origin = if is_variable { " (set by CINNABAR_CONTEXT)" } else { "" };
+        self.contexts
+            .get_key_value(name)
+            .map(|(name, context)| (name.as_str(), context))
+            .ok_or_else(|| ContextError::Unknown { name: name.into(), origin, known: known() })
+    }
+
+    /// Returns the context called `name`, or the current one, to change it.
+    pub fn choose_mut(&mut self, name: Option<&str>) -> Result<&mut Context, ContextError> {
+        let name = self.choose(name)?.0.to_owned();
+        self.contexts.get_mut(&name).ok_or(ContextError::None)
+    }
+}
+
+/// Changes in `table` what differs between `before` and `after`, and leaves everything else as it is.
+fn apply_changes(table: &mut Table, before: &Table, after: &Table) {
+    for (key, _) in before.iter().filter(|(key, _)| !after.contains_key(key)) {
+        let comment = table.key(key).and_then(|key| key.leaf_decor().prefix()?.as_str()).unwrap_or_default().to_owned();
+        let removed = table.remove(key);
+        // A comment above a value may be about the whole section or file, so it moves to the top.
+        if removed.is_some_and(|item| item.is_value()) && !comment.trim().is_empty() {
+            let above = table.decor().prefix().and_then(RawString::as_str).unwrap_or_default();
+            let both = format!("{above}{comment}");
+            table.decor_mut().set_prefix(both);
+        }
+    }
+    for (key, new) in after {
+        let old = before.get(key);
+        if let (Some(there), Some(new)) = (table.get_mut(key).and_then(Item::as_table_mut), new.as_table()) {
+            apply_changes(there, old.and_then(Item::as_table).unwrap_or(&Table::new()), new);
+        } else if old.map(render_item) == Some(render_item(new)) {
+            // This command did not change it.
+        } else if let (Some(there), Some(new)) = (table.get_mut(key).and_then(Item::as_value_mut), new.as_value()) {
+            // A comment on the same line belongs to the old value, and stays.
+            let decor = there.decor().clone();
+            *there = new.clone();
+            *there.decor_mut() = decor;
+        } else {
+            table.insert(key, new.clone());
+        }
+    }
+}
+
+/// A table's own `Display` leaves out its subtables.
+fn render_item(item: &Item) -> String {
+    item.clone().into_value().map(|value| value.to_string()).unwrap_or_default()
+}
+
+/// Returns the file that a link leads to. People who keep their settings elsewhere put a link in the usual place.
+fn follow_links(path: &Path) -> PathBuf {
+    let mut file = path.to_owned();
+    // A chain of more links than this is a circle, and the file system rejects it.
+    for _ in 0..40 {
+        let Ok(target) = fs::read_link(&file) else { break };
+        file = file.parent().unwrap_or(Path::new("")).join(target);
+    }
+    file
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    fn place() -> (tempfile::TempDir, PathBuf) {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a/contexts.toml");
+        (dir, path)
+    }
+
+    #[test]
+    fn contexts_round_trip_in_a_file_that_only_the_owner_reads() {
+        let (_dir, path) = place();
+        let mut contexts = Contexts { current: Some("dev".into()), ..Contexts::default() };
+        contexts
+            .contexts
+            .insert("dev".into(), Context { control: "127.0.0.1:1".into(), token: "t".into(), ..Context::default() });
+        contexts.save(&path).unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        let read = Contexts::load(&path).unwrap();
+        assert_eq!(read.choose(None).unwrap().1.control, "127.0.0.1:1");
+        assert!(read.choose(Some("prod")).err().unwrap().to_string().contains("known contexts: dev"));
+    }
+
+    #[test]
+    fn contexts_changed_at_the_same_time_are_all_kept() {
+        let (_dir, path) = place();
+        let path = path.as_path();
+        let add = |name: &str| {
+            Contexts::change(path, |contexts| {
+                contexts.contexts.insert(name.into(), Context::default());
+                Ok::<_, ContextError>(())
+            })
+        };
+        let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
+        std::thread::scope(|scope| {
+            for name in names {
+                scope.spawn(move || add(name).unwrap());
+            }
+        });
+        assert_eq!(Contexts::load(path).unwrap().contexts.len(), names.len());
+        let rejected = Contexts::change(path, |contexts| {
+            contexts.contexts.clear();
+            Err::<(), _>(ContextError::None)
+        });
+        assert!(rejected.is_err() && Contexts::load(path).unwrap().contexts.len() == names.len());
+    }
+
+    #[test]
+    fn contexts_are_written_into_no_file_that_was_there_before() {
+        let (dir, path) = place();
+        Contexts::default().save(&path).unwrap();
+        let trap = dir.path().join("readable by others");
+        fs::write(&trap, "").unwrap();
+        std::os::unix::fs::symlink(&trap, path.with_extension(format!("toml.{}", std::process::id()))).unwrap();
+        let context = Context { token: "cbo_topsecret".into(), ..Context::default() };
+        Contexts { contexts: [("dev".to_owned(), context)].into(), ..Contexts::default() }.save(&path).unwrap();
+        assert_eq!(fs::read_to_string(&trap).unwrap(), "");
+        assert!(!fs::symlink_metadata(&path).unwrap().is_symlink());
+        assert!(Contexts::load(&path).unwrap().contexts.contains_key("dev"));
+    }
+
+    #[test]
+    fn contexts_saved_keep_links_comments_and_what_others_wrote() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("dots.toml");
+        let link = dir.path().join("contexts.toml");
+        let text = "# mine\ncurrent = \"a\"\n\n# the old cluster\n[contexts.a]\ncontrol = \"h:1\" # by cable\nca = \"\"\n\
+             token = \"t\"\n";
+        fs::write(&file, text).unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
+        std::os::unix::fs::symlink("dots.toml", &link).unwrap();
+        let mut one = Contexts::load(&link).unwrap();
+        let mut other = Contexts::load(&link).unwrap();
+        one.contexts.insert("b".into(), Context { control: "h:2".into(), ..Context::default() });
+        one.save(&link).unwrap();
+        other.current = Some("b".into());
+        other.contexts.get_mut("a").unwrap().token = "new".into();
+        other.save(&link).unwrap();
+        assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
+        let written = fs::read_to_string(&file).unwrap();
+        let kept = text.replace("\"a\"", "\"b\"").replace("\"t\"", "\"new\"");
+        assert!(written.starts_with(&kept), "{written}");
+        let mut read = Contexts::load(&link).unwrap();
+        assert_eq!(read.contexts["b"].control, "h:2");
+        read.contexts.remove("a");
+        read.save(&link).unwrap();
+        assert_eq!(Contexts::load(&link).unwrap().contexts.into_keys().collect::<Vec<_>>(), ["b"]);
+    }
+
+    #[test]
+    fn contexts_saved_keep_the_comments_of_removed_values_and_windows_lines() {
+        let (_dir, path) = place();
+        Contexts::default().save(&path).unwrap();
+        let text = "# mine\r\ncurrent = \"a\"\r\n\r\n# by cable\r\n[contexts.a]\r\ncontrol = \"h:1\"\r\nca = \"\"\r\n\
+             token = \"t\"\r\n# of the shop\r\naccount = \"x\"\r\n";
+        fs::write(&path, text).unwrap();
+        let mut contexts = Contexts::load(&path).unwrap();
+        contexts.current = None;
+        contexts.contexts.get_mut("a").unwrap().account = None;
+        contexts.save(&path).unwrap();
+        let kept = "# mine\r\n\r\n# by cable\r\n# of the shop\r\n[contexts.a]\r\ncontrol = \"h:1\"\r\nca = \"\"\r\ntoken \
+             = \"t\"\r\n";
+        assert_eq!(fs::read_to_string(&path).unwrap(), kept);
+    }
+
+    #[test]
+    fn contexts_open_to_others_are_rejected() {
+        let (_dir, path) = place();
+        Contexts::default().save(&path).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
+        let rejected = Contexts::load(&path).err().unwrap().to_string();
+        assert!(rejected.ends_with(&format!("others can read it; run: chmod 600 {}", path.display())), "{rejected}");
+    }
+
+    #[test]
+    fn contexts_corrupt_are_rejected_without_showing_the_line() {
+        let (_dir, path) = place();
+        Contexts::default().save(&path).unwrap();
+        fs::write(&path, "[contexts.dev]\ntoken = cbo_topsecret\n").unwrap();
+        let error = Contexts::load(&path).err().unwrap().to_string();
+        assert!(!error.contains("topsecret"), "{error}");
+    }
+
+    #[test]
+    fn context_is_added_to_a_file_whose_last_context_was_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("contexts.toml");
+        runtime::write_secret_file(&path, b"# no contexts\n").unwrap();
+        Contexts::change(&path, |contexts| {
+            Ok::<_, ContextError>(contexts.contexts.insert("new".into(), Context::default()))
+        })
+        .unwrap();
+        assert!(Contexts::load(&path).unwrap().contexts.contains_key("new"));
+    }
+}

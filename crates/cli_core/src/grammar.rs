@@ -1,0 +1,480 @@
+//! The grammar of the command line. A command is a noun and then a verb, such as `secret create`.
+//!
+//! The doc comments of commands and options are their help texts. `docs/reference/commands.md` is generated from them,
+//! and a test compares the two.
+
+mod accounts;
+mod audit;
+mod bench;
+mod cluster;
+mod exec;
+mod gateway;
+mod issuers;
+mod keeper;
+mod key;
+mod level;
+mod nodes;
+mod roles;
+mod rollout;
+mod rotator;
+mod secret;
+mod secrets_store;
+mod setup;
+mod snapshot;
+mod worker;
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::{Args, Parser, Subcommand, ValueEnum};
+
+use crate::arguments::parse_duration;
+
+pub use accounts::{
+    AccountCommand, BindingCommand, ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand, QuotaCommand,
+    StoreCommand,
+};
+pub use audit::{AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify};
+pub use bench::{BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite};
+pub use cluster::{CaCommand, ClusterCommand, ClusterInit};
+pub use exec::{EdgeArgs, ExecArgs, OnChange, RenderArgs};
+pub use gateway::GatewayCommand;
+pub use issuers::{IssuerCommand, IssuerCreate, IssuerOptions, LoginArgs, RuleCommand, RuleCreate};
+pub use keeper::{KeeperCommand, KeeperPkcs11};
+pub use key::{DomainCommand, KeyCommand, KeySettings, RotateCommand, RotateKek, RotateRoot};
+pub use level::{LevelArgs, LevelCommand};
+pub use nodes::{JoinTokenCommand, NodeCommand, NodeKind};
+pub use roles::{Permission, RoleCommand, TokenCommand};
+pub use rollout::{PlanArgs, RolloutCommand, StagingArgs, SteerArgs};
+pub use rotator::{RotatorCommand, RotatorRunArgs};
+pub use secret::{FileForm, ImportArgs, SecretCommand, SourceArgs, UsageArgs};
+pub use secrets_store::{
+    AliasSecretCommand, AliasStoreCommand, PageArgs, RemoteArgs, SecretArgs, SecretsStoreCommand, ValueArgs,
+};
+pub use setup::{AppAccess, AppCommand, AppCreate, InitArgs, JoinArgs, MachineArgs};
+pub use snapshot::{FromData, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify};
+pub use worker::{WorkerCommand, WorkerRelease, WorkerRun};
+
+/// A self-hosted secret store with a replicated control plane and an encrypted replica on every edge
+#[derive(Debug, Parser)]
+#[command(
+    name = "cinnabar",
+    version,
+    propagate_version = true,
+    subcommand_required = true,
+    arg_required_else_help = true
+)]
+#[command(
+    after_help = "To get started, run `cinnabar init` on a server, or `cinnabar dev` for a local trial.\nExit codes: 0 \
+     success, 1 failure, 2 usage error, 3 not found, 4 denied, 5 conflict, 6 unavailable (retry), 7 timeout."
+)]
+pub struct Cli {
+    #[command(flatten)]
+    pub global: Global,
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+/// Options that every command accepts.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Global options")]
+pub struct Global {
+    /// The context (cluster and token) to use; see `context list`
+    #[arg(short = 'c', long, global = true, env = "CINNABAR_CONTEXT", value_name = "CONTEXT")]
+    pub context: Option<String>,
+    /// The account to use, by id or name. Overrides the context's account
+    #[arg(short = 'a', long, global = true, env = "CINNABAR_ACCOUNT", value_name = "ACCOUNT")]
+    pub account: Option<String>,
+    /// The output format
+    #[arg(long, global = true, value_enum, default_value_t = Format::Table)]
+    pub format: Format,
+    /// Print only results and errors
+    #[arg(short = 'q', long, global = true, conflicts_with = "verbose")]
+    pub quiet: bool,
+    /// Log each request to stderr. Secret values and tokens are never logged
+    #[arg(short = 'v', long, global = true)]
+    pub verbose: bool,
+    /// How long to retry requests or wait for stdin, such as 500ms, 30s or 2m
+    #[arg(long, global = true, default_value = "30s", value_name = "D", value_parser = parse_duration)]
+    pub timeout: Duration,
+}
+
+/// The format of results on stdout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    /// A human-readable table or record
+    Table,
+    /// A single JSON value
+    Json,
+}
+
+/// The first word of a command.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Run a local development cluster.
+    ///
+    /// Starts one control node and its edges in a single process on loopback, then runs a self-test. In a terminal, it
+    /// keeps running until you quit.
+    Dev(DevArgs),
+    /// Create a cluster on this machine, and start a control node and an edge.
+    ///
+    /// Also creates an account and a context, and enables hourly backups and the dashboard. If it fails, run it again:
+    /// it never replaces a cluster or an edited file.
+    Init(InitArgs),
+    /// Add this machine to a cluster, with the role in its join token.
+    ///
+    /// A control node becomes a voter once it has caught up. If the command fails, run it again.
+    Join(JoinArgs),
+    /// Store an application's secrets, and let it read them
+    #[command(subcommand)]
+    App(AppCommand),
+    /// Create, update, import, roll back and delete secrets
+    #[command(subcommand)]
+    Secret(SecretCommand),
+    /// Monitor and control staged rollouts of new secret values
+    #[command(subcommand)]
+    Rollout(RolloutCommand),
+    /// Rotate database passwords and API keys automatically
+    #[command(subcommand)]
+    Rotator(RotatorCommand),
+    /// Manage stores (collections of secrets)
+    #[command(subcommand)]
+    Store(StoreCommand),
+    /// Give a consumer access to a secret or a whole store
+    Bind {
+        /// The consumer, such as worker/web
+        #[arg(value_name = "KIND/NAME")]
+        consumer: String,
+        /// The binding name and its secret. VAR is short for VAR=default/VAR, and STORE/VAR for VAR=STORE/VAR
+        #[arg(value_name = "VAR[=STORE/NAME]", required_unless_present = "store")]
+        binding: Option<String>,
+        /// Bind every secret in this store. The binding is named after the store, with `-` replaced by `_`
+        #[arg(long, conflicts_with = "binding")]
+        store: Option<String>,
+        /// Give the binding to a store this name instead
+        #[arg(long = "as", value_name = "NAME", conflicts_with = "binding")]
+        name: Option<String>,
+        /// Atomically replace an existing binding of the same name
+        #[arg(long)]
+        replace: bool,
+        /// Wait until the change is live at every edge
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Remove a binding
+    Unbind {
+        /// The consumer, such as worker/web
+        #[arg(value_name = "KIND/NAME")]
+        consumer: String,
+        /// The name of the binding
+        #[arg(value_name = "VAR", required_unless_present = "store")]
+        binding: Option<String>,
+        /// Remove the binding to this store
+        #[arg(long, conflicts_with = "binding")]
+        store: Option<String>,
+        /// Wait until the change is live at every edge
+        #[arg(long)]
+        wait: bool,
+    },
+    /// List the bindings between consumers and secrets
+    #[command(subcommand)]
+    Binding(BindingCommand),
+    /// Manage consumers (services that read secrets) and their tokens
+    #[command(subcommand)]
+    Consumer(ConsumerCommand),
+    /// Run a command with a consumer's secrets as environment variables.
+    ///
+    /// Secrets are read from a local or remote edge. If it is not ready yet, for example at boot, `exec` waits up to
+    /// --timeout.
+    Exec(ExecArgs),
+    /// Write secrets to files, directly or through templates.
+    ///
+    /// A TOML file configures which secrets go into which files. See docs/guides/secret-files.md for an example.
+    Render(RenderArgs),
+    /// Read a secret's value from an edge as a consumer
+    Get(LookupArgs),
+    /// Print a secret's value now and whenever it changes.
+    ///
+    /// Runs until you press Ctrl-C.
+    Watch(LookupArgs),
+    /// Manage contexts (saved cluster connections) for the CLI and wrangler
+    #[command(subcommand)]
+    Context(ContextCommand),
+    /// Sign in with a token or with SSO (OIDC).
+    ///
+    /// The new token is saved in the current context only if the cluster accepts it.
+    Login(LoginArgs),
+    /// Revoke your login, or all logins of a person
+    Logout {
+        /// Revoke the logins of this person, by email address, name or subject. Disable them at the provider first, or
+        /// they can sign in again
+        #[arg(long, value_name = "NAME")]
+        user: Option<String>,
+    },
+    /// Show your identity, roles and accounts
+    Whoami,
+    /// Print a sign-in link for the web dashboard (alias: ui).
+    ///
+    /// The link works once and expires after a minute. The session has your token's permissions and lasts up to 8
+    /// hours.
+    #[command(alias = "ui")]
+    Dashboard,
+    /// Manage accounts, which own stores and consumers
+    #[command(subcommand)]
+    Account(AccountCommand),
+    /// Show or change an account's limits
+    #[command(subcommand)]
+    Quota(QuotaCommand),
+    /// Grant and revoke roles for users and pipelines (RBAC)
+    #[command(subcommand)]
+    Role(RoleCommand),
+    /// Create, rotate and revoke API tokens for users and pipelines
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// Configure OIDC issuers for SSO and workload identity
+    #[command(subcommand)]
+    Issuer(IssuerCommand),
+    /// Search, export and verify the audit log
+    #[command(subcommand)]
+    Audit(AuditCommand),
+    /// Run and manage Workers uploaded with `wrangler deploy`
+    #[command(subcommand)]
+    Worker(WorkerCommand),
+    /// Run a proxy that adds API keys to requests, so applications never hold them
+    #[command(subcommand)]
+    Gateway(GatewayCommand),
+    /// Manage stores and secrets with wrangler-compatible commands
+    #[command(subcommand)]
+    SecretsStore(SecretsStoreCommand),
+    /// Show a control node's status and each edge's replication lag.
+    ///
+    /// Reports one control node's local view, which stays available for 60 s (the lease) after it loses quorum. SEEN is
+    /// the edge's last contact with any control node.
+    Status,
+    /// Show each node's connection, replication lag and certificate expiry.
+    ///
+    /// Reports one control node's local view, which stays available for 60 s (the lease) after it loses quorum.
+    Fleet {
+        /// Show the replication tree: control nodes, relays and edges
+        #[arg(long)]
+        tree: bool,
+        /// List every edge in the tree instead of grouping similar ones
+        #[arg(long, requires = "tree")]
+        all: bool,
+    },
+    /// Check the cluster's health and suggest fixes.
+    ///
+    /// Exits with 1 if it finds a fault, and with 0 if it finds only warnings. Also works without quorum.
+    Doctor {
+        /// List every affected node instead of the first three, and show warnings in full
+        #[arg(long)]
+        all: bool,
+    },
+    /// Bootstrap a cluster and manage its control nodes, CA and feature level
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
+    /// List, label, remove and revoke nodes, and create join tokens
+    #[command(subcommand)]
+    Node(NodeCommand),
+    /// Inspect and rotate encryption keys
+    #[command(subcommand)]
+    Key(KeyCommand),
+    /// Save, verify and restore backups (alias: backup)
+    #[command(subcommand, alias = "backup")]
+    Snapshot(SnapshotCommand),
+    /// Run a control node
+    Control(ControlArgs),
+    /// Run an edge
+    Edge(ServerArgs),
+    /// Reject the clients queued on the sockets that systemd passes. The unit `cinnabar-edge-reject` runs this
+    #[command(hide = true)]
+    RejectClients,
+    /// Test a node's auto-unseal providers (keepers), or decrypt its key file
+    #[command(subcommand)]
+    Keeper(KeeperCommand),
+    /// Validate or print a server configuration
+    #[command(subcommand)]
+    Config(ConfigCommand),
+    /// Benchmark lookups, writes and replication on this machine
+    #[command(subcommand)]
+    Bench(BenchCommand),
+    /// Print a shell completion script.
+    ///
+    /// For bash: `cinnabar completion bash > ~/.local/share/bash-completion/completions/cinnabar`
+    #[command(alias = "completions")]
+    Completion {
+        /// The shell to generate the script for
+        shell: clap_complete::Shell,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct DevArgs {
+    /// The cluster's data directory
+    #[arg(long, default_value = ".cinnabar/dev", value_name = "DIR")]
+    pub data: PathBuf,
+    /// The number of edges
+    #[arg(long, default_value_t = 2, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=100))]
+    pub edges: u16,
+    /// The number of relays between the control node and the edges
+    #[arg(long, default_value_t = 0, value_name = "N", value_parser = clap::value_parser!(u16).range(0..=20))]
+    pub relays: u16,
+    /// Exit after the self-test. This is the default without a terminal
+    #[arg(long)]
+    pub once: bool,
+    /// Keep running until stopped by a signal, even without a terminal
+    #[arg(long, conflicts_with = "once")]
+    pub serve: bool,
+    /// Only write keys, certificates and configuration files, for starting `control` and `edge` separately
+    #[arg(long, conflicts_with_all = ["once", "serve"])]
+    pub prepare: bool,
+    /// Serve Vault's KV read API at edge-1, on port 8200 if that is free. The directory keeps this setting
+    #[arg(long)]
+    pub vault: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct ServerArgs {
+    /// The server's configuration file (TOML)
+    #[arg(long, value_name = "FILE")]
+    pub config: PathBuf,
+}
+
+#[derive(Debug, Args)]
+pub struct ControlArgs {
+    #[command(flatten)]
+    pub server: ServerArgs,
+    /// Decrypt the node's key file with the recovery key in this file, when its keeper is unavailable; `-` is stdin
+    #[arg(long, value_name = "FILE")]
+    pub recovery_key_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ConfigCommand {
+    /// Validate a configuration file
+    Check {
+        /// The configuration file; `-` is stdin
+        file: PathBuf,
+        /// The type of server that the file configures
+        #[arg(long, value_parser = ["control", "edge", "workers", "gateway", "render", "rotator"])]
+        role: String,
+    },
+    /// Print the effective configuration, including defaults
+    Show {
+        /// The configuration file; `-` is stdin
+        file: PathBuf,
+        /// The type of server that the file configures
+        #[arg(long, value_parser = ["control", "edge", "workers", "gateway", "render", "rotator"])]
+        role: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ContextCommand {
+    /// List contexts. An asterisk marks the current one
+    List,
+    /// Set the current context
+    Use {
+        /// The name of the context
+        name: String,
+    },
+    /// Add or replace a context.
+    ///
+    /// The token is read from stdin or a hidden prompt. Use `-a` to set the context's account.
+    Add {
+        /// The name of the context
+        name: String,
+        /// Comma-separated control node addresses. Commands use the first one that responds
+        #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true)]
+        control: Vec<String>,
+        /// The cluster's CA certificate file
+        #[arg(long, value_name = "FILE")]
+        ca: PathBuf,
+        /// Do not ask for a token; get one later with `cinnabar login --oidc`. An existing context keeps its token
+        #[arg(long)]
+        no_token: bool,
+        /// Comma-separated remote edges for `exec`, `get`, `watch` and `render`, each as `https://HOST:PORT`
+        #[arg(long, value_name = "URL", value_delimiter = ',')]
+        edge: Vec<String>,
+        /// The file with the consumer token or JWT for those edges
+        #[arg(long, value_name = "FILE", requires = "edge")]
+        consumer_token_file: Option<PathBuf>,
+    },
+    /// Update a context's CA certificates, for example after it missed a CA rotation
+    Ca {
+        /// The name of the context
+        name: String,
+        /// The CA certificate file: `identity/ca.pem` in any node's data directory
+        #[arg(long, value_name = "FILE")]
+        ca: PathBuf,
+    },
+    /// Remove a context and its token
+    Remove {
+        /// The name of the context
+        name: String,
+    },
+    /// Run a command such as wrangler with the context in its environment.
+    ///
+    /// Sets the cluster's address, account, token and CA in the variables that wrangler, Cloudflare's SDKs and
+    /// Terraform read.
+    Exec {
+        /// The command and its arguments
+        #[arg(trailing_var_arg = true, required = true, value_name = "COMMAND")]
+        command: Vec<std::ffi::OsString>,
+    },
+    /// Print the context as shell environment variables.
+    ///
+    /// Run it as `eval "$(cinnabar context env)"`. The token is omitted when stdout is a terminal.
+    Env,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct LookupArgs {
+    /// The app or consumer. `shop` is short for `worker/shop`
+    #[arg(value_name = "KIND/NAME")]
+    pub consumer: String,
+    /// The binding name, or STORE/NAME for a secret in a bound store
+    #[arg(value_name = "VAR")]
+    pub binding: String,
+    /// The name of the secret, if the binding is to a store
+    #[arg(long, value_name = "NAME")]
+    pub secret: Option<String>,
+    /// Read the previous version, for example during a rotation
+    #[arg(long, conflicts_with = "exact")]
+    pub previous: bool,
+    /// Read a specific version
+    #[arg(long, value_name = "VERSION")]
+    pub exact: Option<u64>,
+    #[command(flatten)]
+    pub source: EdgeArgs,
+    /// Require the edge's replica to have reached this position, such as 1.42
+    #[arg(long, value_name = "POSITION")]
+    pub min_position: Option<String>,
+    /// Require the edge's replica to be no older than this
+    #[arg(long, value_name = "D", value_parser = parse_duration)]
+    pub max_age: Option<Duration>,
+
+    /// Print only the value, with no trailing newline
+    #[arg(long)]
+    pub raw: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+
+    #[test]
+    fn grammar_is_consistent() {
+        // Build the command first, so that the check includes what subcommands inherit.
+        let mut command = Cli::command();
+        command.build();
+        command.debug_assert();
+    }
+
+    #[test]
+    fn secret_values_have_no_argument() {
+        let rejected = Cli::try_parse_from(["cinnabar", "secret", "create", "default/A", "--value", "x"]);
+        assert!(rejected.is_err());
+    }
+}

@@ -1,0 +1,130 @@
+//! Gets the signed identity of a job from its CI system. GitLab puts it into a variable, and GitHub hands it out on
+//! request.
+
+use std::{error::Error, time::Duration};
+
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper::{Request, body::Bytes, header};
+use runtime::{http::pooled_client, text_variable};
+use serde::Deserialize;
+use tokio::time::Instant;
+use wire::ErrorKind;
+
+use crate::{Failure, value::check_signed_token};
+
+/// Any CI system may put the job's token here.
+const TOKEN_VARIABLE: &str = "CINNABAR_ID_TOKEN";
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
+/// GitHub's service fails or stalls now and then, and that must not end a job.
+const RETRY: types::Backoff = types::Backoff::new(Duration::from_millis(500), Duration::from_secs(4));
+
+#[derive(Deserialize)]
+struct GitHubResponse {
+    value: String,
+}
+
+/// Returns none outside a job. A job without a token fails at once, because nobody would come with a browser.
+pub async fn fetch_token(audience: &str, timeout: Duration) -> Result<Option<String>, Failure> {
+    if let Some(token) = text_variable(TOKEN_VARIABLE) {
+        return check_signed_token(token.as_bytes())
+            .map(Some)
+            .map_err(|failure| failure.prefixed(&format!("{TOKEN_VARIABLE}: ")));
+    }
+    if let Some(github) = GitHub::find() {
+        check_audience(audience)?;
+        return github.fetch_token(audience, timeout).await.map(Some);
+    }
+    let advice = if text_variable("GITHUB_ACTIONS").is_some() {
+        "add `permissions: id-token: write` to the job".to_owned()
+    } else if text_variable("CI").is_some() {
+        format!("set {TOKEN_VARIABLE} to a token with the audience {audience}. In GitLab, use `id_tokens`")
+    } else {
+        return Ok(None);
+    };
+    Err(Failure::usage(format!("this job has no OIDC token: {advice}")))
+}
+
+/// The token service of a job with `id-token: write`.
+pub struct GitHub {
+    url: String,
+    credential: String,
+}
+
+impl GitHub {
+    pub fn find() -> Option<Self> {
+        Some(Self {
+            url: text_variable("ACTIONS_ID_TOKEN_REQUEST_URL")?,
+            credential: text_variable("ACTIONS_ID_TOKEN_REQUEST_TOKEN")?,
+        })
+    }
+
+    pub async fn fetch_token(&self, audience: &str, timeout: Duration) -> Result<String, Failure> {
+        let start = Instant::now();
+        let within = timeout / 3;
+        let mut backoff = RETRY;
+        loop {
+            let error = match tokio::time::timeout(within, ask_github(&self.url, &self.credential, audience)).await {
+                Ok(Ok(token)) => return Ok(token),
+                Ok(Err(error)) => types::with_causes(&*error),
+                Err(_) => format!("no response within {within:?}"),
+            };
+            let pause = backoff.next_pause();
+            if start.elapsed() + pause >= timeout {
+                return Err(Failure::with_kind(
+                    ErrorKind::Unavailable,
+                    format!("cannot get the job's token from GitHub: {error}"),
+                ));
+            }
+            tokio::time::sleep_until(Instant::now() + pause).await;
+        }
+    }
+}
+
+/// The server chooses the audience. It must not get a token that a cloud would accept from this job.
+fn check_audience(audience: &str) -> Result<(), Failure> {
+    let cluster = audience.strip_prefix(types::prefixes::AUDIENCE).and_then(|rest| rest.strip_suffix(":login"));
+    match cluster.map(str::parse::<types::ClusterId>) {
+        Some(Ok(_)) => Ok(()),
+        _ => Err(Failure::failed(
+            "the control node requested an audience that is not for a Cinnabar login; no token was sent",
+        )),
+    }
+}
+
+async fn ask_github(url: &str, credential: &str, audience: &str) -> Result<String, Box<dyn Error + Send + Sync>> {
+    let mut bearer = header::HeaderValue::try_from(format!("Bearer {credential}"))?;
+    bearer.set_sensitive(true);
+    let request = Request::get(format!(
+        "{url}{}audience={}",
+        if url.contains('?') { '&' } else { '?' },
+        audience.replace(':', "%3A")
+    ))
+    .header(header::AUTHORIZATION, bearer)
+    .header(header::ACCEPT, "application/json")
+    .header(header::USER_AGENT, concat!("cinnabar/", env!("CARGO_PKG_VERSION")))
+    .body(Empty::<Bytes>::new())?;
+    let client = pooled_client::<Empty<Bytes>>(None)?;
+    let response = client.request(request).await?;
+    if !response.status().is_success() {
+        return Err(format!("the server returned {}", response.status()).into());
+    }
+    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?.to_bytes();
+    // The library's error may quote the response.
+    let answer: GitHubResponse = serde_json::from_slice(&body).map_err(|_| "the response has no token")?;
+    Ok(answer.value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn audience_for_anything_but_a_login_is_rejected() {
+        check_audience("cinnabar:00112233445566778899aabbccddeeff:login").unwrap();
+        for other in
+            ["sts.amazonaws.com", "cinnabar:00112233445566778899aabbccddeeff:admission", "cinnabar:&audience=x&:login"]
+        {
+            assert!(check_audience(other).is_err(), "{other}");
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! The parts that all `cinnabar` commands share: argument parsing, contexts, sessions, output and exit codes. The
+//! commands themselves are in `cli`, `agent`, `rotator`, `node_admin`, `setup` and `bench`.
+//!
+//! [`Cli`] defines every command and option. The binary matches on [`Command`] and calls the crate that implements it.
+//! [`Output`] prints results to stdout and diagnostics to stderr. A command's [`Failure`] determines its exit code.
+//!
+//! **Invariants**
+//! 1. Secret values are read from a file, a pipe or a hidden prompt ([`value`]) and zeroed after use.
+//! 2. The context file contains tokens, so it is written with mode 0600 and rejected if other users can read it.
+
+mod advice;
+pub mod arguments;
+mod context;
+mod destination;
+mod failure;
+mod grammar;
+pub mod job_identity;
+mod keyboard;
+mod new_token;
+mod output;
+mod overview;
+mod saved_backup;
+mod session;
+pub mod system;
+pub mod trust;
+pub mod value;
+
+pub use context::{Context, ContextError, Contexts, EdgeContext};
+pub use destination::{Destination, OpenDestination};
+pub use failure::{Failure, failed, misused, rejects_caller};
+pub use grammar::{
+    AccountCommand, AliasSecretCommand, AliasStoreCommand, AppAccess, AppCommand, AppCreate, AuditCommand, AuditExport,
+    AuditFilters, AuditList, AuditVerify, BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale,
+    BenchWrite, BindingCommand, CaCommand, Cli, ClusterCommand, ClusterInit, Command, ConfigCommand, ConsumerCommand,
+    ConsumerGrantCommand, ConsumerTokenCommand, ContextCommand, ControlArgs, DevArgs, DomainCommand, EdgeArgs,
+    ExecArgs, FileForm, Format, FromData, GatewayCommand, Global, ImportArgs, InitArgs, IssuerCommand, IssuerCreate,
+    IssuerOptions, JoinArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand, KeySettings, LevelArgs,
+    LevelCommand, LoginArgs, LookupArgs, MachineArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, PlanArgs,
+    QuotaCommand, RemoteArgs, RenderArgs, RoleCommand, RolloutCommand, RotateCommand, RotateKek, RotateRoot,
+    RotatorCommand, RotatorRunArgs, RuleCommand, RuleCreate, SecretArgs, SecretCommand, SecretsStoreCommand,
+    ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify, SourceArgs, StagingArgs, SteerArgs,
+    StoreCommand, TokenCommand, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
+};
+pub use keyboard::Keyboard;
+pub use new_token::print_new_token;
+pub use output::Output;
+pub use saved_backup::{LogEnd, SavedBackup, choose_backup_destination};
+pub use session::{Session, make_quick_client};

@@ -1,0 +1,24 @@
+//! Prints a token that was just created, rolled or recovered.
+
+use display::{some_or_dash, time_or_none};
+use serde::Serialize;
+use wire::v1;
+
+use crate::{Failure, Session};
+
+#[derive(Serialize)]
+struct NewToken {
+    token_id: String,
+    token: String,
+    expires: Option<String>,
+}
+
+pub fn print_new_token(session: &Session, reply: v1::TokenReply) -> Result<(), Failure> {
+    let made = NewToken { token_id: reply.token_id, token: reply.token, expires: time_or_none(reply.expires_ms) };
+    let expires = some_or_dash(made.expires.as_ref());
+    session
+        .out
+        .record(&made, &[("token id", made.token_id.clone()), ("token", made.token.clone()), ("expires", expires)])?;
+    session.out.say("save it now: it is not shown again");
+    Ok(())
+}

@@ -1,0 +1,129 @@
+//! Prints results to stdout, and messages for people to stderr.
+
+use std::{
+    io::{self, IsTerminal, Write},
+    time::Duration,
+};
+
+use comfy_table::{ContentArrangement, Table, presets};
+use indicatif::ProgressBar;
+use serde::Serialize;
+use types::escape_invisible;
+
+use crate::{Failure, Format, Global};
+
+/// Prints in the format that the global options ask for.
+#[derive(Debug, Clone, Copy)]
+pub struct Output {
+    format: Format,
+    quiet: bool,
+    /// Stdout carries something else, such as a backup, so results go to stderr.
+    is_diverted: bool,
+}
+
+impl Output {
+    pub fn new(global: &Global) -> Self {
+        Self { format: global.format, quiet: global.quiet, is_diverted: false }
+    }
+
+    pub(crate) fn divert_to_stderr(self) -> Self {
+        Self { is_diverted: true, ..self }
+    }
+
+    pub fn is_json(self) -> bool {
+        self.format == Format::Json
+    }
+
+    /// Returns the name for people, if it is known. Programs get the id.
+    pub fn name_or_id<'a>(self, name: &'a str, id: &'a str) -> &'a str {
+        if self.is_json() || name.is_empty() { id } else { name }
+    }
+
+    /// Prints rows as a table with headers, or as JSON. A cell is one line.
+    pub fn rows<T: Serialize>(
+        self,
+        headers: &[&str],
+        rows: &[T],
+        cells: impl Fn(&T) -> Vec<String>,
+    ) -> Result<(), Failure> {
+        if self.is_json() {
+            return self.json(&rows);
+        }
+        if rows.is_empty() {
+            self.say("none");
+            return Ok(());
+        }
+        let mut table = Table::new();
+        table
+            .load_style(presets::NOTHING)
+            .set_content_arrangement(ContentArrangement::Disabled)
+            .set_header(headers.iter().map(|h| h.to_uppercase()));
+        for row in rows {
+            table.add_row(cells(row).iter().map(|cell| escape_invisible(cell)));
+        }
+        if let Some(first) = table.column_mut(0) {
+            first.set_padding((0, 1));
+        }
+        self.line(&table.trim_fmt())
+    }
+
+    /// Prints one result as lines of name and value, or as a JSON object.
+    pub fn record<T: Serialize>(self, value: &T, fields: &[(&str, String)]) -> Result<(), Failure> {
+        if self.is_json() {
+            return self.json(value);
+        }
+        let width = fields.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
+        for (name, text) in fields {
+            self.line(&format!("{name:width$}  {}", escape_invisible(text)))?;
+        }
+        Ok(())
+    }
+
+    /// Prints a value as JSON, whatever format was asked for.
+    pub fn json<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Failure> {
+        let text = serde_json::to_string_pretty(value)
+            .map_err(|error| Failure::failed(format!("cannot print the result as JSON: {error}")))?;
+        self.line(&text)
+    }
+
+    /// Prints a line of the result.
+    pub fn line(self, text: &str) -> Result<(), Failure> {
+        self.bytes(text.as_bytes(), true)
+    }
+
+    /// Prints bytes unchanged, followed by a line break if `line_break` is set.
+    pub fn bytes(self, bytes: &[u8], line_break: bool) -> Result<(), Failure> {
+        let mut stream: Box<dyn Write> =
+            if self.is_diverted { Box::new(io::stderr().lock()) } else { Box::new(io::stdout().lock()) };
+        let written = stream
+            .write_all(bytes)
+            .and_then(|()| if line_break { stream.write_all(b"\n") } else { Ok(()) })
+            .and_then(|()| stream.flush());
+        written.map_err(|error| Failure::from_stdout_error(&error))
+    }
+
+    /// Returns the bar that `make` builds if a person watches stderr, and otherwise one that draws nothing.
+    pub fn show_progress(self, make: impl FnOnce() -> ProgressBar) -> ProgressBar {
+        if !self.quiet && io::stderr().is_terminal() { make() } else { ProgressBar::hidden() }
+    }
+
+    pub fn show_spinner(self, message: String) -> ProgressBar {
+        self.show_progress(|| {
+            let bar = ProgressBar::new_spinner().with_message(message);
+            bar.enable_steady_tick(Duration::from_secs(1));
+            bar
+        })
+    }
+
+    /// Prints a message for a person, unless `--quiet` was given.
+    pub fn say(self, text: &str) {
+        if !self.quiet {
+            self.warn(text);
+        }
+    }
+
+    /// Prints a problem that does not end the command, or the end of such a problem. `--quiet` does not hide it.
+    pub fn warn(self, text: &str) {
+        let _ = writeln!(io::stderr().lock(), "{text}");
+    }
+}

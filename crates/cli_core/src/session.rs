@@ -1,0 +1,403 @@
+//! The session of a command: its context, its client, and its questions to the person.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use client::{Client, Config, ConfigError, Retries, Tls, Token};
+use futures::future::LocalBoxFuture;
+use runtime::{
+    config::{LogConfig, LogFormat},
+    telemetry,
+};
+use types::Position;
+use wire::{ErrorKind, reason, v1};
+
+use crate::{Context, Contexts, Failure, Global, Output, arguments::reject_value, trust};
+
+/// When a wait times out, name at most this many edges that are behind.
+const LAGGARDS_SHOWN: usize = 8;
+const RELAYS_SHOWN: usize = 3;
+/// A control node that does not answer in this time counts as down, if the context knows another one.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Makes a client that soon gives up.
+pub fn make_quick_client(context: &Context, addresses: Vec<String>) -> Result<Client, Failure> {
+    let token = (!context.token.is_empty()).then(|| read_token(context)).transpose()?;
+    Client::new(configure(context, addresses, token).timeout(RESPONSE_TIMEOUT)).map_err(explain_bad_context)
+}
+
+fn configure(context: &Context, addresses: Vec<String>, token: Option<Token>) -> Config {
+    let config = Config::tls(addresses, Tls { ca_pem: context.ca.clone(), ..Tls::default() });
+    match token {
+        Some(token) => config.token(token),
+        None => config,
+    }
+}
+
+fn read_token(context: &Context) -> Result<Token, Failure> {
+    if context.token.is_empty() {
+        return Err(Failure::with_kind(
+            ErrorKind::Unauthenticated,
+            "the context has no token yet: sign in with `cinnabar login --oidc`",
+        ));
+    }
+    Token::new(context.token.clone()).map_err(explain_bad_context)
+}
+
+pub struct Session {
+    pub global: Global,
+    pub out: Output,
+    /// The highest version that a server has named of its list of trusted certificate authorities.
+    pub trust: Arc<AtomicU32>,
+    /// True once a control node has carried out a change.
+    pub changed: Arc<AtomicBool>,
+    /// Zero unless a control node has said that the token expires soon.
+    pub token_expires_in_ms: Arc<AtomicU64>,
+}
+
+impl Session {
+    /// Runs `command` in a new session. On success, updates the context's trusted CAs and prints any pending notices.
+    ///
+    /// The future is boxed so that a command is compiled only in its own crate. Every crate that awaits an `async fn`
+    /// compiles it again.
+    pub fn run<'a>(
+        global: &'a Global,
+        command: impl AsyncFnOnce(&Session) -> Result<(), Failure> + 'a,
+    ) -> LocalBoxFuture<'a, Result<(), Failure>> {
+        Box::pin(async move {
+            if global.verbose {
+                trace_calls()?;
+            }
+
+            let session = Self::new(global);
+            command(&session).await.map_err(|failure| failure.with_options_of(global))?;
+
+            trust::refresh(&session).await;
+            session.say_changed_cluster();
+            session.warn_of_token_expiry();
+            Ok(())
+        })
+    }
+
+    /// Reads the user's context file.
+    pub fn contexts(&self) -> Result<Contexts, Failure> {
+        Ok(Contexts::load(&Contexts::path()?)?)
+    }
+
+    /// Returns the context that `--context` names, or the current one.
+    pub fn context(&self) -> Result<Context, Failure> {
+        Ok(self.contexts()?.choose(self.global.context.as_deref())?.1.clone())
+    }
+
+    pub fn context_name(&self) -> Result<String, Failure> {
+        Ok(self.contexts()?.choose(self.global.context.as_deref())?.0.to_owned())
+    }
+
+    /// Changes this session's context in the user's file.
+    pub(crate) fn change_context(&self, change: impl FnOnce(&mut Context)) -> Result<(), Failure> {
+        Ok(Contexts::change(&Contexts::path()?, |contexts| {
+            contexts.choose_mut(self.global.context.as_deref()).map(change)
+        })?)
+    }
+
+    /// Stores the addresses of the control nodes in the context, so that later commands reach the cluster when one node
+    /// is down. If the file cannot be written, the command still succeeds.
+    pub fn remember_members(&self, members: impl Iterator<Item = String>) {
+        let members: Vec<String> = members.filter(|address| !address.is_empty()).collect();
+        if self.context().is_ok_and(|context| context.members == members) {
+            return;
+        }
+        if let Err(error) = self.change_context(|context| context.members = members) {
+            self.out.say(&format!("cannot update the context's list of control nodes: {error}"));
+        }
+    }
+
+    pub fn new(global: &Global) -> Self {
+        Self {
+            global: global.clone(),
+            out: Output::new(global),
+            trust: Arc::default(),
+            changed: Arc::default(),
+            token_expires_in_ms: Arc::default(),
+        }
+    }
+
+    /// Makes a client of the context's control nodes.
+    pub fn control(&self) -> Result<Client, Failure> {
+        self.control_as(Some(read_token(&self.context()?)?))
+    }
+
+    /// Returns the address of a control node that answers now, for programs that take only one. If none answers, it is
+    /// the context's own.
+    pub async fn find_live_address(&self) -> Result<String, Failure> {
+        let context = self.context()?;
+        let addresses = context.addresses();
+        for address in addresses.iter().filter(|_| addresses.len() > 1) {
+            let response = make_quick_client(&context, vec![address.clone()])?.who_am_i(v1::WhoAmIRequest {}).await;
+            // A rejection is a response, too.
+            if !response
+                .is_err_and(|error| matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded))
+            {
+                return Ok(address.clone());
+            }
+        }
+        Ok(context.control)
+    }
+
+    /// Makes a client of the context's control nodes with another token, or without one.
+    pub fn control_as(&self, token: Option<Token>) -> Result<Client, Failure> {
+        let contexts = self.contexts()?;
+        let (name, context) = contexts.choose(self.global.context.as_deref())?;
+        let config = configure(context, context.addresses(), token).trust_seen(self.trust.clone()).control_only();
+        let config =
+            self.add_patience(config, format!("the control node of context {name}")).changes_seen(self.changed.clone());
+        Client::new(config.expiry_seen(self.token_expires_in_ms.clone())).map_err(explain_bad_context)
+    }
+
+    /// Makes a client for each control node of the context, by address. It makes one attempt, of at most `within`.
+    pub fn each_control(&self, within: Duration) -> Result<Vec<(String, Client)>, Failure> {
+        let context = self.context()?;
+        let connect = |address: String| {
+            let config = configure(&context, vec![address.clone()], Some(read_token(&context)?));
+            let config = config
+                .trust_seen(self.trust.clone())
+                .control_only()
+                .retries(Retries::NONE)
+                .timeout(within.min(self.global.timeout));
+            Ok((address, Client::new(config).map_err(explain_bad_context)?))
+        };
+        context.addresses().into_iter().map(connect).collect()
+    }
+
+    /// Lets a client wait for its server as long as `--timeout` says. When the usual attempts have failed, which takes
+    /// about a second, the person learns what the command waits for.
+    pub fn add_patience(&self, config: Config, whom: String) -> Config {
+        let out = self.out;
+        let said = AtomicBool::new(false);
+        config.timeout(self.global.timeout).patience(move |error| {
+            let public = &error.error;
+            let cause = error.error.argument("cause");
+            // Waiting does not help with these.
+            let is_final = [reason::CERTIFICATE_INVALID, reason::ISSUER_UNKNOWN, reason::CONNECTION_FORBIDDEN]
+                .contains(&public.reason.as_str());
+            if !is_final && !said.swap(true, Ordering::Relaxed) {
+                // If the connection to a socket fails, the cause already names its path.
+                let place = if cause.is_some() && error.server.contains('/') {
+                    String::new()
+                } else {
+                    format!(" at {}", error.server)
+                };
+                let cause = cause.unwrap_or(&public.message);
+                out.say(&format!("waiting for {whom}{place}: {cause}"));
+            }
+            !is_final
+        })
+    }
+
+    fn warn_of_token_expiry(&self) {
+        let left = Duration::from_millis(self.token_expires_in_ms.load(Ordering::Relaxed));
+        if !left.is_zero() {
+            self.out.warn(&format!(
+                "your token expires in {}: get a new one and save it with `cinnabar login`",
+                types::roughly(left)
+            ));
+        }
+    }
+
+    /// Says which cluster a command has changed, if the person has several.
+    fn say_changed_cluster(&self) {
+        if !self.changed.load(Ordering::Relaxed) {
+            return;
+        }
+        if let Ok(contexts) = self.contexts()
+            && contexts.contexts.len() > 1
+            && let Ok((name, context)) = contexts.choose(self.global.context.as_deref())
+        {
+            self.out.say(&format!("changed in context {name} ({})", context.control));
+        }
+    }
+
+    /// Returns the account that `--account` names, or else the context's. If there is neither, the text is empty and
+    /// the server decides.
+    pub fn account(&self) -> Result<String, Failure> {
+        match &self.global.account {
+            Some(account) => Ok(account.clone()),
+            None => Ok(self.context()?.account.unwrap_or_default()),
+        }
+    }
+
+    /// Parses a consumer, such as `worker/web`.
+    pub fn consumer(&self, text: &str) -> Result<v1::ConsumerRef, Failure> {
+        Self::parse_consumer(self.account()?, text)
+    }
+
+    /// Parses a consumer for a call to an edge. This works without a context, because the edge knows the caller's
+    /// account.
+    pub fn consumer_at_edge(&self, text: &str) -> Result<v1::ConsumerRef, Failure> {
+        let context = || self.context().ok().and_then(|context| context.account);
+        Self::parse_consumer(self.global.account.clone().or_else(context).unwrap_or_default(), text)
+    }
+
+    fn parse_consumer(account: String, text: &str) -> Result<v1::ConsumerRef, Failure> {
+        let none = types::AccountId::from_bytes([0; 16]);
+        let text = if text.contains('/') { text.to_owned() } else { format!("worker/{text}") };
+        let parsed = types::ConsumerRef::parse(none, &text).map_err(|error| {
+            Failure::usage(format!(
+                "{error}. The first argument must be an app's name, or a consumer in the form KIND/NAME"
+            ))
+        })?;
+        Ok(v1::ConsumerRef { account, kind: v1::ConsumerKind::from(parsed.kind).into(), name: parsed.name.to_string() })
+    }
+
+    /// Parses a reference to a secret: STORE/NAME or an id.
+    pub fn secret(&self, text: &str) -> Result<v1::SecretRef, Failure> {
+        reject_value(text)?;
+        let account = self.account()?;
+        match text.split_once('/') {
+            Some((store, secret)) if !store.is_empty() && !secret.is_empty() && !secret.contains('/') => {
+                Ok(v1::SecretRef { account, store: store.into(), secret: secret.into() })
+            }
+            None if text.parse::<types::SecretId>().is_ok() => {
+                Ok(v1::SecretRef { account, store: String::new(), secret: text.into() })
+            }
+            _ => Err(Failure::usage(
+                "specify the secret as STORE/NAME, such as default/API_KEY, or by its id (32 hex digits)",
+            )),
+        }
+    }
+
+    /// Refers to a secret by its ids, which cannot come to mean another secret meanwhile.
+    pub fn secret_by_id(&self, secret: &v1::Secret) -> Result<v1::SecretRef, Failure> {
+        Ok(v1::SecretRef { account: self.account()?, store: secret.store_id.clone(), secret: secret.id.clone() })
+    }
+
+    /// Makes a reference to a store, by name or id.
+    pub fn store(&self, text: &str) -> Result<v1::StoreRef, Failure> {
+        reject_value(text)?;
+        Ok(v1::StoreRef { account: self.account()?, store: text.into() })
+    }
+
+    pub async fn wait_if(&self, wait: bool, client: &Client, receipt: Option<v1::Receipt>) -> Result<(), Failure> {
+        self.wait_for_store_if(wait, client, None, receipt).await
+    }
+
+    /// Waits only for the edges that hold the key domain of `store`.
+    pub async fn wait_for_store_if(
+        &self,
+        wait: bool,
+        client: &Client,
+        store: Option<v1::StoreRef>,
+        receipt: Option<v1::Receipt>,
+    ) -> Result<(), Failure> {
+        if wait { self.wait_live(client, store, receipt).await } else { Ok(()) }
+    }
+
+    /// Waits until every edge that counts holds the receipt's position. If the time runs out,
+    /// it fails with exit code 7: the change is written, but some edges lack it.
+    pub async fn wait_live(
+        &self,
+        client: &Client,
+        store: Option<v1::StoreRef>,
+        receipt: Option<v1::Receipt>,
+    ) -> Result<(), Failure> {
+        let position = receipt.and_then(|receipt| receipt.position).map(Position::from).unwrap_or_default();
+        let bar = self.out.show_spinner(format!("waiting until {position} is live at every edge"));
+        let reply = client.wait_live_for_store(store, position, self.global.timeout).await;
+        bar.finish_and_clear();
+        let reply = reply?;
+        if reply.is_everywhere() {
+            self.out.say(&format!("live on {}/{} edges at {position}", reply.edges_live, reply.edges_known));
+            return Ok(());
+        }
+        if reply.edges_known == 0 {
+            let message =
+                format!("written at {position}, but the cluster has no edge that can serve it; see `cinnabar status`");
+            return Err(Failure::deadline(message));
+        }
+        if reply.edges_live >= reply.edges_known {
+            return Err(Failure::deadline(describe_unheard(position, &reply)));
+        }
+        Err(Failure::deadline(describe_missing(position, &reply)))
+    }
+
+    /// Asks for confirmation before something that cannot be undone. Without a terminal, `--yes` is needed.
+    pub fn confirm(&self, what: &str, yes: bool) -> Result<(), Failure> {
+        self.ask(&format!("{what} cannot be undone"), yes)
+    }
+
+    /// Says what is about to happen, and asks for confirmation. Without a terminal, `--yes` is needed.
+    pub fn ask(&self, what: &str, yes: bool) -> Result<(), Failure> {
+        use std::io::{BufRead, IsTerminal, Write};
+        if yes {
+            return Ok(());
+        }
+        if !std::io::stdin().is_terminal() {
+            return Err(Failure::usage(format!("{what}: add --yes to confirm")));
+        }
+        let mut response = String::new();
+        let asked = write!(std::io::stderr(), "{what}. Continue? [y/N] ")
+            .and_then(|()| std::io::stdin().lock().read_line(&mut response));
+        match asked {
+            Ok(_) if matches!(response.trim(), "y" | "Y" | "yes") => Ok(()),
+            _ => Err(Failure::failed("nothing was done")),
+        }
+    }
+}
+
+/// Logs each call on stderr for `-v`: the server, the request id, the outcome and the time that it took. It never logs
+/// messages, because they may hold values and tokens.
+fn trace_calls() -> Result<(), Failure> {
+    let config = LogConfig { format: LogFormat::Pretty, filter: "client=debug".to_owned() };
+    telemetry::init_logging(&config).map_err(|error| Failure::failed(error.to_string()))
+}
+
+/// Makes the failure for a context whose address, certificate or token cannot be used.
+fn explain_bad_context(error: ConfigError) -> Failure {
+    Failure::usage(format!("the context cannot be used: {}", types::with_causes(&error)))
+}
+
+/// Describes a wait that ended while some edges lacked the position.
+fn describe_missing(position: Position, reply: &v1::WaitLiveReply) -> String {
+    let live = reply.edges_live;
+    let known = reply.edges_known;
+    let missing = known.saturating_sub(live) as usize;
+    // The reply names only the first edges, and only to callers who may see names.
+    let shown = &reply.behind[..reply.behind.len().min(LAGGARDS_SHOWN)];
+    let names = match missing.saturating_sub(shown.len()) {
+        _ if shown.is_empty() => String::new(),
+        0 => format!("; behind: {}", shown.join(", ")),
+        more => format!("; behind: {} and {more} more", shown.join(", ")),
+    };
+    let advice = match &reply.behind_relays[..] {
+        [] => "See `cinnabar status`".to_owned(),
+        [only] if only.edges as usize >= missing => {
+            let who = if missing == 1 { "It is" } else { "All of them are" };
+            let silent = if only.silent { ", which is silent or was removed" } else { "" };
+            format!("{who} downstream of {}{silent}. See `cinnabar fleet --tree`", only.relay)
+        }
+        relays => {
+            format!("By relay: {}. See `cinnabar fleet --tree`", display::tree::describe_missing(relays, RELAYS_SHOWN))
+        }
+    };
+    format!("written at {position}, but timed out with the change live on {live} of {known} edges{names}. {advice}")
+}
+
+/// Describes an incomplete wait. Every edge that the asked control node knows holds the position. But it does not hear
+/// some other nodes, which may know of edges that are behind.
+fn describe_unheard(position: Position, reply: &v1::WaitLiveReply) -> String {
+    let who = if reply.unheard.is_empty() {
+        format!("{} control nodes", reply.controls_unheard)
+    } else {
+        reply.unheard.join(", ")
+    };
+    format!(
+        "written at {position} and live on all {} edges known to this control node, but it cannot reach {who}, so \
+         other edges may be behind. Check connectivity between the control nodes with `cinnabar fleet`",
+        reply.edges_known
+    )
+}

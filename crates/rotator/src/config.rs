@@ -1,0 +1,116 @@
+//! The rotator's configuration. Only this file chooses hosts and programs; nothing from the cluster does.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    time::Duration,
+};
+
+use runtime::config::{Checks, Fault, HostPort, duration};
+use serde::{Deserialize, Serialize};
+
+/// With the random suffix, a name then fits MySQL's 32 characters.
+const PREFIX_BYTES_MAX: usize = 19;
+
+/// Configuration of `cinnabar rotator run`. Relative paths of `ca_file` and `token_file` start at this file's
+/// directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct RotatorConfig {
+    /// Control node addresses.
+    pub(crate) control: Vec<HostPort>,
+    /// The cluster's CA certificates.
+    pub(crate) ca_file: PathBuf,
+    /// A token with the role `rotator` in the stores below. The file must have mode 0600.
+    pub(crate) token_file: PathBuf,
+    /// Required only if the token has roles in several accounts. Example: `"default"`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) account: Option<String>,
+    /// How often to list a database's users and sessions while nothing is due.
+    #[serde(with = "duration")]
+    pub(crate) check_every: Duration,
+    /// Time limit for each run of a recipe, and for a new user to pass its test.
+    #[serde(with = "duration")]
+    pub(crate) recipe_timeout: Duration,
+    pub(crate) rotate: Vec<RotateGroup>,
+}
+
+/// One group of secrets, as given to `cinnabar rotator enable`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RotateGroup {
+    /// The secrets' store. Example: `"shop"`
+    pub(crate) store: String,
+    /// A template for each secret. Example: `{ DATABASE_URL = "postgres://{user}:{password}@db/shop" }`
+    pub(crate) values: BTreeMap<String, String>,
+    /// New users are named with this, `_` and 12 hex digits. Each group needs its own. Example: `"shop"`
+    pub(crate) prefix: String,
+    /// The recipe and its first arguments. With `[]`, the password is only a random value.
+    /// Example: `["/usr/share/cinnabar/rotators/postgres", "shop"]`
+    pub(crate) command: Vec<String>,
+    /// Additional environment variables for the recipe.
+    #[serde(default)]
+    pub(crate) env: BTreeMap<String, String>,
+}
+
+impl Default for RotatorConfig {
+    fn default() -> Self {
+        Self {
+            control: vec![std::net::SocketAddr::from(([127, 0, 0, 1], 7400)).into()],
+            ca_file: "rotator-ca.pem".into(),
+            token_file: "rotator.token".into(),
+            account: None,
+            check_every: Duration::from_secs(60),
+            recipe_timeout: Duration::from_secs(120),
+            rotate: Vec::new(),
+        }
+    }
+}
+
+impl Checks for RotatorConfig {
+    const NEEDED: Option<(&'static str, &'static str)> =
+        Some(("rotate", "is missing; add a [[rotate]] section for each group of secrets"));
+
+    fn check(&self) -> Result<(), Fault> {
+        let require = |holds: bool, key, rule: &str| if holds { Ok(()) } else { Err((key, rule.to_owned())) };
+        require(self.check_every >= Duration::from_millis(100), "check_every", "must be at least 100ms")?;
+        // An attempt has ten minutes for `create`, `test` and `list`.
+        require((1..=180).contains(&self.recipe_timeout.as_secs()), "recipe_timeout", "must be between 1s and 3m")?;
+        let mut secrets = BTreeSet::new();
+        for RotateGroup { store, values, prefix, command, .. } in &self.rotate {
+            let is_word = prefix.starts_with(|first: char| first.is_ascii_lowercase())
+                && prefix.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'));
+            require(
+                is_word && prefix.len() <= PREFIX_BYTES_MAX,
+                "rotate.prefix",
+                "must be a letter and up to 18 more of a-z, 0-9 and _",
+            )?;
+            let uses = |placeholder| values.values().any(|template| template.contains(placeholder));
+            require(uses("{password}"), "rotate.values", "must contain {password}")?;
+            require(!uses("{username}"), "rotate.values", "contains {username}; write {user}")?;
+            require(
+                !uses("{user}") || !command.is_empty(),
+                "rotate.command",
+                "is empty, so nothing would create {user}",
+            )?;
+            let is_database = command
+                .first()
+                .is_some_and(|program| ["/postgres", "/mysql", "/redis"].iter().any(|name| program.ends_with(name)));
+            require(
+                uses("{user}") || !is_database,
+                "rotate.values",
+                "must contain {user}, because each password has a new user",
+            )?;
+            require(
+                values.keys().all(|name| secrets.insert((store, name))),
+                "rotate.values",
+                "names a secret of another group",
+            )?;
+        }
+        Ok(())
+    }
+
+    fn resolved(self) -> Self {
+        self
+    }
+}
