@@ -8,7 +8,7 @@ use tokio::{process::Command, time::timeout};
 use types::to_hex;
 use zeroize::Zeroizing;
 
-use crate::{config::RotateGroup, pause};
+use crate::{config::RotateGroup, error::RotatorError, pause};
 
 const OUTPUT_BYTES_MAX: usize = types::VALUE_BYTES_MAX;
 const SUFFIX_BYTES: usize = 6;
@@ -43,91 +43,148 @@ impl Recipe<'_> {
     }
 
     /// Creates and tests a user, and returns its password.
-    pub(crate) async fn create(&self, user: &str) -> Result<Zeroizing<String>, String> {
+    pub(crate) async fn create(&self, user: &str) -> Result<Zeroizing<String>, RotatorError> {
         if self.group.command.is_empty() {
             return Ok(to_hex(&OsEntropy::bytes::<32>()).into());
         }
-        // The ending satisfies password policies, and needs no escaping in a URL.
+
+        // The suffix satisfies password policies, and needs no escaping in a URL.
         let offered = Zeroizing::new(format!("{}-Aa1", to_hex(&OsEntropy::bytes::<20>())));
-        let password =
-            Some(self.run(&["create", user], &offered).await?).filter(|printed| !printed.is_empty()).unwrap_or(offered);
-        let mut last_error = "test timed out".to_owned();
-        let test_until_ready = async {
+        let printed = self.run("create", Some(user), &offered).await?;
+        let password = choose_password(offered, printed);
+
+        self.test_until_ready(user, &password).await?;
+        Ok(password)
+    }
+
+    /// Retries the test with backoff. At the time limit, returns the error of the last completed attempt.
+    async fn test_until_ready(&self, user: &str, password: &str) -> Result<(), RotatorError> {
+        let mut last_error = RotatorError::RecipeTimeout { verb: "test" };
+        let attempts = async {
             let mut delay = Duration::from_millis(250);
-            while let Err(error) = self.test(user, &password).await {
+            while let Err(error) = self.test(user, password).await {
                 last_error = error;
                 pause(delay).await;
                 delay = (delay * 2).min(Duration::from_secs(10));
             }
         };
-        timeout(self.time_limit, test_until_ready).await.map(|()| password).map_err(|_| last_error)
+
+        let finished = timeout(self.time_limit, attempts).await;
+        finished.map_err(|_| last_error)
     }
 
-    /// A user that `list` omits would be taken for lost, and be replaced again and again.
-    async fn test(&self, user: &str, password: &str) -> Result<(), String> {
-        self.run(&["test", user], password).await?;
-        if self.list().await?.is_some_and(|users| users.contains_key(user)) {
-            Ok(())
-        } else {
-            Err("list does not show the new user".to_owned())
+    async fn test(&self, user: &str, password: &str) -> Result<(), RotatorError> {
+        self.run("test", Some(user), password).await?;
+
+        // A user that `list` omits would count as missing, and be replaced endlessly.
+        if !self.is_listed(user).await? {
+            return Err(RotatorError::NewUserNotListed);
         }
+        Ok(())
     }
 
-    /// Returns none for a random value, which has no users.
-    pub(crate) async fn list(&self) -> Result<Option<Users>, String> {
+    pub(crate) async fn is_listed(&self, user: &str) -> Result<bool, RotatorError> {
+        Ok(self.list().await?.is_some_and(|users| users.contains_key(user)))
+    }
+
+    /// Returns `None` for a random value, which has no users.
+    pub(crate) async fn list(&self) -> Result<Option<Users>, RotatorError> {
         if self.group.command.is_empty() {
             return Ok(None);
         }
-        let mut users = Users::new();
-        for line in self.run(&["list"], "").await?.lines().map(str::trim).filter(|line| !line.is_empty()) {
-            let (line, is_partial) = line.strip_suffix(" partial").map_or((line, false), |line| (line, true));
-            let (user, sessions) = line.rsplit_once([' ', '\t']).unwrap_or((line, "0"));
-            let sessions: u64 =
-                sessions.parse().map_err(|_| "list printed a line that is not USER or USER SESSIONS")?;
-            let listed = users.entry(user.trim_end().to_owned()).or_default();
-            listed.has_sessions |= sessions > 0;
-            listed.is_partial |= is_partial;
-        }
-        Ok(Some(users))
+
+        let output = self.run("list", None, "").await?;
+        parse_users(&output).map(Some)
     }
 
-    pub(crate) async fn revoke(&self, user: &str) -> Result<(), String> {
-        self.run(&["revoke", user], "").await.map(drop)
+    pub(crate) async fn revoke(&self, user: &str) -> Result<(), RotatorError> {
+        self.run("revoke", Some(user), "").await.map(drop)
     }
 
-    async fn run(&self, arguments: &[&str], password: &str) -> Result<Zeroizing<String>, String> {
-        let (Some((program, first)), verb) = (self.group.command.split_first(), arguments[0]) else {
+    /// Runs the recipe with `password` on stdin, and returns its trimmed stdout.
+    async fn run(
+        &self,
+        verb: &'static str,
+        user: Option<&str>,
+        password: &str,
+    ) -> Result<Zeroizing<String>, RotatorError> {
+        let Some((program, arguments)) = self.group.command.split_first() else {
             return Ok(Zeroizing::default());
         };
+
         let mut command = Command::new(program);
+        command.args(arguments).arg(verb).args(user);
+        self.set_environment(&mut command);
+        let child = subprocess::spawn(&mut command)
+            .map_err(|error| RotatorError::RecipeSpawn { program: program.clone(), cause: error.to_string() })?;
+
+        let input = Zeroizing::new(format!("{password}\n"));
+        let exchange = subprocess::exchange(child, input.as_bytes(), OUTPUT_BYTES_MAX);
+        let (status, stdout, stderr) = timeout(self.time_limit, exchange)
+            .await
+            .map_err(|_| RotatorError::RecipeTimeout { verb })?
+            .map_err(|error| RotatorError::RecipeIo { verb, cause: error.to_string() })?;
+
+        let stdout = std::str::from_utf8(&stdout).map_err(|_| RotatorError::OutputNotText { verb })?.trim();
+        if status.success() {
+            return Ok(stdout.to_owned().into());
+        }
+
+        let mut stderr = String::from_utf8_lossy(&stderr).into_owned();
+        mask_secret(&mut stderr, password);
+        if verb == "create" {
+            // The recipe may have printed its own password before it failed.
+            mask_secret(&mut stderr, stdout);
+        }
+        Err(RotatorError::RecipeExit { verb, status, stderr: summarize_stderr(&stderr) })
+    }
+
+    /// The group's `env` can override every variable except `ROTATOR_PREFIX`.
+    fn set_environment(&self, command: &mut Command) {
         let url = self.group.values.values().find_map(|template| split_url(template)).unwrap_or_default();
         command
             .envs(["URL_HOST", "URL_PORT", "URL_DATABASE"].into_iter().zip(url))
-            .env("ROTATOR_URGENT", if self.is_urgent { "1" } else { "" });
-        command.args(first).args(arguments).envs(&self.group.env).env("ROTATOR_PREFIX", &self.group.prefix);
-        let child = subprocess::spawn(&mut command).map_err(|error| format!("cannot run {program}: {error}"))?;
-        let input = Zeroizing::new(format!("{password}\n"));
-        let ended = timeout(self.time_limit, subprocess::exchange(child, input.as_bytes(), OUTPUT_BYTES_MAX)).await;
-        let (status, output, stderr) =
-            ended.map_err(|_| format!("{verb} timed out"))?.map_err(|error| format!("{verb} failed: {error}"))?;
-        let output =
-            std::str::from_utf8(&output).map_err(|_| format!("{verb} printed something other than text"))?.trim();
-        if status.success() {
-            return Ok(output.to_owned().into());
-        }
-        let secrets = password
-            .lines()
-            .chain(output.lines().filter(|_| verb == "create"))
-            .map(str::trim)
-            .filter(|line| line.len() > 3);
-        let stderr =
-            secrets.fold(String::from_utf8_lossy(&stderr).into_owned(), |text, secret| text.replace(secret, "***"));
-        // Database clients often end an error with a line of hints.
-        let mut lines: Vec<_> =
-            stderr.lines().rev().filter_map(|line| subprocess::last_line(line.as_bytes())).take(2).collect();
-        lines.reverse();
-        Err(format!("{verb} failed ({status}): {}", lines.join(" ")))
+            .env("ROTATOR_URGENT", if self.is_urgent { "1" } else { "" })
+            .envs(&self.group.env)
+            .env("ROTATOR_PREFIX", &self.group.prefix);
     }
+}
+
+/// A password that the recipe prints, such as a provider's API key, replaces the offered one.
+fn choose_password(offered: Zeroizing<String>, printed: Zeroizing<String>) -> Zeroizing<String> {
+    if printed.is_empty() { offered } else { printed }
+}
+
+/// Parses lines of the form `USER [SESSIONS] [partial]`, and merges those that name the same user.
+fn parse_users(output: &str) -> Result<Users, RotatorError> {
+    let mut users = Users::new();
+    for line in output.lines().map(str::trim).filter(|line| !line.is_empty()) {
+        let is_partial = line.ends_with(" partial");
+        let line = line.strip_suffix(" partial").unwrap_or(line);
+        let (user, sessions) = line.rsplit_once([' ', '\t']).unwrap_or((line, "0"));
+        let sessions: u64 = sessions.parse().map_err(|_| RotatorError::MalformedList)?;
+
+        let listed = users.entry(user.trim_end().to_owned()).or_default();
+        listed.has_sessions |= sessions > 0;
+        listed.is_partial |= is_partial;
+    }
+    Ok(users)
+}
+
+fn mask_secret(text: &mut String, secret: &str) {
+    for line in secret.lines().map(str::trim) {
+        if line.len() > 3 {
+            *text = text.replace(line, "***");
+        }
+    }
+}
+
+/// Returns the last two lines, because database clients often follow an error with a line of hints.
+fn summarize_stderr(stderr: &str) -> String {
+    let mut lines: Vec<_> =
+        stderr.lines().rev().filter_map(|line| subprocess::last_line(line.as_bytes())).take(2).collect();
+    lines.reverse();
+    lines.join(" ")
 }
 
 /// Returns the host, port and database of a plain URL, so that a recipe can test what will be published.
