@@ -1,10 +1,4 @@
-//! Runs `init`. A marker file next to the configurations says where a repeat must continue.
-//!
-//! | marker | state |
-//! |---|---|
-//! | `init.bootstrap` | no node has started, so a repeat replaces the keys. The file holds the hash of the recovery key |
-//! | `init.provision` | the cluster exists, but may lack its account or edge. The file holds the edge's join token |
-//! | none | only the services may still need to be started |
+//! Runs `init`. A marker file next to the configurations records the [`InitStage`], so an interrupted run can resume.
 
 use std::{
     fs,
@@ -38,7 +32,49 @@ use crate::{
 const SECRETS_MAX: u64 = 10_000;
 const STORES_MAX: u64 = 1000;
 
+/// Exists while the keys are being created. Holds the hash of the recovery key.
+const BOOTSTRAP_MARKER: &str = "init.bootstrap";
+/// Replaces the bootstrap marker, and exists until the edge has joined. Holds the edge's join token.
+const PROVISION_MARKER: &str = "init.provision";
+
+/// How far earlier runs of `init` got on this machine.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum InitStage {
+    /// The machine has no configuration.
+    Fresh,
+    /// A run was interrupted before any node started, so its keys are replaced.
+    Bootstrapping,
+    /// The cluster exists, but may lack its account or edge.
+    Provisioning,
+    /// Only the services may still need to be started.
+    Complete,
+}
+
+impl InitStage {
+    fn detect(machine: &Machine<'_>, files: &ConfigFiles) -> Self {
+        if machine.directory.join(BOOTSTRAP_MARKER).exists() {
+            Self::Bootstrapping
+        } else if files.control.existing.is_none() && files.edge.existing.is_none() {
+            Self::Fresh
+        } else if machine.directory.join(PROVISION_MARKER).exists() {
+            Self::Provisioning
+        } else {
+            Self::Complete
+        }
+    }
+
+    fn has_cluster(self) -> bool {
+        matches!(self, Self::Provisioning | Self::Complete)
+    }
+}
+
+struct ConfigFiles {
+    control: ConfigFile,
+    edge: ConfigFile,
+}
+
 struct Init<'a> {
+    stage: InitStage,
     machine: &'a Machine<'a>,
     control: ControlConfig,
     edge: EdgeConfig,
@@ -49,75 +85,70 @@ struct Init<'a> {
 
 pub(crate) async fn run(global: &Global, arguments: &InitArgs) -> Result<(), Failure> {
     let machine = &Machine::inspect(global, &arguments.machine)?;
-    let _lock = (!machine.arguments.dry_run).then(|| machine.lock()).transpose()?;
-    let [bootstrap, provision] = ["init.bootstrap", "init.provision"].map(|name| machine.directory.join(name));
-    let mut files = (ConfigFile::read(machine, "control")?, ConfigFile::read(machine, "edge")?);
-    let is_new = bootstrap.exists() || files.0.existing.is_none() && files.1.existing.is_none();
-    let init = Init::plan(machine, (global, arguments), &mut files, is_new)?;
-    if is_new { init.check_new(bootstrap.exists()) } else { init.check_existing(provision.exists()) }?;
+    let _lock = if machine.arguments.dry_run { None } else { Some(machine.lock()?) };
+
+    // Plan and check everything before the first change.
+    let mut files =
+        ConfigFiles { control: ConfigFile::read(machine, "control")?, edge: ConfigFile::read(machine, "edge")? };
+    let stage = InitStage::detect(machine, &files);
+    let init = Init::plan(machine, global, arguments, &mut files, stage)?;
+    if stage.has_cluster() {
+        init.check_existing()?;
+    } else {
+        init.check_new()?;
+    }
     if machine.arguments.dry_run {
-        let step = format!(
-            "create a cluster, the account {}, the context {} and {}",
-            init.account,
-            init.context,
-            init.recovery_file.display()
-        );
-        return print_dry_run(machine, &[&files.0, &files.1], Vec::from_iter(is_new.then_some(step)));
+        return init.print_plan(&files);
     }
 
     let mut out = machine.out;
-    let is_unfinished = is_new || provision.exists();
-    if is_unfinished {
-        keepers::prepare(machine, &init.control.keeper)?;
-        if bootstrap.exists() {
-            init.discard_unused_keys()?;
-        }
-        require_working_keepers(&KeyStore::control(&init.control)).await.map_err(failed)?;
-        if is_new {
+    match stage {
+        InitStage::Fresh | InitStage::Bootstrapping => {
+            init.prepare_key_store().await?;
+
+            // If the recovery key goes to stdout, the report goes to stderr.
             let recovery = Destination::choose(&init.recovery_file, None)?;
             out = recovery.choose_output(out);
-            settings::install_certificate(machine)?;
-            runtime::write_secret_file(&bootstrap, &[]).map_err(failed)?;
-            files.0.write().and_then(|()| files.1.write())?;
-            init.bootstrap(&recovery).await?;
-            RealDisk
-                .rename(&bootstrap, &provision)
-                .and_then(|()| RealDisk.sync_dir(&machine.directory))
-                .map_err(failed)?;
+
+            init.create_cluster(&files, &recovery).await?;
+            init.finish_cluster().await?;
         }
-        Box::pin(init.provision(&provision)).await?;
-        RealDisk.remove_file(&provision).map_err(failed)?;
-    } else {
-        out.warn(
+        InitStage::Provisioning => {
+            init.prepare_key_store().await?;
+            init.finish_cluster().await?;
+        }
+        InitStage::Complete => out.warn(
             "this machine's cluster already exists. If it was restored elsewhere since, do not start this control node",
-        );
+        ),
     }
-    let Init { control, edge, .. } = &init;
-    keepers::grant_access(machine, "control", &control.keeper)?;
-    keepers::grant_access(machine, "edge", &edge.keeper)?;
-    machine.start_node("control", &control.node.data_dir, control.listen.health, is_unfinished).await?;
-    machine.start_node("edge", &edge.node.data_dir, edge.listen.health, is_unfinished).await?;
+
+    init.start_nodes().await?;
     machine.report(out, &["control", "edge"], &init.list_facts()?, &init.list_advice()?)
 }
 
 impl<'a> Init<'a> {
     fn plan(
         machine: &'a Machine<'a>,
-        (global, arguments): (&'a Global, &InitArgs),
-        files: &mut (ConfigFile, ConfigFile),
-        is_new: bool,
+        global: &'a Global,
+        arguments: &InitArgs,
+        files: &mut ConfigFiles,
+        stage: InitStage,
     ) -> Result<Self, Failure> {
         let name = machine.arguments.name.as_deref();
         let advertise = machine.arguments.advertise.as_deref().unwrap_or_default();
         let shared = "snapshots = { every = '1h', keep = 168 }\ndashboard = {}".parse().map_err(failed)?;
-        let control: ControlConfig =
-            files.0.decide(settings::draft_control(machine, name, advertise, shared)?, !is_new)?;
+        let draft = settings::draft_control(machine, name, advertise, shared)?;
+        let control: ControlConfig = files.control.decide(draft, stage.has_cluster())?;
+
         let mut draft = settings::draft_edge(machine, "edge", name.map(|name| format!("{name}-edge")).as_deref())?;
         draft.set("control", "endpoints", vec![find_local_address(&control)]);
+        let edge: EdgeConfig = files.edge.decide(draft, stage.has_cluster())?;
+
         Ok(Self {
+            stage,
             machine,
             control,
-            edge: files.1.decide(draft, !is_new)?,
+            edge,
             context: global.context.as_deref().unwrap_or("default"),
             account: global.account.as_deref().unwrap_or("default").parse().map_err(misused)?,
             recovery_file: arguments
@@ -127,7 +158,7 @@ impl<'a> Init<'a> {
         })
     }
 
-    fn check_new(&self, is_repeat: bool) -> Result<(), Failure> {
+    fn check_new(&self) -> Result<(), Failure> {
         let data = &self.control.node.data_dir;
         let is_harmless = |name: &String| [IDENTITY_DIR, "lost+found", "lock"].contains(&name.as_str());
         let has_started = data.exists() && !RealDisk.list(data).map_err(failed)?.iter().all(is_harmless);
@@ -140,7 +171,9 @@ impl<'a> Init<'a> {
                 self.context
             )));
         }
-        if !is_repeat {
+
+        // An interrupted run may have left its own recovery key file.
+        if self.stage == InitStage::Fresh {
             Destination::choose(&self.recovery_file, None)?;
         }
         settings::check_new_control(self.machine, &self.control)?;
@@ -148,7 +181,8 @@ impl<'a> Init<'a> {
     }
 
     /// A machine that has lost its data must not start a second cluster when its provisioning runs again.
-    fn check_existing(&self, is_unfinished: bool) -> Result<(), Failure> {
+    fn check_existing(&self) -> Result<(), Failure> {
+        let is_unfinished = self.stage == InitStage::Provisioning;
         if Layout::control(&self.control).is_enrolled() && (is_unfinished || Layout::edge(&self.edge).is_enrolled()) {
             return Ok(());
         }
@@ -157,6 +191,62 @@ impl<'a> Init<'a> {
              To create a new cluster instead, remove control.toml and edge.toml from {}",
             self.machine.directory.display()
         )))
+    }
+
+    fn print_plan(&self, files: &ConfigFiles) -> Result<(), Failure> {
+        let mut steps = Vec::new();
+        if !self.stage.has_cluster() {
+            steps.push(format!(
+                "create a cluster, the account {}, the context {} and {}",
+                self.account,
+                self.context,
+                self.recovery_file.display()
+            ));
+        }
+        print_dry_run(self.machine, &[&files.control, &files.edge], steps)
+    }
+
+    /// Sets up and tests the keepers, and discards the keys of an interrupted bootstrap.
+    async fn prepare_key_store(&self) -> Result<(), Failure> {
+        keepers::prepare(self.machine, &self.control.keeper)?;
+        if self.stage == InitStage::Bootstrapping {
+            self.discard_unused_keys()?;
+        }
+        require_working_keepers(&KeyStore::control(&self.control)).await.map_err(failed)?;
+        Ok(())
+    }
+
+    /// Writes the configurations and keys, which takes the machine to [`InitStage::Provisioning`].
+    async fn create_cluster(&self, files: &ConfigFiles, recovery: &Destination) -> Result<(), Failure> {
+        let dir = &self.machine.directory;
+        let marker = dir.join(BOOTSTRAP_MARKER);
+        settings::install_certificate(self.machine)?;
+
+        // Write the marker first: configurations without a marker look like a complete cluster.
+        runtime::write_secret_file(&marker, &[]).map_err(failed)?;
+        files.control.write()?;
+        files.edge.write()?;
+        self.bootstrap(recovery).await?;
+
+        RealDisk.rename(&marker, &dir.join(PROVISION_MARKER)).map_err(failed)?;
+        RealDisk.sync_dir(dir).map_err(failed)
+    }
+
+    /// Provisions the account and the edge, which takes the machine to [`InitStage::Complete`].
+    async fn finish_cluster(&self) -> Result<(), Failure> {
+        let marker = self.machine.directory.join(PROVISION_MARKER);
+        Box::pin(self.provision(&marker)).await?;
+        RealDisk.remove_file(&marker).map_err(failed)
+    }
+
+    async fn start_nodes(&self) -> Result<(), Failure> {
+        let Self { machine, control, edge, .. } = self;
+        keepers::grant_access(machine, "control", &control.keeper)?;
+        keepers::grant_access(machine, "edge", &edge.keeper)?;
+
+        let is_new = self.stage != InitStage::Complete;
+        machine.start_node("control", &control.node.data_dir, control.listen.health, is_new).await?;
+        machine.start_node("edge", &edge.node.data_dir, edge.listen.health, is_new).await
     }
 
     fn owns(&self, context: &Context) -> bool {
@@ -170,18 +260,15 @@ impl<'a> Init<'a> {
             contexts.contexts.retain(|_, context| !self.owns(context));
             Ok::<_, Failure>(())
         })?;
-        let hash = self
-            .recovery_file
-            .is_file()
-            .then(|| fs::read(&self.recovery_file))
-            .transpose()
-            .map_err(failed)?
-            .map(|key| runtime::sha256(&key));
-        if hash.is_some_and(|hash| {
-            fs::read(self.machine.locate("init.bootstrap")).is_ok_and(|noted| noted == hash.as_bytes())
-        }) {
-            RealDisk.remove_file(&self.recovery_file).map_err(failed)?;
+
+        // Delete the recovery key only if the interrupted run wrote it.
+        if self.recovery_file.is_file() {
+            let hash = runtime::sha256(&fs::read(&self.recovery_file).map_err(failed)?);
+            if fs::read(self.machine.locate(BOOTSTRAP_MARKER)).is_ok_and(|recorded| recorded == hash.as_bytes()) {
+                RealDisk.remove_file(&self.recovery_file).map_err(failed)?;
+            }
         }
+
         if identity.exists() { fs::remove_dir_all(identity).map_err(failed) } else { Ok(()) }
     }
 
@@ -190,7 +277,7 @@ impl<'a> Init<'a> {
         let key = format!("{}\n", new.recovery.text().expose());
         let mut file = recovery.open()?;
         runtime::write_secret_file(
-            self.machine.locate("init.bootstrap").as_ref(),
+            self.machine.locate(BOOTSTRAP_MARKER).as_ref(),
             runtime::sha256(key.as_bytes()).as_bytes(),
         )
         .map_err(failed)?;
