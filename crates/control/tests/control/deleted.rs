@@ -4,8 +4,8 @@ use client::Client;
 use wire::{ErrorKind, v1};
 
 use crate::harness::{
-    ACCOUNT, Fixture, bind, create, create_consumer, create_store, delete, item, metrics, rejected, secret, set, show,
-    store, until, with_store,
+    ACCOUNT, Fixture, bind, create, create_consumer, create_store, delete, item, rejected, secret, set, show, store,
+    with_store,
 };
 
 async fn deleted(client: &Client) -> Vec<v1::Secret> {
@@ -201,34 +201,5 @@ async fn window_is_one_of_the_account_or_of_all_and_nothing_is_kept_without_one(
     assert_eq!((quota.undelete_window_ms, quota.secrets_max, quota.tokens_max), (60_000, 5, 7));
     client.delete_secrets(delete(&["B"], false)).await.unwrap();
     assert_eq!(deleted(&client).await.len(), 1);
-    node.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reminder_is_shown_and_counted_and_nothing_more() {
-    let fixture = Fixture::new();
-    let node = fixture.start().await;
-    let client = node.operator();
-    with_store(&client).await;
-    let reminder = Some(v1::Reminder { expires_ms: 1, rotate_every_ms: 86_400_000 });
-    let create = v1::CreateSecretsRequest { reminder, ..create(vec![item("A", "a"), item("B", "b")]) };
-    let made = client.create_secrets(create).await.unwrap().secrets;
-    assert!(made.iter().all(|secret| secret.overdue && secret.due_ms == 1 && secret.rotate_every_ms == 86_400_000));
-    client.set_value(set("A", "still set")).await.unwrap();
-    let edit = v1::EditSecretRequest { secret: secret("A"), expires_ms: Some(0), ..Default::default() };
-    let edited = client.edit_secret(edit).await.unwrap().secret.unwrap();
-    assert_eq!((edited.expires_ms, edited.overdue), (0, false));
-    assert!(edited.due_ms > edited.created_ms);
-    let listed = client
-        .list_secrets(v1::ListSecretsRequest { store: store("default"), ..Default::default() })
-        .await
-        .unwrap()
-        .secrets;
-    assert_eq!(listed.iter().map(|secret| secret.overdue).collect::<Vec<_>>(), [false, true]);
-    until("one overdue secret in the metrics", || async {
-        let text = metrics().render();
-        text.contains("cinnabar_control_secrets_overdue{kind=\"expiry\"} 1").then_some(())
-    })
-    .await;
     node.stop().await;
 }

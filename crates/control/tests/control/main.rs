@@ -2,7 +2,6 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "helpers of tests fail as tests do")]
 mod again;
-mod allocations;
 mod audit;
 mod browse;
 mod cluster;
@@ -11,6 +10,7 @@ mod departures;
 mod description;
 mod doctor;
 mod enrolment;
+#[path = "../harness/mod.rs"]
 mod harness;
 mod health;
 mod http;
@@ -22,7 +22,6 @@ mod lookups;
 mod members;
 mod mutations;
 mod pages;
-mod rates;
 mod requests;
 mod rest;
 mod rest_bindings;

@@ -3,4 +3,3 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "the helpers of tests fail as tests do")]
 
 mod files;
-mod memory;

@@ -1,5 +1,6 @@
 //! Measures the memory that sled uses after many writes. Each test runs in a process of its own, so nothing else
 //! counts.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 use seams::{Table, TableBatch};
 use storage::{SledOptions, SledTable, open_or_set_aside};
