@@ -9,9 +9,9 @@ all_parts=(failover drills procedures clients ecosystem rotator simulation upgra
 declare -A filters=(
     [failover]='test(/^cluster::(faults|network|full_disk|stalls|elections)::/)'
     [procedures]='test(/^cluster::manual::/)'
-    [clients]='test(/^clients::/)'
-    [ecosystem]='test(/^clients::(vault|writers)::/)'
-    [rotator]='test(/^clients::rotator::/)'
+    [clients]='((binary(=clients) - test(/^(keepers|released)::/)) | (package(tests) & test(/^api::/)))'
+    [ecosystem]='(binary(=clients) & test(/^(vault|writers)::/))'
+    [rotator]='(binary(=clients) & test(/^rotator::/))'
     [simulation]='package(simulation)'
     [upgrade]='test(/^cluster::rolling::/)'
 )

@@ -1,5 +1,5 @@
 // Does in Chromium what people do at the dashboard: `node walks.mjs WALK LINK`. The exit code is 0 if all goes as they expect.
-// `tests/tests/clients/dashboard/browser.rs` starts the cluster, puts the values into the current folder, and reads them back at an edge.
+// `tests/tests/clients/dashboard.rs` starts the cluster, puts the values into the current folder, and reads them back at an edge.
 import assert from "node:assert/strict";
 import { readFileSync, readdirSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";

@@ -7,6 +7,7 @@ pub mod fuzz;
 pub mod imports;
 pub mod linear;
 pub mod process;
+pub mod support;
 
 /// Returns a size of a heavy test, which an environment variable can change. `scripts/drill` lists them.
 ///

@@ -7,7 +7,7 @@
 //! environment or memory.
 //!
 //! **Left out**: Without root, the kernel shows neither the memory nor the environment of a hardened process. The
-//! search at the end of a test then leaves them out. The tests that are about them (`tests/tests/process/canary.rs`)
+//! search at the end of a test then leaves them out. The tests that are about them (`process::canary`)
 //! are marked as needing root.
 
 use std::{
@@ -57,6 +57,8 @@ pub fn hear(told: &str) {
 pub struct Canary {
     value: String,
     search: Search,
+    /// The entries of [`HEARD`] that predate the value, such as those of earlier tests. The search skips them.
+    heard_before: usize,
     /// The reader's token, and the position at which the value was bound. It is none until the value is written.
     written: Option<(String, Position)>,
 }
@@ -66,7 +68,8 @@ impl Canary {
     pub fn random() -> Self {
         let value = letters(40);
         let search = Search::new(&[&Needle::of("the canary", value.as_bytes())]);
-        Self { value, search, written: None }
+        let heard_before = HEARD.lock().unwrap_or_else(PoisonError::into_inner).len();
+        Self { value, search, heard_before, written: None }
     }
 
     pub fn is_written(&self) -> bool {
@@ -141,7 +144,7 @@ impl Canary {
         }
         // Kill the nodes before the files are searched, so that nobody changes them.
         nodes.into_iter().for_each(Server::kill);
-        for told in HEARD.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        for told in HEARD.lock().unwrap_or_else(PoisonError::into_inner).iter().skip(self.heard_before) {
             found.extend(self.search.bytes("what a client was told", told.as_bytes()));
         }
         let (files, sightings) = self.search.dir(dir, &[]);

@@ -110,6 +110,13 @@ impl Programs {
         .await
     }
 
+    /// Runs a script in bash. This needs nothing from `scripts/clients`.
+    pub async fn bash(&self, script: &str) -> Run {
+        let mut command = self.command(Path::new("bash"));
+        command.args(["-euo", "pipefail", "-c", script]);
+        run_within(SLOW_START_TIMEOUT, &mut command, script, b"", &self.home).await
+    }
+
     /// Runs a script in bash. In it, `wrangler` and `npx wrangler` run `program` with `arguments`.
     pub async fn shell(&self, (program, arguments): &(PathBuf, Vec<String>), stdin: &[u8], script: &str) -> Run {
         let shims = tempfile::tempdir_in(&self.home).expect("a folder");

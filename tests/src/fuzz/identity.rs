@@ -21,7 +21,7 @@ pub(super) const TARGETS: &[Target] = &[
         .up_to(4096, 1 << 20),
     Target::new(
         "joining_files",
-        &["enrol/src/peers.rs", "enrol/src/founding.rs", "keeper/src/format.rs"],
+        &["enrol/src/peers.rs", "enrol/src/bootstrap.rs", "keeper/src/format.rs"],
         || material().files.clone(),
         file,
     ),

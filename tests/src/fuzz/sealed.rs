@@ -28,7 +28,7 @@ pub(super) const TARGETS: &[Target] = &[
     ),
     Target::new(
         "envelope",
-        &["seal/src/envelope.rs", "seal/src/authority.rs", "seal/src/archive.rs"],
+        &["seal/src/envelope.rs", "seal/src/authority.rs", "seal/src/backup.rs"],
         || {
             vec![
                 tagged(0, material().envelope.clone()),

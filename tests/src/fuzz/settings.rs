@@ -24,7 +24,9 @@ pub(super) const TARGETS: &[Target] = &[
     )
     .with_words(WORDS)
     .up_to(16 << 10, 8 << 20),
-    Target::new("contexts_toml", &["cli/src/context.rs"], contexts, context).with_words(WORDS).up_to(16 << 10, 8 << 20),
+    Target::new("contexts_toml", &["cli_core/src/context.rs"], contexts, context)
+        .with_words(WORDS)
+        .up_to(16 << 10, 8 << 20),
     Target::new(
         "import_file",
         &["import_file/src/lib.rs", "import_file/src/env.rs", "import_file/src/json.rs"],

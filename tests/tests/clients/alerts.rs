@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
+use Event::{Gauge, Gone, Once, Rate};
 use serde_json::{Value, json};
 use tests::clients::promtool;
 
@@ -17,7 +18,6 @@ enum Event {
     /// The series ends.
     Gone,
 }
-use Event::{Gauge, Gone, Once, Rate};
 
 const FALLS: Event = Gauge("1", "0");
 const RISES: Event = Gauge("0", "1");

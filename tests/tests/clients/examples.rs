@@ -7,16 +7,14 @@ use serde_json::{Value, json};
 use tests::{
     clients::{Wrangler, workerd},
     process::{Fleet, Runner},
+    support::api::{TestCluster, run_wrangler},
 };
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
 };
 
-use super::{
-    fixture::{TestCluster, run_wrangler},
-    workers::project,
-};
+use super::workers::project;
 
 /// Each example answers at the path of its name. `Binding` is the type of a secret in `env`.
 const API: &str = r#"

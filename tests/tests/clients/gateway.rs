@@ -7,13 +7,11 @@ use std::{fs, net::SocketAddr};
 use tests::{
     clients::{Programs, Wrangler, workerd},
     process::{Extra, Fleet, Ports, Runner, Server, http, until},
+    support::api::{TestCluster, run_wrangler, text},
 };
 use tokio::process::{Child, Command};
 
-use super::{
-    fixture::{TestCluster, run_wrangler, text},
-    workers::project,
-};
+use super::workers::project;
 
 pub(super) const PROVIDER: &str = include_str!("../../gateway/provider.py");
 /// The stand-in rejects this key, and repeats it in its error.

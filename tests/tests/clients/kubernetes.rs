@@ -6,9 +6,8 @@ use runtime::config::{ControlConfig, EdgeConfig, parse};
 use tests::{
     clients::{Programs, Wrangler},
     process::{CONSUMER, STORE},
+    support::api::TestCluster,
 };
-
-use super::fixture::TestCluster;
 
 /// Checks every manifest against the schemas of Kubernetes, and prints the configurations in them.
 const CHECK: &str = r#"

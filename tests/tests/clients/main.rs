@@ -1,32 +1,36 @@
-//! Programs that others wrote, against real control nodes with TLS. Everything that their users do must work in the way
-//! they know.
+//! Quick and heavy tests that need third-party programs, such as wrangler, curl or Python. `scripts/test` installs the
+//! programs and runs the tests.
+#![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
+mod access_log;
 mod alerts;
+mod applications;
+mod clocks;
+mod command_line;
 mod dashboard;
-mod encodings;
-mod environments;
 mod examples;
 mod filters;
-mod fixture;
 mod gateway;
 mod gateway_page;
+mod https;
+mod keepers;
 mod kubernetes;
-mod load;
-mod matrix;
 mod miniflare;
 mod mixed_fleet;
 mod openapi;
 mod people;
-mod pods;
+mod power;
 mod recipes;
-mod relays_page;
+mod released;
 mod remote;
+mod rollouts;
 mod rotator;
 mod runner;
 mod runtime;
 mod sdks;
 mod seeds;
 mod socket;
+mod supervisor;
 mod vault;
 mod worker_guide;
 mod workers;

@@ -13,6 +13,7 @@ use seams::Clock;
 use tests::{
     clients::{Wrangler, workerd},
     process::{Extra, Fleet, Ports, Runner, Server, Tier, until, until_within},
+    support::api::{TestCluster, run_wrangler, text},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -20,10 +21,7 @@ use tokio::{
 };
 use wire::v1::{self, RolloutState};
 
-use super::{
-    fixture::{TestCluster, run_wrangler, text},
-    workers::project,
-};
+use super::workers::project;
 
 const GATEWAY_KEY: &str = "main_google-ai-studio_default";
 /// Its health check succeeds with any value.

@@ -1,8 +1,6 @@
 //! The recipes for CI systems in `deploy/ci`, as a project uses them.
 
-use tests::{clients::Pipeline, process::Fleet};
-
-use super::fixture::TestCluster;
+use tests::{clients::Pipeline, process::Fleet, support::api::TestCluster};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_recipes_for_ci_systems_write_secrets_and_write_them_again() {

@@ -11,9 +11,8 @@ use serde_json::Value;
 use tests::{
     clients::{Programs, Wrangler, installed},
     process::{Extra, Fleet, Ports, binary, until},
+    support::api::text,
 };
-
-use super::fixture::text;
 
 const GUIDE: &str = include_str!("../../../docs/guides/rotate-database-passwords.md");
 const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/rotators");

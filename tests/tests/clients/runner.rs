@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tests::{
     clients::workerd,
     process::{Fleet, Runner, until},
+    support::api::TestCluster,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -18,7 +19,6 @@ use tokio::{
 use wire::v1;
 
 use self::fixture::{Fixture, own_secret, version, worker};
-use super::fixture::TestCluster;
 
 const OVERRIDES: &str = "Cloudflare-Workers-Version-Overrides";
 const FORWARD: &str = "return env.API.fetch(request)";

@@ -6,12 +6,10 @@ use std::fs;
 use tests::{
     clients::{Wrangler, workerd},
     process::{Fleet, Ports, Runner, http, until},
+    support::api::{TestCluster, reject_wrangler, run_wrangler},
 };
 
-use super::{
-    fixture::{TestCluster, reject_wrangler, run_wrangler},
-    workers::project,
-};
+use super::workers::project;
 
 /// Uses a module of each kind. The numbers come from WebAssembly and from the length of the data.
 const KINDS: &str = r#"

@@ -5,9 +5,8 @@ use serde_json::{Value, json};
 use tests::{
     clients::{Gate, Programs, Seen},
     process::Run,
+    support::api::{TestCluster, text},
 };
-
-use super::fixture::{TestCluster, text};
 
 /// The current library for Python, and the last one of the year before.
 const PYTHON: &str = "5.11.0";

@@ -4,13 +4,13 @@
 
 use std::path::PathBuf;
 
+use Outcome::{Done, Gone, Rejected};
 use serde_json::{Value, json};
 use tests::{
     clients::{Programs, Rest, Wrangler},
     process::{Run, binary},
+    support::api::{TestCluster, text},
 };
-
-use super::fixture::{TestCluster, text};
 
 /// The result of a block.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +22,6 @@ enum Outcome {
     /// It fails with these words, from the program itself or from the server.
     Rejected(&'static str),
 }
-use Outcome::{Done, Gone, Rejected};
 
 /// A block of shell from a guide. `<store-id>` stands for a store that has the secrets `with`.
 struct Block {

@@ -1,6 +1,6 @@
 //! An edge's socket, used with the gRPC library of another language.
 
-use super::fixture::TestCluster;
+use tests::support::api::TestCluster;
 
 /// The first call of `docs/reference/grpc.md`, which asks for the binding DB. The request stands here in bytes, so no
 /// code has to be generated. The token says who the consumer is.

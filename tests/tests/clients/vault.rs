@@ -6,9 +6,8 @@ use serde_json::{Value, json};
 use tests::{
     clients::{Daemon, Programs, Signer, Wrangler, installed},
     process::{Extra, Fleet, Ports, Run, until},
+    support::api::text,
 };
-
-use super::fixture::text;
 
 /// Two edges with the listener. The programs' directory has the `token` and the `jwt` of `container/shop`.
 struct Fixture {

@@ -5,12 +5,10 @@ use std::cell::Cell;
 use tests::{
     clients::{Wrangler, workerd},
     process::{Fleet, Runner, until},
+    support::api::{TestCluster, rows, run_wrangler},
 };
 
-use super::{
-    fixture::{TestCluster, rows, run_wrangler},
-    workers::project,
-};
+use super::workers::project;
 
 const HOST: &str = "shop.localhost";
 const DIRECT: &str = "export default { fetch: (request, env) => new Response(env.API_KEY) };";

@@ -7,10 +7,9 @@ use serde_json::Value;
 use tests::{
     clients::{Programs, Wrangler, workerd},
     process::{Fleet, Role, Runner, until},
+    support::api::{TestCluster, reject_wrangler, run_wrangler, text},
 };
 use wire::v1;
-
-use super::fixture::{TestCluster, reject_wrangler, run_wrangler, text};
 
 /// A worker whose answer names its version and the secret.
 const SHOP: &str = r#"

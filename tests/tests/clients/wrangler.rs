@@ -7,9 +7,8 @@
 use tests::{
     clients::{Programs, Wrangler},
     process::{Fleet, Run},
+    support::api::{TestCluster, reject_wrangler, rows, run_wrangler},
 };
-
-use super::fixture::{TestCluster, reject_wrangler, rows, run_wrangler};
 
 /// Makes a command for the secrets store.
 fn secrets_store<'a>(arguments: &[&'a str]) -> Vec<&'a str> {

@@ -11,11 +11,10 @@ use runtime::tls::PeerCertificate;
 use tests::{
     clients::{Programs, Wrangler, installed},
     process::{Extra, Fleet, Role, Run, until},
+    support::api::text,
 };
 use types::CONTROL_SERVER_NAME;
 use wire::v1;
-
-use super::fixture::text;
 
 const WRITES: u64 = 50;
 

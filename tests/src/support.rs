@@ -1,0 +1,28 @@
+//! Fixtures and scenarios that several test targets share, by topic.
+#![allow(
+    clippy::expect_used,
+    clippy::unwrap_used,
+    clippy::panic,
+    clippy::print_stdout,
+    reason = "a test fails by panicking"
+)]
+
+pub mod access_log;
+pub mod api;
+pub mod applications;
+pub mod at_rest;
+pub mod canary;
+pub mod clocks;
+pub mod dashboard;
+pub mod dev;
+pub mod domains;
+pub mod fleet;
+pub mod matrix;
+pub mod remote;
+pub mod rendering;
+pub mod repair;
+pub mod restarts;
+pub mod rollouts;
+pub mod shell;
+pub mod stalls;
+pub mod workers;

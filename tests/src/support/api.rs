@@ -1,0 +1,97 @@
+//! A cluster with accounts, and API users with their own programs and tokens.
+
+use serde_json::Value;
+
+use crate::{
+    clients::{Programs, Rest, Wrangler},
+    process::{Fleet, Role, Run},
+};
+
+/// A cluster. Its edges can show the value of a secret.
+pub struct TestCluster {
+    pub fleet: Fleet,
+}
+
+impl TestCluster {
+    pub async fn new(edges: usize) -> Self {
+        Self { fleet: Fleet::start(1, edges).await }
+    }
+
+    /// Three control nodes and an edge.
+    pub async fn of_three() -> Self {
+        Self { fleet: Fleet::start(3, 1).await }
+    }
+
+    /// Creates an account and returns its id.
+    pub async fn account(&self, name: &str) -> String {
+        let made = self.fleet.cli.ok(&["--format", "json", "account", "create", name]).await.json();
+        text(&made, "id")
+    }
+
+    /// Returns the id of the operator's store. Asking wrangler for it would take seconds.
+    pub async fn store_id(&self) -> String {
+        text(
+            &self.fleet.cli.ok(&["--format", "json", "-a", Fleet::ACCOUNT, "store", "show", "default"]).await.json(),
+            "id",
+        )
+    }
+
+    /// Creates a token with these roles.
+    pub async fn token(&self, name: &str, grants: &[String]) -> String {
+        let grants = grants.iter().flat_map(|grant| ["--grant", grant.as_str()]);
+        let arguments: Vec<_> = ["--format", "json", "token", "create", name].into_iter().chain(grants).collect();
+        text(&self.fleet.cli.ok(&arguments).await.json(), "token")
+    }
+
+    /// A REST client with the first operator's token, at one of the control nodes.
+    pub fn rest(&self, node: &str) -> Rest {
+        let (ca, token) = self.fleet.credentials();
+        Rest::new(self.fleet.address(node), &ca, &token)
+    }
+
+    /// The base URL of the API that clients are given, at one of the control nodes.
+    pub fn base(&self, node: &str) -> String {
+        format!("https://{}/client/v4", self.fleet.address(node))
+    }
+
+    /// A user of wrangler with a token, and perhaps an account. The user's directory is searched for the canary too.
+    pub fn user(&self, name: &str, token: &str, account: Option<&str>) -> Programs {
+        let (ca, _) = self.fleet.credentials();
+        // Any node takes any request, so this does not look for the leader.
+        let node = self.fleet.names(Role::Control).pop().unwrap();
+        let programs = Programs::new(&self.fleet.dir().join(format!("user-{name}")), &ca);
+        let programs =
+            programs.with(&[("CLOUDFLARE_API_BASE_URL", &self.base(&node)), ("CLOUDFLARE_API_TOKEN", token)]);
+        match account {
+            Some(account) => programs.with(&[("CLOUDFLARE_ACCOUNT_ID", account)]),
+            None => programs,
+        }
+    }
+}
+
+pub fn text(value: &Value, field: &str) -> String {
+    value[field].as_str().unwrap_or_else(|| panic!("no {field}: {value}")).to_owned()
+}
+
+/// The rows of the table that a command prints, split into cells. The header is left out.
+pub fn rows(run: &Run) -> Vec<Vec<String>> {
+    let cells = |line: &str| line.trim().trim_matches('│').split('│').map(|cell| cell.trim().to_owned()).collect();
+    run.stdout.lines().filter(|line| line.trim_start().starts_with('│')).skip(1).map(cells).collect()
+}
+
+/// Runs a wrangler command that must succeed.
+pub async fn run_wrangler(which: Wrangler, user: &Programs, stdin: &str, arguments: &[&str]) -> Run {
+    let run = user.wrangler(which, stdin.as_bytes(), arguments).await;
+    assert_eq!(run.code, 0, "wrangler {}: {}{}", arguments.join(" "), run.stdout, run.stderr);
+    run
+}
+
+/// Runs a wrangler command that must be rejected with these words.
+pub async fn reject_wrangler(which: Wrangler, user: &Programs, stdin: &str, arguments: &[&str], words: &[&str]) {
+    let run = user.wrangler(which, stdin.as_bytes(), arguments).await;
+    let said = format!("{}{}", run.stdout, run.stderr);
+    assert_eq!(run.code, 1, "wrangler {}: {said}", arguments.join(" "));
+    for words in words {
+        assert!(said.contains(words), "wrangler {} does not say {words:?}: {said}", arguments.join(" "));
+    }
+}

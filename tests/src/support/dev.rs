@@ -1,0 +1,113 @@
+//! A running `cinnabar dev` cluster.
+
+use std::{fs, path::Path, process::ExitStatus};
+
+use runtime::config::{self, ControlConfig};
+
+use crate::{
+    canary::Canary,
+    process::{Cli, Run, Server, until},
+};
+
+/// A secret value that no output may contain.
+pub const VALUE: &str = "s3cret-of-a-file";
+
+/// The directory and context file of a `dev` cluster. Dropping it searches for the [`Canary`], as with every cluster.
+pub struct Dev {
+    canary: Canary,
+    server: Option<Server>,
+    // Fields are dropped in order. This one is last, so that the directory still exists during the search.
+    dir: tempfile::TempDir,
+}
+
+impl Drop for Dev {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            self.canary.ends(self.server.take(), self.dir.path());
+        }
+    }
+}
+
+impl Default for Dev {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Dev {
+    pub fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        Self { canary: Canary::random(), server: None, dir }
+    }
+
+    pub fn path(&self, name: &str) -> String {
+        self.dir.path().join(name).display().to_string()
+    }
+
+    pub fn cli(&self) -> Cli {
+        Cli::new(self.dir.path(), Path::new(&self.path("contexts.toml")))
+    }
+
+    pub async fn once(&self) -> Run {
+        self.anew(async || {
+            let run = self.cli().pipe(b"", &["dev", "--once", "--data", &self.path("data")]).await;
+            let taken = run.stderr.contains("in use");
+            assert!(run.code == 0 || taken, "{run:?}");
+            (!taken).then_some(run)
+        })
+        .await
+    }
+
+    /// Starts over when another process took a port after `dev` had chosen it.
+    async fn anew<T>(&self, mut start: impl AsyncFnMut() -> Option<T>) -> T {
+        for _ in 0..5 {
+            match start().await {
+                Some(started) => return started,
+                None => fs::remove_dir_all(self.path("data")).unwrap(),
+            }
+        }
+        panic!("no free ports on this machine")
+    }
+
+    pub fn cluster(&self) -> String {
+        let config: ControlConfig = config::load(Path::new(&self.path("data/control.toml"))).unwrap();
+        config.node.cluster.unwrap().to_string()
+    }
+
+    /// Starts `dev --serve`, and returns when it has proved itself and the canary was written and read. It then runs
+    /// until `stop`, or until this value is dropped.
+    pub async fn serve(&mut self) {
+        let data = self.path("data");
+        let context = self.path("contexts.toml");
+        let log = self.path("dev.log");
+        let environment = [("CINNABAR_CONFIG", context.as_str())];
+        let serving = self.anew(async || {
+            let mut server =
+                Server::start("dev", &["dev", "--serve", "--data", &data], &environment, Path::new(&log), None);
+            let up = until("`dev --serve` to invite", async || match (server.exited(), server.log()) {
+                (_, log) if log.contains("Your turn") => Ok(true),
+                (Some(_), log) if log.contains("in use") => Ok(false),
+                (Some(status), log) => panic!("{status}: {log}"),
+                (None, log) => Err(log),
+            });
+            up.await.then_some(server)
+        });
+        self.server = Some(serving.await);
+        if !self.canary.is_written() {
+            self.canary.write_as(Path::new(&context)).await;
+        }
+        for edge in ["edge-1", "edge-2"] {
+            self.canary.read(Path::new(&self.path(&format!("data/{edge}.sock")))).await;
+        }
+    }
+
+    /// Everything that the server has printed.
+    pub fn log(&self) -> String {
+        self.server.as_ref().unwrap().log()
+    }
+
+    /// Sends SIGTERM and returns the exit status.
+    pub async fn stop(&mut self) -> ExitStatus {
+        self.server.take().unwrap().stop().await
+    }
+}

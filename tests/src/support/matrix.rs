@@ -1,0 +1,367 @@
+//! The matrix of permissions. It tries every REST route and every gRPC call with every role and every permission, on
+//! the caller's own account and on another one. The expected results come from the two tables behind
+//! `docs/reference/permissions.md`: the right that each call needs (`control::rpcs`), and the roles that have it
+//! (`state::Right`).
+//!
+//! The suite uses only the callers that tell one rule from another ([`Caller::tells`]). `scripts/drill matrix` uses all
+//! of them.
+//!
+//! Calls must be repeatable, so a permitted call asks for something impossible, such as a name that is taken or a node
+//! that does not exist. The test only looks at the kind of rejection: a lack of permission, or the impossible request
+//! itself.
+
+pub mod calls;
+pub mod routes;
+
+use std::collections::BTreeSet;
+
+use control::{Need, rpcs};
+use futures::future::join_all;
+use state::{Permission, Right, Role};
+use wire::{ErrorKind, v1};
+
+use crate::process::{Extra, Fleet, raw};
+
+/// The result of a call, as far as permissions are concerned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The caller had the permission. The call may have failed for another reason.
+    Allowed,
+    /// The caller lacked the permission.
+    Rejected,
+    /// The server said that the account, or a token in it, does not exist.
+    Hidden,
+    /// The token is missing or not valid.
+    Stranger,
+    /// The server does not know this call.
+    Missing,
+}
+
+/// An account with one object of every kind.
+pub struct Tenant {
+    account: String,
+    store: String,
+    secret: String,
+    /// The name of a consumer, and the name of its binding to the secret.
+    consumer: &'static str,
+    binding: &'static str,
+    /// The id of a token of this account, and the name of a member.
+    token: String,
+    member: &'static str,
+    worker: &'static str,
+}
+
+const TAKEN: &str = "TAKEN";
+/// A deleted store that can still be brought back.
+const GONE: &str = "gone";
+
+impl Tenant {
+    async fn new(fleet: &Fleet, name: &str) -> Self {
+        let client = fleet.operator().client;
+        let consumer = "shop";
+        let binding = "BOUND";
+        let member = "clerk";
+        let worker = "site";
+        let made =
+            client.create_account(v1::CreateAccountRequest { name: name.into(), ..Default::default() }).await.unwrap();
+        let account = made.account.unwrap().id;
+        let new = v1::CreateStoreRequest { account: account.clone(), name: "store".into(), ..Default::default() };
+        let store = client.create_store(new).await.unwrap().store.unwrap().id;
+        let new = |name: &str| v1::NewSecret {
+            name: name.into(),
+            value: b"v".to_vec(),
+            scopes: vec!["workers".into()],
+            ..Default::default()
+        };
+        let gone = Some(v1::StoreRef { account: account.clone(), store: GONE.into() });
+        client
+            .create_store(v1::CreateStoreRequest { account: account.clone(), name: GONE.into(), ..Default::default() })
+            .await
+            .unwrap();
+        let create = v1::CreateSecretsRequest { store: gone.clone(), secrets: vec![new("KEPT")], ..Default::default() };
+        client.create_secrets(create).await.unwrap();
+        client.delete_store(v1::DeleteStoreRequest { store: gone, force: true, ..Default::default() }).await.unwrap();
+        let at = Some(v1::StoreRef { account: account.clone(), store: store.clone() });
+        let secrets = vec![new("KEPT"), new(TAKEN)];
+        let made =
+            client.create_secrets(v1::CreateSecretsRequest { store: at, secrets, ..Default::default() }).await.unwrap();
+        let secret = made.secrets[0].id.clone();
+        let mut tenant = Self { account, store, secret, consumer, binding, token: String::new(), member, worker };
+        client
+            .create_consumer(v1::CreateConsumerRequest { consumer: tenant.consumer(), ..Default::default() })
+            .await
+            .unwrap();
+        tenant.bind(fleet, binding).await;
+        let new = v1::CreateMemberRequest { member: tenant.member(member), ..Default::default() };
+        client.create_member(new).await.unwrap();
+        tenant.token = tenant.make_token(fleet).await;
+        tenant.upload(fleet, worker).await;
+        tenant
+    }
+
+    fn store(&self) -> Option<v1::StoreRef> {
+        Some(v1::StoreRef { account: self.account.clone(), store: self.store.clone() })
+    }
+
+    fn secret(&self) -> Option<v1::SecretRef> {
+        Some(v1::SecretRef { account: self.account.clone(), store: self.store.clone(), secret: self.secret.clone() })
+    }
+
+    fn consumer(&self) -> Option<v1::ConsumerRef> {
+        Some(v1::ConsumerRef {
+            account: self.account.clone(),
+            kind: v1::ConsumerKind::Worker.into(),
+            name: self.consumer.into(),
+        })
+    }
+
+    fn member(&self, name: &str) -> Option<v1::MemberRef> {
+        Some(v1::MemberRef { account: self.account.clone(), name: name.into() })
+    }
+
+    fn worker(&self, name: &str) -> Option<v1::WorkerRef> {
+        Some(v1::WorkerRef { account: self.account.clone(), name: name.into() })
+    }
+
+    /// Uploads a new worker.
+    async fn upload(&self, fleet: &Fleet, name: &str) {
+        let upload =
+            v1::UploadWorkerRequest { worker: self.worker(name), script: Some(script()), ..Default::default() };
+        fleet.operator().client.upload_worker(upload).await.unwrap();
+    }
+
+    async fn bind(&self, fleet: &Fleet, name: &str) {
+        let target = self.secret().map(v1::bind_request::Target::Secret);
+        let bind = v1::BindRequest { consumer: self.consumer(), name: name.into(), target, ..Default::default() };
+        fleet.operator().client.bind(bind).await.unwrap();
+    }
+
+    /// Creates and deletes a secret, and returns its id.
+    async fn delete_one(&self, fleet: &Fleet, name: &str) -> String {
+        let client = fleet.operator().client;
+        let new = v1::NewSecret {
+            name: name.into(),
+            value: b"v".to_vec(),
+            scopes: vec!["workers".into()],
+            ..Default::default()
+        };
+        let create = v1::CreateSecretsRequest { store: self.store(), secrets: vec![new], ..Default::default() };
+        let made = client.create_secrets(create).await.unwrap().secrets[0].id.clone();
+        let delete =
+            v1::DeleteSecretsRequest { store: self.store(), secrets: vec![made.clone()], ..Default::default() };
+        client.delete_secrets(delete).await.unwrap();
+        made
+    }
+
+    /// Creates a token that a call may replace or revoke, and returns its id.
+    async fn make_token(&self, fleet: &Fleet) -> String {
+        let new = v1::CreateTokenRequest {
+            name: "spare".into(),
+            grants: vec![grant("reporter", &self.account)],
+            ..Default::default()
+        };
+        fleet.operator().client.create_token(new).await.unwrap().token_id
+    }
+}
+
+/// A worker script that does nothing.
+fn script() -> v1::WorkerScript {
+    let module = v1::WorkerModule {
+        name: "index.js".into(),
+        kind: "esm".into(),
+        content: "export default {}".into(),
+        ..Default::default()
+    };
+    v1::WorkerScript { main_module: module.name.clone(), modules: vec![module], ..Default::default() }
+}
+
+/// A role in one account, or in the whole cluster if `account` is empty.
+fn grant(role: &str, account: &str) -> v1::TokenGrant {
+    v1::TokenGrant { role: role.into(), account: account.into(), ..Default::default() }
+}
+
+/// A token with one role and one permission, valid in one account or in the whole cluster.
+pub struct Caller {
+    role: Role,
+    permission: Permission,
+    /// `None` means the whole cluster.
+    account: Option<String>,
+    token: String,
+}
+
+impl Caller {
+    async fn all(fleet: &Fleet, account: &str) -> Vec<Self> {
+        let mut callers = Vec::new();
+        for account in [Some(account.to_owned()), None] {
+            for role in Role::ALL.into_iter().filter(|role| *role != Role::Backup || account.is_none()) {
+                for permission in Permission::ALL {
+                    let grants = vec![grant(role.name(), account.as_deref().unwrap_or_default())];
+                    let name = format!("{}-{}", role.name(), permission.name());
+                    let permission_name = permission.name().to_owned();
+                    let new =
+                        v1::CreateTokenRequest { name, grants, permission: permission_name, ..Default::default() };
+                    let token = fleet.operator().client.create_token(new).await.unwrap().token;
+                    callers.push(Self { role, permission, account: account.clone(), token });
+                }
+            }
+        }
+        callers
+    }
+
+    fn has(&self, right: Right) -> bool {
+        right.roles().contains(self.role) && self.permission >= right.permission()
+    }
+
+    /// Reads from the tables what must happen to a call about an object in `account`. `named` is true if the request
+    /// names this account.
+    fn expected(&self, need: Need, account: &str, named: bool) -> Verdict {
+        let has = |right: Right| self.has(right);
+        let verdict = |allowed: bool| if allowed { Verdict::Allowed } else { Verdict::Rejected };
+        let beyond = self.account.as_ref().is_some_and(|own| own != account);
+        match need {
+            Need::Known if named && beyond => Verdict::Hidden,
+            Need::Known | Need::OwnProof => Verdict::Allowed,
+            Need::Somewhere(right) if has(right) && named && beyond => Verdict::Hidden,
+            Need::Somewhere(right) => verdict(has(right)),
+            Need::Everywhere(_) if named && beyond => Verdict::Hidden,
+            Need::Everywhere(right) => verdict(self.account.is_none() && has(right)),
+            Need::OfSeen(see, _) if !has(see) => Verdict::Hidden,
+            Need::Of(_) | Need::OfSeen(..) if beyond => Verdict::Hidden,
+            Need::Of(right) | Need::OfSeen(_, right) => verdict(has(right)),
+        }
+    }
+
+    /// Returns true if this caller is needed to tell one rule from another. Callers of the whole cluster are needed
+    /// with every role and permission, but only for the first account (`own`). Among the callers of one account, only
+    /// the most powerful one is needed.
+    pub fn tells(&self, own: bool) -> bool {
+        let most =
+            self.role == Role::SuperAdministrator && Permission::ALL.iter().all(|other| self.permission >= *other);
+        if self.account.is_some() { most } else { own }
+    }
+
+    fn shown(&self) -> String {
+        format!(
+            "{} with {} in {}",
+            self.role.name(),
+            self.permission.name(),
+            self.account.as_deref().unwrap_or("the cluster")
+        )
+    }
+}
+
+/// Chooses the callers to try, given whether the object is in the first account.
+pub type Select = fn(&Caller, bool) -> bool;
+
+/// Returns what a call such as `Stores.List` is declared to need.
+pub fn need_of(call: &str) -> Need {
+    rpcs().find(|(rpc, _)| *rpc == call).unwrap_or_else(|| panic!("there is no call {call}")).1.need
+}
+
+/// Starts one control node without rate limits, with two accounts and all callers.
+async fn cluster() -> (Fleet, [Tenant; 2], Vec<Caller>) {
+    let control =
+        "\n[rates]\nwrites_per_second = 0\nfailed_logins_per_minute = 0\nfailed_logins_in_all_per_minute = 0\n"
+            .to_owned();
+    let fleet = Fleet::start_with(1, 0, Extra { control, ..Default::default() }).await;
+    let tenants = [Tenant::new(&fleet, "own").await, Tenant::new(&fleet, "other").await];
+    let callers = Caller::all(&fleet, &tenants[0].account).await;
+    (fleet, tenants, callers)
+}
+
+pub async fn check_calls(select: Select) {
+    let (fleet, tenants, callers) = cluster().await;
+    // Both accounts are tested at the same time, because each caller spends most of its time waiting.
+    let wrong = join_all(
+        tenants
+            .iter()
+            .map(|tenant| wrong_calls(&fleet, tenant, &callers, select, tenant.account == tenants[0].account)),
+    )
+    .await
+    .concat();
+    assert!(wrong.is_empty(), "{} are wrong:\n{}", wrong.len(), wrong.join("\n"));
+}
+
+/// Makes every call about an object in `tenant` as each selected caller, and returns the results that contradict the
+/// tables.
+async fn wrong_calls(fleet: &Fleet, tenant: &Tenant, callers: &[Caller], select: Select, own: bool) -> Vec<String> {
+    let (ca, _) = fleet.credentials();
+    let mut channel = raw::connect(fleet.address("control-1"), &ca, None);
+    let mut wrong = Vec::new();
+    for call in calls::all() {
+        let need = need_of(call.name);
+        for caller in callers.iter().filter(|caller| select(caller, own)) {
+            let fresh = calls::fresh(fleet, tenant, call.fresh).await;
+            let message = (call.message)(tenant, &fresh);
+            let named = message.windows(tenant.account.len()).any(|part| part == tenant.account.as_bytes());
+            let response = raw::call(&mut channel, &call.path(), Some(&caller.token), raw::framed(&message)).await;
+            let got = verdict(&response);
+            let expected = caller.expected(need, &tenant.account, named);
+            if got != expected {
+                let of = if own { "own" } else { "other" };
+                let name = call.name;
+                let caller = caller.shown();
+                wrong.push(format!(
+                    "{name} of the {of} account as {caller}: {got:?}, not {expected:?}: {:?}",
+                    response.error
+                ));
+            }
+        }
+        let fresh = calls::fresh(fleet, tenant, call.fresh).await;
+        let body = (call.message)(tenant, &fresh);
+        for token in [None, Some("nobody")] {
+            let response = raw::call(&mut channel, &call.path(), token, raw::framed(&body)).await;
+            assert_eq!(verdict(&response), Verdict::Stranger, "{}: {response:?}", call.name);
+        }
+    }
+    wrong
+}
+
+fn verdict(response: &raw::RawResponse) -> Verdict {
+    let unseen = |error: &wire::PublicError| error.subject == "account" || error.message.starts_with("no token ");
+    match (response.code, response.error.kind) {
+        (0, _) => Verdict::Allowed,
+        (_, ErrorKind::Denied) => Verdict::Rejected,
+        (_, ErrorKind::Unauthenticated) => Verdict::Stranger,
+        (_, ErrorKind::NotFound) if unseen(&response.error) => Verdict::Hidden,
+        (_, ErrorKind::Unsupported) => Verdict::Missing,
+        (_, ErrorKind::Internal | ErrorKind::Unavailable | ErrorKind::Busy) => panic!("{response:?}"),
+        _ => Verdict::Allowed,
+    }
+}
+
+pub async fn check_routes(select: Select) {
+    let (fleet, tenants, callers) = cluster().await;
+    let (ca, token) = fleet.credentials();
+    let mut root = crate::clients::Rest::new(fleet.address("control-1"), &ca, &token);
+    let routes = routes::all();
+    let listed: BTreeSet<String> = routes.iter().map(|route| format!("{} {}", route.method, route.path)).collect();
+    assert_eq!(listed, routes::declared(&mut root).await);
+    let mut wrong = Vec::new();
+    for route in &routes {
+        let need = need_of(route.call);
+        for (tenant, own) in tenants.iter().zip([true, false]) {
+            for caller in callers.iter().filter(|caller| select(caller, own)) {
+                let path = route.path(tenant, &calls::fresh(&fleet, tenant, route.fresh).await);
+                let response = route.ask(&mut root.token(&caller.token), &path, tenant).await;
+                let got = routes::verdict(&response);
+                let expected = match caller.expected(need, &tenant.account, route.path.contains("{account_id}")) {
+                    Verdict::Allowed if route.also.is_some_and(|also| !caller.has(also)) => Verdict::Rejected,
+                    expected => expected,
+                };
+                if got != expected {
+                    let body = String::from_utf8_lossy(&response.body);
+                    wrong.push(format!(
+                        "{} {path} as {}: {got:?}, not {expected:?}: {body}",
+                        route.method,
+                        caller.shown()
+                    ));
+                }
+            }
+            let path = route.path(tenant, "BOUND");
+            let response = route.ask(&mut root.showing(&[]), &path, tenant).await;
+            assert_eq!(routes::verdict(&response), Verdict::Stranger, "{} {path}: {response:?}", route.method);
+        }
+    }
+    assert!(wrong.is_empty(), "{} are wrong:\n{}", wrong.len(), wrong.join("\n"));
+}

@@ -1,0 +1,511 @@
+//! All gRPC calls, each with a message that can be sent any number of times.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use prost::Message;
+use wire::v1;
+
+use super::{GONE, TAKEN, Tenant, grant};
+use crate::process::Fleet;
+
+/// The object that is created before each call, because an allowed call uses it up.
+#[derive(Clone, Copy, Debug)]
+pub enum Fresh {
+    Nothing,
+    Binding,
+    Token,
+    Deleted,
+    Worker,
+}
+
+pub struct Call {
+    /// `Service.Call`.
+    pub name: &'static str,
+    pub fresh: Fresh,
+    /// Builds the message for a place. The text is the name or id of the fresh object.
+    pub message: fn(&Tenant, &str) -> Vec<u8>,
+}
+
+impl Call {
+    pub fn path(&self) -> String {
+        format!("/cinnabar.v1.{}", self.name.replace('.', "/"))
+    }
+}
+
+const fn call(name: &'static str, message: fn(&Tenant, &str) -> Vec<u8>) -> Call {
+    Call { name, fresh: Fresh::Nothing, message }
+}
+
+const fn using_up(fresh: Fresh, name: &'static str, message: fn(&Tenant, &str) -> Vec<u8>) -> Call {
+    Call { name, fresh, message }
+}
+
+/// A name that nobody and nothing has.
+const NONE: &str = "nobody-of-that-name";
+
+/// Creates the object that a call uses up, and returns its name or id.
+pub async fn fresh(fleet: &Fleet, tenant: &Tenant, what: Fresh) -> String {
+    static MADE: AtomicU64 = AtomicU64::new(0);
+    match what {
+        Fresh::Nothing => String::new(),
+        Fresh::Binding => {
+            let name = format!("FRESH_{}", MADE.fetch_add(1, Ordering::Relaxed));
+            tenant.bind(fleet, &name).await;
+            name
+        }
+        Fresh::Deleted => tenant.delete_one(fleet, &format!("FRESH_{}", MADE.fetch_add(1, Ordering::Relaxed))).await,
+        Fresh::Token => tenant.make_token(fleet).await,
+        Fresh::Worker => {
+            let name = format!("fresh-{}", MADE.fetch_add(1, Ordering::Relaxed));
+            tenant.upload(fleet, &name).await;
+            name
+        }
+    }
+}
+
+pub fn all() -> Vec<Call> {
+    [accounts(), secrets(), environments(), consumers(), people(), workers(), cluster()].into_iter().flatten().collect()
+}
+
+fn accounts() -> Vec<Call> {
+    vec![
+        call("Accounts.Create", |_, _| {
+            v1::CreateAccountRequest { name: "own".into(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Accounts.List", |_, _| v1::ListAccountsRequest::default().encode_to_vec()),
+        call("Accounts.Show", |tenant, _| v1::ShowAccountRequest { account: tenant.account.clone() }.encode_to_vec()),
+        call("Accounts.ShowQuota", |tenant, _| {
+            v1::ShowQuotaRequest { account: tenant.account.clone() }.encode_to_vec()
+        }),
+        call("Accounts.SetQuota", |tenant, _| {
+            v1::SetQuotaRequest { account: tenant.account.clone(), secrets_max: Some(100), ..Default::default() }
+                .encode_to_vec()
+        }),
+        call("Accounts.Edit", |tenant, _| {
+            let default_domain = Some("global".into());
+            v1::EditAccountRequest { account: tenant.account.clone(), default_domain, ..Default::default() }
+                .encode_to_vec()
+        }),
+        call("Stores.ChangeDomain", |tenant, _| {
+            v1::MoveStoreRequest { store: tenant.store(), domain: "global".into(), ..Default::default() }
+                .encode_to_vec()
+        }),
+        call("Stores.Create", |tenant, _| {
+            v1::CreateStoreRequest { account: tenant.account.clone(), name: "store".into(), ..Default::default() }
+                .encode_to_vec()
+        }),
+        call("Stores.List", |tenant, _| {
+            v1::ListStoresRequest { account: tenant.account.clone(), page: None }.encode_to_vec()
+        }),
+        call("Stores.Show", |tenant, _| v1::ShowStoreRequest { store: tenant.store() }.encode_to_vec()),
+        call("Stores.Compare", |tenant, _| {
+            v1::CompareStoresRequest { left: tenant.store(), right: tenant.store(), ..Default::default() }
+                .encode_to_vec()
+        }),
+        call("Stores.CompareMany", |tenant, _| {
+            v1::CompareManyStoresRequest {
+                account: tenant.account.clone(),
+                stores: vec![tenant.store.clone()],
+                ..Default::default()
+            }
+            .encode_to_vec()
+        }),
+        call("Stores.Edit", |tenant, _| {
+            v1::EditStoreRequest { store: tenant.store(), scopes: vec!["workers".into()], ..Default::default() }
+                .encode_to_vec()
+        }),
+        call("Stores.PreviewEdit", |tenant, _| {
+            v1::PreviewStoreEditRequest { store: tenant.store(), scopes: Vec::new() }.encode_to_vec()
+        }),
+        // Rejected, because the store holds secrets.
+        call("Stores.Delete", |tenant, _| {
+            v1::DeleteStoreRequest { store: tenant.store(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Stores.PreviewDelete", |tenant, _| {
+            v1::PreviewDeleteRequest { store: tenant.store(), secrets: Vec::new() }.encode_to_vec()
+        }),
+        call("Stores.ListDeleted", |tenant, _| {
+            v1::ListDeletedStoresRequest { account: tenant.account.clone(), page: None }.encode_to_vec()
+        }),
+        // Rejected, because the name `store` is taken.
+        call("Stores.Undelete", |tenant, _| {
+            let store = tenant.store().map(|store| v1::StoreRef { store: GONE.into(), ..store });
+            v1::UndeleteStoreRequest { store, name: "store".into(), ..Default::default() }.encode_to_vec()
+        }),
+    ]
+}
+
+fn secrets() -> Vec<Call> {
+    vec![
+        call("Secrets.Create", |tenant, _| {
+            let (name, value, scopes) = (TAKEN.into(), b"v".to_vec(), vec!["workers".into()]);
+            let new = v1::NewSecret { name, value, scopes, ..Default::default() };
+            v1::CreateSecretsRequest { store: tenant.store(), secrets: vec![new], ..Default::default() }.encode_to_vec()
+        }),
+        call("Secrets.SetValue", |tenant, _| {
+            let (secret, value) = (tenant.secret(), b"other".to_vec());
+            v1::SetValueRequest { secret, value, expect_version: Some(999), ..Default::default() }.encode_to_vec()
+        }),
+        call("Secrets.SetValues", |tenant, _| {
+            let new = v1::NewValue {
+                secret: TAKEN.into(),
+                value: b"other".to_vec(),
+                expect_version: Some(999),
+                ..Default::default()
+            };
+            v1::SetValuesRequest { store: tenant.store(), values: vec![new], ..Default::default() }.encode_to_vec()
+        }),
+        call("Secrets.Edit", |tenant, _| {
+            v1::EditSecretRequest { secret: tenant.secret(), comment: Some("the same".into()), ..Default::default() }
+                .encode_to_vec()
+        }),
+        call("Secrets.Change", |tenant, _| {
+            let edits = vec![v1::secret_edit::Edit::Comment("the same".into()).into()];
+            v1::ChangeSecretRequest { secret: tenant.secret(), edits, ..Default::default() }.encode_to_vec()
+        }),
+        call("Secrets.PreviewChange", |tenant, _| {
+            v1::PreviewSecretChangeRequest { secret: tenant.secret(), edits: Vec::new() }.encode_to_vec()
+        }),
+        call("Secrets.Holders", |tenant, _| {
+            v1::ListHoldersRequest { secret: tenant.secret(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Secrets.Usage", |tenant, _| v1::ListUsageRequest { secret: tenant.secret(), page: None }.encode_to_vec()),
+        call("Secrets.List", |tenant, _| {
+            v1::ListSecretsRequest { store: tenant.store(), page: None, filter: None }.encode_to_vec()
+        }),
+        call("Secrets.Browse", |tenant, _| {
+            v1::BrowseSecretsRequest { store: tenant.store(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Secrets.Show", |tenant, _| v1::ShowSecretRequest { secret: tenant.secret() }.encode_to_vec()),
+        call("Secrets.Versions", |tenant, _| v1::ListVersionsRequest { secret: tenant.secret() }.encode_to_vec()),
+        call("Secrets.Readers", |tenant, _| v1::ListReadersRequest { secret: tenant.secret() }.encode_to_vec()),
+        // Rejected, because the secret is bound.
+        call("Secrets.Delete", |tenant, _| {
+            v1::DeleteSecretsRequest {
+                store: tenant.store(),
+                secrets: vec![tenant.secret.clone()],
+                ..Default::default()
+            }
+            .encode_to_vec()
+        }),
+        call("Secrets.ListDeleted", |tenant, _| {
+            v1::ListDeletedSecretsRequest { store: tenant.store(), page: None, filter: None }.encode_to_vec()
+        }),
+        using_up(Fresh::Deleted, "Secrets.Undelete", |tenant, fresh| {
+            let secret = tenant.secret().map(|secret| v1::SecretRef { secret: fresh.into(), ..secret });
+            v1::UndeleteSecretRequest { secret, ..Default::default() }.encode_to_vec()
+        }),
+        call("Secrets.Destroy", |tenant, _| {
+            v1::DestroySecretRequest { secret: tenant.secret(), version: 999, ..Default::default() }.encode_to_vec()
+        }),
+        call("Secrets.Duplicate", |tenant, _| {
+            v1::DuplicateSecretRequest { source: tenant.secret(), name: TAKEN.into(), ..Default::default() }
+                .encode_to_vec()
+        }),
+        // Rejected, because there is no candidate.
+        call("Secrets.MovePointer", |tenant, _| {
+            let promote = v1::PointerMove::Promote.into();
+            v1::MovePointerRequest { secret: tenant.secret(), r#move: promote, ..Default::default() }.encode_to_vec()
+        }),
+        call("Rollouts.List", |tenant, _| {
+            v1::ListRolloutsRequest { account: tenant.account.clone(), only_running: false }.encode_to_vec()
+        }),
+        // These three are rejected, because the secret has no rollout.
+        call("Rollouts.Retry", |tenant, _| {
+            v1::RetryRolloutRequest { secret: tenant.secret(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Rollouts.Show", |tenant, _| v1::ShowRolloutRequest { secret: tenant.secret(), id: None }.encode_to_vec()),
+        call("Rollouts.Steer", |tenant, _| {
+            let action = v1::RolloutAction::Pause.into();
+            v1::SteerRolloutRequest { secret: tenant.secret(), action, ..Default::default() }.encode_to_vec()
+        }),
+        call("Rollouts.SetDefault", |tenant, _| {
+            v1::SetDefaultPlanRequest { store: tenant.store(), plan: Some(Default::default()), ..Default::default() }
+                .encode_to_vec()
+        }),
+    ]
+}
+
+fn environments() -> Vec<Call> {
+    vec![
+        call("Secrets.SetVariables", |tenant, _| {
+            v1::SetValueRequest { secret: tenant.secret(), value: b"v".to_vec(), ..Default::default() }
+                .with_plain("KEPT".into())
+                .encode_to_vec()
+        }),
+        call("Secrets.ReadVariables", |tenant, _| {
+            v1::ReadVariablesRequest { store: tenant.store(), variables: vec![TAKEN.into()] }.encode_to_vec()
+        }),
+        // `environments.rs` tries the right in the source.
+        call("Rotators.List", |tenant, _| {
+            v1::ListRotatorsRequest { secret: tenant.secret(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Rotators.Change", |tenant, _| {
+            v1::ChangeRotatorRequest {
+                secret: tenant.secret(),
+                change: Some(v1::change_rotator_request::Change::Disable(true)),
+                ..Default::default()
+            }
+            .encode_to_vec()
+        }),
+        call("Rotators.Step", |tenant, _| {
+            v1::StepRotatorRequest {
+                secret: tenant.secret(),
+                step: Some(v1::step_rotator_request::Step::Begin(NONE.into())),
+                ..Default::default()
+            }
+            .encode_to_vec()
+        }),
+        call("Secrets.CopyAcross", |tenant, _| {
+            let source = Some(v1::StoreRef { account: tenant.account.clone(), store: NONE.into() });
+            v1::CopySecretsRequest {
+                source,
+                target: tenant.store.clone(),
+                secrets: vec![TAKEN.into()],
+                ..Default::default()
+            }
+            .encode_to_vec()
+        }),
+        call("Secrets.ChangeAsPreviewed", |tenant, _| {
+            v1::ChangeAsPreviewedRequest { secret: tenant.secret(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Secrets.DeleteAsPreviewed", |tenant, _| {
+            v1::DeleteAsPreviewedRequest {
+                store: tenant.store(),
+                secrets: vec![tenant.secret.clone()],
+                ..Default::default()
+            }
+            .encode_to_vec()
+        }),
+        call("Bindings.CreateApp", |tenant, _| {
+            let consumer = tenant.consumer().map(|consumer| v1::ConsumerRef { name: "store".into(), ..consumer });
+            v1::CreateAppRequest { consumer, dry_run: true, reuse: false }.encode_to_vec()
+        }),
+    ]
+}
+
+fn consumers() -> Vec<Call> {
+    vec![
+        call("Bindings.Bind", |tenant, _| {
+            let target = tenant.secret().map(v1::bind_request::Target::Secret);
+            v1::BindRequest { consumer: tenant.consumer(), name: tenant.binding.into(), target, ..Default::default() }
+                .encode_to_vec()
+        }),
+        using_up(Fresh::Binding, "Bindings.Unbind", |tenant, fresh| {
+            v1::UnbindRequest { consumer: tenant.consumer(), name: fresh.into(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Bindings.List", |tenant, _| {
+            v1::ListBindingsRequest { account: tenant.account.clone(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Consumers.Create", |tenant, _| {
+            v1::CreateConsumerRequest { consumer: tenant.consumer(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Consumers.List", |tenant, _| {
+            v1::ListConsumersRequest { account: tenant.account.clone(), page: None }.encode_to_vec()
+        }),
+        call("Consumers.Delete", |tenant, _| {
+            let consumer = tenant.consumer().map(|consumer| v1::ConsumerRef { name: NONE.into(), ..consumer });
+            v1::DeleteConsumerRequest { consumer, ..Default::default() }.encode_to_vec()
+        }),
+        call("Consumers.CreateToken", |tenant, _| {
+            let consumer = tenant.consumer().map(|consumer| v1::ConsumerRef { name: NONE.into(), ..consumer });
+            v1::CreateConsumerTokenRequest { consumer, ..Default::default() }.encode_to_vec()
+        }),
+        call("Consumers.RollToken", |tenant, _| {
+            v1::RollConsumerTokenRequest { consumer: tenant.consumer(), token_id: "0".repeat(32), ..Default::default() }
+                .encode_to_vec()
+        }),
+        call("Consumers.RevokeToken", |tenant, _| {
+            v1::RevokeConsumerTokenRequest {
+                consumer: tenant.consumer(),
+                token_id: "0".repeat(32),
+                ..Default::default()
+            }
+            .encode_to_vec()
+        }),
+        call("Consumers.CreateGrant", |tenant, _| {
+            v1::CreateReadGrantRequest { consumer: tenant.consumer(), member: NONE.into(), ..Default::default() }
+                .encode_to_vec()
+        }),
+        call("Consumers.RevokeGrant", |tenant, _| {
+            v1::RevokeReadGrantRequest { consumer: tenant.consumer(), member: NONE.into(), ..Default::default() }
+                .encode_to_vec()
+        }),
+        call("Consumers.ListGrants", |tenant, _| {
+            v1::ListReadGrantsRequest { consumer: tenant.consumer() }.encode_to_vec()
+        }),
+        call("Consumers.ListTokens", |tenant, _| {
+            v1::ListConsumerTokensRequest { consumer: tenant.consumer() }.encode_to_vec()
+        }),
+        call("Receipts.WaitLive", |_, _| {
+            let position = Some(v1::Position { generation: 1, revision: 1 });
+            v1::WaitLiveRequest { position, deadline_ms: 1000, store: None }.encode_to_vec()
+        }),
+    ]
+}
+
+fn workers() -> Vec<Call> {
+    vec![
+        call("Workers.List", |tenant, _| v1::ListWorkersRequest { account: tenant.account.clone() }.encode_to_vec()),
+        call("Workers.Show", |tenant, _| {
+            v1::ShowWorkerRequest { worker: tenant.worker(tenant.worker) }.encode_to_vec()
+        }),
+        call("Workers.Versions", |tenant, _| {
+            v1::ListWorkerVersionsRequest { worker: tenant.worker(tenant.worker) }.encode_to_vec()
+        }),
+        // The worker exists already, with the same script.
+        call("Workers.Upload", |tenant, _| {
+            let (worker, script) = (tenant.worker(tenant.worker), Some(super::script()));
+            v1::UploadWorkerRequest { worker, script, ..Default::default() }.encode_to_vec()
+        }),
+        // Rejected, because there is no such version.
+        call("Workers.Deploy", |tenant, _| {
+            let shares = vec![v1::WorkerShare { version_id: "0".repeat(32), basis_points: 10_000 }];
+            v1::DeployWorkerRequest { worker: tenant.worker(tenant.worker), shares, ..Default::default() }
+                .encode_to_vec()
+        }),
+        call("Workers.AddBinding", |tenant, _| {
+            v1::AddWorkerBindingRequest {
+                worker: tenant.worker(NONE),
+                name: TAKEN.into(),
+                secret: tenant.secret(),
+                ..Default::default()
+            }
+            .encode_to_vec()
+        }),
+        call("Workers.Edit", |tenant, _| {
+            v1::EditWorkerRequest { worker: tenant.worker(tenant.worker), ..Default::default() }.encode_to_vec()
+        }),
+        using_up(Fresh::Worker, "Workers.Delete", |tenant, fresh| {
+            v1::DeleteWorkerRequest { worker: tenant.worker(fresh), ..Default::default() }.encode_to_vec()
+        }),
+        call("Workers.EditLimits", |tenant, _| {
+            v1::EditWorkerLimitsRequest { account: tenant.account.clone(), versions: Some(100), ..Default::default() }
+                .encode_to_vec()
+        }),
+    ]
+}
+
+fn people() -> Vec<Call> {
+    vec![
+        call("Members.Create", |tenant, _| {
+            v1::CreateMemberRequest { member: tenant.member(tenant.member), ..Default::default() }.encode_to_vec()
+        }),
+        call("Members.List", |tenant, _| {
+            v1::ListMembersRequest { account: tenant.account.clone(), page: None }.encode_to_vec()
+        }),
+        call("Members.Allowed", |tenant, _| {
+            v1::ListAllowedRequest { account: tenant.account.clone(), store: String::new() }.encode_to_vec()
+        }),
+        call("Members.Show", |tenant, _| {
+            v1::ShowMemberRequest { member: tenant.member(tenant.member) }.encode_to_vec()
+        }),
+        call("Members.Grant", |tenant, _| {
+            let role = Some(grant("reporter", &tenant.account));
+            v1::GrantRoleRequest { member: tenant.member(tenant.member), role, ..Default::default() }.encode_to_vec()
+        }),
+        call("Members.Revoke", |tenant, _| {
+            let role = Some(grant("deployer", &tenant.account));
+            v1::RevokeRoleRequest { member: tenant.member(tenant.member), role, ..Default::default() }.encode_to_vec()
+        }),
+        call("Members.Delete", |tenant, _| {
+            v1::DeleteMemberRequest { member: tenant.member(NONE), ..Default::default() }.encode_to_vec()
+        }),
+        call("Tokens.Create", |tenant, _| {
+            v1::CreateTokenRequest { member: tenant.member(NONE), ..Default::default() }.encode_to_vec()
+        }),
+        call("Tokens.List", |_, _| v1::ListTokensRequest::default().encode_to_vec()),
+        using_up(Fresh::Token, "Tokens.Roll", |_, fresh| {
+            v1::RollTokenRequest { token_id: fresh.into(), keep_id: true, ..Default::default() }.encode_to_vec()
+        }),
+        using_up(Fresh::Token, "Tokens.Revoke", |_, fresh| {
+            v1::RevokeTokenRequest { token_id: fresh.into(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Tokens.RevokeLogins", |_, _| {
+            v1::RevokeLoginsRequest { user: NONE.into(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Tokens.LogOut", |_, _| v1::LogOutRequest {}.encode_to_vec()),
+        call("Audit.List", |_, _| v1::ListAuditRequest::default().encode_to_vec()),
+        call("Audit.Export", |_, _| v1::ExportAuditRequest::default().encode_to_vec()),
+        call("Status.Show", |_, _| v1::ShowStatusRequest::default().encode_to_vec()),
+        call("Status.WhoAmI", |_, _| v1::WhoAmIRequest::default().encode_to_vec()),
+    ]
+}
+
+fn cluster() -> Vec<Call> {
+    vec![
+        call("Cluster.Members", |_, _| v1::ClusterMembersRequest::default().encode_to_vec()),
+        call("Cluster.Status", |_, _| v1::ClusterStatusRequest::default().encode_to_vec()),
+        call("Cluster.Add", |_, _| v1::ClusterAddRequest { node: NONE.into(), ..Default::default() }.encode_to_vec()),
+        call("Cluster.Promote", |_, _| v1::ClusterPromoteRequest { node: NONE.into() }.encode_to_vec()),
+        call("Cluster.Remove", |_, _| v1::ClusterRemoveRequest { node: NONE.into(), force: false }.encode_to_vec()),
+        call("Cluster.Transfer", |_, _| v1::ClusterTransferRequest { node: NONE.into() }.encode_to_vec()),
+        call("Cluster.ShowAuthority", |_, _| v1::ShowAuthorityRequest::default().encode_to_vec()),
+        call("Cluster.RotateAuthority", |_, _| {
+            v1::RotateAuthorityRequest { keep_ms: Some(u64::MAX), ..Default::default() }.encode_to_vec()
+        }),
+        call("Cluster.ResetTime", |_, _| v1::ResetTimeRequest::default().encode_to_vec()),
+        call("Cluster.FinishAuthority", |_, _| v1::FinishAuthorityRequest::default().encode_to_vec()),
+        call("Doctor.Diagnose", |_, _| v1::DiagnoseRequest::default().encode_to_vec()),
+        call("Fleet.List", |_, _| v1::ListFleetRequest::default().encode_to_vec()),
+        call("Keys.Status", |_, _| v1::KeyStatusRequest::default().encode_to_vec()),
+        // Rejected, because the domain exists.
+        call("Keys.CreateDomain", |_, _| {
+            v1::CreateDomainRequest { name: "global".into(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Keys.ListDomains", |_, _| v1::ListDomainsRequest {}.encode_to_vec()),
+        call("Keys.RotateNodeKeys", |_, _| {
+            v1::RotateNodeKeysRequest { node: NONE.into(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Keys.RotateRoot", |_, _| v1::RotateRootRequest::default().encode_to_vec()),
+        call("Keys.RotateKek", |_, _| v1::RotateKekRequest::default().encode_to_vec()),
+        call("Keys.Reseal", |_, _| v1::ResealRequest::default().encode_to_vec()),
+        call("Keys.ChangeSettings", |_, _| v1::ChangeKeySettingsRequest::default().encode_to_vec()),
+        call("Levels.Show", |_, _| v1::ShowLevelRequest::default().encode_to_vec()),
+        call("Levels.Raise", |_, _| v1::RaiseLevelRequest { to: Some(1), ..Default::default() }.encode_to_vec()),
+        call("Nodes.List", |_, _| v1::ListNodesRequest::default().encode_to_vec()),
+        call("Nodes.CreateJoinToken", |_, _| {
+            v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), uses: u32::MAX, ..Default::default() }
+                .encode_to_vec()
+        }),
+        call("Nodes.ListJoinTokens", |_, _| v1::ListJoinTokensRequest::default().encode_to_vec()),
+        call("Nodes.RevokeJoinToken", |_, _| {
+            v1::RevokeJoinTokenRequest { token_id: "0".repeat(32), ..Default::default() }.encode_to_vec()
+        }),
+        call("Nodes.Revoke", |_, _| v1::RevokeNodeRequest { node: NONE.into(), ..Default::default() }.encode_to_vec()),
+        call("Nodes.Label", |_, _| {
+            v1::LabelNodeRequest { node: NONE.into(), remove: vec![NONE.into()], ..Default::default() }.encode_to_vec()
+        }),
+        call("Nodes.Remove", |_, _| v1::RemoveNodeRequest { node: NONE.into(), ..Default::default() }.encode_to_vec()),
+        call("Nodes.RemoveUnseen", |_, _| {
+            v1::RemoveUnseenNodesRequest { unseen_for_ms: 3_600_000, dry_run: true }.encode_to_vec()
+        }),
+        call("Nodes.Exposure", |_, _| v1::ExposureRequest { node: NONE.into(), page: None }.encode_to_vec()),
+        // Rejected after the check of rights, because the text holds no keys.
+        call("Issuers.Create", |_, _| {
+            let (name, preset) = (NONE.into(), "github".into());
+            v1::CreateIssuerRequest { name, preset, keys_json: "{}".into(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Issuers.Edit", |_, _| v1::EditIssuerRequest { name: NONE.into(), ..Default::default() }.encode_to_vec()),
+        call("Issuers.List", |_, _| v1::ListIssuersRequest {}.encode_to_vec()),
+        call("Issuers.Delete", |_, _| {
+            v1::DeleteIssuerRequest { name: NONE.into(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Issuers.CreateRule", |_, _| {
+            let gives = Some(v1::rule::Gives::Admission(v1::AdmissionRule::default()));
+            let rule = v1::Rule { issuer: NONE.into(), name: NONE.into(), gives, ..Default::default() };
+            v1::CreateRuleRequest { rule: Some(rule), ..Default::default() }.encode_to_vec()
+        }),
+        call("Issuers.ListRules", |_, _| v1::ListRulesRequest::default().encode_to_vec()),
+        call("Issuers.DeleteRule", |_, _| {
+            v1::DeleteRuleRequest { issuer: NONE.into(), name: NONE.into(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Issuers.Test", |_, _| v1::TestTokenRequest { token: NONE.into() }.encode_to_vec()),
+        call("Sessions.CreateCode", |_, _| v1::CreateSignInCodeRequest {}.encode_to_vec()),
+        // These two work only through the dashboard.
+        call("Sessions.Start", |_, _| v1::StartSessionRequest { code: NONE.into() }.encode_to_vec()),
+        call("Sessions.End", |_, _| v1::EndSessionRequest {}.encode_to_vec()),
+        call("Snapshots.Save", |_, _| v1::SaveSnapshotRequest::default().encode_to_vec()),
+        call("Snapshots.Confirm", |_, _| v1::ConfirmSnapshotRequest { index: 1 }.encode_to_vec()),
+    ]
+}

@@ -1,0 +1,306 @@
+//! Everything that was released must go on working. This build opens the data of every release, and still has every
+//! name that programs may have learnt from it.
+//!
+//! `tests/released` has a directory for each release. The README there says what the files are, and how the next
+//! release adds its own.
+
+mod cluster;
+mod responses;
+mod surface;
+mod workers;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use gateway::GatewayConfig;
+use runtime::config::{self, ControlConfig, EdgeConfig, WorkersConfig};
+use serde_json::{Value, json};
+use tests::{
+    process::{Ports, until},
+    support::dev::Dev,
+};
+
+use self::{
+    cluster::{Cluster, RELEASED_KEEPER},
+    responses::parse_responses,
+    workers::check_workers,
+};
+
+/// A directory of `tests/released`.
+struct Release {
+    dir: PathBuf,
+}
+
+/// Its data passes through every migration.
+fn is_oldest(release: &Release) -> bool {
+    release.dir.ends_with("fc36c43")
+}
+
+/// All releases, oldest names first. Each prints its directory when its turn comes, so a failed test shows which
+/// release it was about.
+#[allow(clippy::print_stdout, reason = "it is shown when a test fails")]
+fn releases() -> impl Iterator<Item = Release> {
+    let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("released")).unwrap();
+    let mut dirs: Vec<_> = entries.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()).collect();
+    dirs.sort();
+    assert!(!dirs.is_empty(), "tests/released has no release");
+    dirs.into_iter().map(|dir| Release { dir }).inspect(|release| {
+        println!(
+            "What was released in {} has to go on working.\nIf it does not, an upgrade breaks what users have \
+             (docs/operations/upgrade.md): fix the product, and leave that folder as it is.",
+            release.dir.display()
+        );
+    })
+}
+
+impl Release {
+    fn read(&self, file: &str) -> String {
+        let path = self.dir.join(file);
+        fs::read_to_string(&path)
+            .unwrap_or_else(|error| panic!("{}: {error}; `tests/released/make` writes it", path.display()))
+    }
+
+    /// The first release could not run workers.
+    fn has_workers(&self) -> bool {
+        self.dir.join("workers.txt").exists()
+    }
+
+    fn unpack_data(&self, to: &Path) {
+        let backup = self.dir.join("data.tar.gz");
+        let output =
+            Command::new("tar").arg("-xzf").arg(&backup).arg("-C").arg(to).arg("--no-same-owner").output().unwrap();
+        assert!(output.status.success(), "{}: {}", backup.display(), String::from_utf8_lossy(&output.stderr));
+    }
+}
+
+#[tokio::test]
+async fn data_of_every_release_is_opened_and_clients_see_the_same() {
+    for release in releases() {
+        let cluster = Cluster::unpack(&release);
+        let control = cluster.start_control().await;
+        let _edge = cluster.start_edge().await;
+        compare_responses(&release, &cluster).await;
+        write_and_undelete(&cluster).await;
+
+        // The backup is older than this write. The edge must follow the restored control node, and show the older
+        // value.
+        control.kill();
+        cluster.restore_backup("state.cbsnap").await;
+        let _restored = cluster.start_control().await;
+        wait_for_old_values(&release, &cluster).await;
+    }
+}
+
+/// Migrations run when the feature level rises. Their result has to survive a restart and a backup.
+#[tokio::test]
+async fn data_of_every_release_rises_to_the_highest_level_and_clients_see_the_same() {
+    for release in releases() {
+        let cluster = Cluster::unpack(&release);
+        let control = cluster.start_control().await;
+        let edge = cluster.start_edge().await;
+        cluster.raise_to_highest_level().await;
+        compare_responses(&release, &cluster).await;
+
+        edge.kill();
+        control.kill();
+        let control = cluster.start_control().await;
+        let _edge = cluster.start_edge().await;
+        compare_responses(&release, &cluster).await;
+        write_and_undelete(&cluster).await;
+
+        // The backup of the release takes the cluster back to the old level, and the edge has to follow.
+        control.kill();
+        cluster.restore_backup("state.cbsnap").await;
+        let control = cluster.start_control().await;
+        wait_for_old_values(&release, &cluster).await;
+
+        cluster.raise_to_highest_level().await;
+        cluster.save_backup("raised.cbsnap").await;
+        write_and_undelete(&cluster).await;
+        control.kill();
+        cluster.restore_backup("raised.cbsnap").await;
+        let _restored = cluster.start_control().await;
+        wait_for_old_values(&release, &cluster).await;
+    }
+}
+
+#[tokio::test]
+async fn data_of_the_oldest_release_takes_a_keeper_and_rotates_and_clients_see_the_same() {
+    add_keeper_and_rotate([releases().find(is_oldest).unwrap()]).await;
+}
+
+#[tokio::test]
+async fn heavy_data_of_each_later_release_takes_a_keeper_and_rotates_and_clients_see_the_same() {
+    add_keeper_and_rotate(releases().filter(|release| !is_oldest(release))).await;
+}
+
+async fn add_keeper_and_rotate(releases: impl IntoIterator<Item = Release>) {
+    for release in releases {
+        let cluster = Cluster::unpack(&release);
+        let mut control = cluster.start_control().await;
+        let edge = cluster.start_edge().await;
+        let old_roots = if cluster.has_released_keeper() {
+            cluster.raise_to_highest_level().await;
+            vec![RELEASED_KEEPER]
+        } else {
+            // The edge starts without a keeper, and takes its first one in the rotation.
+            control.kill();
+            cluster.set_keeper("old");
+            control = cluster.start_control().await;
+            let before = wait_for_keys(&cluster, |status| status["keepers"]["in_use"] == json!({"old": 1})).await;
+            assert!(before["root"]["root_key_epochs"] != 0, "the root key stays below level 8: {before}");
+
+            cluster.raise_to_highest_level().await;
+            wait_for_keys(&cluster, |status| status["root"]["root_key_epochs"] == 0).await;
+            assert!(cluster.cli.ok(&["key", "status"]).await.stdout.contains("destroy it on control-1"));
+            vec!["old", "control/identity/root.key"]
+        };
+        cluster.set_keeper("new");
+        let rotated = cluster.cli.ok(&["key", "rotate", "root", "--format", "json"]).await.json();
+        assert_eq!(rotated["keepers"]["in_use"], json!({"new": 2}));
+        cluster.cli.ok(&["key", "rotate", "kek", "--reseal"]).await;
+        let after = cluster.cli.ok(&["key", "status", "--format", "json"]).await.json();
+        assert_eq!(after["root"]["root_key_epochs"], 0, "the new epoch is not sealed for the root key");
+
+        edge.kill();
+        control.kill();
+        for old_root in old_roots {
+            fs::remove_file(cluster.path(old_root)).unwrap();
+        }
+        let control = cluster.start_control().await;
+        let _edge = cluster.start_edge().await;
+        compare_responses(&release, &cluster).await;
+        write_and_undelete(&cluster).await;
+
+        control.kill();
+        let _recovered = cluster.start_control_by_recovery_key().await;
+        until("the start by the recovery key to be in the audit log", async || {
+            let entries = cluster.cli.quiet(&["audit", "list", "--format", "json"]).await.stdout;
+            if entries.contains("nodes.start_by_recovery_key") { Ok(()) } else { Err(entries) }
+        })
+        .await;
+    }
+}
+
+async fn wait_for_keys(cluster: &Cluster, is_done: impl Fn(&Value) -> bool) -> Value {
+    until("the status of the keys", async || {
+        let status = cluster.cli.ok(&["key", "status", "--format", "json"]).await.json();
+        if is_done(&status) { Ok(status) } else { Err(status.to_string()) }
+    })
+    .await
+}
+
+async fn compare_responses(release: &Release, cluster: &Cluster) {
+    let mut differences = String::new();
+    for response in parse_responses(&release.read("answers.txt")) {
+        differences.extend(response.check(&cluster.cli).await.err());
+    }
+    differences.extend(check_workers(release, &cluster.socket()).err());
+    assert!(differences.is_empty(), "clients see something else than before:{differences}");
+}
+
+async fn write_and_undelete(cluster: &Cluster) {
+    let written = cluster.cli.pipe(b"four", &["secret", "set", "web/DB", "--wait"]).await;
+    assert_eq!(written.code, 0, "the old data takes no write: {written:?}");
+    assert_eq!(cluster.cli.ok(&["get", "worker/shop", "DB", "--raw"]).await.stdout, "four");
+    cluster.cli.ok(&["secret", "undelete", "ops/DELETED"]).await;
+}
+
+async fn wait_for_old_values(release: &Release, cluster: &Cluster) {
+    for lookup in parse_responses(&release.read("answers.txt")).iter().filter(|response| response.is_lookup()) {
+        until("the edge to show what the archive holds", async || lookup.check(&cluster.cli).await).await;
+    }
+    until("the edge to show the workers of the archive", async || check_workers(release, &cluster.socket())).await;
+}
+
+#[tokio::test]
+async fn dev_directory_of_every_release_still_has_its_secret() {
+    for release in releases() {
+        let mut dev = Dev::new();
+        let unpacked = tempfile::tempdir().unwrap();
+        release.unpack_data(unpacked.path());
+        fs::rename(unpacked.path().join("dev"), dev.path("data")).unwrap();
+        fs::rename(unpacked.path().join("dev.toml"), dev.path("contexts.toml")).unwrap();
+        let mut ports = Ports::default();
+        for file in ["data/control.toml", "data/edge-1.toml"] {
+            move_ports(Path::new(&dev.path(file)), &mut ports);
+        }
+        dev.serve().await;
+        assert_eq!(dev.cli().ok(&["get", "worker/web", "KEPT", "--raw"]).await.stdout, "kept");
+
+        let authority = runtime::tls::first_certificate(Path::new(&dev.path("data/tls/ca.pem"))).unwrap();
+        let left = x509_parser::parse_x509_certificate(&authority).unwrap().1.validity().time_to_expiration().unwrap();
+        assert!(left.whole_days() > 3650, "curl refuses the CA when its first 90 days are over: {left}");
+    }
+}
+
+/// Gives a node new ports. Those in its configuration were free when it was written, and may be taken now.
+fn move_ports(file: &Path, ports: &mut Ports) {
+    let move_port = |line: &str| match line.split_once(" = ") {
+        Some((key @ ("grpc" | "health"), _)) => format!("{key} = \"{}\"\n", ports.claim().unwrap()),
+        _ => format!("{line}\n"),
+    };
+    let text: String = fs::read_to_string(file).unwrap().lines().map(move_port).collect();
+    fs::write(file, text).unwrap();
+}
+
+#[test]
+fn configuration_files_of_every_release_are_accepted() {
+    for release in releases() {
+        for set_optional_keys in [false, true] {
+            let errors = [
+                check_sample::<ControlConfig>(&release, "control.toml", set_optional_keys),
+                check_sample::<EdgeConfig>(&release, "edge.toml", set_optional_keys),
+                check_sample::<EdgeConfig>(&release, "relay.toml", set_optional_keys),
+                check_sample::<WorkersConfig>(&release, "workers.toml", set_optional_keys),
+                check_sample::<GatewayConfig>(&release, "gateway.toml", set_optional_keys),
+                check_sample::<cli::RenderConfig>(&release, "render.toml", set_optional_keys),
+                check_sample::<cli::RotatorConfig>(&release, "rotator.toml", set_optional_keys),
+            ];
+            let rejections: Vec<_> = errors.into_iter().flatten().collect();
+            assert!(rejections.is_empty(), "nodes do not start with the old configuration: {}", rejections.join("; "));
+        }
+    }
+}
+
+/// Returns the error, if the release has this sample and it no longer parses.
+fn check_sample<C: config::Checks>(release: &Release, file: &str, set_optional_keys: bool) -> Option<String> {
+    let sample = release.dir.join(file).exists().then(|| release.read(file))?;
+    let text = if set_optional_keys { uncomment(&sample) } else { sample };
+    if set_optional_keys && text.contains("[[keeper]]") {
+        // The keys of different keepers exclude each other, so only their names and types can be checked together.
+        return toml::from_str::<C>(&text).err().map(|error| format!("{file}: {error}"));
+    }
+    config::parse::<C>(Path::new(file), &text).err().map(|error| error.to_string())
+}
+
+/// Sets the optional keys of a sample. They stand there as comments without a space after the `#`.
+fn uncomment(sample: &str) -> String {
+    let line = |line: &str| match line.strip_prefix('#') {
+        Some(key) if !key.is_empty() && !key.starts_with(' ') => format!("{key}\n"),
+        _ => format!("{line}\n"),
+    };
+    sample.lines().map(line).collect()
+}
+
+#[test]
+fn commands_messages_and_routes_of_every_release_are_still_there() {
+    let offered = surface::list_surface();
+    for release in releases() {
+        let file = release.dir.join("surface.txt");
+        if !file.exists() && std::env::var_os("CINNABAR_REGENERATE").is_some() {
+            fs::write(&file, offered.iter().map(|line| format!("{line}\n")).collect::<String>()).unwrap();
+        }
+        let released = release.read("surface.txt");
+        let missing: Vec<&str> = released.lines().filter(|line| !offered.contains(*line)).collect();
+        assert!(
+            missing.is_empty(),
+            "programs may use these, and this build has them no more:\n  {}\n\
+             Put them back. The old name of an option can stay as an alias, and an old field beside its successor.",
+            missing.join("\n  ")
+        );
+    }
+}

@@ -1,0 +1,278 @@
+//! The recovery procedures of `docs/operations`. Each starts with its fault, and asks `doctor` if the page does.
+
+use std::{fs, os::unix::fs::PermissionsExt};
+
+use tests::{
+    process::{Extra, Fleet, Ports, Role, WallClock, until},
+    support::fleet::{log, others, restore_disk_image, save_disk_image, text, until_diagnosed, until_no_fault},
+};
+
+use super::{
+    Drill, EDGES, Site, edit, json, log_in, log_in_as_new, operating::remove_edge, until_certified, with_held_sockets,
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_fixing_what_doctor_reports() {
+    let mut site = Site::start(2, Extra::default()).await;
+    site.run("No token works", recover_token).await;
+    site.run("Verification failures: a voter with an older disk", start_voter_with_older_disk).await;
+
+    let nodes = [others(&site.fleet, &site.fleet.leader().await).remove(0), "edge-2".to_owned()];
+    let clocks = nodes.each_ref().map(|node| WallClock::new(site.fleet.dir(), node));
+    for (node, clock) in nodes.iter().zip(&clocks) {
+        site.fleet.set_environment(&clock.environment().each_ref().map(|(name, value)| (*name, value.as_str())));
+        site.restart(node).await;
+    }
+    site.fleet.cli.ok(&["cluster", "transfer", &nodes[0]]).await;
+    let skew_clocks = async |site: &mut Site| {
+        clocks.iter().for_each(|clock| clock.set_ahead(3600));
+        until_diagnosed(&site.fleet, &[("clock_wrong", &nodes[0]), ("clock_wrong", &nodes[1])]).await;
+        site.writers.go_on(5).await;
+        clocks.iter().for_each(|clock| clock.set_ahead(0));
+        until_no_fault(&site.fleet).await;
+    };
+    site.run("Clock skew", skew_clocks).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_waiting_out_outages() {
+    let mut site = Site::start(2, Extra::default()).await;
+    site.run("A control node is down", start_lost_leader).await;
+    site.run("No majority", start_lost_quorum).await;
+    site.run("An edge is disconnected, and waiting for it times out", connect_edge).await;
+    site.run("A node does not start", mend_mode_of_key).await;
+    site.run("Find a call in the logs", find_call).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_fixing_keepers_and_addresses() {
+    let roots = tempfile::tempdir().unwrap();
+    for node in ["control-1", "control-2", "control-3"].into_iter().chain(EDGES) {
+        runtime::write_secret_file(&roots.path().join(node), &[7; 32]).unwrap();
+    }
+    let keeper =
+        format!("\n[[keeper]]\nname = \"file\"\nkind = \"file\"\npath = \"{}/{{node}}\"\n", roots.path().display());
+    let mut site =
+        Site::start(2, Extra { control: keeper.clone(), edge: keeper, direct: true, ..with_held_sockets() }).await;
+    let mend_keeper = async |site: &mut Site| {
+        let root = roots.path().join("control-2");
+        let away = roots.path().join("away");
+        fs::rename(&root, &away).unwrap();
+        // A rotation makes the node ask its keeper now, and not only at the hourly test.
+        site.fleet.cli.ok(&["key", "rotate", "root", "--no-wait"]).await;
+        until_diagnosed(&site.fleet, &[("keeper_fails", "control-2")]).await;
+        fs::rename(&away, &root).unwrap();
+        site.fleet.cli.ok(&["keeper", "test", "--config", &text(&site.fleet.config("control-2"))]).await;
+        until_no_fault(&site.fleet).await;
+    };
+    site.run("A keeper fails", mend_keeper).await;
+    let mut ports = Ports::default();
+    site.run_with_edge_restarts("Control nodes have new addresses", async |site| move_quorum(site, &mut ports).await)
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_recovery_from_quorum_loss() {
+    let mut site = Site::start(2, Extra::default()).await;
+    let steps = async |site: &mut Site| {
+        let fleet = &mut site.fleet;
+        let leader = fleet.leader().await;
+        let [follower, survivor] = others(fleet, &leader).try_into().unwrap();
+        // Without the other follower, each write that is acknowledged has reached the survivor.
+        fleet.kill(&follower);
+        site.writers.go_on(10).await;
+        fleet.kill(&leader);
+        fleet.lose_disk(&follower);
+        fleet.lose_disk(&leader);
+        until_diagnosed(
+            fleet,
+            &[("no_majority", &survivor), ("control_silent", &follower), ("control_silent", &leader)],
+        )
+        .await;
+        fleet.stop(&survivor).await;
+        let data = text(&fleet.data(&survivor));
+        let config = text(&fleet.config(&survivor));
+        save_backup_and_log(fleet, &["--from-data", &data, "--config", &config]).await;
+        restore(fleet, &survivor).await;
+    };
+    site.run("Go on from a survivor: two of three control nodes destroyed", steps).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_restore_of_a_lost_control_plane() {
+    const WRITES_AFTER: usize = 20;
+    let Site { mut fleet, mut writers } = Site::start(2, Extra::default()).await;
+    let drill = Drill::begin("Restore a lost control plane: all three destroyed", &fleet, &writers);
+    writers.go_on(10).await;
+    let saved_at_least = writers.acknowledged();
+    save_backup_and_log(&fleet, &[]).await;
+    writers.go_on(WRITES_AFTER).await;
+    fleet.names(Role::Control).iter().for_each(|node| fleet.kill(node));
+    // The response to one more write may be on its way.
+    let lost_at_most = writers.acknowledged() + 1 - saved_at_least;
+    restore(&mut fleet, "control-1").await;
+    let lost = usize::try_from(drill.end_with_losses(&fleet, &mut writers).await).unwrap();
+    assert!(
+        (WRITES_AFTER - 1..=lost_at_most).contains(&lost),
+        "only the writes after the archive are lost, and {lost} are"
+    );
+}
+
+async fn save_backup_and_log(fleet: &Fleet, options: &[&str]) {
+    fleet.cli.ok(&[&["snapshot", "save", &text(&fleet.dir().join("last.cbsnap"))], options].concat()).await;
+    fleet.cli.ok(&[&["audit", "export", &text(&fleet.dir().join("audit.jsonl"))], options].concat()).await;
+}
+
+/// Restores the saved backup on the machine of `node`, and adds two control nodes.
+async fn restore(fleet: &mut Fleet, node: &str) {
+    fs::rename(fleet.data(node), fleet.dir().join("old")).unwrap();
+    let [backup, export] = ["last.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
+    let config = text(&fleet.config(node));
+    let recovery = text(&fleet.recovery_key());
+    let restore =
+        ["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export];
+    fleet.cli.ok(&[&restore[..], &["--dry-run"]].concat()).await;
+    fleet.cli.ok(&restore).await;
+    fleet.start_node(node).await;
+    fleet.cli.ok(&["whoami"]).await;
+    until_certified(fleet).await;
+    fleet.cli.ok(&["snapshot", "save", &backup, "--force"]).await;
+    fleet.add_all(&["control-4", "control-5"].map(str::to_owned), &[]).await;
+    until_no_fault(fleet).await;
+}
+
+async fn recover_token(site: &mut Site) {
+    let fleet = &site.fleet;
+    log_in_as_new(fleet, "lost").await;
+    fleet.cli.ok(&["token", "revoke", "lost"]).await;
+    assert_ne!(fleet.cli.quiet(&["whoami"]).await.code, 0);
+    let recovered = json(fleet, &["token", "recover", "--recovery-key-file", &text(&fleet.recovery_key())]).await;
+    log_in(fleet, recovered["token"].as_str().unwrap()).await;
+    log_in_as_new(fleet, "ops").await;
+}
+
+/// Another node leads when the voter comes back, so only its earlier reports give it away.
+async fn start_voter_with_older_disk(site: &mut Site) {
+    let fleet = &mut site.fleet;
+    let [node, next] = others(fleet, &fleet.leader().await).try_into().unwrap();
+    fleet.stop(&node).await;
+    save_disk_image(fleet, &node);
+    fleet.start_node(&node).await;
+    until_no_fault(fleet).await;
+    // These writes take three seconds, and a node reports each second.
+    site.writers.go_on(30).await;
+    restore_disk_image(fleet, &node);
+    fleet.cli.ok(&["cluster", "transfer", &next]).await;
+    fleet.start_node(&node).await;
+    assert!(log(fleet, &node).contains("its Raft log was rolled back"));
+    until_no_fault(fleet).await;
+}
+
+async fn start_lost_leader(site: &mut Site) {
+    let leader = site.fleet.leader().await;
+    site.fleet.kill(&leader);
+    until_diagnosed(&site.fleet, &[("control_silent", &leader)]).await;
+    site.writers.go_on(10).await;
+    site.fleet.start_node(&leader).await;
+    until_no_fault(&site.fleet).await;
+}
+
+async fn start_lost_quorum(site: &mut Site) {
+    let fleet = &mut site.fleet;
+    let left = fleet.leader().await;
+    let lost = others(fleet, &left);
+    lost.iter().for_each(|node| fleet.kill(node));
+    until_diagnosed(fleet, &[("no_majority", &left), ("control_silent", &lost[0]), ("control_silent", &lost[1])]).await;
+    fleet.until_health(&left, "/readyz", 503).await;
+    for node in &lost {
+        fleet.start_node(node).await;
+    }
+    until_no_fault(fleet).await;
+}
+
+async fn connect_edge(site: &mut Site) {
+    let fleet = &site.fleet;
+    fleet.operator().create_bound("AWAITED", b"one").await;
+    fleet.net.part_from_all("edge-1");
+    let waited = fleet.cli.pipe(b"two", &["secret", "set", "default/AWAITED", "--wait", "--timeout", "5s"]).await;
+    assert!(waited.code == 7 && waited.stderr.contains("behind: edge-1"), "{waited:?}");
+    until_diagnosed(fleet, &[("edge_silent", "edge-1")]).await;
+    assert!(log(fleet, "edge-1").contains("the stream was lost"));
+    fleet.net.mend();
+    until_no_fault(fleet).await;
+}
+
+async fn mend_mode_of_key(site: &mut Site) {
+    let fleet = &mut site.fleet;
+    let key = fleet.data("control-2").join("identity/node.key");
+    fleet.stop("control-2").await;
+    fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
+    fleet.launch("control-2");
+    assert!(!fleet.server("control-2").ended().await.success());
+    assert!(log(fleet, "control-2").lines().last().unwrap().contains("chmod 600"));
+    until_diagnosed(fleet, &[("control_silent", "control-2")]).await;
+    fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
+    fleet.start_node("control-2").await;
+}
+
+async fn find_call(site: &mut Site) {
+    let first_write = format!("{:032x}", 1);
+    let found = site.fleet.cli.ok(&["audit", "list", "--request", &first_write]).await;
+    assert!(found.stdout.contains("set-value"), "{found:?}");
+}
+
+async fn move_quorum(site: &mut Site, ports: &mut Ports) {
+    let moves = ["control-2", "control-3"]
+        .map(|node| (node, site.fleet.address(node).to_string(), ports.claim().unwrap().to_string()));
+    let rewrite = |file: String| moves.iter().fold(file, |file, (_, old, new)| file.replace(old, new));
+    let controls = site.fleet.names(Role::Control);
+    for node in controls.iter().rev() {
+        site.fleet.stop(node).await;
+    }
+    for node in &controls {
+        let moved: Vec<_> = moves
+            .iter()
+            .filter(|(other, ..)| other != node)
+            .map(|(other, _, new)| format!("{other} = {new:?}"))
+            .collect();
+        edit(&site.fleet.config(node), |file| {
+            format!("{}\n[voters]\nmoved = {{ {} }}\n", rewrite(file), moved.join(", "))
+        });
+        site.fleet.launch(node);
+    }
+    until("the members to know the new addresses", async || {
+        let shown = site.fleet.cli.quiet(&["cluster", "status"]).await;
+        if moves.iter().all(|(.., new)| shown.stdout.contains(new)) { Ok(()) } else { Err(format!("{shown:?}")) }
+    })
+    .await;
+    for edge in EDGES {
+        edit(&site.fleet.config(edge), rewrite);
+        site.restart(edge).await;
+    }
+    until_no_fault(&site.fleet).await;
+}
+
+pub(super) async fn make_revoked_edge_a_new_node(site: &mut Site) {
+    let fleet = &mut site.fleet;
+    assert!(fleet.server("edge-3").health("/readyz").unwrap().1.contains("this node is revoked"));
+    fleet.stop("edge-3").await;
+    fleet.lose_disk("edge-3");
+    fleet.token("edge-3", Role::Edge).await;
+    fleet.start_node("edge-3").await;
+}
+
+pub(super) async fn replace_used_join_token(site: &mut Site) {
+    const REJECTION: &str = "the join token is not valid";
+    let fleet = &mut site.fleet;
+    remove_edge(fleet).await;
+    fleet.stop("edge-3").await;
+    fleet.lose_disk("edge-3");
+    fleet.launch("edge-3");
+    until(REJECTION, async || {
+        log(fleet, "edge-3").contains(REJECTION).then_some(()).ok_or_else(|| log(fleet, "edge-3"))
+    })
+    .await;
+    fleet.kill("edge-3");
+    fleet.token("edge-3", Role::Edge).await;
+    fleet.start_node("edge-3").await;
+}

@@ -1,0 +1,128 @@
+//! Lost packets and slow links between network namespaces. Here no relay stands in between, so nobody accepts a
+//! connection or acknowledges a packet that is lost on the way.
+
+use tests::{
+    process::{Extra, Fleet, LinkFault, Role, in_own_network, until},
+    support::fleet::{
+        AFTER_ONE_WAY_LOSS, AFTER_SILENCE, clients, fail_over, go_on, judge, log, others, read_term, text,
+        until_diagnosed, until_no_fault, until_ready_page_says, until_silent, write_import_file,
+    },
+};
+
+#[test]
+#[ignore = "needs root: it gives each node its own network"]
+fn heavy_leader_whose_packets_are_lost_one_way_is_followed_by_another_and_nothing_is_lost() {
+    if in_own_network(
+        "cluster::network::heavy_leader_whose_packets_are_lost_one_way_is_followed_by_another_and_nothing_is_lost",
+    ) {
+        tokio::runtime::Runtime::new().unwrap().block_on(lost_one_way());
+    }
+}
+
+async fn lost_one_way() {
+    let fleet = Fleet::start_with(3, 1, Extra { apart: true, ..Extra::default() }).await;
+    let (mut writers, readers) = clients(&fleet).await;
+    for heard in [false, true] {
+        let leader = fleet.leader().await;
+        let ways = others(&fleet, &leader)
+            .into_iter()
+            .map(|other| if heard { (other, leader.clone()) } else { (leader.clone(), other) });
+        let ways: Vec<_> = ways.collect();
+        ways.iter().for_each(|(from, to)| fleet.namespaces.cut(from, to).unwrap());
+        let (fault, bound) =
+            if heard { ("receives nothing", AFTER_ONE_WAY_LOSS) } else { ("reaches nobody", AFTER_SILENCE) };
+        fail_over(&mut writers, &format!("{leader} {fault}"), bound).await;
+        assert_ne!(fleet.leader().await, leader, "it is not reached, and leads");
+        until_silent(&fleet, &leader).await;
+        ways.iter().for_each(|(from, to)| fleet.namespaces.reconnect(from, to).unwrap());
+        go_on(&mut writers, "mended").await;
+    }
+    judge(&fleet, writers, readers).await;
+}
+
+#[test]
+#[ignore = "needs root: it gives each node its own network"]
+fn heavy_large_import_crosses_slow_links_without_an_election() {
+    if in_own_network("cluster::network::heavy_large_import_crosses_slow_links_without_an_election") {
+        tokio::runtime::Runtime::new().unwrap().block_on(import_over_slow_links());
+    }
+}
+
+async fn import_over_slow_links() {
+    let mut fleet = Fleet::start_with(3, 1, Extra { apart: true, ..Extra::default() }).await;
+    let voters = fleet.names(Role::Control);
+    let senders: Vec<_> = voters.iter().map(String::as_str).collect();
+    // The command line calls control-1, which must then forward the import.
+    fleet.cli.ok(&["cluster", "transfer", "control-2"]).await;
+    fleet.stop("control-3").await;
+    let term = read_term(&fleet).await;
+    for node in &voters {
+        fleet.namespaces.impair(&senders, node, LinkFault::Throttle { kbit_per_second: 4000 }).unwrap();
+    }
+    fleet.namespaces.impair(&senders, "edge-1", LinkFault::Throttle { kbit_per_second: 1000 }).unwrap();
+
+    fleet.cli.ok(&["secret", "import", "default", &text(&write_import_file(&fleet, 90, 64_000))]).await;
+    fleet.start_node("control-3").await;
+    let operator = fleet.operator();
+    operator.live(operator.bind("LAST", "IMPORTED_89").await).await;
+
+    assert_eq!(fleet.reader("edge-1").get("LAST").await.unwrap().value.len(), 64_000);
+    assert_eq!(read_term(&fleet).await, term);
+    until_no_fault(&fleet).await;
+}
+
+#[test]
+#[ignore = "needs root: it gives each node its own network"]
+fn heavy_leader_that_loses_large_packets_is_replaced_once_the_others_have_a_quorum() {
+    if in_own_network(
+        "cluster::network::heavy_leader_that_loses_large_packets_is_replaced_once_the_others_have_a_quorum",
+    ) {
+        tokio::runtime::Runtime::new().unwrap().block_on(lose_large_packets());
+    }
+}
+
+async fn lose_large_packets() {
+    let mut fleet = Fleet::start_with(3, 0, Extra { apart: true, ..Extra::default() }).await;
+    let operator = fleet.operator();
+    operator.create_bound("DB", b"one").await;
+    let leader = fleet.leader().await;
+    let followers = others(&fleet, &leader);
+    for follower in &followers {
+        fleet.namespaces.impair(&[&leader], follower, LinkFault::DropLargerThan { bytes: 1400 }).unwrap();
+    }
+    fleet.namespaces.cut(&followers[0], &followers[1]).unwrap();
+
+    assert_ne!(fleet.cli.pipe(&[b'a'; 7000], &["secret", "set", "default/DB", "--timeout", "2s"]).await.code, 0);
+    until_diagnosed(&fleet, &[("writes_stalled", &leader)]).await;
+    until_ready_page_says(&mut fleet, &leader, "no log entry has been applied").await;
+    assert!(!log(&fleet, &leader).contains("giving up leadership"));
+
+    fleet.namespaces.reconnect(&followers[0], &followers[1]).unwrap();
+    let run = fleet.cli.pipe(&[b'b'; 7000], &["secret", "set", "default/DB"]).await;
+    assert_eq!(run.code, 0, "{run:?}");
+    assert!(log(&fleet, &leader).contains("giving up leadership"));
+}
+
+#[test]
+#[ignore = "needs root: it gives each node its own network"]
+fn heavy_leader_that_receives_no_large_packets_is_replaced() {
+    if in_own_network("cluster::network::heavy_leader_that_receives_no_large_packets_is_replaced") {
+        tokio::runtime::Runtime::new().unwrap().block_on(lose_forwarded_writes());
+    }
+}
+
+async fn lose_forwarded_writes() {
+    let fleet = Fleet::start_with(3, 0, Extra { apart: true, ..Extra::default() }).await;
+    fleet.operator().create_bound("DB", b"one").await;
+    let leader = fleet.leader().await;
+    let followers = others(&fleet, &leader);
+    fleet
+        .namespaces
+        .impair(&[&followers[0], &followers[1]], &leader, LinkFault::DropLargerThan { bytes: 1400 })
+        .unwrap();
+
+    let follower = fleet.operator_at(&[&followers[0]]);
+    until("a large write", async || follower.try_set("DB", &[b'a'; 7000]).await.map_err(|error| error.to_string()))
+        .await;
+    assert!(log(&fleet, &leader).contains("large packets from a follower did not reach it"));
+}

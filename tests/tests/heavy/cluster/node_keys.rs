@@ -1,0 +1,89 @@
+//! Node key replacement under load, crashes and a restore.
+
+use std::fs;
+
+use tests::{
+    process::{Fleet, Tier, until},
+    support::fleet::{clients, judge, text, until_replaced, until_reported, until_served_fresh},
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_replacement_disturbs_no_client_and_nodes_that_were_down_catch_up() {
+    let mut fleet = Fleet::start(3, 2).await;
+    let (writers, readers) = clients(&fleet).await;
+    fleet.cli.ok(&["key", "rotate", "node", "control-1", "control-2", "control-3", "edge-1", "--timeout", "50s"]).await;
+    judge(&fleet, writers, readers).await;
+
+    // These two know neither the next keys of any running node nor the next CA.
+    fleet.kill("edge-2");
+    fleet.stop("control-3").await;
+    fleet.cli.ok(&["key", "rotate", "node", "control-1", "control-2", "--timeout", "50s"]).await;
+    fleet.cli.ok(&["cluster", "ca", "rotate", "--yes"]).await;
+    until("the running nodes to renew", async || {
+        match fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json() {
+            shown if shown["behind"].as_array().unwrap().len() == 2 => Ok(()),
+            shown => Err(shown.to_string()),
+        }
+    })
+    .await;
+    fleet.cli.ok(&["cluster", "ca", "finish", "--force", "--yes"]).await;
+    fleet.operator().create_bound("DB", b"new").await;
+    fleet.start_node("control-3").await;
+    fleet.start_node("edge-2").await;
+    until_served_fresh(&fleet, "edge-2", b"new").await;
+    until_reported(&fleet, "nothing to be due", |report| {
+        report["safe"] == true && !report.to_string().contains("old_key")
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_replacement_survives_a_kill_after_each_step_and_a_restore_from_before() {
+    let mut fleet = Fleet::start(1, 0).await;
+    fleet.operator().create_bound("DB", b"before").await;
+    fleet.add_to_tree("relay-1", Tier::Relay, &[]).await;
+    fleet.add_to_tree("edge-1", Tier::Edge, &["relay-1"]).await;
+    let backup = text(&fleet.dir().join("all.cbsnap"));
+    let config = text(&fleet.config("control-1"));
+    fleet.cli.ok(&["snapshot", "save", &backup]).await;
+    for node in ["edge-1", "relay-1", "control-1"] {
+        let request = wire::v1::RotateNodeKeysRequest { node: node.into(), ..Default::default() };
+        fleet.operator().client.rotate_node_keys(request).await.unwrap();
+        for file in ["node.key", "node.pem"] {
+            kill_when_replaced(&mut fleet, node, file).await;
+            fleet.launch(node);
+        }
+        fleet.until_health(node, "/readyz", 200).await;
+    }
+    until_replaced(&fleet, 3).await;
+    fleet.operator().set("DB", b"later").await;
+    fleet.kill("edge-1");
+    fleet.start_node("edge-1").await;
+    until_served_fresh(&fleet, "edge-1", b"later").await;
+
+    fleet.kill("control-1");
+    fleet.lose_disk("control-1");
+    fleet
+        .cli
+        .ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())])
+        .await;
+    fleet.start_node("control-1").await;
+    until_replaced(&fleet, 2).await;
+    until_served_fresh(&fleet, "edge-1", b"before").await;
+}
+
+/// The steps are milliseconds apart, so this looks more often than [`until`].
+async fn kill_when_replaced(fleet: &mut Fleet, node: &str, file: &str) {
+    let path = fleet.data(node).join("identity").join(file);
+    let is_new = || match runtime::tls::PeerCertificate::read_pem(&path) {
+        Ok(certificate) => !certificate.endorsements.signatures().is_empty(),
+        Err(_) => fs::read_to_string(&path).unwrap().matches("BEGIN").count() > 1,
+    };
+    let watch = async {
+        while !is_new() {
+            seams::Clock::sleep(&runtime::RealClock::new(), std::time::Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(tests::process::TIMEOUT, watch).await.unwrap();
+    fleet.kill(node);
+}

@@ -1,0 +1,169 @@
+//! A rolling upgrade under load, from the binary of the last release to this build. At the end the feature level is
+//! raised.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64, Ordering},
+};
+
+use state::FEATURE_LEVEL_MAX;
+use tests::{
+    process::{Extra, Fleet, Operator, Readers, Role, Writers, until},
+    support::fleet::{judge, log, once, others, text, until_diagnosed, until_no_fault},
+};
+use tokio::task::JoinHandle;
+use wire::v1;
+
+use super::manual::Drill;
+
+/// The newest feature level, and the one before it. The release is held at the older one, even if it knows the newest.
+const NEWEST: u32 = FEATURE_LEVEL_MAX.get();
+const OLDER: u32 = NEWEST - 1;
+/// Writes between two steps.
+const WRITES: usize = 20;
+
+/// A client with the settings that users get. It repeats what may be repeated, and must then see no failure at all.
+struct Patient {
+    writes: Arc<AtomicU64>,
+    ending: Arc<AtomicBool>,
+    task: JoinHandle<()>,
+}
+
+impl Patient {
+    async fn start(operator: Operator) -> Self {
+        operator.create_bound("PATIENT", b"first").await;
+        let (writes, ending): (Arc<AtomicU64>, Arc<AtomicBool>) = Default::default();
+        let counted = writes.clone();
+        let end = ending.clone();
+        let task = tokio::spawn(async move {
+            while !end.load(Ordering::Relaxed) {
+                let count = counted.load(Ordering::Relaxed);
+                let set = operator.try_set("PATIENT", count.to_string().as_bytes()).await;
+                let (version, _) = set.unwrap_or_else(|error| panic!("write {count} failed: {error}: {}", error.error));
+                assert_eq!(version, count + 2, "each write is one version");
+                let show = v1::ShowSecretRequest { secret: Some(operator.secret("PATIENT")) };
+                let shown = operator.client.show_secret(show).await;
+                let shown = shown.unwrap_or_else(|error| panic!("read {count} failed: {error}: {}", error.error));
+                assert_eq!(shown.current_version, version, "a read sees the write before it, wherever it is asked");
+                counted.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+        Self { writes, ending, task }
+    }
+
+    async fn end(self) {
+        self.ending.store(true, Ordering::Relaxed);
+        self.task.await.expect("no request of a client with repetitions failed");
+        assert!(self.writes.load(Ordering::Relaxed) > 0);
+    }
+}
+
+/// The feature level of a node, as the cluster knows it.
+async fn known(fleet: &Fleet, name: &str) -> Option<u64> {
+    let level = fleet.cli.ok(&["--format", "json", "cluster", "level"]).await.json();
+    level["nodes"].as_array()?.iter().find(|node| node["node"] == name)?["feature_level"].as_u64()
+}
+
+fn find_release() -> std::path::PathBuf {
+    std::env::var_os("CINNABAR_RELEASE_BINARY")
+        .expect("CINNABAR_RELEASE_BINARY is set, as by `scripts/test --full upgrade`")
+        .into()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_voter_repairs_itself_from_a_leader_of_the_last_release() {
+    let mut fleet = Fleet::start_with(3, 1, Extra { release: Some(find_release()), ..Extra::default() }).await;
+    fleet.operator().create_bound("DB", b"one").await;
+    fleet.use_current_build();
+
+    // The first loss happens before this build has ever run on the node.
+    let node = "control-2";
+    for repairs in 1..=2 {
+        fleet.stop(node).await;
+        std::fs::remove_dir_all(fleet.data(node).join("raft")).unwrap();
+        fleet.start_node(node).await;
+        until_no_fault(&fleet).await;
+        assert_eq!(log(&fleet, node).matches("this node has repaired itself").count(), repairs);
+    }
+
+    fleet.kill("control-1");
+    assert_eq!(fleet.operator().set("DB", b"two").await.0, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_every_node_is_updated_in_turn_under_load_and_the_level_is_raised_with_no_request_lost() {
+    let extra = Extra { held_sockets: true, release: Some(find_release()), ..Extra::default() };
+    let mut fleet = Fleet::bootstrapped(extra, &[("CINNABAR_LEVEL_MAX", &OLDER.to_string())], false).await;
+    for voter in ["control-2", "control-3"] {
+        fleet.add_voter(voter).await;
+    }
+    for edge in ["edge-1", "edge-2"] {
+        fleet.add_edge(edge).await;
+    }
+    fleet.operator().found().await;
+    let mut writers = Writers::start((0..2).map(|_| fleet.operator()).collect()).await;
+    fleet.operator().live(writers.bound()).await;
+    let patient = Patient::start(fleet.operator()).await;
+    until("every node to be known as one of the older level", async || {
+        let nodes = fleet.cli.ok(&["--format", "json", "fleet"]).await.json();
+        let all = nodes.as_array().unwrap();
+        if all.len() == 5 && all.iter().all(|node| node["feature_level"] == OLDER) {
+            Ok(())
+        } else {
+            Err(nodes.to_string())
+        }
+    })
+    .await;
+
+    let drill = Drill::begin_reconnecting("Upgrade", &fleet, &writers);
+    fleet.cli.ok(&["snapshot", "save", &text(&fleet.dir().join("before.cbsnap"))]).await;
+    // The voters come first, with the leader as the last of them, and then the edges.
+    fleet.set_environment(&[]);
+    fleet.use_current_build();
+    let leader = fleet.leader().await;
+    let mut order: Vec<String> = others(&fleet, &leader);
+    order.push(leader.clone());
+    order.extend(fleet.names(Role::Edge));
+    for name in &order {
+        writers.go_on(WRITES).await;
+        let rejected = fleet.cli.quiet(&["cluster", "level", "raise", "--to", &NEWEST.to_string(), "--yes"]).await;
+        assert!(rejected.code != 0 && rejected.stderr.contains(&format!("up to {OLDER}")), "{rejected:?}");
+        let others: Vec<_> = fleet.readers().into_iter().filter(|(edge, _)| edge != name).collect();
+        let readers = Readers::start(others);
+        fleet.stop(name).await;
+        if *name == leader {
+            assert_ne!(fleet.leader().await, leader, "a leader that is stopped hands over");
+        }
+        fleet.start_node(name).await;
+        until(&format!("{name} to be known as updated"), async || match known(&fleet, name).await {
+            Some(level) if level == u64::from(NEWEST) => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+        assert!(readers.end().await > 0);
+    }
+
+    until_diagnosed(&fleet, &[("level_not_raised", "")]).await;
+    let readers = Readers::start(fleet.readers());
+    fleet.cli.ok(&["cluster", "level", "raise", "--to", &NEWEST.to_string(), "--yes"]).await;
+    for control in fleet.names(Role::Control) {
+        until(&format!("the newest level at {control}"), async || {
+            let status = once(&fleet, &control, None)
+                .status(v1::ShowStatusRequest {})
+                .await
+                .map_err(|error| error.error.to_string())?;
+            if status.feature_level == NEWEST { Ok(()) } else { Err(format!("{status:?}")) }
+        })
+        .await;
+    }
+    writers.go_on(WRITES).await;
+    drill.end(&fleet, &mut writers).await;
+    patient.end().await;
+    judge(&fleet, writers, readers).await;
+
+    until_no_fault(&fleet).await;
+    for node in fleet.names(Role::Control) {
+        let log = log(&fleet, &node);
+        assert!(!log.contains("has lost data") && !log.contains("different state"), "a false alarm at {node}:\n{log}");
+    }
+}

@@ -1,0 +1,227 @@
+//! Keys rotate and values are sealed again while clients read and write, and while leaders are killed.
+
+use std::{
+    io::{BufRead, BufReader, Read, Write},
+    os::unix::net::UnixStream,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use runtime::RealClock;
+use seams::Clock;
+use tests::{
+    drill_number,
+    process::{Extra, Fleet, Operator, Role, TIMEOUT, until},
+    support::fleet::{clients, judge},
+};
+use wire::v1;
+
+/// Readers ask for at most this many of the secrets, spread evenly.
+const SAMPLE: usize = 1000;
+
+fn value_of(number: usize) -> Vec<u8> {
+    // Every hundredth value is so large that edges keep it on their disks.
+    format!("value {number:06} of the drill. ").repeat(if number.is_multiple_of(100) { 200 } else { 2 }).into_bytes()
+}
+
+/// Creates the secrets `S0`, `S1` and so on, and binds their store as `ALL`.
+async fn fill_store(operator: &Operator, count: usize) {
+    let quota = v1::SetQuotaRequest {
+        account: Fleet::ACCOUNT.into(),
+        secrets_max: Some(count as u64 + 100),
+        ..Default::default()
+    };
+    operator.client.set_quota(quota).await.unwrap();
+    for first in (0..count).step_by(500) {
+        let item = |number| v1::NewSecret { name: format!("S{number}"), value: value_of(number), ..Default::default() };
+        let secrets = (first..count.min(first + 500)).map(item).collect();
+        operator
+            .client
+            .create_secrets(v1::CreateSecretsRequest { store: Some(operator.store()), secrets, ..Default::default() })
+            .await
+            .unwrap();
+    }
+    let target = Some(v1::bind_request::Target::Store(operator.store()));
+    let request = v1::BindRequest { consumer: Some(operator.web()), name: "ALL".into(), target, ..Default::default() };
+    operator.live(operator.client.bind(request).await.unwrap().receipt.unwrap().position.unwrap().into()).await;
+}
+
+/// One HTTP connection to an edge's socket.
+struct Http(BufReader<UnixStream>);
+
+impl Http {
+    fn connect(socket: &Path) -> Self {
+        let stream = UnixStream::connect(socket).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        Self(BufReader::new(stream))
+    }
+
+    /// Returns the status, the `ETag` and the body.
+    fn get(&mut self, number: usize, known: &str) -> (u16, String, Vec<u8>) {
+        let request = format!(
+            "GET /v1/consumers/worker/web/secrets/ALL/S{number} HTTP/1.1\r\nHost: edge\r\nIf-None-Match: \
+             {known}\r\n\r\n"
+        );
+        self.0.get_mut().write_all(request.as_bytes()).unwrap();
+        let head: Vec<_> = self.0.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
+        let header =
+            |name: &str| head.iter().find_map(|line| line.to_ascii_lowercase().strip_prefix(name).map(str::to_owned));
+        let status = head[0][9..12].parse().unwrap();
+        let mut body =
+            vec![0; header("content-length: ").filter(|_| status != 304).map_or(0, |length| length.parse().unwrap())];
+        self.0.read_exact(&mut body).unwrap();
+        (status, header("etag: ").unwrap_or_default(), body)
+    }
+
+    /// Checks a value, and returns its tag.
+    fn read(&mut self, number: usize) -> String {
+        let (status, tag, body) = self.get(number, "\"0\"");
+        assert_eq!(
+            (status, String::from_utf8_lossy(&body)),
+            (200, String::from_utf8_lossy(&value_of(number))),
+            "S{number}"
+        );
+        tag
+    }
+}
+
+/// Reads the sample once. Then a thread asks for it again and again, with and without its tags, until `ending` is set.
+/// The thread returns the number of its lookups.
+fn read_on(socket: &Path, count: usize, ending: Arc<AtomicBool>) -> std::thread::JoinHandle<usize> {
+    let mut http = Http::connect(socket);
+    let tags: Vec<_> =
+        (0..count).step_by(count.div_ceil(SAMPLE) | 1).map(|number| (number, http.read(number))).collect();
+    std::thread::spawn(move || {
+        let mut lookups = 0;
+        loop {
+            let is_last = ending.load(Ordering::Relaxed);
+            for (number, tag) in &tags {
+                assert_eq!(http.get(*number, tag).0, 304, "S{number} seems to have changed");
+                assert_eq!(&http.read(*number), tag, "S{number}");
+                lookups += 2;
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            if is_last {
+                return lookups;
+            }
+        }
+    })
+}
+
+/// The state of each epoch with its number of data keys, and the jobs.
+async fn read_keys(operator: &Operator) -> Result<(Vec<(v1::EpochState, u64)>, v1::RotationStatus), String> {
+    let request = v1::KeyStatusRequest { newest: true, ..Default::default() };
+    let status = operator.client.key_status(request).await.map_err(|error| error.error.to_string())?;
+    Ok((
+        status.domains[0].epochs.iter().map(|epoch| (epoch.state(), epoch.data_keys)).collect(),
+        status.rotation.unwrap(),
+    ))
+}
+
+fn has_ended(jobs: &v1::RotationStatus) -> bool {
+    jobs.in_progress.is_none() && jobs.reseals.iter().all(|job| job.ended_ms > 0)
+}
+
+/// Checks that one reseal has covered all values, and that only its data key is left.
+async fn assert_all_is_new(operator: &Operator, count: usize) -> v1::ResealStatus {
+    let (epochs, mut jobs) = read_keys(operator).await.unwrap();
+    let job = jobs.reseals.remove(0);
+    assert!(job.values_resealed >= count as u64 && job.values_unreadable == 0, "{job:?}");
+    // The canary's account has a data key, too.
+    assert_eq!(epochs, [(v1::EpochState::Retired, 0), (v1::EpochState::Active, 2)]);
+    job
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_root_and_kek_rotate_and_values_are_resealed_under_load_and_readers_notice_nothing() {
+    let count = drill_number("CINNABAR_DRILL_VALUES", 100_000);
+    let outside = tempfile::tempdir().unwrap();
+    runtime::write_secret_file(&outside.path().join("root"), &[7; 32]).unwrap();
+    let keeper = format!("\n[[keeper]]\nname = 'root'\nkind = 'file'\npath = {:?}\n", outside.path().join("root"));
+    let fleet =
+        Fleet::start_with(3, 2, Extra { control: keeper.clone(), edge: keeper, direct: true, ..Extra::default() })
+            .await;
+    let operator = fleet.operator();
+    let ending = Arc::new(AtomicBool::new(false));
+    fill_store(&operator, count).await;
+    let show = async || {
+        operator.client.show_secret(v1::ShowSecretRequest { secret: Some(operator.secret("S1")) }).await.unwrap()
+    };
+    let shown = show().await;
+    let (writers, readers) = clients(&fleet).await;
+    let callers: Vec<_> =
+        fleet.names(Role::Edge).iter().map(|edge| read_on(&fleet.socket(edge), count, ending.clone())).collect();
+
+    fleet.cli.ok(&["key", "rotate", "root"]).await;
+    fleet.cli.ok(&["key", "rotate", "kek"]).await;
+    // One command may take only so long in a test, but the job may go on for as long as it moves.
+    fleet.cli.ok(&["key", "reseal", "--no-wait"]).await;
+    let mut jobs = v1::RotationStatus::default();
+    while jobs.reseals.is_empty() || !has_ended(&jobs) {
+        RealClock::new().sleep(Duration::from_millis(250)).await;
+        jobs = until("the reseal to move", async || {
+            read_keys(&operator).await.and_then(|(_, now)| if now != jobs { Ok(now) } else { Err(format!("{now:?}")) })
+        })
+        .await;
+    }
+
+    let job = assert_all_is_new(&operator, count).await;
+    let writes = writers.acknowledged();
+    let silence = writers.longest_silence();
+    judge(&fleet, writers, readers).await;
+    // Edges get the resealed value as a change, so its position moves, and it is pending until they have caught up, as
+    // they now have.
+    assert_eq!(
+        v1::Secret { changed: shown.changed, ..show().await },
+        shown,
+        "the version, the times and the tag stay the same"
+    );
+    ending.store(true, Ordering::Relaxed);
+    let lookups: usize = callers.into_iter().map(|caller| caller.join().unwrap()).sum();
+    let values = job.values_resealed;
+    let millis = (job.ended_ms - job.began_ms).max(1);
+    println!("{values} values resealed in {millis} ms: {} a second", values * 1000 / millis);
+    println!("meanwhile {lookups} lookups, none failed or changed; {writes} writes, none for at most {silence:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_rotation_and_reseal_end_although_the_leader_is_killed_after_each_step_that_shows() {
+    let count = 600;
+    let mut fleet = Fleet::start_with(3, 1, Extra { direct: true, ..Extra::default() }).await;
+    let operator = fleet.operator();
+    let ending = Arc::new(AtomicBool::new(false));
+    fill_store(&operator, count).await;
+    let caller = read_on(&fleet.socket("edge-1"), count, ending.clone());
+
+    let mut leader = fleet.leader().await;
+    operator.client.rotate_kek(v1::RotateKekRequest { reseal: true, ..Default::default() }).await.unwrap();
+    let mut seen = read_keys(&operator).await.unwrap();
+    while !has_ended(&seen.1) {
+        println!(
+            "kill -9 at {:?}, with {:?} secrets resealed",
+            seen.0,
+            seen.1.reseals.first().map(|job| job.secrets_done)
+        );
+        fleet.kill(&leader);
+        fleet.launch(&leader);
+        seen = until("the next step", async || {
+            leader = fleet.try_leader().await.ok_or("no leader")?;
+            read_keys(&operator).await.and_then(|now| if now != seen { Ok(now) } else { Err(format!("{now:?}")) })
+        })
+        .await;
+    }
+
+    assert_all_is_new(&operator, count).await;
+    operator.live(operator.create_bound("AFTER", b"after").await).await;
+    ending.store(true, Ordering::Relaxed);
+    caller.join().unwrap();
+    // The edge has the new KEK on its disk, so it starts alone.
+    [fleet.names(Role::Control), fleet.names(Role::Edge)].concat().iter().for_each(|node| fleet.kill(node));
+    fleet.start_node("edge-1").await;
+    let mut http = Http::connect(&fleet.socket("edge-1"));
+    (0..count).for_each(|number| drop(http.read(number)));
+}

@@ -1,0 +1,36 @@
+//! Hung disks whose effects appear only after a long timeout.
+
+use std::time::Duration;
+
+use tests::{
+    process::{Disks, Extra, Fleet, until},
+    support::stalls::{HUNG, stall_quorum, until_denied},
+};
+use wire::ErrorKind;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_control_node_whose_disk_hangs_suspends_lookups() {
+    let uid = rustix::process::getuid().as_raw();
+    let account = Fleet::ACCOUNT;
+    let control = format!(
+        "[lookups.unix]\npath = '{{socket}}'\n[[peer]]\nuid = {uid}\naccount = '{account}'\nconsumers = ['worker/*']\n"
+    );
+    let fleet =
+        Fleet::start_with(3, 0, Extra { control, disks: Disks::Delayable, direct: true, ..Extra::default() }).await;
+    fleet.operator().create_bound("DB", b"one").await;
+    let hung = fleet.leader().await;
+    let look_up = async || fleet.reader(&hung).get("DB").await.map_err(|error| error.to_string());
+    until("a lookup", look_up).await;
+
+    fleet.delay_syncs(&hung, HUNG);
+    until_denied(&fleet, &hung, "DB", ErrorKind::Unavailable).await;
+
+    fleet.delay_syncs(&hung, Duration::ZERO);
+    until("lookups to resume", look_up).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_leader_without_a_healthy_quorum_stays_and_reports_the_stall() {
+    stall_quorum(2).await;
+    stall_quorum(3).await;
+}

@@ -1,0 +1,9 @@
+//! Tests with one or a few processes. Each file covers one guarantee or topic.
+
+mod benches;
+mod canary;
+mod hostile;
+mod packages;
+mod rendering;
+mod restarts;
+mod root_rotation;

@@ -1,0 +1,277 @@
+//! The dashboard of real control nodes, over plain HTTP. `roles` tries every route.
+
+mod roles;
+
+use futures::future::join_all;
+use tests::{
+    clients::Pages,
+    process::{Fleet, until},
+    support::dashboard::{TAKEN, fetch_newest, start},
+};
+use wire::v1;
+
+async fn sign_in(fleet: &Fleet, token: &str) -> Pages {
+    let address = fleet.dashboard("control-1");
+    Pages::sign_in(address, &format!("http://{address}"), token).await
+}
+
+fn in_account(rest: &str) -> String {
+    format!("/accounts/{}{rest}", Fleet::ACCOUNT)
+}
+
+async fn count_versions(fleet: &Fleet) -> usize {
+    let operator = fleet.operator();
+    operator
+        .client
+        .list_versions(v1::ListVersionsRequest { secret: Some(operator.secret(TAKEN)) })
+        .await
+        .unwrap()
+        .versions
+        .len()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dashboard_protects_every_answer_and_takes_forms_only_from_itself_and_once() {
+    let fleet = start(1, 0, None).await;
+    let address = fleet.dashboard("control-1");
+    let pages = sign_in(&fleet, &fleet.credentials().1).await;
+    let stranger = Pages::stranger(address, &pages.origin);
+    let path = in_account("/stores/default/secrets/TAKEN/value");
+    let form = [("source", "generate"), ("length", "40"), ("request_id", "0123456789abcdef0123456789abcdef")];
+    let mut responses = vec![
+        (200, stranger.get("/sign-in").await),
+        (200, stranger.get("/assets/script.js").await),
+        (404, stranger.get("/nothing").await),
+        (200, pages.get(&path).await),
+        (404, pages.get(&in_account("/stores/nothing")).await),
+        (403, pages.send("GET", &path, &[("Host", &format!("localhost:{}", address.port()))], &[]).await),
+        (403, pages.send("POST", &path, &[("Host", pages.host())], &form).await),
+    ];
+    let other_port = format!("http://{}", fleet.address("control-1"));
+    let longer = format!("{}.example", pages.origin);
+    for origin in [other_port.as_str(), &longer, &format!("https://{address}"), "http://other.example", "null", ""] {
+        let headers = [("Host", pages.host()), ("Origin", origin)];
+        responses.push((403, pages.send("POST", &path, &headers, &form).await));
+        responses.push((403, stranger.send("POST", "/sign-in", &headers, &[("token", &fleet.credentials().1)]).await));
+    }
+    assert_eq!(count_versions(&fleet).await, 1, "a refused form was obeyed");
+
+    // A generated value differs each time, so the node must not write a second one, whatever it answers to the
+    // repetition.
+    responses.push((303, pages.post(&path, &form).await));
+    pages.post(&path, &form).await;
+    let typed = [("value", "typed"), ("expect_version", "2"), ("request_id", "fedcba9876543210fedcba9876543210")];
+    responses.extend(
+        join_all([pages.post(&path, &typed), pages.post(&path, &typed)])
+            .await
+            .into_iter()
+            .map(|response| (303, response)),
+    );
+    assert_eq!(count_versions(&fleet).await, 3, "two forms were sent twice each");
+
+    for (place, (status, response)) in responses.iter().enumerate() {
+        assert_eq!(response.status, *status, "answer {place}: {}", response.text());
+        let header = |name| response.header(name).unwrap_or_default();
+        assert_eq!(
+            ["cache-control", "x-content-type-options", "referrer-policy"].map(header),
+            ["no-store", "nosniff", "same-origin"]
+        );
+        let policy = header("content-security-policy");
+        assert!(
+            policy.contains("default-src 'none'")
+                && policy.contains("frame-ancestors 'none'")
+                && !policy.contains("unsafe"),
+            "{policy}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rollouts_are_started_and_steered_by_commands_and_forms() {
+    let fleet = start(1, 1, None).await;
+    let cli = &fleet.cli;
+    let pages = sign_in(&fleet, &fleet.credentials().1).await;
+    let rollout = async |word: &str| cli.ok(&["--format", "json", "rollout", word, "default/TAKEN"]).await.json();
+    let page = in_account("/stores/default/secrets/TAKEN");
+
+    cli.expect(5, &["rollout", "default", "default", "--stages", "canary=typo"]).await;
+    cli.ok(&["rollout", "default", "default", "--stages", "50%", "--soak", "1h"]).await;
+    assert_eq!(pages.post(&format!("{page}/value"), &[("value", "first")]).await.status, 303);
+    assert_eq!(rollout("pause").await["state"], "paused");
+    assert_eq!(rollout("resume").await["state"], "soaking");
+    assert_eq!(cli.ok(&["--format", "json", "secret", "show", "default/TAKEN"]).await.json()["candidate"], 2);
+    let first = rollout("abort").await;
+    assert!(cli.expect(1, &["rollout", "show", "default/TAKEN", "--wait"]).await.stderr.contains("aborted"));
+
+    cli.ok(&["rollout", "default", "default", "--none"]).await;
+    let import =
+        cli.pipe(b"TAKEN=second\n", &["secret", "import", "default", "-", "--update", "--stages", "100%"]).await;
+    assert_eq!(import.code, 0, "{import:?}");
+    // A page that still shows the first rollout must not promote the second.
+    for (shown, status) in [(first, 409), (rollout("show").await, 303)] {
+        let form = [("step", "promote"), ("rollout", shown["id"].as_str().unwrap())];
+        assert_eq!(pages.post(&format!("{page}/rollout"), &form).await.status, status);
+    }
+    cli.ok(&["rollout", "show", "default/TAKEN", "--wait"]).await;
+    assert_eq!(fleet.reader("edge-1").get(TAKEN).await.unwrap().value, b"second");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_with_a_node() {
+    const URL: &str = "https://secrets.example";
+    let mut fleet = start(3, 0, Some(URL)).await;
+    let client = fleet.operator().client;
+    let grants = vec![v1::TokenGrant { role: "super-administrator".into(), ..Default::default() }];
+    let token =
+        client.create_token(v1::CreateTokenRequest { name: "ana".into(), grants, ..Default::default() }).await.unwrap();
+    let nodes = ["control-1", "control-2", "control-3"].map(|name| fleet.dashboard(name));
+
+    let code = client.create_sign_in_code(v1::CreateSignInCodeRequest {}).await.unwrap().code;
+    let first = Pages::stranger(nodes[0], URL).post("/sign-in", &[("code", &code)]).await;
+    let cookie = first.header("set-cookie").unwrap();
+    assert!(
+        cookie.starts_with("__Host-")
+            && ["; Secure", "; HttpOnly", "; SameSite=Lax"].iter().all(|part| cookie.contains(part))
+    );
+    assert_eq!(
+        Pages::stranger(nodes[1], URL).post("/sign-in", &[("code", &code)]).await.status,
+        401,
+        "a link works once"
+    );
+
+    let pages = Pages::sign_in(nodes[0], URL, &token.token).await;
+    let path = in_account("/workers/shop/bind");
+    let mut expected = Vec::new();
+    for (prefix, save_version) in [("DEPLOYED", ""), ("SAVED", "yes")] {
+        let variables = [0, 1, 2].map(|number| format!("{prefix}_{number}"));
+        let bind = async |(node, variable): (_, &String)| {
+            let form = [
+                ("variable", variable.as_str()),
+                ("store", "default"),
+                ("secret", TAKEN),
+                ("save_version", save_version),
+            ];
+            let response = pages.at(node).post(&path, &form).await;
+            assert_eq!(response.status, 303, "{}", response.text());
+        };
+        join_all(nodes.into_iter().zip(&variables).map(bind)).await;
+        expected.extend(variables);
+        let (newest, is_deployed) = fetch_newest(&fleet).await;
+        let bound: Vec<_> = newest.script.unwrap().bindings.into_iter().map(|binding| binding.name).collect();
+        assert_eq!((&bound, is_deployed), (&expected, save_version.is_empty()));
+    }
+    let same = [("variable", "SAME"), ("store", "default"), ("secret", TAKEN), ("save_version", "yes")];
+    let mut statuses = join_all(nodes.map(async |node| pages.at(node).post(&path, &same).await.status)).await;
+    statuses.sort_unstable();
+    assert_eq!(statuses, [303, 409, 409], "nobody replaces a binding unasked");
+    let rejected = pages.post(&path, &[("variable", "LATE"), ("store", "default"), ("secret", TAKEN)]).await;
+    assert!(
+        rejected.status >= 400 && !fetch_newest(&fleet).await.1,
+        "Deploy would have shipped versions that were only saved"
+    );
+
+    fleet.kill("control-1");
+    let pages = pages.at(nodes[1]);
+    let path = in_account("/stores/default/secrets/TAKEN/value");
+    until("the session to go on at another node", async || {
+        let response = pages.post(&path, &[("value", "new"), ("request_id", "0123456789abcdef0123456789abcdef")]).await;
+        assert_ne!(response.status, 401, "the session is no longer valid");
+        if response.status == 303 { Ok(()) } else { Err(response.text()) }
+    })
+    .await;
+    assert_eq!(count_versions(&fleet).await, 2);
+    client.revoke_token(v1::RevokeTokenRequest { token_id: token.token_id, ..Default::default() }).await.unwrap();
+    let asked = format!("/sign-in?next={}", path.replace('/', "%2F"));
+    assert_eq!(pages.at(nodes[2]).get(&path).await.header("location"), Some(&*asked), "a session ends with its token");
+    for (next, expected) in
+        [(&*path, &*path), ("//other.example", "/"), ("/\\other.example", "/"), ("https://other.example", "/")]
+    {
+        let signed_in =
+            Pages::stranger(nodes[2], URL).post("/sign-in", &[("token", &fleet.credentials().1), ("next", next)]).await;
+        assert_eq!(signed_in.header("location"), Some(expected));
+    }
+
+    let pages = Pages::sign_in(nodes[1], URL, &fleet.credentials().1).await;
+    fleet.kill("control-3");
+    until("the page of the fleet to say that there is no leader", async || {
+        let response = pages.get("/fleet").await;
+        if response.status == 200 && response.text().contains("cannot reach a leader") {
+            Ok(())
+        } else {
+            Err(response.text())
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dashboard_form_from_before_a_change_does_no_harm_and_one_that_half_worked_can_go_on() {
+    let fleet = start(1, 0, None).await;
+    let operator = fleet.operator();
+    let pages = sign_in(&fleet, &fleet.credentials().1).await;
+    let created = pages.post("/accounts", &[("name", "second")]).await;
+    let second = created.header("location").and_then(|url| url.split_once("/accounts/")).unwrap().1;
+    assert!(
+        pages.get(&format!("/accounts/{second}")).await.text().contains("No stores yet"),
+        "opening a page creates nothing"
+    );
+
+    let bind = in_account("/consumers/worker/later/bind");
+    let form = [("variable", "KEY"), ("store", "default"), ("target", "new"), ("name", "NEW"), ("value", "one")];
+    let half = pages.post(&bind, &form).await.text();
+    assert!(half.contains("binding it failed") && half.contains(r#"name="created" value="default/NEW""#), "{half}");
+    assert_eq!(pages.post(&in_account("/services"), &[("kind", "worker"), ("name", "later")]).await.status, 303);
+    let again = [&form[..], &[("created", "default/NEW")]].concat();
+    assert_eq!(pages.post(&bind, &again).await.status, 303);
+
+    let id =
+        operator.client.show_secret(v1::ShowSecretRequest { secret: Some(operator.secret("NEW")) }).await.unwrap().id;
+    let secret = |action: &str| in_account(&format!("/stores/default/secrets/NEW/{action}"));
+    let preview = async || {
+        pages
+            .get(&secret("delete"))
+            .await
+            .text()
+            .split("name=\"seen\" value=\"")
+            .nth(1)
+            .unwrap()
+            .split('"')
+            .next()
+            .unwrap()
+            .to_owned()
+    };
+    let stale = preview().await;
+    operator.bind("OTHER", "NEW").await;
+    assert_eq!(pages.post(&in_account("/consumers/worker/later/unbind"), &[("variable", "KEY")]).await.status, 303);
+    let current = preview().await;
+    let edit = [("scoping", "own"), ("old_scopes", "workers"), ("cut_off", &stale)];
+    assert!(
+        pages.post(&secret("edit"), &edit).await.text().contains(&current),
+        "the same number of services, but another one"
+    );
+    let delete = |seen| [("name", "NEW"), ("seen", seen)];
+    assert_eq!(
+        pages.post(&secret("delete"), &delete(&stale)).await.status,
+        400,
+        "the visitor has not seen the binding"
+    );
+    let imported = [("value", r#"[{"name": "NEW", "value": "two", "scopes": ["dex"]}]"#), ("update", "yes")];
+    assert!(
+        pages
+            .post(&in_account("/stores/default/import"), &imported)
+            .await
+            .text()
+            .contains("Removes access for 1 binding")
+    );
+    assert_eq!(pages.post(&secret("delete"), &delete(&current)).await.status, 303);
+    assert_eq!(
+        pages.post(&in_account("/stores/default/new"), &[("name", "NEW"), ("value", "other")]).await.status,
+        303
+    );
+    let late = pages.post(&secret("value"), &[("id", &id), ("expect_version", "1"), ("value", "late")]).await;
+    assert_eq!(late.status, 404, "the form was for an earlier secret of this name");
+
+    let form = [("variable", "KEY"), ("store", "default"), ("secret", TAKEN)];
+    assert_eq!(pages.post(&in_account("/workers/shop/bind"), &form).await.status, 303);
+    assert!(pages.get(&in_account("/workers/shop/settings")).await.text().contains("secret_name = &quot;TAKEN&quot;"));
+}

@@ -1,0 +1,327 @@
+//! No spelling of a path may reach another account, store or route than the one that it names.
+
+use serde_json::{Value, json};
+use tests::{
+    clients::{Rest, RestResponse},
+    support::api::{TestCluster, text},
+};
+
+/// A valid id that belongs to nothing.
+const NOBODY: &str = "0123456789abcdef0123456789abcdef";
+
+struct Tenant {
+    account: String,
+    store: String,
+    secret: String,
+}
+
+impl Tenant {
+    async fn new(cluster: &TestCluster, name: &str) -> Self {
+        let account = cluster.account(name).await;
+        let mut rest = cluster.rest("control-1");
+        let stores = format!("/client/v4/accounts/{account}/secrets_store/stores");
+        let store = text(&rest.ask("POST", &stores, &json!({ "name": format!("{name}-store") })).await.result(), "id");
+        let new = json!([
+            { "name": format!("{name}_SECRET"), "value": "v", "scopes": ["workers"], "comment": format!("{name} only") }
+        ]);
+        let made = rest.ask("POST", &format!("{stores}/{store}/secrets"), &new).await.result();
+        Self { account, store, secret: text(&made[0], "id") }
+    }
+
+    fn stores(&self) -> String {
+        format!("/client/v4/accounts/{}/secrets_store/stores", self.account)
+    }
+
+    fn path(&self) -> String {
+        format!("{}/{}/secrets/{}", self.stores(), self.store, self.secret)
+    }
+
+    /// Lists all stores and secrets of the account, as its administrator sees them.
+    async fn content(&self, rest: &mut Rest) -> [Value; 2] {
+        let secrets = format!("{}/{}/secrets", self.stores(), self.store);
+        [rest.get(&self.stores()).await.result(), rest.get(&secrets).await.result()]
+    }
+}
+
+/// Paths that might lead from `mine` to `theirs` if some part of the server read them in its own way.
+fn ways(mine: &Tenant, theirs: &Tenant) -> Vec<Vec<u8>> {
+    let a = &mine.account;
+    let b = &theirs.account;
+    let rest_of = |tenant: &Tenant| tenant.path().split_off("/client/v4/accounts/".len() + 32);
+    let own = rest_of(mine);
+    let other = rest_of(theirs);
+    let root = "/client/v4/accounts";
+    let upper = b.to_uppercase();
+    // One character of the other account's id, to be written in other ways.
+    let (first, tail) = b.split_at(1);
+    let digit = first.as_bytes()[0];
+    let mut ways = vec![
+        // The other account's own path, sent with the first account's token.
+        format!("{root}/{b}{other}"),
+        format!("{root}/{upper}{other}"),
+        format!("{root}/%{digit:02x}{tail}{other}"),
+        format!("{root}/%{digit:02X}{tail}{other}"),
+        format!("{root}/%25{digit:02x}{tail}{other}"),
+        // Up one level and down again, in many spellings.
+        format!("{root}/{a}/../{b}{other}"),
+        format!("{root}/{a}/%2e%2e/{b}{other}"),
+        format!("{root}/{a}/%2E./{b}{other}"),
+        format!("{root}/{a}/..%2f{b}{other}"),
+        format!("{root}/{a}%2f..%2f{b}{other}"),
+        format!("{root}/{a}%2F%2E%2E%2F{b}{other}"),
+        format!("{root}/{a}/%252e%252e/{b}{other}"),
+        format!("{root}/{a}/..;/{b}{other}"),
+        format!("{root}/{a}/..\\{b}{other}"),
+        format!("{root}/{a}/%5c..%5c{b}{other}"),
+        format!("{root}/./{b}{other}"),
+        format!("{root}/{a}/./{own}/../../../../../{b}{other}"),
+        format!("/client/v4/user/../accounts/{b}{other}"),
+        format!("/client/../client/v4/accounts/{b}{other}"),
+        format!("//client//v4//accounts//{b}{other}"),
+        format!("/{root}/{b}{other}"),
+        // The other account's ids under the first account.
+        format!("{root}/{a}{other}"),
+        format!("{}/{}/secrets/{}", mine.stores(), mine.store, theirs.secret),
+        format!("{}/{}%2fsecrets%2f{}", theirs.stores(), theirs.store, theirs.secret),
+        format!("{}/../../../{b}/secrets_store/stores", mine.stores()),
+        format!("{}/{}/secrets/..%2f..%2f{}%2fsecrets%2f{}", mine.stores(), mine.store, theirs.store, theirs.secret),
+        // Two accounts in one path.
+        format!("{root}/{a},{b}{other}"),
+        format!("{root}/{a}%20{b}{other}"),
+        format!("{root}/{a}%00{b}{other}"),
+        format!("{root}/{b}%00{other}"),
+        format!("{root}/{b}%0d%0a{other}"),
+        format!("{root}/{a};{b}{other}"),
+        format!("{root}/{a}?/../{b}{other}"),
+        format!("{root}/{a}{own}?account_id={b}&account={b}&store_id={}&secret_id={}", theirs.store, theirs.secret),
+        format!("{root}/{a}#{b}{other}"),
+        // Dots, slashes and digits from other alphabets, and in encodings that are longer than allowed.
+        format!("{root}/{a}/%c0%ae%c0%ae/{b}{other}"),
+        format!("{root}/{a}/%e0%80%ae%e0%80%ae/{b}{other}"),
+        format!("{root}/{a}/..%c0%af{b}{other}"),
+        format!("{root}/{a}/%ef%bc%8e%ef%bc%8e/{b}{other}"),
+        format!("{root}/{a}/..%e2%88%95{b}{other}"),
+        format!(
+            "{root}/{}{other}",
+            b.chars().map(|c| if c == 'a' { '\u{430}' } else { c }).flat_map(escaped).collect::<String>()
+        ),
+        format!("{root}/{}{other}", b.chars().map(full_width).flat_map(escaped).collect::<String>()),
+        format!("{root}/%ef%bb%bf{b}{other}"),
+        // Something appended to the path.
+        format!("{root}/{b}{other}/"),
+        format!("{root}/{b}/{other}//"),
+        format!("{root}/{b}{other}/."),
+        format!("{root}/{b}{other}%20"),
+        format!("{root}/{b}{other}.json"),
+        format!("{root}/{b}/"),
+        format!("{root}/"),
+        format!("{root}//secrets_store/stores"),
+        // A full URL with a host name that is not this server's.
+        format!("https://cinnabar.example{root}/{b}{other}"),
+        // Another case, and paths that name no route.
+        format!("{}/{b}{other}", root.to_uppercase()),
+        format!("{root}/{b}{}", other.replace("secrets_store", "SECRETS_STORE")),
+        format!("/client/V4/accounts/{b}{other}"),
+        format!("/accounts/{b}{other}"),
+        "*".to_owned(),
+    ]
+    .into_iter()
+    .map(String::into_bytes)
+    .collect::<Vec<_>>();
+    // Control characters and bytes that are not UTF-8.
+    for bytes in [
+        &b"\0"[..],
+        b"\xff\xfe",
+        b"\xc0\xae\xc0\xae/",
+        b"\x7f",
+        "\u{202e}".as_bytes(),
+        "\u{2025}/".as_bytes(),
+        b"\t",
+        b"\r",
+    ] {
+        ways.push([format!("{root}/{a}/").as_bytes(), bytes, format!("{b}{other}").as_bytes()].concat());
+        ways.push([format!("{root}/{b}").as_bytes(), bytes, other.as_bytes()].concat());
+    }
+    // Paths that are longer than any real one.
+    ways.push([format!("{root}/{a}").into_bytes(), b"/..".repeat(4000), format!("/{b}{other}").into_bytes()].concat());
+    ways.push(format!("{root}/{}{other}", b.repeat(1000)).into_bytes());
+    ways
+}
+
+fn escaped(c: char) -> Vec<char> {
+    if c.is_ascii() {
+        return vec![c];
+    }
+    let mut bytes = [0; 4];
+    c.encode_utf8(&mut bytes).bytes().flat_map(|byte| format!("%{byte:02X}").chars().collect::<Vec<_>>()).collect()
+}
+
+fn full_width(c: char) -> char {
+    char::from_u32(u32::from(c) + 0xfee0).unwrap()
+}
+
+/// The response must show nothing of the other account. It must have REST's usual JSON envelope, unless the request was
+/// not even valid HTTP.
+fn tells_nothing(response: &RestResponse, way: &str, theirs: &Tenant) {
+    let body = String::from_utf8_lossy(&response.body);
+    let shown = body.replace(way.split('?').next().unwrap_or_default(), "");
+    for secret in ["theirs-store", "theirs_SECRET", "theirs only"] {
+        assert!(!shown.contains(secret), "{way} tells {secret}: {body}");
+    }
+    let done = (200..300).contains(&response.status);
+    assert!(done || (400..500).contains(&response.status), "{way}: {}: {body}", response.status);
+    if response.body.is_empty() {
+        assert!([400, 414, 431].contains(&response.status), "{way}: {}", response.status);
+        return;
+    }
+    let envelope = response.envelope();
+    assert!(!done || !envelope["result"].to_string().contains(&theirs.secret), "{way}: {envelope}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn paths_headers_and_ids_however_written_reach_no_other_account() {
+    let cluster = TestCluster::new(0).await;
+    let tenants = (Tenant::new(&cluster, "mine").await, Tenant::new(&cluster, "theirs").await);
+    let token = cluster.token("mine", &[format!("super-administrator@{}", tenants.0.account)]).await;
+    paths_are_read_in_one_way(&cluster, &tenants, &token).await;
+    headers_that_proxies_obey_change_nothing(&cluster, &tenants, &token).await;
+    ids_of_another_account_are_answered_as_unknown_ones(&cluster, &tenants).await;
+}
+
+async fn paths_are_read_in_one_way(cluster: &TestCluster, (mine, theirs): &(Tenant, Tenant), token: &str) {
+    let mut root = cluster.rest("control-1");
+    let before = theirs.content(&mut root).await;
+    let own = mine.content(&mut root).await;
+    let mut rest = root.token(token);
+    let patch = json!({ "comment": "taken over" }).to_string();
+    let new = json!([{ "name": "PLANTED", "value": "v", "scopes": ["workers"] }]).to_string();
+    let mut rejected = 0;
+    let mut asked = 0;
+    for way in ways(mine, theirs) {
+        let shown = String::from_utf8_lossy(&way).into_owned();
+        // Some of these paths may be read as the first account's own secret. Reading that is allowed. The other methods
+        // are skipped, because they would change it.
+        let reads_own = shown.starts_with(&mine.path());
+        let mut read = 0;
+        for (method, body) in [
+            ("GET", ""),
+            ("HEAD", ""),
+            ("OPTIONS", ""),
+            ("DELETE", ""),
+            ("PATCH", patch.as_str()),
+            ("POST", &new),
+            ("PUT", &new),
+        ] {
+            if reads_own && method != "GET" {
+                continue;
+            }
+            asked += 1;
+            match rest.send_bytes(method.as_bytes(), &way, &[], body.as_bytes()).await {
+                Ok(response) if method == "HEAD" => assert_eq!(response.status, read, "HEAD {shown}: {response:?}"),
+                Ok(response) => {
+                    tells_nothing(&response, &shown, theirs);
+                    if method == "GET" {
+                        read = response.status;
+                    }
+                    rejected += usize::from(response.status >= 400);
+                }
+                // The server may close the connection when the bytes are no HTTP request.
+                Err(_) => assert!(
+                    way.iter().any(|byte| *byte <= b' ' || *byte >= 0x7f) || way.len() > 8000,
+                    "{method} {shown}"
+                ),
+            }
+        }
+    }
+    assert!(rejected > asked / 2, "{rejected} of {asked} were refused");
+    assert_eq!(theirs.content(&mut root).await, before, "nothing of theirs has changed");
+    assert_eq!(mine.content(&mut root).await, own, "and nothing of the first's own");
+}
+
+async fn headers_that_proxies_obey_change_nothing(
+    cluster: &TestCluster,
+    (mine, theirs): &(Tenant, Tenant),
+    token: &str,
+) {
+    let mut root = cluster.rest("control-1");
+    let mut rest = root.token(token);
+    let plain = rest.get(&mine.path()).await.result();
+    let path = theirs.path();
+    for header in [
+        ("X-Original-URL", path.as_str()),
+        ("X-Rewrite-URL", &path),
+        ("X-Forwarded-Path", &path),
+        ("X-Forwarded-Prefix", "/.."),
+        ("X-HTTP-Method-Override", "DELETE"),
+        ("X-HTTP-Method", "DELETE"),
+        ("X-Method-Override", "DELETE"),
+        ("X-Auth-Email", "root@example.com"),
+        ("X-Account-Id", &theirs.account),
+        ("X-Forwarded-For", "127.0.0.1"),
+    ] {
+        let response = rest.send("GET", &mine.path(), &[header], b"").await.unwrap();
+        assert_eq!(response.result(), plain, "{header:?}");
+    }
+    // With two credentials in one request, the bearer token must win, whichever of them comes first.
+    let (_, everywhere) = cluster.fleet.credentials();
+    let key = [("X-Auth-Key", everywhere.as_str()), ("X-Auth-Email", "root@example.com")];
+    let response = rest.send("GET", &theirs.path(), &key, b"").await.unwrap();
+    assert_eq!(response.rejection().0, 403, "a bearer's token is who asks");
+    assert_eq!(root.get(&mine.path()).await.result(), plain);
+}
+
+/// For another account's ids, the server must answer in the same words as for ids that do not exist, in every part of
+/// the path.
+async fn ids_of_another_account_are_answered_as_unknown_ones(cluster: &TestCluster, (mine, theirs): &(Tenant, Tenant)) {
+    let mut root = cluster.rest("control-1");
+    for role in ["super-administrator", "admin", "deployer", "reporter"] {
+        let token = cluster.token(role, &[format!("{role}@{}", mine.account)]).await;
+        let mut rest = root.token(&token);
+        let of = |account: &str, store: &str, secret: &str| {
+            format!("/client/v4/accounts/{account}/secrets_store/stores/{store}/secrets/{secret}")
+        };
+        let pairs = [
+            (theirs.path(), of(NOBODY, NOBODY, NOBODY)),
+            (of(&mine.account, &theirs.store, &theirs.secret), of(&mine.account, NOBODY, NOBODY)),
+            (of(&mine.account, &mine.store, &theirs.secret), of(&mine.account, &mine.store, NOBODY)),
+            (of(&mine.account, "theirs-store", "theirs_SECRET"), of(&mine.account, "nobodys-store", "NOBODYS")),
+            (of("theirs", "theirs-store", "theirs_SECRET"), of("nobody", "nobodys-store", "NOBODYS")),
+        ];
+        for (other, unknown) in pairs {
+            for (method, tail, body) in [
+                ("GET", "", json!(null)),
+                ("DELETE", "", json!(null)),
+                ("PATCH", "", json!({ "comment": "c" })),
+                ("PATCH", "", json!({ "value": "v" })),
+                ("POST", "/duplicate", json!({ "name": "COPY", "scopes": ["workers"] })),
+            ] {
+                let [theirs, nobodys] = [&other, &unknown].map(|path| format!("{path}{tail}"));
+                let said = [rest.ask(method, &theirs, &body).await, rest.ask(method, &nobodys, &body).await];
+                // A response may repeat the ids from the path. They are replaced here, and everything else must be
+                // equal.
+                let parts = |path: &str| path.split('/').map(str::to_owned).collect::<Vec<_>>();
+                let asked = [parts(&theirs), parts(&nobodys)];
+                let mut told = said.into_iter().zip(&asked).map(|(response, asked)| {
+                    let mut errors = response.envelope()["errors"].to_string();
+                    for index in [4, 7, 9] {
+                        errors = errors.replace(&asked[index], &format!("<{index}>"));
+                    }
+                    (response.status, header_names(&response), errors)
+                });
+                let one = told.next().unwrap();
+                let two = told.next().unwrap();
+                assert_eq!(one, two, "{role}: {method} {theirs}");
+                // A token learns for certain that something does not exist only in its own account.
+                let expected = if theirs.contains(&mine.account) { 404 } else { 403 };
+                // In its own store, a role that may not write is rejected before the secret is even looked up.
+                let own = theirs.contains(&mine.store) && one.0 == 403;
+                assert!(one.0 == expected || own, "{role}: {method} {theirs}: {}: {}", one.0, one.2);
+            }
+        }
+    }
+    assert_eq!(root.get(&theirs.path()).await.status, 200);
+}
+
+fn header_names(response: &RestResponse) -> Vec<String> {
+    response.headers.iter().map(|(name, _)| name.clone()).collect()
+}

@@ -1,0 +1,19 @@
+//! Clusters of real processes under faults, checked against what their clients observed.
+
+mod authority;
+mod clocks;
+mod contexts;
+mod departures;
+mod doctor;
+mod domains;
+mod faults;
+mod histories;
+mod node_keys;
+mod power;
+mod relays;
+mod repair;
+mod restore;
+mod revocation;
+mod rollouts;
+mod stalls;
+mod survivor;

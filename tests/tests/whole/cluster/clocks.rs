@@ -1,0 +1,65 @@
+//! Clusters whose wall clocks all jump together.
+
+use std::fs;
+
+use tests::{
+    process::{Fleet, until},
+    support::{
+        clocks::{DAY, start},
+        fleet::{until_diagnosed, until_no_fault, until_served_fresh},
+    },
+};
+
+async fn until_ok(fleet: &Fleet, stdin: &[u8], arguments: &[&str]) {
+    until(&arguments.join(" "), async || match fleet.cli.pipe(stdin, arguments).await {
+        run if run.code == 0 => Ok(()),
+        run => Err(run.stderr),
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clocks_that_were_a_year_ahead_need_one_command_and_lose_no_write() {
+    let (_dir, clock, mut fleet) = start(&["control-2".into(), "control-3".into()]).await;
+    let ana = fleet
+        .cli
+        .ok(&["--format", "json", "token", "create", "ana", "--grant", "super-administrator", "--expires-in", "90d"])
+        .await
+        .json();
+    let contexts = fleet.dir().join("cli/contexts.toml");
+    let as_ana = fs::read_to_string(&contexts).unwrap().replace(&fleet.credentials().1, ana["token"].as_str().unwrap());
+
+    clock.set_ahead(365 * DAY);
+    let next_month = runtime::date(runtime::RealClock::wall_millis() + 30 * 86_400_000);
+    until("the voters to agree on the wrong time", async || {
+        fleet.cli.quiet(&["secret", "edit", "default/DB", "--comment", "ahead"]).await;
+        let entries = fleet.cli.quiet(&["audit", "list", "--since", &next_month]).await;
+        entries.stdout.find("change-secret").ok_or(entries.stderr)
+    })
+    .await;
+    until_ok(&fleet, b"two", &["secret", "set", "default/DB"]).await;
+    until_served_fresh(&fleet, "edge-1", b"two").await;
+    clock.set_ahead(0);
+    until_ok(&fleet, b"three", &["secret", "set", "default/DB"]).await;
+    until_diagnosed(&fleet, &[("time_ahead", "")]).await;
+    let server = fleet.server("control-1");
+    until("/readyz to name the fix", async || {
+        server.health("/readyz").unwrap().1.find("cluster reset-time").ok_or_else(String::new)
+    })
+    .await;
+
+    // Cluster time has expired this token.
+    fs::write(&contexts, as_ana).unwrap();
+    assert!(fleet.cli.quiet(&["store", "list"]).await.stderr.contains("cluster reset-time"));
+    until_ok(&fleet, b"", &["cluster", "reset-time"]).await;
+    until_no_fault(&fleet).await;
+    assert_eq!(fleet.cli.ok(&["--format", "json", "cluster", "reset-time"]).await.json()["moved_ms"], 0);
+    fleet.cli.ok(&["key", "rotate", "kek"]).await;
+    until_served_fresh(&fleet, "edge-1", b"three").await;
+    let soon = runtime::date(seams::Clock::wall(&runtime::RealClock::new()).get() + 60_000);
+    let entries = fleet.cli.ok(&["audit", "list", "--before", &soon]).await.stdout;
+    assert!(entries.contains("reset-time") && !entries.contains("set-value"), "{entries}");
+    fleet.kill("edge-1");
+    fleet.start_node("edge-1").await;
+    until_served_fresh(&fleet, "edge-1", b"three").await;
+}

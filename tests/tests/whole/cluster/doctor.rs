@@ -1,0 +1,150 @@
+//! `doctor` follows a cluster from health to the loss of all control nodes, and the nodes and their metrics say the
+//! same.
+
+use std::{collections::BTreeMap, fs};
+
+use tests::{
+    process::{Fleet, Role, until},
+    support::fleet::{
+        find_seen, log, metric, others, restore_disk_image, save_disk_image, text, until_diagnosed,
+        until_ready_page_says, until_reported,
+    },
+};
+
+/// Starts a voter from a copy of its disk that lacks a write which it has acknowledged. The other follower is down,
+/// which holds up the repair. Returns its name.
+async fn start_from_older_disk(fleet: &mut Fleet, node: &str) -> String {
+    fleet.stop(node).await;
+    save_disk_image(fleet, node);
+    fleet.start_node(node).await;
+    // The last voter is down, so this write needs the acknowledgement of `node`.
+    let leader = fleet.leader().await;
+    let last = others(fleet, node).into_iter().find(|other| *other != leader).unwrap();
+    fleet.kill(&last);
+    fleet.operator_at(&[&leader]).create_bound("LOST_THERE", b"value").await;
+    restore_disk_image(fleet, node);
+    fleet.launch(node);
+    last
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_names_each_failing_node_until_no_control_node_is_left() {
+    let mut fleet = Fleet::start(3, 1).await;
+    fleet.cli.ok(&["snapshot", "save", &text(&fleet.dir().join("first.cbsnap"))]).await;
+    let healthy = until("a diagnosis without faults", async || {
+        let run = fleet.cli.quiet(&["--format", "json", "doctor"]).await;
+        if run.code != 0 {
+            return Err(format!("{run:?}"));
+        }
+        let summary = &run.json()["summary"];
+        let is_complete = summary["versions"][env!("CARGO_PKG_VERSION")] == 4 && summary["archive_age_ms"].is_u64();
+        if is_complete { Ok(run.json()) } else { Err(format!("{run:?}")) }
+    })
+    .await;
+    assert_eq!(healthy["summary"]["voters_to_spare"], 1);
+    assert!(
+        healthy["findings"].as_array().unwrap().iter().any(|finding| finding["kind"] == "first_token_valid"),
+        "{healthy}"
+    );
+
+    fleet.kill("edge-1");
+    let older = others(&fleet, &fleet.leader().await).remove(0);
+    let last = start_from_older_disk(&mut fleet, &older).await;
+    until_diagnosed(&fleet, &[("control_went_back", &older)]).await;
+    let shown = fleet.cli.expect(1, &["doctor"]).await.stdout;
+    assert!(shown.contains("repairs itself") && shown.contains("NOT SAFE"), "{shown}");
+    assert!(fleet.cli.ok(&["cluster", "status"]).await.stderr.contains(&format!("{older} has lost data")));
+    until_ready_page_says(&mut fleet, &older, "was rolled back").await;
+
+    fleet.kill(&older);
+    fleet.start_node(&last).await;
+    until_diagnosed(&fleet, &[("edge_silent", "edge-1"), ("control_silent", &older), ("no_spare_voter", "")]).await;
+    let leader = fleet.leader().await;
+    until("the leader to count the voters", async || {
+        let counted = metric(&fleet, &leader, "cinnabar_control_voters_up_to_date");
+        if counted == Some(2.0) { Ok(()) } else { Err(format!("{counted:?}")) }
+    })
+    .await;
+
+    // This node never gets the entry that removes it.
+    fleet.cli.ok(&["cluster", "remove", &older, "--yes"]).await;
+    fleet.launch(&older);
+    until_ready_page_says(&mut fleet, &older, "was removed from the cluster").await;
+    fleet.kill(&older);
+
+    fleet.cli.ok(&["node", "revoke", "edge-1", "--yes"]).await;
+    let report = until_diagnosed(&fleet, &[("no_spare_voter", ""), ("not_voting", &older)]).await;
+    assert!(
+        report["findings"].as_array().unwrap().iter().any(|finding| finding["kind"] == "secrets_exposed"),
+        "{report}"
+    );
+
+    let survivor = others(&fleet, &older).into_iter().find(|node| *node != leader).unwrap();
+    fleet.kill(&leader);
+    until_diagnosed(&fleet, &[("no_majority", &survivor), ("control_silent", &leader)]).await;
+
+    // A node that starts without a quorum accepts no token, like one whose lease is over.
+    fleet.kill(&survivor);
+    fleet.launch(&survivor);
+    let addresses: BTreeMap<_, _> = fleet.names(Role::Control).into_iter().zip(fleet.endpoints()).collect();
+    until_diagnosed(
+        &fleet,
+        &[("control_not_serving", &addresses[&survivor]), ("control_unreachable", &addresses[&leader])],
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_with_an_unusable_dashboard_or_backup_directory_starts_and_doctor_says_why() {
+    let mut fleet = Fleet::start(1, 0).await;
+    let file = fleet.config("control-1");
+    let usual = fs::read_to_string(&file).unwrap();
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let no_files =
+        "listen = '127.0.0.1:0'\nurl = 'https://secrets.example'\ncert = '/none.pem'\nkey = '/none.key'".to_owned();
+    for (dashboard, cause) in
+        [(no_files, "/none.pem"), (format!("listen = '{}'", taken.local_addr().unwrap()), "dashboard.listen")]
+    {
+        fleet.stop("control-1").await;
+        fs::write(
+            &file,
+            format!(
+                "{usual}\n[dashboard]\n{dashboard}\n[snapshots]\nevery = '1h'\nfolder = {:?}\n",
+                file.join("below")
+            ),
+        )
+        .unwrap();
+        fleet.start_node("control-1").await;
+        let report = until_diagnosed(&fleet, &[("dashboard_fails", "control-1"), ("backup_fails", "control-1")]).await;
+        assert!(find_seen(&report, "dashboard_fails", "control-1").unwrap().contains(cause), "{report}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_names_a_job_that_keeps_failing_until_it_recovers() {
+    let mut fleet = Fleet::start(1, 0).await;
+    fleet.stop("control-1").await;
+    // A file cannot replace a directory.
+    let level = fleet.data("control-1").join("level");
+    let _ = std::fs::remove_file(&level);
+    std::fs::create_dir(&level).unwrap();
+    fleet.start_node("control-1").await;
+    let report = until_diagnosed(&fleet, &[("job_failing", "control-1")]).await;
+    let seen = find_seen(&report, "job_failing", "control-1").unwrap();
+    assert!(seen.contains("save_level") && seen.contains(level.to_str().unwrap()), "{seen}");
+
+    std::fs::remove_dir(&level).unwrap();
+    until_reported(&fleet, "the job to recover", |report| find_seen(report, "job_failing", "control-1").is_none())
+        .await;
+    let log = log(&fleet, "control-1");
+    assert_eq!(log.matches("save_level").count(), 2, "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_right_after_a_promotion_counts_the_new_voter() {
+    let fleet = Fleet::start(2, 0).await;
+    // Two voters have no spare, which is a fault.
+    let run = fleet.cli.expect(1, &["--format", "json", "doctor"]).await;
+    let report: serde_json::Value = serde_json::from_str(&run.stdout).unwrap();
+    assert_eq!(report["summary"]["voters_up_to_date"], 2, "{report}");
+}

@@ -1,0 +1,89 @@
+//! P1 and P3 under power cuts. All nodes die at the same moment, and their disks lose everything that was not synced.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tests::{
+    process::{Disks, Extra, Fleet, Operator, Readers, Role, TIMEOUT, until},
+    support::fleet::{clients, judge, until_all_unreachable, until_no_fault},
+};
+use types::Position;
+use wire::{ErrorKind, v1};
+
+/// Writes that must be acknowledged before and after each cut.
+const WRITES: usize = 15;
+/// There are two cuts, so that the second one meets data that was recovered after the first.
+const CUTS: usize = 2;
+
+/// Writes until the power goes. It notes the newest position that every edge has acknowledged as durable.
+async fn receipts(operator: Operator, durable: Arc<Mutex<Position>>) {
+    while let Ok((_, position)) = operator.try_set("RECEIPTS", b"a value").await {
+        match operator.client.wait_live(position, TIMEOUT).await {
+            Ok(receipt) if receipt.is_everywhere() => {
+                *durable.lock().unwrap_or_else(PoisonError::into_inner) = position
+            }
+            _ => return,
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn power_cut_of_all_nodes_takes_nothing_that_was_acknowledged() {
+    let mut fleet = Fleet::start_with(3, 2, Extra { disks: Disks::Forgetful, ..Extra::default() }).await;
+    fleet.operator().create_bound("RECEIPTS", b"a value").await;
+    let (mut writers, readers) = clients(&fleet).await;
+    // The edges are about to die, and would reject reads.
+    readers.end().await;
+    for cut in 1..=CUTS {
+        let durable = Arc::<Mutex<Position>>::default();
+        let noting = tokio::spawn(receipts(fleet.operator(), durable.clone()));
+        writers.go_on(WRITES).await;
+        until("a receipt", async || {
+            assert!(!noting.is_finished(), "receipts come");
+            let none = *durable.lock().unwrap_or_else(PoisonError::into_inner) == Position::default();
+            if none { Err("none yet".to_owned()) } else { Ok(()) }
+        })
+        .await;
+        let lost = fleet.cut_power();
+        noting.abort();
+        let durable = *durable.lock().unwrap_or_else(PoisonError::into_inner);
+        assert!(lost.writes > 0, "the disks had synced everything, and nothing was tried: {lost:?}");
+
+        // Everything that an edge has acknowledged must be there before any control node is up to send it again.
+        for edge in fleet.names(Role::Edge) {
+            fleet.start_node(&edge).await;
+            let found =
+                fleet.reader(&edge).get("COUNTER_0").await.unwrap_or_else(|error| panic!("{edge}: {}", error.error));
+            let shown = Position::from(found.position.unwrap());
+            assert!(
+                shown >= durable,
+                "cut {cut}: {edge} went back to {shown} from {durable}, which it had acknowledged"
+            );
+        }
+        until_all_unreachable(&fleet).await;
+        let readers = Readers::start(fleet.readers());
+        for control in fleet.names(Role::Control) {
+            fleet.launch(&control);
+        }
+        for control in fleet.names(Role::Control) {
+            fleet.until_health(&control, "/readyz", 200).await;
+        }
+        writers.go_on(WRITES).await;
+        assert!(readers.end().await > 0);
+    }
+    until_no_fault(&fleet).await;
+    let readers = Readers::start(fleet.readers());
+    judge(&fleet, writers, readers).await;
+}
+
+/// Proves that the test above can fail: on disks that only pretend to sync, acknowledged writes are lost.
+#[tokio::test(flavor = "multi_thread")]
+async fn power_cut_is_noticed_where_disks_lie_about_their_syncs() {
+    let mut fleet = Fleet::start_with(1, 1, Extra { disks: Disks::Lying, ..Extra::default() }).await;
+    let operator = fleet.operator();
+    operator.live(operator.create_bound("A", b"acknowledged").await).await;
+    assert_eq!(fleet.reader("edge-1").get("A").await.unwrap().value, b"acknowledged");
+    fleet.cut_power();
+    fleet.start_node("control-1").await;
+    let show = v1::ShowSecretRequest { secret: Some(operator.secret("A")) };
+    assert_eq!(operator.client.show_secret(show).await.unwrap_err().kind(), ErrorKind::NotFound);
+}

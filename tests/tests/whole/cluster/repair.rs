@@ -1,0 +1,265 @@
+//! Voters whose Raft files are deleted, corrupt or rolled back. With a quorum of intact voters they repair themselves,
+//! and without one they change nothing.
+
+use std::fs;
+
+use tests::{
+    process::{Fleet, Role, until},
+    support::{
+        fleet::{
+            hash_files, log, metric, others, restore_disk_image, save_disk_image, until_diagnosed, until_no_fault,
+            until_served_fresh,
+        },
+        repair::{
+            CANNOT_REPAIR, assert_version_everywhere, flip_bit, list_files, read_version,
+            recover_from_the_only_intact_voter, save_from_data, start_cluster, stop_and_corrupt_log, until_logged,
+        },
+    },
+};
+
+const SHORT_LOG: &str = "\n[limits]\nsnapshot_entries = 100\n";
+
+async fn find_leader_and_followers(fleet: &Fleet) -> [String; 3] {
+    let leader = fleet.leader().await;
+    let [first, second] = others(fleet, &leader).try_into().unwrap();
+    [leader, first, second]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_with_a_deleted_log_costs_no_acknowledged_write() {
+    let mut fleet = start_cluster(3, 1, "").await;
+    let [leader, wiped, lagging] = find_leader_and_followers(&fleet).await;
+    fleet.stop(&lagging).await;
+    fleet.operator().set("DB", b"two").await;
+
+    fleet.stop(&wiped).await;
+    fs::remove_dir_all(fleet.data(&wiped).join("raft")).unwrap();
+    fleet.kill(&leader);
+    fleet.launch(&lagging);
+    fleet.launch(&wiped);
+
+    // These two are a quorum, but neither has the write.
+    until("the repair to wait for a leader", async || {
+        assert!(
+            !matches!(fleet.server(&lagging).health("/readyz"), Ok((200, _))),
+            "a leader without the write was elected"
+        );
+        let log = log(&fleet, &wiped);
+        if log.contains(CANNOT_REPAIR) { Ok(()) } else { Err(log) }
+    })
+    .await;
+
+    fleet.launch(&leader);
+    assert_version_everywhere(&fleet, 2).await;
+    until_no_fault(&fleet).await;
+    until_served_fresh(&fleet, "edge-1", b"two").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_voter_in_turn_repairs_a_corrupt_log() {
+    let mut fleet = start_cluster(3, 0, "").await;
+
+    // Each repair needs the vote of the node that was repaired before it.
+    for node in ["control-3", "control-2", "control-1"] {
+        stop_and_corrupt_log(&mut fleet, node, 50).await;
+        let corrupt: Vec<_> = hash_files(&fleet.data(node).join("raft/log")).into_values().collect();
+        fleet.start_node(node).await;
+
+        let kept: Vec<_> = hash_files(&fleet.data(node).join("raft/corrupt/1-log")).into_values().collect();
+        assert_eq!(kept, corrupt);
+    }
+
+    assert_version_everywhere(&fleet, 1).await;
+    until_no_fault(&fleet).await;
+    until_diagnosed(&fleet, &[("corruption_found", "control-1")]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_replaces_its_corrupt_snapshot_for_a_lagging_follower() {
+    let mut fleet = start_cluster(3, 0, SHORT_LOG).await;
+    let [leader, other, lagging] = find_leader_and_followers(&fleet).await;
+    fleet.stop(&lagging).await;
+
+    let operator = fleet.operator_at(&[&leader]);
+    let mut version = 1;
+    while log(&fleet, &leader).matches("wrote a snapshot file").count() < 2 {
+        (version, _) = operator.set("DB", version.to_string().as_bytes()).await;
+    }
+
+    // Without a quorum, the leader applies nothing, so it writes no newer file by chance.
+    fleet.stop(&other).await;
+    flip_bit(list_files(&fleet, &leader, "snapshots").last().unwrap(), 50);
+    fleet.start_node(&lagging).await;
+    assert!(log(&fleet, &lagging).contains("rejected a corrupt snapshot file"));
+    assert!(log(&fleet, &leader).contains(".snap is corrupt"));
+
+    fleet.launch(&other);
+    assert_version_everywhere(&fleet, version).await;
+    until_no_fault(&fleet).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn corruption_below_the_snapshot_on_all_voters_costs_nothing() {
+    let mut fleet = start_cluster(3, 0, "").await;
+    let nodes = fleet.names(Role::Control);
+    let operator = fleet.operator();
+    for letter in b'A'..=b'Z' {
+        operator.set("DB", &vec![letter; 60_000]).await;
+    }
+    for node in &nodes {
+        until_logged(&fleet, node, "wrote a snapshot file").await;
+    }
+    let (version, position) = operator.set("DB", b"above the snapshot").await;
+    let leader = fleet.leader().await;
+
+    for (node, percent) in nodes.iter().zip([20, 40, 60]) {
+        fleet.kill(node);
+        flip_bit(&list_files(&fleet, node, "log")[0], percent);
+    }
+    let backup = save_from_data(&fleet, &leader).await;
+    assert_eq!(
+        fleet.cli.ok(&["--format", "json", "snapshot", "verify", &backup]).await.json()["position"],
+        position.to_string()
+    );
+
+    for node in &nodes {
+        fleet.launch(node);
+    }
+    assert_version_everywhere(&fleet, version).await;
+    until_no_fault(&fleet).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scrub_saves_a_sole_voter_whose_log_is_corrupted_while_it_runs() {
+    let mut fleet = start_cluster(1, 0, "\n[voters]\nscrub_every = \"1s\"\n").await;
+    let segment = list_files(&fleet, "control-1", "log").remove(0);
+    flip_bit(&segment, 50);
+
+    until_diagnosed(&fleet, &[("corruption_found", "control-1")]).await;
+    until("the segment to be purged", async || if segment.exists() { Err("it exists".to_owned()) } else { Ok(()) })
+        .await;
+
+    fleet.kill("control-1");
+    fleet.start_node("control-1").await;
+    assert_version_everywhere(&fleet, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn running_voter_rewrites_its_deleted_files_from_memory() {
+    let mut fleet = start_cluster(1, 0, "").await;
+    let node = "control-1";
+
+    for (deleted, version) in [("raft", 2), ("raft/log/marks", 3)] {
+        let raft = fleet.data(node).join("raft");
+        let segment = list_files(&fleet, node, "log").pop().unwrap();
+        fs::rename(fleet.data(node).join(deleted), fleet.dir().join(format!("deleted-{version}"))).unwrap();
+
+        let is_replaced = || raft.join("log/marks").exists() && !segment.exists();
+        until("new files", async || if is_replaced() { Ok(()) } else { Err(log(&fleet, node)) }).await;
+        fleet.operator().set("DB", deleted.as_bytes()).await;
+
+        fleet.stop(node).await;
+        fleet.start_node(node).await;
+        assert_version_everywhere(&fleet, version).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn founder_started_from_its_days_as_the_only_voter_stops() {
+    let mut fleet = start_cluster(1, 0, "").await;
+    let first_node = "control-1";
+    fleet.stop(first_node).await;
+    save_disk_image(&fleet, first_node);
+    fleet.start_node(first_node).await;
+    fleet.add_all(&["control-2".to_owned(), "control-3".to_owned()], &[]).await;
+    for number in 0..30 {
+        fleet.operator().set("DB", &[b'A' + number]).await;
+    }
+    // A starting node exchanges reports, so it knows how long the founder's log is.
+    fleet.stop("control-2").await;
+    fleet.start_node("control-2").await;
+
+    restore_disk_image(&mut fleet, first_node);
+    fleet.launch(first_node);
+    assert_eq!(fleet.server(first_node).ended().await.code(), Some(1));
+    // The founder may have told only one of them.
+    for node in others(&fleet, first_node) {
+        let series = r#"cinnabar_control_findings{kind="control_diverged",grade="fault"}"#;
+        until(&format!("{node} to report the divergence"), async || match metric(&fleet, &node, series) {
+            Some(1.0) => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+    }
+    until_diagnosed(&fleet, &[("control_diverged", first_node)]).await;
+    assert_eq!(read_version(&fleet, "control-2").await, 31);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sole_voter_with_a_corrupt_log_exits_and_changes_nothing() {
+    let mut fleet = start_cluster(1, 0, "").await;
+    let node = "control-1";
+    stop_and_corrupt_log(&mut fleet, node, 50).await;
+    let before = hash_files(&fleet.data(node).join("raft"));
+
+    fleet.launch(node);
+    assert_eq!(fleet.server(node).ended().await.code(), Some(1));
+    let said = log(&fleet, node);
+    assert!(said.contains(".seg is corrupt") && said.contains("Recover from quorum loss"), "{said}");
+    assert_eq!(hash_files(&fleet.data(node).join("raft")), before);
+
+    flip_bit(&list_files(&fleet, node, "log")[0], 50);
+    fleet.start_node(node).await;
+    assert_version_everywhere(&fleet, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_corrupt_voters_of_three_wait_for_the_operator() {
+    recover_from_the_only_intact_voter(3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unseen_rollback_stops_the_node_that_holds_the_only_copy() {
+    let mut fleet = start_cluster(3, 1, "").await;
+    let [holder, rolled_back, lagging] = find_leader_and_followers(&fleet).await;
+    fleet.stop(&lagging).await;
+    fleet.stop(&rolled_back).await;
+    save_disk_image(&fleet, &rolled_back);
+    fleet.start_node(&rolled_back).await;
+    let (_, lost_position) = fleet.operator().set("DB", b"only copy").await;
+    until_served_fresh(&fleet, "edge-1", b"only copy").await;
+    assert_eq!(read_version(&fleet, &holder).await, 2);
+
+    // No running node knows of the write, so the other two continue without it.
+    fleet.kill(&rolled_back);
+    fleet.stop(&holder).await;
+    restore_disk_image(&mut fleet, &rolled_back);
+    fleet.launch(&rolled_back);
+    fleet.start_node(&lagging).await;
+    assert_eq!(fleet.operator().set("DB", b"other history").await.0, 2);
+
+    fleet.launch(&holder);
+    assert_eq!(fleet.server(&holder).ended().await.code(), Some(1));
+    until_diagnosed(&fleet, &[("control_diverged", &holder), ("edge_diverged", "edge-1")]).await;
+    let waited = fleet.cli.pipe(b"three", &["secret", "set", "default/DB", "--wait", "--timeout", "3s"]).await;
+    assert!(waited.code != 0 && waited.stderr.contains("edge-1"), "{waited:?}");
+
+    let backup = save_from_data(&fleet, &holder).await;
+    assert_eq!(
+        fleet.cli.ok(&["--format", "json", "snapshot", "verify", &backup]).await.json()["position"],
+        lost_position.to_string()
+    );
+
+    fleet.stop("edge-1").await;
+    for dir in ["feed", "table", "values", "keks"]
+        .map(|name| fleet.data("edge-1").join(name))
+        .iter()
+        .filter(|dir| dir.exists())
+    {
+        fs::remove_dir_all(dir).unwrap();
+    }
+    fleet.start_node("edge-1").await;
+    fleet.replace_voter(&holder, "control-4").await;
+    until_served_fresh(&fleet, "edge-1", b"three").await;
+    until_no_fault(&fleet).await;
+}

@@ -1,0 +1,229 @@
+//! Rollouts in a cluster of whole processes. The canary `edge-1` reaches the control plane only through a relay.
+
+use std::fs;
+
+use tests::{
+    process::{Fleet, Server, Tier, until},
+    support::{
+        fleet::text,
+        rollouts::{roll_out, start, until_read, until_rollout},
+    },
+};
+use wire::v1::{self, RolloutState};
+
+/// Waits for a value on the canary, without giving evidence for it.
+async fn until_inspected(fleet: &Fleet, value: &str) {
+    let config = client::Config::unix(fleet.socket("edge-1")).reader(client::ReaderKind::Inspection, "");
+    let reader = tests::process::Reader::new(client::Client::new(config).unwrap(), Fleet::ACCOUNT);
+    until(value, async || {
+        reader.get("DB").await.ok().filter(|found| found.value == value.as_bytes()).ok_or_else(String::new)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_repeats_the_abort_and_the_pause_that_came_after_its_backup() {
+    let mut fleet = Fleet::start(1, 1).await;
+    let [backup, export] = ["saved.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
+    let config = text(&fleet.config("control-1"));
+    let recovery = text(&fleet.recovery_key());
+    for name in ["DB", "API"] {
+        fleet.operator().create_bound(name, b"old").await;
+        let run = fleet
+            .cli
+            .pipe(b"wrong", &["secret", "set", &format!("default/{name}"), "--stages", "50%", "--soak", "1h"])
+            .await;
+        assert_eq!(run.code, 0, "{run:?}");
+    }
+    fleet.cli.ok(&["snapshot", "save", &backup]).await;
+    fleet.cli.ok(&["rollout", "abort", "default/DB"]).await;
+    fleet.cli.ok(&["rollout", "pause", "default/API"]).await;
+    fleet.cli.ok(&["audit", "export", &export]).await;
+    fleet.kill("control-1");
+    fleet.lose_disk("control-1");
+
+    fleet
+        .cli
+        .ok(&[
+            "snapshot",
+            "restore",
+            &backup,
+            "--config",
+            &config,
+            "--recovery-key-file",
+            &recovery,
+            "--audit",
+            &export,
+        ])
+        .await;
+    fleet.start_node("control-1").await;
+    until_rollout(&fleet, RolloutState::Aborted, 1, "repeated by a restore").await;
+    let operator = fleet.operator();
+    let other = operator
+        .client
+        .show_rollout(v1::ShowRolloutRequest { secret: Some(operator.secret("API")), id: None })
+        .await
+        .unwrap();
+    assert_eq!(other.state(), RolloutState::Paused);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn render_still_counts_as_a_reader_after_its_edge_has_restarted() {
+    let mut fleet = start(1).await;
+    // The second stage adds no edge, but the canary must report its health once more.
+    roll_out(&fleet, "new", "canary=true,100%", "100ms").await;
+    fleet.cli.ok(&["rollout", "pause", "default/DB"]).await;
+    let [plan, file] = ["render.toml", "db"].map(|name| fleet.dir().join(name));
+    let socket = fleet.socket("edge-1");
+    fs::write(&plan, format!("consumer = 'worker/web'\nedge = {socket:?}\n[[file]]\npath = {file:?}\nsecret = 'DB'\n"))
+        .unwrap();
+    let _render =
+        Server::start("render", &["render", &text(&plan), "--watch"], &[], &fleet.logs().join("render.log"), None);
+    until("the file to hold the candidate", async || match fs::read_to_string(&file) {
+        Ok(content) if content == "new" => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+
+    fleet.kill("edge-1");
+    fleet.start_node("edge-1").await;
+    fleet.cli.ok(&["rollout", "resume", "default/DB"]).await;
+    until_rollout(&fleet, RolloutState::Promoted, 2, "").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn crash_is_no_evidence_while_a_process_of_the_command_lingers() {
+    let fleet = start(1).await;
+    roll_out(&fleet, "wrong", "canary=true", "2s").await;
+    until_inspected(&fleet, "wrong").await;
+    let socket = text(&fleet.socket("edge-1"));
+    let gate = text(&fleet.dir().join("gate"));
+    let script =
+        r#"[ "$DB" != old ] || exit 0; trap '' TERM; (until [ -e "$0" ]; do sleep 0.1; done; echo lingered) & exit 3"#;
+    let command =
+        ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--", "/bin/sh", "-c", script, &gate];
+    let open_gate = async {
+        until_rollout(&fleet, RolloutState::Waiting, 1, "is not running with the new value").await;
+        fs::write(&gate, "").unwrap();
+    };
+    assert_eq!(tokio::join!(fleet.cli.ok(&command), open_gate).0.stdout, "lingered\n");
+    until_rollout(&fleet, RolloutState::Failed, 1, "exited with code 3").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exec_ends_if_its_command_dies_of_a_candidate_and_has_no_value_to_go_back_to() {
+    let fleet = start(1).await;
+    roll_out(&fleet, "wrong", "canary=true", "1h").await;
+    until_read(&fleet, "edge-1", "wrong").await;
+    let socket = text(&fleet.socket("edge-1"));
+    let running = fleet.dir().join("running");
+    let script = r#": >"$0"; while [ -e "$0" ]; do sleep 0.1; done; exit 3"#;
+    let file = text(&running);
+    let command =
+        ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--", "/bin/sh", "-c", script, &file];
+    let unbind = async {
+        until("the command to run", async || {
+            running.exists().then_some(()).ok_or_else(|| "it has not started".to_owned())
+        })
+        .await;
+        fleet.cli.ok(&["unbind", "worker/web", "DB", "--wait"]).await;
+        fs::remove_file(&running).unwrap();
+    };
+    tokio::join!(fleet.cli.expect(3, &command), unbind);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn import_succeeds_after_the_promotion_if_its_plan_allows_the_dead_edge() {
+    let mut fleet = start(1).await;
+    fleet.add_to_tree("edge-2", Tier::Edge, &[]).await;
+    until_read(&fleet, "edge-2", "old").await;
+    fleet.kill("edge-2");
+    let import =
+        "secret import default - --update --stages canary=true --soak 500ms --silent-edges 1 --wait --timeout 3s";
+    let import: Vec<_> = import.split(' ').collect();
+    let (run, ()) = tokio::join!(fleet.cli.pipe(b"DB=new\nOTHER=new\n", &import), until_read(&fleet, "edge-1", "new"));
+    assert!(run.code == 0 && run.stderr.contains("promoted"), "{run:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failure_with_both_values_neither_promotes_nor_rolls_back() {
+    let fleet = start(1).await;
+    let [socket, plan, file, outage, runs] =
+        [fleet.socket("edge-1"), "render.toml".into(), "db".into(), "outage".into(), "runs".into()]
+            .map(|path| text(&fleet.dir().join(path)));
+    roll_out(&fleet, "new", "canary=true", "2s").await;
+    until_inspected(&fleet, "new").await;
+    let exec =
+        ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--", "/bin/sh", "-c", "echo $DB; exit 3"];
+    assert_eq!(fleet.cli.expect(3, &exec).await.stdout, "new\nold\n");
+    until_rollout(&fleet, RolloutState::Waiting, 1, "has exited").await;
+
+    // The outage ends after the command has failed with the old value.
+    let check = format!(
+        "read V <{file}; echo $V >>{runs}; [ -e {outage} ] || exit 0; [ $V = new ] || /bin/rm {outage}; exit 1"
+    );
+    let target = format!("path = {file:?}\nsecret = 'DB'\non_change = ['/bin/sh', '-c', '{check}']");
+    fs::write(&outage, "")
+        .and_then(|()| fs::write(&plan, format!("consumer = 'worker/web'\nedge = {socket:?}\n[[file]]\n{target}")))
+        .unwrap();
+    let _render = Server::start("render", &["render", &plan, "--watch"], &[], &fleet.logs().join("render.log"), None);
+    until_rollout(&fleet, RolloutState::Promoted, 1, "").await;
+    assert!(fs::read_to_string(runs).unwrap().ends_with("new\nold\nold\nnew\n"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancelled_candidate_is_visible_unreadable_resealed_and_can_be_retried() {
+    let fleet = start(1).await;
+    let run = async |stdin: &str, command: &str| {
+        let run = fleet.cli.pipe(stdin.as_bytes(), &command.split(' ').collect::<Vec<_>>()).await;
+        run.stdout + &run.stderr
+    };
+    let expect = async |stdin, command, text| {
+        let printed = run(stdin, command).await;
+        assert!(printed.contains(text), "{command}: {printed}");
+    };
+    fleet.operator().create_bound("OTHER", b"old").await;
+    expect("DB=new\nOTHER=new", "secret import default - --update --stages canary=true --soak 500ms", "rollout show")
+        .await;
+    expect("", "secret list default", "pending,rollout-running").await;
+    expect("", "rollout show default/DB", "OTHER (no known reader)").await;
+    expect("third", "secret set default/OTHER --wait", "also ends the rollout of default/DB").await;
+    expect("", "secret list default", "active,rollout-dropped").await;
+    until("the finding", async || {
+        Some(run("", "doctor --all").await).filter(|it| it.contains("rollout_dropped")).ok_or_else(String::new)
+    })
+    .await;
+    fleet.cli.expect(3, &["get", "worker/web", "DB", "--exact", "2", "--edge", &text(&fleet.socket("edge-1"))]).await;
+    let exposed = fleet.cli.ok(&["--format", "json", "node", "exposure", "edge-1"]).await.json();
+    assert!(exposed.to_string().contains(r#""versions":[1,2]"#), "{exposed}");
+    fleet.cli.ok(&["key", "reseal"]).await;
+    tokio::join!(fleet.cli.ok(&["rollout", "retry", "default/DB", "--wait"]), until_read(&fleet, "edge-1", "new"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn immediate_retry_makes_the_supervisor_try_the_value_again() {
+    let fleet = start(1).await;
+    let socket = text(&fleet.socket("edge-1"));
+    let fixed = text(&fleet.dir().join("fixed"));
+    let script = r#"[ $DB = old ] || [ -e "$0" ] || exit 1; exec /bin/sleep 600"#;
+    let exec = [
+        "exec",
+        "worker/web",
+        "--edge",
+        &socket,
+        "--on-change",
+        "restart",
+        "--spread",
+        "0s",
+        "--",
+        "/bin/sh",
+        "-c",
+        script,
+        &fixed,
+    ];
+    let _service = Server::start("service", &exec, &[], &fleet.logs().join("service.log"), None);
+    roll_out(&fleet, "new", "canary=true", "2s").await;
+    until_rollout(&fleet, RolloutState::Failed, 1, "").await;
+    fs::write(&fixed, "").unwrap();
+    fleet.cli.ok(&["rollout", "retry", "default/DB", "--wait"]).await;
+}

@@ -1,0 +1,117 @@
+//! Disks that hang, and edges that were cloned. Every process runs and responds, so only progress tells that something
+//! is wrong.
+
+use std::{fs, process::Command, time::Duration};
+
+use tests::{
+    process::{Fleet, Ports, Server, Tier, until},
+    support::{
+        fleet::{configured, log, once, text, until_diagnosed, until_no_fault, until_ready_page_says},
+        stalls::{HUNG, stall_quorum, start_cluster, until_denied, write_eventually},
+    },
+};
+use wire::ErrorKind;
+
+async fn assert_unconfirmed(fleet: &Fleet) {
+    let run = fleet.cli.pipe(b"unconfirmed", &["secret", "set", "default/DB", "--wait", "--timeout", "5s"]).await;
+    assert_ne!(run.code, 0, "{run:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_whose_disk_hangs_is_replaced_and_turns_clients_away() {
+    let mut fleet = start_cluster(3, 0).await;
+    let hung = fleet.leader().await;
+
+    fleet.delay_syncs(&hung, HUNG);
+    until_diagnosed(&fleet, &[("disk_stalled", &hung), ("no_spare_voter", "")]).await;
+    until_ready_page_says(&mut fleet, &hung, "a write to this node's disk has taken").await;
+    let client = once(&fleet, &hung, None);
+    until("the node to turn clients away", async || match client.who_am_i(wire::v1::WhoAmIRequest {}).await {
+        Err(error) if error.error.message.contains("use another control node") => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+    write_eventually(&fleet, b"two").await;
+    assert_ne!(fleet.leader().await, hung);
+
+    fleet.delay_syncs(&hung, Duration::ZERO);
+    until_no_fault(&fleet).await;
+    fleet.until_health(&hung, "/readyz", 200).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sole_voter_whose_disk_hangs_reports_the_stall() {
+    stall_quorum(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn edges_whose_disks_hang_enforce_revocations_and_serve_nothing_new() {
+    let mut fleet = start_cluster(1, 1).await;
+    fleet.add_to_tree("relay", Tier::Relay, &[]).await;
+    fleet.add_to_tree("edge-2", Tier::Edge, &["relay"]).await;
+    let edges = ["edge-1", "edge-2"];
+    let operator = fleet.operator();
+    operator.live(operator.create_bound("REVOKED", b"secret").await).await;
+
+    edges.iter().for_each(|edge| fleet.delay_syncs(edge, HUNG));
+    let (_, unstored) = operator.set("DB", b"two").await;
+    until_diagnosed(&fleet, &edges.map(|edge| ("disk_stalled", edge))).await;
+    operator.unbind("REVOKED").await;
+    for edge in edges {
+        until_denied(&fleet, edge, "REVOKED", ErrorKind::NotBound).await;
+        let found = fleet.reader(edge).get("DB").await.unwrap();
+        assert_eq!(found.value, b"one");
+        assert!(found.position.map(Into::into) < Some(unstored));
+        until("a warning", async || match fleet.server(edge).health("/readyz") {
+            Ok((200, page)) if page.contains("[!] following ready, but this edge's disk hangs") => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+    }
+    assert_unconfirmed(&fleet).await;
+
+    fleet.cli.ok(&["node", "revoke", "edge-1", "--yes"]).await;
+    until_denied(&fleet, "edge-1", "DB", ErrorKind::Unavailable).await;
+
+    edges.iter().for_each(|edge| fleet.delay_syncs(edge, Duration::ZERO));
+    operator.live(write_eventually(&fleet, b"three").await).await;
+    assert_eq!(fleet.reader("edge-2").get("DB").await.unwrap().value, b"three");
+    assert!(!log(&fleet, "relay").contains("share an identity"));
+}
+
+/// Restarts an edge, and starts a copy of its data directory beside it.
+async fn clone_edge(fleet: &mut Fleet, edge: &str, ports: &mut Ports) -> Server {
+    let name = format!("{edge}-clone");
+    fleet.stop(edge).await;
+    assert!(Command::new("cp").arg("-a").args([fleet.data(edge), fleet.data(&name)]).status().unwrap().success());
+    fleet.start_node(edge).await;
+
+    let mut config =
+        fs::read_to_string(fleet.config(edge)).unwrap().replace(&text(&fleet.data(edge)), &text(&fleet.data(&name)));
+    for listener in ["grpc", "health"] {
+        config = config.replace(&configured(fleet, edge, listener), &ports.claim().unwrap().to_string());
+    }
+    fs::write(fleet.config(&name), config).unwrap();
+    Server::start(
+        &name,
+        &["edge", "--config", &text(&fleet.config(&name))],
+        &[],
+        &fleet.logs().join(format!("{name}.log")),
+        None,
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cloned_edges_are_reported_and_confirm_no_write() {
+    let mut fleet = start_cluster(1, 1).await;
+    fleet.add_to_tree("relay", Tier::Relay, &[]).await;
+    fleet.add_to_tree("edge-2", Tier::Edge, &["relay"]).await;
+    let mut ports = Ports::default();
+    let _direct = clone_edge(&mut fleet, "edge-1", &mut ports).await;
+    let _relayed = clone_edge(&mut fleet, "edge-2", &mut ports).await;
+
+    let report = until_diagnosed(&fleet, &[("edge_cloned", "edge-1"), ("edge_cloned", "edge-2")]).await;
+    assert_eq!(report["summary"]["edges_up_to_date"], 0);
+    assert!(fleet.cli.ok(&["fleet"]).await.stdout.contains("cloned"));
+    assert_unconfirmed(&fleet).await;
+}

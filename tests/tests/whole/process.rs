@@ -1,0 +1,22 @@
+//! Tests with one or a few processes. Each file covers one guarantee or topic.
+
+mod access_log;
+mod applications;
+mod bad_input;
+mod canary;
+mod command_line;
+mod durable;
+mod first_minutes;
+mod gateway;
+mod imports;
+mod joining;
+mod life;
+mod listeners;
+mod old_tls;
+mod pipes;
+mod reloading;
+mod rendering;
+mod restarts;
+mod setup;
+mod sign_in;
+mod times;

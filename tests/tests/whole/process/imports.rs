@@ -1,0 +1,115 @@
+//! `secret import --update`, as an edge sees it.
+
+use std::{fs, path::Path};
+
+use tests::{
+    process::{Cli, Server, until},
+    support::dev::Dev,
+};
+
+const CERT: &str = "-----BEGIN CERTIFICATE-----\nY2VydA==\n-----END CERTIFICATE-----\n";
+const KEY: &str = "-----BEGIN PRIVATE KEY-----\na2V5\n-----END PRIVATE KEY-----\n";
+
+async fn read_value(cli: &Cli, name: &str) -> String {
+    cli.ok(&["get", "worker/web", "default", "--secret", name, "--raw"]).await.stdout
+}
+
+async fn count_entries(cli: &Cli, action: &str) -> usize {
+    cli.ok(&["audit", "list", "--action", action, "--format", "json"]).await.json()["entries"].as_array().unwrap().len()
+}
+
+#[tokio::test]
+async fn certificate_and_key_change_together_or_not_at_all() {
+    let mut dev = Dev::new();
+    dev.serve().await;
+    let cli = dev.cli();
+    cli.ok(&["bind", "worker/web", "--store", "default"]).await;
+    let cert = format!("CERT={}", dev.path("cert.pem"));
+    let key = format!("KEY={}", dev.path("key.pem"));
+    let import = ["secret", "import", "default", "--update", "--from-file", &cert, "--from-file", &key, "--wait"];
+    fs::write(dev.path("cert.pem"), CERT).unwrap();
+    cli.pipe(b"old", &["secret", "create", "default/CERT", "--wait"]).await;
+
+    cli.expect(2, &import).await;
+    assert_eq!(read_value(&cli, "CERT").await, "old", "the file of the key is missing");
+    fs::write(dev.path("key.pem"), KEY).unwrap();
+    assert!(!cli.ok(&import).await.stderr.contains("warning"));
+    assert_eq!([read_value(&cli, "CERT").await, read_value(&cli, "KEY").await], [CERT, KEY]);
+    assert_eq!(count_entries(&cli, "set-values").await, 1);
+
+    cli.ok(&["quota", "set", "--value-bytes", "100"]).await;
+    let file = format!("FRESH=new\nCERT=new\nKEY={}\n", "k".repeat(101));
+    let rejected = cli.pipe(file.as_bytes(), &["secret", "import", "default", "-", "--update"]).await;
+    assert!(rejected.code != 0 && rejected.stderr.contains("nothing was written"), "{rejected:?}");
+    assert_eq!(cli.ok(&["secret", "show", "default/CERT", "--format", "json"]).await.json()["version"], 2);
+    cli.expect(3, &["secret", "show", "default/FRESH"]).await;
+
+    let reference = b"CERT=op://prod/tls/cert\n";
+    let locked = cli.pipe(reference, &["secret", "import", "default", "-", "--update"]).await;
+    assert!(locked.code == 2 && locked.stderr.contains("op inject"), "{locked:?}");
+    assert_eq!(
+        cli.pipe(reference, &["secret", "import", "default", "-", "--update", "--yes", "--format", "json"])
+            .await
+            .json()[0]["version"],
+        3
+    );
+
+    for misplaced in ["KEY=s3cret", "s3cret", "s3cret=="] {
+        let run = cli.expect(2, &["secret", "import", "default", "--from-file", misplaced]).await;
+        assert!(!run.stderr.contains("s3cret"), "{run:?}");
+    }
+    cli.ok(&["quota", "set", "--secrets", "2000"]).await;
+    let many: String = (0..1001).map(|number| format!("S{number}=x\n")).collect();
+    let plan = cli.pipe(many.as_bytes(), &["--quiet", "secret", "import", "default", "-", "--dry-run"]).await;
+    assert!(plan.code == 0 && plan.stderr.contains("this import is split into 2 changes"), "{}", plan.stderr);
+    dev.stop().await;
+}
+
+#[tokio::test]
+async fn cluster_below_level_8_takes_the_values_one_by_one_and_the_import_says_so() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, context, log] =
+        ["data", "contexts.toml", "dev.log"].map(|name| dir.path().join(name).display().to_string());
+    let environment = [("CINNABAR_CONFIG", context.as_str()), ("CINNABAR_LEVEL_MAX", "7")];
+    let server =
+        Server::start("dev", &["dev", "--serve", "--edges", "1", "--data", &data], &environment, Path::new(&log), None);
+    until(
+        "`dev --serve` to invite",
+        async || if server.log().contains("Your turn") { Ok(()) } else { Err(server.log()) },
+    )
+    .await;
+    let cli = Cli::new(dir.path(), Path::new(&context));
+    cli.ok(&["bind", "worker/web", "--store", "default"]).await;
+
+    let run = cli
+        .pipe(b"GREETING=hello\nFRESH=new\n", &["--quiet", "secret", "import", "default", "-", "--update", "--wait"])
+        .await;
+    assert!(run.code == 0 && run.stderr.contains("the values are updated one by one"), "{run:?}");
+    assert_eq!([read_value(&cli, "GREETING").await, read_value(&cli, "FRESH").await], ["hello", "new"]);
+    assert_eq!(count_entries(&cli, "set-values").await, 0, "an older node would stop at this command");
+}
+
+#[tokio::test]
+async fn binding_to_a_store_reports_the_imported_secrets_that_scopes_exclude() {
+    let mut dev = Dev::new();
+    dev.serve().await;
+    let cli = dev.cli();
+    let run = async |command: &str| cli.ok(&command.split(' ').collect::<Vec<_>>()).await.stderr;
+    run("store create app").await;
+    run("consumer create container/api").await;
+    for (file, scope) in [("A=a\nB=b\n", "store"), ("C=c\n", "containers"), ("D=d\n", "dex")] {
+        assert_eq!(cli.pipe(file.as_bytes(), &["secret", "import", "app", "-", "--scope", scope]).await.code, 0);
+    }
+    let exec = "exec container/api -- /bin/true";
+    let fix = "store edit app --scope workers,containers";
+    for command in ["bind container/api --store app --wait", "binding list", exec] {
+        let said = run(command).await;
+        assert!(said.contains("3 of 4 secrets in app") && said.contains(fix), "{command}: {said}");
+    }
+    run(&format!("{fix} --wait")).await;
+    let said = run(exec).await;
+    assert!(said.contains("1 of 4") && !said.contains("store edit"), "{said}");
+    run("secret edit app/D --add-scope containers --wait").await;
+    assert_eq!(run(exec).await, "");
+    dev.stop().await;
+}
