@@ -20,8 +20,8 @@ pub const DIR_MODE: u32 = 0o700;
 /// The mode of new files. Only the owner has access.
 const FILE_MODE: u32 = 0o600;
 
-/// The files and directories of the machine. New directories get mode 0700, and new files 0600. The name of a new
-/// directory is durable at once. Symbolic links are followed, because a data directory may be one.
+/// The local file system. New directories get mode 0700, and new files 0600. A new directory is durable as soon as it
+/// has been created. Symbolic links are followed, because a data directory may be one.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
@@ -29,12 +29,12 @@ impl Disk for RealDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         let mut options = OpenOptions::new();
         options.read(true).write(mode != OpenMode::Read).create_new(mode == OpenMode::CreateNew).mode(FILE_MODE);
-        let file = options.open(path).map_err(|error| name_operation("open", path, &error))?;
+        let file = options.open(path).map_err(|error| with_context("open", path, &error))?;
         Ok(Box::new(RealFile(file)))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let entries = fs::read_dir(dir).map_err(|error| name_operation("list", dir, &error))?;
+        let entries = fs::read_dir(dir).map_err(|error| with_context("list", dir, &error))?;
         let mut names = entries
             .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
             .collect::<io::Result<Vec<_>>>()?;
@@ -43,57 +43,64 @@ impl Disk for RealDisk {
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        let fresh: Vec<_> = dir.ancestors().take_while(|part| !part.as_os_str().is_empty() && !part.exists()).collect();
+        let missing: Vec<_> =
+            dir.ancestors().take_while(|part| !part.as_os_str().is_empty() && !part.exists()).collect();
         DirBuilder::new()
             .recursive(true)
             .mode(DIR_MODE)
             .create(dir)
-            .map_err(|error| name_operation("create directory", dir, &error))?;
+            .map_err(|error| with_context("create directory", dir, &error))?;
+
         // Sync the parent of each new directory. Without that, a power loss could remove the directory together with
         // files in it that were synced.
-        let mut parents = fresh.iter().filter_map(|made| made.parent());
-        parents
-            .try_for_each(|parent| self.sync_dir(if parent.as_os_str().is_empty() { Path::new(".") } else { parent }))
+        for parent in missing.iter().filter_map(|created| created.parent()) {
+            let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
+            self.sync_dir(parent)?;
+        }
+        Ok(())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::rename(from, to).map_err(|error| name_operation("rename", from, &error))
+        fs::rename(from, to).map_err(|error| with_context("rename", from, &error))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        fs::remove_file(path).map_err(|error| name_operation("remove", path, &error))
+        fs::remove_file(path).map_err(|error| with_context("remove", path, &error))
     }
 
     fn remove_dir(&self, dir: &Path) -> io::Result<()> {
-        fs::remove_dir(dir).map_err(|error| name_operation("remove directory", dir, &error))
+        fs::remove_dir(dir).map_err(|error| with_context("remove directory", dir, &error))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| name_operation("sync directory", dir, &error))
+        File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| with_context("sync directory", dir, &error))
     }
 }
 
-/// An unfinished file on this machine.
+/// A [`seams::PendingFile`] on the local file system.
 pub type PendingFile = seams::PendingFile<&'static RealDisk>;
 
-/// Starts a file that is written piece by piece, and gets its name when it is complete.
+/// Creates a temporary file for incremental writes. It is renamed to `path` when it is finished.
 pub fn start_file(path: &Path) -> io::Result<PendingFile> {
     PendingFile::create(&RealDisk, path)
 }
 
-/// Replaces a file in one step. Several processes may do that at once, and the last one wins. Without `access`, only
-/// this user can read it.
+/// Atomically replaces a file. If several processes do so concurrently, the last one wins. Without `access`, only the
+/// current user can read the file.
 pub fn replace_file(path: &Path, bytes: &[u8], access: Option<FileAccess>) -> io::Result<()> {
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(format!(".{}", std::process::id()));
-    let mut file = PendingFile::create_as(&RealDisk, path, beside.into())?;
+    let mut temp_path = path.as_os_str().to_owned();
+    temp_path.push(format!(".{}", std::process::id()));
+    let mut file = PendingFile::create_as(&RealDisk, path, temp_path.into())?;
+
     file.write(bytes)?;
-    access.map_or(Ok(()), |access| file.set_access(access))?;
+    if let Some(access) = access {
+        file.set_access(access)?;
+    }
     file.finish_in_any_dir()
 }
 
-/// Adds the path to the system's error, because "No such file or directory" alone does not say which one.
-fn name_operation(operation: &str, path: &Path, error: &io::Error) -> io::Error {
+/// Adds the operation and path to an OS error, because "No such file or directory" does not name the file.
+fn with_context(operation: &str, path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("cannot {operation} {}: {error}", path.display()))
 }
 
@@ -113,7 +120,7 @@ impl DiskFile for RealFile {
             fchown(&self.0, owner, group)?;
         }
         self.0.set_permissions(fs::Permissions::from_mode(mode))?;
-        // An fdatasync alone would not make these durable.
+        // fdatasync would not make the owner and mode durable.
         self.0.sync_all()
     }
 
@@ -146,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn disk_new_files_and_directories_belong_to_the_owner_alone() {
+    fn new_files_and_directories_are_owner_only() {
         let temporary = tempfile::tempdir().unwrap();
         let dir = temporary.path().join("a/b");
         RealDisk.create_dir_all(&dir).unwrap();
@@ -156,9 +163,11 @@ mod tests {
         file.write_all_at(b"hello", 3).unwrap();
         file.sync_data().unwrap();
         RealDisk.sync_dir(&dir).unwrap();
+
         assert_eq!(file.len().unwrap(), 8);
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!((mode(&dir), mode(&dir.join("..")), mode(&path)), (0o700, 0o700, 0o600));
+
         let mut bytes = [1; 8];
         file.read_exact_at(&mut bytes, 0).unwrap();
         assert_eq!(&bytes, b"\0\0\0hello");
@@ -166,12 +175,13 @@ mod tests {
     }
 
     #[test]
-    fn disk_errors_keep_their_kind_and_name_the_path() {
+    fn errors_keep_their_kind_and_include_the_path() {
         let temporary = tempfile::tempdir().unwrap();
         let path = temporary.path().join("absent");
         let error = RealDisk.open(&path, OpenMode::Read).err().unwrap();
         assert_eq!(error.kind(), io::ErrorKind::NotFound);
         assert!(error.to_string().contains("absent"), "{error}");
+
         RealDisk.open(&path, OpenMode::CreateNew).unwrap();
         assert_eq!(RealDisk.open(&path, OpenMode::CreateNew).err().unwrap().kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(RealDisk.list(&temporary.path().join("none")).unwrap_err().kind(), io::ErrorKind::NotFound);
@@ -183,14 +193,16 @@ mod tests {
         for name in ["c", "a", "b"] {
             RealDisk.open(&temporary.path().join(name), OpenMode::CreateNew).unwrap();
         }
+
         RealDisk.rename(&temporary.path().join("c"), &temporary.path().join("a")).unwrap();
         assert_eq!(RealDisk.list(temporary.path()).unwrap(), ["a", "b"]);
+
         RealDisk.remove_file(&temporary.path().join("a")).unwrap();
         assert_eq!(RealDisk.list(temporary.path()).unwrap(), ["b"]);
     }
 
     #[test]
-    fn file_given_up_leaves_the_older_one_and_nothing_beside() {
+    fn unfinished_file_is_removed_and_keeps_old_content() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.cbsnap");
         let write = |content: &[u8], finish: bool| {
@@ -202,11 +214,14 @@ mod tests {
                 file.finish().unwrap();
             }
         };
+
         write(b"one", false);
         assert!(fs::read_dir(dir.path()).unwrap().next().is_none());
+
         write(b"one", true);
         write(b"two", false);
         assert_eq!(fs::read(&path).unwrap(), b"one");
+
         write(b"two", true);
         assert_eq!(fs::read(&path).unwrap(), b"two");
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -214,11 +229,12 @@ mod tests {
     }
 
     #[test]
-    fn replaced_file_has_its_mode_and_follows_no_link_that_was_left_beside_it() {
+    fn replace_file_sets_mode_and_ignores_leftover_symlink() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("app.env");
         let other = dir.path().join("other");
         fs::write(&other, "theirs").unwrap();
+
         for (access, mode) in [(None, 0o600), (Some(FileAccess { mode: 0o640, owner: None, group: None }), 0o640)] {
             std::os::unix::fs::symlink(&other, dir.path().join(format!("app.env.{}", std::process::id()))).unwrap();
             replace_file(&path, b"ours", access).unwrap();

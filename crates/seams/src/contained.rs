@@ -1,8 +1,8 @@
-//! Catches panics of code that we do not trust, and lets the process's panic hook know about it.
+//! Catches panics in untrusted code, in cooperation with the process's panic hook.
 //!
-//! Normally a panic ends the process, because it shows that an invariant is broken. The one exception is untrusted code
-//! whose caller rebuilds everything that the code touched. A panic hook runs before the panic is caught, on the same
-//! thread. So [`contained`] marks the thread before it makes the call.
+//! A panic normally aborts the process, because it means that an invariant is broken. The exception is untrusted code
+//! whose caller rebuilds everything that the code touched. The panic hook runs on the same thread before the panic is
+//! caught, so [`contained`] marks the thread before making the call.
 
 use std::{
     cell::Cell,
@@ -27,7 +27,7 @@ pub fn contained<T>(call: impl FnOnce() -> T) -> thread::Result<T> {
 
 /// True if [`contained`] would catch a panic on this thread now.
 pub fn is_contained() -> bool {
-    // When a thread ends, its thread-local variables are gone. Nothing is caught then.
+    // Thread-locals are unavailable while a thread exits, and nothing is contained then.
     DEPTH.try_with(|depth| depth.get() > 0).unwrap_or(false)
 }
 
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contained_is_known_inside_only_and_after_a_panic_not_any_more() {
+    fn is_contained_is_true_only_inside_contained() {
         assert!(!is_contained());
         assert!(contained(|| contained(is_contained).is_ok_and(|inside| inside) && is_contained()).unwrap());
         assert!(contained(|| panic!("caught")).is_err());

@@ -6,7 +6,7 @@ use std::{io, path::Path};
 
 pub use pending::PendingFile;
 
-/// Says who may use a file. An owner or group that is not given stays as it is.
+/// A file's permissions and ownership. `None` leaves the owner or group unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileAccess {
     pub mode: u32,
@@ -26,12 +26,12 @@ pub enum OpenMode {
 
 /// Directories and files. All calls block, so keep them off the async threads.
 ///
-/// The contract is the weakest that POSIX allows. The bytes of a file survive a crash only after
-/// [`DiskFile::sync_data`] has returned. A change of names (a file created, renamed or removed) survives only after
-/// [`Disk::sync_dir`] of its directory has returned.
+/// The contract is the weakest that POSIX allows. File contents survive a crash only after [`DiskFile::sync_data`] has
+/// returned. Creating, renaming or removing a file is durable only after [`Disk::sync_dir`] of its directory has
+/// returned.
 pub trait Disk: Send + Sync + 'static {
     /// # Errors
-    /// Those of the operating system: `NotFound`, `AlreadyExists`, `PermissionDenied`, `StorageFull` and others.
+    /// OS errors such as `NotFound`, `AlreadyExists`, `PermissionDenied` and `StorageFull`.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>>;
 
     /// Lists the names (not the paths) in a directory, sorted.
@@ -43,19 +43,17 @@ pub trait Disk: Send + Sync + 'static {
     /// Creates a directory and its parents. It may exist already. On a real disk it gets mode 0700.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
 
-    /// Renames a file or directory. A file that has the new name already is replaced.
+    /// Renames a file or directory, replacing any file at `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Writes a file durably, and replaces an older one. After a crash there is either the complete old file or the
-    /// complete new one.
+    /// Atomically and durably replaces a file. A crash leaves either the complete old file or the complete new one.
     ///
     /// # Errors
-    /// Those of the operating system. The old file is then unchanged. Only if the last sync of the directory failed may
-    /// either of the two be there.
+    /// On error the old file is unchanged, except that a failure of the final directory sync may leave either version.
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let mut beside = path.as_os_str().to_owned();
-        beside.push(".new");
-        let mut file = PendingFile::create_as(self, path, beside.into())?;
+        let mut temp_path = path.as_os_str().to_owned();
+        temp_path.push(".new");
+        let mut file = PendingFile::create_as(self, path, temp_path.into())?;
         file.write(bytes)?;
         file.finish()
     }
@@ -68,10 +66,10 @@ pub trait Disk: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Makes the names in a directory durable.
+    /// Makes a directory's entries durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// A simulated disk cannot block, so it asks its callers to hold their writes back. A real disk simply blocks.
+    /// Whether callers must hold back their writes. A simulated disk cannot block, so it signals a hang this way.
     fn is_hung(&self) -> bool {
         false
     }
@@ -84,8 +82,8 @@ pub trait DiskFile: Send + Sync {
         Ok(self.len()? == 0)
     }
 
-    /// True if only the owner may read or write the file. This checks the open file, not its path, so that the response
-    /// stays valid for what is read. A disk without permissions returns true.
+    /// Whether only the owner may read or write the file. This checks the open file, not its path, so the result
+    /// applies to the data that is read. A disk without permissions returns true.
     fn is_private(&self) -> io::Result<bool> {
         Ok(true)
     }
@@ -95,8 +93,7 @@ pub trait DiskFile: Send + Sync {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Asks the operating system to drop its cached copy of the first `bytes`, so that they are next read from the
-    /// device.
+    /// Advises the OS to evict the first `bytes` from the page cache, so that the next read goes to the device.
     fn evict_from_cache(&self, _bytes: u64) {}
 
     /// Fills `buffer` with the bytes from `offset` on.
@@ -108,16 +105,15 @@ pub trait DiskFile: Send + Sync {
     /// Writes all of `bytes` at `offset`, and extends the file if needed.
     ///
     /// # Errors
-    /// Those of the operating system. Any part of the bytes may have been written then.
+    /// After an error, any part of the bytes may have been written.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Cuts the file, or extends it with zeros.
+    /// Truncates the file, or extends it with zeros.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
 
     /// Makes the bytes and the length durable (fdatasync).
     ///
     /// # Errors
-    /// Those of the operating system. After an error, nobody knows what is durable, so the caller must stop using the
-    /// file.
+    /// After an error it is unknown what is durable, so the caller must stop using the file.
     fn sync_data(&self) -> io::Result<()>;
 }

@@ -1,6 +1,6 @@
 //! An interface to randomness.
 
-/// A source of random bytes. In production nobody can predict them. In the simulation they follow from a seed.
+/// A source of random bytes: unpredictable in production, and derived from a seed in the simulation.
 pub trait Entropy: Send + Sync + 'static {
     /// Fills `bytes`. If the source fails, the process stops, because no caller could continue safely.
     fn fill(&self, bytes: &mut [u8]);

@@ -1,5 +1,4 @@
-//! Simulated implementations: a disk that loses unsynced writes, a clock that is set by hand, and random bytes from a
-//! seed.
+//! Simulated implementations: a disk that loses unsynced writes, a manual clock, and seeded randomness.
 
 mod disk;
 
@@ -17,7 +16,7 @@ use types::UnixMillis;
 
 use crate::{Clock, Entropy};
 
-/// Bytes that follow from a seed (SplitMix64). Anyone can predict them, so use them only in tests.
+/// A seeded generator (SplitMix64). Its output is predictable, so use it only in tests.
 #[derive(Debug)]
 pub struct SimEntropy(AtomicU64);
 
@@ -38,7 +37,7 @@ impl Entropy for SimEntropy {
     }
 }
 
-/// A clock that stands still until a test moves it. A sleep ends when the clock has moved far enough.
+/// A clock that moves only when a test advances it. A sleep completes when the clock reaches its deadline.
 #[derive(Debug, Default)]
 pub struct ManualClock {
     now: Mutex<ManualTime>,
@@ -48,7 +47,13 @@ pub struct ManualClock {
 struct ManualTime {
     wall_ms: u64,
     monotonic: Duration,
-    sleepers: Vec<(Duration, futures::channel::oneshot::Sender<()>)>,
+    sleepers: Vec<Sleeper>,
+}
+
+#[derive(Debug)]
+struct Sleeper {
+    until: Duration,
+    wake: futures::channel::oneshot::Sender<()>,
 }
 
 impl ManualClock {
@@ -56,14 +61,15 @@ impl ManualClock {
         Self { now: Mutex::new(ManualTime { wall_ms: wall.get(), ..ManualTime::default() }) }
     }
 
-    /// Moves the clock forward.
+    /// Advances both clocks, and wakes the sleepers that are due.
     pub fn advance(&self, by: Duration) {
         let mut now = self.lock();
         now.wall_ms += by.as_millis() as u64;
         now.monotonic += by;
+
         let reached = now.monotonic;
-        for (_, wake) in now.sleepers.extract_if(.., |(until, _)| *until <= reached) {
-            let _ = wake.send(());
+        for sleeper in now.sleepers.extract_if(.., |sleeper| sleeper.until <= reached) {
+            let _ = sleeper.wake.send(());
         }
     }
 
@@ -93,8 +99,9 @@ impl Clock for ManualClock {
         if duration.is_zero() {
             let _ = wake.send(());
         } else {
-            now.sleepers.push((until, wake));
+            now.sleepers.push(Sleeper { until, wake });
         }
+
         Box::pin(async move {
             let _ = woken.await;
         })

@@ -1,9 +1,9 @@
-//! An interface to a table: an ordered local copy of a state, which is rebuilt from its source if there is any doubt
-//! about it.
+//! An interface to a table: an ordered local copy of the state, which is rebuilt from its source whenever it may be
+//! corrupt.
 
 use std::sync::Arc;
 
-/// Writes and deletions that become visible, and survive a crash, all together or not at all.
+/// Writes and deletions that are applied atomically, including across a crash.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TableBatch {
     /// Pairs of a key and its new value, in the order of application. `None` deletes the record.
@@ -21,7 +21,7 @@ impl TableBatch {
     }
 }
 
-/// A table failed. The caller always does the same: it moves the table aside and rebuilds it.
+/// A table failed. The caller always recovers by moving the table aside and rebuilding it.
 #[derive(Debug, thiserror::Error)]
 pub enum TableError {
     /// A stored record has a wrong checksum or an unknown format.
@@ -31,7 +31,7 @@ pub enum TableError {
         operation: &'static str,
         detail: String,
     },
-    /// The disk failed, or the library below failed or panicked.
+    /// The disk failed, or the storage library failed or panicked.
     #[error("table {operation} failed")]
     Failed {
         operation: &'static str,

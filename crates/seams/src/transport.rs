@@ -16,13 +16,12 @@ pub struct LinkClosed {
 #[derive(Debug, thiserror::Error)]
 #[error("cannot open a stream to {peer}")]
 pub struct DialError {
-    /// The peer that was called.
     pub peer: String,
     #[source]
     pub source: Box<dyn Error + Send + Sync>,
 }
 
-/// The sending half of a stream. It is bounded: a send waits while the peer is behind.
+/// The sending half of a stream. It applies backpressure: a send waits while the peer is behind.
 pub trait SendHalf<M>: Send {
     /// Sends one message. If this is cancelled, the message may or may not be sent.
     fn send(&mut self, message: M) -> BoxFuture<'_, Result<(), LinkClosed>>;
@@ -49,10 +48,10 @@ pub struct Link<Out, In> {
 
 /// Opens streams to a list of peers: first the relays in order of preference, then the control nodes.
 pub trait Dial<Out, In>: Send + Sync + 'static {
-    /// Opens a stream to the peer with this number in the list. Several streams may be open at once.
+    /// Opens a stream to the peer at this index in the list. Several streams may be open at once.
     fn dial(&self, peer: usize) -> BoxFuture<'_, Result<Link<Out, In>, DialError>>;
 
-    /// The length of the list.
+    /// The number of peers in the list, including relays.
     fn peers(&self) -> usize {
         1
     }

@@ -111,7 +111,9 @@ impl Executor {
 
             let expired = self.timers.lock().advance_clock();
             assert!(!expired.is_empty(), "deadlock: every task is blocked and no timer is set");
-            expired.into_iter().for_each(Waker::wake);
+            for waker in expired {
+                waker.wake();
+            }
         }
     }
 

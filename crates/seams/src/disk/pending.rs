@@ -1,5 +1,5 @@
-//! Replaces a file durably: write beside it, sync, rename, and sync the directory. After a crash there is either the
-//! complete old file or the complete new one.
+//! Atomic, durable file replacement: write a temporary file, sync it, rename it, and sync the directory. A crash leaves
+//! either the complete old file or the complete new one.
 
 use std::{
     ffi::OsString,
@@ -11,16 +11,16 @@ use std::{
 
 use super::{Disk, DiskFile, FileAccess, OpenMode};
 
-/// An unfinished file beside the final one. On a real disk it has mode 0600. If it is dropped before
-/// [`PendingFile::finish`], it is removed, so neither a full disk nor a broken connection leaves half a file. All calls
-/// block. Drop it after an error.
+/// A temporary file next to its destination, with mode 0600 on a real disk. It is removed if dropped before
+/// [`PendingFile::finish`], so neither a full disk nor a broken connection leaves a partial file. All calls block. Drop
+/// it after an error.
 pub struct PendingFile<D: Deref<Target: Disk> = Arc<dyn Disk>> {
     disk: D,
     file: Box<dyn DiskFile>,
-    beside: PathBuf,
+    temp_path: PathBuf,
     path: PathBuf,
     written: u64,
-    is_in_place: bool,
+    is_renamed: bool,
 }
 
 impl<D: Deref<Target: Disk>> PendingFile<D> {
@@ -33,21 +33,20 @@ impl<D: Deref<Target: Disk>> PendingFile<D> {
         Self::create_as(disk, path, path.with_file_name(hidden))
     }
 
-    /// Starts a file that is called `beside` until it is finished. Both paths must be in the same directory.
-    pub fn create_as(disk: D, path: &Path, beside: PathBuf) -> io::Result<Self> {
-        // A crash may have left this file. It is not used again, because it could have another mode, or be a link to
-        // another file.
-        match disk.remove_file(&beside) {
+    /// Starts a file that is called `temp_path` until it is finished. Both paths must be in the same directory.
+    pub fn create_as(disk: D, path: &Path, temp_path: PathBuf) -> io::Result<Self> {
+        // Remove any leftover from a crash. Reusing it is unsafe, because it could have another mode or be a link.
+        match disk.remove_file(&temp_path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        Self::create_new(disk, path, beside)
+        Self::create_new(disk, path, temp_path)
     }
 
-    /// Like [`PendingFile::create_as`], but fails if `beside` exists, because another writer may be at work there.
-    pub fn create_new(disk: D, path: &Path, beside: PathBuf) -> io::Result<Self> {
-        let file = disk.open(&beside, OpenMode::CreateNew)?;
-        Ok(Self { disk, file, beside, path: path.to_owned(), written: 0, is_in_place: false })
+    /// Like [`PendingFile::create_as`], but fails if `temp_path` exists, because another writer may be using it.
+    pub fn create_new(disk: D, path: &Path, temp_path: PathBuf) -> io::Result<Self> {
+        let file = disk.open(&temp_path, OpenMode::CreateNew)?;
+        Ok(Self { disk, file, temp_path, path: path.to_owned(), written: 0, is_renamed: false })
     }
 
     /// Appends bytes to the file.
@@ -61,39 +60,37 @@ impl<D: Deref<Target: Disk>> PendingFile<D> {
         self.written
     }
 
-    /// Lets others read the file. This comes before the file has its name, so that nobody finds it with the wrong
-    /// owner.
+    /// Sets mode and ownership before the rename, so that the file is never visible with the wrong ones.
     pub fn set_access(&self, access: FileAccess) -> io::Result<()> {
         self.file.set_access(access)
     }
 
-    /// Makes the file durable and gives it its final name. It replaces an older file.
+    /// Syncs the file and renames it over its destination.
     ///
     /// # Errors
-    /// Those of the disk. The older file is then unchanged, unless only the sync of the directory failed.
+    /// On error the old file is unchanged, unless only the directory sync failed.
     pub fn finish(mut self) -> io::Result<()> {
-        self.put_in_place()?;
+        self.sync_and_rename()?;
         self.sync_dir()
     }
 
-    /// Like [`PendingFile::finish`], for a directory that a user has chosen. Some cannot be synced: the user may write
-    /// but not read them, or their file system does not offer it. The file is complete there too, but a power loss may
-    /// bring the old one back.
+    /// Like [`PendingFile::finish`], for a user-chosen directory that may not be syncable, because it is unreadable or
+    /// its file system lacks support. The file is still complete, but a power loss may restore the old one.
     ///
     /// # Errors
-    /// Those of the disk. The older file is then always unchanged.
+    /// On error the old file is always unchanged.
     pub fn finish_in_any_dir(mut self) -> io::Result<()> {
-        self.put_in_place()?;
+        self.sync_and_rename()?;
         // Do not report this error. Readers see the new file already, and the caller must act on that, such as by
         // reloading a service.
         let _ = self.sync_dir();
         Ok(())
     }
 
-    fn put_in_place(&mut self) -> io::Result<()> {
+    fn sync_and_rename(&mut self) -> io::Result<()> {
         self.file.sync_data()?;
-        self.disk.rename(&self.beside, &self.path)?;
-        self.is_in_place = true;
+        self.disk.rename(&self.temp_path, &self.path)?;
+        self.is_renamed = true;
         Ok(())
     }
 
@@ -104,9 +101,9 @@ impl<D: Deref<Target: Disk>> PendingFile<D> {
 
 impl<D: Deref<Target: Disk>> Drop for PendingFile<D> {
     fn drop(&mut self) {
-        if !self.is_in_place {
+        if !self.is_renamed {
             // If the file cannot be removed, the next attempt replaces it.
-            let _ = self.disk.remove_file(&self.beside);
+            let _ = self.disk.remove_file(&self.temp_path);
         }
     }
 }

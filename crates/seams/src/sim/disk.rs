@@ -1,4 +1,4 @@
-//! A disk in memory. A crash loses writes that were not synced, in order or with holes. The disk also fails on demand.
+//! An in-memory disk with fault injection. A crash loses unsynced writes, either in order or with holes.
 
 mod power;
 
@@ -30,13 +30,13 @@ type Content = Arc<Mutex<File>>;
 
 #[derive(Clone, Default)]
 struct File {
-    now: Vec<u8>,
+    current: Vec<u8>,
     /// The content that survives any crash.
     durable: Vec<u8>,
     /// The changes since the last sync, in order.
     unsynced: Vec<Unsynced>,
-    /// The number of changes for which a sync has failed. No later sync writes them.
-    given_up: usize,
+    /// The number of leading changes in `unsynced` whose sync failed. No later sync writes them.
+    abandoned: usize,
 }
 
 #[derive(Clone)]
@@ -45,22 +45,28 @@ enum Unsynced {
     Len(u64),
 }
 
-/// A change of names that takes effect as a whole: a file was created or removed, or a file or directory was renamed.
-struct Renamed {
-    /// The paths that the caller asked to change.
-    what: Vec<PathBuf>,
-    /// All names that change with them, and the file that each name has afterwards, if any.
-    names: Vec<(PathBuf, Option<Content>)>,
+/// An atomic directory operation: a file was created or removed, or a file or directory was renamed.
+struct DirChange {
+    /// The paths that the caller passed.
+    paths: Vec<PathBuf>,
+    /// Every affected entry, including the files inside a renamed directory.
+    entries: Vec<EntryUpdate>,
+}
+
+struct EntryUpdate {
+    path: PathBuf,
+    /// `None` removes the entry.
+    content: Option<Content>,
 }
 
 #[derive(Default)]
 struct Inner {
-    /// The names as the process sees them.
-    now: BTreeMap<PathBuf, Content>,
-    /// The names that survive any crash.
+    /// The directory entries as the process sees them.
+    current: BTreeMap<PathBuf, Content>,
+    /// The directory entries that survive any crash.
     durable: BTreeMap<PathBuf, Content>,
-    /// The changes of names since the last sync, in order.
-    renamed: Vec<Renamed>,
+    /// The directory operations since the last sync, in order.
+    dir_changes: Vec<DirChange>,
     faults: DiskFaults,
     syncs: u64,
 }
@@ -92,18 +98,23 @@ impl File {
     }
 }
 
-/// Gives a name to a file, or removes the name.
-fn point(names: &mut BTreeMap<PathBuf, Content>, (path, content): &(PathBuf, Option<Content>)) {
-    match content {
-        Some(content) => drop(names.insert(path.clone(), content.clone())),
-        None => drop(names.remove(path)),
+impl DirChange {
+    fn apply_to(&self, files: &mut BTreeMap<PathBuf, Content>) {
+        for EntryUpdate { path, content } in &self.entries {
+            match content {
+                Some(content) => drop(files.insert(path.clone(), content.clone())),
+                None => drop(files.remove(path)),
+            }
+        }
     }
 }
 
 impl Inner {
-    fn rename(&mut self, what: &[&Path], names: Vec<(PathBuf, Option<Content>)>) {
-        names.iter().for_each(|name| point(&mut self.now, name));
-        self.renamed.push(Renamed { what: what.iter().map(|path| path.to_path_buf()).collect(), names });
+    /// Applies a directory operation, and records it as unsynced.
+    fn change_dir(&mut self, paths: &[&Path], entries: Vec<EntryUpdate>) {
+        let change = DirChange { paths: paths.iter().map(|path| path.to_path_buf()).collect(), entries };
+        change.apply_to(&mut self.current);
+        self.dir_changes.push(change);
     }
 }
 
@@ -122,16 +133,17 @@ impl SimDisk {
         lock(&self.0).syncs
     }
 
-    /// Flips bits of a stored byte, as damage to the disk would.
+    /// Flips bits in a stored byte, to simulate media corruption.
     ///
     /// # Errors
     /// `NotFound`, or `UnexpectedEof` past the end of the file.
     pub fn corrupt(&self, path: &Path, offset: u64, mask: u8) -> io::Result<()> {
         let inner = lock(&self.0);
-        let content = inner.now.get(path).ok_or_else(|| not_found(path))?;
+        let content = inner.current.get(path).ok_or_else(|| not_found(path))?;
         let mut file = lock(content);
+
         let at = offset as usize;
-        *file.now.get_mut(at).ok_or(io::ErrorKind::UnexpectedEof)? ^= mask;
+        *file.current.get_mut(at).ok_or(io::ErrorKind::UnexpectedEof)? ^= mask;
         if let Some(byte) = file.durable.get_mut(at) {
             *byte ^= mask;
         }
@@ -139,18 +151,18 @@ impl SimDisk {
     }
 
     pub fn files(&self) -> Vec<PathBuf> {
-        lock(&self.0).now.keys().cloned().collect()
+        lock(&self.0).current.keys().cloned().collect()
     }
 
     pub fn read(&self, path: &Path) -> Option<Vec<u8>> {
-        lock(&self.0).now.get(path).map(|content| lock(content).now.clone())
+        lock(&self.0).current.get(path).map(|content| lock(content).current.clone())
     }
 }
 
 impl Disk for SimDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         let mut inner = lock(&self.0);
-        let found = inner.now.get(path).cloned();
+        let found = inner.current.get(path).cloned();
         let content = match (mode, found) {
             (OpenMode::CreateNew, Some(_)) => {
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("file {} exists", path.display())));
@@ -160,19 +172,20 @@ impl Disk for SimDisk {
                     return Err(io::ErrorKind::ReadOnlyFilesystem.into());
                 }
                 let content = Content::default();
-                inner.rename(&[path], vec![(path.to_owned(), Some(content.clone()))]);
+                inner.change_dir(&[path], vec![EntryUpdate { path: path.to_owned(), content: Some(content.clone()) }]);
                 content
             }
             (_, Some(content)) => content,
             (_, None) => return Err(not_found(path)),
         };
+
         Ok(Box::new(SimFile { disk: self.clone(), content, writable: mode != OpenMode::Read }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let inner = lock(&self.0);
         let mut names: Vec<String> = inner
-            .now
+            .current
             .keys()
             .filter_map(|path| path.strip_prefix(dir).ok())
             .filter_map(|rest| rest.components().next())
@@ -191,27 +204,30 @@ impl Disk for SimDisk {
         if inner.faults.read_only {
             return Err(io::ErrorKind::ReadOnlyFilesystem.into());
         }
-        let moved: Vec<PathBuf> = inner.now.keys().filter(|path| path.starts_with(from)).cloned().collect();
+
+        let moved: Vec<PathBuf> = inner.current.keys().filter(|path| path.starts_with(from)).cloned().collect();
         if moved.is_empty() {
             return Err(not_found(from));
         }
-        let mut names = Vec::with_capacity(2 * moved.len());
+
+        let mut entries = Vec::with_capacity(2 * moved.len());
         for path in moved {
             let rest = path.strip_prefix(from).unwrap_or(Path::new("")).to_owned();
             let target = if rest.as_os_str().is_empty() { to.to_owned() } else { to.join(rest) };
-            let content = inner.now.get(&path).cloned();
-            names.extend([(path, None), (target, content)]);
+            let content = inner.current.get(&path).cloned();
+            entries.push(EntryUpdate { path, content: None });
+            entries.push(EntryUpdate { path: target, content });
         }
-        inner.rename(&[from, to], names);
+        inner.change_dir(&[from, to], entries);
         Ok(())
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let mut inner = lock(&self.0);
-        if !inner.now.contains_key(path) {
+        if !inner.current.contains_key(path) {
             return Err(not_found(path));
         }
-        inner.rename(&[path], vec![(path.to_owned(), None)]);
+        inner.change_dir(&[path], vec![EntryUpdate { path: path.to_owned(), content: None }]);
         Ok(())
     }
 
@@ -221,13 +237,21 @@ impl Disk for SimDisk {
             return Err(io::Error::other("simulated: sync failed"));
         }
         inner.syncs += 1;
+
         // Renaming a directory moves the files in it. So a sync of the directory counts for everything below it.
         inner.durable.retain(|path, _| !path.starts_with(dir));
-        let below: Vec<_> =
-            inner.now.iter().filter(|(path, _)| path.starts_with(dir)).map(|(p, c)| (p.clone(), c.clone())).collect();
+        let below: Vec<_> = inner
+            .current
+            .iter()
+            .filter(|(path, _)| path.starts_with(dir))
+            .map(|(path, content)| (path.clone(), content.clone()))
+            .collect();
         inner.durable.extend(below);
-        inner.renamed.iter_mut().for_each(|renamed| renamed.names.retain(|(path, _)| !path.starts_with(dir)));
-        inner.renamed.retain(|renamed| !renamed.names.is_empty());
+
+        for change in &mut inner.dir_changes {
+            change.entries.retain(|entry| !entry.path.starts_with(dir));
+        }
+        inner.dir_changes.retain(|change| !change.entries.is_empty());
         Ok(())
     }
 }
@@ -244,20 +268,26 @@ impl SimFile {
         if !self.writable || inner.faults.read_only {
             return Err(io::ErrorKind::ReadOnlyFilesystem.into());
         }
+
         if let Some(capacity) = inner.faults.capacity {
-            let others: u64 =
-                inner.now.values().filter(|c| !Arc::ptr_eq(c, &self.content)).map(|c| lock(c).now.len() as u64).sum();
+            let others: u64 = inner
+                .current
+                .values()
+                .filter(|content| !Arc::ptr_eq(content, &self.content))
+                .map(|content| lock(content).current.len() as u64)
+                .sum();
             let end = match &change {
                 Unsynced::Write(offset, bytes) => offset + bytes.len() as u64,
                 Unsynced::Len(len) => *len,
             };
-            let own = lock(&self.content).now.len() as u64;
+            let own = lock(&self.content).current.len() as u64;
             if end > own && others + end > capacity {
                 return Err(io::ErrorKind::StorageFull.into());
             }
         }
+
         let mut file = lock(&self.content);
-        File::apply(&mut file.now, &change);
+        File::apply(&mut file.current, &change);
         file.unsynced.push(change);
         Ok(())
     }
@@ -265,13 +295,13 @@ impl SimFile {
 
 impl DiskFile for SimFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(lock(&self.content).now.len() as u64)
+        Ok(lock(&self.content).current.len() as u64)
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let file = lock(&self.content);
         let start = offset as usize;
-        let bytes = file.now.get(start..start + buffer.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let bytes = file.current.get(start..start + buffer.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
         buffer.copy_from_slice(bytes);
         Ok(())
     }
@@ -287,16 +317,17 @@ impl DiskFile for SimFile {
     fn sync_data(&self) -> io::Result<()> {
         let mut inner = lock(&self.disk.0);
         if inner.faults.sync_fails {
-            // This is what Linux does: it still shows the data that was not written, and no later sync writes it.
+            // As on Linux, the unwritten data stays readable, but no later sync writes it.
             let mut file = lock(&self.content);
-            file.given_up = file.unsynced.len();
+            file.abandoned = file.unsynced.len();
             return Err(io::Error::other("simulated: sync failed"));
         }
+
         inner.syncs += 1;
         let mut file = lock(&self.content);
-        let given_up = std::mem::take(&mut file.given_up);
-        for (place, change) in std::mem::take(&mut file.unsynced).into_iter().enumerate() {
-            if place >= given_up || matches!(change, Unsynced::Len(_)) {
+        let abandoned = std::mem::take(&mut file.abandoned);
+        for (index, change) in std::mem::take(&mut file.unsynced).into_iter().enumerate() {
+            if index >= abandoned || matches!(change, Unsynced::Len(_)) {
                 File::apply(&mut file.durable, &change);
             }
         }

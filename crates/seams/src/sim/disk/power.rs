@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use super::{Content, File, Inner, SimDisk, Unsynced, lock, point};
+use super::{Content, File, Inner, SimDisk, Unsynced, lock};
 use crate::{Entropy, sim::SimEntropy};
 
 /// The part of the unsynced writes that a file loses.
@@ -29,16 +29,17 @@ pub enum Loss {
 pub struct Survived {
     /// Files that lost an unsynced write, or a page of one, but kept a later one.
     pub holes: u64,
-    /// Changes of names that survived although their directory was not synced.
+    /// Directory operations that survived without a sync.
     pub names: u64,
 }
 
-/// The start value of the simulation's own random stream. It keeps that stream separate from the caller's.
-const OWN: u64 = 0x0005_10e5_0f5e_c70c;
+/// Seeds the disk's private random stream, which is separate from the caller's.
+const PRIVATE_SEED: u64 = 0x0005_10e5_0f5e_c70c;
 
 impl SimDisk {
-    /// Simulates a power loss. Each file loses unsynced writes by one of the kinds of [`Loss`]. Unsynced changes of
-    /// names are all lost, or some of them survive: the first ones, or any. Do not use handles that were opened before.
+    /// Simulates a power loss. Each file loses unsynced writes according to a random [`Loss`]. Of the unsynced
+    /// directory operations, either none, a prefix or an arbitrary subset survives. Do not use handles opened before
+    /// the crash.
     ///
     /// Losses that a simple disk would not have are drawn from a separate random stream. So this draws exactly as many
     /// numbers from `entropy` as a [`Loss::Suffix`] does.
@@ -46,64 +47,69 @@ impl SimDisk {
         self.power_off(entropy, None)
     }
 
-    /// Like [`SimDisk::crash`], but each file loses writes by the same rule, and no unsynced change of names survives.
+    /// Like [`SimDisk::crash`], but every file suffers the same [`Loss`], and no unsynced directory operation survives.
     pub fn crash_losing(&self, entropy: &dyn Entropy, loss: Loss) -> Survived {
         self.power_off(entropy, Some(loss))
     }
 
-    fn power_off(&self, entropy: &dyn Entropy, always: Option<Loss>) -> Survived {
+    fn power_off(&self, entropy: &dyn Entropy, forced_loss: Option<Loss>) -> Survived {
         let mut inner = lock(&self.0);
         let mut survived = Survived::default();
-        let mut drawn = OWN;
+
+        let mut seed = PRIVATE_SEED;
         for content in inner.durable.values() {
             let mut file = lock(content);
             let number = entropy.number();
-            drawn = drawn.rotate_left(7) ^ number;
-            survived.holes += u64::from(file.lose(number, entropy, always));
+            seed = seed.rotate_left(7) ^ number;
+            survived.holes += u64::from(file.lose_unsynced(number, entropy, forced_loss));
         }
-        let own = SimEntropy::new(drawn);
-        if always.is_none() {
-            survived.names = inner.keep_names(&own);
+
+        let rng = SimEntropy::new(seed);
+        if forced_loss.is_none() {
+            survived.names = inner.keep_some_dir_changes(&rng);
         }
-        // These files had no durable name before the one that survived now.
+
+        // Handle the files whose directory entries became durable only in the previous step.
         for content in inner.durable.values() {
             let mut file = lock(content);
             if !file.unsynced.is_empty() {
-                survived.holes += u64::from(file.lose(own.number(), &own, always));
+                survived.holes += u64::from(file.lose_unsynced(rng.number(), &rng, forced_loss));
             }
         }
+
         // Old handles keep the old content. With a fresh copy, late writes of a dead process do no harm.
         let fresh = |content: &Content| Arc::new(Mutex::new(lock(content).clone()));
-        inner.now = inner.durable.iter().map(|(path, content)| (path.clone(), fresh(content))).collect();
-        inner.durable = inner.now.clone();
-        inner.renamed.clear();
+        inner.current = inner.durable.iter().map(|(path, content)| (path.clone(), fresh(content))).collect();
+        inner.durable = inner.current.clone();
+        inner.dir_changes.clear();
         survived
     }
 }
 
 impl Inner {
-    /// Makes some of the unsynced changes of names durable, and returns their number.
-    fn keep_names(&mut self, own: &SimEntropy) -> u64 {
-        let renamed = std::mem::take(&mut self.renamed);
-        let manner = own.number() % 3;
-        let first = own.number() as usize % (renamed.len() + 1);
+    /// Makes some unsynced directory operations durable, and returns how many.
+    fn keep_some_dir_changes(&mut self, rng: &SimEntropy) -> u64 {
+        let dir_changes = std::mem::take(&mut self.dir_changes);
+        let mode = rng.number() % 3;
+        let prefix_len = rng.number() as usize % (dir_changes.len() + 1);
+
         let mut lost: Vec<PathBuf> = Vec::new();
         let mut kept = 0;
-        for (at, change) in renamed.into_iter().enumerate() {
-            let stays = match manner {
+        for (at, change) in dir_changes.into_iter().enumerate() {
+            let survives = match mode {
                 0 => false,
-                1 => at < first,
+                1 => at < prefix_len,
                 // A change depends on earlier changes to the same name, or to a directory above it.
                 _ => {
-                    own.number().is_multiple_of(2)
-                        && !change.what.iter().any(|path| lost.iter().any(|gone| path.starts_with(gone)))
+                    rng.number().is_multiple_of(2)
+                        && !change.paths.iter().any(|path| lost.iter().any(|gone| path.starts_with(gone)))
                 }
             };
-            if stays {
-                change.names.iter().for_each(|name| point(&mut self.durable, name));
+            if survives {
+                change.apply_to(&mut self.durable);
                 kept += 1;
             } else {
-                lost.extend(change.what);
+                lost.extend(change.paths);
             }
         }
         kept
@@ -111,28 +117,33 @@ impl Inner {
 }
 
 impl File {
-    /// Reduces the file to the content that survives. Returns true if that has a hole. `number` decides how, and must
-    /// be the first number drawn for this file.
-    fn lose(&mut self, number: u64, entropy: &dyn Entropy, always: Option<Loss>) -> bool {
+    /// Reduces the file to its surviving content, and returns whether that has a hole. `number` selects the loss, and
+    /// must be the first random number drawn for this file.
+    fn lose_unsynced(&mut self, number: u64, entropy: &dyn Entropy, forced_loss: Option<Loss>) -> bool {
         let unsynced = std::mem::take(&mut self.unsynced);
-        self.given_up = 0;
+        self.abandoned = 0;
         let mut after = std::mem::take(&mut self.durable);
+
         let kept = number as usize % (unsynced.len() + 1);
         // Draw this number even if it is not used, so that the caller's stream stays the same.
         let torn = match unsynced.get(kept) {
             Some(Unsynced::Write(_, bytes)) => entropy.number() as usize % (bytes.len() + 1),
             _ => 0,
         };
-        let own = SimEntropy::new(number ^ OWN);
-        let drawn = match own.number() % 6 {
+
+        let rng = SimEntropy::new(number ^ PRIVATE_SEED);
+        let drawn = match rng.number() % 6 {
             0 | 1 => Loss::Suffix,
             2 => Loss::Writes,
             3 | 4 => Loss::Pages(512),
             _ => Loss::Pages(4096),
         };
-        let hole = match always.unwrap_or(drawn) {
+
+        let hole = match forced_loss.unwrap_or(drawn) {
             Loss::Suffix => {
-                unsynced[..kept].iter().for_each(|change| Self::apply(&mut after, change));
+                for change in &unsynced[..kept] {
+                    Self::apply(&mut after, change);
+                }
                 if let Some(Unsynced::Write(offset, bytes)) = unsynced.get(kept)
                     && torn > 0
                 {
@@ -140,35 +151,39 @@ impl File {
                 }
                 false
             }
-            Loss::Writes => scatter(&mut after, unsynced, &own),
-            Loss::Pages(bytes) => {
-                scatter(&mut after, unsynced.into_iter().flat_map(|change| pages(change, bytes)), &own)
-            }
+            Loss::Writes => apply_random_subset(&mut after, unsynced, &rng),
+            Loss::Pages(bytes) => apply_random_subset(
+                &mut after,
+                unsynced.into_iter().flat_map(|change| split_into_pages(change, bytes)),
+                &rng,
+            ),
         };
-        self.now = after.clone();
+
+        self.current = after.clone();
         self.durable = after;
         hole
     }
 }
 
-/// Keeps some of the changes. Returns true if one survived after another that was lost.
-fn scatter(content: &mut Vec<u8>, changes: impl IntoIterator<Item = Unsynced>, own: &SimEntropy) -> bool {
-    let kept_of_8 = [1, 4, 7][own.number() as usize % 3];
-    let zeros = own.number().is_multiple_of(4);
+/// Returns true if a change survived after an earlier one was lost.
+fn apply_random_subset(content: &mut Vec<u8>, changes: impl IntoIterator<Item = Unsynced>, rng: &SimEntropy) -> bool {
+    let kept_of_8 = [1, 4, 7][rng.number() as usize % 3];
+    let zeros = rng.number().is_multiple_of(4);
+
     let mut lost = false;
     let mut hole = false;
     for change in changes {
-        if own.number() % 8 < kept_of_8 {
+        if rng.number() % 8 < kept_of_8 {
             File::apply(content, &change);
             hole |= lost;
             continue;
         }
+
         lost = true;
         if let Unsynced::Write(offset, bytes) = change
             && zeros
         {
-            // A byte that was only written again has the same value before and after, so no state in between has
-            // another.
+            // A byte that was rewritten with the same value keeps that value, however much of the write is lost.
             let old = content.iter().skip(offset as usize).map(Some).chain(std::iter::repeat(None));
             let left = bytes.iter().zip(old).map(|(new, old)| if old == Some(new) { *new } else { 0 }).collect();
             File::apply(content, &Unsynced::Write(offset, left));
@@ -178,15 +193,17 @@ fn scatter(content: &mut Vec<u8>, changes: impl IntoIterator<Item = Unsynced>, o
 }
 
 /// Splits a write into one for each page that it touches.
-fn pages(change: Unsynced, page: usize) -> Vec<Unsynced> {
+fn split_into_pages(change: Unsynced, page: usize) -> Vec<Unsynced> {
     let Unsynced::Write(offset, bytes) = change else { return vec![change] };
+
     let mut pieces = Vec::new();
     let mut rest = &bytes[..];
     let mut at = offset;
     while !rest.is_empty() {
-        let (piece, behind) = rest.split_at(rest.len().min(page - at as usize % page));
+        let (piece, tail) = rest.split_at(rest.len().min(page - at as usize % page));
         pieces.push(Unsynced::Write(at, piece.to_vec()));
-        (rest, at) = (behind, at + piece.len() as u64);
+        rest = tail;
+        at += piece.len() as u64;
     }
     pieces
 }

@@ -2,7 +2,7 @@ use super::*;
 use crate::{Entropy, sim::SimEntropy};
 
 #[test]
-fn disk_crash_keeps_what_was_synced_and_only_that_for_certain() {
+fn crash_keeps_synced_data_and_may_lose_the_rest() {
     let mut kept = false;
     let mut lost = false;
     for seed in 0..50 {
@@ -13,6 +13,7 @@ fn disk_crash_keeps_what_was_synced_and_only_that_for_certain() {
         file.sync_data().unwrap();
         disk.sync_dir(Path::new("a")).unwrap();
         file.write_all_at(b"tail", 7).unwrap();
+
         disk.crash_losing(&SimEntropy::new(seed), Loss::Suffix);
         let after = disk.read(path).unwrap();
         assert!(after.starts_with(b"durable"));
@@ -20,11 +21,12 @@ fn disk_crash_keeps_what_was_synced_and_only_that_for_certain() {
         kept |= after.len() == 11;
         lost |= after.len() == 7;
     }
+
     assert!(kept && lost, "both outcomes must occur");
 }
 
 #[test]
-fn disk_crash_forgets_a_name_that_was_not_synced() {
+fn crash_loses_unsynced_directory_entry() {
     let disk = SimDisk::new();
     disk.open(Path::new("a/file"), OpenMode::CreateNew).unwrap().sync_data().unwrap();
     disk.crash_losing(&SimEntropy::new(1), Loss::Suffix);
@@ -32,10 +34,11 @@ fn disk_crash_forgets_a_name_that_was_not_synced() {
 }
 
 #[test]
-fn disk_full_fails_the_write_that_does_not_fit() {
+fn write_beyond_capacity_fails() {
     let disk = SimDisk::new();
     disk.set_faults(DiskFaults { capacity: Some(10), ..DiskFaults::default() });
     let file = disk.open(Path::new("f"), OpenMode::CreateNew).unwrap();
+
     file.write_all_at(&[1; 10], 0).unwrap();
     assert_eq!(file.write_all_at(&[1; 1], 10).unwrap_err().kind(), io::ErrorKind::StorageFull);
     file.write_all_at(&[2; 10], 0).unwrap();
@@ -52,9 +55,11 @@ fn pages_after(loss: Loss, seed: u64) -> (Vec<u8>, Survived) {
     file.write_all_at(&[1; 4 * PAGE], 0).unwrap();
     file.sync_data().unwrap();
     disk.sync_dir(Path::new("a")).unwrap();
+
     for (page, count, byte) in [(1, 2, 2), (2, 2, 3), (5, 1, 4)] {
         file.write_all_at(&vec![byte; count * PAGE], (page * PAGE) as u64).unwrap();
     }
+
     let survived = disk.crash_losing(&SimEntropy::new(seed), loss);
     let after = disk.read(path).unwrap();
     let whole = |page: &[u8]| page.iter().all(|byte| *byte == page[0]);
@@ -63,7 +68,7 @@ fn pages_after(loss: Loss, seed: u64) -> (Vec<u8>, Survived) {
 }
 
 #[test]
-fn disk_that_loses_writes_or_pages_keeps_later_ones_and_never_touches_what_was_synced() {
+fn out_of_order_loss_leaves_holes_but_spares_synced_pages() {
     for loss in [Loss::Writes, Loss::Pages(PAGE)] {
         let runs: Vec<_> = (0..400).map(|seed| pages_after(loss, seed)).collect();
         for (after, survived) in &runs {
@@ -73,6 +78,7 @@ fn disk_that_loses_writes_or_pages_keeps_later_ones_and_never_touches_what_was_s
             let last_without_first = after.get(5) == Some(&4) && after[1] != 2;
             assert!(!last_without_first || survived.holes == 1, "{after:?} has a hole");
         }
+
         let seen = |is: &dyn Fn(&[u8]) -> bool| runs.iter().any(|(after, _)| is(after));
         assert!(seen(&|after| after == [1, 2, 3, 3, 0, 4]), "all of it is there");
         assert!(seen(&|after| after == [1, 1, 1, 1]), "nothing of it is there");
@@ -88,13 +94,14 @@ fn disk_that_loses_writes_or_pages_keeps_later_ones_and_never_touches_what_was_s
 }
 
 #[test]
-fn disk_keeps_synced_bytes_that_are_only_written_again() {
+fn crash_keeps_synced_bytes_rewritten_with_same_value() {
     for seed in 0..100 {
         let disk = SimDisk::new();
         let path = Path::new("a/file");
         let file = disk.open(path, OpenMode::CreateNew).unwrap();
         file.write_all_at(&[1; PAGE], 0).and_then(|()| file.sync_data()).unwrap();
         disk.sync_dir(Path::new("a")).unwrap();
+
         file.write_all_at(&[1; 2 * PAGE], 0).unwrap();
         disk.crash(&SimEntropy::new(seed));
         assert_eq!(disk.read(path).unwrap()[..PAGE], [1; PAGE], "seed {seed}");
@@ -102,7 +109,7 @@ fn disk_keeps_synced_bytes_that_are_only_written_again() {
 }
 
 #[test]
-fn disk_crash_loses_in_order_by_some_seeds_and_with_holes_by_others_and_draws_no_more_for_it() {
+fn crash_mode_varies_by_seed_without_extra_draws() {
     let mut orderly = 0;
     let mut holes = 0;
     for seed in 0..60 {
@@ -119,17 +126,19 @@ fn disk_crash_loses_in_order_by_some_seeds_and_with_holes_by_others_and_draws_no
             let survived = losing.map_or_else(|| disk.crash(entropy), |loss| disk.crash_losing(entropy, loss));
             (disk.read(path).unwrap(), survived.holes)
         };
+
         let (found, hole) = after(None, &one);
         let (in_order, none) = after(Some(Loss::Suffix), &other);
-        assert_eq!((none, one.number()), (0, other.number()), "the stream of the caller goes on alike");
+        assert_eq!((none, one.number()), (0, other.number()), "the caller's random stream is unaffected");
         orderly += u64::from(found == in_order);
         holes += hole;
     }
+
     assert!(orderly > 10 && holes > 20, "{orderly} in order, {holes} with holes");
 }
 
 #[test]
-fn disk_crash_keeps_or_loses_changes_of_names_and_what_depends_on_a_lost_one_is_lost() {
+fn crash_respects_dependencies_between_directory_operations() {
     let mut seen = std::collections::BTreeSet::new();
     for seed in 0..200 {
         let disk = SimDisk::new();
@@ -138,12 +147,14 @@ fn disk_crash_keeps_or_loses_changes_of_names_and_what_depends_on_a_lost_one_is_
             disk.open(Path::new(name), OpenMode::CreateNew).unwrap().sync_data().unwrap();
         }
         disk.sync_dir(Path::new("d")).unwrap();
+
         let file = disk.open(Path::new("d/made.new"), OpenMode::CreateNew).unwrap();
         file.write_all_at(b"made", 0).unwrap();
         file.sync_data().unwrap();
         disk.rename(Path::new("d/made.new"), Path::new("d/made")).unwrap();
         disk.rename(Path::new("d/made"), Path::new("d/old")).unwrap();
         disk.remove_file(Path::new("d/gone")).unwrap();
+
         disk.crash(&SimEntropy::new(seed));
         let names: Vec<String> = disk.list(Path::new("d")).unwrap();
         assert!(names.contains(&"old".to_owned()), "one or the other has the name");
@@ -151,6 +162,7 @@ fn disk_crash_keeps_or_loses_changes_of_names_and_what_depends_on_a_lost_one_is_
         assert!(!moved || !names.iter().any(|name| name.starts_with("made")), "a file has one name");
         seen.insert((names.join(" "), moved));
     }
+
     let expected = [
         ("gone made old", false),
         ("gone made.new old", false),
@@ -161,24 +173,26 @@ fn disk_crash_keeps_or_loses_changes_of_names_and_what_depends_on_a_lost_one_is_
     for (names, moved) in expected {
         assert!(seen.contains(&(names.to_owned(), moved)), "{names} {moved}, of {seen:?}");
     }
-    // This needs a disk with an order of its own: the last change survived, and the first did not.
+    // Only reordering produces this outcome: the last operation survived, and the first did not.
     assert!(seen.contains(&("old".to_owned(), false)), "{seen:?}");
 }
 
 #[test]
-fn disk_crash_loses_what_was_written_to_a_file_whose_name_came_through_alone() {
+fn directory_entry_may_survive_without_file_content() {
     let mut empty = false;
-    let mut there = false;
+    let mut has_content = false;
     for seed in 0..100 {
         let disk = SimDisk::new();
         disk.open(Path::new("d/other"), OpenMode::CreateNew).unwrap();
         disk.sync_dir(Path::new("d")).unwrap();
         disk.open(Path::new("d/file"), OpenMode::CreateNew).unwrap().write_all_at(b"bytes", 0).unwrap();
+
         let survived = disk.crash(&SimEntropy::new(seed));
         let after = disk.read(Path::new("d/file"));
         assert_eq!(after.is_some(), survived.names == 1);
         empty |= after.as_ref().is_some_and(Vec::is_empty);
-        there |= after.is_some_and(|bytes| bytes == b"bytes");
+        has_content |= after.is_some_and(|bytes| bytes == b"bytes");
     }
-    assert!(empty && there, "a name without bytes, and with them");
+
+    assert!(empty && has_content, "a name without bytes, and with them");
 }
