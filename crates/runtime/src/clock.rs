@@ -1,3 +1,5 @@
+//! The production implementation of [`Clock`].
+
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
@@ -7,7 +9,7 @@ use types::{UnixMillis, to_millis};
 /// The wall clock of the machine, a monotonic clock that starts when this value is created, and tokio's timer.
 ///
 /// The monotonic clock continues while the machine is suspended or its VM is paused, so that an edge that slept for a
-/// day knows that its data is a day older. The timer stops meanwhile, so a sleep may end later by that time.
+/// day knows that its data is a day older. The timer does pause, so a suspension prolongs a sleep.
 #[derive(Clone, Copy, Debug)]
 pub struct RealClock {
     start: Duration,
@@ -18,13 +20,13 @@ impl RealClock {
         Self { start: since_boot() }
     }
 
-    /// The wall clock, for commands that a person runs. These are not simulated.
+    /// Reads the wall clock directly. For interactive commands, which are not simulated.
     pub fn wall_millis() -> u64 {
         Self::new().wall().get()
     }
 }
 
-/// The time since the machine was started, including time in suspension.
+/// Time since boot, including time spent suspended.
 fn since_boot() -> Duration {
     let now = clock_gettime(ClockId::Boottime);
     Duration::new(u64::try_from(now.tv_sec).unwrap_or_default(), u32::try_from(now.tv_nsec).unwrap_or_default())
@@ -55,10 +57,10 @@ impl Clock for RealClock {
     }
 }
 
-/// The wall clock may be set during a wait, so [`sleep_until`] looks at it this often.
+/// How often [`sleep_until`] rereads the wall clock, which may be adjusted during the wait.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Completes when the wall time that `now` tells has reached `at`.
+/// Sleeps until the wall time returned by `now` reaches `at`.
 pub async fn sleep_until(clock: &dyn Clock, now: impl Fn() -> UnixMillis, at: UnixMillis) {
     while now() < at {
         clock.sleep(at.since(now()).min(POLL_INTERVAL)).await;
@@ -70,17 +72,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clock_wall_is_of_this_century_and_monotonic_never_goes_back() {
+    fn wall_clock_is_plausible_and_monotonic_never_decreases() {
         let clock = RealClock::new();
         assert!(clock.wall() > UnixMillis::new(1_700_000_000_000));
+
         let first = clock.monotonic();
         let second = clock.monotonic();
         assert!(second >= first);
     }
 
     #[test]
-    fn clock_monotonic_counts_what_the_machine_slept() {
-        // A machine that was never suspended cannot tell the two clocks apart. So this compares the source of the time.
+    fn monotonic_clock_includes_suspended_time() {
+        // A test cannot suspend the machine, so compare against another source of the boot time.
         let boot = |text: &str| text.split_whitespace().next().unwrap().parse::<f64>().unwrap();
         let Ok(uptime) = std::fs::read_to_string("/proc/uptime") else { return };
         // This file counts suspended time too.

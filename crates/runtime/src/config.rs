@@ -1,13 +1,12 @@
-//! Configuration: each server reads one TOML file, and turns it into checked values.
+//! Configuration: each server reads one TOML file and validates it.
 //!
-//! Each section is a struct. Its fields have types that refuse impossible values ([`types::NodeName`], [`ByteSize`],
-//! [`HostPort`] and others), so that a mistake is reported with its line and column. Then [`Checks::check`] compares
-//! fields with each other. Missing keys take defaults, and each default has its reason beside it. Unknown keys are
-//! errors.
+//! Each section is a struct whose field types reject invalid values ([`types::NodeName`], [`ByteSize`], [`HostPort`]
+//! and others), so an error is reported with its line and column. [`Checks::check`] then validates fields against each
+//! other. Missing keys take defaults, each with a comment that justifies it. Unknown keys are errors.
 //!
 //! **Invariants**
-//! 1. [`load`] returns only checked configurations. No other code checks them again.
-//! 2. A configuration contains no secret, only the paths of files with secrets. So it may be printed ([`render`]).
+//! 1. [`load`] returns only validated configurations. No other code validates them again.
+//! 2. A configuration contains paths to secrets but never a secret, so it is safe to print ([`render`]).
 //! 3. Loading reads one file and does nothing else. It opens no port and no key.
 //!
 //! **The doc comments of sections and keys are the manual.** `docs/reference/configuration.md` and the samples in
@@ -71,41 +70,44 @@ pub enum ConfigError {
         line: usize,
         /// The column in characters, counted from 1.
         column: usize,
-        /// The mistake, and what was expected.
+        /// What is wrong, and what was expected.
         message: String,
     },
     /// A value is out of range, or fields contradict each other.
     #[error("{path}{}: {key}: {message}", line.map(|line| format!(":{line}")).unwrap_or_default())]
     Check {
         path: PathBuf,
-        /// The line of the key, counted from 1, or the line where its section begins. It is unknown if there are
-        /// several, or none.
+        /// The line of the key or else of its section header, counted from 1. `None` if there is no unique match.
         line: Option<usize>,
-        /// The key, with the names of its tables, such as `log.filter`.
+        /// The full dotted key, such as `log.filter`.
         key: &'static str,
-        /// The mistake, and what would be right.
+        /// What is wrong, and how to fix it.
         message: String,
     },
-    /// The file has several of these mistakes, which are listed in its order.
-    #[error("the configuration {path} has {} errors:{}", mistakes.len(), mistakes.iter().map(|one| format!("\n  {one}")).collect::<String>())]
+    /// Several errors, in file order.
+    #[error(
+        "the configuration {path} has {} errors:{}",
+        mistakes.len(),
+        mistakes.iter().map(|error| format!("\n  {error}")).collect::<String>()
+    )]
     Several { path: PathBuf, mistakes: Vec<ConfigError> },
 }
 
-/// A mistake: the key, with the names of its tables, and the reason.
+/// A validation error: the full dotted key, and the message.
 pub type Fault = (&'static str, String);
 
+/// Validation hooks for the top-level type of a configuration file.
 pub trait Checks: Serialize + DeserializeOwned + Default {
-    /// A file without this section or top-level key is refused, with this message.
+    /// A required section or top-level key, and the error message for a file that lacks it.
     const NEEDED: Option<(&'static str, &'static str)> = None;
 
-    /// Removes defaults that make no sense beside the keys that the file sets.
+    /// Removes defaults that conflict with keys set in the file.
     fn drop_defaults(&mut self, _file: &toml::Table) {}
 
-    /// Compares fields with each other and with the abilities of the server.
-    /// It returns the first mistake.
+    /// Validates fields against each other and against the server's limits. Returns the first error.
     fn check(&self) -> Result<(), Fault>;
 
-    /// Says what may be missing in a valid configuration. `config check` prints it.
+    /// Returns warnings about a valid but probably incomplete configuration. `config check` prints them.
     fn doubts(&self) -> Vec<String> {
         Vec::new()
     }
@@ -130,6 +132,7 @@ pub fn load<C: Checks>(path: &Path) -> Result<C, ConfigError> {
         column: 1,
         message: error.to_string(),
     })?;
+
     let config = parse(path, &text)?;
     match C::NEEDED {
         Some((key, message)) if toml::from_str::<toml::Table>(&text).is_ok_and(|file| !file.contains_key(key)) => {
@@ -139,57 +142,68 @@ pub fn load<C: Checks>(path: &Path) -> Result<C, ConfigError> {
     }
 }
 
-/// A file is searched for at most this many mistakes.
-const MISTAKES_MAX: usize = 20;
+/// Maximum number of errors reported for one file.
+const ERRORS_MAX: usize = 20;
 
-/// Parses and checks `text`. `path` appears only in messages.
+/// Parses and validates `text`. `path` is used only in error messages.
 pub fn parse<C: Checks>(path: &Path, text: &str) -> Result<C, ConfigError> {
-    let mut mistakes = Vec::new();
-    let mut wrong_keys = Vec::<String>::new();
+    let config = deserialize_collecting_errors::<C>(path, text)?;
+    if let Err((key, message)) = config.check() {
+        return Err(ConfigError::Check { path: path.to_owned(), line: find_line(text, key), key, message });
+    }
+    Ok(config.resolved())
+}
+
+/// The TOML parser stops at the first error. To find them all, this blanks out the offending lines and parses again.
+fn deserialize_collecting_errors<C: Checks>(path: &Path, text: &str) -> Result<C, ConfigError> {
+    let mut located = Vec::new();
+    let mut blanked_keys = Vec::<String>::new();
     let mut rest = text.to_owned();
-    // The parser stops at the first mistake. Blank that part out and parse again, to find them all.
+
     let config = loop {
-        match toml::from_str::<C>(&rest) {
+        let error = match toml::from_str::<C>(&rest) {
             Ok(mut config) => {
                 config.drop_defaults(&toml::from_str::<toml::Table>(&rest).unwrap_or_default());
                 break Some(config);
             }
-            Err(error) => {
-                let start = error.span().map_or(0, |span| span.start);
-                // A key that was blanked out is not missing.
-                let is_blanked = error.message().strip_prefix("missing field `").is_some_and(|key| {
-                    let end = format!(".{}", key.trim_end_matches('`'));
-                    wrong_keys.iter().any(|wrong| wrong.ends_with(&end))
-                });
-                if !is_blanked {
-                    wrong_keys
-                        .extend(error.span().and_then(|_| read_key_in_line(&rest, locate_offset(&rest, start).0)));
-                    mistakes.push((locate_offset(&rest, start), describe_mistake(path, &rest, &error)));
-                }
-                // Behind an error in the grammar of TOML, nothing is certain.
-                let may_go_on = mistakes.len() < MISTAKES_MAX && is_toml(&rest);
-                match error.span().filter(|_| may_go_on).and_then(|span| blank_out(&rest, span)) {
-                    Some(shorter) => rest = shorter,
-                    None => break None,
-                }
+            Err(error) => error,
+        };
+
+        if !is_caused_by_blanking(&error, &blanked_keys) {
+            let (line, column) = locate_offset(&rest, error.span().map_or(0, |span| span.start));
+            if error.span().is_some() {
+                blanked_keys.extend(read_key_in_line(&rest, line));
             }
+            located.push(((line, column), describe_error(path, &rest, &error)));
+        }
+
+        // After a TOML syntax error, further errors would be unreliable.
+        if located.len() >= ERRORS_MAX || !is_toml(&rest) {
+            break None;
+        }
+        match error.span().and_then(|span| blank_out(&rest, span)) {
+            Some(shorter) => rest = shorter,
+            None => break None,
         }
     };
-    mistakes.sort_by_key(|(place, _)| *place);
-    let mut mistakes: Vec<_> = mistakes.into_iter().map(|(_, mistake)| mistake).collect();
-    match (config, mistakes.len()) {
-        (Some(config), 0) => match config.check() {
-            Ok(()) => Ok(config.resolved()),
-            Err((key, message)) => {
-                Err(ConfigError::Check { path: path.to_owned(), line: find_line(text, key), key, message })
-            }
-        },
-        (_, 1) => Err(mistakes.remove(0)),
-        _ => Err(ConfigError::Several { path: path.to_owned(), mistakes }),
+
+    located.sort_by_key(|(location, _)| *location);
+    let mut sorted: Vec<_> = located.into_iter().map(|(_, error)| error).collect();
+    match (config, sorted.len()) {
+        (Some(config), 0) => Ok(config),
+        (_, 1) => Err(sorted.remove(0)),
+        _ => Err(ConfigError::Several { path: path.to_owned(), mistakes: sorted }),
     }
 }
 
-fn describe_mistake(path: &Path, text: &str, error: &toml::de::Error) -> ConfigError {
+/// Whether `error` reports a key as missing only because an earlier pass blanked it out.
+fn is_caused_by_blanking(error: &toml::de::Error, blanked_keys: &[String]) -> bool {
+    let Some(key) = error.message().strip_prefix("missing field `") else { return false };
+    let suffix = format!(".{}", key.trim_end_matches('`'));
+    blanked_keys.iter().any(|blanked| blanked.ends_with(&suffix))
+}
+
+fn describe_error(path: &Path, text: &str, error: &toml::de::Error) -> ConfigError {
     let (line, column) = error.span().map_or((0, 0), |span| locate_offset(text, span.start));
     let header =
         text.lines().nth(line.saturating_sub(1)).and_then(|line| line.trim().strip_prefix('[')?.strip_suffix(']'));
@@ -199,10 +213,12 @@ fn describe_mistake(path: &Path, text: &str, error: &toml::de::Error) -> ConfigE
         }
         _ => reword_message(error.message()).replace("[[…]]", &format!("[[{}]]", header.unwrap_or("…"))),
     };
+
     let message = match read_key_in_line(text, line) {
         Some(key) => format!("{key}: {message}"),
         None => message,
     };
+
     let hidden = text
         .lines()
         .nth(line.saturating_sub(1))
@@ -216,31 +232,33 @@ fn describe_mistake(path: &Path, text: &str, error: &toml::de::Error) -> ConfigE
     ConfigError::Parse { path: path.to_owned(), line, column, message }
 }
 
-/// Returns whether the text follows the grammar of TOML.
+/// Whether the text is syntactically valid TOML.
 fn is_toml(text: &str) -> bool {
     toml::from_str::<toml::Table>(text).is_ok()
 }
 
-/// A value with a mistake is looked for in at most this many lines.
+/// Maximum number of lines that [`blank_out`] removes for one invalid value.
 const VALUE_LINES_MAX: usize = 50;
 
-/// Replaces the lines of a mistake by empty ones. If the mistake is in the header of a section, the whole section goes.
-/// Returns none if the rest would not be TOML.
+/// Replaces the lines of an error with empty lines, or the whole section if the error is in its header. Returns `None`
+/// if the result would not be valid TOML.
 fn blank_out(text: &str, span: std::ops::Range<usize>) -> Option<String> {
     let begin = text[..span.start].rfind('\n').map_or(0, |at| at + 1);
     let without = |end: usize| {
         format!("{}{}{}", &text[..begin], "\n".repeat(text[begin..end].matches('\n').count()), &text[end..])
     };
+
     if text[begin..].starts_with('[') {
         let end = text[begin..].find("\n[").map_or(text.len(), |length| begin + length);
         return Some(without(end)).filter(|rest| rest != text && is_toml(rest));
     }
+
     // The value of an unknown key may have several lines.
     let ends = text[span.start..].match_indices('\n').map(|(at, _)| span.start + at).chain([text.len()]);
     ends.take(VALUE_LINES_MAX).map(without).find(|rest| rest != text && is_toml(rest))
 }
 
-/// Replaces the parser's words, which are those of Rust, by those of the sample files. A value is not repeated.
+/// Translates the parser's Rust terms into those of the sample files, without echoing the value.
 fn reword_message(message: &str) -> String {
     if message == "invalid socket address syntax" {
         return "is not an address: use IP:PORT, such as \"127.0.0.1:7500\". Host names such as localhost are not \
@@ -254,6 +272,7 @@ fn reword_message(message: &str) -> String {
     {
         return format!("{} is not a valid value, expected {}", known.0, known.1);
     }
+
     let types = message.strip_prefix("invalid type: ").or_else(|| message.strip_prefix("invalid value: "));
     let Some((got, wanted)) = types.and_then(|types| types.split_once(", expected ")) else {
         return message.to_owned();
@@ -261,6 +280,7 @@ fn reword_message(message: &str) -> String {
     if message.starts_with("invalid value: integer") {
         return "is out of range: the number is negative or too large".to_owned();
     }
+
     let got = match got.split([' ', '`']).next().unwrap_or_default() {
         "string" => "a string",
         "integer" => "a number",
@@ -273,6 +293,7 @@ fn reword_message(message: &str) -> String {
         "map" => "a section",
         other => other,
     };
+
     let wanted = match wanted {
         "a sequence" => "a list, such as [\"a\", \"b\"]",
         "a string" | "string" | "path string" => "a string in quotes",
@@ -299,33 +320,35 @@ fn locate_offset(text: &str, offset: usize) -> (usize, usize) {
     (line, column)
 }
 
-/// The key that a line sets, with the name of the table from the last header above it.
+/// Returns the key set on a line, prefixed with the name of its table.
 fn read_key_in_line(text: &str, line: usize) -> Option<String> {
     let lines: Vec<&str> = text.lines().take(line).map(str::trim).collect();
     let (key, _) = lines.last()?.split_once('=')?;
     let key = key.trim();
     let is_key = !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'));
+
     let table = lines.iter().rfind(|line| line.starts_with('[')).map(|header| header.trim_matches(['[', ']']));
     is_key.then(|| table.map_or_else(|| key.to_owned(), |table| format!("{table}.{key}")))
 }
 
-/// The line that sets this key, or that begins its section. Returns none if there are several such lines, or none.
+/// Finds the line that sets `key`, or else its section header. Returns `None` if there is no unique match.
 fn find_line(text: &str, key: &str) -> Option<usize> {
     let section = key.rsplit_once('.').map_or(key, |(section, _)| section);
-    let begins = |line: &str| line.starts_with('[') && line.trim_matches(['[', ']']) == section;
+    let is_header = |line: &str| line.starts_with('[') && line.trim_matches(['[', ']']) == section;
     let lines = || text.lines().map(str::trim).zip(1..);
-    exactly_one(
-        lines().map(|(_, number)| number).filter(|number| read_key_in_line(text, *number).as_deref() == Some(key)),
-    )
-    .or_else(|| exactly_one(lines().filter(|(line, _)| begins(line)).map(|(_, number)| number)))
+
+    let key_lines = lines().filter(|(_, number)| read_key_in_line(text, *number).as_deref() == Some(key));
+    let header_lines = lines().filter(|(line, _)| is_header(line));
+    let (_, number) = exactly_one(key_lines).or_else(|| exactly_one(header_lines))?;
+    Some(number)
 }
 
-/// The item, if there is exactly one.
-fn exactly_one<T>(mut found: impl Iterator<Item = T>) -> Option<T> {
-    found.next().filter(|_| found.next().is_none())
+fn exactly_one<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
+    let first = items.next()?;
+    items.next().is_none().then_some(first)
 }
 
-/// Returns a fault for `key` unless the number is in the range.
+/// Returns an error for `key` unless `got` is in `min..=max`.
 pub fn check_range<T: PartialOrd + std::fmt::Display>(key: &'static str, got: T, min: T, max: T) -> Result<(), Fault> {
     if got < min || got > max {
         return Err((key, format!("is {got}, must be {min} to {max}")));

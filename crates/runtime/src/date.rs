@@ -1,5 +1,5 @@
-//! Reads times as people and their tools write them, and shows them as RFC 3339 in UTC. Every option and field that
-//! takes a time uses [`parse_time`].
+//! Parses times in common formats, and formats them as RFC 3339 in UTC. Every option and field that takes a time uses
+//! [`parse_time`].
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,7 +10,7 @@ use jiff::{
 };
 use types::UnixMillis;
 
-/// A text is not a time. The message follows the name of the option or field, and leaves out the text, which may be a
+/// An invalid time. The message is meant to follow the name of the option or field. It omits the input, which may be a
 /// secret value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimeError {
@@ -26,8 +26,8 @@ impl From<jiff::Error> for TimeError {
     }
 }
 
-/// Reads a date, or a date and a time as in ISO 8601, RFC 3339 or RFC 2822. A time without an offset is in UTC, so it
-/// means the same on every machine. A time before 1970 counts as the beginning of 1970, because nothing here is older.
+/// Parses a date, with an optional time, in ISO 8601, RFC 3339 or RFC 2822 format. A time without an offset is in UTC,
+/// so it means the same on every machine. Times before 1970 are clamped to the UNIX epoch, because no record is older.
 pub fn parse_time(text: &str) -> Result<UnixMillis, TimeError> {
     let text = text.trim().to_ascii_uppercase();
     // Only RFC 2822 names the month, and its date and time take at least five words.
@@ -36,41 +36,44 @@ pub fn parse_time(text: &str) -> Result<UnixMillis, TimeError> {
 }
 
 fn parse_rfc2822(text: &str) -> Result<SignedDuration, TimeError> {
-    // The library takes a zone that it does not know, such as CEST, for UTC.
+    // jiff treats an unknown zone, such as CEST, as UTC.
     let zone = text.split_whitespace().next_back().unwrap_or_default();
     if !zone.starts_with(['+', '-']) && !["GMT", "UT", "UTC"].contains(&zone) {
         return Err(TimeError::Unreadable);
     }
+
     Ok(rfc2822::DateTimeParser::new().parse_timestamp(text)?.duration_since(Timestamp::UNIX_EPOCH))
 }
 
 fn parse_iso8601(text: &str) -> Result<SignedDuration, TimeError> {
-    // Git, Ruby and others write a space before the offset, or `UTC` in its place.
-    let text = shorten_fraction(text).replace(" +", "+").replace(" -", "-").replace(" UTC", "Z");
+    // Git, Ruby and others write a space before the offset, or `UTC` instead of an offset.
+    let text = normalise_fraction(text).replace(" +", "+").replace(" -", "-").replace(" UTC", "Z");
     let pieces = Pieces::parse(&text)?;
+
     let offset = match pieces.to_numeric_offset() {
         Some(offset) => offset.duration_since(Offset::UTC),
-        // The name of a zone, such as `[Europe/Berlin]`, does not tell the offset without a database.
+        // A zone name such as `[Europe/Berlin]` cannot be resolved without a time zone database.
         None if pieces.time_zone_annotation().is_some() => return Err(TimeError::Unreadable),
         None => SignedDuration::ZERO,
     };
     if offset.abs() >= SignedDuration::from_hours(24) {
         return Err(TimeError::Impossible);
     }
-    // A `Timestamp` ends a day before the year 9999 does, and people write 9999-12-31 for "never".
+
+    // Avoid `Timestamp`: its range stops a day short of 9999-12-31, which people write for "never".
     let local = pieces.date().to_datetime(pieces.time().unwrap_or(civil::Time::midnight()));
     Ok(local.duration_since(civil::date(1970, 1, 1).at(0, 0, 0, 0)) - offset)
 }
 
-/// Gives a fraction of a second three digits. RFC 3339 allows any number of them, and the library at most nine.
-fn shorten_fraction(text: &str) -> String {
+/// Pads or truncates fractional seconds to three digits. RFC 3339 allows any number, but jiff at most nine.
+fn normalise_fraction(text: &str) -> String {
     let Some((seconds, fraction)) = text.split_once('.') else { return text.to_owned() };
     let rest = fraction.trim_start_matches(|c: char| c.is_ascii_digit());
     let digits = &fraction[..fraction.len() - rest.len()];
     format!("{seconds}.{digits:0<3.3}{rest}")
 }
 
-/// Returns a moment in milliseconds since 1970 as a date with seconds, such as `2026-12-22T06:20:36Z`.
+/// Formats milliseconds since the UNIX epoch to the second, such as `2026-12-22T06:20:36Z`.
 pub fn date(millis: u64) -> String {
     humantime::format_rfc3339_seconds(to_system_time(millis)).to_string()
 }
@@ -80,7 +83,7 @@ pub fn date_in_millis(millis: u64) -> String {
     humantime::format_rfc3339_millis(to_system_time(millis)).to_string()
 }
 
-/// RFC 3339 ends with the year 9999, and the library panics behind it. So a later moment is shown as the last one.
+/// Clamps to the end of the year 9999, the limit of RFC 3339, because humantime panics on later times.
 fn to_system_time(millis: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_millis(millis.min(253_402_300_799_999))
 }
@@ -91,7 +94,7 @@ mod tests {
 
     // `tests/tests/process/times.rs` sends the forms that tools write through REST and the command line.
     #[test]
-    fn time_at_the_limits_is_read() {
+    fn parse_time_handles_boundary_values() {
         for (text, millis) in [
             ("1970-01-01", 0),
             ("1969-12-31", 0),
@@ -111,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn text_that_is_no_time_is_rejected_with_the_reason() {
+    fn invalid_time_is_rejected_with_reason() {
         for text in [
             "",
             "2026",
@@ -131,6 +134,7 @@ mod tests {
         ] {
             assert_eq!(parse_time(text), Err(TimeError::Unreadable), "{text}");
         }
+
         for text in [
             "2026-13-01",
             "2026-00-01",
@@ -147,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn moment_behind_the_year_9999_is_shown_as_the_last_one() {
+    fn formatting_clamps_to_year_9999() {
         assert_eq!(
             (date(0), date_in_millis(1_005)),
             ("1970-01-01T00:00:00Z".to_owned(), "1970-01-01T00:00:01.005Z".to_owned())

@@ -1,11 +1,11 @@
-//! The loop with which every long-running command follows its edge.
+//! The retry loop that long-running commands use to watch their edge.
 //!
-//! Such a command keeps working with what it has while the edge is away or rejects it. That must not happen in silence,
-//! and must not fill the log either. So a [`Follower`] reads until it succeeds, and reports only the changes:
+//! While the edge is down or rejects its reads, such a command continues with the data it has. The outage must be
+//! reported without flooding the log, so a [`Follower`] retries until a read succeeds and reports only transitions:
 //!
 //! ```text
 //! reads:    ok  down  down  rejected  rejected  ok        ok
-//! notices:      Lost        Lost              Regained
+//! notices:      Lost        Lost                Regained
 //! ```
 
 use std::{sync::Arc, time::Duration};
@@ -13,14 +13,12 @@ use std::{sync::Arc, time::Duration};
 use seams::Clock;
 use types::Backoff;
 
-/// The pauses after failed reads grow from the first to the second. The edge is on this machine, so asking often costs
-/// little.
+/// Backoff after failed reads. The edge is local, so frequent retries are cheap.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 
-/// The error of a read.
+/// A read error that can be compared with the previous one.
 pub trait Cause {
-    /// Tells if this error needs no report after `earlier`. Details that change by themselves, such as an age, must not
-    /// count.
+    /// Whether this error repeats `earlier` and so needs no report. Must ignore details that vary, such as an age.
     fn is_same_cause(&self, earlier: &Self) -> bool;
 }
 
@@ -34,7 +32,7 @@ pub enum Notice<'a, E> {
 
 pub struct Follower<E> {
     clock: Arc<dyn Clock>,
-    every: Duration,
+    interval: Duration,
     /// The pause before the next read.
     pause: Duration,
     backoff: Backoff,
@@ -42,13 +40,13 @@ pub struct Follower<E> {
 }
 
 impl<E: Cause> Follower<E> {
-    /// The first read starts at once, and each later one `every` after a success. Use zero if a read itself waits for a
-    /// change.
-    pub fn new(clock: Arc<dyn Clock>, every: Duration) -> Self {
-        Self { clock, every, pause: Duration::ZERO, backoff: RETRY, reported: None }
+    /// The first read starts immediately, and each later one `interval` after a success. Use zero if the read itself
+    /// waits for a change.
+    pub fn new(clock: Arc<dyn Clock>, interval: Duration) -> Self {
+        Self { clock, interval, pause: Duration::ZERO, backoff: RETRY, reported: None }
     }
 
-    /// Calls `read` until it succeeds, and returns what it has read. This is safe to cancel if `read` is.
+    /// Calls `read` until it succeeds, and returns the result. Cancel safe if `read` is.
     ///
     /// The compiler cannot prove that a future with an async closure is `Send`. So a spawned task calls
     /// [`Follower::try_next`] in its own loop.
@@ -64,7 +62,7 @@ impl<E: Cause> Follower<E> {
         }
     }
 
-    /// Pauses, and then awaits `read`. Returns none if that fails.
+    /// Sleeps for the current pause, then awaits `read`. Returns `None` if the read fails.
     pub async fn try_next<T>(
         &mut self,
         read: impl Future<Output = Result<T, E>>,
@@ -73,13 +71,14 @@ impl<E: Cause> Follower<E> {
         if !self.pause.is_zero() {
             self.clock.sleep(self.pause).await;
         }
+
         match read.await {
             Ok(state) => {
                 if self.reported.take().is_some() {
                     report(Notice::Regained);
                 }
                 self.backoff.reset();
-                self.pause = self.every;
+                self.pause = self.interval;
                 Some(state)
             }
             Err(error) => {
@@ -102,11 +101,11 @@ mod tests {
 
     use super::*;
 
-    /// Notes each pause in milliseconds, and ends it at once.
+    /// Records each sleep in milliseconds, and completes it immediately.
     #[derive(Default)]
-    struct Pauses(Mutex<Vec<u128>>);
+    struct RecordingClock(Mutex<Vec<u128>>);
 
-    impl Clock for Pauses {
+    impl Clock for RecordingClock {
         fn wall(&self) -> UnixMillis {
             UnixMillis::new(0)
         }
@@ -128,9 +127,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn follower_reports_each_cause_once_and_pauses_longer_while_reads_fail() {
-        let clock = Arc::new(Pauses::default());
+    async fn follower_backs_off_and_reports_each_cause_once() {
+        let clock = Arc::new(RecordingClock::default());
         let mut follower = Follower::new(clock.clone(), Duration::from_secs(5));
+
         let followed = tokio::spawn(async move {
             let mut states = Vec::new();
             let mut notices = Vec::new();
@@ -140,6 +140,7 @@ mod tests {
             (states, notices)
         });
         let (states, notices) = followed.await.unwrap();
+
         assert_eq!(states, [1, 2, 3, 4]);
         assert_eq!(notices, ["Lost('a')", "Lost('b')", "Regained", "Lost('b')", "Regained"]);
         assert_eq!(*clock.0.lock(), [5000, 250, 500, 1000, 2000, 2000, 5000, 5000, 250]);

@@ -1,14 +1,13 @@
 //! Serves `/livez`, `/readyz` and `/metrics` over plain HTTP/1, on loopback unless configured otherwise.
 //!
-//! `/livez` succeeds unless a [`Check`] asks for a restart. `/readyz` succeeds when every check is ready, so that a
-//! load balancer sends work here only then. No other part of a server answers without credentials. So these pages
-//! reveal only the names of checks, their state, and numbers.
+//! `/livez` succeeds unless a [`Check`] requests a restart. `/readyz` succeeds when every check is ready, and load
+//! balancers route by it. This is a server's only listener that needs no credentials, so it reveals only check names,
+//! their states, and numbers.
 //!
 //! **Invariants**
 //! 1. A new check is not ready, and a server without checks is not ready either. So a server that forgets to set a
 //!    check never looks ready.
-//! 2. The number of connections is limited. A newcomer takes the slot of the oldest, because a probe needs only a
-//!    moment.
+//! 2. The number of connections is bounded. At the limit, a new connection evicts the oldest, because probes are short.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -42,7 +41,7 @@ type Checks = watch::Sender<BTreeMap<&'static str, CheckState>>;
 #[derive(Debug)]
 enum CheckState {
     Ready,
-    /// Ready, but a person should look at the reason.
+    /// Ready, with a warning for the operator.
     Limited(String),
     NotReady(String),
     /// Not ready, and the process should be restarted or moved.
@@ -60,7 +59,7 @@ pub struct Check {
 }
 
 impl Readiness {
-    /// Starts without checks, and therefore not ready. The port may answer before the server has added its checks.
+    /// Starts with no checks and therefore not ready, because the port may be open before the server adds them.
     pub fn new() -> Self {
         Self::default()
     }
@@ -116,7 +115,7 @@ impl Check {
         self.set(CheckState::Ready);
     }
 
-    /// Reports that the condition holds, but that a person should look. Anyone can read the reason.
+    /// Reports ready, with a warning. The reason is publicly readable.
     pub fn ready_with_limits(&self, reason: impl Into<String>) {
         self.set(CheckState::Limited(reason.into()));
     }
@@ -126,7 +125,7 @@ impl Check {
         self.set(CheckState::NotReady(reason.into()));
     }
 
-    /// Like [`Check::not_ready`], and fails `/livez` too. Never use it for trouble that all nodes may have at once.
+    /// Like [`Check::not_ready`], but also fails `/livez`. Never use this for a failure that can hit all nodes at once.
     pub fn not_alive(&self, reason: impl Into<String>) {
         self.set(CheckState::NotAlive(reason.into()));
     }
@@ -136,10 +135,10 @@ impl Check {
     }
 }
 
-/// The most connections at a time. That is enough for a scraper, a few probes and a person.
+/// Enough concurrent connections for a scraper, a few probes and an operator.
 const CONNECTIONS_MAX: usize = 32;
 
-/// The longest time for one connection. A scraper that keeps its connection open must open another one after this time.
+/// Maximum connection lifetime. A scraper that uses keep-alive must reconnect after it.
 const CONNECTION_TIMEOUT: Duration = if cfg!(test) { Duration::from_millis(200) } else { Duration::from_secs(10) };
 
 /// The interval at which samples are folded into histograms, even if nobody scrapes.
@@ -158,10 +157,11 @@ pub async fn serve(
         .route("/readyz", get(readyz))
         .route("/metrics", get(render_metrics))
         .with_state((readiness, metrics.clone()));
+
     let serving = axum::serve(listener, router).with_graceful_shutdown(cancel.cancelled_owned());
     tokio::select! {
         biased;
-        ended = serving.into_future() => ended,
+        result = serving.into_future() => result,
         () = metrics.fold_regularly(FOLD_INTERVAL) => Ok(()),
     }
 }
@@ -183,10 +183,10 @@ async fn render_metrics(State((_, metrics)): State<(Readiness, Metrics)>) -> imp
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], metrics.render())
 }
 
-/// A listener that ends the oldest connection when there are too many.
+/// A listener that closes its oldest connection when it reaches [`CONNECTIONS_MAX`].
 struct BoundedListener {
     listener: TcpListener,
-    /// The open connections, oldest first. Cancelling one ends it, and one that has ended is cancelled.
+    /// One token per open connection, oldest first. Cancelling a token closes its connection, and vice versa.
     open: VecDeque<CancellationToken>,
 }
 
@@ -196,15 +196,17 @@ impl axum::serve::Listener for BoundedListener {
 
     async fn accept(&mut self) -> (TimedConnection, SocketAddr) {
         let (stream, address) = axum::serve::Listener::accept(&mut self.listener).await;
+
         self.open.retain(|connection| !connection.is_cancelled());
         if self.open.len() >= CONNECTIONS_MAX
             && let Some(oldest) = self.open.pop_front()
         {
             oldest.cancel();
         }
-        let cut = CancellationToken::new();
-        self.open.push_back(cut.clone());
-        (TimedConnection::new(stream, cut), address)
+
+        let token = CancellationToken::new();
+        self.open.push_back(token.clone());
+        (TimedConnection::new(stream, token), address)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -215,30 +217,30 @@ impl axum::serve::Listener for BoundedListener {
 /// A connection with its deadline.
 struct TimedConnection {
     stream: TcpStream,
-    /// Completes when the connection's time is over, or when it lost its slot.
-    end: Pin<Box<dyn Future<Output = ()> + Send>>,
-    is_over: bool,
-    _ended: DropGuard,
+    /// Completes when the connection times out or is evicted.
+    expiry: Pin<Box<dyn Future<Output = ()> + Send>>,
+    is_expired: bool,
+    _cancel_on_drop: DropGuard,
 }
 
 impl TimedConnection {
-    fn new(stream: TcpStream, cut: CancellationToken) -> Self {
-        let over = cut.clone().cancelled_owned();
-        let end = Box::pin(async move { drop(timeout(CONNECTION_TIMEOUT, over).await) });
-        Self { stream, end, is_over: false, _ended: cut.drop_guard() }
+    fn new(stream: TcpStream, token: CancellationToken) -> Self {
+        let evicted = token.clone().cancelled_owned();
+        let expiry = Box::pin(async move { drop(timeout(CONNECTION_TIMEOUT, evicted).await) });
+        Self { stream, expiry, is_expired: false, _cancel_on_drop: token.drop_guard() }
     }
 
-    /// True if the connection must end. Otherwise this registers a wake-up for that moment.
-    fn is_over(&mut self, cx: &mut Context<'_>) -> bool {
+    /// Whether the connection must close. If not, registers the task to be woken when it must.
+    fn is_expired(&mut self, cx: &mut Context<'_>) -> bool {
         // A future must not be polled again after it has completed.
-        self.is_over = self.is_over || self.end.as_mut().poll(cx).is_ready();
-        self.is_over
+        self.is_expired = self.is_expired || self.expiry.as_mut().poll(cx).is_ready();
+        self.is_expired
     }
 }
 
 impl AsyncRead for TimedConnection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.is_over(cx) {
+        if self.is_expired(cx) {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         Pin::new(&mut self.stream).poll_read(cx, buffer)
@@ -247,7 +249,7 @@ impl AsyncRead for TimedConnection {
 
 impl AsyncWrite for TimedConnection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if self.is_over(cx) {
+        if self.is_expired(cx) {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         Pin::new(&mut self.stream).poll_write(cx, bytes)
@@ -275,27 +277,30 @@ mod tests {
             .write_all(format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").as_bytes())
             .await
             .unwrap();
+
         let mut text = String::new();
         stream.read_to_string(&mut text).await.unwrap();
         text
     }
 
     #[tokio::test]
-    async fn health_answers_while_more_connections_than_there_are_places_say_nothing() {
+    async fn health_responds_despite_idle_connection_flood() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(serve(listener, Readiness::new(), init_metrics().unwrap(), CancellationToken::new()));
+
         let mut silent = Vec::new();
         for _ in 0..2 * CONNECTIONS_MAX {
             silent.push(TcpStream::connect(address).await.unwrap());
         }
+
         assert!(request(address, "/livez").await.starts_with("HTTP/1.1 200"));
         let oldest = silent[0].read(&mut [0]).await;
         assert!(matches!(oldest, Ok(0) | Err(_)), "it had to make room");
     }
 
     #[tokio::test]
-    async fn health_is_ready_only_when_every_check_is() {
+    async fn readyz_succeeds_only_when_all_checks_are_ready() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let readiness = Readiness::new();
@@ -303,9 +308,11 @@ mod tests {
         let server = tokio::spawn(serve(listener, readiness.clone(), init_metrics().unwrap(), cancel.clone()));
 
         assert!(request(address, "/readyz").await.starts_with("HTTP/1.1 503"), "nothing to check yet");
+
         let disk = readiness.check("disk");
         let feed = readiness.check("feed");
         assert!(request(address, "/livez").await.starts_with("HTTP/1.1 200"));
+
         disk.ready();
         let response = request(address, "/readyz").await;
         assert!(
@@ -313,10 +320,13 @@ mod tests {
                 && response.ends_with("[+] disk ready\n[-] feed not ready: starting\n"),
             "{response}"
         );
+
         feed.ready();
         assert!(request(address, "/readyz").await.starts_with("HTTP/1.1 200"));
+
         feed.not_ready("not synced yet");
         assert!(request(address, "/readyz").await.contains("feed not ready: not synced yet"));
+
         metrics::counter!("cinnabar_health_test_total").increment(2);
         assert!(request(address, "/metrics").await.contains("cinnabar_health_test_total 2"));
         assert!(request(address, "/secrets").await.starts_with("HTTP/1.1 404"));

@@ -1,12 +1,11 @@
-//! The HTTP/1.1 clients of the product. Both are hyper's pooled client: one calls the servers of others, and one calls
-//! a UNIX socket.
+//! HTTP/1.1 clients built on hyper's pooled client: one for third-party servers, and one for a UNIX socket.
 //!
 //! **Invariants**
 //! 1. A client follows no redirect, and uses a proxy only to tunnel TLS. So a credential goes only to the host in the
 //!    request's URI.
 //! 2. A request that may have reached the server is never sent again.
-//! 3. Only a [`PooledClient`] speaks TLS 1.2, because servers of others may need it. Our own programs meet through
-//!    [`crate::tls`].
+//! 3. Only a [`PooledClient`] supports TLS 1.2, which third-party servers may need. Cinnabar processes connect to each
+//!    other through [`crate::tls`].
 
 use std::{
     io,
@@ -40,18 +39,17 @@ use tokio::{
     net::{TcpStream, UnixStream},
 };
 
-/// Calls `http` and `https` URIs. `B` is the body of its requests.
+/// A client for `http` and `https` URIs. `B` is the request body type.
 pub type PooledClient<B> = Client<HttpsConnector<TcpConnector>, B>;
-/// Calls one UNIX socket, whatever host a URI names.
+/// A client for one UNIX socket. It connects there regardless of the host in the URI.
 pub type SocketClient<B> = Client<SocketConnector, B>;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Load balancers usually close an idle connection after a minute. One that is closed just as it is used would fail its
-/// request.
+/// Load balancers typically close idle connections after a minute. Closing earlier avoids racing a request with that.
 const IDLE_MAX: Duration = Duration::from_secs(30);
-/// Without probes, a NAT forgets a connection on which a slow answer is awaited.
-const PROBE_AFTER: Duration = Duration::from_secs(30);
-/// This bounds the memory of a connection, and with it the head of a response.
+/// Without keepalive probes, a NAT drops a connection that is waiting for a slow response.
+const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
+/// Bounds the memory per connection, and therefore the size of a response head.
 pub const BUFFER_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug, thiserror::Error)]
@@ -66,23 +64,26 @@ pub enum TrustError {
 
 /// Creates a client that trusts the certificate authorities in `ca_file`, or those of the system if there is no file.
 pub fn pooled_client<B: Body<Data: Send> + Send>(ca_file: Option<&Path>) -> Result<PooledClient<B>, TrustError> {
-    let read_roots = |path: &Path| {
-        let certificates = CertificateDer::pem_file_iter(path).map_err(|error| error.to_string());
-        certificates.and_then(collect_roots).map_err(|reason| TrustError::File { path: path.to_owned(), reason })
+    let roots = match ca_file {
+        Some(path) => read_roots(path).map_err(|reason| TrustError::File { path: path.to_owned(), reason })?,
+        None => read_system_roots(),
     };
-    build_pooled_client(ca_file.map_or_else(|| Ok(read_system_roots()), read_roots)?.into())
+    build_pooled_client(roots.into())
 }
 
-/// Does the same for certificate authorities in memory. This is cheap enough for a single request, because those of the
-/// system are read once.
+/// Like [`pooled_client`], for CA certificates in memory. Cheap enough to call per request, because the system roots
+/// are read only once.
 pub fn pooled_client_from_pem<B: Body<Data: Send> + Send>(ca_pem: Option<&str>) -> Result<PooledClient<B>, TrustError> {
     static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| read_system_roots().into());
-    build_pooled_client(match ca_pem {
-        Some(text) => collect_roots(CertificateDer::pem_slice_iter(text.as_bytes()))
-            .map_err(|reason| TrustError::Pem { reason })?
-            .into(),
+
+    let roots = match ca_pem {
+        Some(text) => {
+            let certificates = CertificateDer::pem_slice_iter(text.as_bytes());
+            Arc::new(collect_roots(certificates).map_err(|reason| TrustError::Pem { reason })?)
+        }
         None => Arc::clone(&SYSTEM_ROOTS),
-    })
+    };
+    build_pooled_client(roots)
 }
 
 fn build_pooled_client<B: Body<Data: Send> + Send>(roots: Arc<RootCertStore>) -> Result<PooledClient<B>, TrustError> {
@@ -90,11 +91,13 @@ fn build_pooled_client<B: Body<Data: Send> + Send>(roots: Arc<RootCertStore>) ->
     let tls = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()?;
     let tls = tls.with_root_certificates(roots).with_no_client_auth();
+
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-    tcp.set_keepalive(Some(PROBE_AFTER));
+    tcp.set_keepalive(Some(TCP_KEEPALIVE));
+
     let connector = HttpsConnectorBuilder::new()
         .with_tls_config(tls)
         .https_or_http()
@@ -103,8 +106,7 @@ fn build_pooled_client<B: Body<Data: Send> + Send>(roots: Arc<RootCertStore>) ->
     Ok(configure_pool(Some(IDLE_MAX)).http1_max_buf_size(BUFFER_BYTES_MAX).build(connector))
 }
 
-/// Creates a client that keeps an unused connection for `idle_max`. Without that, each request has a connection of its
-/// own.
+/// Creates a client that keeps idle connections for `idle_max`. With `None`, each request opens a new connection.
 pub fn socket_client<B: Body<Data: Send> + Send>(path: &Path, idle_max: Option<Duration>) -> SocketClient<B> {
     configure_pool(idle_max).build(SocketConnector(path.into()))
 }
@@ -118,6 +120,7 @@ pub fn describe_error(error: &hyper_util::client::legacy::Error) -> String {
     let is_unusable = causes.any(|cause| {
         matches!(cause.downcast_ref(), Some(rustls::Error::InvalidCertificate(rustls::CertificateError::Other(_))))
     });
+
     let advice = ". A self-signed certificate must not be a CA: create it with `openssl req -x509 -addext \
          basicConstraints=CA:FALSE`";
     types::with_causes(error) + if is_unusable { advice } else { "" }
@@ -143,6 +146,11 @@ fn read_system_roots() -> RootCertStore {
     roots
 }
 
+fn read_roots(path: &Path) -> Result<RootCertStore, String> {
+    let certificates = CertificateDer::pem_file_iter(path).map_err(|error| error.to_string())?;
+    collect_roots(certificates)
+}
+
 fn collect_roots(
     certificates: impl Iterator<Item = Result<CertificateDer<'static>, pem::Error>>,
 ) -> Result<RootCertStore, String> {
@@ -153,6 +161,7 @@ fn collect_roots(
     if roots.is_empty() { Err("no PEM certificates found".to_owned()) } else { Ok(roots) }
 }
 
+/// Opens TCP connections, directly or through the proxy in `HTTPS_PROXY`.
 #[derive(Clone)]
 pub struct TcpConnector {
     tcp: HttpConnector,
@@ -160,7 +169,7 @@ pub struct TcpConnector {
 }
 
 impl tower::Service<Uri> for TcpConnector {
-    type Response = TokioIo<AnswerFirst<TcpStream>>;
+    type Response = TokioIo<IgnoreBrokenPipe<TcpStream>>;
     type Error = tower::BoxError;
     type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
 
@@ -175,7 +184,7 @@ impl tower::Service<Uri> for TcpConnector {
                 Some(proxy) => proxy.open_tunnel(tcp, uri).await?,
                 None => tcp.call(uri).await?,
             };
-            Ok(TokioIo::new(AnswerFirst(stream.into_inner())))
+            Ok(TokioIo::new(IgnoreBrokenPipe(stream.into_inner())))
         })
     }
 }
@@ -184,7 +193,7 @@ impl tower::Service<Uri> for TcpConnector {
 pub struct SocketConnector(Arc<Path>);
 
 impl tower::Service<Uri> for SocketConnector {
-    type Response = TokioIo<AnswerFirst<UnixStream>>;
+    type Response = TokioIo<IgnoreBrokenPipe<UnixStream>>;
     type Error = io::Error;
     type Future = BoxFuture<'static, io::Result<Self::Response>>;
 
@@ -194,29 +203,29 @@ impl tower::Service<Uri> for SocketConnector {
 
     fn call(&mut self, _: Uri) -> Self::Future {
         let path = self.0.clone();
-        Box::pin(async move { Ok(TokioIo::new(AnswerFirst(UnixStream::connect(path).await?))) })
+        Box::pin(async move { Ok(TokioIo::new(IgnoreBrokenPipe(UnixStream::connect(path).await?))) })
     }
 }
 
-/// A connection that drops what is written after the server has closed it.
+/// A connection that discards writes after the server has closed it.
 ///
-/// The response may be waiting to be read, and hyper would give up on it at the failed write. If there is none, the
-/// read fails instead.
-pub struct AnswerFirst<S>(S);
+/// The server may have responded before closing, and hyper would abandon that response if a write failed. If there is
+/// no response, the read fails instead.
+pub struct IgnoreBrokenPipe<S>(S);
 
-impl<S> Connection for AnswerFirst<S> {
+impl<S> Connection for IgnoreBrokenPipe<S> {
     fn connected(&self) -> Connected {
         Connected::new()
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for AnswerFirst<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for IgnoreBrokenPipe<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0).poll_read(cx, buffer)
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for AnswerFirst<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for IgnoreBrokenPipe<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[io::IoSlice::new(bytes)])
     }
@@ -249,7 +258,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for AnswerFirst<S> {
 
 /// The proxy in `HTTPS_PROXY`, with the exceptions in `NO_PROXY`.
 struct Proxy {
-    /// None if the URL is invalid. Connections then fail, and do not bypass the proxy.
+    /// `None` if the URL is invalid. Connections then fail instead of bypassing the proxy.
     server: Option<Intercept>,
     targets: Matcher,
 }
@@ -257,13 +266,20 @@ struct Proxy {
 impl Proxy {
     fn from_environment() -> Option<Arc<Self>> {
         let read = |name: &str| crate::text_variable(&name.to_lowercase()).or_else(|| crate::text_variable(name));
+
+        // `Matcher` is used twice with a placeholder URL: to parse the proxy's URL, and to match hosts against
+        // `NO_PROXY`.
         let any = "http://any";
         let server = Matcher::builder().all(read("HTTPS_PROXY")?).build().intercept(&Uri::from_static(any));
+        let server = server.filter(|server| server.uri().scheme_str() == Some("http"));
+
         let exceptions = read("NO_PROXY").unwrap_or_default().replace("*.", ".");
+        if exceptions.split(',').any(|host| host.trim() == "*") {
+            return None;
+        }
+
         let targets = Matcher::builder().https(any).no(&exceptions).build();
-        exceptions.split(',').all(|host| host.trim() != "*").then(|| {
-            Arc::new(Self { server: server.filter(|server| server.uri().scheme_str() == Some("http")), targets })
-        })
+        Some(Arc::new(Self { server, targets }))
     }
 
     fn applies_to(&self, uri: &Uri) -> bool {
@@ -272,13 +288,16 @@ impl Proxy {
 
     async fn open_tunnel(&self, tcp: HttpConnector, uri: Uri) -> Result<TokioIo<TcpStream>, String> {
         let server = self.server.as_ref().ok_or("HTTPS_PROXY must have the form http://[USER:PASSWORD@]HOST:PORT")?;
-        let mut tunnel =
-            server.basic_auth().cloned().into_iter().fold(Tunnel::new(server.uri().clone(), tcp), Tunnel::with_auth);
-        let opened = tokio::time::timeout(CONNECT_TIMEOUT, tower::Service::call(&mut tunnel, uri)).await;
-        let opened = opened
-            .map_or_else(|_| Err("timed out".to_owned()), |opened| opened.map_err(|error| types::with_causes(&error)));
-        opened.map_err(|cause| {
-            format!("through the proxy {} (HTTPS_PROXY; list exceptions in NO_PROXY): {cause}", server.uri())
-        })
+        let mut tunnel = Tunnel::new(server.uri().clone(), tcp);
+        if let Some(auth) = server.basic_auth() {
+            tunnel = tunnel.with_auth(auth.clone());
+        }
+
+        let cause = match tokio::time::timeout(CONNECT_TIMEOUT, tower::Service::call(&mut tunnel, uri)).await {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(error)) => types::with_causes(&error),
+            Err(_) => "timed out".to_owned(),
+        };
+        Err(format!("through the proxy {} (HTTPS_PROXY; list exceptions in NO_PROXY): {cause}", server.uri()))
     }
 }

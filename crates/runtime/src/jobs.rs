@@ -1,7 +1,7 @@
 //! Runs the periodic background jobs of a node. Each job has its own task, so a slow one delays no other.
 //!
 //! A job that fails is retried with backoff, and is logged when it begins to fail, when its error changes and when it
-//! recovers. If it keeps failing, or a run does not end, the node's reports name it, and so does `cinnabar doctor`.
+//! recovers. A job that hangs or keeps failing appears in the node's reports and in `cinnabar doctor`.
 
 use std::{collections::BTreeMap, error::Error, sync::Arc, time::Duration};
 
@@ -27,9 +27,9 @@ pub struct Job {
     /// The wait before the first run.
     pub delay: Duration,
     pub backoff: Backoff,
-    /// A shutdown waits for a run that writes files, and cancels any other.
+    /// If set, shutdown waits for the current run instead of cancelling it.
     pub writes_files: bool,
-    /// A run that takes longer is reported. It is not cancelled, because a blocked system call would go on anyway.
+    /// A longer run is reported as hung. It is not cancelled, because that would not interrupt a blocked system call.
     pub hung_after: Duration,
 }
 
@@ -47,12 +47,12 @@ impl Job {
     }
 }
 
-/// How a run ended, if it did not fail.
+/// The result of a run that did not fail.
 pub enum Outcome {
     Done,
-    /// It succeeded, and this pause replaces the interval.
+    /// Success, with a pause to use instead of the interval.
     RunAgainIn(Duration),
-    /// It neither succeeded nor failed.
+    /// Neither a success nor a failure.
     Skipped,
 }
 
@@ -74,10 +74,15 @@ pub fn step<'a>(
 pub type Step<'a> = BoxFuture<'a, JobResult>;
 
 /// The failures of one job since its last success.
-struct Streak {
+struct FailureStreak {
     since: Duration,
     backoff: Backoff,
-    logged: Option<(Duration, String)>,
+    logged: Option<LoggedError>,
+}
+
+struct LoggedError {
+    at: Duration,
+    text: String,
 }
 
 struct Run {
@@ -111,8 +116,8 @@ impl Jobs {
         }
     }
 
-    /// Returns a runner whose jobs run only while `condition` holds. After their delay, they are due whenever it begins
-    /// to hold.
+    /// Returns a runner whose jobs run only while `condition` holds. Once its initial delay has passed, a job is due
+    /// each time the condition becomes true.
     #[must_use]
     pub fn only_while(&self, condition: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         Self { may_run: Arc::new(condition), ..self.clone() }
@@ -123,14 +128,15 @@ impl Jobs {
         self.tasks.spawn(job.name, Box::pin(self.clone().repeat(job, state, run)));
     }
 
-    /// Starts a job that neither waits nor fails. Without a delay, it has run once when this returns, so its readiness
-    /// checks are set.
-    pub fn watch(&self, job: Job, mut look: impl FnMut() + Send + 'static) {
+    /// Starts a synchronous, infallible job. A job without a delay runs once before this returns, so its readiness
+    /// checks are already set.
+    pub fn watch(&self, job: Job, mut check: impl FnMut() + Send + 'static) {
         if job.delay.is_zero() && (self.may_run)() {
-            look();
+            check();
         }
+
         self.start(job, (), move |()| {
-            look();
+            check();
             Box::pin(async { Ok(Outcome::Done) })
         });
     }
@@ -163,7 +169,7 @@ impl Jobs {
         hung.map(|(name, run)| (*name, format!("hung for more than {}", roughly(run.hung_after)))).collect()
     }
 
-    /// Names the jobs that hang or keep failing, with the error of the last of them. It is empty if there are none.
+    /// Lists the hung or failing jobs, followed by the last one's error. Empty if there are none.
     pub fn describe_failing(&self) -> String {
         let mut failing = self.failing.lock().clone();
         failing.extend(self.list_hung());
@@ -177,15 +183,17 @@ impl Jobs {
         let last_success = metrics::gauge!("cinnabar_job_last_success_timestamp_seconds", &labels);
         let failures = metrics::counter!("cinnabar_job_failures_total", &labels);
         last_success.set(f64::NAN);
-        let first = self.clock.monotonic() + job.delay;
+
+        let first_run_at = self.clock.monotonic() + job.delay;
         let stop = self.tasks.token();
-        let mut due = first;
+        let mut due = first_run_at;
         let mut streak = None;
         while stop.run_until_cancelled(self.sleep_towards(due)).await.is_some() {
             if !(self.may_run)() {
                 self.failing.lock().remove(job.name);
                 last_success.set(f64::NAN);
-                (due, streak) = (self.schedule(job.interval.min(TICK)).max(first), None);
+                due = self.schedule(job.interval.min(TICK)).max(first_run_at);
+                streak = None;
                 continue;
             }
             if self.clock.monotonic() < due {
@@ -226,23 +234,25 @@ impl Jobs {
     }
 
     /// Returns the time of the retry.
-    fn record_failure(&self, job: &Job, streak: &mut Option<Streak>, error: String) -> Duration {
+    fn record_failure(&self, job: &Job, streak: &mut Option<FailureStreak>, error: String) -> Duration {
         let now = self.clock.monotonic();
-        let Streak { since, backoff, logged } =
-            streak.get_or_insert(Streak { since: now, backoff: job.backoff, logged: None });
-        if logged.as_ref().is_none_or(|(at, text)| *text != error && now >= *at + LOG_INTERVAL) {
+        let FailureStreak { since, backoff, logged } =
+            streak.get_or_insert(FailureStreak { since: now, backoff: job.backoff, logged: None });
+
+        if logged.as_ref().is_none_or(|last| last.text != error && now >= last.at + LOG_INTERVAL) {
             tracing::warn!(job = job.name, error, "background job failed; retrying");
-            *logged = Some((now, error.clone()));
+            *logged = Some(LoggedError { at: now, text: error.clone() });
         }
         if now >= *since + REPORT_AFTER {
             self.failing.lock().insert(job.name, error);
         }
+
         let pause = backoff.next_pause();
         now + jitter_between(pause / 2, pause, self.entropy.number())
     }
 
-    /// Short intervals end at a multiple of their length, so that jobs wake their thread together. That costs more than
-    /// most of them do.
+    /// Returns the time of the next run. Short intervals are aligned to a multiple of their length, so that jobs share
+    /// a thread wake-up, which costs more than most of the jobs themselves.
     fn schedule(&self, interval: Duration) -> Duration {
         let now = self.clock.monotonic();
         if interval > TICK {
@@ -252,6 +262,7 @@ impl Jobs {
         }
     }
 
+    /// Sleeps until `due` or the next [`TICK`], whichever comes first.
     fn sleep_towards(&self, due: Duration) -> BoxFuture<'static, ()> {
         self.clock.sleep(due.min(self.schedule(TICK)).saturating_sub(self.clock.monotonic()))
     }

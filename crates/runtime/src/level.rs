@@ -1,5 +1,5 @@
-//! Keeps a process below the feature level of its build. Tests use this for clusters of mixed versions. An operator can
-//! use it to install a new build that behaves like the old one until all nodes have it.
+//! Caps a process below the feature level of its build. Tests use this for mixed-version clusters. An operator can use
+//! it to make a new build behave like the old one until it is installed on all nodes.
 
 use types::FeatureLevel;
 
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn level_of_the_environment_lowers_and_never_raises() {
+    fn level_override_can_lower_but_not_raise() {
         let build = FeatureLevel::new(2);
         assert_eq!(parse_level(build, Some("1")), Ok(FeatureLevel::new(1)));
         assert_eq!(parse_level(build, Some("2")), Ok(build));

@@ -4,22 +4,22 @@
 //! nobody. The result is a [`Connection`] that knows its [`Peer`]. tonic adds the peer to the extensions of each
 //! request on the connection, so identity is established once per connection.
 //!
-//! A client that has not made a successful call yet is a stranger. When all slots are taken, a stranger loses its slot
-//! to a newcomer. [`KeepCallers`] notices successful calls. If there are no strangers left, a client that holds far
-//! more slots than others loses one.
+//! Each connection occupies a slot, and counts as unauthenticated until [`KeepCallers`] sees it make a successful call.
+//! When all slots are in use, a new connection evicts an unauthenticated one. If there is none, it evicts a connection
+//! of a client that holds far more slots than the others.
 //!
 //! **Invariants**
-//! 1. [`AcceptLimits`] and the number of available file descriptors limit the open connections, the handshakes in
-//!    progress, and the finished connections that nobody has taken yet.
+//! 1. [`AcceptLimits`] and the file descriptor limit bound the open connections, the handshakes in progress, and the
+//!    established connections that the server has not yet picked up.
 //! 2. A TLS connection is handed out only after its handshake. Its certificate, if it has one, names exactly one
 //!    identity.
 //!
 //! **Concurrency**: the loop ends when the token is cancelled or the stream is dropped. Open connections continue, and
 //! a handshake that has begun gets [`STOP_GRACE`].
 //!
-//! **Failure**: if callers hold all slots, a new connection is closed at once, so that its client tries another node.
-//! If `accept` fails, for example because too many files are open, the oldest stranger loses its slot, and the loop
-//! retries after 100 ms. An overload must not stop a server.
+//! **Failure**: if authenticated clients hold all slots, a new connection is closed immediately, so that its client
+//! tries another node. If `accept` fails, for example because too many files are open, the oldest unauthenticated
+//! connection is evicted and the loop retries after 100 ms. An overload must not stop a server.
 
 mod bind;
 mod callers;
@@ -41,7 +41,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{either::Either, sync::CancellationToken};
 
-pub use callers::{KeepCallers, KeepingCallers};
+pub use callers::{KeepCallers, KeepCallersService};
 pub use connection::{BrowserConnection, Connection, Peer, TlsConnection, UnixConnection};
 pub use passed::PassedSockets;
 pub use relay::{Tunnels, accept_at_relay};
@@ -51,7 +51,7 @@ pub use self::bind::{BindError, bind_tcp};
 pub use self::slots::{Entrance, network};
 use self::{
     connection::Transport,
-    slots::{Holder, Slot, Slots},
+    slots::{Slot, SlotOwner, Slots},
 };
 use crate::{
     TokioSpawn,
@@ -61,15 +61,15 @@ use crate::{
 
 #[derive(Clone, Debug)]
 pub struct AcceptLimits {
-    /// The most open connections. When all slots are taken, a new one replaces the oldest that has made no successful
-    /// call. If there is none, the new one is closed at once.
+    /// Maximum number of open connections. At the limit, a new connection evicts the oldest that has made no successful
+    /// call. If there is none, the new one is closed immediately.
     pub connections_max: usize,
-    /// The most TLS handshakes in progress. When all are taken, a new one replaces the oldest, once that has lasted a
-    /// second.
+    /// Maximum number of concurrent TLS handshakes. At the limit, a new one evicts the oldest once that is a second
+    /// old.
     pub handshakes_max: usize,
-    /// The longest time for a handshake. After that, the connection is dropped.
+    /// A connection whose handshake takes longer is dropped.
     pub handshake_timeout: Duration,
-    /// Learns when callers are turned away.
+    /// Records rejected clients, for health reports.
     pub entrance: Entrance,
 }
 
@@ -84,14 +84,13 @@ impl From<&ConnectionLimits> for AcceptLimits {
     }
 }
 
-/// The most finished connections that tonic has not taken yet. tonic takes them at once, so the exact limit does not
-/// matter.
+/// Capacity of the queue of established connections. tonic drains it immediately, so the exact value is unimportant.
 const READY_MAX: usize = 64;
 
-/// The wait after `accept` failed. Meanwhile, a connection may end and free its file descriptor.
+/// Delay after a failed `accept`, during which a connection may close and free its file descriptor.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// When a server stops, a client that was just accepted has this long to say what it wants.
+/// During shutdown, a newly accepted client has this long to send its request.
 pub const STOP_GRACE: Duration = Duration::from_secs(1);
 
 /// Completes [`STOP_GRACE`] after `stop` was cancelled.
@@ -111,69 +110,76 @@ pub fn accept_tls(
     accept_tcp(listener, limits, tasks, move |stream, address, slot| handshake(stream, tls.clone(), address, slot))
 }
 
-/// Accepts browsers and other HTTP clients that prove no identity, with the same limits. Without `tls` their
-/// connections are plain, which is only for loopback.
+/// Accepts browsers and other HTTP clients without client certificates, under the same limits. Without `tls`,
+/// connections are plaintext, which is only for loopback.
 pub fn accept_browsers(
     listener: TcpListener,
     tls: Option<BrowserTls>,
     limits: AcceptLimits,
     tasks: &TokioSpawn,
 ) -> ReceiverStream<io::Result<BrowserConnection>> {
-    accept_tcp(listener, limits, tasks, move |stream, address, slot| greet_browser(stream, tls.clone(), address, slot))
+    accept_tcp(listener, limits, tasks, move |stream, address, slot| {
+        handshake_browser(stream, tls.clone(), address, slot)
+    })
 }
 
-/// Runs the accept loop, and `greet` for each connection in a task of its own.
+/// Spawns the accept loop, which runs `establish` for each connection in a separate task.
 fn accept_tcp<C: Send + 'static, F: Future<Output = io::Result<C>> + Send + 'static>(
     listener: TcpListener,
     limits: AcceptLimits,
     tasks: &TokioSpawn,
-    greet: impl Fn(TcpStream, SocketAddr, Slot) -> F + Send + 'static,
+    establish: impl Fn(TcpStream, SocketAddr, Slot) -> F + Send + 'static,
 ) -> ReceiverStream<io::Result<C>> {
-    let (ready, taken) = mpsc::channel(READY_MAX);
+    let (ready, receiver) = mpsc::channel(READY_MAX);
     let slots = Slots::new(&limits);
     let cancel = tasks.token().child_token();
     let handshakes = tasks.clone();
+
     let accepting = async move {
         while let Some((stream, address, slot)) = next_tcp(&listener, &slots, &cancel).await {
-            let displaced = slot.cut().clone();
+            let evicted = slot.evicted().clone();
             let ready = ready.clone();
             let timeout = limits.handshake_timeout;
-            let ending = cancel.clone();
-            let greeted = greet(stream, address, slot);
-            let greeting = async move {
-                let finished = displaced.run_until_cancelled(tokio::time::timeout(timeout, greeted));
+            let stop = cancel.clone();
+            let establishing = establish(stream, address, slot);
+
+            let task = async move {
+                let finished = evicted.run_until_cancelled(tokio::time::timeout(timeout, establishing));
                 let finished = tokio::select! {
                     finished = finished => finished,
                     () = ready.closed() => None,
-                    () = wait_for_stop_grace(&ending) => None,
+                    () = wait_for_stop_grace(&stop) => None,
                 };
+
                 match finished {
                     // When the server has stopped, the receiver is gone, and nobody is left to serve the connection.
                     Some(Ok(Ok(connection))) => tokio::select! {
                         _ = ready.send(Ok(connection)) => {}
-                        () = wait_for_stop_grace(&ending) => {}
+                        () = wait_for_stop_grace(&stop) => {}
                     },
                     Some(Ok(Err(error))) => count_rejection("handshake", &address, &error),
                     Some(Err(_)) => count_rejection("handshake", &address, &io::Error::from(io::ErrorKind::TimedOut)),
                     None => {}
                 }
             };
-            handshakes.spawn("handshake", Box::pin(greeting));
+            handshakes.spawn("handshake", Box::pin(task));
         }
     };
+
     tasks.spawn("accept_tls", Box::pin(accepting));
-    ReceiverStream::new(taken)
+    ReceiverStream::new(receiver)
 }
 
 async fn handshake(stream: TcpStream, tls: ServerTls, address: SocketAddr, slot: Slot) -> io::Result<TlsConnection> {
     stream.set_nodelay(true)?;
     stream.readable().await?;
+
     slot.begin_handshake().await;
     let stream = tls.acceptor().accept(stream).await?;
     identify_connection(stream, &tls, address, slot)
 }
 
-/// Finds out who the client of a finished handshake is.
+/// Determines the client's identity after a completed handshake.
 fn identify_connection(
     stream: TlsStream<TcpStream>,
     tls: &ServerTls,
@@ -182,13 +188,17 @@ fn identify_connection(
 ) -> io::Result<TlsConnection> {
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let client = tls.identify_client(certificates).map_err(io::Error::other)?;
-    let (certificate, dropped) = client.map_or((None, None), |client| (Some(client.certificate), client.dropped));
+    let (certificate, distrusted) = match client {
+        Some(client) => (Some(client.certificate), client.distrusted),
+        None => (None, None),
+    };
+
     slot.finish_handshake();
     let is_nodes_only = stream.get_ref().1.alpn_protocol() == Some(crate::tls::ALPN_NODE);
-    Ok(Connection::new(stream, Transport::Tcp { address, certificate, is_nodes_only }, slot, dropped))
+    Ok(Connection::new(stream, Transport::Tcp { address, certificate, is_nodes_only }, slot, distrusted))
 }
 
-async fn greet_browser(
+async fn handshake_browser(
     stream: TcpStream,
     tls: Option<BrowserTls>,
     address: SocketAddr,
@@ -196,16 +206,18 @@ async fn greet_browser(
 ) -> io::Result<BrowserConnection> {
     stream.set_nodelay(true)?;
     stream.readable().await?;
+
     slot.begin_handshake().await;
     let stream = match tls {
         Some(tls) => Either::Left(tls.acceptor().accept(stream).await?),
         None => Either::Right(stream),
     };
     slot.finish_handshake();
+
     Ok(Connection::new(stream, Transport::Tcp { address, certificate: None, is_nodes_only: false }, slot, None))
 }
 
-/// Logs rejected connections only at debug level, because strangers must not fill the log. The metric is for alarms.
+/// Logs only at debug level, so that unauthenticated clients cannot flood the log. Alert on the metric instead.
 fn count_rejection(at: &'static str, address: &dyn std::fmt::Display, error: &io::Error) {
     metrics::counter!("cinnabar_connections_refused_total", "at" => at).increment(1);
     tracing::debug!(at, peer = %address, %error, "connection refused");
@@ -219,8 +231,8 @@ async fn next_tcp(
 ) -> Option<(TcpStream, SocketAddr, Slot)> {
     loop {
         let (stream, address) = accept_with_retries(cancel, slots, || listener.accept()).await?;
-        // This waits only for the grace of one stranger, so it does not hold up a stop.
-        match slots.admit(Holder::from_address(address)).await {
+        // This waits for at most one grace period, so it does not hold up a shutdown.
+        match slots.admit(SlotOwner::from_address(address)).await {
             Some(slot) => return Some((stream, address, slot)),
             None => count_rejection("full", &address, &io::Error::other("all connections are in use")),
         }
@@ -239,9 +251,9 @@ async fn accept_with_retries<T, F: Future<Output = io::Result<T>>>(
             Ok(accepted) => return Some(accepted),
             Err(error) => {
                 if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) {
-                    slots.record_lack_of_descriptors();
+                    slots.record_descriptor_exhaustion();
                 }
-                slots.make_room();
+                slots.evict_oldest_unauthenticated();
                 tracing::warn!(%error, "cannot accept a connection; retrying");
                 cancel.run_until_cancelled(tokio::time::sleep(ACCEPT_RETRY)).await?;
             }

@@ -7,8 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A node holds this lock while it uses its data directory. The kernel releases it when the process ends for any
-/// reason.
+/// Held while a node uses its data directory. The kernel releases it when the process exits for any reason.
 #[derive(Debug)]
 pub struct DataLock {
     _file: File,
@@ -16,7 +15,10 @@ pub struct DataLock {
 
 #[derive(Debug, thiserror::Error)]
 pub enum DataLockError {
-    #[error("{} is in use by another process: stop that process, or use a separate data directory for this node", dir.display())]
+    #[error(
+        "{} is in use by another process: stop that process, or use a separate data directory for this node",
+        dir.display()
+    )]
     InUse { dir: PathBuf },
     #[error("cannot lock {}", dir.display())]
     Io { dir: PathBuf, source: io::Error },
@@ -33,6 +35,7 @@ impl DataLock {
             .mode(0o600)
             .open(dir.join("lock"))
             .map_err(failed)?;
+
         match file.try_lock() {
             Ok(()) => Ok(Self { _file: file }),
             Err(TryLockError::WouldBlock) => Err(DataLockError::InUse { dir: dir.to_owned() }),
@@ -46,10 +49,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_lock_held_is_rejected_and_released_on_drop() {
+    fn data_lock_is_exclusive_until_dropped() {
         let dir = tempfile::tempdir().unwrap();
         let held = DataLock::acquire(dir.path()).unwrap();
         assert!(DataLock::acquire(dir.path()).unwrap_err().to_string().contains("in use by another process"));
+
         drop(held);
         DataLock::acquire(dir.path()).unwrap();
     }

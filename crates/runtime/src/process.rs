@@ -22,16 +22,17 @@ static INHERITED: OnceLock<Inherited> = OnceLock::new();
 pub fn harden() -> io::Result<()> {
     let core = getrlimit(Resource::Core);
     let files = getrlimit(Resource::Nofile);
+
     setrlimit(Resource::Core, Rlimit { current: Some(0), ..core })?;
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     let umask = rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
+
     INHERITED.get_or_init(|| Inherited { umask, core, files });
     Ok(())
 }
 
-/// Undoes [`harden`] before the process becomes another program, so that this program starts with the user's own
-/// settings.
+/// Undoes [`harden`] before `exec`, so that the new program starts with the user's own settings.
 pub fn restore_inherited() -> io::Result<()> {
     let Some(Inherited { umask, core, files }) = INHERITED.get() else { return Ok(()) };
     rustix::process::umask(*umask);
@@ -40,7 +41,7 @@ pub fn restore_inherited() -> io::Result<()> {
     Ok(())
 }
 
-/// Runs `start` with the user's own umask, so that a program that it starts makes its files as the user expects.
+/// Runs `start` under the user's original umask, so that a child process creates files as the user expects.
 pub fn with_inherited_umask<T>(start: impl FnOnce() -> T) -> T {
     let Some(Inherited { umask, .. }) = INHERITED.get() else { return start() };
     let hardened = rustix::process::umask(*umask);
@@ -49,19 +50,18 @@ pub fn with_inherited_umask<T>(start: impl FnOnce() -> T) -> T {
     started
 }
 
-/// The reaction of a process to SIGHUP. The system sends it when a terminal closes, but people also send it to have
-/// logs rotated.
+/// How a process handles SIGHUP, which is sent both when a terminal closes and, by convention, to rotate logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hangup {
-    /// The process belongs to its terminal, and ends with it.
+    /// Exit together with the terminal.
     Ends,
-    /// The process is a server, and continues.
+    /// Keep running, as a server does.
     Ignored,
-    /// The process is a server that takes the signal from [`Hangups`].
+    /// Keep running, and deliver the signal through [`Hangups`].
     Reloads,
 }
 
-/// Receives SIGHUP. A signal that comes before [`Hangups::wait`] is called is kept for it.
+/// Receives SIGHUP. A signal that arrives before [`Hangups::wait`] is called is not lost.
 #[derive(Debug)]
 pub struct Hangups(tokio::signal::unix::Signal);
 
@@ -79,10 +79,10 @@ impl Hangups {
     }
 }
 
-/// These signals end the process in an orderly way.
-const ENDING: [SignalKind; 3] = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::quit()];
-/// Some other servers take these signals as commands. Without a handler, each would end the process at once.
-const FOREIGN: [SignalKind; 7] = [
+/// Signals that start a graceful shutdown.
+const STOP_SIGNALS: [SignalKind; 3] = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::quit()];
+/// Signals that other servers treat as commands. Without a handler, each would kill the process.
+const IGNORED_SIGNALS: [SignalKind; 7] = [
     SignalKind::user_defined1(),
     SignalKind::user_defined2(),
     SignalKind::alarm(),
@@ -92,19 +92,19 @@ const FOREIGN: [SignalKind; 7] = [
     SignalKind::from_raw(Signal::POWER.as_raw()),
 ];
 
-/// Creates a token that SIGTERM, SIGINT and SIGQUIT cancel. A second such signal ends the process at once, with 128
-/// plus the signal's number as exit code. Other signals that people send by habit only write a line to the log. Call
-/// this on a tokio runtime.
+/// Returns a token that SIGTERM, SIGINT and SIGQUIT cancel. A second such signal exits immediately with code 128 plus
+/// the signal number. Other commonly sent signals are only logged. Must be called on a tokio runtime.
 pub fn cancelled_by_signals(hangup: Hangup) -> io::Result<CancellationToken> {
     let token = CancellationToken::new();
-    let ends = |kind| matches!(hangup, Hangup::Ends) || kind != SignalKind::hangup();
-    for kind in ENDING.into_iter().chain(FOREIGN).chain((hangup != Hangup::Reloads).then_some(SignalKind::hangup())) {
+    let sighup = (hangup != Hangup::Reloads).then_some(SignalKind::hangup());
+
+    for kind in STOP_SIGNALS.into_iter().chain(IGNORED_SIGNALS).chain(sighup) {
         let mut signals = signal(kind)?;
         let cancel = token.clone();
-        let ends = ends(kind) && !FOREIGN.contains(&kind);
+        let stops = STOP_SIGNALS.contains(&kind) || (kind == SignalKind::hangup() && hangup == Hangup::Ends);
         tokio::spawn(async move {
             while signals.recv().await.is_some() {
-                if ends { stop_on_signal(kind, &cancel) } else { log_ignored_signal(kind) }
+                if stops { stop_on_signal(kind, &cancel) } else { log_ignored_signal(kind) }
             }
         });
     }
@@ -128,8 +128,8 @@ fn log_ignored_signal(kind: SignalKind) {
     );
 }
 
-/// Returns true if systemd waits for this process to become ready. Nobody is there to retry, so it must wait for
-/// whatever is late at boot.
+/// Whether systemd is waiting for this process to become ready. No operator is present to retry, so the process must
+/// wait for dependencies that are late at boot.
 pub fn is_systemd_service() -> bool {
     crate::variable("NOTIFY_SOCKET").is_some()
 }
@@ -139,7 +139,7 @@ pub fn notify_ready(status: &str) {
     notify(&[NotifyState::Ready, NotifyState::Status(status)]);
 }
 
-/// Tells systemd why the server is not ready yet, and not to end it for at least `more`.
+/// Tells systemd why the server is not ready yet, and extends the startup timeout by `more`.
 pub fn notify_waiting(status: &str, more: std::time::Duration) {
     let microseconds = more.as_micros().try_into().unwrap_or(u32::MAX);
     notify(&[
@@ -169,10 +169,9 @@ fn notify(state: &[NotifyState<'_>]) {
 /// sled on other threads use [`seams::contained`].
 pub const TABLE_THREADS: &[&str] = &["table", "sled-"];
 
-/// Makes a panic end the process. A panic shows that an invariant is broken, and a node must not continue to serve
-/// after that.
+/// Makes panics abort the process. A panic means that an invariant is broken, so the node must stop serving.
 ///
-/// The log gets the place of the panic. It gets the message only if that is a literal, because a formatted message
+/// The panic's location is logged. Its message is logged only if it is a literal, because a formatted message
 /// could contain a value.
 ///
 /// Two kinds of panics are only logged, because their callers catch them and rebuild what was touched: those within
@@ -182,18 +181,19 @@ pub fn install_panic_hook(contained: &'static [&'static str]) {
     std::panic::set_hook(Box::new(move |info| {
         let thread = std::thread::current();
         let thread = thread.name().unwrap_or("unnamed");
-        let place = info.location().map_or_else(String::new, ToString::to_string);
+        let location = info.location().map_or_else(String::new, ToString::to_string);
         let message = safe_panic_message(info);
+
         if seams::is_contained() || contained.iter().any(|prefix| thread.starts_with(prefix)) {
-            tracing::warn!(thread, place, message, "panic, contained");
+            tracing::warn!(thread, place = location, message, "panic, contained");
             return;
         }
-        tracing::error!(thread, place, message, "panic: an invariant is broken; stopping the process");
+        tracing::error!(thread, place = location, message, "panic: an invariant is broken; stopping the process");
         std::process::abort();
     }));
 }
 
-/// A payload of type `&'static str` comes from the source code, so it cannot contain data of the process.
+/// A `&'static str` payload comes from the source code, so it cannot contain runtime data.
 fn safe_panic_message(info: &PanicHookInfo<'_>) -> &'static str {
     info.payload()
         .downcast_ref::<&'static str>()
@@ -208,20 +208,21 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn signal_term_cancels_the_token() {
+    async fn sigterm_cancels_the_token() {
         let token = cancelled_by_signals(Hangup::Ignored).unwrap();
         rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::TERM).unwrap();
         token.cancelled().await;
     }
 
     #[tokio::test]
-    async fn signal_that_is_sent_by_habit_ends_no_server() {
+    async fn unsupported_signals_do_not_stop_a_server() {
         let token = cancelled_by_signals(Hangup::Ignored).unwrap();
-        let mut came = signal(SignalKind::hangup()).unwrap();
-        for habit in [Signal::USR1, Signal::USR2, Signal::ALARM, Signal::PROF, Signal::IO, Signal::PIPE, Signal::HUP] {
-            rustix::process::kill_process(rustix::process::getpid(), habit).unwrap();
+        let mut hangups = signal(SignalKind::hangup()).unwrap();
+        for ignored in [Signal::USR1, Signal::USR2, Signal::ALARM, Signal::PROF, Signal::IO, Signal::PIPE, Signal::HUP]
+        {
+            rustix::process::kill_process(rustix::process::getpid(), ignored).unwrap();
         }
-        came.recv().await;
+        hangups.recv().await;
         assert!(!token.is_cancelled());
 
         let token = cancelled_by_signals(Hangup::Ends).unwrap();
@@ -230,24 +231,28 @@ mod tests {
     }
 
     #[test]
-    fn panic_that_is_caught_by_its_caller_does_not_end_the_process_on_any_thread() {
+    fn contained_panic_does_not_abort_the_process() {
         let before = std::panic::take_hook();
         install_panic_hook(TABLE_THREADS);
+
         let thread = std::thread::Builder::new().name("tokio-rt-worker".into());
         let caught = thread.spawn(|| seams::contained(|| panic!("as sled does over a damaged file")).is_err()).unwrap();
         assert!(caught.join().unwrap());
+
         std::panic::set_hook(before);
     }
 
     #[test]
-    fn panic_message_that_was_formatted_is_withheld() {
+    fn formatted_panic_message_is_withheld() {
         static SEEN: Mutex<Vec<&str>> = Mutex::new(Vec::new());
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(|info| SEEN.lock().push(safe_panic_message(info))));
+
         let value = String::from("s3cret");
         let _ = std::panic::catch_unwind(|| panic!("a literal"));
         let _ = std::panic::catch_unwind(|| panic!("value {value}"));
         std::panic::set_hook(before);
+
         let seen = SEEN.lock().clone();
         assert!(seen.contains(&"a literal"), "{seen:?}");
         assert!(

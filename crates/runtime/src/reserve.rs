@@ -1,45 +1,46 @@
-//! A node keeps a little room on its disk, so that it can start while the disk is full.
+//! Reserves a little disk space, so that a node can start on a full disk.
 //!
-//! A start has to write: it marks what it does, and the table on disk writes an index of itself. Without room, a node
-//! that could serve its copy would not come up. So a file holds some room, and a start on a full disk removes it first.
+//! Startup has to write progress markers and the on-disk table's index. Without free space, a node that could serve its
+//! replica would fail to start. A placeholder file therefore holds some space, and is deleted when the node starts on a
+//! full disk.
 
 use std::{fs, io, path::Path};
 
 use rustix::fs::{FallocateFlags, StatVfsMountFlags, fallocate, statvfs};
 
-/// The size of the file. An index of a million records takes less.
-const BYTES: u64 = 16 << 20;
-/// The name of the file, in the data directory.
-const NAME: &str = "reserve";
+/// Enough for the index of a million records.
+const RESERVE_BYTES: u64 = 16 << 20;
+/// Relative to the data directory.
+const RESERVE_FILE: &str = "reserve";
 
-/// The space of a file system.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Room {
-    /// An ordinary user can still write this much.
+pub struct DiskSpace {
+    /// Space available to unprivileged users.
     pub free_bytes: u64,
     pub bytes: u64,
     pub is_read_only: bool,
 }
 
 /// Measures the file system that holds `dir`.
-pub fn measure_room(dir: &Path) -> io::Result<Room> {
-    let found = statvfs(dir)?;
-    Ok(Room {
-        free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
-        bytes: found.f_blocks.saturating_mul(found.f_frsize),
-        is_read_only: found.f_flag.contains(StatVfsMountFlags::RDONLY),
+pub fn measure_room(dir: &Path) -> io::Result<DiskSpace> {
+    let stat = statvfs(dir)?;
+    Ok(DiskSpace {
+        free_bytes: stat.f_bavail.saturating_mul(stat.f_frsize),
+        bytes: stat.f_blocks.saturating_mul(stat.f_frsize),
+        is_read_only: stat.f_flag.contains(StatVfsMountFlags::RDONLY),
     })
 }
 
-/// Gives up the reserved room if the disk is full, and reserves it again when there is plenty. Failures are only
-/// logged, because the node may be able to start all the same.
+/// Releases the reserve if the disk is full, and recreates it when there is plenty of space. Failures are only logged,
+/// because the node may still be able to start.
 pub fn prepare_room(dir: &Path) {
-    let file = dir.join(NAME);
+    let file = dir.join(RESERVE_FILE);
     let free = match measure_room(dir) {
-        Ok(room) => room.free_bytes,
+        Ok(space) => space.free_bytes,
         Err(error) => return tracing::debug!(%error, "cannot determine free disk space"),
     };
-    if free < BYTES {
+
+    if free < RESERVE_BYTES {
         if fs::remove_file(&file).is_ok() {
             tracing::error!(
                 folder = %dir.display(),
@@ -47,7 +48,7 @@ pub fn prepare_room(dir: &Path) {
                 "the disk is full: released the reserved space in order to start; free up space before the next restart"
             );
         }
-    } else if free / 4 > BYTES
+    } else if free / 4 > RESERVE_BYTES
         && let Err(error) = reserve(&file)
     {
         let _ = fs::remove_file(&file);
@@ -56,10 +57,10 @@ pub fn prepare_room(dir: &Path) {
 }
 
 fn reserve(file: &Path) -> io::Result<()> {
-    if fs::metadata(file).is_ok_and(|found| found.len() == BYTES) {
+    if fs::metadata(file).is_ok_and(|stat| stat.len() == RESERVE_BYTES) {
         return Ok(());
     }
-    Ok(fallocate(fs::File::create(file)?, FallocateFlags::empty(), 0, BYTES)?)
+    Ok(fallocate(fs::File::create(file)?, FallocateFlags::empty(), 0, RESERVE_BYTES)?)
 }
 
 #[cfg(test)]
@@ -69,11 +70,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_reserved_with_real_blocks() {
+    fn reserve_file_is_not_sparse() {
         let dir = tempfile::tempdir().unwrap();
         prepare_room(dir.path());
         prepare_room(dir.path());
-        let found = fs::metadata(dir.path().join(NAME)).unwrap();
-        assert!(found.blocks() * 512 >= BYTES, "{} blocks", found.blocks());
+
+        let stat = fs::metadata(dir.path().join(RESERVE_FILE)).unwrap();
+        assert!(stat.blocks() * 512 >= RESERVE_BYTES, "{} blocks", stat.blocks());
     }
 }

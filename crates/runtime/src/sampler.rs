@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn hung_measurement_yields_the_last_result_and_is_not_started_twice() {
+    async fn hung_measurement_returns_last_result_without_restarting() {
         let (release, released) = std::sync::mpsc::sync_channel(1);
         let mut sampler = Sampler { last: 1, running: None };
 

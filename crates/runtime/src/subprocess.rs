@@ -13,7 +13,7 @@ use tokio::{
 };
 use zeroize::Zeroizing;
 
-/// systemd addresses the node with these variables. A tool that finds them would speak for it.
+/// Variables that systemd sets for the node. A child that inherited them could act as the node towards systemd.
 const NOT_INHERITED: [&str; 4] = ["NOTIFY_SOCKET", "LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES"];
 /// Only the end of stderr is kept, and only the start of its last line is shown.
 const STDERR_BYTES_KEPT: usize = 4096;
@@ -23,6 +23,7 @@ pub fn spawn(command: &mut Command) -> io::Result<Child> {
     for name in NOT_INHERITED {
         command.env_remove(name);
     }
+
     command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -32,37 +33,41 @@ pub fn spawn(command: &mut Command) -> io::Result<Child> {
         .spawn()
 }
 
-/// Kills a process group when it is dropped.
-struct Group(Option<Pid>);
+struct KillGroupOnDrop(Option<Pid>);
 
-impl Drop for Group {
+impl Drop for KillGroupOnDrop {
     fn drop(&mut self) {
-        // An error means that the group has ended already.
-        let _ = self.0.map(|group| kill_process_group(group, Signal::KILL));
+        if let Some(group) = self.0 {
+            // An error means that the group has already exited.
+            let _ = kill_process_group(group, Signal::KILL);
+        }
     }
 }
 
-/// Feeds the program, and returns its status, its stdout of at most `limit` bytes, and the end of its stderr.
+/// Writes `input` to the child's stdin. Returns its exit status, its stdout (at most `limit` bytes) and the tail of its
+/// stderr.
 pub async fn exchange(
     mut child: Child,
     input: &[u8],
     limit: usize,
 ) -> io::Result<(ExitStatus, Zeroizing<Vec<u8>>, Vec<u8>)> {
-    let group = Group(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
+    let group = KillGroupOnDrop(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
     let (Some(mut stdin), Some(stdout), Some(stderr)) = (child.stdin.take(), child.stdout.take(), child.stderr.take())
     else {
         return Err(io::ErrorKind::BrokenPipe.into());
     };
-    let ended = async move {
-        // A program may fail without reading. Its status then says more than the broken pipe.
+
+    let exited = async move {
+        // The child may fail without reading. Its exit status is then more informative than the broken pipe.
         let _ = stdin.write_all(input).await;
         drop(stdin);
+
         let status = child.wait().await;
         // A process that the program left behind would keep the pipes open.
         drop(group);
         status
     };
-    tokio::try_join!(ended, read_output(stdout, limit), read_end(stderr))
+    tokio::try_join!(exited, read_output(stdout, limit), read_tail(stderr))
 }
 
 async fn read_output(stdout: impl AsyncRead + Unpin, limit: usize) -> io::Result<Zeroizing<Vec<u8>>> {
@@ -74,12 +79,12 @@ async fn read_output(stdout: impl AsyncRead + Unpin, limit: usize) -> io::Result
     Ok(output)
 }
 
-async fn read_end(mut stderr: impl AsyncRead + Unpin) -> io::Result<Vec<u8>> {
-    let mut end = Vec::with_capacity(2 * STDERR_BYTES_KEPT);
-    while stderr.read_buf(&mut end).await? > 0 {
-        end.drain(..end.len().saturating_sub(STDERR_BYTES_KEPT));
+async fn read_tail(mut stderr: impl AsyncRead + Unpin) -> io::Result<Vec<u8>> {
+    let mut tail = Vec::with_capacity(2 * STDERR_BYTES_KEPT);
+    while stderr.read_buf(&mut tail).await? > 0 {
+        tail.drain(..tail.len().saturating_sub(STDERR_BYTES_KEPT));
     }
-    Ok(end)
+    Ok(tail)
 }
 
 pub fn last_line(stderr: &[u8]) -> Option<String> {

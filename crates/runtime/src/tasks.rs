@@ -1,4 +1,4 @@
-//! Background tasks on tokio. Each one is known by name until it has ended.
+//! Named background tasks on tokio, tracked until they finish.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -19,23 +19,23 @@ pub struct TokioSpawn {
     handle: Handle,
     tracker: TaskTracker,
     running: Running,
-    /// Asks all tasks to end.
+    /// Signals all tasks to stop.
     cancel: CancellationToken,
-    /// Drops the tasks that did not end in time.
+    /// Aborts the tasks that did not stop in time.
     abandon: CancellationToken,
 }
 
-/// Some tasks had not ended at the deadline. They were dropped in the middle of their work.
+/// Tasks that were still running at the deadline, and were aborted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("these tasks did not finish within {deadline:?} and were aborted: {}", tasks.join(", "))]
 pub struct Undrained {
     pub deadline: Duration,
-    /// The names of the dropped tasks, without repetitions.
+    /// The names of the aborted tasks, without duplicates.
     pub tasks: Vec<&'static str>,
 }
 
 impl TokioSpawn {
-    /// Creates a spawner on the runtime of `handle`. Cancelling `cancel` asks all its tasks to end.
+    /// Creates a spawner on the runtime of `handle`. Cancelling `cancel` signals all its tasks to stop.
     pub fn new(handle: Handle, cancel: CancellationToken) -> Self {
         Self {
             handle,
@@ -46,24 +46,25 @@ impl TokioSpawn {
         }
     }
 
-    /// Returns a spawner on another runtime. Its tasks end together with those of this one.
+    /// Returns a spawner on another runtime, which shares this one's tracker and tokens.
     #[must_use]
     pub fn on_runtime(&self, handle: Handle) -> Self {
         Self { handle, ..self.clone() }
     }
 
-    /// The token that asks all tasks to end. A component uses a child of it.
+    /// The shutdown token. A component should use a child of it.
     pub fn token(&self) -> &CancellationToken {
         &self.cancel
     }
 
-    /// Cancels the token and waits until all tasks have ended. After `deadline`, it drops the rest.
+    /// Cancels the token and waits for all tasks to finish. Aborts those still running after `deadline`.
     pub async fn drain(&self, deadline: Duration) -> Result<(), Undrained> {
         self.cancel.cancel();
         self.tracker.close();
         if tokio::time::timeout(deadline, self.tracker.wait()).await.is_ok() {
             return Ok(());
         }
+
         let tasks = self.running.lock().keys().copied().collect();
         self.abandon.cancel();
         Err(Undrained { deadline, tasks })
@@ -72,11 +73,11 @@ impl TokioSpawn {
 
 impl Spawn for TokioSpawn {
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) {
-        let entry = Entry::new(name, &self.running);
+        let guard = RunningGuard::new(name, &self.running);
         let abandon = self.abandon.clone();
         self.tracker.spawn_on(
             async move {
-                let _entry = entry;
+                let _guard = guard;
                 abandon.run_until_cancelled_owned(task).await;
             },
             &self.handle,
@@ -84,20 +85,20 @@ impl Spawn for TokioSpawn {
     }
 }
 
-/// Counts a running task. Dropping it removes the task from the count, however the task ended.
-struct Entry {
+/// Counts a task as running until dropped, so the count stays correct however the task exits.
+struct RunningGuard {
     name: &'static str,
     running: Running,
 }
 
-impl Entry {
+impl RunningGuard {
     fn new(name: &'static str, running: &Running) -> Self {
         *running.lock().entry(name).or_default() += 1;
         Self { name, running: running.clone() }
     }
 }
 
-impl Drop for Entry {
+impl Drop for RunningGuard {
     fn drop(&mut self) {
         let mut running = self.running.lock();
         if let Some(count) = running.get_mut(self.name) {
@@ -114,7 +115,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn drain_waits_for_tasks_that_end_when_asked() {
+    async fn drain_waits_for_cooperative_tasks() {
         let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
         let (done, finished) = tokio::sync::oneshot::channel();
         let token = tasks.token().child_token();
@@ -125,17 +126,20 @@ mod tests {
                 done.send(()).unwrap();
             }),
         );
+
         tasks.drain(Duration::from_secs(60)).await.unwrap();
         finished.await.unwrap();
     }
 
     #[tokio::test]
-    async fn drain_drops_and_names_tasks_that_do_not_end() {
+    async fn drain_aborts_and_names_stuck_tasks() {
         let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
         tasks.spawn("stuck", Box::pin(std::future::pending()));
         tasks.spawn("stuck", Box::pin(std::future::pending()));
+
         let error = tasks.drain(Duration::ZERO).await.unwrap_err();
         assert_eq!(error.to_string(), "these tasks did not finish within 0ns and were aborted: stuck");
+
         tasks.tracker.wait().await;
         assert!(tasks.running.lock().is_empty());
     }

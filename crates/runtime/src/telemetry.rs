@@ -39,12 +39,14 @@ pub enum TelemetryError {
 pub fn init_logging(config: &LogConfig) -> Result<(), TelemetryError> {
     use tracing_subscriber::util::SubscriberInitExt;
     let filter = parse_filter(&config.filter)?;
+
     // When the library cannot write a line, it reports that to standard error by default, and panics if that fails too.
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .log_internal_errors(false)
-        .with_writer(|| Lossy(std::io::stderr().lock()));
+        .with_writer(|| LossyWriter(std::io::stderr().lock()));
     let throttle = RaftThrottle { clock: Arc::new(crate::RealClock::new()), quiet_until: Mutex::default() };
+
     match config.format {
         LogFormat::Json => builder.json().flatten_event(true).finish().with(throttle).try_init(),
         LogFormat::Pretty => {
@@ -55,7 +57,7 @@ pub fn init_logging(config: &LogConfig) -> Result<(), TelemetryError> {
     .map_err(TelemetryError::Twice)
 }
 
-/// Lets each warning or error of openraft through once a minute. It repeats them at every heartbeat while a voter is
+/// Limits each openraft warning or error to once a minute. openraft repeats them at every heartbeat while a voter is
 /// down.
 struct RaftThrottle {
     clock: Arc<dyn seams::Clock>,
@@ -68,6 +70,7 @@ impl<S: tracing::Subscriber> Layer<S> for RaftThrottle {
         if *source.level() > tracing::Level::WARN || !source.target().starts_with("openraft") {
             return true;
         }
+
         let now = self.clock.monotonic();
         let mut quiet_until = self.quiet_until.lock();
         let is_due = quiet_until.get(&source.callsite()).is_none_or(|until| now >= *until);
@@ -80,31 +83,32 @@ impl<S: tracing::Subscriber> Layer<S> for RaftThrottle {
 
 /// Writes log lines. A line that cannot be written is dropped and counted, for example on a full disk, or if the reader
 /// of a pipe hangs. The server must not stop because of its log.
-struct Lossy<W>(W);
+struct LossyWriter<W>(W);
 
-/// A pipe that can be written to takes at least this many bytes without waiting.
+/// A writable pipe accepts at least this many bytes without blocking.
 const PIPE_BYTES: usize = 4096;
-/// A reader that is only slow gets this long to make room. While a reader hangs, only the first line waits.
+/// How long to wait for a slow reader. If the reader is hung, only the first line waits.
 const READER_TIMEOUT: Duration = Duration::from_millis(50);
 
-impl<W: std::io::Write + AsFd> Lossy<W> {
+impl<W: std::io::Write + AsFd> LossyWriter<W> {
     fn try_write(&mut self, line: &[u8]) -> std::io::Result<()> {
-        static HANGS: AtomicBool = AtomicBool::new(false);
+        static IS_READER_HUNG: AtomicBool = AtomicBool::new(false);
         for part in line.chunks(PIPE_BYTES) {
-            let patience = if HANGS.load(Ordering::Relaxed) { Duration::ZERO } else { READER_TIMEOUT };
-            let patience = Timespec::try_from(patience).map_err(std::io::Error::other)?;
-            let ready = poll(&mut [PollFd::new(&self.0, PollFlags::OUT)], Some(&patience))? > 0;
-            HANGS.store(!ready, Ordering::Relaxed);
+            let timeout = if IS_READER_HUNG.load(Ordering::Relaxed) { Duration::ZERO } else { READER_TIMEOUT };
+            let timeout = Timespec::try_from(timeout).map_err(std::io::Error::other)?;
+            let ready = poll(&mut [PollFd::new(&self.0, PollFlags::OUT)], Some(&timeout))? > 0;
+            IS_READER_HUNG.store(!ready, Ordering::Relaxed);
             if !ready {
                 return Err(std::io::ErrorKind::TimedOut.into());
             }
+
             self.0.write_all(part)?;
         }
         Ok(())
     }
 }
 
-impl<W: std::io::Write + AsFd> std::io::Write for Lossy<W> {
+impl<W: std::io::Write + AsFd> std::io::Write for LossyWriter<W> {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
         if self.try_write(line).is_err() {
             metrics::counter!("cinnabar_log_lines_dropped_total").increment(1);
@@ -134,10 +138,12 @@ pub(crate) fn parse_filter(filter: &str) -> Result<EnvFilter, TelemetryError> {
         directives.extend(
             RENAMED_TARGETS.iter().filter_map(|(old, new)| Some(format!("{new}{}", directive.strip_prefix(old)?))),
         );
+
         // Targets match by prefix, and `lookup` must not include `lookup_server`.
         let is_lookup = directive.split(['=', '[']).next() == Some("lookup");
         directives.push(if is_lookup { directive.replacen("lookup", "lookup::", 1) } else { directive.to_owned() });
     }
+
     EnvFilter::builder()
         .parse(directives.join(","))
         .map_err(|source| TelemetryError::Filter { filter: filter.to_owned(), source })
@@ -148,20 +154,20 @@ pub(crate) fn parse_filter(filter: &str) -> Result<EnvFilter, TelemetryError> {
 const SECONDS_BUCKETS: [f64; 18] =
     [1e-6, 2e-6, 5e-6, 1e-5, 2e-5, 5e-5, 1e-4, 2e-4, 5e-4, 1e-3, 2e-3, 5e-3, 1e-2, 5e-2, 0.1, 0.5, 1.0, 10.0];
 
-/// Buckets for the number of entries in a batch, from one to the most that may wait for the log.
+/// Buckets for the number of entries in a batch, up to the length of the proposal queue.
 const ENTRIES_BUCKETS: [f64; 7] = [1.0, 4.0, 16.0, 64.0, 256.0, 1024.0, 4096.0];
 
 /// Buckets in bytes, from 64 bytes to 16 MiB. They cover single values, batches, and the largest change sets.
 const BYTES_BUCKETS: [f64; 10] =
     [64.0, 256.0, 1024.0, 4096.0, 16384.0, 65536.0, 262_144.0, 1_048_576.0, 4_194_304.0, 16_777_216.0];
 
-/// The metrics of this process. All clones show the same ones.
+/// A handle to the process-wide metrics.
 #[derive(Clone)]
 pub struct Metrics {
     handle: PrometheusHandle,
-    /// Processor time, memory and open files of this process.
+    /// CPU time, memory and open files of this process.
     process: metrics_process::Collector,
-    /// Only one server of a process folds the samples, for all of them. It holds this lock.
+    /// Held by the one server in this process that folds samples on behalf of all.
     folding: std::sync::Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -174,7 +180,7 @@ impl Metrics {
     /// Folds recorded samples into their histograms at each `interval`. Otherwise they would pile up between two
     /// scrapes. If another server of this process does so already, this waits until that one stops.
     pub(crate) async fn fold_regularly(&self, interval: std::time::Duration) {
-        let _turn = self.folding.lock().await;
+        let _guard = self.folding.lock().await;
         let mut interval = tokio::time::interval(interval);
         loop {
             interval.tick().await;
@@ -196,15 +202,18 @@ pub fn init_metrics() -> Result<Metrics, TelemetryError> {
     if let Some(metrics) = &*installed {
         return Ok(metrics.clone());
     }
+
     let builder = PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &SECONDS_BUCKETS)
         .and_then(|builder| builder.set_buckets_for_metric(Matcher::Suffix("_bytes".into()), &BYTES_BUCKETS))
         .and_then(|builder| builder.set_buckets_for_metric(Matcher::Suffix("_entries".into()), &ENTRIES_BUCKETS))
         .map_err(TelemetryError::Buckets)?;
+
     let recorder = builder.build_recorder();
     let process = metrics_process::Collector::default();
     let metrics = Metrics { handle: recorder.handle(), process: process.clone(), folding: std::sync::Arc::default() };
     metrics::set_global_recorder(recorder).map_err(|_| TelemetryError::Recorder)?;
+
     describe();
     process.describe();
     metrics::gauge!("cinnabar_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
@@ -234,12 +243,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metrics_second_call_shows_the_same_and_histograms_have_buckets() {
+    fn init_metrics_is_idempotent_and_sets_buckets() {
         let first = init_metrics().unwrap();
         let second = init_metrics().unwrap();
+
         metrics::histogram!("cinnabar_test_seconds").record(3e-6);
         metrics::histogram!("cinnabar_test_entries").record(3.0);
         first.handle.run_upkeep();
+
         let text = second.render();
         assert!(text.contains("cinnabar_test_seconds_bucket{le=\"0.000005\"} 1"), "{text}");
         assert!(text.contains("cinnabar_test_entries_bucket{le=\"4\"} 1"), "{text}");
@@ -248,15 +259,16 @@ mod tests {
     }
 
     #[test]
-    fn line_that_cannot_be_written_is_dropped_and_counted() {
+    fn unwritable_log_line_is_dropped_and_counted() {
         use std::io::Write;
         let metrics = init_metrics().unwrap();
         let full = std::fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
-        Lossy(full).write_all(b"a line\n").unwrap();
+        LossyWriter(full).write_all(b"a line\n").unwrap();
         assert!(metrics.render().contains("cinnabar_log_lines_dropped_total 1"), "{}", metrics.render());
-        // Nobody reads from this pipe. Without the check, the writer would wait for ever.
+
+        // Nothing reads this pipe, so a blocking writer would wait forever.
         let (_reader, writer) = std::io::pipe().unwrap();
-        let mut log = Lossy(writer);
+        let mut log = LossyWriter(writer);
         for _ in 0..100 {
             log.write_all(&[b'x'; 2000]).unwrap();
         }
@@ -268,6 +280,7 @@ mod tests {
         let clock = Arc::new(seams::sim::ManualClock::default());
         let log = tempfile::NamedTempFile::new().unwrap();
         let throttle = RaftThrottle { clock: clock.clone(), quiet_until: Mutex::default() };
+
         tracing::subscriber::with_default(
             tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish().with(throttle),
             || {
@@ -278,19 +291,20 @@ mod tests {
                 }
             },
         );
+
         let text = std::fs::read_to_string(log.path()).unwrap();
         assert_eq!(["unreachable", "ours"].map(|line| text.matches(line).count()), [2, 90]);
     }
 
     #[test]
-    fn filter_of_another_syntax_is_rejected_by_name() {
+    fn invalid_log_filter_is_quoted_in_error() {
         assert!(parse_filter("info,feed=debug").is_ok());
         let error = parse_filter("info,feed=loud").unwrap_err().to_string();
         assert!(error.starts_with("\"info,feed=loud\""), "{error}");
     }
 
     #[test]
-    fn released_filter_selects_the_same_code_under_its_new_name() {
+    fn old_log_targets_map_to_renamed_modules() {
         let logged = |filter| {
             let log = tempfile::NamedTempFile::new().unwrap();
             let subscriber = tracing_subscriber::fmt()
@@ -309,6 +323,7 @@ mod tests {
                 .filter_map(|line| line.chars().last())
                 .collect::<String>()
         };
+
         let filters = [
             "warn,doors=info",
             "doors::bind",

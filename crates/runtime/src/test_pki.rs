@@ -1,7 +1,7 @@
 //! Certificates for tests: one CA, and a certificate for each node, all in one directory.
 //!
-//! The CA's key is in the same directory. So anyone who can read the directory can act as any node. The product is
-//! built without this module. It also opens the CA of a directory of `cinnabar dev`.
+//! The CA's key is in the same directory, so anyone who can read it can impersonate any node. This module is not built
+//! into the product. It can also open the CA in a `cinnabar dev` directory.
 //!
 //! **Invariants**
 //! 1. Every file has mode 0600, and the directory has mode 0700.
@@ -30,7 +30,7 @@ use crate::{
 const LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 /// Certificates are renewed if they expire sooner than this, so that none expires during a day's work.
 const RENEW_BEFORE: Duration = Duration::from_secs(86_400);
-/// Certificates are valid from an hour ago, because clocks differ.
+/// Certificates are backdated to tolerate clock skew.
 const BACKDATED: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, thiserror::Error)]
@@ -46,7 +46,6 @@ pub enum TestPkiError {
     File(#[from] SecretFileError),
     #[error(transparent)]
     Issue(#[from] IssueError),
-    /// The certificate library reports an error.
     #[error("cannot generate a key for {whom}")]
     Make {
         /// The owner of the key.
@@ -71,11 +70,12 @@ impl TestPki {
     /// [`TestPki::node`] and [`TestPki::consumer`] create new ones.
     pub fn ensure(dir: &Path, cluster: ClusterId, now: UnixMillis) -> Result<Self, TestPkiError> {
         use std::os::unix::fs::DirBuilderExt;
-        let made = fs::DirBuilder::new().recursive(true).mode(disk::DIR_MODE).create(dir);
-        made.map_err(|source| TestPkiError::Io { operation: "create", path: dir.to_owned(), source })?;
+        let created = fs::DirBuilder::new().recursive(true).mode(disk::DIR_MODE).create(dir);
+        created.map_err(|source| TestPkiError::Io { operation: "create", path: dir.to_owned(), source })?;
+
         let pki = Self { dir: dir.to_owned(), cluster, now };
         if !pki.ca_is_usable() {
-            pki.make_ca()?;
+            pki.create_ca()?;
         }
         Ok(pki)
     }
@@ -94,8 +94,9 @@ impl TestPki {
     }
 
     fn read_ca(&self) -> Result<CertificateDer<'static>, TestPkiError> {
-        let unread = |source| TestPkiError::Io { operation: "read", path: self.ca(), source: io::Error::other(source) };
-        CertificateDer::from_pem_file(self.ca()).map_err(unread)
+        let read_error =
+            |source| TestPkiError::Io { operation: "read", path: self.ca(), source: io::Error::other(source) };
+        CertificateDer::from_pem_file(self.ca()).map_err(read_error)
     }
 
     /// The files of a node. They are created if they are missing or expire soon. The certificate works for servers and
@@ -111,10 +112,10 @@ impl TestPki {
     }
 
     fn issue(&self, stem: &str, identity: &PeerIdentity) -> Result<TlsFiles, TestPkiError> {
-        let at = |ending: &str| self.dir.join(format!("{stem}.{ending}"));
+        let at = |extension: &str| self.dir.join(format!("{stem}.{extension}"));
         let files = TlsFiles { cert: at("pem"), key: at("key"), ca: self.ca() };
         if !self.is_usable(&files, identity) {
-            self.make(&files, identity)?;
+            self.create_certificate(&files, identity)?;
         }
         Ok(files)
     }
@@ -132,15 +133,17 @@ impl TestPki {
         read().unwrap_or(false)
     }
 
-    fn make(&self, files: &TlsFiles, identity: &PeerIdentity) -> Result<(), TestPkiError> {
+    fn create_certificate(&self, files: &TlsFiles, identity: &PeerIdentity) -> Result<(), TestPkiError> {
         let failed = |source| TestPkiError::Make { whom: identity.to_string(), source };
         let (ca, ca_key) = self.authority()?;
-        let key = kept_or_new_key(&files.key).map_err(failed)?;
+        let key = load_or_generate_key(&files.key).map_err(failed)?;
         let public_key = rcgen::PublicKeyData::subject_public_key_info(&key);
+
         // A control node would renew a certificate without this name at once.
         let names = &[types::CONTROL_SERVER_NAME.to_owned()];
         let leaf = Leaf { identity, role: None, public_key: &public_key, names, validity: self.validity() };
         let certificate = Issuer::open(&ca, &ca_key)?.issue(&leaf)?;
+
         write_secret_file(&files.key, key.serialize_pem().as_bytes())?;
         write_secret_file(&files.cert, certificates_pem([certificate.as_slice()]).as_bytes())?;
         Ok(())
@@ -150,7 +153,7 @@ impl TestPki {
         self.dir.join("ca.key")
     }
 
-    /// Checks the CA's files. The CA belongs to this cluster if its subject says so.
+    /// Whether the CA's files are intact, valid for another day, and name this cluster as their subject.
     fn ca_is_usable(&self) -> bool {
         let read = || {
             let der = CertificateDer::from_pem_file(self.ca()).ok()?;
@@ -158,6 +161,7 @@ impl TestPki {
             let name = ca.subject().iter_common_name().next()?.as_str().ok()?;
             let not_after =
                 UnixMillis::new(u64::try_from(ca.validity().not_after.timestamp()).ok()?.checked_mul(1000)?);
+
             let key =
                 KeyPair::from_pem(&String::from_utf8_lossy(&crate::read_secret_file(&self.ca_key()).ok()?)).ok()?;
             let same_key = rcgen::PublicKeyData::subject_public_key_info(&key) == ca.public_key().raw;
@@ -170,11 +174,12 @@ impl TestPki {
         format!("cinnabar CA {}", self.cluster)
     }
 
-    fn make_ca(&self) -> Result<(), TestPkiError> {
+    fn create_ca(&self) -> Result<(), TestPkiError> {
         let failed = |source| TestPkiError::Make { whom: self.ca_name(), source };
-        let key = kept_or_new_key(&self.ca_key()).map_err(failed)?;
+        let key = load_or_generate_key(&self.ca_key()).map_err(failed)?;
         let pem = key.serialize_pem();
         let issuer = Issuer::self_signed(&self.ca_name(), self.validity(), key)?;
+
         write_secret_file(&self.ca_key(), pem.as_bytes())?;
         write_secret_file(&self.ca(), certificates_pem([issuer.certificate()]).as_bytes())?;
         Ok(())
@@ -187,10 +192,10 @@ impl TestPki {
 }
 
 /// Returns the key in the file. Creates a new one if the file is missing, corrupt, or readable for others.
-fn kept_or_new_key(path: &Path) -> Result<KeyPair, rcgen::Error> {
-    let kept =
+fn load_or_generate_key(path: &Path) -> Result<KeyPair, rcgen::Error> {
+    let existing =
         crate::read_secret_file(path).ok().and_then(|bytes| KeyPair::from_pem(&String::from_utf8_lossy(&bytes)).ok());
-    kept.map_or_else(KeyPair::generate, Ok)
+    existing.map_or_else(KeyPair::generate, Ok)
 }
 
 #[cfg(test)]
@@ -203,42 +208,48 @@ mod tests {
     const NOW: UnixMillis = UnixMillis::new(1_800_000_000_000);
 
     #[test]
-    fn test_pki_keeps_what_is_good_and_renews_what_is_not() {
+    fn test_pki_renews_only_unusable_certificates() {
         let temporary = tempfile::tempdir().unwrap();
         let dir = temporary.path().join("pki");
-        let make = |cluster, now| {
+        let ensure = |cluster, now| {
             let pki = TestPki::ensure(&dir, cluster, now).unwrap();
             let files = pki.node(NodeId::new(7)).unwrap();
             (fs::read(pki.ca()).unwrap(), fs::read(&files.cert).unwrap())
         };
-        let first = make(CLUSTER, NOW);
-        assert_eq!(make(CLUSTER, NOW.plus(LIFETIME / 2)), first, "still good");
-        let later = make(CLUSTER, NOW.plus(LIFETIME));
+
+        let first = ensure(CLUSTER, NOW);
+        assert_eq!(ensure(CLUSTER, NOW.plus(LIFETIME / 2)), first, "still good");
+
+        let later = ensure(CLUSTER, NOW.plus(LIFETIME));
         assert!(later.0 != first.0 && later.1 != first.1, "about to expire");
-        let other = make(ClusterId::from_bytes([2; 16]), NOW.plus(LIFETIME));
+
+        let other = ensure(ClusterId::from_bytes([2; 16]), NOW.plus(LIFETIME));
         assert!(other.0 != later.0 && other.1 != later.1, "another cluster");
+
         fs::write(dir.join("node-7.pem"), b"damaged").unwrap();
         assert_eq!(
-            make(ClusterId::from_bytes([2; 16]), NOW.plus(LIFETIME)).0,
+            ensure(ClusterId::from_bytes([2; 16]), NOW.plus(LIFETIME)).0,
             other.0,
             "a damaged certificate leaves the CA alone"
         );
     }
 
     #[test]
-    fn test_pki_renewal_keeps_the_keys_and_the_old_certificate_good() {
+    fn test_pki_renewal_keeps_keys_and_old_certificate_valid() {
         let temporary = tempfile::tempdir().unwrap();
         let dir = temporary.path().join("pki");
-        let make = |now| {
+        let ensure = |now| {
             let pki = TestPki::ensure(&dir, CLUSTER, now).unwrap();
             let files = pki.node(NodeId::new(7)).unwrap();
             (CertificateDer::from_pem_file(&files.cert).unwrap(), CertificateDer::from_pem_file(&files.ca).unwrap())
         };
-        let (first, _) = make(NOW);
-        let (second, ca) = make(NOW.plus(LIFETIME));
+
+        let (first, _) = ensure(NOW);
+        let (second, ca) = ensure(NOW.plus(LIFETIME));
         assert_ne!(first, second, "about to expire, so renewed");
         let key = |certificate: &CertificateDer<'_>| PeerCertificate::read(certificate).unwrap().public_key;
         assert_eq!(key(&first), key(&second), "the registry holds the node to its key");
+
         let mut roots = rustls::RootCertStore::empty();
         roots.add(ca).unwrap();
         let verifier =
@@ -251,13 +262,15 @@ mod tests {
     }
 
     #[test]
-    fn test_pki_files_belong_to_the_owner_alone_and_name_the_node() {
+    fn test_pki_files_are_private_and_identify_the_node() {
         let temporary = tempfile::tempdir().unwrap();
         let pki = TestPki::ensure(&temporary.path().join("pki"), CLUSTER, NOW).unwrap();
         let files = pki.node(NodeId::new(7)).unwrap();
+
         for path in [&files.cert, &files.key, &files.ca, &pki.ca_key()] {
             assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o600, "{}", path.display());
         }
+
         let peer = PeerCertificate::read(&CertificateDer::from_pem_file(&files.cert).unwrap()).unwrap();
         assert_eq!(peer.identity.to_string(), format!("spiffe://{CLUSTER}/node/7"));
         assert_eq!(peer.not_after, NOW.plus(LIFETIME));

@@ -9,15 +9,15 @@
 //! **Invariants**
 //! 1. Only TLS 1.3 is used, with one provider (aws-lc-rs, see [`provider`]). No session is ever resumed, so every
 //!    connection proves its key.
-//! 2. Our clients offer only the hybrid key exchange X25519MLKEM768. So a connection that is recorded today stays
-//!    closed to a future quantum computer. Servers also accept X25519, for services that support nothing better.
-//! 3. A certificate that names no identity, or more than one, ends the handshake.
-//! 4. A client that expects control nodes asks its [`ServerCheck`] about each server, whatever its host name is. A
+//! 2. Our clients offer only the hybrid key exchange X25519MLKEM768, so a future quantum computer cannot decrypt
+//!    traffic recorded today. Servers also accept X25519, for services that support nothing better.
+//! 3. A certificate with no identity, or more than one, fails the handshake.
+//! 4. A client that expects control nodes runs its [`ServerCheck`] on each server, regardless of the host name. A
 //!    certificate from the right CA is not enough.
-//! 5. A node with an expired certificate can still connect. Each call checks [`PeerCertificate::is_expired`]. Only
-//!    calls that renew a certificate or keep the voters running are accepted then.
+//! 5. A node with an expired certificate can still connect. Each call checks [`PeerCertificate::is_expired`], and only
+//!    calls that renew a certificate or keep the voters running are then accepted.
 //! 6. A node whose key is in the registry can connect with a certificate from any CA. It may make the same calls as
-//!    with an expired certificate. When a CA is no longer trusted, connections for which only that CA vouched are cut.
+//!    with an expired certificate. When a CA is no longer trusted, connections that depend on it are closed.
 //!
 //! There are no revocation lists. The replicated node registry, above this layer, decides which nodes are revoked.
 
@@ -49,38 +49,36 @@ pub use signature::{NodeSigner, is_signed_by_node};
 
 pub use crate::config::CERTIFICATE_NAMES_MAX;
 
-/// The protocol name of gRPC in the TLS handshake.
+/// ALPN name of gRPC.
 pub(crate) const ALPN_H2: &[u8] = b"h2";
-/// The protocol name of the feed in frames.
+/// ALPN name of the framed feed protocol.
 pub const ALPN_FEED: &[u8] = b"cinnabar-feed/1";
-/// The protocol name of gRPC that is restricted to the calls of nodes. A relay can see it, and the control node
-/// enforces it.
+/// ALPN name of gRPC restricted to node RPCs. A relay can see the restriction, and the control node enforces it.
 pub(crate) const ALPN_NODE: &[u8] = b"cinnabar-node/1";
 
 /// The provider for servers. It prefers the hybrid key exchange, and accepts X25519 from clients that lack it.
 pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
-    let make = || {
+    let build = || {
         let groups = vec![aws_lc_rs::kx_group::X25519MLKEM768, aws_lc_rs::kx_group::X25519];
         Arc::new(CryptoProvider { kx_groups: groups, ..aws_lc_rs::default_provider() })
     };
-    PROVIDER.get_or_init(make).clone()
+    PROVIDER.get_or_init(build).clone()
 }
 
 /// The provider for our clients. It offers only the hybrid key exchange.
 fn client_provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
-    let make = || {
+    let build = || {
         Arc::new(CryptoProvider {
             kx_groups: vec![aws_lc_rs::kx_group::X25519MLKEM768],
             ..aws_lc_rs::default_provider()
         })
     };
-    PROVIDER.get_or_init(make).clone()
+    PROVIDER.get_or_init(build).clone()
 }
 
-/// Makes [`provider`] the default of the process, for libraries that ask for a default. Calling it again changes
-/// nothing.
+/// Installs [`provider`] as the process default, for libraries that use the default. Idempotent.
 pub fn install_provider() {
     // An error means that a default is installed already. Our own code passes its provider explicitly anyway.
     let _ = CryptoProvider::install_default(CryptoProvider::clone(&provider()));

@@ -18,25 +18,25 @@ pub struct AuditConfig {
 }
 
 /// 1 GiB, which holds about three million changes.
-const BYTES_MAX: ByteSize = ByteSize::from_mib(1024);
-/// 90 days, so that a review of the last quarter finds all of it.
-const AGE_MAX: DurationOrNever = DurationOrNever::after(Duration::from_secs(90 * 86_400));
+const DEFAULT_BYTES_MAX: ByteSize = ByteSize::from_mib(1024);
+/// 90 days, which covers a quarterly review.
+const DEFAULT_AGE_MAX: DurationOrNever = DurationOrNever::after(Duration::from_secs(90 * 86_400));
 /// With a lower limit, a part of the log would hold only a few entries.
-const BYTES_MAX_LEAST: ByteSize = ByteSize::from_mib(1);
+const BYTES_MAX_FLOOR: ByteSize = ByteSize::from_mib(1);
 /// With a lower limit, entries would be removed before anyone has read them.
-const AGE_MAX_LEAST: Duration = Duration::from_secs(3600);
+const AGE_MAX_FLOOR: Duration = Duration::from_secs(3600);
 
 impl Default for AuditConfig {
     fn default() -> Self {
-        Self { bytes_max: BYTES_MAX, age_max: AGE_MAX }
+        Self { bytes_max: DEFAULT_BYTES_MAX, age_max: DEFAULT_AGE_MAX }
     }
 }
 
 impl AuditConfig {
     pub(super) fn check(&self) -> Result<(), Fault> {
-        check_range("audit.bytes_max", self.bytes_max, BYTES_MAX_LEAST, ByteSize::from_bytes(1 << 50))?;
+        check_range("audit.bytes_max", self.bytes_max, BYTES_MAX_FLOOR, ByteSize::from_bytes(1 << 50))?;
         match self.age_max.duration() {
-            Some(age) if age < AGE_MAX_LEAST => Err(("audit.age_max", "must be at least \"1h\", or \"never\"".into())),
+            Some(age) if age < AGE_MAX_FLOOR => Err(("audit.age_max", "must be at least \"1h\", or \"never\"".into())),
             _ => Ok(()),
         }
     }

@@ -102,7 +102,7 @@ pub struct ControlLookups {
 }
 
 impl ControlLookups {
-    /// True if this node answers lookups.
+    /// Whether this node serves lookups.
     pub const fn enabled(&self) -> bool {
         self.unix.is_some() || self.grpc.is_some()
     }
@@ -112,11 +112,15 @@ impl ControlLookups {
         if self.grpc.is_some_and(taken) {
             return Err(("lookups.grpc", "conflicts with listen.grpc or listen.health; use another port".into()));
         }
+
         if self.unix.is_none() && !peer.is_empty() {
             return Err(("peer", "has rules, but no socket is configured: set lookups.unix".into()));
         }
         peer.iter().try_for_each(PeerRule::check)?;
-        self.unix.as_ref().map_or(Ok(()), |unix| unix.check("lookups.unix.path"))?;
+        if let Some(unix) = &self.unix {
+            unix.check("lookups.unix.path")?;
+        }
+
         check_range("lookups.pipelined_max", self.pipelined_max, 1, 4096)?;
         check_range("lookups.watches_max", self.watches_max, 1, 1 << 20)?;
         super::edge::check_reads_every("lookups.reads_every", self.reads_every)
@@ -271,12 +275,12 @@ pub struct ControlLimits {
 const EDGE_OFFLINE_MAX: DurationOrNever = DurationOrNever::after(Duration::from_secs(7 * 86_400));
 /// 400 ms is longer than a round trip between continents, which takes about 300 ms.
 const HEARTBEAT: Duration = Duration::from_millis(400);
-/// 60 seconds, the time of sixty missed checkpoints.
+/// 60 seconds, or sixty missed checkpoints.
 const LEASE: Duration = Duration::from_secs(60);
-/// 24 hours. That covers a night without any control node, and a stolen key is soon useless.
+/// 24 hours: long enough for an overnight control plane outage, and short enough to limit the use of a stolen key.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(86_400);
 
-/// These keys of the shared sections describe one machine.
+/// Keys in the shared sections that are specific to one machine, and so are not inherited.
 const LOCAL_KEYS: [&str; 3] = ["folder", "moved", "names"];
 
 pub(super) const GRPC_PORT: u16 = 7400;
@@ -320,27 +324,32 @@ impl Default for ControlConfig {
 impl ControlConfig {
     pub const SHARED_SECTIONS: [&str; 5] = ["snapshots", "dashboard", "voters", "certificates", "audit"];
 
-    /// The address at which others reach this node's gRPC.
+    /// The advertised address of this node's gRPC listener.
     pub fn advertise(&self) -> HostPort {
         self.listen.advertise.clone().unwrap_or_else(|| self.listen.grpc.into())
     }
 
     /// Returns the settings that a new control node inherits, as TOML. Defaults are left out.
     pub fn render_shared_settings(&self) -> String {
-        let flatten = |config: &Self| toml::Table::try_from(config).unwrap_or_default();
+        // A dashboard URL that names this node's host would not reach the other nodes.
         let mut own = self.clone();
         let host = self.advertise().host().to_owned();
-        // A URL with this node's host does not lead to the others.
-        let is_own = |url: &mut String| {
+        let names_this_host = |url: &mut String| {
             url.split(['/', '[', ']']).chain(url.split(['/', ':'])).any(|part| part.eq_ignore_ascii_case(&host))
         };
-        own.dashboard.iter_mut().for_each(|dashboard| drop(dashboard.url.take_if(is_own)));
-        let mut shared = flatten(&own);
-        let defaults = flatten(&Self::default());
+        if let Some(dashboard) = &mut own.dashboard {
+            drop(dashboard.url.take_if(names_this_host));
+        }
+
+        let to_table = |config: &Self| toml::Table::try_from(config).unwrap_or_default();
+        let mut shared = to_table(&own);
+        let defaults = to_table(&Self::default());
         shared.retain(|section, keys| {
-            let Some(keys) = keys.as_table_mut().filter(|_| Self::SHARED_SECTIONS.contains(&section)) else {
+            if !Self::SHARED_SECTIONS.contains(&section) {
                 return false;
-            };
+            }
+            let Some(keys) = keys.as_table_mut() else { return false };
+
             let defaults = defaults.get(section);
             keys.retain(|key, value| {
                 !LOCAL_KEYS.contains(&key) && defaults.and_then(|defaults| defaults.get(key)) != Some(value)
@@ -356,7 +365,7 @@ impl ControlConfig {
         [host, types::CONTROL_SERVER_NAME.to_owned()]
             .into_iter()
             .chain(self.certificates.names.iter().cloned())
-            .map(without_last_dot)
+            .map(strip_trailing_dot)
             .collect()
     }
 }
@@ -367,8 +376,8 @@ impl Default for ControlCertificates {
     }
 }
 
-/// Certificates have names without the dot that may end a DNS name.
-pub(super) fn without_last_dot(mut name: String) -> String {
+/// Certificates list DNS names without the optional trailing dot.
+pub(super) fn strip_trailing_dot(mut name: String) -> String {
     if name.ends_with('.') {
         name.pop();
     }
@@ -421,7 +430,7 @@ impl Default for ControlLimits {
             subscribers_max: 4096,
             // Each snapshot reads the whole state. More at a time would slow each other down.
             snapshots_sent_max: 8,
-            // A purge deletes only whole segments, so at most this much is freed late.
+            // A purge deletes only whole segments, so this bounds the space that awaits reclaiming.
             log_segment_bytes: ByteSize::from_mib(64),
             // Replaying this many entries takes about a second.
             snapshot_entries: 100_000,
@@ -444,10 +453,14 @@ impl Checks for ControlConfig {
     ));
 
     fn doubts(&self) -> Vec<String> {
-        let cannot_join = self.join.token_file.is_some() && self.join.endpoints.is_empty();
-        let doubt =
-            "join.endpoints is empty, so this node cannot join a cluster: list existing control nodes as HOST:PORT";
-        cannot_join.then(|| doubt.to_owned()).into_iter().chain(super::peers::find_unknown_users(&self.peer)).collect()
+        let mut warnings = Vec::new();
+        if self.join.token_file.is_some() && self.join.endpoints.is_empty() {
+            let warning =
+                "join.endpoints is empty, so this node cannot join a cluster: list existing control nodes as HOST:PORT";
+            warnings.push(warning.to_owned());
+        }
+        warnings.extend(super::peers::find_unknown_users(&self.peer));
+        warnings
     }
 
     fn resolved(mut self) -> Self {
@@ -462,6 +475,7 @@ impl Checks for ControlConfig {
         self.node.check()?;
         self.join.check(false)?;
         check_keepers(&self.keeper, &self.node.data_dir)?;
+
         if self.listen.grpc == self.listen.health && self.listen.grpc.port() != 0 {
             return Err(("listen.health", "conflicts with listen.grpc; use another port".into()));
         }
@@ -473,6 +487,7 @@ impl Checks for ControlConfig {
                     .into(),
             ));
         }
+
         check_range_ms("certificates.lifetime", self.certificates.lifetime, 1000, 365 * 86_400_000)?;
         check_names("certificates.names", &self.certificates.names)?;
         check_range_ms("voters.heartbeat", self.voters.heartbeat, 50, 10_000)?;
@@ -486,6 +501,7 @@ impl Checks for ControlConfig {
                 "is shorter than cluster.lease; it must be at least as long".into(),
             ));
         }
+
         let limits = &self.limits;
         check_range("limits.proposals_queued_max", limits.proposals_queued_max, 1, 1 << 20)?;
         check_range(
@@ -504,6 +520,7 @@ impl Checks for ControlConfig {
         )?;
         check_range("limits.snapshot_entries", limits.snapshot_entries, 100, 1 << 32)?;
         check_range("limits.deks_cached_max", limits.deks_cached_max, 1, 1 << 24)?;
+
         for node in &self.register {
             if (node.role == RegisteredRole::Edge) != node.envelope_key.is_some() {
                 return Err((
@@ -512,10 +529,12 @@ impl Checks for ControlConfig {
                 ));
             }
         }
+
         self.lookups.check(&self.listen, &self.peer)?;
         if let Some(dashboard) = &self.dashboard {
             dashboard.check([self.listen.grpc, self.listen.health].into_iter().chain(self.lookups.grpc))?;
         }
+
         self.connections.check()?;
         self.rates.check()?;
         self.snapshots.check()?;

@@ -40,12 +40,12 @@ pub struct DashboardConfig {
 }
 
 impl DashboardConfig {
-    /// Serves plain HTTP at an address on loopback.
+    /// A configuration for plain HTTP on a loopback address.
     pub const fn plain(listen: SocketAddr) -> Self {
         Self { listen, url: None, cert: None, key: None }
     }
 
-    /// Returns `url` as browsers write it in `Origin`. `bound` is `listen`, with the port that the system has chosen.
+    /// Returns `url` as browsers send it in `Origin`. `bound` is `listen` with the port that was actually bound.
     pub fn origin(&self, bound: SocketAddr) -> Result<String, Fault> {
         let url = self.url.clone().unwrap_or_else(|| format!("http://{bound}"));
         let reject = |problem: &str| ("dashboard.url", problem.to_owned());
@@ -55,6 +55,7 @@ impl DashboardConfig {
                  \"https://secrets.example.com:7443\"",
             )
         })?;
+
         match (url.is_https, self.cert.is_some()) {
             (false, true) => Err(reject("must begin with https://, because dashboard.cert is set")),
             (false, false) if !url.is_loopback => Err(reject(
@@ -76,6 +77,7 @@ impl DashboardConfig {
                 "conflicts with listen.grpc, listen.health or lookups.grpc; use another port".into(),
             ));
         }
+
         let (key, problem) = match (&self.cert, &self.key) {
             (Some(_), None) => ("dashboard.key", "is missing: set it to the private key for dashboard.cert"),
             (None, Some(_)) => ("dashboard.cert", "is missing: set it to the certificate for dashboard.key"),
@@ -88,7 +90,7 @@ impl DashboardConfig {
                 "dashboard.listen",
                 "is not on loopback, so it needs TLS: set dashboard.cert and dashboard.key, or listen on 127.0.0.1",
             ),
-            // The port is not known yet, and only a port of 0 could be refused.
+            // The bound port is not known yet. Any nonzero port will do for validation.
             _ => return self.origin(SocketAddr::new(self.listen.ip(), 1)).map(drop),
         };
         Err((key, problem.into()))
@@ -96,7 +98,7 @@ impl DashboardConfig {
 }
 
 struct WebOrigin {
-    /// It is in lower case, and has neither a default port nor a path.
+    /// Lowercase, without a default port or a path.
     text: String,
     is_https: bool,
     is_loopback: bool,
@@ -106,18 +108,22 @@ impl WebOrigin {
     fn parse(url: &str) -> Option<Self> {
         let url = url.to_ascii_lowercase();
         let (scheme, rest) = url.strip_suffix('/').unwrap_or(&url).split_once("://")?;
-        let usual_port = match scheme {
+        let default_port = match scheme {
             "https" => 443,
             "http" => 80,
             _ => return None,
         };
-        let (host, port) = match rest.rsplit_once(':').filter(|_| !rest.ends_with(']')) {
-            Some((host, port)) => (host, port.parse::<u16>().ok().filter(|port| *port != 0)?),
-            None => (rest, usual_port),
+
+        // The colons inside a bracketed IPv6 address do not introduce a port.
+        let (host, port) = match rest.rsplit_once(':') {
+            Some((host, port)) if !rest.ends_with(']') => (host, port.parse::<u16>().ok().filter(|port| *port != 0)?),
+            _ => (rest, default_port),
         };
+
         let (host, is_loopback) = match host.strip_prefix('[') {
             Some(inside) => {
-                inside.strip_suffix(']')?.parse::<Ipv6Addr>().ok().map(|ip| (format!("[{ip}]"), ip.is_loopback()))?
+                let ip = inside.strip_suffix(']')?.parse::<Ipv6Addr>().ok()?;
+                (format!("[{ip}]"), ip.is_loopback())
             }
             None if host.contains(':') || !is_host(host) => return None,
             None => {
@@ -125,7 +131,9 @@ impl WebOrigin {
                 (host.to_owned(), is_local_name || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()))
             }
         };
-        let text = if port == usual_port { format!("{scheme}://{host}") } else { format!("{scheme}://{host}:{port}") };
+
+        let text =
+            if port == default_port { format!("{scheme}://{host}") } else { format!("{scheme}://{host}:{port}") };
         Some(Self { text, is_https: scheme == "https", is_loopback })
     }
 }
@@ -137,16 +145,16 @@ mod tests {
     const LOCAL: &str = "listen = '127.0.0.1:7443'\n";
     const TLS: &str = "listen = '0.0.0.0:7443'\ncert = '/a.pem'\nkey = '/a.key'\n";
 
-    /// Returns the origin, or the key that is refused.
-    fn judge(text: &str) -> String {
+    fn origin_or_invalid_key(text: &str) -> String {
         let config: DashboardConfig = toml::from_str(text).unwrap();
         let checked = config.check(["127.0.0.1:7400".parse().unwrap()]).and_then(|()| config.origin(config.listen));
         checked.unwrap_or_else(|(key, _)| key.to_owned())
     }
 
     #[test]
-    fn url_becomes_the_origin_that_browsers_send() {
-        assert_eq!(judge(LOCAL), "http://127.0.0.1:7443");
+    fn url_is_normalised_to_browser_origin() {
+        assert_eq!(origin_or_invalid_key(LOCAL), "http://127.0.0.1:7443");
+
         for (start, url, origin) in [
             (TLS, "HTTPS://Secrets.Example.com:443/", "https://secrets.example.com"),
             (TLS, "https://[2001:DB8:0::1]:7443", "https://[2001:db8::1]:7443"),
@@ -154,12 +162,12 @@ mod tests {
             (LOCAL, "http://localhost:9000", "http://localhost:9000"),
             (LOCAL, "http://[::1]", "http://[::1]"),
         ] {
-            assert_eq!(judge(&format!("{start}url = '{url}'")), origin);
+            assert_eq!(origin_or_invalid_key(&format!("{start}url = '{url}'")), origin);
         }
     }
 
     #[test]
-    fn dashboard_that_is_unsafe_or_incomplete_is_rejected_by_key() {
+    fn unsafe_or_incomplete_dashboard_config_is_rejected() {
         for url in [
             "a.example",
             "ftp://a",
@@ -170,8 +178,9 @@ mod tests {
             "https://a:0",
             "http://a.example",
         ] {
-            assert_eq!(judge(&format!("{LOCAL}url = '{url}'")), "dashboard.url", "{url}");
+            assert_eq!(origin_or_invalid_key(&format!("{LOCAL}url = '{url}'")), "dashboard.url", "{url}");
         }
+
         for (text, key) in [
             (TLS.to_owned(), "dashboard.url"),
             (format!("{TLS}url = 'http://localhost'"), "dashboard.url"),
@@ -180,7 +189,7 @@ mod tests {
             ("listen = '0.0.0.0:7443'".to_owned(), "dashboard.listen"),
             ("listen = '127.0.0.1:7400'".to_owned(), "dashboard.listen"),
         ] {
-            assert_eq!(judge(&text), key, "{text}");
+            assert_eq!(origin_or_invalid_key(&text), key, "{text}");
         }
     }
 }

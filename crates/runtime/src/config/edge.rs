@@ -13,7 +13,7 @@ use super::{
     AccessLogConfig, ByteSize, Checks, ConnectionLimits, ConsumerPattern, DurationOrNever, Fault, FileMode, HostPort,
     Join, KeeperConfig, LogConfig, Node, PeerRule, RelayConfig, Shutdown, TlsFiles, UnitRule, UnixListen, check_range,
     check_range_ms,
-    control::{CHANGE_SET_BYTES_MAX, LOG_SEGMENT_BYTES_MAX, node_name, without_last_dot},
+    control::{CHANGE_SET_BYTES_MAX, LOG_SEGMENT_BYTES_MAX, node_name, strip_trailing_dot},
     keepers::check_keepers,
     sections::{MAX_WAIT_MS, check_names, identity_path, resolve_paths, socket_mode},
     units::duration,
@@ -111,10 +111,11 @@ impl VaultMounts {
                 return Err((key, format!("contains {mount:?}; write a path without a leading or trailing slash")));
             }
         }
-        let both = self.kv2_mounts.iter().find(|mount| self.kv1_mounts.contains(mount));
-        both.map_or(Ok(()), |mount| {
-            Err(("vault.kv2_mounts", format!("contains {mount:?}, which is also in kv1_mounts")))
-        })
+
+        if let Some(mount) = self.kv2_mounts.iter().find(|mount| self.kv1_mounts.contains(mount)) {
+            return Err(("vault.kv2_mounts", format!("contains {mount:?}, which is also in kv1_mounts")));
+        }
+        Ok(())
     }
 }
 
@@ -162,7 +163,7 @@ pub struct EdgeLimits {
 
 /// This many lookups take about a millisecond.
 pub(super) const LOOKUPS_PIPELINED_MAX: usize = 256;
-/// Each watch costs a task and an entry in the list of waiters that a new state wakes.
+/// Each watch costs a task and an entry in the list of waiters to wake on a state change.
 pub(super) const WATCHES_MAX: usize = 4096;
 /// One minute. The control plane records reads only by the day.
 pub(super) const READS_INTERVAL: DurationOrNever = DurationOrNever::after(Duration::from_secs(60));
@@ -212,10 +213,10 @@ impl EdgeConfig {
             .iter()
             .filter(|address| !address.is_unspecified() && !address.is_loopback())
             .map(ToString::to_string);
-        own.chain(self.certificates.names.iter().cloned()).map(without_last_dot).collect()
+        own.chain(self.certificates.names.iter().cloned()).map(strip_trailing_dot).collect()
     }
 
-    /// The addresses at which this node asks to join: `join.endpoints`, or else its upstreams.
+    /// Where this node sends its join request: `join.endpoints`, or else its upstreams.
     pub fn join_endpoints(&self) -> Vec<HostPort> {
         if self.join.endpoints.is_empty() { self.control.upstreams() } else { self.join.endpoints.clone() }
     }
@@ -245,11 +246,11 @@ impl Default for ControlPlane {
             endpoints: vec![endpoint.into()],
             discover: true,
             relays: Vec::new(),
-            // A control node that restarts can answer about that soon.
+            // Roughly how soon a restarted control node can respond.
             reconnect_min: Duration::from_millis(100),
             // After an outage of the control plane, an edge stays behind for at most this much longer.
             reconnect_max: Duration::from_secs(10),
-            // 3 s, the time of three missed checkpoints.
+            // Three missed checkpoints.
             silence_max: Duration::from_secs(3),
             reads_every: READS_INTERVAL,
         }
@@ -278,12 +279,12 @@ impl Default for EdgeLimits {
             index_bytes_max: ByteSize::from_mib(1024),
             // 32 MiB, the size of four change sets of the maximum size.
             received_bytes_max: ByteSize::from_mib(32),
-            // An edge writes less than a voter. A purge deletes only whole segments, so at most this much is freed
-            // late.
+            // An edge writes less than a voter. A purge deletes only whole segments, so this bounds the space that
+            // awaits reclaiming.
             log_segment_bytes: ByteSize::from_mib(16),
-            // Replaying it at the start takes a few seconds at most.
+            // Replaying this much at startup takes a few seconds at most.
             log_bytes_max: ByteSize::from_mib(256),
-            // sled is read only at the start.
+            // sled is read only at startup.
             table_cache_bytes: ByteSize::from_mib(1),
             // An account has one or two data keys.
             deks_cached_max: 10_000,
@@ -308,10 +309,18 @@ impl Checks for EdgeConfig {
 
     fn doubts(&self) -> Vec<String> {
         let default = ControlPlane::default().endpoints;
-        let doubt =
-            || format!("control.endpoints is the default, so this edge looks for a control node at {}", default[0]);
-        let rules = super::peers::find_unknown_users(&self.peer).chain(super::peers::find_shared_gateways(&self.peer));
-        (self.control.endpoints == default).then(doubt).into_iter().chain(rules).collect()
+        let shared_gateways = super::peers::find_shared_gateways(&self.peer);
+
+        let mut warnings = Vec::new();
+        if self.control.endpoints == default {
+            warnings.push(format!(
+                "control.endpoints is the default, so this edge looks for a control node at {}",
+                default[0]
+            ));
+        }
+        warnings.extend(super::peers::find_unknown_users(&self.peer));
+        warnings.extend(shared_gateways);
+        warnings
     }
 
     fn resolved(mut self) -> Self {
@@ -330,19 +339,23 @@ impl Checks for EdgeConfig {
         self.listen.unix.check("listen.unix.path")?;
         self.listen.credentials.check("listen.credentials.path")?;
         self.check_control()?;
+
         if self.listen.grpc == self.listen.health && self.listen.grpc.port() != 0 {
             return Err(("listen.health", "conflicts with listen.grpc; use another port".into()));
         }
-        self.relay.as_ref().map_or(Ok(()), |relay| relay.check(self))?;
-        if self
-            .listen
-            .vault
-            .is_some_and(|vault| vault.port() != 0 && [self.listen.grpc, self.listen.health].contains(&vault))
+        if let Some(relay) = &self.relay {
+            relay.check(self)?;
+        }
+        if let Some(vault) = self.listen.vault
+            && vault.port() != 0
+            && [self.listen.grpc, self.listen.health].contains(&vault)
         {
             return Err(("listen.vault", "conflicts with listen.grpc or listen.health; use another port".into()));
         }
+
         self.vault.check()?;
         self.check_limits()?;
+
         self.peer.iter().try_for_each(PeerRule::check)?;
         for rule in &self.unit {
             if !matches!(rule.consumer, ConsumerPattern::One(..)) {
@@ -355,6 +368,7 @@ impl Checks for EdgeConfig {
                 ));
             }
         }
+
         self.connections.check()?;
         self.log.check()?;
         self.access_log.check()?;
@@ -375,15 +389,17 @@ impl EdgeConfig {
                  control.relays";
             return Err(("control.endpoints", message.into()));
         }
+
         let upstreams = control.upstreams();
-        if let Some(twice) =
+        if let Some(duplicate) =
             control.relays.iter().find(|relay| upstreams.iter().filter(|other| other == relay).count() > 1)
         {
             return Err((
                 "control.relays",
-                format!("contains {twice}, which is repeated here or in control.endpoints; remove the duplicate"),
+                format!("contains {duplicate}, which is repeated here or in control.endpoints; remove the duplicate"),
             ));
         }
+
         check_range_ms("control.reconnect_min", control.reconnect_min, 1, MAX_WAIT_MS)?;
         if control.reconnect_max < control.reconnect_min {
             return Err(("control.reconnect_max", "is shorter than control.reconnect_min".into()));
@@ -396,14 +412,16 @@ impl EdgeConfig {
     fn check_limits(&self) -> Result<(), Fault> {
         let limits = &self.limits;
         let mib = ByteSize::from_mib(1);
-        let most = ByteSize::from_bytes(1 << 40);
-        check_range("limits.index_bytes_max", limits.index_bytes_max, mib, most)?;
+        let tib = ByteSize::from_bytes(1 << 40);
+
+        check_range("limits.index_bytes_max", limits.index_bytes_max, mib, tib)?;
         check_range(
             "limits.received_bytes_max",
             limits.received_bytes_max,
             ByteSize::from_bytes(2 * CHANGE_SET_BYTES_MAX),
-            most,
+            tib,
         )?;
+
         check_range("limits.log_segment_bytes", limits.log_segment_bytes, mib, LOG_SEGMENT_BYTES_MAX)?;
         if limits.log_bytes_max < limits.log_segment_bytes {
             return Err((
@@ -411,7 +429,8 @@ impl EdgeConfig {
                 "is smaller than limits.log_segment_bytes; it must fit at least one segment".into(),
             ));
         }
-        check_range("limits.table_cache_bytes", limits.table_cache_bytes, mib, most)?;
+
+        check_range("limits.table_cache_bytes", limits.table_cache_bytes, mib, tib)?;
         check_range("limits.deks_cached_max", limits.deks_cached_max, 1, 1 << 24)?;
         check_range("limits.lookups_pipelined_max", limits.lookups_pipelined_max, 1, 1 << 16)?;
         check_range("limits.watches_max", limits.watches_max, 1, 1 << 20)

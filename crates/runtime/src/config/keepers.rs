@@ -1,4 +1,4 @@
-//! `[[keeper]]`: the devices and services that open the file with a node's private keys.
+//! `[[keeper]]`: the devices and services that decrypt a node's private key file.
 
 use std::{
     collections::BTreeMap,
@@ -92,7 +92,7 @@ impl fmt::Display for KeeperKind {
     }
 }
 
-/// A TPM needs several seconds to derive a key, and the tool of a cloud needs some to start.
+/// A TPM takes several seconds to derive a key, and a cloud provider's CLI takes several to start.
 const fn default_timeout() -> Duration {
     Duration::from_secs(30)
 }
@@ -107,6 +107,7 @@ pub(super) fn check_keepers(keepers: &[KeeperConfig], data_dir: &Path) -> Result
             format!("appears {} times, but a node can have at most {KEEPERS_MAX} keepers", keepers.len()),
         ));
     }
+
     for (index, keeper) in keepers.iter().enumerate() {
         keeper.check_name()?;
         if keepers[..index].iter().any(|earlier| earlier.name == keeper.name) {
@@ -120,8 +121,8 @@ pub(super) fn check_keepers(keepers: &[KeeperConfig], data_dir: &Path) -> Result
 
 impl KeeperConfig {
     fn check_name(&self) -> Result<(), Fault> {
-        let is_plain = self.name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-        if !is_plain || !(1..=NAME_BYTES_MAX).contains(&self.name.len()) {
+        let has_valid_chars = self.name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        if !has_valid_chars || !(1..=NAME_BYTES_MAX).contains(&self.name.len()) {
             return Err(("keeper.name", format!("must have 1 to {NAME_BYTES_MAX} letters, digits, `-`, `_` or `.`")));
         }
         Ok(())
@@ -129,22 +130,17 @@ impl KeeperConfig {
 
     fn check_keys_of_kind(&self) -> Result<(), Fault> {
         let Self { name, kind, .. } = self;
+        let has_path = |path: &Option<PathBuf>| path.as_ref().is_some_and(|path| !path.as_os_str().is_empty());
+        let has_text = |text: Option<&String>| text.is_some_and(|text| !text.is_empty());
         let keys = [
-            ("keeper.path", KeeperKind::File, self.path.as_ref().is_some_and(|path| !path.as_os_str().is_empty())),
-            ("keeper.command", KeeperKind::Command, self.command.first().is_some_and(|program| !program.is_empty())),
-            (
-                "keeper.module",
-                KeeperKind::Pkcs11,
-                self.module.as_ref().is_some_and(|path| !path.as_os_str().is_empty()),
-            ),
-            ("keeper.token", KeeperKind::Pkcs11, self.token.as_ref().is_some_and(|label| !label.is_empty())),
-            ("keeper.key", KeeperKind::Pkcs11, self.key.as_ref().is_some_and(|label| !label.is_empty())),
-            (
-                "keeper.pin_file",
-                KeeperKind::Pkcs11,
-                self.pin_file.as_ref().is_some_and(|path| !path.as_os_str().is_empty()),
-            ),
+            ("keeper.path", KeeperKind::File, has_path(&self.path)),
+            ("keeper.command", KeeperKind::Command, has_text(self.command.first())),
+            ("keeper.module", KeeperKind::Pkcs11, has_path(&self.module)),
+            ("keeper.token", KeeperKind::Pkcs11, has_text(self.token.as_ref())),
+            ("keeper.key", KeeperKind::Pkcs11, has_text(self.key.as_ref())),
+            ("keeper.pin_file", KeeperKind::Pkcs11, has_path(&self.pin_file)),
         ];
+
         for (key, belongs_to, is_set) in keys {
             if is_set && belongs_to != *kind {
                 return Err((
@@ -156,6 +152,7 @@ impl KeeperConfig {
                 return Err((key, format!("is missing for keeper {name}: the kind \"{kind}\" needs it")));
             }
         }
+
         if *kind == KeeperKind::File && !self.env.is_empty() {
             return Err((
                 "keeper.env",
@@ -173,8 +170,10 @@ impl KeeperConfig {
                 format!("has a variable for keeper {name} whose name is empty or contains `=`"),
             ));
         }
-        if let (Some(Ok(path)), Ok(data_dir)) =
-            (self.path.as_ref().map(std::path::absolute), std::path::absolute(data_dir))
+
+        if let Some(path) = &self.path
+            && let Ok(path) = std::path::absolute(path)
+            && let Ok(data_dir) = std::path::absolute(data_dir)
             && path.starts_with(data_dir)
         {
             return Err((
@@ -185,6 +184,7 @@ impl KeeperConfig {
                 ),
             ));
         }
+
         check_range_ms("keeper.timeout", self.timeout, 100, 600_000)
     }
 }
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeper_has_exactly_the_keys_of_its_kind() {
+    fn keeper_settings_must_match_its_kind() {
         let wrong_key = |keepers: &str| {
             let text = format!("[node]\nname = 'e'\ndata_dir = '/data'\n[[keeper]]\n{}", keepers.replace("; ", "\n"));
             match parse::<EdgeConfig>(Path::new("edge.toml"), &text) {
@@ -205,6 +205,7 @@ mod tests {
                 Err(other) => panic!("{other}"),
             }
         };
+
         let cases = [
             ("name = 'a'; kind = 'file'; path = '/run/key'", None),
             ("name = 'a'; kind = 'command'; command = ['tpm']; env = { A = 'b' }; timeout = '5s'", None),
@@ -220,6 +221,7 @@ mod tests {
                 Some("keeper.name"),
             ),
         ];
+
         for (keepers, expected) in cases {
             assert_eq!(wrong_key(keepers), expected, "{keepers}");
         }

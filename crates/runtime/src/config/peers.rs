@@ -33,15 +33,20 @@ pub struct PeerRule {
 }
 
 impl PeerRule {
-    /// Returns none for an unknown user. This may block on a directory service.
+    /// Returns `None` for an unknown user. May block on a directory service.
     pub fn find_uid(&self) -> Option<u32> {
-        self.uid.or_else(|| Some(nix::unistd::User::from_name(self.user.as_ref()?).ok()??.uid.as_raw()))
+        if self.uid.is_some() {
+            return self.uid;
+        }
+        let user = nix::unistd::User::from_name(self.user.as_ref()?).ok().flatten()?;
+        Some(user.uid.as_raw())
     }
 
     fn describe_user(&self) -> String {
-        self.user
-            .as_ref()
-            .map_or_else(|| format!("uid {}", self.uid.unwrap_or_default()), |name| format!("user {name:?}"))
+        match &self.user {
+            Some(name) => format!("user {name:?}"),
+            None => format!("uid {}", self.uid.unwrap_or_default()),
+        }
     }
 
     pub(super) fn check(&self) -> Result<(), super::Fault> {
@@ -86,13 +91,14 @@ pub struct UnitRule {
 impl UnitRule {
     /// True if the rule applies to this unit.
     pub fn is_for(&self, unit: &str) -> bool {
-        let is_instance = |(template, suffix): (&str, &str)| {
-            suffix.starts_with('.')
-                && unit.split_once('@').is_some_and(|(name, instance)| {
-                    name == template && instance.ends_with(suffix) && instance != suffix
-                })
-        };
-        self.name == unit || self.name.split_once('@').is_some_and(is_instance)
+        if self.name == unit {
+            return true;
+        }
+
+        // A template such as `shop@.service` matches its instances, such as `shop@1.service`.
+        let Some((template, suffix)) = self.name.split_once('@') else { return false };
+        let Some((name, instance)) = unit.split_once('@') else { return false };
+        suffix.starts_with('.') && name == template && instance.ends_with(suffix) && instance != suffix
     }
 }
 
@@ -117,22 +123,22 @@ impl ConsumerPattern {
     }
 }
 
-/// Warns of each gateway that several users may read as. All of them can read the keys that the gateway hides from
-/// applications.
+/// Returns a warning for each gateway consumer that several users may read as. All of those users can read the keys
+/// that the gateway hides from applications.
 pub(super) fn find_shared_gateways(rules: &[PeerRule]) -> Vec<String> {
-    let mut doubts = Vec::new();
+    let mut warnings = Vec::new();
     for (rule, pattern) in rules.iter().flat_map(|rule| rule.consumers.iter().map(move |pattern| (rule, pattern))) {
         let ConsumerPattern::One(kind @ ConsumerKind::Gateway, name) = pattern else { continue };
         let others = rules.iter().filter(|other| other.find_uid() != rule.find_uid() && other.account == rule.account);
         for other in others.filter(|other| other.consumers.iter().any(|theirs| theirs.matches(*kind, name))) {
-            doubts.push(format!(
+            warnings.push(format!(
                 "besides {}, {} may read as {pattern}, which gives it access to that gateway's keys",
                 rule.describe_user(),
                 other.describe_user()
             ));
         }
     }
-    doubts
+    warnings
 }
 
 impl FromStr for ConsumerPattern {
@@ -169,12 +175,12 @@ impl<'de> Deserialize<'de> for ConsumerPattern {
     }
 }
 
-/// Lets serde write an account id as 32 hex digits.
+/// Serialises an account id as 32 hex digits.
 pub fn show_account<S: Serializer>(account: &AccountId, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_str(account)
 }
 
-/// Lets serde read an account id from 32 hex digits.
+/// Deserialises an account id from 32 hex digits.
 pub fn parse_account<'de, D: Deserializer<'de>>(deserializer: D) -> Result<AccountId, D::Error> {
     String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
 }
@@ -186,10 +192,11 @@ mod tests {
     const ACCOUNT: AccountId = AccountId::from_bytes([7; 16]);
 
     #[test]
-    fn unit_rule_is_for_one_unit_or_all_instances_of_a_template() {
+    fn unit_rule_matches_unit_or_template_instances() {
         let rule =
             |name: &str| UnitRule { name: name.into(), account: ACCOUNT, consumer: "worker/web".parse().unwrap() };
-        for (name, unit, fits) in [
+
+        for (name, unit, expected) in [
             ("shop.service", "shop.service", true),
             ("shop.service", "shop2.service", false),
             ("shop@.service", "shop@1.service", true),
@@ -199,24 +206,26 @@ mod tests {
             ("shop@1.service", "shop@2.service", false),
             ("shop@1.service", "shop@1.service", true),
         ] {
-            assert_eq!(rule(name).is_for(unit), fits, "{name} {unit}");
+            assert_eq!(rule(name).is_for(unit), expected, "{name} {unit}");
         }
     }
 
     #[test]
-    fn second_user_who_may_read_as_a_gateway_is_doubted() {
+    fn gateway_shared_by_two_users_produces_warning() {
         let rule = |uid, pattern: &str| PeerRule {
             user: None,
             uid: Some(uid),
             account: ACCOUNT,
             consumers: vec![pattern.parse().unwrap()],
         };
+
         assert!(
             find_shared_gateways(&[rule(1, "gateway/main"), rule(2, "worker/*"), rule(3, "gateway/other")]).is_empty()
         );
-        let doubts = find_shared_gateways(&[rule(1, "gateway/main"), rule(2, "*")]);
+
+        let warnings = find_shared_gateways(&[rule(1, "gateway/main"), rule(2, "*")]);
         assert_eq!(
-            doubts,
+            warnings,
             ["besides uid 1, uid 2 may read as gateway/main, which gives it access to that gateway's keys"]
         );
     }

@@ -1,4 +1,4 @@
-//! `[rates]`: limits on how often one caller may do what costs others something.
+//! `[rates]`: per-client rate limits.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,19 +22,19 @@ pub struct Rates {
 }
 
 /// The highest allowed value. Above it, a limit has no effect.
-const MOST: u32 = 10_000_000;
+const RATE_MAX: u32 = 10_000_000;
 
 impl Default for Rates {
     fn default() -> Self {
         Self {
-            // An eighth of the rate that a cluster reached in measurements. One pipeline out of control leaves room for
-            // others, and a normal pipeline needs far less.
+            // An eighth of a cluster's measured throughput. A runaway pipeline leaves room for others, and a normal one
+            // needs far less.
             writes_per_second: 1000,
             // Two seconds at the full rate, for an import or a deployment of everything.
             writes_burst: 2000,
-            // Five a second. With that, each user of a large office behind one address learns that a token is out of
-            // date. This limit does not protect tokens from guessing: their 256 random bits do. It limits the questions
-            // to the leader, and the entries in logs.
+            // Five a second, so that every user in a large office behind one address still learns that a token has
+            // expired. The limit bounds queries to the leader and log volume. Tokens are protected from guessing by
+            // their 256 random bits, not by this limit.
             failed_logins_per_minute: 300,
             // A hundred a second. They take a few milliseconds of one core.
             failed_logins_in_all_per_minute: 6000,
@@ -44,9 +44,9 @@ impl Default for Rates {
 
 impl Rates {
     pub(super) fn check(&self) -> Result<(), Fault> {
-        check_range("rates.writes_per_second", self.writes_per_second, 0, MOST)?;
-        check_range("rates.writes_burst", self.writes_burst, 1, MOST)?;
-        check_range("rates.failed_logins_per_minute", self.failed_logins_per_minute, 0, MOST)?;
-        check_range("rates.failed_logins_in_all_per_minute", self.failed_logins_in_all_per_minute, 0, MOST)
+        check_range("rates.writes_per_second", self.writes_per_second, 0, RATE_MAX)?;
+        check_range("rates.writes_burst", self.writes_burst, 1, RATE_MAX)?;
+        check_range("rates.failed_logins_per_minute", self.failed_logins_per_minute, 0, RATE_MAX)?;
+        check_range("rates.failed_logins_in_all_per_minute", self.failed_logins_in_all_per_minute, 0, RATE_MAX)
     }
 }

@@ -1,4 +1,4 @@
-//! `[relay]`: an edge passes the feed on to others.
+//! `[relay]`: an edge that forwards the replication stream to other nodes.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -52,10 +52,10 @@ const fn tunnels_max() -> usize {
 }
 
 impl RelayConfig {
-    /// The usual address of a relay that only this machine reaches.
+    /// The default relay port on loopback.
     pub const LOCAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), RELAY_PORT);
 
-    /// Listens at this address, with the usual limits.
+    /// A relay on this address with the default limits.
     pub const fn at(listen: SocketAddr) -> Self {
         Self {
             listen,
@@ -80,6 +80,7 @@ impl RelayConfig {
         if edge.listen.vault.is_some_and(|vault| self.only || vault.port() != 0 && vault == self.listen) {
             return Err(("listen.vault", "needs a port other than relay.listen, and a node without relay.only".into()));
         }
+
         check_range("relay.subscribers_max", self.subscribers_max, 1, 1 << 20)?;
         check_range("relay.tunnels_max", self.tunnels_max, 0, 1 << 20)?;
         check_range(

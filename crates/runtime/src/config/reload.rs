@@ -1,5 +1,5 @@
-//! A running server reads its configuration again after SIGHUP. Only the rules take effect: `[[peer]]`, `[[unit]]` and
-//! a gateway's `[[upstream]]`. The log, a metric and `systemctl status` say how it went.
+//! Configuration reload on SIGHUP. Only the rules take effect: `[[peer]]`, `[[unit]]` and a gateway's `[[upstream]]`.
+//! The outcome is reported in the log, a metric and `systemctl status`.
 
 use std::{
     collections::BTreeSet,
@@ -13,21 +13,21 @@ use super::{Checks, ConfigError, load};
 use crate::process::notify_status;
 
 /// These sections take effect without a restart.
-const RELOADED: [&str; 3] = ["peer", "unit", "upstream"];
+const RELOADABLE_SECTIONS: [&str; 3] = ["peer", "unit", "upstream"];
 
 static HAS_FAILED: AtomicBool = AtomicBool::new(false);
 
-/// Returns true if the last reload of this process has refused the file.
+/// Whether the most recent reload rejected the file.
 pub fn has_reload_failed() -> bool {
     HAS_FAILED.load(Ordering::Relaxed)
 }
 
-/// Reads the file again, and calls `apply` if it is valid as a whole. `started` is the configuration with which the
-/// server started.
+/// Rereads the file and calls `apply` if all of it is valid. `started` is the configuration loaded at startup.
 pub fn reload<C: Checks>(path: &Path, started: &C, apply: impl FnOnce(&C)) {
     let loaded = load_again::<C>(path);
     HAS_FAILED.store(loaded.is_err(), Ordering::Relaxed);
     metrics::gauge!("cinnabar_reload_failed").set(f64::from(u8::from(loaded.is_err())));
+
     let config = match loaded {
         Ok(config) => config,
         Err(error) => {
@@ -39,6 +39,7 @@ pub fn reload<C: Checks>(path: &Path, started: &C, apply: impl FnOnce(&C)) {
         }
     };
     apply(&config);
+
     let keys = list_changed_keys(started, &config).join(", ");
     if keys.is_empty() {
         tracing::info!(file = %path.display(), "reloaded the rules");
@@ -50,8 +51,8 @@ pub fn reload<C: Checks>(path: &Path, started: &C, apply: impl FnOnce(&C)) {
 }
 
 fn load_again<C: Checks>(path: &Path) -> Result<C, ConfigError> {
-    // Reading a terminal or a pipe could block the server's main task for ever.
-    if path == Path::new("-") || path.metadata().is_ok_and(|found| !found.is_file()) {
+    // Reading a terminal or a pipe could block the server's main task forever.
+    if path == Path::new("-") || path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
         return Err(ConfigError::ReadOnce { path: path.to_owned() });
     }
     load(path)
@@ -61,17 +62,21 @@ fn load_again<C: Checks>(path: &Path) -> Result<C, ConfigError> {
 fn list_changed_keys<C: Checks>(old: &C, new: &C) -> Vec<String> {
     let mut changed =
         compare_tables(&Table::try_from(old).unwrap_or_default(), &Table::try_from(new).unwrap_or_default());
-    changed.retain(|key| !RELOADED.contains(&key.as_str()));
+    changed.retain(|key| !RELOADABLE_SECTIONS.contains(&key.as_str()));
     changed
 }
 
 fn compare_tables(old: &Table, new: &Table) -> Vec<String> {
     let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
-    let compare = |key: &String| match (old.get(key), new.get(key)) {
-        (Some(Value::Table(old)), Some(Value::Table(new))) => {
-            compare_tables(old, new).iter().map(|inner| format!("{key}.{inner}")).collect()
+    let mut changed = Vec::new();
+    for key in keys {
+        match (old.get(key), new.get(key)) {
+            (Some(Value::Table(old)), Some(Value::Table(new))) => {
+                changed.extend(compare_tables(old, new).iter().map(|inner| format!("{key}.{inner}")));
+            }
+            (old, new) if old != new => changed.push(key.clone()),
+            _ => {}
         }
-        (old, new) => Vec::from_iter((old != new).then(|| key.clone())),
-    };
-    keys.into_iter().flat_map(compare).collect()
+    }
+    changed
 }

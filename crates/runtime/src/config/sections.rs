@@ -1,4 +1,4 @@
-//! The sections that the configurations of both servers have.
+//! Configuration sections shared by control nodes and edges.
 
 use std::{
     path::{Path, PathBuf},
@@ -13,10 +13,10 @@ use super::{
     units::{FileMode, HostPort, duration, is_host},
 };
 
-/// The most names in a certificate. No node has more, and the certificate still fits into one packet.
+/// Maximum number of names in a certificate: enough for any node, while the certificate still fits in one packet.
 pub const CERTIFICATE_NAMES_MAX: usize = 32;
 
-/// The folder in `node.data_dir` for a node's keys and certificate, unless the configuration names other paths.
+/// The default subdirectory of `node.data_dir` for a node's keys and certificate.
 pub const IDENTITY_DIR: &str = "identity";
 
 /// This section is required, and must set `name` and `data_dir`.
@@ -41,7 +41,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Makes the path of the data folder absolute, so that it stays valid if the process changes its working directory.
+    /// Makes `data_dir` absolute, so that it stays valid if the process changes its working directory.
     pub(super) fn resolve(&mut self) {
         if let Ok(absolute) = std::path::absolute(&self.data_dir) {
             self.data_dir = absolute;
@@ -103,12 +103,12 @@ impl TlsFiles {
     }
 }
 
-/// The relative path of a file in the identity folder.
+/// The relative path of a file in the identity directory.
 pub(super) fn identity_path(file: &str) -> PathBuf {
     Path::new(IDENTITY_DIR).join(file)
 }
 
-/// Makes relative paths absolute, starting at the data folder.
+/// Resolves relative paths against the data directory.
 pub(super) fn resolve_paths<'a>(data_dir: &Path, paths: impl IntoIterator<Item = &'a mut PathBuf>) {
     for path in paths {
         *path = data_dir.join(&*path);
@@ -158,7 +158,7 @@ impl Join {
         crate::variable(Self::TOKEN_FILE_VARIABLE).map(PathBuf::from).or_else(|| self.token_file.clone())
     }
 
-    /// Checks the keys for a pod's token, which can admit only an edge.
+    /// Validates the pod token settings, which only an edge may use.
     pub(super) fn check(&self, is_edge: bool) -> Result<(), Fault> {
         match (&self.pod_token_file, &self.pin_file) {
             (Some(_), _) if !is_edge => {
@@ -194,7 +194,7 @@ pub struct UnixListen {
     pub mode: FileMode,
 }
 
-/// The longest path of a socket. Linux takes 107 bytes, and while a server starts, its socket has four more at the end.
+/// Linux allows 107 bytes in a socket path, and the temporary name used during startup is four bytes longer.
 const SOCKET_PATH_MAX: usize = 103;
 
 impl UnixListen {
@@ -209,7 +209,7 @@ impl UnixListen {
     }
 }
 
-/// Lets owner and group connect. Put the users of the services into the group.
+/// Lets the owner and group connect. Service users are expected to be in the group.
 pub(super) const fn socket_mode() -> FileMode {
     FileMode::new(0o660)
 }
@@ -245,11 +245,11 @@ impl Default for ConnectionLimits {
         Self {
             // An idle connection costs about 50 KiB, with its HTTP/2 windows.
             connections_max: 4096,
-            // A handshake costs about 1 ms of a core, and as much memory as an open connection. A few cores cannot do
-            // this many in a second. So someone who sends only half a handshake has to open more than this many in a
-            // second to get in anyone's way.
+            // A handshake costs about 1 ms of CPU time and as much memory as an open connection. A few cores cannot
+            // complete this many per second. An attacker who sends partial handshakes must exceed this rate to delay
+            // other clients.
             handshakes_max: 1024,
-            // A handshake takes two round trips. A client that needs more than 5 s only blocks a place.
+            // A handshake takes two round trips. A client that needs more than 5 s is only wasting a slot.
             handshake_timeout: Duration::from_secs(5),
             // Longer than any call except `--wait` and streams, which have their own deadlines.
             request_timeout: Duration::from_secs(30),
@@ -302,13 +302,12 @@ impl LogConfig {
     }
 }
 
-/// At `info`, the consensus library describes its inner work at length. Everything that concerns an operator is a
-/// warning.
-const USUAL_FILTER: &str = "info,openraft=warn";
+/// openraft is very verbose at `info`, and logs everything that matters to an operator as a warning.
+const DEFAULT_FILTER: &str = "info,openraft=warn";
 
 impl Default for LogConfig {
     fn default() -> Self {
-        Self { format: LogFormat::Json, filter: USUAL_FILTER.into() }
+        Self { format: LogFormat::Json, filter: DEFAULT_FILTER.into() }
     }
 }
 
@@ -320,7 +319,7 @@ pub struct Shutdown {
     pub deadline: Duration,
 }
 
-/// 20 s. Accepted writes end within milliseconds, so this leaves room for a slow disk.
+/// Accepted writes complete within milliseconds, so this leaves room for a slow disk.
 const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(20);
 
 impl Default for Shutdown {

@@ -1,4 +1,4 @@
-//! `[snapshots]`: regular archives of the whole state.
+//! `[snapshots]`: scheduled backups of the whole state.
 
 use std::path::PathBuf;
 
@@ -23,9 +23,9 @@ pub struct SnapshotsConfig {
     pub keep: u32,
 }
 
-/// Two weeks, with one archive a day.
+/// Two weeks of daily backups.
 const KEEP: u32 = 14;
-/// With a shorter interval, the leader would save archives without a pause.
+/// With a shorter interval, the leader would write backups continuously.
 const INTERVAL_MIN_MS: u128 = 1000;
 const INTERVAL_MAX_MS: u128 = 366 * 86_400_000;
 
@@ -52,12 +52,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn snapshots_are_saved_only_where_and_when_one_said() {
+    fn scheduled_backups_are_off_by_default_and_validated() {
         let config = |every: &str, folder: &str, keep| SnapshotsConfig {
             folder: folder.into(),
             every: every.parse().unwrap(),
             keep,
         };
+
         assert_eq!(SnapshotsConfig::default().every.duration(), None);
         assert!(config("1h", "/backup", 3).check().is_ok());
         assert_eq!(config("1h", "backup", 3).check().unwrap_err().0, "snapshots.folder");

@@ -10,12 +10,13 @@ fn parsed<C: Checks>(text: &str) -> Result<C, String> {
     parse(Path::new("x.toml"), text).map_err(|error| error.to_string())
 }
 
-/// The sample with its optional keys turned on. These are the lines that begin with `#` and no space. Its `[[keeper]]`
-/// shows the keys of all kinds, so those of other kinds than its own go into keepers of their own.
+/// Enables a sample's optional keys, which are the lines that start with `#` and no space. The sample's `[[keeper]]`
+/// lists the keys of every kind, so those of other kinds are moved into separate keepers.
 fn uncommented(sample: &str) -> String {
     let mut text = String::new();
     let mut keepers = String::new();
     let mut section = "";
+
     for line in sample.lines() {
         let line = line.strip_prefix('#').filter(|key| !key.is_empty() && !key.starts_with(' ')).unwrap_or(line);
         if line.starts_with('[') {
@@ -32,11 +33,17 @@ fn uncommented(sample: &str) -> String {
 }
 
 /// Collects all keys of a document, with the names of their tables. Keys in a list of tables are collected once.
-fn keys(value: &toml::Value, path: &str, found: &mut BTreeSet<String>) {
+fn collect_keys(value: &toml::Value, path: &str, found: &mut BTreeSet<String>) {
     match value {
-        toml::Value::Table(table) => table.iter().for_each(|(key, value)| keys(value, &format!("{path}.{key}"), found)),
+        toml::Value::Table(table) => {
+            for (key, value) in table {
+                collect_keys(value, &format!("{path}.{key}"), found);
+            }
+        }
         toml::Value::Array(list) if list.iter().any(toml::Value::is_table) => {
-            list.iter().for_each(|value| keys(value, path, found))
+            for value in list {
+                collect_keys(value, path, found);
+            }
         }
         _ => {
             found.insert(path.to_owned());
@@ -46,25 +53,27 @@ fn keys(value: &toml::Value, path: &str, found: &mut BTreeSet<String>) {
 
 fn keys_of(text: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    keys(&toml::from_str(text).unwrap(), "", &mut found);
+    collect_keys(&toml::from_str(text).unwrap(), "", &mut found);
     found
 }
 
 #[test]
-fn sample_control_equals_the_defaults_and_holds_every_key() {
+fn control_sample_matches_defaults_and_lists_every_key() {
     assert_eq!(parsed::<ControlConfig>(CONTROL).unwrap(), ControlConfig::default());
-    // `[join]` also shows the keys for a pod's token, which a control node refuses.
+    // `[join]` also lists the pod token settings, which a control node rejects.
     assert!(parsed::<ControlConfig>(&uncommented(CONTROL)).unwrap_err().contains("is only for edges"));
+
     let full: ControlConfig = toml::from_str(&uncommented(CONTROL)).unwrap();
     assert!(full.node.cluster.is_some());
     assert_eq!(keys_of(&uncommented(CONTROL)), keys_of(&render(&full).unwrap()));
 }
 
 #[test]
-fn sample_edge_equals_the_defaults_and_holds_every_key() {
+fn edge_sample_matches_defaults_and_lists_every_key() {
     assert_eq!(parsed::<EdgeConfig>(EDGE).unwrap(), EdgeConfig::default());
     assert!(parsed::<EdgeConfig>(&uncommented(EDGE)).unwrap_err().contains("either `user` or `uid`"));
     parsed::<EdgeConfig>(&uncommented(EDGE).replace("uid = 1000", "")).unwrap();
+
     let full: EdgeConfig = toml::from_str(&uncommented(EDGE)).unwrap();
     assert!(full.node.cluster.is_some());
     assert_eq!(full.peer[0].consumers.len(), 2);
@@ -72,15 +81,16 @@ fn sample_edge_equals_the_defaults_and_holds_every_key() {
 }
 
 #[test]
-fn sample_workers_equals_the_defaults_and_holds_every_key() {
+fn workers_sample_matches_defaults_and_lists_every_key() {
     assert_eq!(parsed::<WorkersConfig>(WORKERS).unwrap(), WorkersConfig::default());
+
     let full: WorkersConfig = parsed(&uncommented(WORKERS)).unwrap();
     assert!(full.workerd.proxy.is_some());
     assert_eq!(keys_of(&uncommented(WORKERS)), keys_of(&render(&full).unwrap()));
 }
 
 #[test]
-fn workers_with_an_unknown_network_host_or_route_are_rejected() {
+fn workers_config_rejects_invalid_network_host_or_route() {
     let network = |text: &str| parsed::<WorkersConfig>(&format!("[workerd]\nnetwork = [\"public\", \"{text}\"]\n"));
     for right in ["private", "local", "10.0.0.0/8", "fd00::/64"] {
         network(right).unwrap();
@@ -88,10 +98,12 @@ fn workers_with_an_unknown_network_host_or_route_are_rejected() {
     for wrong in ["publik", "10.0.0.1", "10.0.0.0/33", "example.com/8"] {
         assert!(network(wrong).unwrap_err().contains("workerd.network"), "{wrong}");
     }
+
     for hosts in [r#""example.com/*""#, r#""a.example", "A.example.""#] {
         let text = format!("[[account]]\nid = \"{}\"\nhosts = [{hosts}]\n", "0".repeat(32));
         assert!(parsed::<WorkersConfig>(&text).unwrap_err().contains("account.hosts"), "{hosts}");
     }
+
     assert!(
         parsed::<WorkersConfig>("[[route]]\npattern = \"a.*.com\"\nworker = \"a\"\n")
             .unwrap_err()
@@ -100,10 +112,11 @@ fn workers_with_an_unknown_network_host_or_route_are_rejected() {
 }
 
 #[test]
-fn config_rendered_parses_to_the_same() {
+fn rendered_config_round_trips() {
     let mut edge: EdgeConfig = parsed(&uncommented(EDGE).replace("uid = 1000", "")).unwrap();
     edge.limits.index_bytes_max = ByteSize::from_bytes(3 << 29);
     assert_eq!(parsed::<EdgeConfig>(&render(&edge).unwrap()).unwrap(), edge);
+
     let mut control = ControlConfig::default();
     control.cluster.edge_offline_max = "never".parse().unwrap();
     let text = render(&control).unwrap();
@@ -112,15 +125,16 @@ fn config_rendered_parses_to_the_same() {
 }
 
 #[test]
-fn config_empty_is_the_default() {
+fn empty_config_equals_defaults() {
     assert_eq!(parsed::<ControlConfig>("").unwrap(), ControlConfig::default());
     assert_eq!(parsed::<EdgeConfig>("").unwrap(), EdgeConfig::default());
+
     let elsewhere: EdgeConfig = parsed("[listen.unix]\npath = \"/tmp/e.sock\"\n").unwrap();
     assert_eq!(elsewhere.listen.unix.mode, EdgeConfig::default().listen.unix.mode);
 }
 
 #[test]
-fn config_with_relays_has_only_the_control_nodes_that_it_names() {
+fn setting_relays_removes_default_control_endpoint() {
     let upstreams = |more: &str| {
         parsed::<EdgeConfig>(&format!("[control]\nrelays = [\"r:1\"]\n{more}")).unwrap().control.upstreams().len()
     };
@@ -128,7 +142,7 @@ fn config_with_relays_has_only_the_control_nodes_that_it_names() {
 }
 
 #[test]
-fn config_paths_of_the_identity_are_below_the_data_directory_unless_they_are_absolute() {
+fn relative_identity_paths_resolve_against_data_dir() {
     let text = "[node]\nname = \"e\"\ndata_dir = \"/data\"\n[tls]\nkey = \"own/x.key\"\nca = \"/etc/ca.pem\"\n";
     let edge: EdgeConfig = parsed(text).unwrap();
     let paths = [&edge.tls.cert, &edge.tls.key, &edge.tls.ca, &edge.keys.node, &edge.keys.signers]
@@ -143,13 +157,14 @@ fn config_paths_of_the_identity_are_below_the_data_directory_unless_they_are_abs
             "/data/identity/signers"
         ]
     );
+
     let relative: ControlConfig = parsed("[node]\nname = \"c\"\ndata_dir = \"data\"\n").unwrap();
     assert!(relative.keys.signing.is_absolute() && relative.keys.signing.ends_with("data/identity/signing.key"));
     assert_eq!(parsed::<ControlConfig>(&render(&relative).unwrap()).unwrap(), relative);
 }
 
 #[test]
-fn config_mistake_is_reported_with_line_column_and_key() {
+fn parse_error_reports_line_column_and_key() {
     let cases = [
         (
             "[limits]\nwindow_byte = \"1MiB\"\n",
@@ -186,6 +201,7 @@ fn config_mistake_is_reported_with_line_column_and_key() {
         ("[node]\nid = 1\nid = 2\n", "x.toml:3:1: node.id: duplicate key"),
         ("[log]\n[limits]\n[log]\n", "x.toml:3:2: there is already a section [log] above"),
     ];
+
     for (text, expected) in cases {
         let error = parsed::<ControlConfig>(text).unwrap_err();
         assert!(error.starts_with(expected), "{text}: {error}");
@@ -193,7 +209,7 @@ fn config_mistake_is_reported_with_line_column_and_key() {
 }
 
 #[test]
-fn config_that_contradicts_itself_is_rejected_by_key() {
+fn validation_error_reports_line_and_key() {
     let control = [
         ("[cluster]\nedge_offline_max = \"30s\"", "x.toml:2: cluster.edge_offline_max: is shorter than cluster.lease"),
         ("[cluster]\nlease = \"1s\"", "x.toml:2: cluster.lease: is 1000, must be 3000 to 86400000 milliseconds"),
@@ -228,6 +244,7 @@ fn config_that_contradicts_itself_is_rejected_by_key() {
         let error = parsed::<ControlConfig>(text).unwrap_err();
         assert!(error.starts_with(expected), "{text}: {error}");
     }
+
     let edge = [
         ("[control]\nendpoints = []", "x.toml:2: control.endpoints: is empty"),
         (
@@ -262,12 +279,13 @@ fn config_that_contradicts_itself_is_rejected_by_key() {
 }
 
 #[test]
-fn config_with_several_mistakes_names_all_in_the_words_of_the_samples() {
+fn multiple_parse_errors_are_reported_together() {
     let text = "[node]\nname = \"e\"\ndata_dir = \"x\"\n[control]\nendpoints = \"127.0.0.1:7400\"\n[logs]\nx = 1\n\
          [listen]\ngrpc = \"localhost:7500\"\nhaelth = [\n  1,\n]\n[limits]\nwatches_max = \"7\"\n[peer]\nuid = \
          1\n";
     let error = parsed::<EdgeConfig>(text).unwrap_err();
     assert!(error.starts_with("the configuration x.toml has 6 errors:\n"), "{error}");
+
     for part in [
         "x.toml:5:13: control.endpoints: is a string, but must be a list",
         "x.toml:6:2: unknown field `logs`",
@@ -278,15 +296,17 @@ fn config_with_several_mistakes_names_all_in_the_words_of_the_samples() {
     ] {
         assert!(error.contains(part), "{part}: {error}");
     }
+
     let peer = "[node]\nname = \"e\"\ndata_dir = \"x\"\n[peer]\nuid = 1\n";
     assert!(parsed::<EdgeConfig>(peer).unwrap_err().contains("[[peer]]"));
+
     let rule = "[[peer]]\nuid = \"shop\"\naccount = \"00112233445566778899aabbccddeeff\"\nconsumers = [\"*\"]\n";
     let error = parsed::<EdgeConfig>(rule).unwrap_err();
     assert_eq!(error, "x.toml:2:7: peer.uid: is a string, but must be a whole number without quotes");
 }
 
 #[test]
-fn config_file_without_its_node_is_rejected() {
+fn config_without_node_section_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("edge.toml");
     for text in ["", "[log]\nfilter = \"info\"\n"] {
@@ -294,12 +314,13 @@ fn config_file_without_its_node_is_rejected() {
         assert!(load::<EdgeConfig>(&path).unwrap_err().to_string().contains("node: is missing"));
         assert!(load::<ControlConfig>(&path).is_err());
     }
+
     std::fs::write(&path, b"[node]\nname = \"e\" # \xe4\ndata_dir = \"x\"\n").unwrap();
     assert!(load::<EdgeConfig>(&path).unwrap_err().to_string().contains("edge.toml:2:1: this line is not UTF-8"));
 }
 
 #[test]
-fn config_absent_file_is_named_with_the_remedy() {
+fn missing_config_error_includes_path_and_hint() {
     let error = load::<EdgeConfig>(Path::new("nowhere/edge.toml")).unwrap_err().to_string();
     assert_eq!(error, "cannot read the configuration nowhere/edge.toml; specify another file with --config");
 }

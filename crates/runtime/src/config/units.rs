@@ -1,4 +1,4 @@
-//! Durations, sizes, addresses and file modes in the form in which people write them.
+//! Human-readable durations, sizes, addresses and file modes.
 
 use std::{fmt, net::IpAddr, str::FromStr, time::Duration};
 
@@ -49,6 +49,7 @@ impl FromStr for ByteSize {
         if number.is_empty() || !number.bytes().all(|digit| digit.is_ascii_digit()) {
             return Err(reject());
         }
+
         number.parse::<u64>().ok().and_then(|number| number.checked_mul(*factor)).map(Self).ok_or_else(reject)
     }
 }
@@ -86,13 +87,13 @@ impl From<std::net::SocketAddr> for HostPort {
     }
 }
 
-/// Returns true if the text can be the name or the address of a machine. `_` is allowed, because container networks
-/// have such names.
+/// Whether the text is a valid host name or IP address. `_` is allowed because container networks use it in names.
 pub(super) fn is_host(text: &str) -> bool {
     if text.parse::<IpAddr>().is_ok() {
         return true;
     }
-    // A dot at the end says that the name is whole.
+
+    // A trailing dot marks a fully qualified name.
     let labels: Vec<&str> = text.strip_suffix('.').unwrap_or(text).split('.').collect();
     let is_label = |label: &&str| {
         matches!(label.len(), 1..=63)
@@ -100,6 +101,7 @@ pub(super) fn is_host(text: &str) -> bool {
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
+
     // A name that ends in a number would be an address.
     let ends_in_number = labels.last().is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit()));
     text.len() <= 253 && labels.iter().all(is_label) && !ends_in_number
@@ -114,6 +116,7 @@ impl FromStr for HostPort {
                 text,
             )
         };
+
         let (host, port) = text.rsplit_once(':').ok_or_else(reject)?;
         let port = port.parse().ok().filter(|port| *port != 0).ok_or_else(reject)?;
         let host = match host.strip_prefix('[').map(|rest| rest.strip_suffix(']')) {
@@ -121,6 +124,7 @@ impl FromStr for HostPort {
             None if host.contains(':') => return Err(reject()),
             None => host,
         };
+
         if !is_host(host) {
             return Err(reject());
         }
@@ -171,7 +175,7 @@ impl fmt::Display for FileMode {
     }
 }
 
-macro_rules! through_text {
+macro_rules! impl_string_conversions {
     ($name:ident) => {
         impl TryFrom<String> for $name {
             type Error = UnitError;
@@ -187,10 +191,10 @@ macro_rules! through_text {
     };
 }
 
-through_text!(ByteSize);
-through_text!(HostPort);
-through_text!(FileMode);
-through_text!(DurationOrNever);
+impl_string_conversions!(ByteSize);
+impl_string_conversions!(HostPort);
+impl_string_conversions!(FileMode);
+impl_string_conversions!(DurationOrNever);
 
 /// A duration that may be unlimited, written as `7d` or `never`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -270,10 +274,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn host_is_a_name_that_can_exist_or_an_address() {
+    fn host_must_be_dns_name_or_ip_address() {
         for host in ["a", "control_1", "control-1.example", "x.example.", "3com.example", "10.0.0.1", "::1"] {
             assert!(is_host(host), "{host}");
         }
+
         let long = "x".repeat(64);
         for wrong in ["", ".", "a..b", ".x", "-x.example", "x-", "1.2.3.999", "12", "a b", long.as_str()] {
             assert!(!is_host(wrong), "{wrong}");
@@ -281,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn byte_size_round_trips_and_rejects_what_is_ambiguous() {
+    fn byte_size_round_trips_and_rejects_ambiguous_units() {
         for (text, bytes) in [
             ("0B", 0),
             ("1B", 1),
@@ -294,6 +299,7 @@ mod tests {
             assert_eq!(text.parse::<ByteSize>().unwrap().bytes(), bytes);
             assert_eq!(ByteSize::from_bytes(bytes).to_string(), text);
         }
+
         assert_eq!("2 MiB".parse(), Ok(ByteSize::from_mib(2)));
         for bad in ["", "B", "64", "64MB", "64M", "-1B", "+1B", "1.5GiB", "99999999TiB", "64mib"] {
             assert!(bad.parse::<ByteSize>().is_err(), "{bad}");
@@ -314,6 +320,7 @@ mod tests {
             assert_eq!(duration::parse(text).unwrap().as_millis(), ms, "{text}");
             assert_eq!(duration::show(Duration::from_millis(ms as u64)), text);
         }
+
         assert_eq!(duration::parse("1h 30m").unwrap(), Duration::from_secs(5400));
         for bad in ["", "7", "7 parsecs", "-1s", "1us"] {
             assert!(duration::parse(bad).is_err(), "{bad}");
@@ -321,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn never_is_a_word_and_not_a_number() {
+    fn duration_or_never_parses_both_forms() {
         assert_eq!("never".parse::<DurationOrNever>().unwrap().duration(), None);
         assert_eq!("7d".parse::<DurationOrNever>().unwrap(), DurationOrNever::after(Duration::from_secs(604_800)));
         assert_eq!("7d".parse::<DurationOrNever>().unwrap().to_string(), "7d");
@@ -336,6 +343,7 @@ mod tests {
             let parsed: HostPort = text.parse().unwrap();
             assert_eq!((parsed.host(), parsed.port(), parsed.to_string().as_str()), (host, port, text));
         }
+
         for bad in [
             "",
             "localhost",

@@ -108,9 +108,9 @@ pub struct WorkerRoute {
     pub account: Option<String>,
 }
 
-/// `wrangler dev` has the same port.
+/// The port that `wrangler dev` uses.
 const HTTP_PORT: u16 = 8787;
-/// The ports of the servers are near this one.
+/// In the same range as the ports of the other servers.
 const HEALTH_PORT: u16 = 7601;
 const WEEK_MS: u128 = 7 * 24 * 3_600_000;
 
@@ -147,7 +147,7 @@ impl Default for WorkersLimits {
     }
 }
 
-/// Tells if `workerd` takes this as a network.
+/// Whether `workerd` accepts the text as a network.
 fn is_network(text: &str) -> bool {
     match text.split_once('/').map(|(address, bits)| (address.parse::<IpAddr>(), bits.parse::<u8>())) {
         Some((Ok(address), Ok(bits))) => bits <= if address.is_ipv4() { 32 } else { 128 },
@@ -158,20 +158,19 @@ fn is_network(text: &str) -> bool {
 
 impl WorkersConfig {
     fn check_accounts(&self) -> Result<(), Fault> {
-        let of_routes = self.route.iter().filter_map(|route| Some(("route.account", route.account.as_ref()?)));
-        for (key, id) in self.account.iter().map(|account| ("account.id", &account.id)).chain(of_routes) {
+        let route_accounts = self.route.iter().filter_map(|route| Some(("route.account", route.account.as_ref()?)));
+        for (key, id) in self.account.iter().map(|account| ("account.id", &account.id)).chain(route_accounts) {
             id.parse::<AccountId>()
                 .map_err(|error| (key, format!("{error}; `cinnabar account list` shows the ids")))?;
         }
+
         let mut seen = Vec::new();
         for host in self.account.iter().flat_map(|account| &account.hosts) {
-            let wrong = || {
-                (
-                    "account.hosts",
-                    format!("{host:?} is not a host: use a name such as \"example.com\" or \"*.example.com\""),
-                )
+            let Some(pattern) = HostPattern::parse(host) else {
+                let message =
+                    format!("{host:?} is not a host: use a name such as \"example.com\" or \"*.example.com\"");
+                return Err(("account.hosts", message));
             };
-            let pattern = HostPattern::parse(host).ok_or_else(wrong)?;
             if seen.contains(&pattern) {
                 return Err(("account.hosts", format!("has {host:?} twice; assign it to one account")));
             }
@@ -183,7 +182,7 @@ impl WorkersConfig {
 
 impl Checks for WorkersConfig {
     fn resolved(mut self) -> Self {
-        // workerd may be started in another folder.
+        // workerd may run in another working directory.
         if let Ok(absolute) = std::path::absolute(&self.edge.socket) {
             self.edge.socket = absolute;
         }
@@ -194,17 +193,20 @@ impl Checks for WorkersConfig {
         if self.listen.http == self.listen.health && self.listen.http.port() != 0 {
             return Err(("listen.health", "conflicts with listen.http; use another port".into()));
         }
+
         if let Some(route) = self.route.iter().find(|route| route.worker.is_empty()) {
             return Err(("route.worker", format!("is empty for {}; specify a Worker", route.pattern)));
         }
         for route in &self.route {
             route.pattern.parse::<RoutePattern>().map_err(|error| ("route.pattern", error.to_string()))?;
         }
+
         if let Some(wrong) = self.workerd.network.iter().find(|network| !is_network(network)) {
             let known = r#""public", "private", "local", or a network such as "10.0.0.0/8""#;
             return Err(("workerd.network", format!("{wrong:?} is not a network: use {known}")));
         }
         self.check_accounts()?;
+
         check_range("limits.connections_max", self.limits.connections_max, 1, 1_000_000)?;
         check_range_ms("limits.answer_timeout", self.limits.answer_timeout, 1_000, WEEK_MS)?;
         check_range_ms("limits.busy_max", self.limits.busy_max, 1_000, WEEK_MS)?;

@@ -31,8 +31,8 @@ impl Node {
         });
     }
 
-    /// Lets time pass, and returns when the job ran meanwhile.
-    async fn pass(&self, seconds: u32) -> Vec<Duration> {
+    /// Advances the clock, and returns the times at which the job ran.
+    async fn advance(&self, seconds: u32) -> Vec<Duration> {
         for _ in 0..seconds * 100 {
             tokio::task::yield_now().await;
             self.clock.advance(SECOND / 100);
@@ -42,11 +42,12 @@ impl Node {
 }
 
 #[tokio::test]
-async fn job_keeps_its_schedule_beside_one_that_hangs() {
+async fn hung_job_does_not_delay_other_jobs() {
     let node = Node::new();
     node.jobs.start(Job::new("hangs", SECOND), (), |()| Box::pin(std::future::pending()));
     node.start(&node.jobs, Job { delay: SECOND * 2, ..Job::new("sweep", SECOND * 5) });
-    assert_eq!(node.pass(15).await, [2, 7, 12].map(Duration::from_secs));
+
+    assert_eq!(node.advance(15).await, [2, 7, 12].map(Duration::from_secs));
 }
 
 #[tokio::test]
@@ -57,39 +58,42 @@ async fn failing_job_backs_off_and_is_reported_until_it_recovers() {
         let prefix = format!("cinnabar_job_{name}{{node=\"n1\",name=\"backups\"}} ");
         metrics.render().lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok()).unwrap()
     };
+
     node.start(&node.jobs, Job { backoff: Backoff::new(SECOND, SECOND * 8), ..Job::new("backups", SECOND) });
-    node.pass(2).await;
+    node.advance(2).await;
     let last_success = read("last_success_timestamp_seconds");
 
     node.fails.store(true, Relaxed);
-    let mut runs = node.pass(9).await;
+    let mut runs = node.advance(9).await;
     assert_eq!(node.jobs.describe_failing(), "");
-    runs.extend(node.pass(30).await);
+    runs.extend(node.advance(30).await);
     assert_eq!(node.jobs.describe_failing(), "backups: disk full");
-    for (run, most) in [1, 2, 4, 8, 8, 8].into_iter().enumerate() {
-        assert!((SECOND * most / 2..=SECOND * most).contains(&(runs[run + 1] - runs[run])), "{runs:?}");
+    for (run, ceiling) in [1, 2, 4, 8, 8, 8].into_iter().enumerate() {
+        assert!((SECOND * ceiling / 2..=SECOND * ceiling).contains(&(runs[run + 1] - runs[run])), "{runs:?}");
     }
     assert_eq!((read("failures_total"), read("last_success_timestamp_seconds")), (runs.len() as f64, last_success));
 
     node.fails.store(false, Relaxed);
-    node.pass(9).await;
-    assert_eq!((node.jobs.describe_failing().as_str(), node.pass(3).await.len()), ("", 3));
+    node.advance(9).await;
+    assert_eq!((node.jobs.describe_failing().as_str(), node.advance(3).await.len()), ("", 3));
     assert!(read("last_success_timestamp_seconds") > last_success + 45.0);
 }
 
 #[tokio::test]
-async fn leader_job_runs_soon_after_an_election_and_a_follower_does_not_report_it() {
+async fn leader_job_runs_and_is_reported_only_while_leading() {
     let node = Node::new();
     let leads = Arc::new(AtomicBool::new(false));
     let reader = leads.clone();
     node.start(&node.jobs.only_while(move || reader.load(Relaxed)), Job::new("sweep", SECOND * 3600));
-    assert!(node.pass(5).await.is_empty());
+    assert!(node.advance(5).await.is_empty());
+
     node.fails.store(true, Relaxed);
     leads.store(true, Relaxed);
-    assert!(node.pass(20).await[0] <= SECOND * 6);
+    assert!(node.advance(20).await[0] <= SECOND * 6);
     assert_eq!(node.jobs.describe_failing(), "sweep: disk full");
+
     leads.store(false, Relaxed);
-    assert_eq!((node.pass(2).await, node.jobs.describe_failing()), (Vec::new(), String::new()));
+    assert_eq!((node.advance(2).await, node.jobs.describe_failing()), (Vec::new(), String::new()));
 }
 
 #[tokio::test]
@@ -98,9 +102,10 @@ async fn shutdown_waits_only_for_a_run_that_writes_files() {
     for (name, writes_files) in [("calls", false), ("writes", true)] {
         node.jobs.start(Job { writes_files, ..Job::new(name, SECOND) }, (), |()| Box::pin(std::future::pending()));
     }
-    node.pass(1).await;
+    node.advance(1).await;
+
     node.jobs.tasks.token().cancel();
-    node.pass(1).await;
+    node.advance(1).await;
     assert_eq!(node.jobs.tasks.drain(Duration::ZERO).await.unwrap_err().tasks, ["writes"]);
 }
 
@@ -108,11 +113,12 @@ async fn shutdown_waits_only_for_a_run_that_writes_files() {
 async fn changed_error_is_logged_at_most_once_a_minute() {
     let node = Node::new();
     let mut streak = None;
+
     for (error, logged_at) in
         [("disk full", 0), ("read-only", 0), ("read-only", 80), ("read-only", 80), ("read-only", 80)]
     {
         node.jobs.record_failure(&Job::new("backup", SECOND), &mut streak, error.to_owned());
-        assert_eq!(streak.as_ref().unwrap().logged.as_ref().unwrap().0, SECOND * logged_at);
+        assert_eq!(streak.as_ref().unwrap().logged.as_ref().unwrap().at, SECOND * logged_at);
         node.clock.advance(SECOND * 40);
     }
 }
@@ -129,10 +135,10 @@ async fn hung_job_is_reported_until_it_finishes() {
         })
     });
 
-    node.pass(65).await;
+    node.advance(65).await;
     assert!(node.jobs.describe_failing().starts_with("backup: hung for more than"));
     assert_eq!(readiness.report(), "[!] jobs ready, but these background jobs are hung: backup\n");
 
-    node.pass(10).await;
+    node.advance(10).await;
     assert_eq!(node.jobs.describe_failing() + &readiness.report(), "");
 }

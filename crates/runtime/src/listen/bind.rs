@@ -8,14 +8,14 @@ use tokio::net::{TcpListener, TcpSocket};
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address} ({key})")]
 pub struct BindError {
-    /// The key of the address in the configuration.
+    /// The configuration key that sets the address.
     pub key: &'static str,
     /// The address, or the path of the socket.
     pub address: String,
     pub source: io::Error,
 }
 
-/// Binds the TCP address of a key in the configuration. Returns the listener and its actual address.
+/// Binds the address configured under `key`. Returns the listener and its actual address.
 pub async fn bind_tcp(key: &'static str, address: SocketAddr) -> Result<(TcpListener, SocketAddr), BindError> {
     let failed = |source| BindError { key, address: address.to_string(), source };
     let listener = match TcpListener::bind(address).await {
@@ -29,12 +29,13 @@ pub async fn bind_tcp(key: &'static str, address: SocketAddr) -> Result<(TcpList
         }
         bound => bound,
     };
+
     let listener = listener.map_err(failed)?;
     let bound = listener.local_addr().map_err(failed)?;
     Ok((listener, bound))
 }
 
-/// An address that the network assigns late must not delay the other listeners.
+/// Binds an address that this machine does not have yet, so that a late network does not delay the other listeners.
 fn bind_unassigned(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;

@@ -1,8 +1,8 @@
-//! Notices which clients have made a successful call. They keep their slot: see [`slots`](super::slots).
+//! Middleware that detects a connection's first successful call, which protects it from eviction: see
+//! [`slots`](super::slots).
 //!
-//! It also tells clients of HTTP/1 when their connection is about to end. HTTP/2 has a message for that. In HTTP/1,
-//! only a response can say so. Without that, a client may send its next request just when the server closes the
-//! connection, and get no response.
+//! It also adds `Connection: close` to HTTP/1 responses when the connection is about to close. HTTP/1 has no GOAWAY, so
+//! a client could otherwise send its next request just as the server closes the connection, and get no response.
 
 use std::{
     sync::Arc,
@@ -17,45 +17,45 @@ use tower::{Layer, Service};
 
 use super::Peer;
 
-/// The paths of calls that count, in gRPC and in plain HTTP. Calls that anyone may make do not count, such as those to
-/// the standard health service.
-const OWN_CALLS: [&str; 2] = ["/cinnabar.", "/v1/"];
+/// Path prefixes of the gRPC and HTTP calls that count. Calls that anyone may make, such as the standard health
+/// service, do not.
+const API_PREFIXES: [&str; 2] = ["/cinnabar.", "/v1/"];
 /// These calls succeed without authentication.
-const OPEN_CALLS: [&str; 2] = ["/cinnabar.v1.Logins/Describe", "/v1/sys/"];
+const PUBLIC_PREFIXES: [&str; 2] = ["/cinnabar.v1.Logins/Describe", "/v1/sys/"];
 /// The header that identifies a caller, unless its certificate does.
 const TOKEN: http::HeaderName = http::header::AUTHORIZATION;
 /// gRPC sets this header at once if a call has failed. A successful response does not have it.
-const STATUS: &str = "grpc-status";
+const GRPC_STATUS: &str = "grpc-status";
 
-/// A layer around the services of a listener. It must be outside all layers that check calls.
+/// A layer around a listener's services. It must wrap every layer that can reject a call.
 #[derive(Clone, Debug)]
 pub struct KeepCallers {
-    /// The server ends connections at this age.
+    /// The server closes connections at this age.
     pub connection_age_max: Duration,
-    /// The server ends all connections soon after this is cancelled.
+    /// The server closes all connections soon after this token is cancelled.
     pub stop: CancellationToken,
 }
 
 impl<S> Layer<S> for KeepCallers {
-    type Service = KeepingCallers<S>;
+    type Service = KeepCallersService<S>;
 
-    fn layer(&self, inner: S) -> KeepingCallers<S> {
-        // Then clients that call at least this often learn in time that their connection ends.
-        KeepingCallers { inner, http1_age_max: self.connection_age_max / 2, stop: Arc::new(self.stop.clone()) }
+    fn layer(&self, inner: S) -> KeepCallersService<S> {
+        // Half the maximum, so that a client that calls at least this often is notified before the server closes.
+        KeepCallersService { inner, http1_age_max: self.connection_age_max / 2, stop: Arc::new(self.stop.clone()) }
     }
 }
 
 /// The service that [`KeepCallers`] returns.
 #[derive(Clone, Debug)]
-pub struct KeepingCallers<S> {
+pub struct KeepCallersService<S> {
     inner: S,
-    /// From this age on, the next answer ends a connection of HTTP/1.
+    /// From this age on, the next response closes an HTTP/1 connection.
     http1_age_max: Duration,
     /// The service is cloned for each request, and cloning a token would take a lock.
     stop: Arc<CancellationToken>,
 }
 
-impl<S, A, B> Service<http::Request<A>> for KeepingCallers<S>
+impl<S, A, B> Service<http::Request<A>> for KeepCallersService<S>
 where
     S: Service<http::Request<A>, Response = http::Response<B>>,
     S::Future: Send + 'static,
@@ -73,23 +73,26 @@ where
     fn call(&mut self, request: http::Request<A>) -> Self::Future {
         let peer = request.extensions().get::<Peer>();
         let is_old = || peer.is_some_and(|peer| peer.age() >= self.http1_age_max);
-        let ends = request.version() < Version::HTTP_2 && (is_old() || self.stop.is_cancelled());
-        let is_among = |calls: [&str; 2]| calls.iter().any(|start| request.uri().path().starts_with(start));
-        let is_own = || is_among(OWN_CALLS) && !is_among(OPEN_CALLS);
-        let stranger = peer.filter(|peer| !peer.keeps_slot() && is_own()).cloned();
-        if stranger.is_none() && !ends {
+        let should_close = request.version() < Version::HTTP_2 && (is_old() || self.stop.is_cancelled());
+
+        let has_prefix = |prefixes: [&str; 2]| prefixes.iter().any(|prefix| request.uri().path().starts_with(prefix));
+        let needs_auth = || has_prefix(API_PREFIXES) && !has_prefix(PUBLIC_PREFIXES);
+        let unauthenticated = peer.filter(|peer| !peer.keeps_slot() && needs_auth()).cloned();
+        if unauthenticated.is_none() && !should_close {
             return Either::Left(self.inner.call(request));
         }
-        // This copy is made once per connection.
-        let token = stranger.as_ref().and_then(|_| request.headers().get(TOKEN).cloned());
+
+        // The token is cloned only until the connection's first successful call.
+        let token = unauthenticated.as_ref().and_then(|_| request.headers().get(TOKEN).cloned());
         let response = self.inner.call(request);
         Either::Right(Box::pin(async move {
             let mut response = response.await?;
-            if ends {
+            if should_close {
                 response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
-            if let Some(peer) =
-                stranger.filter(|_| response.status().is_success() && !response.headers().contains_key(STATUS))
+            if let Some(peer) = unauthenticated
+                && response.status().is_success()
+                && !response.headers().contains_key(GRPC_STATUS)
             {
                 peer.keep_slot_of(token.as_ref().map(|token| token.as_bytes()));
             }

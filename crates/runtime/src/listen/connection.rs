@@ -33,7 +33,13 @@ pub type UnixConnection = Connection<UnixStream>;
 /// The peer of a connection, as the transport has established it. A tonic service gets it with
 /// `request.extensions().get::<Peer>()`. Clones are cheap.
 #[derive(Clone, Debug)]
-pub struct Peer(Arc<(Transport, SlotHandle)>);
+pub struct Peer(Arc<PeerInner>);
+
+#[derive(Debug)]
+struct PeerInner {
+    transport: Transport,
+    slot: SlotHandle,
+}
 
 #[derive(Debug)]
 pub(super) enum Transport {
@@ -44,16 +50,16 @@ pub(super) enum Transport {
 impl Peer {
     /// True if a call of this peer has succeeded, so that it keeps its slot.
     pub fn keeps_slot(&self) -> bool {
-        self.0.1.is_kept()
+        self.0.slot.is_kept()
     }
 
     /// The time since the connection was accepted.
     pub fn age(&self) -> Duration {
-        self.0.1.age()
+        self.0.slot.age()
     }
 
-    /// Records that a call of this peer has succeeded. From now on, its connection loses its slot only if its address
-    /// or its caller holds more than a share of all slots.
+    /// Records a successful call. From now on, the connection can be evicted only if its address or its caller exceeds
+    /// its share of the slots.
     pub fn keep_slot(&self) {
         self.keep_slot_of(None);
     }
@@ -61,29 +67,29 @@ impl Peer {
     /// Like [`Peer::keep_slot`], for a call with a token. The token identifies the caller. Without one, the certificate
     /// does.
     pub fn keep_slot_of(&self, token: Option<&[u8]>) {
-        self.0.1.keep_slot(|| {
-            let shown = token.or_else(|| self.certificate().map(|certificate| certificate.public_key.as_slice()))?;
-            Some(Sha256::digest(shown).into())
+        self.0.slot.keep_slot(|| {
+            let credential =
+                token.or_else(|| self.certificate().map(|certificate| certificate.public_key.as_slice()))?;
+            Some(Sha256::digest(credential).into())
         });
     }
 
     /// The peer's certificate. There is none on a UNIX socket, or if the client uses a token.
     pub fn certificate(&self) -> Option<&PeerCertificate> {
-        match &self.0.0 {
+        match &self.0.transport {
             Transport::Tcp { certificate, .. } => certificate.as_ref(),
             Transport::Unix { .. } => None,
         }
     }
 
-    /// True if the handshake has restricted the connection to the calls of nodes. That does not prove that the peer is
-    /// a node.
+    /// Whether the handshake restricted the connection to node RPCs. This does not prove that the peer is a node.
     pub fn is_nodes_only(&self) -> bool {
-        matches!(self.0.0, Transport::Tcp { is_nodes_only: true, .. })
+        matches!(self.0.transport, Transport::Tcp { is_nodes_only: true, .. })
     }
 
     /// The peer's address. There is none on a UNIX socket.
     pub fn address(&self) -> Option<SocketAddr> {
-        match &self.0.0 {
+        match &self.0.transport {
             Transport::Tcp { address, .. } => Some(*address),
             Transport::Unix { .. } => None,
         }
@@ -96,15 +102,15 @@ impl Peer {
 
     /// The user at the other end of a UNIX socket, as the kernel reports it.
     pub fn uid(&self) -> Option<u32> {
-        match &self.0.0 {
+        match &self.0.transport {
             Transport::Tcp { .. } => None,
             Transport::Unix { uid, .. } => Some(*uid),
         }
     }
 
-    /// Returns none for a process outside this PID namespace, for which the kernel reports 0.
+    /// Returns `None` for a process outside this PID namespace, for which the kernel reports 0.
     pub fn pid(&self) -> Option<i32> {
-        match &self.0.0 {
+        match &self.0.transport {
             Transport::Tcp { .. } => None,
             Transport::Unix { pid, .. } => pid.filter(|pid| *pid > 0),
         }
@@ -114,7 +120,7 @@ impl Peer {
 /// The form for logs and audit entries: `10.0.0.7:41234`, or `unix uid=1000 pid=4711`.
 impl std::fmt::Display for Peer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match &self.0.0 {
+        match &self.0.transport {
             Transport::Tcp { address, .. } => write!(f, "{address}"),
             Transport::Unix { uid, pid: Some(pid) } => write!(f, "unix uid={uid} pid={pid}"),
             Transport::Unix { uid, pid: None } => write!(f, "unix uid={uid}"),
@@ -128,11 +134,11 @@ pub struct Connection<S> {
     peer: Peer,
     _slot: Slot,
     /// Completes when the slot was given to another connection.
-    displaced: Pin<Box<WaitForCancellationFutureOwned>>,
-    cut: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-    /// Completes when nobody vouches for the peer's certificate any more.
-    dropped: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
-    is_cut: bool,
+    evicted: Pin<Box<WaitForCancellationFutureOwned>>,
+    abort: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    /// Completes when the CA that signed the peer's certificate is no longer trusted.
+    distrusted: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+    is_aborted: bool,
 }
 
 impl<S> std::fmt::Debug for Connection<S> {
@@ -142,30 +148,30 @@ impl<S> std::fmt::Debug for Connection<S> {
 }
 
 impl<S> Connection<S> {
-    pub(super) fn new(stream: S, transport: Transport, slot: Slot, dropped: Option<CancellationToken>) -> Self {
-        let displaced = Box::pin(slot.cut().clone().cancelled_owned());
-        let dropped = dropped.map(|token| Box::pin(token.cancelled_owned()));
+    pub(super) fn new(stream: S, transport: Transport, slot: Slot, distrusted: Option<CancellationToken>) -> Self {
+        let evicted = Box::pin(slot.evicted().clone().cancelled_owned());
+        let distrusted = distrusted.map(|token| Box::pin(token.cancelled_owned()));
         Self {
             stream,
-            peer: Peer(Arc::new((transport, slot.handle()))),
+            peer: Peer(Arc::new(PeerInner { transport, slot: slot.handle() })),
             _slot: slot,
-            displaced,
-            cut: None,
-            dropped,
-            is_cut: false,
+            evicted,
+            abort: None,
+            distrusted,
+            is_aborted: false,
         }
     }
 
-    /// Makes the connection break when `token` is cancelled. This also ends a stream that its client leaves open.
+    /// Aborts the connection when `token` is cancelled, even if the client keeps a stream open.
     #[must_use]
     pub fn cut_by(self, token: CancellationToken) -> Self {
         self.cut_after(token.cancelled_owned())
     }
 
-    /// Makes the connection break when `end` completes.
+    /// Aborts the connection when `signal` completes.
     #[must_use]
-    pub fn cut_after(self, end: impl Future<Output = ()> + Send + 'static) -> Self {
-        Self { cut: Some(Box::pin(end)), ..self }
+    pub fn cut_after(self, signal: impl Future<Output = ()> + Send + 'static) -> Self {
+        Self { abort: Some(Box::pin(signal)), ..self }
     }
 
     pub fn peer(&self) -> &Peer {
@@ -174,8 +180,7 @@ impl<S> Connection<S> {
 }
 
 impl BrowserConnection {
-    /// Lets the runtime of this thread watch a plain socket, so that the runtime that accepted it need not wake this
-    /// one.
+    /// Re-registers a plaintext socket with this thread's runtime, to avoid wake-ups from the runtime that accepted it.
     pub fn move_here(self) -> io::Result<Self> {
         let Either::Right(stream) = self.stream else { return Ok(self) };
         Ok(Self { stream: Either::Right(TcpStream::from_std(stream.into_std()?)?), ..self })
@@ -183,19 +188,19 @@ impl BrowserConnection {
 }
 
 impl TlsConnection {
-    /// Returns true if the handshake has chosen HTTP/2.
+    /// Whether ALPN negotiated HTTP/2.
     pub fn is_http2(&self) -> bool {
         self.stream.get_ref().1.alpn_protocol() == Some(ALPN_H2)
     }
 
-    /// Returns true if the handshake has chosen the feed in frames.
+    /// Whether ALPN negotiated the framed feed protocol.
     pub fn is_feed(&self) -> bool {
         self.stream.get_ref().1.alpn_protocol() == Some(ALPN_FEED)
     }
 }
 
 impl UnixConnection {
-    /// Lets the runtime of this thread watch the socket, so that the runtime that accepted it need not wake this one.
+    /// Re-registers the socket with this thread's runtime, to avoid wake-ups from the runtime that accepted it.
     pub fn move_here(self) -> io::Result<Self> {
         Ok(Self { stream: UnixStream::from_std(self.stream.into_std()?)?, ..self })
     }
@@ -216,31 +221,32 @@ impl<S> Connected for Connection<S> {
 }
 
 impl<S: Unpin> Connection<S> {
-    /// Fails once the connection is cut. Only the task that polled last is woken for that, so one task must both read
-    /// and write.
-    fn check_cut(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+    /// Fails once the connection is aborted. An abort wakes only the task that polled last, so the same task must both
+    /// read and write.
+    fn check_aborted(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         // A future must not be polled again after it has completed.
-        self.is_cut = self.is_cut
-            || self.cut.as_mut().is_some_and(|cut| cut.as_mut().poll(cx).is_ready())
-            || self.dropped.as_mut().is_some_and(|dropped| dropped.as_mut().poll(cx).is_ready())
-            || self.displaced.as_mut().poll(cx).is_ready();
-        if self.is_cut {
-            self.cut = None;
+        self.is_aborted = self.is_aborted
+            || self.abort.as_mut().is_some_and(|abort| abort.as_mut().poll(cx).is_ready())
+            || self.distrusted.as_mut().is_some_and(|distrusted| distrusted.as_mut().poll(cx).is_ready())
+            || self.evicted.as_mut().poll(cx).is_ready();
+
+        if self.is_aborted {
+            self.abort = None;
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
         Ok(())
     }
 
-    /// A server does not read while its write is blocked, so the write must notice a cut. One that does not block still
-    /// succeeds, which lets TLS send its closing alert.
-    fn write_unless_cut<T>(
+    /// A server does not read while a write is blocked, so a blocked write must detect the abort. A write that does not
+    /// block still succeeds, which lets TLS send `close_notify`.
+    fn write_unless_aborted<T>(
         &mut self,
         cx: &mut Context<'_>,
         write: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         let written = write(Pin::new(&mut self.stream), cx);
         if written.is_pending() {
-            self.check_cut(cx)?;
+            self.check_aborted(cx)?;
         }
         written
     }
@@ -248,22 +254,22 @@ impl<S: Unpin> Connection<S> {
 
 impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.check_cut(cx)?;
+        self.check_aborted(cx)?;
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Connection<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.write_unless_cut(cx, |stream, cx| stream.poll_write(cx, bytes))
+        self.write_unless_aborted(cx, |stream, cx| stream.poll_write(cx, bytes))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.write_unless_cut(cx, AsyncWrite::poll_flush)
+        self.write_unless_aborted(cx, AsyncWrite::poll_flush)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.write_unless_cut(cx, AsyncWrite::poll_shutdown)
+        self.write_unless_aborted(cx, AsyncWrite::poll_shutdown)
     }
 
     fn poll_write_vectored(
@@ -271,7 +277,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Connection<S> {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.write_unless_cut(cx, |stream, cx| stream.poll_write_vectored(cx, slices))
+        self.write_unless_aborted(cx, |stream, cx| stream.poll_write_vectored(cx, slices))
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -1,5 +1,5 @@
-//! Sockets that systemd holds, and passes to each start of a server (`LISTEN_FDS`). They stay open while the server
-//! restarts, so callers wait in the kernel's queue and do not fail.
+//! Socket activation: sockets that systemd holds and passes to a server at startup (`LISTEN_FDS`). They stay open while
+//! the server restarts, so clients wait in the listen backlog instead of failing.
 //!
 //! A server finds its sockets by the addresses in its configuration. So their order and their names in the socket units
 //! do not matter.
@@ -19,10 +19,10 @@ use std::{
 
 use listenfd::ListenFd;
 
-/// The most connections that are taken from one queue at a time. It is the usual length of a queue in Linux.
+/// Maximum number of connections drained from one backlog at a time. This is Linux's default backlog length.
 const QUEUE_MAX: usize = 4096;
 
-/// The passed sockets that nobody has taken yet. A clone has the same sockets, and keeps those that are taken here.
+/// The passed sockets that have not been taken yet. Taking a socket does not remove it from clones.
 #[derive(Clone, Debug, Default)]
 pub struct PassedSockets {
     unix: Vec<Arc<UnixListener>>,
@@ -36,7 +36,7 @@ impl PassedSockets {
         let mut passed = ListenFd::from_env();
         let mut sockets = Self::default();
         for index in 0..passed.len() {
-            // Each of these calls also marks the socket to be closed when another program starts.
+            // The `take_*` calls also set close-on-exec.
             if let Ok(Some(listener)) = passed.take_unix_listener(index) {
                 check_listens(&listener)?;
                 listener.set_nonblocking(true)?;
@@ -59,12 +59,13 @@ impl PassedSockets {
     pub fn take_unix(&mut self, path: &Path) -> io::Result<Option<UnixListener>> {
         // `/var/run` is usually a link to `/run`.
         let resolve = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-        let is_there = |listener: &Arc<UnixListener>| {
+        let is_match = |listener: &Arc<UnixListener>| {
             listener
                 .local_addr()
                 .is_ok_and(|bound| bound.as_pathname().is_some_and(|bound| resolve(bound) == resolve(path)))
         };
-        self.unix.iter().position(is_there).map(|index| self.unix.remove(index).try_clone()).transpose()
+
+        self.unix.iter().position(is_match).map(|index| self.unix.remove(index).try_clone()).transpose()
     }
 
     /// Takes the socket that is bound to this address, if there is one. `0.0.0.0` and `[::]` count as the same, because
@@ -74,8 +75,9 @@ impl PassedSockets {
             bound.port() == address.port()
                 && (bound.ip() == address.ip() || bound.ip().is_unspecified() && address.ip().is_unspecified())
         };
-        let is_there = |listener: &Arc<TcpListener>| listener.local_addr().is_ok_and(is_same);
-        self.tcp.iter().position(is_there).map(|index| self.tcp.remove(index).try_clone()).transpose()
+        let is_match = |listener: &Arc<TcpListener>| listener.local_addr().is_ok_and(is_same);
+
+        self.tcp.iter().position(is_match).map(|index| self.tcp.remove(index).try_clone()).transpose()
     }
 
     /// Lists the paths and addresses, for the log.
@@ -86,12 +88,16 @@ impl PassedSockets {
         unix.chain(self.tcp.iter().filter_map(|listener| Some(listener.local_addr().ok()?.to_string()))).collect()
     }
 
-    /// Closes the TCP connections that wait in the queues now.
+    /// Closes the connections currently waiting in the TCP backlogs.
     pub fn close_waiting_tcp(&self) {
-        self.tcp.iter().flat_map(|listener| listener.incoming().map_while(Result::ok).take(QUEUE_MAX)).for_each(drop);
+        for listener in &self.tcp {
+            for connection in listener.incoming().map_while(Result::ok).take(QUEUE_MAX) {
+                drop(connection);
+            }
+        }
     }
 
-    /// Accepts the connections that wait in the queues of the UNIX sockets now.
+    /// Accepts the connections currently waiting in the UNIX sockets' backlogs.
     pub fn accept_waiting_unix(&self) -> Vec<UnixStream> {
         self.unix.iter().flat_map(|listener| listener.incoming().map_while(Result::ok).take(QUEUE_MAX)).collect()
     }
@@ -113,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passed_socket_is_taken_once_and_only_for_its_own_address() {
+    fn passed_socket_is_taken_once_by_address() {
         let dir = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(dir.path(), dir.path().join("link")).unwrap();
         let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -124,6 +130,7 @@ mod tests {
         assert!(passed.take_unix(&dir.path().join("other.sock")).unwrap().is_none());
         assert!(passed.take_unix(&dir.path().join("link/edge.sock")).unwrap().is_some());
         assert_eq!(passed.list_addresses(), [address.to_string()]);
+
         assert!(passed.take_tcp(SocketAddr::from(([0; 4], address.port()))).unwrap().is_none());
         assert!(passed.take_tcp(address).unwrap().is_some());
         assert!(passed.is_empty());

@@ -1,20 +1,20 @@
-//! The one port of a relay. The client's first TLS message, the ClientHello, decides what happens to its connection.
+//! A relay's single listener, which routes each connection by its TLS ClientHello.
 //!
-//! If the client offers the feed's protocol, the relay ends TLS itself. Any other connection goes into a *tunnel*: the
-//! relay passes its bytes on to an upstream, which is a control node or the next relay. TLS then ends at the control
-//! node, so the relay can neither read nor change what is said.
+//! If the client offers the feed protocol, the relay terminates TLS itself. Any other connection becomes a *tunnel*:
+//! the relay forwards its bytes to an upstream, which is a control node or the next relay. TLS then terminates at the
+//! control node, so the relay can neither read nor modify the traffic.
 //!
 //! **Invariants**
-//! 1. A tunnel leads only to a configured upstream. The client has no say in that.
-//! 2. A connection passes each relay at most once, however the relays are configured. A ClientHello holds random bytes,
-//!    and a relay rejects one that it has passed on before.
-//! 3. The number of tunnels is limited. When all are in use, a new one replaces the oldest, by the rules for strangers
-//!    in `slots.rs`.
-//! 4. With `nodes_only`, the ClientHello offers no protocol but that for the calls of nodes. A control node that is too
-//!    old to enforce the restriction does not know that protocol, and rejects the handshake.
+//! 1. A tunnel leads only to a configured upstream. The client cannot choose the destination.
+//! 2. A connection crosses each relay at most once, however the relays are configured. A ClientHello contains random
+//!    bytes, and a relay rejects one that it has already forwarded.
+//! 3. The number of tunnels is bounded. At the limit, a new tunnel evicts the oldest, by the rules for unauthenticated
+//!    connections in `slots.rs`.
+//! 4. With `nodes_only`, the ClientHello must offer only the node RPC protocol. A control node that is too old to
+//!    enforce the restriction does not know that protocol, and rejects the handshake.
 //!
-//! **Failure**: a client sends nothing more until its ClientHello is answered. So if an upstream is silent or closes,
-//! the relay tries the next one with the same bytes.
+//! **Failure**: a client sends nothing after its ClientHello until the server responds. If an upstream times out or
+//! closes, the relay can therefore replay the same bytes to the next one.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -43,7 +43,7 @@ use types::Hash;
 
 use super::{
     AcceptLimits, Entrance, TlsConnection, accept_tcp, identify_connection,
-    slots::{Holder, Slot, Slots},
+    slots::{Slot, SlotOwner, Slots},
 };
 use crate::{
     TokioSpawn,
@@ -56,21 +56,20 @@ use crate::{
 const HELLO_BYTES_MAX: usize = 16 << 10;
 /// Each direction of a tunnel has a buffer of this size.
 const BUFFER_BYTES: usize = 8 << 10;
-/// An upstream must answer within this time, unless it is the last one to try. A client waits for 5 s in all.
+/// Timeout for each upstream except the last. A client waits 5 s in total.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A tunnel is looked at this often, and closed if nothing has passed since the last look. Our own clients send a probe
-/// every second.
+/// A tunnel is closed if no bytes have moved between two checks. Our own clients send a keepalive every second.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// A loop brings a ClientHello back long before this many others have come.
+/// A routing loop returns a ClientHello long before this many others have arrived.
 const HELLOS_REMEMBERED: usize = 16_384;
 
-/// Says where tunnels lead.
+/// A relay's tunnel settings.
 pub struct Tunnels {
-    /// The most open tunnels. With 0, there are none.
+    /// Maximum number of open tunnels. 0 disables tunnelling.
     pub max: usize,
     pub nodes_only: bool,
-    /// Lists the upstreams, the most promising one first.
+    /// Lists the upstreams in the order in which to try them.
     pub list_upstreams: Box<dyn Fn() -> Vec<HostPort> + Send + Sync>,
 }
 
@@ -93,24 +92,25 @@ pub fn accept_at_relay(
         is_failing: AtomicBool::new(false),
         tasks: tasks.clone(),
     });
-    accept_tcp(listener, limits, tasks, move |stream, address, slot| port.clone().greet(stream, address, slot))
-        .filter_map(|greeted| greeted.ok().flatten())
+
+    accept_tcp(listener, limits, tasks, move |stream, address, slot| port.clone().route(stream, address, slot))
+        .filter_map(|routed| routed.ok().flatten())
 }
 
 struct RelayPort {
     tls: ServerTls,
     tunnels: Tunnels,
-    /// A tunnel has one of these in place of a slot of the port. So tunnels and subscribers cannot displace each other.
+    /// Tunnels have their own slots, separate from the listener's, so tunnels and subscribers cannot evict each other.
     slots: Slots,
     hellos: Mutex<RecentHellos>,
-    /// The last tunnel found no upstream.
+    /// Whether the most recent tunnel failed to reach any upstream.
     is_failing: AtomicBool,
     tasks: TokioSpawn,
 }
 
 impl RelayPort {
-    /// Returns a connection for the feed, or none if it has become a tunnel.
-    async fn greet(
+    /// Returns a feed connection, or `None` if the connection was tunnelled or dropped.
+    async fn route(
         self: Arc<Self>,
         mut stream: TcpStream,
         address: SocketAddr,
@@ -118,12 +118,14 @@ impl RelayPort {
     ) -> io::Result<Option<TlsConnection>> {
         stream.set_nodelay(true)?;
         stream.readable().await?;
+
         slot.begin_handshake().await;
         let (accepted, hello) = read_hello(&mut stream).await?;
         if accepted.client_hello().alpn().is_some_and(|mut offered| offered.any(|name| name == ALPN_FEED)) {
-            let stream = self.tls.answer_hello(accepted, stream).await?;
+            let stream = self.tls.continue_handshake(accepted, stream).await?;
             return identify_connection(stream, &self.tls, address, slot).map(Some);
         }
+
         slot.finish_handshake();
         if self.tunnels.max == 0 {
             count_tunnel("off");
@@ -133,41 +135,39 @@ impl RelayPort {
             count_tunnel("denied");
         } else if !self.hellos.lock().add(sha256(&hello)) {
             count_tunnel("loop");
-        } else if let Some(place) = self.slots.admit(Holder::from_address(address)).await {
-            self.tasks.spawn("tunnel", Box::pin(self.clone().run_tunnel(stream, hello, place)));
+        } else if let Some(tunnel_slot) = self.slots.admit(SlotOwner::from_address(address)).await {
+            self.tasks.spawn("tunnel", Box::pin(self.clone().run_tunnel(stream, hello, tunnel_slot)));
         }
         Ok(None)
     }
 
-    async fn run_tunnel(self: Arc<Self>, mut client: TcpStream, hello: Vec<u8>, place: Slot) {
-        let passing = async {
+    async fn run_tunnel(self: Arc<Self>, mut client: TcpStream, hello: Vec<u8>, tunnel_slot: Slot) {
+        let forwarding = async {
             let Some(mut upstream) = self.find_upstream(hello).await else { return };
-            if self.tunnels.nodes_only
-                && !matches!(
-                    timeout(LAST_RESPONSE_TIMEOUT, pass_server_hello(&mut upstream, &mut client)).await,
-                    Ok(Ok(()))
-                )
-            {
-                return count_tunnel("denied");
+            if self.tunnels.nodes_only {
+                let result = timeout(LAST_RESPONSE_TIMEOUT, forward_server_hello(&mut upstream, &mut client)).await;
+                if !matches!(result, Ok(Ok(()))) {
+                    return count_tunnel("denied");
+                }
             }
-            if let Err(error) = pass_both_ways(&mut client, &mut upstream).await {
+            if let Err(error) = forward_both_ways(&mut client, &mut upstream).await {
                 tracing::debug!(%error, "tunnel closed");
             }
         };
+
         let open = metrics::gauge!("cinnabar_relay_tunnels_open");
         open.increment(1);
-        self.tasks.token().run_until_cancelled(place.cut().run_until_cancelled(passing)).await;
+        self.tasks.token().run_until_cancelled(tunnel_slot.evicted().run_until_cancelled(forwarding)).await;
         open.decrement(1);
     }
 
-    /// Returns a connection to the first upstream that answers the ClientHello.
+    /// Returns a connection to the first upstream that responds to the ClientHello.
     async fn find_upstream(&self, hello: Vec<u8>) -> Option<TcpStream> {
         let upstreams = (self.tunnels.list_upstreams)();
         let mut attempts = Vec::new();
-        for (number, to) in upstreams.iter().enumerate() {
-            let within = if number + 1 == upstreams.len() { LAST_RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT };
-            match timeout(within, send_hello(to, &hello)).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-            {
+        for (index, to) in upstreams.iter().enumerate() {
+            let limit = if index + 1 == upstreams.len() { LAST_RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT };
+            match timeout(limit, send_hello(to, &hello)).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                 Ok(upstream) => {
                     count_tunnel("opened");
                     if self.is_failing.swap(false, Ordering::Relaxed) {
@@ -178,6 +178,7 @@ impl RelayPort {
                 Err(error) => attempts.push(format!("{to}: {error}")),
             }
         }
+
         count_tunnel("unreachable");
         if !self.is_failing.swap(true, Ordering::Relaxed) {
             let attempts = attempts.join("; ");
@@ -194,7 +195,7 @@ fn count_tunnel(outcome: &'static str) {
     metrics::counter!("cinnabar_relay_tunnels_total", "outcome" => outcome).increment(1);
 }
 
-/// Reads a ClientHello. Returns it as the TLS library understands it, and as it came.
+/// Reads a ClientHello, and returns it both parsed and as raw bytes.
 async fn read_hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
     let mut acceptor = Acceptor::default();
     let mut hello = Vec::with_capacity(2048);
@@ -203,6 +204,7 @@ async fn read_hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
         if stream.read_buf(&mut hello).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         let mut new = &hello[known..];
         while !new.is_empty() && acceptor.read_tls(&mut new)? > 0 {}
         if let Some(accepted) = acceptor.accept().map_err(|(error, _)| io::Error::other(error))? {
@@ -212,20 +214,21 @@ async fn read_hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
     Err(io::Error::other("the ClientHello is too long"))
 }
 
-/// Completes when the upstream has begun to answer. The response stays in the socket.
+/// Completes when the upstream starts to respond. The response is left unread in the socket.
 async fn send_hello(to: &HostPort, hello: &[u8]) -> io::Result<TcpStream> {
     let mut upstream = TcpStream::connect((to.host(), to.port())).await?;
     upstream.set_nodelay(true)?;
     upstream.write_all(hello).await?;
+
     match upstream.peek(&mut [0]).await? {
         0 => Err(io::Error::other("it closed the connection without responding")),
         _ => Ok(upstream),
     }
 }
 
-/// Passes the start of the server's response on, unless it is a HelloRetryRequest: a second ClientHello could offer
+/// Forwards the start of the server's response, unless it is a HelloRetryRequest: a second ClientHello could offer
 /// other protocols.
-async fn pass_server_hello(
+async fn forward_server_hello(
     upstream: &mut (impl AsyncRead + Unpin),
     client: &mut (impl AsyncWrite + Unpin),
 ) -> io::Result<()> {
@@ -240,24 +243,25 @@ async fn pass_server_hello(
 }
 
 /// Copies until both sides have closed, one has failed, or the tunnel is idle.
-async fn pass_both_ways(client: &mut TcpStream, upstream: &mut TcpStream) -> io::Result<()> {
+async fn forward_both_ways(client: &mut TcpStream, upstream: &mut TcpStream) -> io::Result<()> {
     let (from_client, to_client) = client.split();
     let (from_upstream, to_upstream) = upstream.split();
     let has_moved = AtomicBool::new(true);
-    let passing = futures::future::try_join(
-        pass_on(from_client, to_upstream, &has_moved),
-        pass_on(from_upstream, to_client, &has_moved),
+    let forwarding = futures::future::try_join(
+        forward(from_client, to_upstream, &has_moved),
+        forward(from_upstream, to_client, &has_moved),
     );
-    let mut passing = std::pin::pin!(passing);
+
+    let mut forwarding = std::pin::pin!(forwarding);
     while has_moved.swap(false, Ordering::Relaxed) {
-        if let Ok(ended) = timeout(IDLE_POLL_INTERVAL, &mut passing).await {
-            return ended.map(drop);
+        if let Ok(result) = timeout(IDLE_POLL_INTERVAL, &mut forwarding).await {
+            return result.map(drop);
         }
     }
     Err(io::ErrorKind::TimedOut.into())
 }
 
-async fn pass_on(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, has_moved: &AtomicBool) -> io::Result<()> {
+async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, has_moved: &AtomicBool) -> io::Result<()> {
     let mut buffer = Vec::with_capacity(BUFFER_BYTES);
     while from.read_buf(&mut buffer).await? > 0 {
         to.write_all(&buffer).await?;
@@ -275,11 +279,12 @@ struct RecentHellos {
 }
 
 impl RecentHellos {
-    /// Returns false if this one has come before.
+    /// Returns false if the ClientHello has been seen before.
     fn add(&mut self, hello: Hash) -> bool {
         if !self.known.insert(hello) {
             return false;
         }
+
         if self.in_order.len() == HELLOS_REMEMBERED
             && let Some(oldest) = self.in_order.pop_front()
         {

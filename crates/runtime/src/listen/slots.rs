@@ -1,22 +1,20 @@
-//! The slots of a listener, and the rules for who loses one when all are taken.
+//! A listener's connection slots, and the eviction policy when all are in use.
 //!
-//! Anyone may connect. So a client keeps its slot only after it has proved useful. Until it has made a successful call,
-//! it is a *stranger*. A [`Peer`](super::Peer) that [made one](SlotHandle::keep_slot) keeps its slot. When all slots
-//! are taken, the stranger that has waited longest loses its slot to the newcomer, but not before it has had [`GRACE`].
-//! So an attacker who opens thousands of silent connections only displaces itself. An honest client only has to be
-//! faster than that.
+//! Anyone may connect, so a connection counts as *unauthenticated* until its [`Peer`](super::Peer) [makes a successful
+//! call](SlotHandle::keep_slot). When all slots are in use, a new connection evicts the oldest unauthenticated one,
+//! once that has been open for [`GRACE`]. An attacker who opens thousands of idle connections therefore evicts only its
+//! own, and a legitimate client only has to finish a call within the grace period.
 //!
-//! If there are no strangers, the newcomer gets a slot of whoever holds the most. That is an address (on a UNIX socket,
-//! a user), or a caller, identified by its token or certificate. It loses its oldest slot if it holds more than a
-//! [share](SHARES) of all slots. So a service that leaks connections locks out nobody, not even itself, because its old
-//! connections make room for its new ones. While there are free slots, there is no limit per client.
+//! If every connection is authenticated, the owner with the most slots loses its oldest, provided that it exceeds its
+//! [share](SHARES). An owner is an address (on a UNIX socket, a user), or a caller identified by its token or
+//! certificate. A service that leaks connections therefore locks out nobody, not even itself, because its new
+//! connections evict its old ones. While slots are free, there is no per-client limit.
 //!
 //! **Invariants**
-//! 1. There are never more than `connections_max` rows, nor more than `handshakes_max` handshakes.
-//! 2. A client that has made a successful call keeps its slot while neither its address nor its caller holds more than
-//!    a share.
-//! 3. A connection from an address with more than a share can displace strangers and connections of that address, but
-//!    no other clients.
+//! 1. There are at most `connections_max` connections and `handshakes_max` handshakes.
+//! 2. An authenticated connection is not evicted while both its address and its caller are within their share.
+//! 3. A connection from an address that exceeds its share can evict only unauthenticated connections and those from the
+//!    same address.
 //!
 //! **Concurrency**: one lock protects the table, and is held only briefly. Dropping a slot frees it.
 
@@ -36,50 +34,47 @@ use tokio_util::sync::CancellationToken;
 
 use super::AcceptLimits;
 
-/// The least time that a stranger gets for its handshake and first call. It is enough for several round trips around
-/// the earth.
+/// Time that a new connection gets for its handshake and first call: several intercontinental round trips.
 const GRACE: Duration = if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(1) };
 
-/// If many strangers come from one address, each gets less time. Otherwise others would have to wait for each of them
-/// in turn.
-const GRACE_IN_A_CROWD: Duration = Duration::from_millis(GRACE.as_millis() as u64 / 20);
+/// A shorter grace period for an address with many unauthenticated connections. Other clients would otherwise have to
+/// wait out the full period for each of them.
+const FLOOD_GRACE: Duration = Duration::from_millis(GRACE.as_millis() as u64 / 20);
 
-/// How long `/readyz` reports that callers were turned away. While they are, the log mentions one of them in each such
-/// time.
-const REPORT_FOR: Duration = Duration::from_secs(60);
+/// How long `/readyz` reports a rejection. Rejections are also logged at most once per window.
+const REPORT_WINDOW: Duration = Duration::from_secs(60);
 
-/// An address or caller may hold one in this many slots. Above that share, it has to give one up when all slots are
-/// taken.
+/// The share of an address or caller is one in this many slots. It is enforced only when all slots are in use.
 const SHARES: usize = 4;
 
-/// The number of file descriptors that connections must leave for files and for the node's own calls.
+/// File descriptors reserved for files and outgoing connections.
 const DESCRIPTORS_RESERVED: u64 = 256;
-/// The most listeners of a node. They share the other descriptors.
+/// Maximum number of listeners per node. They share the remaining descriptors.
 const LISTENERS: u64 = 3;
-/// The least number of connections, even if there are very few descriptors.
-const CONNECTIONS_LEAST: usize = 16;
+/// Connections allowed even if there are very few descriptors.
+const CONNECTIONS_MIN: usize = 16;
 
-/// Reports if clients can reach a listener. Clones share the state.
+/// Tracks whether clients can reach a listener. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub struct Entrance {
-    crowded: Arc<Mutex<Crowded>>,
-    /// Counts the UNIX sockets whose files are gone and cannot be created again.
+    rejections: Arc<Mutex<Rejections>>,
+    /// The number of UNIX sockets whose files are missing and cannot be recreated.
     lost: Arc<AtomicUsize>,
 }
 
 #[derive(Debug, Default)]
-struct Crowded {
-    /// The last time when a client was turned away.
+struct Rejections {
+    /// When a client was last rejected.
     last: Option<Instant>,
-    /// The last time when the log mentioned one.
+    /// When a rejection was last logged.
     logged: Option<Instant>,
 }
 
-impl Crowded {
-    /// Records that a client is turned away. Returns true if the log should mention it.
+impl Rejections {
+    /// Records a rejection. Returns true if it should be logged.
     fn record(&mut self, now: Instant) -> bool {
         self.last = Some(now);
-        let is_due = self.logged.is_none_or(|logged| now.duration_since(logged) >= REPORT_FOR);
+        let is_due = self.logged.is_none_or(|logged| now.duration_since(logged) >= REPORT_WINDOW);
         if is_due {
             self.logged = Some(now);
         }
@@ -88,7 +83,7 @@ impl Crowded {
 }
 
 impl Entrance {
-    /// True if nobody can reach one of the UNIX sockets.
+    /// Whether any UNIX socket is unreachable.
     pub fn is_lost(&self) -> bool {
         self.lost.load(Ordering::Relaxed) > 0
     }
@@ -102,17 +97,17 @@ impl Entrance {
         }
     }
 
-    /// Returns advice for people if callers were turned away within the last minute.
+    /// Returns advice for the operator if clients were rejected within the last minute.
     pub fn describe_recent_rejections(&self) -> Option<&'static str> {
-        let last = self.crowded.lock().last;
-        last.is_some_and(|last| last.elapsed() < REPORT_FOR).then_some(
+        let last = self.rejections.lock().last;
+        last.is_some_and(|last| last.elapsed() < REPORT_WINDOW).then_some(
             "clients were rejected in the last minute because all connections or file descriptors are in use. \
                  Look for a service that leaks connections, or raise `connections_max` or `LimitNOFILE`",
         )
     }
 
-    fn record_rejection(&self, from: Holder) {
-        if self.crowded.lock().record(Instant::now()) {
+    fn record_rejection(&self, from: SlotOwner) {
+        if self.rejections.lock().record(Instant::now()) {
             tracing::warn!(
                 %from,
                 "all connections are in use; rejecting or closing this client's connections. If it holds many, \
@@ -136,17 +131,16 @@ struct Shared {
 /// The owner of a slot, for counting shares. A caller is stored as a hash, so that nothing here can be used as a
 /// credential.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Holder {
-    /// The address from which the client connects. For IPv6, this is the network of 64 bits, because anyone with one
-    /// address in it can use all of them.
+pub(super) enum SlotOwner {
+    /// The client's address, as grouped by [`network`].
     Network(IpAddr),
     User(u32),
     /// The caller that made a successful call on the connection.
     Caller([u8; 32]),
 }
 
-/// The form for the log. The hash of a caller would tell people nothing.
-impl std::fmt::Display for Holder {
+/// The log format. It omits a caller's hash, which would not help an operator.
+impl std::fmt::Display for SlotOwner {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Network(address) => write!(f, "{address}"),
@@ -156,13 +150,13 @@ impl std::fmt::Display for Holder {
     }
 }
 
-impl Holder {
+impl SlotOwner {
     pub(super) fn from_address(address: SocketAddr) -> Self {
         Self::Network(network(address.ip()))
     }
 }
 
-/// Returns the address, or for IPv6 the network of 64 bits, because anyone with one address in it can use all of them.
+/// Returns an IPv4 address unchanged, and an IPv6 address as its /64, because one client can use a whole /64.
 pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX))),
@@ -170,25 +164,24 @@ pub fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-struct Occupant {
+struct SlotEntry {
     since: Instant,
-    /// Ends the connection when it is cancelled.
-    cut: CancellationToken,
-    from: Holder,
+    /// Cancelling this token closes the connection.
+    evicted: CancellationToken,
+    from: SlotOwner,
     /// The caller whose successful call kept the slot.
-    caller: Option<Holder>,
+    caller: Option<SlotOwner>,
 }
 
 #[derive(Default)]
 struct Table {
     next: u64,
-    /// Connections in the order in which they came, so the first one is the oldest. The same is true for the sets
-    /// below.
-    rows: BTreeMap<u64, Occupant>,
+    /// Ids increase, so the first entry is the oldest, here and in the sets below.
+    entries: BTreeMap<u64, SlotEntry>,
     handshakes: BTreeSet<u64>,
-    strangers: BTreeSet<u64>,
-    /// The kept slots of each address, user and caller.
-    kept: BTreeMap<Holder, BTreeSet<u64>>,
+    unauthenticated: BTreeSet<u64>,
+    /// The authenticated connections of each address, user and caller.
+    kept: BTreeMap<SlotOwner, BTreeSet<u64>>,
 }
 
 impl Slots {
@@ -203,6 +196,7 @@ impl Slots {
                 "the open file limit is too low for connections_max; raise LimitNOFILE in the systemd unit"
             );
         }
+
         Self(Arc::new(Shared {
             connections_max,
             handshakes_max: limits.handshakes_max.max(1),
@@ -212,34 +206,34 @@ impl Slots {
         }))
     }
 
-    /// Returns a slot for a new connection, or `None` if all slots are taken by clients that may keep them. It waits if
-    /// the strangers have only just come.
-    pub(super) async fn admit(&self, from: Holder) -> Option<Slot> {
+    /// Returns a slot for a new connection, or `None` if no connection can be evicted. Waits while the oldest
+    /// unauthenticated connection is within its grace period.
+    pub(super) async fn admit(&self, from: SlotOwner) -> Option<Slot> {
         loop {
-            // Create this future before looking. Then it also completes if a slot is freed in between.
+            // Register for notification before checking, so that a slot freed in between is not missed.
             let freed = self.0.freed.notified();
-            match self.look_for_room(from) {
+            match self.try_admit(from) {
                 Ok(slot) => return slot,
-                // Look again in either case.
-                Err(then) => drop(tokio::time::timeout_at(then, freed).await),
+                // Retry when a slot is freed or the grace period expires.
+                Err(retry_at) => drop(tokio::time::timeout_at(retry_at, freed).await),
             }
         }
     }
 
-    /// Returns none if nobody may be displaced. An error has the moment from which somebody may.
-    fn look_for_room(&self, from: Holder) -> Result<Option<Slot>, Instant> {
+    /// Returns `Ok(None)` if no connection can be evicted, or `Err` with the time at which one can.
+    fn try_admit(&self, from: SlotOwner) -> Result<Option<Slot>, Instant> {
         let mut table = self.0.lock();
-        if table.rows.len() >= self.0.connections_max {
-            match table.strangers.first().copied() {
+        if table.entries.len() >= self.0.connections_max {
+            match table.unauthenticated.first().copied() {
                 Some(oldest) => {
-                    let stranger = table.rows.get(&oldest).map_or(from, |row| row.from);
-                    table.displace_after_grace(oldest)?;
-                    self.0.entrance.record_rejection(stranger);
+                    let oldest_owner = table.entries.get(&oldest).map_or(from, |entry| entry.from);
+                    table.evict_after_grace(oldest)?;
+                    self.0.entrance.record_rejection(oldest_owner);
                 }
-                None => match table.find_largest_holder((self.0.connections_max / SHARES).max(1), from) {
-                    Some((holder, oldest)) => {
-                        self.0.entrance.record_rejection(holder);
-                        table.displace(oldest, "share");
+                None => match table.find_owner_over_share((self.0.connections_max / SHARES).max(1), from) {
+                    Some((owner, oldest)) => {
+                        self.0.entrance.record_rejection(owner);
+                        table.evict(oldest, "share");
                     }
                     None => {
                         self.0.entrance.record_rejection(from);
@@ -248,101 +242,106 @@ impl Slots {
                 },
             }
         }
+
         table.next += 1;
-        let number = table.next;
+        let id = table.next;
         let since = Instant::now();
-        let cut = CancellationToken::new();
-        table.rows.insert(number, Occupant { since, cut: cut.clone(), from, caller: None });
-        table.strangers.insert(number);
-        Ok(Some(Slot(Arc::new(SlotState { shared: self.0.clone(), number, since, cut, kept: AtomicBool::new(false) }))))
+        let evicted = CancellationToken::new();
+        table.entries.insert(id, SlotEntry { since, evicted: evicted.clone(), from, caller: None });
+        table.unauthenticated.insert(id);
+
+        Ok(Some(Slot(Arc::new(SlotState { shared: self.0.clone(), id, since, evicted, kept: AtomicBool::new(false) }))))
     }
 
-    /// Called when the process has no free file descriptor. The oldest stranger loses its connection.
-    pub(super) fn make_room(&self) {
+    /// Frees a file descriptor when the process has run out of them.
+    pub(super) fn evict_oldest_unauthenticated(&self) {
         let mut table = self.0.lock();
-        if let Some(number) = table.strangers.first().copied() {
-            table.displace(number, "crowded");
+        if let Some(id) = table.unauthenticated.first().copied() {
+            table.evict(id, "crowded");
         }
     }
 
-    /// Notes that a caller could not be accepted for lack of a file descriptor. A later look would miss that, because a
-    /// displaced stranger has left one free.
-    pub(super) fn record_lack_of_descriptors(&self) {
-        self.0.entrance.crowded.lock().last = Some(Instant::now());
+    /// Records that `accept` failed for lack of a file descriptor. A later check would miss this, because an eviction
+    /// has freed one by then.
+    pub(super) fn record_descriptor_exhaustion(&self) {
+        self.0.entrance.rejections.lock().last = Some(Instant::now());
     }
 }
 
 /// Limits `wanted` connections to the available file descriptors.
 fn limit_to_descriptors(wanted: usize, files: Option<u64>) -> usize {
     let Some(files) = files else { return wanted };
-    let room = files.saturating_sub(DESCRIPTORS_RESERVED) / LISTENERS;
-    wanted.min(usize::try_from(room).unwrap_or(usize::MAX).max(CONNECTIONS_LEAST))
+    let available = files.saturating_sub(DESCRIPTORS_RESERVED) / LISTENERS;
+    wanted.min(usize::try_from(available).unwrap_or(usize::MAX).max(CONNECTIONS_MIN))
 }
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Table> {
-        // No call can panic halfway through a change, so the table is valid even if the lock is poisoned.
         self.table.lock()
     }
 }
 
 impl Table {
-    /// The time that a stranger from this address gets before it may lose its slot.
-    fn grace(&self, from: Holder) -> Duration {
-        let rows = self.strangers.iter().filter_map(|stranger| self.rows.get(stranger));
-        let is_crowd = rows.filter(|row| row.from == from).count() > (self.strangers.len() / SHARES).max(1);
-        if is_crowd { GRACE_IN_A_CROWD } else { GRACE }
+    /// The grace period of an unauthenticated connection from this address.
+    fn grace(&self, from: SlotOwner) -> Duration {
+        let entries = self.unauthenticated.iter().filter_map(|id| self.entries.get(id));
+        let is_flood =
+            entries.filter(|entry| entry.from == from).count() > (self.unauthenticated.len() / SHARES).max(1);
+        if is_flood { FLOOD_GRACE } else { GRACE }
     }
 
-    /// Displaces a connection, or returns the moment from which that is allowed.
-    fn displace_after_grace(&mut self, number: u64) -> Result<(), Instant> {
-        match self.rows.get(&number).map(|row| (row.since, self.grace(row.from))) {
-            Some((since, grace)) if since.elapsed() < grace => Err(since + grace),
-            _ => {
-                self.displace(number, "crowded");
-                Ok(())
+    /// Evicts a connection, or returns the time at which its grace period expires.
+    fn evict_after_grace(&mut self, id: u64) -> Result<(), Instant> {
+        if let Some(entry) = self.entries.get(&id) {
+            let grace = self.grace(entry.from);
+            if entry.since.elapsed() < grace {
+                return Err(entry.since + grace);
             }
         }
+
+        self.evict(id, "crowded");
+        Ok(())
     }
 
-    /// Finds somebody with more than `share` slots: the newcomer's own address, or else whoever holds the most. Returns
-    /// the owner and its oldest slot, or `None` if nobody has that many.
-    fn find_largest_holder(&self, share: usize, newcomer: Holder) -> Option<(Holder, u64)> {
-        let too_many = |(_, slots): &(&Holder, &BTreeSet<u64>)| slots.len() > share;
+    /// Returns an owner with more than `share` slots, and its oldest slot. Prefers the new connection's own address,
+    /// then the owner with the most slots.
+    fn find_owner_over_share(&self, share: usize, newcomer: SlotOwner) -> Option<(SlotOwner, u64)> {
+        let too_many = |(_, slots): &(&SlotOwner, &BTreeSet<u64>)| slots.len() > share;
         let own = self.kept.get_key_value(&newcomer).filter(too_many);
-        let (holder, slots) = own.or_else(|| self.kept.iter().max_by_key(|(_, slots)| slots.len()).filter(too_many))?;
-        Some((*holder, slots.first().copied()?))
+        let (owner, slots) = own.or_else(|| self.kept.iter().max_by_key(|(_, slots)| slots.len()).filter(too_many))?;
+        Some((*owner, slots.first().copied()?))
     }
 
-    fn keep_slot(&mut self, number: u64, caller: Option<Holder>) {
-        let Some(row) = self.rows.get_mut(&number) else { return };
-        row.caller = caller;
-        for holder in [Some(row.from), caller].into_iter().flatten() {
-            self.kept.entry(holder).or_default().insert(number);
+    fn keep_slot(&mut self, id: u64, caller: Option<SlotOwner>) {
+        let Some(entry) = self.entries.get_mut(&id) else { return };
+        entry.caller = caller;
+        for owner in [Some(entry.from), caller].into_iter().flatten() {
+            self.kept.entry(owner).or_default().insert(id);
         }
-        self.strangers.remove(&number);
+        self.unauthenticated.remove(&id);
     }
 
-    fn displace(&mut self, number: u64, why: &'static str) {
-        if let Some(row) = self.remove(number) {
-            metrics::counter!("cinnabar_connections_refused_total", "at" => why).increment(1);
-            row.cut.cancel();
+    fn evict(&mut self, id: u64, reason: &'static str) {
+        if let Some(entry) = self.remove(id) {
+            metrics::counter!("cinnabar_connections_refused_total", "at" => reason).increment(1);
+            entry.evicted.cancel();
         }
     }
 
-    fn remove(&mut self, number: u64) -> Option<Occupant> {
-        self.handshakes.remove(&number);
-        self.strangers.remove(&number);
-        let row = self.rows.remove(&number)?;
-        for holder in [Some(row.from), row.caller].into_iter().flatten() {
-            if let Some(slots) = self.kept.get_mut(&holder) {
-                slots.remove(&number);
+    fn remove(&mut self, id: u64) -> Option<SlotEntry> {
+        self.handshakes.remove(&id);
+        self.unauthenticated.remove(&id);
+        let entry = self.entries.remove(&id)?;
+
+        for owner in [Some(entry.from), entry.caller].into_iter().flatten() {
+            if let Some(slots) = self.kept.get_mut(&owner) {
+                slots.remove(&id);
                 if slots.is_empty() {
-                    self.kept.remove(&holder);
+                    self.kept.remove(&owner);
                 }
             }
         }
-        Some(row)
+        Some(entry)
     }
 }
 
@@ -351,16 +350,16 @@ pub(super) struct Slot(Arc<SlotState>);
 
 struct SlotState {
     shared: Arc<Shared>,
-    number: u64,
+    id: u64,
     since: Instant,
-    cut: CancellationToken,
+    evicted: CancellationToken,
     kept: AtomicBool,
 }
 
 impl Slot {
-    /// Cancelled when the connection has lost its slot and must end.
-    pub(super) fn cut(&self) -> &CancellationToken {
-        &self.0.cut
+    /// Cancelled when the connection is evicted and must close.
+    pub(super) fn evicted(&self) -> &CancellationToken {
+        &self.0.evicted
     }
 
     /// Waits until this connection may start its handshake. Call it when the client has sent its first bytes, so that
@@ -368,32 +367,31 @@ impl Slot {
     pub(super) async fn begin_handshake(&self) {
         loop {
             let freed = self.0.shared.freed.notified();
-            let then = {
-                let mut table = self.0.shared.lock();
-                let oldest = table
-                    .handshakes
-                    .first()
-                    .copied()
-                    .filter(|_| table.handshakes.len() >= self.0.shared.handshakes_max);
-                match oldest.map_or(Ok(()), |oldest| table.displace_after_grace(oldest)) {
-                    Err(then) => then,
-                    Ok(()) => {
-                        // This connection may have been displaced meanwhile. Its handshake must not be added then,
-                        // because nothing would remove it.
-                        if table.rows.contains_key(&self.0.number) {
-                            table.handshakes.insert(self.0.number);
-                        }
-                        return;
-                    }
-                }
-            };
-            drop(tokio::time::timeout_at(then, freed).await);
+            let Err(retry_at) = self.try_begin_handshake() else { return };
+            drop(tokio::time::timeout_at(retry_at, freed).await);
         }
+    }
+
+    /// At the limit, evicts the oldest handshake, or returns the time at which its grace period expires.
+    fn try_begin_handshake(&self) -> Result<(), Instant> {
+        let mut table = self.0.shared.lock();
+        if table.handshakes.len() >= self.0.shared.handshakes_max
+            && let Some(oldest) = table.handshakes.first().copied()
+        {
+            table.evict_after_grace(oldest)?;
+        }
+
+        // If this connection has been evicted meanwhile, do not register its handshake, because nothing would
+        // remove it.
+        if table.entries.contains_key(&self.0.id) {
+            table.handshakes.insert(self.0.id);
+        }
+        Ok(())
     }
 
     /// Records that the handshake has succeeded.
     pub(super) fn finish_handshake(&self) {
-        self.0.shared.lock().handshakes.remove(&self.0.number);
+        self.0.shared.lock().handshakes.remove(&self.0.id);
         self.0.shared.freed.notify_waiters();
     }
 
@@ -405,7 +403,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        self.0.shared.lock().remove(self.0.number);
+        self.0.shared.lock().remove(self.0.id);
         self.0.shared.freed.notify_waiters();
     }
 }
@@ -423,18 +421,18 @@ impl SlotHandle {
         self.0.kept.load(Ordering::Relaxed)
     }
 
-    /// Keeps the slot, so that it can be lost only for holding more than a share. The first successful call decides who
-    /// the caller is, so `caller` runs only for that one.
+    /// Marks the connection as authenticated, so that it can be evicted only for exceeding a share. The first
+    /// successful call identifies the caller, so `caller` runs only once.
     pub(super) fn keep_slot(&self, caller: impl FnOnce() -> Option<[u8; 32]>) {
         if !self.0.kept.swap(true, Ordering::Relaxed) {
-            self.0.shared.lock().keep_slot(self.0.number, caller().map(Holder::Caller));
+            self.0.shared.lock().keep_slot(self.0.id, caller().map(SlotOwner::Caller));
         }
     }
 }
 
 impl std::fmt::Debug for SlotHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "SlotHandle({})", self.0.number)
+        write!(f, "SlotHandle({})", self.0.id)
     }
 }
 
@@ -442,7 +440,7 @@ impl std::fmt::Debug for SlotHandle {
 mod tests {
     use super::*;
 
-    /// The tolerance of the tests: the first connection came a little before the clock was read.
+    /// Timing tolerance: the first connection is admitted slightly before the test reads the clock.
     const TICK: Duration = Duration::from_millis(50);
 
     fn slots(connections_max: usize, handshakes_max: usize) -> Slots {
@@ -460,7 +458,7 @@ mod tests {
     }
 
     async fn admit_from(slots: &Slots, number: u32) -> Option<Slot> {
-        slots.admit(Holder::Network(IpAddr::V4(number.into()))).await
+        slots.admit(SlotOwner::Network(IpAddr::V4(number.into()))).await
     }
 
     /// A connection that has made a successful call.
@@ -472,37 +470,43 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn slot_of_the_oldest_stranger_is_given_to_the_next_after_its_grace() {
+    async fn oldest_unauthenticated_connection_is_evicted_after_grace() {
         let slots = slots(2, 2);
         let first = admit(&slots).await.unwrap();
         let second = admit(&slots).await.unwrap();
         first.finish_handshake();
+
         let began = Instant::now();
         let third = admit(&slots).await.unwrap();
         assert!(began.elapsed() + TICK >= GRACE, "the grace of the first");
-        assert!(first.cut().is_cancelled() && !second.cut().is_cancelled() && !third.cut().is_cancelled());
+        assert!(first.evicted().is_cancelled() && !second.evicted().is_cancelled() && !third.evicted().is_cancelled());
+
         drop(first);
         drop(second);
         let fourth = admit(&slots).await.unwrap();
-        assert!(!third.cut().is_cancelled() && !fourth.cut().is_cancelled(), "there was room");
+        assert!(!third.evicted().is_cancelled() && !fourth.evicted().is_cancelled(), "there was room");
     }
 
     #[tokio::test]
-    async fn slot_of_one_of_many_strangers_from_one_address_is_given_away_sooner() {
+    async fn flood_from_one_address_gets_shorter_grace() {
         let slots = slots(8, 8);
-        let mut crowd = Vec::new();
+        let mut flood = Vec::new();
         for _ in 0..7 {
-            crowd.push(admit_from(&slots, 1).await.unwrap());
+            flood.push(admit_from(&slots, 1).await.unwrap());
         }
         let alone = admit_from(&slots, 2).await.unwrap();
-        let grace = |from: u32| slots.0.lock().grace(Holder::Network(IpAddr::V4(from.into())));
-        assert_eq!([grace(1), grace(2)], [GRACE_IN_A_CROWD, GRACE]);
+
+        let grace = |from: u32| slots.0.lock().grace(SlotOwner::Network(IpAddr::V4(from.into())));
+        assert_eq!([grace(1), grace(2)], [FLOOD_GRACE, GRACE]);
+
         assert!(admit_from(&slots, 3).await.is_some());
-        assert!(crowd[0].cut().is_cancelled() && !crowd[1].cut().is_cancelled() && !alone.cut().is_cancelled());
+        assert!(
+            flood[0].evicted().is_cancelled() && !flood[1].evicted().is_cancelled() && !alone.evicted().is_cancelled()
+        );
     }
 
     #[tokio::test]
-    async fn slot_of_who_made_a_call_is_kept_and_the_next_is_rejected_when_all_are() {
+    async fn new_connection_is_rejected_when_all_are_authenticated() {
         let slots = slots(2, 2);
         let held = [admit(&slots).await.unwrap(), admit(&slots).await.unwrap()];
         for slot in &held {
@@ -510,84 +514,94 @@ mod tests {
             slot.handle().keep_slot(|| None);
         }
         assert!(admit(&slots).await.is_none());
+
         let [first, second] = held;
         drop(first);
         assert!(admit(&slots).await.is_some());
-        assert!(!second.cut().is_cancelled());
+        assert!(!second.evicted().is_cancelled());
     }
 
     #[tokio::test]
-    async fn slot_of_an_address_with_more_than_its_share_is_given_to_the_next_and_nobody_else_s_is() {
+    async fn only_address_over_its_share_is_evicted() {
         let slots = slots(8, 8);
         let mut held = Vec::new();
         for number in 0..8 {
             held.push(caller(&slots, 1, number).await.unwrap());
         }
         assert_eq!(slots.0.entrance.describe_recent_rejections(), None);
+
         // An address that leaks connections can continue, because it gives up its oldest ones.
         held.push(caller(&slots, 1, 100).await.unwrap());
         assert!(slots.0.entrance.describe_recent_rejections().is_some());
+
         // It loses slots until it has only its share, a quarter. Clients with less lose none.
         for number in 2..8 {
             held.push(caller(&slots, number, 100 + number as u8).await.unwrap());
         }
-        let cut = |slot: &Slot| slot.cut().is_cancelled();
-        assert!(held[..7].iter().all(cut) && !held[7..].iter().any(cut));
+        let evicted = |slot: &Slot| slot.evicted().is_cancelled();
+        assert!(held[..7].iter().all(evicted) && !held[7..].iter().any(evicted));
         assert!(caller(&slots, 9, 200).await.is_none(), "nobody has more than a share");
+
         drop(held);
         assert!(slots.0.lock().kept.is_empty());
     }
 
     #[tokio::test]
-    async fn slot_of_a_caller_with_more_than_its_share_is_given_to_others_wherever_it_comes_from() {
+    async fn caller_share_is_enforced_across_addresses() {
         let slots = slots(8, 8);
-        let mut thief = Vec::new();
+        let mut hog = Vec::new();
         for number in 0..8 {
-            thief.push(caller(&slots, number, 1).await.unwrap());
+            hog.push(caller(&slots, number, 1).await.unwrap());
         }
+
         let mut others = Vec::new();
         for number in 0..6 {
             others.push(caller(&slots, 100 + number, 2 + number as u8).await.unwrap());
         }
-        assert!(!others.iter().any(|slot| slot.cut().is_cancelled()));
-        assert_eq!(thief.iter().filter(|slot| !slot.cut().is_cancelled()).count(), 2);
+
+        assert!(!others.iter().any(|slot| slot.evicted().is_cancelled()));
+        assert_eq!(hog.iter().filter(|slot| !slot.evicted().is_cancelled()).count(), 2);
         assert!(caller(&slots, 200, 1).await.is_none(), "nobody has more than a share");
     }
 
     #[tokio::test]
-    async fn handshake_that_goes_on_loses_its_slot_to_the_next_but_who_is_silent_or_has_ended_it_does_not() {
+    async fn handshake_limit_evicts_only_stalled_handshakes() {
         let slots = slots(100, 1);
-        let greeted = admit(&slots).await.unwrap();
+        let established = admit(&slots).await.unwrap();
         let silent = admit(&slots).await.unwrap();
-        greeted.begin_handshake().await;
-        greeted.finish_handshake();
+        established.begin_handshake().await;
+        established.finish_handshake();
         let slow = admit(&slots).await.unwrap();
         slow.begin_handshake().await;
+
         let began = Instant::now();
         let next = admit(&slots).await.unwrap();
         next.begin_handshake().await;
+
         assert!(began.elapsed() + TICK >= GRACE);
-        assert!(slow.cut().is_cancelled());
-        assert!([&greeted, &silent, &next].iter().all(|slot| !slot.cut().is_cancelled()));
+        assert!(slow.evicted().is_cancelled());
+        assert!([&established, &silent, &next].iter().all(|slot| !slot.evicted().is_cancelled()));
     }
 
     #[tokio::test]
-    async fn stranger_gives_its_descriptor_at_once_when_the_process_has_none() {
+    async fn descriptor_exhaustion_evicts_unauthenticated_connection_immediately() {
         let slots = slots(100, 100);
         let kept = admit(&slots).await.unwrap();
-        let stranger = admit(&slots).await.unwrap();
+        let unauthenticated = admit(&slots).await.unwrap();
         kept.handle().keep_slot(|| None);
-        slots.make_room();
-        assert!(stranger.cut().is_cancelled() && !kept.cut().is_cancelled());
-        slots.make_room();
-        assert!(!kept.cut().is_cancelled());
+
+        slots.evict_oldest_unauthenticated();
+        assert!(unauthenticated.evicted().is_cancelled() && !kept.evicted().is_cancelled());
+
+        slots.evict_oldest_unauthenticated();
+        assert!(!kept.evicted().is_cancelled());
     }
 
     #[test]
-    fn callers_turned_away_without_a_pause_are_mentioned_once_a_minute() {
-        let mut crowded = Crowded::default();
+    fn continuous_rejections_are_logged_once_a_minute() {
+        let mut rejections = Rejections::default();
         let began = Instant::now();
-        let logged = (0..180).filter(|second| crowded.record(began + Duration::from_secs(*second)));
+        let logged = (0..180).filter(|second| rejections.record(began + Duration::from_secs(*second)));
         assert_eq!(logged.collect::<Vec<_>>(), [0, 60, 120]);
     }
 

@@ -35,16 +35,18 @@ fn unix_listen(dir: &tempfile::TempDir) -> UnixListen {
 }
 
 #[tokio::test]
-async fn unix_connection_knows_the_uid_and_the_socket_has_its_mode() {
+async fn unix_socket_has_configured_mode_and_reports_peer_uid() {
     let temporary = tempfile::tempdir().unwrap();
     let listen = unix_listen(&temporary);
     let tasks = tasks();
     let mut stream = accept_unix(bind_unix(&listen).unwrap(), &limits(8), &tasks);
     assert_eq!(fs::metadata(&listen.path).unwrap().permissions().mode() & 0o777, 0o660);
+
     let mut client = UnixStream::connect(&listen.path).await.unwrap();
     let mut connection = stream.next().await.unwrap().unwrap();
     assert_eq!(connection.peer().uid(), Some(rustix::process::getuid().as_raw()));
     assert!(connection.peer().identity().is_none());
+
     connection.write_all(b"hello").await.unwrap();
     let mut bytes = [0; 5];
     client.read_exact(&mut bytes).await.unwrap();
@@ -56,7 +58,7 @@ async fn unix_connection_knows_the_uid_and_the_socket_has_its_mode() {
 }
 
 #[tokio::test]
-async fn unix_connection_over_the_limit_is_closed_and_a_freed_slot_is_used() {
+async fn unix_connection_limit_rejects_until_slot_is_freed() {
     let temporary = tempfile::tempdir().unwrap();
     let listen = unix_listen(&temporary);
     let tasks = tasks();
@@ -64,31 +66,35 @@ async fn unix_connection_over_the_limit_is_closed_and_a_freed_slot_is_used() {
     let _first = UnixStream::connect(&listen.path).await.unwrap();
     let held = stream.next().await.unwrap().unwrap();
     held.peer().keep_slot();
+
     let mut second = UnixStream::connect(&listen.path).await.unwrap();
     assert_eq!(second.read(&mut [0; 1]).await.unwrap(), 0, "closed at once");
+
     drop(held);
     let _third = UnixStream::connect(&listen.path).await.unwrap();
     assert!(stream.next().await.unwrap().is_ok());
 }
 
 #[tokio::test]
-async fn cut_fails_a_blocked_write_and_every_later_read() {
+async fn abort_fails_blocked_write_and_later_reads() {
     let temporary = tempfile::tempdir().unwrap();
     let listen = unix_listen(&temporary);
     let tasks = tasks();
-    let cut = tokio_util::sync::CancellationToken::new();
+    let abort = tokio_util::sync::CancellationToken::new();
     let mut stream = accept_unix(bind_unix(&listen).unwrap(), &limits(1), &tasks);
     let mut client = UnixStream::connect(&listen.path).await.unwrap();
     client.write_all(b"request").await.unwrap();
-    let mut connection = stream.next().await.unwrap().unwrap().cut_by(cut.clone());
+    let mut connection = stream.next().await.unwrap().unwrap().cut_by(abort.clone());
     connection.write_all(b"fits").await.unwrap();
+
     let writing = tokio::spawn(async move {
         let written = connection.write_all(&vec![0; 16 << 20]).await;
         [written, connection.read(&mut [0; 1]).await.map(drop), connection.read(&mut [0; 1]).await.map(drop)]
     });
     // This test has one thread, so the write is blocked by the time its first byte is read.
     client.read_exact(&mut [0; 5]).await.unwrap();
-    cut.cancel();
+    abort.cancel();
+
     assert_eq!(
         writing.await.unwrap().map(|result| result.unwrap_err().kind()),
         [std::io::ErrorKind::ConnectionAborted; 3]
@@ -96,7 +102,7 @@ async fn cut_fails_a_blocked_write_and_every_later_read() {
 }
 
 #[tokio::test]
-async fn unix_connection_is_handed_out_or_reset_when_the_server_stops() {
+async fn shutdown_serves_or_resets_every_unix_connection() {
     // With one slot, the second connection waits for a slot. With many, the last ones wait for room in the stream.
     for (slots, handed_out) in [(1, 1), (2 * READY_MAX, READY_MAX)] {
         let temporary = tempfile::tempdir().unwrap();
@@ -108,10 +114,12 @@ async fn unix_connection_is_handed_out_or_reset_when_the_server_stops() {
         while stream.as_ref().len() < handed_out {
             tokio::task::yield_now().await;
         }
+
         tasks.drain(Duration::from_secs(60)).await.unwrap();
         while let Some(connection) = stream.next().await {
             connection.unwrap().write_all(b"x").await.unwrap();
         }
+
         for mut client in clients {
             let read = io::Read::read(&mut client, &mut [0]).map_err(|error| error.kind());
             assert!(matches!(read, Ok(1) | Err(io::ErrorKind::ConnectionReset)), "{slots} slots: {read:?}");
@@ -120,14 +128,16 @@ async fn unix_connection_is_handed_out_or_reset_when_the_server_stops() {
 }
 
 #[tokio::test]
-async fn unix_socket_of_a_dead_server_is_replaced_and_that_of_a_live_one_is_not() {
+async fn bind_unix_replaces_only_stale_sockets() {
     let temporary = tempfile::tempdir().unwrap();
     let listen = unix_listen(&temporary);
     drop(std::os::unix::net::UnixListener::bind(&listen.path).unwrap());
     assert!(listen.path.exists(), "left behind");
+
     let socket = bind_unix(&listen).unwrap();
     let error = bind_unix(&listen).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::AddrInUse, "{error}");
+
     drop(socket);
     fs::write(&listen.path, b"a file").unwrap();
     let error = bind_unix(&listen).unwrap_err().to_string();
@@ -135,23 +145,25 @@ async fn unix_socket_of_a_dead_server_is_replaced_and_that_of_a_live_one_is_not(
 }
 
 #[tokio::test]
-async fn unix_socket_of_a_server_that_accepts_nobody_is_left_alone_without_waiting() {
+async fn bind_unix_fails_fast_on_socket_with_full_backlog() {
     let temporary = tempfile::tempdir().unwrap();
     let listen = unix_listen(&temporary);
     let server = std::os::unix::net::UnixListener::bind(&listen.path).unwrap();
-    // Now its queue has room for one connection.
+    // Shrink the backlog to one connection.
     rustix::net::listen(&server, 0).unwrap();
     let _queued = UnixStream::connect(&listen.path).await.unwrap();
+
     assert_eq!(bind_unix(&listen).unwrap_err().kind(), io::ErrorKind::AddrInUse);
 }
 
 #[tokio::test]
-async fn unix_socket_whose_file_was_removed_is_made_anew() {
+async fn removed_unix_socket_file_is_recreated() {
     let temporary = tempfile::tempdir().unwrap();
     let listen = unix_listen(&temporary);
     let tasks = tasks();
     let limits = limits(8);
     let mut stream = accept_unix(bind_unix(&listen).unwrap(), &limits, &tasks);
+
     fs::remove_file(&listen.path).unwrap();
     let entrance = limits.entrance.clone();
     // Another file has taken the name of the socket. It must not be removed.
@@ -159,6 +171,7 @@ async fn unix_socket_whose_file_was_removed_is_made_anew() {
     while !entrance.is_lost() {
         seams::Clock::sleep(&RealClock::new(), Duration::from_millis(50)).await;
     }
+
     fs::remove_file(&listen.path).unwrap();
     let _client = loop {
         match UnixStream::connect(&listen.path).await {
@@ -167,16 +180,18 @@ async fn unix_socket_whose_file_was_removed_is_made_anew() {
         }
     };
     assert!(stream.next().await.unwrap().is_ok() && !entrance.is_lost());
+
     tasks.drain(Duration::from_secs(60)).await.unwrap();
     assert!(!listen.path.exists(), "the new one goes with the server, too");
 }
 
 #[tokio::test]
-async fn passed_socket_gets_its_mode_and_outlives_the_server_unless_its_file_is_dead() {
+async fn passed_socket_is_adopted_or_rebound_if_stale() {
     let temporary = tempfile::tempdir().unwrap();
     let listen = unix_listen(&temporary);
     let held = std::os::unix::net::UnixListener::bind(&listen.path).unwrap();
     held.set_nonblocking(true).unwrap();
+
     drop(adopt_unix(held.try_clone().unwrap(), &listen).unwrap());
     assert_eq!(fs::metadata(&listen.path).unwrap().permissions().mode() & 0o777, 0o660);
     assert_eq!(
@@ -185,7 +200,7 @@ async fn passed_socket_gets_its_mode_and_outlives_the_server_unless_its_file_is_
         "the check of the file left no connection behind"
     );
 
-    // A server has made the file anew, and was killed.
+    // Simulate a server that recreated the file and was then killed.
     fs::remove_file(&listen.path).unwrap();
     drop(std::os::unix::net::UnixListener::bind(&listen.path).unwrap());
     let _socket = adopt_unix(held, &listen).unwrap();
@@ -193,7 +208,7 @@ async fn passed_socket_gets_its_mode_and_outlives_the_server_unless_its_file_is_
 }
 
 #[tokio::test]
-async fn tls_connection_comes_out_only_after_its_handshake() {
+async fn tls_connection_is_yielded_only_after_handshake() {
     let temporary = tempfile::tempdir().unwrap();
     let cluster = ClusterId::from_bytes([1; 16]);
     let pki = TestPki::ensure(&temporary.path().join("pki"), cluster, RealClock::new().wall()).unwrap();
@@ -205,10 +220,10 @@ async fn tls_connection_comes_out_only_after_its_handshake() {
 
     // A silent client and one that does not speak TLS delay nobody.
     let _silent = TcpStream::connect((to.host(), to.port())).await.unwrap();
-    let mut rude = TcpStream::connect((to.host(), to.port())).await.unwrap();
-    rude.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
+    let mut plaintext = TcpStream::connect((to.host(), to.port())).await.unwrap();
+    plaintext.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     let mut rest = Vec::new();
-    let _ = rude.read_to_end(&mut rest).await;
+    let _ = plaintext.read_to_end(&mut rest).await;
     assert!(!rest.starts_with(b"HTTP"), "{rest:?}");
 
     let nodes = Expect::Node { cluster, node: NodeId::new(1) };
@@ -216,17 +231,19 @@ async fn tls_connection_comes_out_only_after_its_handshake() {
     let mut connected = client.connect(&to).await.unwrap();
     let mut connection = stream.next().await.unwrap().unwrap();
     assert_eq!(connection.peer().identity().unwrap().node(), Some(NodeId::new(101)));
+
     connected.write_all(b"ping").await.unwrap();
     let mut bytes = [0; 4];
     connection.read_exact(&mut bytes).await.unwrap();
     assert_eq!(&bytes, b"ping");
+
     // The silent client does not hold up the shutdown either.
     tasks.drain(Duration::from_secs(30)).await.unwrap();
     assert!(stream.next().await.is_none());
 }
 
 #[tokio::test]
-async fn tls_handshake_that_takes_too_long_frees_its_slot() {
+async fn tls_handshake_timeout_closes_connection() {
     let temporary = tempfile::tempdir().unwrap();
     let pki = TestPki::ensure(&temporary.path().join("pki"), ClusterId::from_bytes([1; 16]), RealClock::new().wall())
         .unwrap();
@@ -235,6 +252,7 @@ async fn tls_handshake_that_takes_too_long_frees_its_slot() {
     let address = listener.local_addr().unwrap();
     let bounds = AcceptLimits { handshakes_max: 1, handshake_timeout: Duration::from_millis(1), ..limits(1) };
     let _stream = accept_tls(listener, server, bounds, &tasks());
+
     let mut silent = TcpStream::connect(address).await.unwrap();
     assert_eq!(silent.read(&mut [0; 1]).await.unwrap(), 0, "closed");
 }

@@ -18,14 +18,14 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{
     AcceptLimits, Connection, READY_MAX, Transport, UnixConnection, accept_with_retries, count_rejection,
-    slots::{Holder, Slots},
+    slots::{SlotOwner, Slots},
 };
 use crate::{TokioSpawn, config::UnixListen};
 
 /// A bound socket. Dropping it removes its file, unless the socket was passed to this process.
 #[derive(Debug)]
 pub struct UnixSocket {
-    // This must be dropped first. While the listener still answers, no new server can have taken the name.
+    // Must be dropped first: while the listener is still open, no new server can have taken the path.
     file: SocketFile,
     listener: UnixListener,
     listen: UnixListen,
@@ -37,26 +37,31 @@ pub struct UnixSocket {
 #[derive(Debug)]
 struct SocketFile {
     path: PathBuf,
-    /// Device and inode number of the file.
-    identity: (u64, u64),
+    id: FileId,
     /// Another process holds the socket for the next server, so the file must stay.
     is_passed: bool,
 }
 
 impl SocketFile {
     /// True if the path still leads to this socket.
-    fn is_there(&self) -> bool {
-        identity(&self.path).is_ok_and(|found| found == self.identity)
+    fn is_current(&self) -> bool {
+        file_id(&self.path).is_ok_and(|id| id == self.id)
     }
 }
 
-fn identity(path: &Path) -> io::Result<(u64, u64)> {
-    fs::symlink_metadata(path).map(|found| (found.dev(), found.ino()))
+#[derive(Debug, PartialEq, Eq)]
+struct FileId {
+    device: u64,
+    inode: u64,
+}
+
+fn file_id(path: &Path) -> io::Result<FileId> {
+    fs::symlink_metadata(path).map(|metadata| FileId { device: metadata.dev(), inode: metadata.ino() })
 }
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        if !self.is_passed && self.is_there() {
+        if !self.is_passed && self.is_current() {
             // If this fails, the next start replaces the old file.
             let _ = fs::remove_file(&self.path);
         }
@@ -64,13 +69,13 @@ impl Drop for SocketFile {
 }
 
 impl UnixSocket {
-    /// Creates the socket again if something has removed its file, as programs that clean up directories do. Returns
-    /// false if that failed.
+    /// Recreates the socket if its file was removed, for example by a temp file cleaner. Returns false on failure.
     fn restore(&mut self) -> bool {
-        if self.file.is_there() {
+        if self.file.is_current() {
             self.is_lost = false;
             return true;
         }
+
         let path = self.listen.path.display().to_string();
         match bind_unix_for_group(&self.listen, self.group) {
             Ok(new) => {
@@ -96,23 +101,21 @@ impl UnixSocket {
 /// How often the server checks that the file still exists.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Binds a socket with the configured mode. It replaces a file that a dead server left, but not one on which a server
-/// answers.
+/// Binds a socket with the configured mode. Replaces a stale socket file, but not one that a server is listening on.
 ///
-/// The socket is created under a temporary name, gets its mode, and is then renamed. So at no moment can anyone connect
-/// whom the mode excludes.
+/// The socket is bound under a temporary name, gets its mode, and is then renamed, so users that the mode excludes can
+/// never connect.
 ///
 /// # Errors
-/// `AddrInUse` if another server answers there, and otherwise those of the operating system.
+/// `AddrInUse` if another server is listening on the path, and other OS errors.
 pub fn bind_unix(listen: &UnixListen) -> io::Result<UnixSocket> {
     bind_unix_for_group(listen, None)
 }
 
-/// Like [`bind_unix`], but gives the socket to `group`, if there is one. The user of this process must be a member of
-/// it.
+/// Like [`bind_unix`], but optionally sets the socket's group. The current user must be a member of that group.
 pub fn bind_unix_for_group(listen: &UnixListen, group: Option<u32>) -> io::Result<UnixSocket> {
     let path = &listen.path;
-    let named = |error: io::Error| {
+    let with_context = |error: io::Error| {
         let reason = if error.kind() == io::ErrorKind::NotFound {
             "its directory does not exist".to_owned()
         } else {
@@ -120,7 +123,8 @@ pub fn bind_unix_for_group(listen: &UnixListen, group: Option<u32>) -> io::Resul
         };
         io::Error::new(error.kind(), format!("cannot bind the socket {}: {reason}", path.display()))
     };
-    match connect_at_once(path) {
+
+    match connect_nonblocking(path) {
         Ok(()) => {
             return Err(io::Error::new(
                 io::ErrorKind::AddrInUse,
@@ -132,18 +136,21 @@ pub fn bind_unix_for_group(listen: &UnixListen, group: Option<u32>) -> io::Resul
         // must not be replaced.
         Err(_) => reject_other_files(path)?,
     }
-    let mut beside = path.clone().into_os_string();
-    beside.push(".new");
-    let beside = PathBuf::from(beside);
-    let _ = fs::remove_file(&beside);
-    let listener = UnixListener::bind(&beside).map_err(named)?;
+
+    let mut temp_path = path.clone().into_os_string();
+    temp_path.push(".new");
+    let temp_path = PathBuf::from(temp_path);
+    let _ = fs::remove_file(&temp_path);
+    let listener = UnixListener::bind(&temp_path).map_err(with_context)?;
+
     if let Some(id) = group {
         let advise = |error| io::Error::other(format!("{error}; this user must be a member of the group {id}"));
-        std::os::unix::fs::chown(&beside, None, group).map_err(|error| named(advise(error)))?;
+        std::os::unix::fs::chown(&temp_path, None, group).map_err(|error| with_context(advise(error)))?;
     }
-    fs::set_permissions(&beside, fs::Permissions::from_mode(listen.mode.bits())).map_err(named)?;
-    fs::rename(&beside, path).map_err(named)?;
-    let file = SocketFile { path: path.clone(), identity: identity(path).map_err(named)?, is_passed: false };
+    fs::set_permissions(&temp_path, fs::Permissions::from_mode(listen.mode.bits())).map_err(with_context)?;
+    fs::rename(&temp_path, path).map_err(with_context)?;
+
+    let file = SocketFile { path: path.clone(), id: file_id(path).map_err(with_context)?, is_passed: false };
     Ok(UnixSocket { file, listener, listen: listen.clone(), group, is_lost: false })
 }
 
@@ -162,6 +169,7 @@ pub fn adopt_unix(listener: std::os::unix::net::UnixListener, listen: &UnixListe
         );
         return bind_unix(listen);
     }
+
     if fs::metadata(path)?.mode() & 0o777 != mode.bits() {
         fs::set_permissions(path, fs::Permissions::from_mode(mode.bits())).map_err(|error| {
             io::Error::new(
@@ -170,7 +178,8 @@ pub fn adopt_unix(listener: std::os::unix::net::UnixListener, listen: &UnixListe
             )
         })?;
     }
-    let file = SocketFile { path: path.clone(), identity: identity(path)?, is_passed: true };
+
+    let file = SocketFile { path: path.clone(), id: file_id(path)?, is_passed: true };
     Ok(UnixSocket {
         file,
         listener: UnixListener::from_std(listener)?,
@@ -180,16 +189,15 @@ pub fn adopt_unix(listener: std::os::unix::net::UnixListener, listen: &UnixListe
     })
 }
 
-/// Tells if a live socket is behind the path, without putting a connection into its queue. The kernel reports a wrong
-/// type only then.
+/// Whether a live socket is bound to the path. The probe is a datagram socket, so no connection enters the backlog: the
+/// kernel reports a type mismatch only if a socket is bound there.
 fn is_bound(path: &Path) -> io::Result<bool> {
     let probe = rustix::net::socket_with(AddressFamily::UNIX, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
     Ok(!matches!(rustix::net::connect(&probe, &SocketAddrUnix::new(path)?), Err(Errno::NOENT | Errno::CONNREFUSED)))
 }
 
-/// Checks that a server answers on a socket. This also succeeds if the server's queue is full. An ordinary `connect`
-/// would then wait until the server accepts somebody, which may never happen.
-fn connect_at_once(path: &Path) -> io::Result<()> {
+/// Succeeds if a server is listening, even with a full backlog, on which a blocking `connect` could wait forever.
+fn connect_nonblocking(path: &Path) -> io::Result<()> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
     match rustix::net::connect(&socket, &SocketAddrUnix::new(path)?) {
@@ -201,7 +209,7 @@ fn connect_at_once(path: &Path) -> io::Result<()> {
 fn reject_other_files(path: &Path) -> io::Result<()> {
     use std::os::unix::fs::FileTypeExt;
     match fs::symlink_metadata(path) {
-        Ok(found) if !found.file_type().is_socket() => Err(io::Error::new(
+        Ok(metadata) if !metadata.file_type().is_socket() => Err(io::Error::new(
             io::ErrorKind::AlreadyExists,
             format!("{} exists and is not a socket; remove it or choose another path", path.display()),
         )),
@@ -211,18 +219,19 @@ fn reject_other_files(path: &Path) -> io::Result<()> {
 
 /// Accepts connections on a UNIX socket until the token of `tasks` is cancelled.
 ///
-/// A connection that was accepted is handed out even if the server stops meanwhile. Otherwise its client would see an
-/// orderly end, which systemd takes for an empty credential. Clients that still wait in the kernel's queue see a reset,
-/// or wait for the next server if systemd holds the socket.
+/// An accepted connection is yielded even if the server stops meanwhile. Its client would otherwise see a clean EOF,
+/// which systemd treats as an empty credential. Clients still in the backlog see a reset, or wait for the next server
+/// if systemd holds the socket.
 pub fn accept_unix(
     socket: UnixSocket,
     limits: &AcceptLimits,
     tasks: &TokioSpawn,
 ) -> ReceiverStream<io::Result<UnixConnection>> {
-    let (ready, taken) = mpsc::channel(READY_MAX);
+    let (ready, receiver) = mpsc::channel(READY_MAX);
     let slots = Slots::new(limits);
     let entrance = limits.entrance.clone();
     let cancel = tasks.token().child_token();
+
     let accepting = async move {
         // Move the whole socket into the task, not only its listener. So its file is removed when the loop ends.
         let mut socket = socket;
@@ -234,16 +243,18 @@ pub fn accept_unix(
                 Ok(Some((stream, _))) => stream,
                 Ok(None) => break,
                 Err(_) => {
+                    // The listener is idle, so check that its file still exists.
                     let was_lost = socket.is_lost;
                     let is_lost = !socket.restore();
                     entrance.record_socket_check(was_lost, is_lost);
                     continue;
                 }
             };
+
             // If the peer's user is unknown, the peer has already disconnected.
             let Ok(credentials) = stream.peer_cred() else { continue };
-            // This waits only for the grace of one stranger, so it does not hold up a stop.
-            let Some(slot) = slots.admit(Holder::User(credentials.uid())).await else {
+            // This waits for at most one grace period, so it does not hold up a shutdown.
+            let Some(slot) = slots.admit(SlotOwner::User(credentials.uid())).await else {
                 count_rejection(
                     "full",
                     &format_args!("unix uid={}", credentials.uid()),
@@ -251,11 +262,13 @@ pub fn accept_unix(
                 );
                 continue;
             };
+
             slot.finish_handshake();
             let transport = Transport::Unix { uid: credentials.uid(), pid: credentials.pid() };
             permit.send(Ok(Connection::new(stream, transport, slot, None)));
         }
     };
+
     tasks.spawn("accept_unix", Box::pin(accepting));
-    ReceiverStream::new(taken)
+    ReceiverStream::new(receiver)
 }

@@ -1,5 +1,5 @@
-//! TLS for browsers. The certificate is the operator's own, so it names no identity in the cluster. No client is asked
-//! for a certificate, because a browser may answer that with a dialog.
+//! TLS for browsers. The operator provides the certificate, so it carries no cluster identity. Client certificates are
+//! never requested, because a browser may then show a dialog.
 
 use std::{
     path::{Path, PathBuf},
@@ -37,7 +37,7 @@ struct Files {
 impl BrowserTls {
     /// Checks that the files can be loaded, and that the certificate is valid now.
     pub fn check_files(cert: &Path, key: &Path, now: UnixMillis) -> Result<Validity, TlsError> {
-        let problem = match Validity::read(&add_key(read_chain(cert)?, key)?.cert[0]) {
+        let problem = match Validity::read(&load_certified_key(read_chain(cert)?, key)?.cert[0]) {
             None => "contains no X.509 certificate",
             Some(validity) if now < validity.not_before => "contains a certificate that is not valid yet",
             Some(validity) if now >= validity.not_after => "contains a certificate that has expired",
@@ -51,6 +51,7 @@ impl BrowserTls {
         let files = Arc::new(Files { cert: cert.to_owned(), key: key.to_owned(), loaded: ArcSwapOption::empty() });
         let builder = ServerConfig::builder_with_provider(provider());
         let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(TlsError::unusable(cert))?;
+
         let mut config = builder.with_no_client_auth().with_cert_resolver(files.clone());
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -58,14 +59,15 @@ impl BrowserTls {
         Ok(Self { files, config: Arc::new(config) })
     }
 
-    /// Reads both files again if the certificate has changed, and returns true if it has. After an error, the old one
+    /// Reloads both files if the certificate has changed, and returns whether it has. On error, the old certificate
     /// stays in use.
     pub fn reload_if_renewed(&self) -> Result<bool, TlsError> {
         let chain = read_chain(&self.files.cert)?;
         if self.files.loaded.load().as_ref().is_some_and(|loaded| loaded.cert == chain) {
             return Ok(false);
         }
-        self.files.loaded.store(Some(Arc::new(add_key(chain, &self.files.key)?)));
+
+        self.files.loaded.store(Some(Arc::new(load_certified_key(chain, &self.files.key)?)));
         Ok(true)
     }
 
@@ -89,11 +91,12 @@ fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     })
 }
 
-fn add_key(chain: Vec<CertificateDer<'static>>, path: &Path) -> Result<CertifiedKey, TlsError> {
+fn load_certified_key(chain: Vec<CertificateDer<'static>>, path: &Path) -> Result<CertifiedKey, TlsError> {
     let reject = |problem, source| TlsError::OwnFile { path: path.to_owned(), problem, source };
     let pem = Zeroizing::new(read_secret_file(path)?);
     let key = PrivateKeyDer::from_pem_slice(&pem)
         .map_err(|_| reject("contains no private key in PEM format, or the key is password-protected", None))?;
+
     let pair = CertifiedKey::from_der(chain, key, &provider())
         .map_err(|error| reject("is not a usable key for the first certificate of the chain", Some(error)))?;
     if pair.key.algorithm() == rustls::SignatureAlgorithm::ED25519 {
@@ -121,11 +124,13 @@ mod tests {
             params.distinguished_name.push(rcgen::DnType::CommonName, name);
             params
         };
+
         let root = CertifiedIssuer::self_signed(authority("root"), KeyPair::generate().unwrap()).unwrap();
-        let between = CertifiedIssuer::signed_by(authority("between"), KeyPair::generate().unwrap(), &root).unwrap();
+        let intermediate =
+            CertifiedIssuer::signed_by(authority("between"), KeyPair::generate().unwrap(), &root).unwrap();
         let key = KeyPair::generate_for(algorithm).unwrap();
-        let leaf = CertificateParams::new([HOST.to_owned()]).unwrap().signed_by(&key, &between).unwrap();
-        (root.der().clone(), leaf.pem() + &between.pem(), key.serialize_pem())
+        let leaf = CertificateParams::new([HOST.to_owned()]).unwrap().signed_by(&key, &intermediate).unwrap();
+        (root.der().clone(), leaf.pem() + &intermediate.pem(), key.serialize_pem())
     }
 
     async fn is_accepted(tls: &BrowserTls, root: &CertificateDer<'static>) -> bool {
@@ -133,6 +138,7 @@ mod tests {
         roots.add(root.clone()).unwrap();
         let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
         let browser = TlsConnector::from(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()));
+
         let (near, far) = tokio::io::duplex(1 << 16);
         let (connected, accepted) =
             tokio::join!(browser.connect(HOST.try_into().unwrap(), near), tls.acceptor().accept(far));
@@ -140,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn browser_gets_the_chain_and_a_renewed_one_once_its_key_is_there() {
+    async fn renewed_browser_certificate_is_served_once_key_matches() {
         let dir = tempfile::tempdir().unwrap();
         let cert = dir.path().join("a.pem");
         let key = dir.path().join("a.key");
@@ -148,6 +154,7 @@ mod tests {
         let (old_root, chain, private) = issue(&rcgen::PKCS_RSA_SHA256);
         let tls = BrowserTls::new(&cert, &key).unwrap();
         assert!(tls.reload_if_renewed().is_err() && !is_accepted(&tls, &old_root).await);
+
         write(&cert, &chain);
         write(&key, &private);
         let is_valid_at = |ms| BrowserTls::check_files(&cert, &key, UnixMillis::new(ms)).is_ok();
@@ -159,6 +166,7 @@ mod tests {
         write(&cert, &chain);
         assert!(matches!(tls.reload_if_renewed(), Err(TlsError::OwnFile { path, .. }) if path == key));
         assert!(is_accepted(&tls, &old_root).await);
+
         write(&key, &private);
         assert!(tls.reload_if_renewed().unwrap());
         assert!(is_accepted(&tls, &new_root).await);

@@ -1,4 +1,4 @@
-//! The connecting side of TLS.
+//! The TLS client.
 
 use std::{fmt, io, path::Path, sync::Arc, time::Duration};
 
@@ -24,23 +24,22 @@ use types::{ClusterId, Hash, NodeId};
 use super::{
     ALPN_FEED, ALPN_H2, ALPN_NODE, CertifiedRole, PeerCertificate, TlsError, TlsIdentity, authority_fingerprint,
     client_provider,
-    expiry::{has_expired, last_moment, millis},
+    expiry::{has_expired, last_valid_time, to_unix_millis},
     material,
 };
 use crate::config::HostPort;
 
 pub type ClientTlsStream = tokio_rustls::client::TlsStream<TcpStream>;
 
-/// The time limit for connecting and the handshake together. A control node that takes longer is as good as down, and
-/// there may be others.
+/// Timeout for the TCP connect and the handshake together. A slower control node is treated as down, so that the client
+/// can try another.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A connection is probed when nothing was received for this long. This detects a broken connection that was never
-/// closed, even if only one direction is broken. Otherwise a leader that cannot hear its followers could keep them from
-/// holding an election.
+/// Idle time before a keepalive ping. Pings detect a dead connection that was never closed, even if only one direction
+/// is broken. Otherwise a leader that cannot receive from its followers could keep them from holding an election.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// If a probe is not answered in this time, the connection ends.
+/// The connection is closed if a ping is not acknowledged in this time.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The kernel queues at most this much for sending. Behind megabytes on a slow link, a probe would time out and end a
+/// Limit on unsent bytes in the kernel. On a slow link, a ping queued behind megabytes would time out and close a
 /// working connection.
 const UNSENT_BYTES_MAX: u32 = 16 << 10;
 /// The flow-control window of a stream, 1 MiB. With a round trip of 10 ms, that allows 100 MB/s.
@@ -48,8 +47,8 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// The flow-control window of a connection. It allows four streams at full speed.
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
-/// Decides in each handshake if a server is accepted. The handshake proves that the server holds its certificate's key.
-/// The decision must not block.
+/// Decides during each handshake whether to accept the server. The handshake proves that the server holds its
+/// certificate's key. Implementations must not block.
 pub trait ServerCheck: Send + Sync {
     /// Accepts or rejects a server. `expired` is true if its certificate is no longer valid, because it has expired or
     /// because its CA is not trusted. Then accept the server only if its key is known.
@@ -62,14 +61,10 @@ pub trait ServerCheck: Send + Sync {
 /// The servers that a client accepts. The CA must also have signed their certificates.
 #[derive(Clone)]
 pub enum Expect {
-    /// Any server that the judge accepts, whatever its host name is. The judge may also accept an expired certificate.
+    /// Any server that the check accepts, regardless of its host name. The check may accept an expired certificate.
     AcceptedBy(Arc<dyn ServerCheck>),
     /// This node of this cluster, whatever its host name is.
-    Node {
-        cluster: ClusterId,
-        /// The node's number in the registry.
-        node: NodeId,
-    },
+    Node { cluster: ClusterId, node: NodeId },
     /// Any control node of the cluster whose chain contains the CA with this fingerprint. This is for a client that has
     /// a join token, but no CA certificate yet. The dialled host may be a relay, so its name counts only if the
     /// certificate names no role. Other nodes have neither the role nor the names of a control node, so they cannot
@@ -88,10 +83,10 @@ pub enum Expect {
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// No server answers at the address.
+    /// The TCP connection failed.
     #[error("cannot connect to {address}")]
     Tcp { address: String, source: io::Error },
-    /// A server answers, but one side does not accept the other.
+    /// The server is reachable, but one side rejected the other.
     #[error("the TLS handshake with {address} failed")]
     Handshake { address: String, source: io::Error },
     #[error("connecting to {address} timed out after {limit:?}")]
@@ -99,8 +94,7 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
-    /// Returns whether one side takes the other's certificate for expired or not yet valid. Usually a clock is wrong
-    /// then.
+    /// Whether either side considers the other's certificate expired or not yet valid, which usually means clock skew.
     pub fn is_about_time(&self) -> bool {
         use rustls::CertificateError::{NotValidYet, NotValidYetContext};
         let Self::Handshake { source, .. } = self else { return false };
@@ -162,6 +156,7 @@ impl ClientTls {
             expect,
             algorithms: provider.signature_verification_algorithms,
         });
+
         let builder = ClientConfig::builder_with_provider(provider);
         let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(TlsError::unusable(ca))?;
         let builder = builder.dangerous().with_custom_certificate_verifier(handshaker.clone());
@@ -170,14 +165,13 @@ impl ClientTls {
         Ok(Self { current, config: Arc::new(config), is_nodes_only: false })
     }
 
-    /// Restricts connections to the calls of nodes, so that a relay with `nodes_only` passes them on.
+    /// Restricts connections to node RPCs, so that a relay with `nodes_only` forwards them.
     #[must_use]
     pub fn for_node_calls(self) -> Self {
         Self { is_nodes_only: true, ..self }
     }
 
-    /// Reads the files again. New connections use them.
-    /// After an error, the old files stay in use.
+    /// Reloads the files for new connections. On error, the old files stay in use.
     pub fn reload(&self, identity: impl Into<TlsIdentity>) -> Result<(), TlsError> {
         self.current.store(Arc::new(Material::load(&identity.into())?));
         Ok(())
@@ -187,22 +181,23 @@ impl ClientTls {
     pub async fn connect(&self, to: &HostPort) -> Result<ClientTlsStream, ConnectError> {
         if self.is_nodes_only {
             let unknown = Error::AlertReceived(rustls::AlertDescription::NoApplicationProtocol);
-            match self.connect_timeout(to, &[ALPN_NODE], CONNECT_TIMEOUT).await {
-                // The control node runs an older release.
+            match self.connect_with_timeout(to, &[ALPN_NODE], CONNECT_TIMEOUT).await {
+                // The control node runs an older release, so fall back to unrestricted gRPC.
                 Err(ConnectError::Handshake { source, .. })
                     if source.get_ref().and_then(|inner| inner.downcast_ref()) == Some(&unknown) => {}
                 result => return result,
             }
         }
-        self.connect_timeout(to, &[ALPN_H2], CONNECT_TIMEOUT).await
+
+        self.connect_with_timeout(to, &[ALPN_H2], CONNECT_TIMEOUT).await
     }
 
     /// Opens a connection for the feed. The server chooses [`ALPN_FEED`], or gRPC if it is an older control node.
     pub async fn connect_for_feed(&self, to: &HostPort, limit: Duration) -> Result<ClientTlsStream, ConnectError> {
-        self.connect_timeout(to, &[ALPN_FEED, ALPN_H2], limit).await
+        self.connect_with_timeout(to, &[ALPN_FEED, ALPN_H2], limit).await
     }
 
-    async fn connect_timeout(
+    async fn connect_with_timeout(
         &self,
         to: &HostPort,
         protocols: &[&[u8]],
@@ -215,10 +210,12 @@ impl ClientTls {
     async fn dial(&self, to: &HostPort, protocols: &[&[u8]]) -> Result<ClientTlsStream, ConnectError> {
         let tcp = |source| ConnectError::Tcp { address: to.to_string(), source };
         let handshake = |source| ConnectError::Handshake { address: to.to_string(), source };
+
         let stream = TcpStream::connect((to.host(), to.port())).await.map_err(tcp)?;
         stream.set_nodelay(true).map_err(tcp)?;
         // Some sandboxes lack this option, and only slow links need it.
         let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+
         let name = ServerName::try_from(to.host().to_owned()).map_err(|error| handshake(io::Error::other(error)))?;
         let protocols = protocols.iter().map(|name| name.to_vec()).collect();
         let connecting = TlsConnector::from(self.config.clone()).with_alpn(protocols).connect(name, stream);
@@ -266,8 +263,7 @@ impl fmt::Debug for ClientTls {
     }
 }
 
-/// Verifies the server's certificate chain with the current CAs, and then its identity. Presents our certificate if the
-/// server asks.
+/// Verifies the server's chain against the current CAs, then its identity. Presents our certificate on request.
 struct Handshaker {
     current: Arc<ArcSwap<Material>>,
     expect: Expect,
@@ -283,16 +279,17 @@ impl fmt::Debug for Handshaker {
 impl Handshaker {
     /// Checks that the server is one that the caller expects.
     fn check_identity(&self, peer: &PeerCertificate, expired: bool) -> Result<(), Error> {
-        let reject = |why: String| Err(Error::General(why));
+        let reject = |reason: String| Err(Error::General(reason));
         let identity = &peer.identity;
         let cluster = match &self.expect {
-            Expect::AcceptedBy(judge) => return judge.check_server(peer, expired).map_err(Error::General),
+            Expect::AcceptedBy(check) => return check.check_server(peer, expired).map_err(Error::General),
             Expect::Node { cluster, .. } | Expect::Authority { cluster, .. } => Some(*cluster),
             Expect::Host { cluster } => *cluster,
         };
         if cluster.is_some_and(|cluster| cluster != identity.cluster()) {
             return reject(format!("the server belongs to cluster {}", identity.cluster()));
         }
+
         match (identity.node(), &self.expect) {
             (None, _) => reject("the server presented a consumer certificate".into()),
             (Some(got), Expect::Authority { .. }) if !peer.may_control() => {
@@ -305,10 +302,11 @@ impl Handshaker {
         }
     }
 
-    /// Finds the CA with the expected fingerprint among the certificates that the server shows in addition to its own.
-    fn find_pinned_authority(&self, between: &[CertificateDer<'_>]) -> Result<Option<Arc<RootCertStore>>, Error> {
+    /// Finds the CA with the expected fingerprint in the chain that the server presented.
+    fn find_pinned_authority(&self, intermediates: &[CertificateDer<'_>]) -> Result<Option<Arc<RootCertStore>>, Error> {
         let Expect::Authority { fingerprint, .. } = &self.expect else { return Ok(None) };
-        let authority = between.iter().find(|shown| authority_fingerprint(shown) == Some(*fingerprint));
+        let authority =
+            intermediates.iter().find(|certificate| authority_fingerprint(certificate) == Some(*fingerprint));
         let authority = authority.ok_or_else(|| {
             Error::General(
                 "the server has no CA with the join token's fingerprint: it belongs to another cluster, or its CA was \
@@ -317,6 +315,7 @@ impl Handshaker {
                     .into(),
             )
         })?;
+
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
         Ok(Some(Arc::new(roots)))
@@ -336,33 +335,38 @@ impl ResolvesClientCert for Handshaker {
 impl ServerCertVerifier for Handshaker {
     fn verify_server_cert(
         &self,
-        end: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let roots = self.find_pinned_authority(between)?.unwrap_or_else(|| self.current.load().roots.clone());
-        let parsed = ParsedCertificate::try_from(end)?;
-        let peer = PeerCertificate::read(end)
+        let roots = self.find_pinned_authority(intermediates)?.unwrap_or_else(|| self.current.load().roots.clone());
+        let parsed = ParsedCertificate::try_from(end_entity)?;
+        let peer = PeerCertificate::read(end_entity)
             .map_err(|error| Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error)))))?;
-        let check = |now| verify_server_cert_signed_by_trust_anchor(&parsed, &roots, between, now, self.algorithms.all);
-        // A judge may know a server by its key. Then the server does not need a valid certificate.
-        let mut ended = peer.is_expired(millis(now));
-        match check(now) {
+        let verify_chain =
+            |now| verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, self.algorithms.all);
+
+        // A `ServerCheck` may recognise a server by its key, in which case the certificate need not be valid.
+        let mut expired = peer.is_expired(to_unix_millis(now));
+        match verify_chain(now) {
+            // The chain is untrusted for a reason other than expiry. Treat it as expired, and let the check decide.
             Err(error)
                 if matches!(self.expect, Expect::AcceptedBy(_))
-                    && (!has_expired(&error) || check(last_moment(&peer)).is_err()) =>
+                    && (!has_expired(&error) || verify_chain(last_valid_time(&peer)).is_err()) =>
             {
-                ended = true;
-                self.check_identity(&peer, ended).map_err(|verdict| match verdict {
+                expired = true;
+                self.check_identity(&peer, expired).map_err(|verdict| match verdict {
                     Error::General(verdict) => Error::General(format!("{verdict} ({error})")),
                     _ => error,
                 })?;
             }
+            // The chain was valid until it expired. The check decides below.
             Err(error) if has_expired(&error) && matches!(self.expect, Expect::AcceptedBy(_)) => {}
             checked => checked?,
         }
+
         let needs_name = match self.expect {
             Expect::Host { .. } => true,
             Expect::Authority { .. } => peer.role != Some(CertifiedRole::Control),
@@ -371,7 +375,8 @@ impl ServerCertVerifier for Handshaker {
         if needs_name {
             rustls::client::verify_server_name(&parsed, name)?;
         }
-        self.check_identity(&peer, ended)?;
+
+        self.check_identity(&peer, expired)?;
         Ok(ServerCertVerified::assertion())
     }
 

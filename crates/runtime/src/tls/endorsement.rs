@@ -11,11 +11,11 @@ use x509_parser::{certificate::X509Certificate, der_parser::der::parse_der_octet
 use super::{TlsError, TlsIdentity, is_signed_by_node, signature::sign_with};
 
 const LABEL: &[u8] = b"cinnabar node key endorsement v1\0";
-/// A peer may miss this many replacements.
+/// How many key replacements a peer may miss.
 const COUNT_MAX: usize = 16;
 /// The signature of an 8,192-bit RSA key.
 const BYTES_MAX: usize = 1024;
-/// A random GUID in the arc that is open to everybody for that. The arc 2.25 has numbers that Go's parser rejects.
+/// A random GUID under Microsoft's public GUID arc. The arc 2.25 needs numbers that Go's parser rejects.
 const OID: &[u64] = &[1, 2, 840, 113_556, 1, 8000, 2554, 49_617, 23_108, 7731, 19_342, 41_230, 9_412_667, 5_120_983];
 
 /// Signatures over one public key. They prove nothing until [`Endorsements::link`] has verified one.
@@ -24,7 +24,14 @@ pub struct Endorsements(Vec<Vec<u8>>);
 
 impl Endorsements {
     pub fn new<'a>(signatures: impl IntoIterator<Item = &'a [u8]>) -> Self {
-        Self(signatures.into_iter().take(COUNT_MAX).filter(|one| one.len() <= BYTES_MAX).map(<[u8]>::to_vec).collect())
+        Self(
+            signatures
+                .into_iter()
+                .take(COUNT_MAX)
+                .filter(|signature| signature.len() <= BYTES_MAX)
+                .map(<[u8]>::to_vec)
+                .collect(),
+        )
     }
 
     /// Signs the identity's newest public key with its previous keys.
@@ -37,12 +44,12 @@ impl Endorsements {
         &self.0
     }
 
-    /// Tells whether `key` is the `known` one, or is endorsed by it.
+    /// Whether `key` equals `known` or is endorsed by it.
     pub fn link(&self, known: &[u8], key: &[u8]) -> bool {
         known == key || self.0.iter().any(|signature| is_signed_by_node(known, &[LABEL, key].concat(), signature))
     }
 
-    /// The extension is a DER octet string, which contains one for each signature.
+    /// The extension is a DER octet string that contains a nested octet string for each signature.
     pub(super) fn to_extension(&self) -> Option<CustomExtension> {
         let all: Vec<u8> = self.0.iter().flat_map(|signature| encode_octets(signature)).collect();
         (!all.is_empty()).then(|| CustomExtension::from_oid_content(OID, encode_octets(&all)))

@@ -1,4 +1,4 @@
-//! Handles expired certificates. They still prove an identity. Other code decides which calls such a peer may make.
+//! Helpers for expired certificates, which still prove an identity. Callers decide which calls such a peer may make.
 
 use std::time::Duration;
 
@@ -12,12 +12,11 @@ pub(super) fn has_expired(error: &Error) -> bool {
     matches!(error, Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }))
 }
 
-/// The last moment at which the certificate was valid. Its chain and key are verified for this time.
-pub(super) fn last_moment(certificate: &PeerCertificate) -> UnixTime {
+/// The time at which to verify the chain of an expired certificate.
+pub(super) fn last_valid_time(certificate: &PeerCertificate) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_millis(certificate.not_after.get()))
 }
 
-/// Converts the time of a handshake to our type.
-pub(super) fn millis(now: UnixTime) -> UnixMillis {
+pub(super) fn to_unix_millis(now: UnixTime) -> UnixMillis {
     UnixMillis::new(now.as_secs().saturating_mul(1000))
 }

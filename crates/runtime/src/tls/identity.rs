@@ -65,8 +65,7 @@ pub struct PeerCertificate {
     /// The DNS names and addresses in the certificate.
     pub names: Vec<String>,
     pub not_before: UnixMillis,
-    /// The end of its validity. It is zero if the registry vouches for the certificate, but no trusted CA does: see
-    /// [`super::Registered`].
+    /// Zero if the registry vouches for the certificate but no trusted CA does: see [`super::Registered`].
     pub not_after: UnixMillis,
 }
 
@@ -81,7 +80,7 @@ pub enum IdentityError {
     /// The organizational unit is not one of the roles that the CA writes.
     #[error("the certificate's organizational unit is {got:?}; it must be control, edge or relay")]
     Role {
-        /// The text of the unit, cut after 200 characters.
+        /// Truncated to 200 characters.
         got: String,
     },
     #[error(
@@ -89,7 +88,7 @@ pub enum IdentityError {
          spiffe://CLUSTER/account/ACCOUNT/KIND/NAME"
     )]
     Form {
-        /// The URI, cut after 200 characters.
+        /// The URI, truncated to 200 characters.
         got: String,
     },
 }
@@ -172,6 +171,7 @@ impl PeerCertificate {
         if !rest.is_empty() {
             return Err(IdentityError::NotX509);
         }
+
         let names = certificate.subject_alternative_name().map_err(|_| IdentityError::NotX509)?;
         let names = names.map_or(&[][..], |extension| extension.value.general_names.as_slice());
         let uris: Vec<&str> =
@@ -181,6 +181,7 @@ impl PeerCertificate {
         };
         let identity = PeerIdentity::parse(uri)?;
         let role = read_role(&identity, &certificate)?;
+
         let millis = |time: x509_parser::time::ASN1Time| {
             UnixMillis::new(u64::try_from(time.timestamp()).unwrap_or(0).saturating_mul(1000))
         };
@@ -204,6 +205,7 @@ fn read_role(
     if identity.node().is_none() {
         return Ok(None);
     }
+
     let units: Vec<&str> =
         certificate.subject().iter_organizational_unit().map(|unit| unit.as_str().unwrap_or_default()).collect();
     match units.as_slice() {
@@ -243,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn identity_of_any_other_form_is_rejected() {
+    fn noncanonical_identity_is_rejected() {
         let c = "00112233445566778899aabbccddeeff";
         let upper = c.to_uppercase();
         for text in [

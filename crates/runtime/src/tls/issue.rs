@@ -19,7 +19,6 @@ use crate::{config::CERTIFICATE_NAMES_MAX, files::sha256};
 
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
-    /// The certificate library reports an error.
     #[error("cannot create a certificate for {whom}")]
     Make { whom: String, source: rcgen::Error },
     #[error("not a CA certificate")]
@@ -35,12 +34,11 @@ pub struct Validity {
     pub not_after: UnixMillis,
 }
 
-/// The lifetime of a cluster's authority. Nobody checks it, because nodes trust the authority's key, which is replaced
-/// by a command.
+/// The lifetime of a cluster's CA. Nodes do not check it: they trust the CA's key until an operator rotates it.
 pub const AUTHORITY_LIFETIME: Duration = Duration::from_secs(30 * 365 * 86_400);
 /// 2020-01-01.
 const AUTHORITY_NOT_BEFORE: UnixMillis = UnixMillis::new(1_577_836_800_000);
-/// Certificates are valid from up to an hour ago, because clocks differ.
+/// Certificates are backdated by up to this much, to tolerate clock skew.
 const BACKDATED_MAX: Duration = Duration::from_secs(3600);
 
 impl Validity {
@@ -55,8 +53,8 @@ impl Validity {
         })
     }
 
-    /// Starts now and lasts for `lifetime`. Because clocks differ, the start is moved back by a tenth of the lifetime,
-    /// but at most by an hour.
+    /// Valid from now for `lifetime`. To tolerate clock skew, the start is backdated by a tenth of the lifetime, up to
+    /// an hour.
     pub fn lease(now: UnixMillis, lifetime: Duration) -> Self {
         let backdated = (lifetime / 10).min(BACKDATED_MAX).as_millis() as u64;
         Self { not_before: UnixMillis::new(now.get().saturating_sub(backdated)), not_after: now.plus(lifetime) }
@@ -83,8 +81,7 @@ pub struct LeafExtras {
     pub is_server_only: bool,
 }
 
-/// The certificate of a CA with its key. It does not implement Debug. The key leaves it only in the bytes that
-/// [`Issuer::create`] returns.
+/// A CA certificate and its key. Deliberately not `Debug`: only [`Issuer::create`] ever exposes the key.
 pub struct Issuer {
     certificate: CertificateDer<'static>,
     fingerprint: Hash,
@@ -119,6 +116,7 @@ impl Issuer {
         if fingerprint != sha256(&rcgen::PublicKeyData::subject_public_key_info(&key)) {
             return Err(IssueError::OtherKey);
         }
+
         let inner = rcgen::Issuer::from_ca_cert_der(&certificate, key).map_err(|_| IssueError::NoAuthority)?;
         Ok(Self { certificate, fingerprint, inner })
     }
@@ -133,13 +131,13 @@ impl Issuer {
         self.fingerprint
     }
 
-    /// Returns a DER certificate by which this authority vouches for its successor. So a node that trusts this
-    /// authority also trusts the next one.
+    /// Cross-signs the next CA, so that a node that trusts this CA also trusts its successor. Returns DER.
     pub fn cross_sign(&self, next: &Self, validity: Validity) -> Result<Vec<u8>, IssueError> {
         let (_, certificate) = X509Certificate::from_der(&next.certificate).map_err(|_| IssueError::NoAuthority)?;
         let name = read_common_name(&certificate).ok_or(IssueError::NoAuthority)?;
         let failed = |source| IssueError::Make { whom: name.to_owned(), source };
         let key = SubjectPublicKeyInfo::from_der(certificate.public_key().raw).map_err(failed)?;
+
         let mut params = authority_params(name, validity);
         params.use_authority_key_identifier_extension = true;
         Ok(params.signed_by(&key, &self.inner).map_err(failed)?.der().to_vec())
@@ -150,7 +148,7 @@ impl Issuer {
         read_common_name(&certificate).unwrap_or_default().to_owned()
     }
 
-    /// Issues a DER certificate that works for both sides of a connection.
+    /// Issues a DER certificate for both server and client authentication.
     pub fn issue(&self, leaf: &Leaf<'_>) -> Result<Vec<u8>, IssueError> {
         self.issue_with(leaf, &LeafExtras::default())
     }
@@ -162,13 +160,14 @@ impl Issuer {
         if let Some(role) = leaf.role {
             params.distinguished_name.push(DnType::OrganizationalUnitName, role.name());
         }
+
         let identity = SanType::URI(Ia5String::try_from(leaf.identity.to_string()).map_err(failed)?);
-        let here = [
+        let loopback = [
             SanType::DnsName(Ia5String::try_from("localhost").map_err(failed)?),
             SanType::IpAddress(IpAddr::V4(Ipv4Addr::LOCALHOST)),
             SanType::IpAddress(IpAddr::V6(Ipv6Addr::LOCALHOST)),
         ];
-        params.subject_alt_names = std::iter::once(identity).chain(here).collect();
+        params.subject_alt_names = std::iter::once(identity).chain(loopback).collect();
         for name in leaf.names.iter().take(CERTIFICATE_NAMES_MAX) {
             let name = match name.parse::<IpAddr>() {
                 Ok(address) => SanType::IpAddress(address),
@@ -178,11 +177,15 @@ impl Issuer {
                 params.subject_alt_names.push(name);
             }
         }
+
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        params.extended_key_usages.extend((!extras.is_server_only).then_some(ExtendedKeyUsagePurpose::ClientAuth));
+        if !extras.is_server_only {
+            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
+        }
         params.custom_extensions.extend(extras.endorsements.to_extension());
         params.use_authority_key_identifier_extension = true;
+
         Ok(params.signed_by(&key, &self.inner).map_err(failed)?.der().to_vec())
     }
 }
@@ -193,15 +196,15 @@ pub fn authority_fingerprint(certificate: &[u8]) -> Option<Hash> {
     (rest.is_empty() && certificate.is_ca()).then(|| sha256(certificate.public_key().raw))
 }
 
-/// The start of the line before a list of trusted authorities. PEM readers skip it (RFC 7468, section 2).
+/// Prefix of the version line in a trust bundle. PEM readers skip the line (RFC 7468, section 2).
 const TRUST_VERSION: &str = "cinnabar-trust-version: ";
 
-/// Writes a list of trusted authorities (DER) as text: its version, and then the certificates in their order.
+/// Encodes trusted CAs (DER) as a trust bundle: the version line, then the certificates in order.
 pub fn trust_pem<'a>(version: u32, certificates: impl IntoIterator<Item = &'a [u8]>) -> String {
     format!("{TRUST_VERSION}{version}\n{}", certificates_pem(certificates))
 }
 
-/// The version of such a text. It is 0 if the text has none, as before the first authority was replaced.
+/// Returns a trust bundle's version, or 0 if it has none, as before the first CA rotation.
 pub fn trust_version(text: &str) -> u32 {
     text.lines().find_map(|line| line.strip_prefix(TRUST_VERSION)?.trim().parse().ok()).unwrap_or(0)
 }
@@ -219,6 +222,7 @@ pub fn issued_by(certificate: &[u8], authority: &[u8]) -> bool {
     use x509_parser::{extensions::ParsedExtension, parse_x509_certificate};
     let Ok((_, certificate)) = parse_x509_certificate(certificate) else { return false };
     let Ok((_, ca)) = parse_x509_certificate(authority) else { return false };
+
     let authority = certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {
         ParsedExtension::AuthorityKeyIdentifier(found) => found.key_identifier.as_ref().map(|id| id.0.to_vec()),
         _ => None,
@@ -245,15 +249,17 @@ fn certificate_params(common_name: &str, validity: Validity) -> CertificateParam
     let date = |time: UnixMillis| {
         OffsetDateTime::from_unix_timestamp((time.get() / 1000) as i64).unwrap_or(OffsetDateTime::UNIX_EPOCH)
     };
+
     let mut params = CertificateParams::default();
-    (params.not_before, params.not_after) = (date(validity.not_before), date(validity.not_after));
+    params.not_before = date(validity.not_before);
+    params.not_after = date(validity.not_after);
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
     params
 }
 
 fn authority_params(name: &str, validity: Validity) -> CertificateParams {
-    // Some clients check a CA's dates, and a CA that was made under a wrong clock is never renewed.
+    // Backdate generously: some clients check a CA's dates, and a CA created under a wrong clock is never renewed.
     let mut params =
         certificate_params(name, Validity { not_before: validity.not_before.min(AUTHORITY_NOT_BEFORE), ..validity });
     // The path length is unlimited, because an authority also signs the certificate of its successor.
@@ -273,17 +279,19 @@ mod tests {
         Validity { not_before: UnixMillis::new(1_800_000_000_000), not_after: UnixMillis::new(1_800_086_400_000) };
 
     #[test]
-    fn issuer_opened_again_signs_for_the_same_authority() {
-        let (made, key) = Issuer::create("a CA", VALIDITY).unwrap();
-        let opened = Issuer::open(made.certificate(), &key).unwrap();
-        assert_eq!(opened.fingerprint(), made.fingerprint());
-        assert_eq!(authority_fingerprint(made.certificate()), Some(made.fingerprint()));
+    fn reopened_issuer_signs_as_the_same_ca() {
+        let (created, key) = Issuer::create("a CA", VALIDITY).unwrap();
+        let opened = Issuer::open(created.certificate(), &key).unwrap();
+        assert_eq!(opened.fingerprint(), created.fingerprint());
+        assert_eq!(authority_fingerprint(created.certificate()), Some(created.fingerprint()));
+
         let holder = KeyPair::generate().unwrap();
         let identity = PeerIdentity::Node { cluster: ClusterId::from_bytes([1; 16]), node: NodeId::new(7) };
         let public_key = rcgen::PublicKeyData::subject_public_key_info(&holder);
         let names = ["control-1.example".to_owned(), "10.0.0.1".to_owned()];
         let leaf =
             |role| Leaf { identity: &identity, role, public_key: &public_key, names: &names, validity: VALIDITY };
+
         for role in [CertifiedRole::Control, CertifiedRole::Edge, CertifiedRole::Relay] {
             let peer = PeerCertificate::read(&opened.issue(&leaf(Some(role))).unwrap()).unwrap();
             assert_eq!(
@@ -291,6 +299,7 @@ mod tests {
                 (&identity, Some(role), role == CertifiedRole::Control)
             );
         }
+
         // Older certificates do not contain a role.
         let peer = PeerCertificate::read(&opened.issue(&leaf(None)).unwrap()).unwrap();
         assert_eq!((peer.role, peer.may_control()), (None, true));
@@ -299,9 +308,10 @@ mod tests {
     }
 
     #[test]
-    fn issuer_rejects_a_key_of_another_authority_and_what_is_no_authority() {
+    fn issuer_rejects_mismatched_key_or_invalid_ca() {
         let (one, key) = Issuer::create("one", VALIDITY).unwrap();
         let (other, _) = Issuer::create("two", VALIDITY).unwrap();
+
         assert!(matches!(Issuer::open(other.certificate(), &key), Err(IssueError::OtherKey)));
         assert!(matches!(Issuer::open(b"nonsense", &key), Err(IssueError::NoAuthority)));
         assert!(Issuer::open(one.certificate(), b"nonsense").is_err());

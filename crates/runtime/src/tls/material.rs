@@ -52,12 +52,12 @@ impl TlsError {
     }
 }
 
-/// The files of a certificate and its CAs, and its private key. A node has the key in memory, because its disk may have
-/// only a locked copy. An identity that is made [from files](TlsFiles) reads the key each time.
+/// The paths of a certificate and its CAs, plus the private key. A node keeps the key in memory, because it may be
+/// encrypted on disk. An identity created [from files](TlsFiles) reads the key on each use.
 #[derive(Clone)]
 pub struct TlsIdentity {
     pub files: TlsFiles,
-    /// Clones share it. After a key replacement it has several keys, newest first.
+    /// PEM, shared by clones. After a key replacement it contains several keys, newest first.
     key: Arc<ArcSwapOption<Zeroizing<Vec<u8>>>>,
 }
 
@@ -67,7 +67,7 @@ impl TlsIdentity {
         Self { files, key: Arc::new(ArcSwapOption::from_pointee(Zeroizing::new(pem.to_vec()))) }
     }
 
-    /// It takes effect when a certificate is next loaded.
+    /// Takes effect when a certificate is next loaded.
     pub fn set_key(&self, pem: &[u8]) {
         self.key.store(Some(Arc::new(Zeroizing::new(pem.to_vec()))));
     }
@@ -77,6 +77,7 @@ impl TlsIdentity {
         let pem = self.expose_key()?;
         let path = &self.files.key;
         let load = |key| super::provider().key_provider.load_private_key(key).map_err(TlsError::unusable(path));
+
         match PrivateKeyDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>() {
             Ok(keys) if !keys.is_empty() => keys.into_iter().map(load).collect(),
             _ => Err(TlsError::NoPem { path: path.clone(), what: "private key" }),
@@ -85,7 +86,10 @@ impl TlsIdentity {
 
     /// Returns the private key in PEM form.
     pub fn expose_key(&self) -> Result<Arc<Zeroizing<Vec<u8>>>, SecretFileError> {
-        self.key.load_full().map_or_else(|| Ok(Arc::new(Zeroizing::new(read_secret_file(&self.files.key)?))), Ok)
+        match self.key.load_full() {
+            Some(pem) => Ok(pem),
+            None => Ok(Arc::new(Zeroizing::new(read_secret_file(&self.files.key)?))),
+        }
     }
 }
 
@@ -114,6 +118,7 @@ pub(super) fn load_own(identity: &TlsIdentity) -> Result<OwnCertificate, TlsErro
     let chain = load_certificates(&files.cert)?;
     let certificate =
         PeerCertificate::read(&chain[0]).map_err(|source| TlsError::Identity { path: files.cert.clone(), source })?;
+
     // During a key replacement, the certificate may still be for the previous key.
     let key = identity
         .load_keys()?
@@ -137,20 +142,26 @@ impl TlsFiles {
     /// node certificate.
     pub fn read_serving_certificate(&self, own: &PeerCertificate) -> Option<Vec<u8>> {
         let der = super::first_certificate(&serving_certificate_path(self)).ok()?;
-        (PeerCertificate { not_after: own.not_after, ..PeerCertificate::read(&der).ok()? } == *own).then_some(der)
+        let serving = PeerCertificate::read(&der).ok()?;
+
+        // Certificates that were issued together differ only in their expiry.
+        let is_match = PeerCertificate { not_after: own.not_after, ..serving } == *own;
+        is_match.then_some(der)
     }
 }
 
-/// Like [`load_own`], but the chain includes the CA. A joining node knows only the fingerprint of the CA, so the server
-/// has to show it the certificate.
+/// Like [`load_own`], but appends the CA to the chain. A joining node knows only the CA's fingerprint, so the server
+/// must present the CA certificate.
 pub(super) fn load_own_with_authority(identity: &TlsIdentity) -> Result<OwnCertificate, TlsError> {
     let mut own = load_own(identity)?;
     let last = own.key.cert.last().cloned();
     let authorities = load_certificates(&identity.files.ca)?;
-    let above = last
-        .and_then(|last| authorities.into_iter().find(|authority| authority != &last && signed_by(&last, authority)));
+    let issuer = last.and_then(|last| {
+        authorities.into_iter().find(|authority| authority != &last && names_issuer(&last, authority))
+    });
+
     let chain = &mut Arc::make_mut(&mut own.key).cert;
-    chain.extend(above);
+    chain.extend(issuer);
     if let Some(serving) = identity.files.read_serving_certificate(&own.certificate) {
         chain[0] = serving.into();
     }
@@ -159,13 +170,10 @@ pub(super) fn load_own_with_authority(identity: &TlsIdentity) -> Result<OwnCerti
 
 /// True if a certificate names the authority as its issuer. This does not check the signature, because the other side
 /// verifies the chain itself.
-fn signed_by(certificate: &CertificateDer<'_>, authority: &CertificateDer<'_>) -> bool {
-    let certificate = X509Certificate::from_der(certificate);
-    let authority = X509Certificate::from_der(authority);
-    matches!(
-        (certificate, authority),
-        (Ok((_, one)), Ok((_, other))) if one.issuer() == other.subject() && one.subject() != one.issuer()
-    )
+fn names_issuer(certificate: &CertificateDer<'_>, authority: &CertificateDer<'_>) -> bool {
+    let Ok((_, certificate)) = X509Certificate::from_der(certificate) else { return false };
+    let Ok((_, authority)) = X509Certificate::from_der(authority) else { return false };
+    certificate.issuer() == authority.subject() && certificate.subject() != certificate.issuer()
 }
 
 pub(super) fn load_roots(path: &Path) -> Result<Arc<RootCertStore>, TlsError> {

@@ -1,4 +1,4 @@
-//! The accepting side of TLS.
+//! The TLS server.
 
 use std::{
     fmt,
@@ -23,11 +23,11 @@ use types::{Hash, UnixMillis};
 
 use super::{
     ALPN_FEED, ALPN_H2, ALPN_NODE, PeerCertificate, TlsError, TlsIdentity, authority_fingerprint,
-    expiry::{has_expired, last_moment},
+    expiry::{has_expired, last_valid_time},
     material, provider,
 };
 
-/// Decides if clients need a certificate. If a client presents one, it must be valid in either case.
+/// Whether clients need a certificate. A certificate that is presented must be valid in either case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientCertificates {
     /// Only nodes and consumers with a certificate can connect.
@@ -48,7 +48,7 @@ pub(crate) struct VerifiedClient {
     pub(crate) certificate: PeerCertificate,
     /// Cancelled when the CA behind the certificate is no longer trusted. `None` if the registry vouches for the client
     /// instead.
-    pub(crate) dropped: Option<CancellationToken>,
+    pub(crate) distrusted: Option<CancellationToken>,
 }
 
 /// The configuration of a TLS listener. Clones share the certificate, even after it was reloaded.
@@ -67,11 +67,13 @@ impl ServerTls {
             clients,
             registered: OnceLock::new(),
         });
+
         let builder = ServerConfig::builder_with_provider(provider());
         let builder = builder
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(TlsError::unusable(&identity.files.cert))?;
         let mut config = builder.with_client_cert_verifier(current.clone()).with_cert_resolver(current.clone());
+
         config.alpn_protocols = vec![ALPN_H2.to_vec()];
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -86,7 +88,7 @@ impl ServerTls {
         self
     }
 
-    /// Accepts connections that are restricted to the calls of nodes. The server must enforce
+    /// Accepts connections that are restricted to node RPCs. The server must enforce
     /// [`crate::listen::Peer::is_nodes_only`].
     #[must_use]
     pub fn with_node_calls(mut self) -> Self {
@@ -94,49 +96,53 @@ impl ServerTls {
         self
     }
 
-    /// Prefers the feed in frames, if the client offers it.
+    /// Prefers the framed feed protocol, if the client offers it.
     #[must_use]
     pub fn with_feed(mut self) -> Self {
         Arc::make_mut(&mut self.config).alpn_protocols.insert(0, ALPN_FEED.to_vec());
         self
     }
 
-    /// Sets the registry. From now on, it is asked about certificates of nodes for which no trusted CA vouches.
+    /// Sets the registry to consult for node certificates that no trusted CA has signed.
     pub fn set_registry(&self, registered: Arc<dyn Registered>) {
         // Only the first call has an effect, and there is only one registry.
         let _ = self.current.registered.set(registered);
     }
 
-    /// Reads the files again. New handshakes use them. Open connections continue, except those for which only a CA
-    /// vouched that is no longer in the files. These are cut.
-    /// After an error, the old files stay in use.
+    /// Reloads the files for new handshakes. Open connections continue, unless they depend on a CA that has been
+    /// removed. On error, the old files stay in use.
     pub fn reload(&self, identity: impl Into<TlsIdentity>) -> Result<(), TlsError> {
         let before = self.current.material.load_full();
         let material = Arc::new(Material::load(&identity.into(), &before.authorities)?);
         self.current.material.store(material.clone());
+
         for authority in before.authorities.iter().filter(|before| material.authority(&before.fingerprint).is_none()) {
             tracing::warn!(
                 authority = %authority.fingerprint,
                 "a CA certificate is no longer trusted; closed the connections that depended on it"
             );
-            authority.dropped.cancel();
+            authority.distrusted.cancel();
         }
         Ok(())
     }
 
     /// Returns the client after its handshake, or `None` if it has no certificate.
-    pub(crate) fn identify_client(&self, shown: &[CertificateDer<'_>]) -> Result<Option<VerifiedClient>, Error> {
-        let Some((end, between)) = shown.split_first() else { return Ok(None) };
-        let peer = PeerCertificate::read(end).map_err(|error| Error::Other(OtherError(Arc::new(error))))?;
+    pub(crate) fn identify_client(&self, chain: &[CertificateDer<'_>]) -> Result<Option<VerifiedClient>, Error> {
+        let Some((end_entity, intermediates)) = chain.split_first() else { return Ok(None) };
+        let peer = PeerCertificate::read(end_entity).map_err(|error| Error::Other(OtherError(Arc::new(error))))?;
         let material = self.current.material.load();
-        // Each call checks if the certificate has expired. Here only its issuer matters.
-        let at = last_moment(&peer);
-        let vouches = |authority: &&Authority| authority.verifier.verify_client_cert(end, between, at).is_ok();
+
+        // Expiry is checked on each call. Only the issuer matters here.
+        let at = last_valid_time(&peer);
+        let vouches =
+            |authority: &&Authority| authority.verifier.verify_client_cert(end_entity, intermediates, at).is_ok();
         match material.authorities.iter().find(vouches) {
-            Some(authority) => Ok(Some(VerifiedClient { certificate: peer, dropped: Some(authority.dropped.clone()) })),
+            Some(authority) => {
+                Ok(Some(VerifiedClient { certificate: peer, distrusted: Some(authority.distrusted.clone()) }))
+            }
             None if self.current.is_in_registry(&peer, &material) => Ok(Some(VerifiedClient {
                 certificate: PeerCertificate { not_after: UnixMillis::new(0), ..peer },
-                dropped: None,
+                distrusted: None,
             })),
             None => Err(Error::General("the CA that signed the client's certificate is no longer trusted".into())),
         }
@@ -148,7 +154,7 @@ impl ServerTls {
     }
 
     /// Continues a handshake whose ClientHello was read already.
-    pub(crate) fn answer_hello(&self, hello: Accepted, stream: TcpStream) -> Accept<TcpStream> {
+    pub(crate) fn continue_handshake(&self, hello: Accepted, stream: TcpStream) -> Accept<TcpStream> {
         StartHandshake::from_parts(hello, stream).into_stream(self.config.clone())
     }
 
@@ -176,7 +182,7 @@ struct Material {
 struct Authority {
     fingerprint: Hash,
     verifier: Arc<dyn ClientCertVerifier>,
-    dropped: CancellationToken,
+    distrusted: CancellationToken,
 }
 
 impl Material {
@@ -188,16 +194,19 @@ impl Material {
                 .build()
                 .map_err(TlsError::unusable(&files.ca))
         };
+
         let mut authorities: Vec<Authority> = Vec::new();
         for certificate in material::load_certificates(&files.ca)? {
             let roots = material::build_root_store(vec![certificate.clone()], &files.ca)?;
             let Some(fingerprint) = authority_fingerprint(&certificate) else { continue };
             if authorities.iter().all(|known| known.fingerprint != fingerprint) {
+                // Reuse the token of a CA that was already trusted, because open connections hold it.
                 let known = before.iter().find(|known| known.fingerprint == fingerprint);
-                let dropped = known.map_or_else(CancellationToken::new, |known| known.dropped.clone());
-                authorities.push(Authority { fingerprint, verifier: verifier(roots)?, dropped });
+                let distrusted = known.map_or_else(CancellationToken::new, |known| known.distrusted.clone());
+                authorities.push(Authority { fingerprint, verifier: verifier(roots)?, distrusted });
             }
         }
+
         Ok(Self { own, verifier: verifier(material::load_roots(&files.ca)?)?, authorities })
     }
 
@@ -239,30 +248,35 @@ impl ClientCertVerifier for Handshaker {
         self.clients == ClientCertificates::Required
     }
 
-    // Send no hints. They would tell strangers which CA to attack, and could not change after a reload.
+    // Send no hints. They would reveal the CA to unauthenticated clients, and could not change after a reload.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
 
     fn verify_client_cert(
         &self,
-        end: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let material = self.material.load();
-        let checked = material.verifier.verify_client_cert(end, between, now);
-        let peer = PeerCertificate::read(end).map_err(|error| Error::Other(OtherError(Arc::new(error))))?;
+        let checked = material.verifier.verify_client_cert(end_entity, intermediates, now);
+        let peer = PeerCertificate::read(end_entity).map_err(|error| Error::Other(OtherError(Arc::new(error))))?;
+
         // A node may connect with an expired certificate, or one from a CA that was replaced, so that voters and
         // renewals keep working. At each call, the registry decides what the node may do.
-        let ended = |error: &Error| {
-            let once = || material.verifier.verify_client_cert(end, between, last_moment(&peer)).is_ok();
-            peer.identity.node().is_some() && has_expired(error) && once()
+        let is_expired_node = |error: &Error| {
+            let was_valid =
+                || material.verifier.verify_client_cert(end_entity, intermediates, last_valid_time(&peer)).is_ok();
+            peer.identity.node().is_some() && has_expired(error) && was_valid()
         };
         let verified = match checked {
-            Err(error) if ended(&error) || self.is_in_registry(&peer, &material) => ClientCertVerified::assertion(),
+            Err(error) if is_expired_node(&error) || self.is_in_registry(&peer, &material) => {
+                ClientCertVerified::assertion()
+            }
             checked => checked?,
         };
+
         // A CA may sign for several clusters, but this server belongs to only one.
         if peer.identity.cluster() != material.own.certificate.identity.cluster() {
             return Err(Error::General("the client's certificate belongs to another cluster".into()));

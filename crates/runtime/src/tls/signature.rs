@@ -1,8 +1,7 @@
-//! Signatures by a node's identity key, for messages that reach a control node through relays and so have no TLS from
-//! end to end.
+//! Signatures by a node's identity key, for messages that reach a control node through relays, without end-to-end TLS.
 //!
-//! The same key signs TLS handshakes and requests for certificates. So callers must begin their bytes with a label that
-//! neither has.
+//! The same key signs TLS handshakes and certificate requests, so callers must prefix their bytes with a label for
+//! domain separation.
 
 use arc_swap::ArcSwap;
 use rustls::{
@@ -13,7 +12,7 @@ use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 
 use super::{TlsError, TlsIdentity, material::load_own, provider};
 
-/// Nodes make keys of the first kind. An operator may have provided another.
+/// Nodes generate P-256 keys. The other schemes are for keys that an operator provides.
 const SCHEMES: [SignatureScheme; 4] = [
     SignatureScheme::ECDSA_NISTP256_SHA256,
     SignatureScheme::ED25519,
@@ -21,7 +20,7 @@ const SCHEMES: [SignatureScheme; 4] = [
     SignatureScheme::RSA_PSS_SHA256,
 ];
 
-/// Returns none if the key is of another kind, or if the library fails.
+/// Returns `None` if the key type is unsupported or signing fails.
 pub(super) fn sign_with(key: &dyn SigningKey, bytes: &[u8]) -> Option<Vec<u8>> {
     key.choose_scheme(&SCHEMES)?.sign(bytes).ok()
 }
@@ -42,14 +41,14 @@ impl NodeSigner {
         load_own(identity).map(|own| self.0.store(own.key))
     }
 
-    /// Returns the [abbreviated](types::abbreviate_key) public key and the signature, or none if the library fails.
+    /// Returns the [abbreviated](types::abbreviate_key) public key and the signature, or `None` if signing fails.
     pub fn sign(&self, bytes: &[u8]) -> Option<(u64, Vec<u8>)> {
         let key = &self.0.load().key;
         Some((key.public_key().map_or(0, |public| types::abbreviate_key(&public)), sign_with(&**key, bytes)?))
     }
 }
 
-/// Tells if a [`NodeSigner`] with this public key (DER `SubjectPublicKeyInfo`, as in the registry) has signed `bytes`.
+/// Whether a [`NodeSigner`] with this public key (DER `SubjectPublicKeyInfo`, as in the registry) signed `bytes`.
 pub fn is_signed_by_node(public_key: &[u8], bytes: &[u8], signature: &[u8]) -> bool {
     let Ok((_, key)) = SubjectPublicKeyInfo::from_der(public_key) else { return false };
     let mapping = provider().signature_verification_algorithms.mapping;

@@ -53,35 +53,39 @@ fn expect_nodes(numbers: &[u64]) -> Expect {
     Expect::AcceptedBy(Arc::new(Nodes { numbers: numbers.to_vec(), expired: false }))
 }
 
-/// Tries one connection. Returns the identity that the server saw, if data came through.
-async fn meet(server: &ServerTls, client: &ClientTls, host: &str) -> Result<Option<PeerIdentity>, String> {
+/// Connects and transfers data. Returns the client identity that the server saw.
+async fn handshake(server: &ServerTls, client: &ClientTls, host: &str) -> Result<Option<PeerIdentity>, String> {
     let at = if host == "localhost" { "127.0.0.1" } else { host };
     let listener = TcpListener::bind((at, 0)).await.unwrap();
     let to: HostPort = format!("{host}:{}", listener.local_addr().unwrap().port()).parse().unwrap();
+
     let acceptor = server.acceptor();
     let accepting = tokio::spawn(async move {
         let mut stream =
             acceptor.accept(listener.accept().await.unwrap().0).await.map_err(|error| format!("server: {error}"))?;
         stream.write_all(b"hello").await.map_err(|error| error.to_string())?;
         stream.flush().await.map_err(|error| error.to_string())?;
+
         let (_, session) = stream.get_ref();
         assert_eq!(session.negotiated_key_exchange_group().unwrap().name(), rustls::NamedGroup::X25519MLKEM768);
         assert_eq!(session.protocol_version(), Some(rustls::ProtocolVersion::TLSv1_3));
         Ok(session.peer_certificates().map(|chain| PeerCertificate::read(&chain[0]).unwrap().identity))
     });
+
     let connected = async {
-        let mut stream = client.connect(&to).await.map_err(|error| chain(&error))?;
+        let mut stream = client.connect(&to).await.map_err(|error| error_chain(&error))?;
         let mut bytes = [0; 5];
-        // In TLS 1.3, a client learns only by reading if its own certificate was accepted.
+        // In TLS 1.3, a client must read to learn whether its certificate was accepted.
         stream.read_exact(&mut bytes).await.map_err(|error| error.to_string())?;
         assert_eq!(&bytes, b"hello");
         Ok::<(), String>(())
     };
+
     connected.await?;
     accepting.await.unwrap()
 }
 
-fn chain(error: &dyn std::error::Error) -> String {
+fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
@@ -96,42 +100,45 @@ fn server(files: &TlsFiles, clients: ClientCertificates) -> ServerTls {
 }
 
 #[tokio::test]
-async fn tls_nodes_meet_and_know_each_other() {
+async fn tls_nodes_authenticate_each_other() {
     let (_keep, pki) = pki(CLUSTER);
     let server = server(&pki.node(node(1)).unwrap(), ClientCertificates::Required);
     assert_eq!(server.own_certificate().identity, PeerIdentity::Node { cluster: CLUSTER, node: node(1) });
+
     let client = ClientTls::load(&pki.node(node(101)).unwrap(), expect_nodes(&[1, 2])).unwrap();
-    // The host name does not matter, because the judge compares the node's id.
+    // The host name does not matter, because the check compares node ids.
     for host in ["127.0.0.1", "localhost"] {
-        let seen = meet(&server, &client, host).await.unwrap();
+        let seen = handshake(&server, &client, host).await.unwrap();
         assert_eq!(seen, Some(PeerIdentity::Node { cluster: CLUSTER, node: node(101) }));
     }
 }
 
 #[tokio::test]
-async fn tls_client_without_certificate_is_let_in_only_where_tokens_are() {
+async fn tls_client_without_certificate_needs_optional_mode() {
     let (_keep, pki) = pki(CLUSTER);
     let files = pki.node(node(1)).unwrap();
     let client = ClientTls::without_certificate(&pki.ca(), Expect::Host { cluster: None }).unwrap();
-    assert_eq!(meet(&server(&files, ClientCertificates::Optional), &client, "localhost").await, Ok(None));
-    let error = meet(&server(&files, ClientCertificates::Required), &client, "localhost").await.unwrap_err();
+
+    assert_eq!(handshake(&server(&files, ClientCertificates::Optional), &client, "localhost").await, Ok(None));
+    let error = handshake(&server(&files, ClientCertificates::Required), &client, "localhost").await.unwrap_err();
     assert!(error.contains("CertificateRequired"), "{error}");
 }
 
 #[tokio::test]
-async fn tls_consumer_certificate_names_the_consumer_and_is_no_server() {
+async fn tls_consumer_certificate_is_valid_only_as_client() {
     let (_keep, pki) = pki(CLUSTER);
     let consumer = ConsumerRef::parse(AccountId::from_bytes([9; 16]), "worker/web").unwrap();
     let files = pki.consumer(&consumer).unwrap();
     let client = ClientTls::load(&files, expect_nodes(&[101])).unwrap();
     let edge = server(&pki.node(node(101)).unwrap(), ClientCertificates::Optional);
     assert_eq!(
-        meet(&edge, &client, "127.0.0.1").await,
+        handshake(&edge, &client, "127.0.0.1").await,
         Ok(Some(PeerIdentity::Consumer { cluster: CLUSTER, consumer }))
     );
-    let false_server = server(&files, ClientCertificates::Optional);
+
+    let impostor = server(&files, ClientCertificates::Optional);
     let client = ClientTls::without_certificate(&pki.ca(), Expect::Host { cluster: Some(CLUSTER) }).unwrap();
-    let error = meet(&false_server, &client, "localhost").await.unwrap_err();
+    let error = handshake(&impostor, &client, "localhost").await.unwrap_err();
     assert!(error.contains("the server presented a consumer certificate"), "{error}");
 }
 
@@ -139,12 +146,14 @@ async fn tls_consumer_certificate_names_the_consumer_and_is_no_server() {
 async fn tls_client_rejects_another_node_of_the_same_ca() {
     let (_keep, pki) = pki(CLUSTER);
     let edge = server(&pki.node(node(101)).unwrap(), ClientCertificates::Optional);
+
     let client = ClientTls::load(&pki.node(node(102)).unwrap(), expect_nodes(&[1])).unwrap();
-    let error = meet(&edge, &client, "localhost").await.unwrap_err();
+    let error = handshake(&edge, &client, "localhost").await.unwrap_err();
     assert!(error.contains("node/101, which is not one of those expected"), "{error}");
+
     let client =
         ClientTls::load(&pki.node(node(102)).unwrap(), Expect::Node { cluster: CLUSTER, node: node(1) }).unwrap();
-    let error = meet(&edge, &client, "localhost").await.unwrap_err();
+    let error = handshake(&edge, &client, "localhost").await.unwrap_err();
     assert!(error.contains("the server is node 101, not node 1"), "{error}");
 }
 
@@ -157,13 +166,13 @@ async fn tls_both_sides_reject_another_ca_and_another_cluster() {
     let required = ClientCertificates::Required;
 
     let client = ClientTls::load(&our_files, expect_nodes(&[1])).unwrap();
-    let error = meet(&server(&their_files, required), &client, "localhost").await.unwrap_err();
+    let error = handshake(&server(&their_files, required), &client, "localhost").await.unwrap_err();
     assert!(error.contains("UnknownIssuer"), "{error}");
 
     // This client trusts our CA, but has a certificate from the other CA.
     let mixed = TlsFiles { ca: ours.ca(), ..their_files.clone() };
     let client = ClientTls::load(&mixed, expect_nodes(&[1])).unwrap();
-    let error = meet(&server(&our_files, required), &client, "localhost").await.unwrap_err();
+    let error = handshake(&server(&our_files, required), &client, "localhost").await.unwrap_err();
     assert!(
         error.contains("UnknownCA") || error.contains("DecryptError") || error.contains("BadCertificate"),
         "{error}"
@@ -173,9 +182,10 @@ async fn tls_both_sides_reject_another_ca_and_another_cluster() {
     let both = both_cas(&ours, &theirs);
     let client = ClientTls::load(&TlsFiles { ca: both.clone(), ..their_files.clone() }, expect_nodes(&[1])).unwrap();
     let trusting = server(&TlsFiles { ca: both.clone(), ..our_files.clone() }, required);
-    assert!(meet(&trusting, &client, "localhost").await.is_err());
+    assert!(handshake(&trusting, &client, "localhost").await.is_err());
+
     let client = ClientTls::load(&TlsFiles { ca: both, ..our_files }, expect_nodes(&[1])).unwrap();
-    let error = meet(&server(&their_files, ClientCertificates::Optional), &client, "localhost").await.unwrap_err();
+    let error = handshake(&server(&their_files, ClientCertificates::Optional), &client, "localhost").await.unwrap_err();
     assert!(
         error.contains("spiffe://02020202020202020202020202020202/node/1, which is not one of those expected"),
         "{error}"
@@ -193,10 +203,12 @@ async fn tls_reload_takes_effect_at_the_next_handshake() {
     let (_keep, pki) = pki(CLUSTER);
     let server = server(&pki.node(node(1)).unwrap(), ClientCertificates::Required);
     let client = ClientTls::load(&pki.node(node(101)).unwrap(), expect_nodes(&[2])).unwrap();
-    assert!(meet(&server, &client, "localhost").await.is_err());
+    assert!(handshake(&server, &client, "localhost").await.is_err());
+
     server.reload(&pki.node(node(2)).unwrap()).unwrap();
     client.reload(&pki.node(node(102)).unwrap()).unwrap();
-    assert_eq!(meet(&server, &client, "localhost").await.unwrap().unwrap().node(), Some(node(102)));
+    assert_eq!(handshake(&server, &client, "localhost").await.unwrap().unwrap().node(), Some(node(102)));
+
     // A bad file changes nothing.
     let bad = TlsFiles { cert: PathBuf::from("nowhere.pem"), ..pki.node(node(3)).unwrap() };
     assert_eq!(server.reload(&bad).unwrap_err().to_string(), "cannot read the certificates in nowhere.pem");
@@ -212,11 +224,12 @@ fn expired_pki() -> (TempDir, TestPki) {
 }
 
 #[tokio::test]
-async fn tls_expired_server_is_accepted_by_a_judge_that_says_so_alone() {
+async fn tls_expired_server_is_accepted_only_by_server_check() {
     let (_keep, pki) = expired_pki();
     let files = pki.node(node(1)).unwrap();
     let server = server(&files, ClientCertificates::Optional);
     let fingerprint = fingerprint(&pki);
+
     let rejecting = [
         Expect::Node { cluster: CLUSTER, node: node(1) },
         Expect::Host { cluster: None },
@@ -225,18 +238,21 @@ async fn tls_expired_server_is_accepted_by_a_judge_that_says_so_alone() {
     ];
     for expect in rejecting {
         let client = ClientTls::load(&files, expect).unwrap();
-        let error = meet(&server, &client, "localhost").await.unwrap_err();
+        let error = handshake(&server, &client, "localhost").await.unwrap_err();
         assert!(error.to_lowercase().contains("expired"), "{error}");
     }
-    let judge = |numbers: &[u64]| Expect::AcceptedBy(Arc::new(Nodes { numbers: numbers.to_vec(), expired: true }));
-    let client = ClientTls::load(&files, judge(&[1])).unwrap();
-    assert!(meet(&server, &client, "localhost").await.is_ok());
-    let client = ClientTls::load(&files, judge(&[2])).unwrap();
-    assert!(meet(&server, &client, "localhost").await.unwrap_err().contains("not one of those expected"));
+
+    let accept_expired =
+        |numbers: &[u64]| Expect::AcceptedBy(Arc::new(Nodes { numbers: numbers.to_vec(), expired: true }));
+    let client = ClientTls::load(&files, accept_expired(&[1])).unwrap();
+    assert!(handshake(&server, &client, "localhost").await.is_ok());
+
+    let client = ClientTls::load(&files, accept_expired(&[2])).unwrap();
+    assert!(handshake(&server, &client, "localhost").await.unwrap_err().contains("not one of those expected"));
 }
 
 #[tokio::test]
-async fn tls_expired_node_connects_and_is_known_as_expired_but_an_expired_consumer_does_not() {
+async fn tls_accepts_expired_node_but_not_expired_consumer() {
     let (_keep, old) = expired_pki();
     let ca = old.ca();
     let client = ClientTls::load(&old.node(node(101)).unwrap(), expect_nodes(&[1])).unwrap();
@@ -244,13 +260,15 @@ async fn tls_expired_node_connects_and_is_known_as_expired_but_an_expired_consum
     let consumer = old.consumer(&consumer).unwrap();
     let expired = PeerCertificate::read_pem(&old.node(node(101)).unwrap().cert).unwrap();
     assert!(expired.is_expired(RealClock::new().wall()) && !expired.is_expired(expired.not_before));
+
     // The same CA with today's clock, so that the server's own certificate is valid.
     let pki = TestPki::ensure(ca.parent().unwrap(), CLUSTER, RealClock::new().wall()).unwrap();
     let server = server(&pki.node(node(1)).unwrap(), ClientCertificates::Optional);
-    let seen = meet(&server, &client, "localhost").await.unwrap();
+    let seen = handshake(&server, &client, "localhost").await.unwrap();
     assert_eq!(seen, Some(PeerIdentity::Node { cluster: CLUSTER, node: node(101) }));
+
     let consumer = ClientTls::load(&consumer, expect_nodes(&[1])).unwrap();
-    let error = meet(&server, &consumer, "localhost").await.unwrap_err();
+    let error = handshake(&server, &consumer, "localhost").await.unwrap_err();
     assert!(error.to_lowercase().contains("expired"), "{error}");
 }
 
@@ -260,41 +278,42 @@ fn fingerprint(pki: &TestPki) -> types::Hash {
 }
 
 #[tokio::test]
-async fn tls_joining_believes_the_authority_of_its_fingerprint_alone() {
+async fn tls_joining_client_trusts_only_pinned_ca() {
     let (_keep, pki) = pki(CLUSTER);
     let fingerprint = fingerprint(&pki);
     let optional = ClientCertificates::Optional;
     let right = server(&pki.node(node(1)).unwrap(), optional);
     let joining = ClientTls::joining(CLUSTER, fingerprint).unwrap();
-    assert_eq!(meet(&right, &joining, "127.0.0.1").await, Ok(None));
+    assert_eq!(handshake(&right, &joining, "127.0.0.1").await, Ok(None));
 
-    // Another node with a certificate from this CA, such as an edge that answers at a control node's address, does not
-    // get the token.
-    let error = meet(&right, &joining, "127.0.0.2").await.unwrap_err();
+    // Another node with a certificate from this CA, such as an edge listening at a control node's address, must not get
+    // the token.
+    let error = handshake(&right, &joining, "127.0.0.2").await.unwrap_err();
     assert!(error.contains("not valid for name"), "{error}");
 
     let (_keep_too, other) = second_pki();
-    let error = meet(&server(&other.node(node(1)).unwrap(), optional), &joining, "localhost").await.unwrap_err();
+    let error = handshake(&server(&other.node(node(1)).unwrap(), optional), &joining, "localhost").await.unwrap_err();
     assert!(error.contains("no CA with the join token's fingerprint"), "{error}");
 
-    // This server shows the right CA, but that CA did not sign its certificate.
+    // This server presents the right CA, but that CA did not sign its certificate.
     let both = TlsFiles { cert: other.ca().with_file_name("mixed.pem"), ..other.node(node(1)).unwrap() };
     let leaf = fs::read(other.node(node(1)).unwrap().cert).unwrap();
     fs::write(&both.cert, [leaf, fs::read(pki.ca()).unwrap()].concat()).unwrap();
-    let error = meet(&server(&both, optional), &joining, "localhost").await.unwrap_err();
+    let error = handshake(&server(&both, optional), &joining, "localhost").await.unwrap_err();
     assert!(error.contains("UnknownIssuer") || error.contains("BadSignature"), "{error}");
 
     let other_cluster = ClientTls::joining(ClusterId::from_bytes([2; 16]), fingerprint).unwrap();
-    let error = meet(&right, &other_cluster, "localhost").await.unwrap_err();
+    let error = handshake(&right, &other_cluster, "localhost").await.unwrap_err();
     assert!(error.contains("the server belongs to cluster 01010101010101010101010101010101"), "{error}");
 
     let consumer = ConsumerRef::parse(AccountId::from_bytes([9; 16]), "worker/web").unwrap();
-    let error = meet(&server(&pki.consumer(&consumer).unwrap(), optional), &joining, "localhost").await.unwrap_err();
+    let error =
+        handshake(&server(&pki.consumer(&consumer).unwrap(), optional), &joining, "localhost").await.unwrap_err();
     assert!(error.contains("the server presented a consumer certificate"), "{error}");
 }
 
 #[test]
-fn tls_files_that_do_not_fit_are_rejected_by_name() {
+fn tls_load_error_names_the_invalid_file() {
     let (_keep, pki) = pki(CLUSTER);
     let one = pki.node(node(1)).unwrap();
     let two = pki.node(node(2)).unwrap();
@@ -306,6 +325,7 @@ fn tls_files_that_do_not_fit_are_rejected_by_name() {
         (TlsFiles { ca: one.key.clone(), ..one.clone() }, "node-1.key contains no certificate in PEM format"),
         (TlsFiles { ca: PathBuf::from("nowhere.pem"), ..one }, "cannot read the certificates in nowhere.pem"),
     ];
+
     for (files, expected) in cases {
         let error = ServerTls::load(&files, ClientCertificates::Optional).unwrap_err().to_string();
         assert!(error.contains(expected), "{expected}: {error}");

@@ -11,12 +11,12 @@ use crate::{
     tls::{ClientCertificates, ClientTls, ClientTlsStream, Expect, PeerCertificate},
 };
 
-fn name_server(stream: &ClientTlsStream) -> u64 {
+fn server_node_id(stream: &ClientTlsStream) -> u64 {
     PeerCertificate::read(&stream.get_ref().1.peer_certificates().unwrap()[0]).unwrap().identity.node().unwrap().get()
 }
 
 #[tokio::test]
-async fn relays_that_name_each_other_pass_a_call_on_once_and_end_tls_only_for_the_feed() {
+async fn relay_loop_tunnels_once_and_terminates_only_feed_tls() {
     let dir = tempfile::tempdir().unwrap();
     let pki =
         TestPki::ensure(dir.path(), ClusterId::from_bytes([1; 16]), seams::Clock::wall(&RealClock::new())).unwrap();
@@ -24,6 +24,7 @@ async fn relays_that_name_each_other_pass_a_call_on_once_and_end_tls_only_for_th
     let tls = |node| ServerTls::load(&files(node), ClientCertificates::Required).unwrap().with_feed();
     let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
     let limits = AcceptLimits::from(&ConnectionLimits::default());
+
     let bind = async || {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         (HostPort::from(listener.local_addr().unwrap()), listener)
@@ -31,6 +32,7 @@ async fn relays_that_name_each_other_pass_a_call_on_once_and_end_tls_only_for_th
     let (control, at_control) = bind().await;
     let (first, at_first) = bind().await;
     let (second, at_second) = bind().await;
+
     let mut calls = accept_tls(at_control, tls(1), limits.clone(), &tasks);
     let tunnels = |upstreams: Vec<HostPort>| Tunnels {
         max: 1,
@@ -44,12 +46,12 @@ async fn relays_that_name_each_other_pass_a_call_on_once_and_end_tls_only_for_th
     let edge = ClientTls::load(&files(4), Expect::Host { cluster: None }).unwrap().for_node_calls();
     let mut call = edge.connect(&first).await.unwrap();
     let served = calls.next().await.unwrap().unwrap();
-    assert_eq!((name_server(&call), served.peer().identity().unwrap().node()), (1, Some(NodeId::new(4))));
+    assert_eq!((server_node_id(&call), served.peer().identity().unwrap().node()), (1, Some(NodeId::new(4))));
 
     let feed = edge.connect_for_feed(&first, LAST_RESPONSE_TIMEOUT).await.unwrap();
-    assert_eq!((name_server(&feed), subscribers.next().await.unwrap().is_feed()), (2, true));
+    assert_eq!((server_node_id(&feed), subscribers.next().await.unwrap().is_feed()), (2, true));
 
-    // There is room for one tunnel, so the next call ends the first.
+    // Only one tunnel is allowed, so the next connection evicts the first.
     let _next = edge.connect(&first).await.unwrap();
     assert!(call.read_u8().await.is_err());
     tasks.drain(LAST_RESPONSE_TIMEOUT).await.unwrap();
@@ -64,6 +66,7 @@ async fn nodes_only_tunnel_opens_only_if_the_server_enforces_the_restriction() {
     let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
     let limits = AcceptLimits::from(&ConnectionLimits::default());
     let older = ServerTls::load(&files, ClientCertificates::Optional).unwrap();
+
     for (server, is_enforced) in [(older.clone().with_node_calls(), true), (older, false)] {
         let at_control = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at_relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -71,12 +74,14 @@ async fn nodes_only_tunnel_opens_only_if_the_server_enforces_the_restriction() {
         let mut calls = accept_tls(at_control, server.clone(), limits.clone(), &tasks);
         let tunnels = Tunnels { max: 8, nodes_only: true, list_upstreams: Box::new(move || vec![control.clone()]) };
         let _relay = accept_at_relay(at_relay, server.with_feed(), limits.clone(), tunnels, &tasks);
+
         let client = ClientTls::load(&files, Expect::Host { cluster: None }).unwrap();
         assert!(client.connect(&relay).await.is_err());
         let call = client.for_node_calls().connect(&relay).await;
         assert_eq!(call.is_ok(), is_enforced);
         assert!(!is_enforced || calls.next().await.unwrap().unwrap().peer().is_nodes_only());
     }
+
     let retry = [&[22, 3, 3, 0, 88, 2, 0, 0, 84, 3, 3][..], sha256(b"HelloRetryRequest").as_bytes()].concat();
-    assert!(pass_server_hello(&mut &retry[..], &mut Vec::new()).await.is_err());
+    assert!(forward_server_hello(&mut &retry[..], &mut Vec::new()).await.is_err());
 }
