@@ -70,22 +70,28 @@ const PLAN: &[(&str, &str)] = &[
     ("edge", "types seams seal state storage wire runtime keeper enrol feed lookup lookup_server workers"),
     ("client", "types disk wire"),
     ("gateway", "types seams wire runtime client"),
-    ("cli", "types disk wire import_file runtime audit_file pkce display client"),
+    // Shared by all commands, so that servers and daemons do not depend on the operator commands in `cli`.
+    ("cli_core", "types disk wire import_file runtime display client"),
+    ("cli", "types disk wire import_file runtime audit_file pkce display client cli_core"),
+    ("agent", "types disk wire runtime display client cli_core"),
+    ("rotator", "types wire runtime client cli_core"),
     // Commands that need keys or the formats of the state, which `cli` must not have.
     (
         "node_admin",
-        "types seams seal state wire runtime keeper enrol feed consensus backup control audit_file display cli",
+        "types seams seal state wire runtime keeper enrol feed consensus backup control audit_file display client \
+         cli_core",
     ),
-    ("startup", "types seams seal state runtime keeper enrol feed edge cli node_admin"),
-    ("setup", "types seams disk seal state wire runtime keeper enrol control client cli node_admin startup"),
+    ("startup", "types seams seal state runtime keeper enrol feed edge cli_core node_admin"),
+    ("setup", "types seams disk seal state wire runtime keeper enrol control client cli_core node_admin startup"),
     // Starts nodes in this process. It is a crate of its own, because both the binary and the benches do that.
     (
         "dev_cluster",
-        "types seams seal state wire runtime keeper enrol feed dashboard control edge client cli node_admin startup",
+        "types seams seal state wire runtime keeper enrol feed dashboard control edge client cli_core node_admin \
+         startup",
     ),
     (
         "bench",
-        "types seams seal state wire runtime enrol feed oidc lookup consensus control edge client cli startup \
+        "types seams seal state wire runtime enrol feed oidc lookup consensus control edge client cli_core startup \
          dev_cluster",
     ),
     // Compares the product with other systems. It is apart from `tests`, so that it can reuse the product's optimised

@@ -157,7 +157,7 @@ fn metrics_end_in_their_unit() {
 
 /// Builds the page of all commands and options from the command grammar.
 fn commands_page() -> String {
-    let mut grammar = cli::Cli::command();
+    let mut grammar = cli_core::Cli::command();
     grammar.build();
     let mut page = String::from(
         "# Commands and options\n\n\
@@ -259,7 +259,7 @@ fn pages_show_only_commands_that_are_understood() {
         for line in typed(&page(&name)) {
             let line = line.replace("$(id -un)", "ana");
             let words = std::iter::once("cinnabar").chain(line.split_whitespace());
-            let parsed = cli::Cli::try_parse_from(words);
+            let parsed = cli_core::Cli::try_parse_from(words);
             assert!(parsed.is_ok(), "docs/{name} shows `cinnabar {line}`: {}", parsed.unwrap_err());
             seen += 1;
         }

@@ -84,7 +84,7 @@ impl Canary {
     /// Writes and binds the value as the first operator, whose context is in the file `contexts`.
     pub async fn write_as(&mut self, contexts: &Path) {
         let context =
-            cli::Contexts::load(contexts).expect("contexts").contexts.into_values().next().expect("a context");
+            cli_core::Contexts::load(contexts).expect("contexts").contexts.into_values().next().expect("a context");
         let tls = Tls { ca_pem: context.ca.clone(), ..Tls::default() };
         self.write(Config::tls([context.control], tls).token(Token::new(context.token).expect("a token"))).await;
     }

@@ -144,7 +144,7 @@ fn contexts() -> Vec<Vec<u8>> {
 
 fn context(bytes: &[u8]) -> Seen {
     let text = String::from_utf8_lossy(bytes);
-    match cli::Contexts::parse(Path::new("contexts.toml"), &text) {
+    match cli_core::Contexts::parse(Path::new("contexts.toml"), &text) {
         Ok(contexts) => {
             let chosen = contexts.choose(None).map(|(_, context)| context.addresses().len());
             Seen::Read(format!("{} contexts, {}", contexts.contexts.len(), chosen.unwrap_or_default()))

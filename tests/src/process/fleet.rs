@@ -174,7 +174,7 @@ impl Fleet {
     /// Writes the addresses of all control nodes into the operator's context. `cinnabar cluster status` does the same.
     fn tell_members(&self) {
         let file = self.dir.path().join("cli/contexts.toml");
-        let mut contexts = cli::Contexts::load(&file).expect("the context");
+        let mut contexts = cli_core::Contexts::load(&file).expect("the context");
         contexts.contexts.values_mut().for_each(|context| context.members = self.endpoints());
         contexts.save(&file).expect("the context can be written");
     }
@@ -601,7 +601,7 @@ impl Fleet {
 
     /// Returns the certificate of the authority, which a client must trust, and the first operator's token.
     pub fn credentials(&self) -> (String, String) {
-        let contexts = cli::Contexts::load(&self.dir.path().join("cli/contexts.toml")).expect("the context");
+        let contexts = cli_core::Contexts::load(&self.dir.path().join("cli/contexts.toml")).expect("the context");
         let context = &contexts.contexts[CONTEXT];
         (context.ca.clone(), context.token.clone())
     }

@@ -33,8 +33,8 @@ pub fn configured(fleet: &Fleet, node: &str, key: &str) -> String {
 }
 
 /// The context of the first operator.
-pub fn context(fleet: &Fleet) -> cli::Context {
-    let contexts = cli::Contexts::load(&contexts(fleet)).unwrap();
+pub fn context(fleet: &Fleet) -> cli_core::Context {
+    let contexts = cli_core::Contexts::load(&contexts(fleet)).unwrap();
     contexts.contexts.into_values().next().unwrap()
 }
 

@@ -38,7 +38,7 @@ async fn lines_for_rest_work_as_they_are_pasted(dev: &Dev) {
     let run = programs.shell(&Wrangler::Old.call(), b"", &script).await;
     assert_eq!(run.code, 0, "{script}\n{run:?}");
     assert!(run.stdout.contains("GREETING") && run.stdout.contains(r#""name":"default""#), "{run:?}");
-    let token = cli::Contexts::load(Path::new(&file)).unwrap().contexts["dev"].token.clone();
+    let token = cli_core::Contexts::load(Path::new(&file)).unwrap().contexts["dev"].token.clone();
     assert!(!format!("{run:?}{log}").contains(&token));
     // Programs in other languages must trust the cluster as well, and must start with the user's own umask.
     let script = "import os, urllib.request as u; print(u.urlopen(os.environ['CLOUDFLARE_BASE_URL'] + \
@@ -64,7 +64,7 @@ fn umask() -> u32 {
 
 /// Returns a command line for the same cluster with another token.
 fn with_token(dev: &Dev, name: &str, token: &str) -> Cli {
-    let mut contexts = cli::Contexts::load(Path::new(&dev.path("contexts.toml"))).unwrap();
+    let mut contexts = cli_core::Contexts::load(Path::new(&dev.path("contexts.toml"))).unwrap();
     contexts.contexts.get_mut("dev").unwrap().token = token.to_owned();
     let file = dev.path(&format!("{name}.toml"));
     contexts.save(Path::new(&file)).unwrap();

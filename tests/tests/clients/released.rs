@@ -257,8 +257,8 @@ fn configuration_files_of_every_release_are_accepted() {
                 check_sample::<EdgeConfig>(&release, "relay.toml", set_optional_keys),
                 check_sample::<WorkersConfig>(&release, "workers.toml", set_optional_keys),
                 check_sample::<GatewayConfig>(&release, "gateway.toml", set_optional_keys),
-                check_sample::<cli::RenderConfig>(&release, "render.toml", set_optional_keys),
-                check_sample::<cli::RotatorConfig>(&release, "rotator.toml", set_optional_keys),
+                check_sample::<agent::RenderConfig>(&release, "render.toml", set_optional_keys),
+                check_sample::<rotator::RotatorConfig>(&release, "rotator.toml", set_optional_keys),
             ];
             let rejections: Vec<_> = errors.into_iter().flatten().collect();
             assert!(rejections.is_empty(), "nodes do not start with the old configuration: {}", rejections.join("; "));

@@ -86,7 +86,7 @@ pub(crate) fn read_files() -> Vec<File> {
         types.read_server_file::<EdgeConfig>("edge", "EdgeConfig"),
         types.read_server_file::<WorkersConfig>("workers", "WorkersConfig"),
         types.read_server_file::<GatewayConfig>("gateway", "GatewayConfig"),
-        types.read_server_file::<cli::RotatorConfig>("rotator", "RotatorConfig"),
+        types.read_server_file::<rotator::RotatorConfig>("rotator", "RotatorConfig"),
         types.read_file("render", "Plan"),
         types.read_file("contexts", "Contexts"),
     ]

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use cli::Keyboard;
+use cli_core::Keyboard;
 use runtime::RealClock;
 use seams::Clock;
 use tests::process::{Extra, Fleet, Operator, Reader, Role};

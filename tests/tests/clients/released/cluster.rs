@@ -2,7 +2,7 @@
 
 use std::{array, fs, net::SocketAddr, path::PathBuf};
 
-use cli::{Contexts, EdgeContext};
+use cli_core::{Contexts, EdgeContext};
 use state::FEATURE_LEVEL_MAX;
 use tempfile::TempDir;
 use tests::process::{Cli, Ports, Server, WallClock, until};

@@ -28,7 +28,7 @@ const SCHEMA_DEPTH_MAX: usize = 5;
 /// Lists everything that this build offers.
 pub(super) fn list_surface() -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
-    let mut grammar = cli::Cli::command();
+    let mut grammar = cli_core::Cli::command();
     // Building gives every command the global options, `--help` and `--version`.
     grammar.build();
     list_commands(&grammar, "", &mut lines);

@@ -73,8 +73,9 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
 
     // A backup that is saved by hand at a follower must contain everything that was acknowledged before.
     let follower = others(&fleet, &fleet.leader().await).remove(0);
-    let mut known = cli::Contexts::load(&contexts(&fleet)).unwrap();
-    let at = cli::Context { control: configured(&fleet, &follower, "grpc"), members: Vec::new(), ..context(&fleet) };
+    let mut known = cli_core::Contexts::load(&contexts(&fleet)).unwrap();
+    let at =
+        cli_core::Context { control: configured(&fleet, &follower, "grpc"), members: Vec::new(), ..context(&fleet) };
     known.contexts.insert("follower".to_owned(), at);
     known.save(&contexts(&fleet)).unwrap();
     let there = fleet.dir().join("follower.cbsnap");

@@ -123,7 +123,7 @@ async fn shown(fleet: &Fleet) -> serde_json::Value {
 }
 
 fn ca_text(file: &Path) -> String {
-    cli::Contexts::load(file).unwrap().contexts.into_values().next().unwrap().ca
+    cli_core::Contexts::load(file).unwrap().contexts.into_values().next().unwrap().ca
 }
 
 /// `control-3` is stolen and revoked while `edge-2` is stopped. `edge-3` keeps running.

@@ -74,7 +74,7 @@ async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge(
     assert!(rejected.stderr.contains("certificate") || rejected.stderr.contains("TLS"), "{rejected:?}");
     let ca = fleet.data("control-1").join("identity/ca.pem");
     let contexts = contexts(&fleet);
-    let mut trusting = cli::Contexts::load(&contexts).unwrap();
+    let mut trusting = cli_core::Contexts::load(&contexts).unwrap();
     trusting.contexts.values_mut().for_each(|context| context.ca = fs::read_to_string(&ca).unwrap());
     trusting.save(&contexts).unwrap();
     fleet.cli.ok(&["status"]).await;

@@ -42,7 +42,7 @@ async fn times_mean_the_same_in_rest_and_on_the_command_line() {
     let mut dev = Dev::new();
     dev.serve().await;
     let cli = dev.cli();
-    let context = cli::Contexts::load(Path::new(&dev.path("contexts.toml"))).unwrap().contexts["dev"].clone();
+    let context = cli_core::Contexts::load(Path::new(&dev.path("contexts.toml"))).unwrap().contexts["dev"].clone();
     let mut rest = Rest::new(context.control.parse().unwrap(), &context.ca, &context.token);
     let account = format!("/client/v4/accounts/{}", context.account.unwrap());
     let secret = format!("{account}/secrets_store/stores/default/secrets/GREETING");
