@@ -1,27 +1,27 @@
 //! Keeps the audit log: the entries that `apply` emits, in append-only files beside the Raft log, bounded by age and
 //! size.
 //!
-//! Each audit entry follows from an entry of the Raft log, which is durable already, so nobody waits for it.
-//! [`AuditSink::emit`] keeps the entries in memory, and [`AuditSink::sync`] writes all that wait with one fdatasync. If
-//! a crash loses some, the replay of the Raft log makes them again. Entries that are stored already are skipped by
-//! their sequence.
+//! Every audit entry is derived from a Raft log entry that is already durable, so no write waits for the audit log.
+//! [`AuditSink::emit`] buffers entries in memory, and [`AuditSink::sync`] writes the buffer with one fdatasync. If a
+//! crash loses buffered entries, replaying the Raft log recreates them. Replay skips sequence numbers that are already
+//! stored.
 //!
 //! **Invariants**
-//! 1. An audit entry is durable before any snapshot file that accounts for it. Replay begins at such a file, so it
-//!    makes every entry that is not stored. The Raft log is purged only below a snapshot file, and therefore only below
+//! 1. An audit entry is durable before any snapshot file that covers it. Replay starts from such a file, so it
+//!    recreates every missing entry. The Raft log is purged only below a snapshot file, and therefore only below
 //!    stored entries.
-//! 2. A stored sequence is never stored again.
-//! 3. A cut leaves a record of where the chain goes on ([`AuditCut`]). The node signs the record, and the record is
-//!    durable before the first file is removed. The state itself holds the newest hash of the chain. So the entries
-//!    that are kept can be verified without a cluster (`cinnabar audit verify`).
+//! 2. Each sequence number is stored at most once.
+//! 3. Removing old entries (a *cut*) leaves a record of where the hash chain resumes ([`AuditCut`]). The node signs the
+//!    record and makes it durable before removing any file. The state holds the newest hash of the chain, so the
+//!    remaining entries can be verified without a cluster (`cinnabar audit verify`).
 //!
 //! **Concurrency**: The applying task calls `emit`, which takes a lock that is never held during I/O. `sync` blocks, so
-//! it must run where blocking work runs.
+//! it must run on a blocking thread.
 //!
 //! **Failure**: The log remembers the first failure of its disk, and every later call fails with it. The voter then
 //! stops, because no change may go unaudited.
 //!
-//! **Left out**: Filters and permissions to read belong to the control node.
+//! **Out of scope**: The control node handles filters and read permissions.
 
 mod parts;
 mod proof;
@@ -35,29 +35,28 @@ use state::AuditEntry;
 use storage::LogError;
 use types::{Hash, LogIndex, UnixMillis};
 
-use parts::{LentPart, Parts};
-pub use proof::{AuditFault, CutSignature, CutSigner, audit_head_signing_bytes};
+use parts::{PartReader, Parts};
+pub use proof::{CutSignature, CutSigner, CutVerifyError, audit_head_signing_bytes};
 
-/// Takes the audit entries that `apply` emits, from the applying task and in the order of their sequence.
+/// Receives the audit entries that `apply` emits, from the applying task and in sequence order.
 ///
-/// Replay at a start emits entries again that are stored already. A sink must keep each sequence only once.
+/// Replay at startup emits entries that are already stored. A sink must store each sequence number only once.
 pub trait AuditSink: Send + Sync + 'static {
-    /// Takes the entries of a batch, of which there may be none. `now` is log time after the batch. Does no I/O.
-    /// Returns true if [`AuditSink::sync`] is due before more entries come, because many are waiting or one has waited
-    /// for long.
+    /// Buffers the entries of a batch, which may be empty. `now` is the log time after the batch. Does no I/O.
+    /// Returns true if the buffer is large or old enough that [`AuditSink::sync`] is due before the next batch.
     ///
     /// # Errors
     /// The failure of an earlier sync. The voter then stops.
     fn emit(&self, entries: Vec<AuditEntry>, now: UnixMillis) -> io::Result<bool>;
 
-    /// Makes all entries so far durable, and cuts what exceeds the bounds. It is called before a snapshot file is
-    /// written. Blocks.
+    /// Makes all emitted entries durable and enforces the retention limits. Called before a snapshot file is written.
+    /// Blocks.
     ///
     /// # Errors
-    /// An error of the disk. The snapshot file is then not written, and the voter stops.
+    /// A disk error. The snapshot file is then not written, and the voter stops.
     fn sync(&self) -> io::Result<()>;
 
-    /// Syncs and ends the sink. No call follows. Blocks.
+    /// Syncs and closes the sink. This is the last call. Blocks.
     fn close(&self) -> io::Result<()>;
 }
 
@@ -66,10 +65,10 @@ pub trait AuditSink: Send + Sync + 'static {
 pub struct AuditOptions {
     /// The directory, which is created if it is missing. It belongs to the audit log alone.
     pub dir: PathBuf,
-    /// The largest size on disk, in bytes. Above it, the oldest part is removed, about a sixteenth.
+    /// The maximum size on disk. Above it, the oldest part (about a sixteenth) is removed.
     pub bytes_max: u64,
-    /// The largest age of an entry, in log time. With none, only the size bounds the log. An entry that is too old is
-    /// removed within a sixteenth of this time.
+    /// The maximum age of an entry in log time, or `None` to limit only the size. An expired entry is removed within a
+    /// sixteenth of this time.
     pub age_max: Option<Duration>,
 }
 
@@ -85,8 +84,7 @@ impl AuditOptions {
     }
 }
 
-/// The record of a cut, which describes the last entry that was removed. The first entry that is kept names `hash` as
-/// its previous hash.
+/// Describes the last entry that retention removed. The first remaining entry has `hash` as its previous hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuditCut {
     /// The entry's sequence. All entries up to it are gone.
@@ -106,30 +104,30 @@ pub struct AuditCut {
 /// A voter that received its state in a snapshot has a gap in its own copy of the chain. Other voters hold the missing
 /// entries.
 pub struct AuditLog {
-    waiting: Mutex<Waiting>,
+    pending: Mutex<Pending>,
     parts: Mutex<Parts>,
 }
 
 /// The entries that are only in memory.
-struct Waiting {
+struct Pending {
     entries: VecDeque<AuditEntry>,
     weight: usize,
-    /// The sequence of the next entry. While it is 0, nothing is stored, and any entry may come first.
+    /// The next expected sequence number. 0 means that nothing is stored, so any entry may come first.
     next: u64,
     /// The highest log time that a reset has undone.
     unsorted_until: Option<UnixMillis>,
     /// The newest log time.
     now: UnixMillis,
-    /// The log time at which a sync is due even if little waits.
+    /// The log time at which a sync is due even if few entries are pending.
     due: UnixMillis,
     failed: Option<String>,
 }
 
-/// How long an entry may wait, in log time.
-const SYNC_AFTER: Duration = Duration::from_secs(1);
-/// How much the entries in memory may weigh, apart from the batch that comes last.
-const WAITING_WEIGHT_MAX: usize = 4 << 20;
-/// The weight of an entry without the secrets that it names.
+/// How long an entry may stay unsynced, in log time.
+const SYNC_DELAY: Duration = Duration::from_secs(1);
+/// The limit on the estimated bytes of pending entries, not counting the latest batch.
+const PENDING_WEIGHT_MAX: usize = 4 << 20;
+/// The estimated bytes of an entry, excluding its list of secrets.
 const ENTRY_WEIGHT: usize = 512;
 
 fn weight(entry: &AuditEntry) -> usize {
@@ -140,7 +138,7 @@ impl AuditLog {
     /// Opens the log in its directory, or creates it. Reads the newest part, and therefore blocks.
     ///
     /// # Errors
-    /// [`LogError`] of the disk, or because of damage.
+    /// [`LogError`] on a disk error or corruption.
     pub fn open(disk: Arc<dyn Disk>, options: AuditOptions) -> Result<Self, LogError> {
         Self::open_signing(disk, options, None)
     }
@@ -153,45 +151,49 @@ impl AuditLog {
     ) -> Result<Self, LogError> {
         let parts = Parts::open(disk, options, signer)?;
         let next = parts.next();
-        let waiting = Waiting {
+        let pending = Pending {
             unsorted_until: None,
             entries: VecDeque::new(),
             weight: 0,
             next,
             now: UnixMillis::default(),
-            due: parts.too_old_at().unwrap_or(UnixMillis::new(u64::MAX)),
+            due: parts.next_expiry().unwrap_or(UnixMillis::new(u64::MAX)),
             failed: None,
         };
-        Ok(Self { waiting: Mutex::new(waiting), parts: Mutex::new(parts) })
+        Ok(Self { pending: Mutex::new(pending), parts: Mutex::new(parts) })
     }
 
-    /// Returns the stored entries of a range of sequences, in order, until `bytes_max` is reached. Returns at least one
-    /// if there is one. Entries that were cut, or that this voter never had, are missing. Blocks. Writers wait only
-    /// while a part is opened.
+    /// Returns the stored entries in `sequences`, in order, up to `bytes_max`. Always returns the first one, whatever
+    /// its size. Entries that were cut, or that this voter never had, are skipped. Blocks, but delays writers only
+    /// while opening a part.
     pub fn read(&self, sequences: std::ops::Range<u64>, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, Arc<LogError>> {
         let mut entries = Vec::new();
         let mut bytes = 0;
         let mut at = sequences.start;
+
         while at < sequences.end && (bytes < bytes_max || entries.is_empty()) {
-            let Some(LentPart { from, end, reader }) = self.parts.lock().lend_part_from(at)? else { break };
+            let Some(PartReader { from, end, reader }) = self.parts.lock().part_from(at)? else { break };
             let range = at.saturating_sub(from)..reader.next_index().min(sequences.end.saturating_sub(from));
+
             let mut missing = range.clone();
             for (offset, entry) in reader.read(range, bytes_max - bytes.min(bytes_max))? {
                 bytes += entry.len();
                 missing.start = offset + 1;
                 entries.push((from + offset, entry));
             }
-            // The part has more than there was room for, so the next part must wait.
+
+            // `bytes_max` was reached within this part. Reading the next part would skip entries.
             if !missing.is_empty() {
                 break;
             }
             at = end;
         }
+
         Ok(entries)
     }
 
-    /// Returns the last `count_max` stored entries of a range of sequences, in order. Returns fewer if they lie in two
-    /// parts, and none if none is stored. Blocks.
+    /// Returns the last `count_max` stored entries in `sequences`, in order. Reads only one part, so the result is
+    /// shorter if they span two. Blocks.
     pub fn read_last(
         &self,
         sequences: std::ops::Range<u64>,
@@ -199,7 +201,7 @@ impl AuditLog {
     ) -> Result<Vec<(u64, Bytes)>, Arc<LogError>> {
         let mut high = sequences.end;
         while sequences.start < high {
-            let Some(LentPart { from, reader, .. }) = self.parts.lock().lend_part_before(high)? else { break };
+            let Some(PartReader { from, reader, .. }) = self.parts.lock().part_before(high)? else { break };
             let end = (from + reader.next_index()).min(high);
             let start = end.saturating_sub(count_max).max(from).max(sequences.start);
             if start < end {
@@ -208,15 +210,16 @@ impl AuditLog {
             }
             high = from;
         }
+
         Ok(Vec::new())
     }
 
     /// Writes the entries that are only in memory, so that [`AuditLog::read`] returns everything that was emitted.
     /// Blocks.
     pub fn store_waiting(&self) -> io::Result<()> {
-        // Another call may have taken the entries out already. It writes them under the lock of the parts, and readers
-        // wait for that lock.
-        if self.waiting.lock().entries.is_empty() { self.check_not_failed() } else { self.sync() }
+        // A concurrent sync may already have taken the entries. It holds the `parts` lock while writing them, so
+        // readers wait for it.
+        if self.pending.lock().entries.is_empty() { self.check_not_failed() } else { self.sync() }
     }
 
     /// Returns the first stored sequence and the one that comes next. Entries between them may be missing.
@@ -225,14 +228,14 @@ impl AuditLog {
         (parts.first(), parts.next())
     }
 
-    /// Notes that log time reached `peak` and was then reset, so that entries up to that time are out of order.
+    /// Records that log time reached `peak` and was then reset, so entries up to that time are out of order.
     pub fn note_time_reset(&self, peak: UnixMillis) {
-        self.waiting.lock().unsorted_until = Some(peak);
+        self.pending.lock().unsorted_until = Some(peak);
     }
 
-    /// Tells whether all entries before `time` precede all later ones.
+    /// Whether all entries before `time` precede all later ones.
     pub fn is_sorted_at(&self, time: UnixMillis) -> bool {
-        Some(time) > self.waiting.lock().unsorted_until
+        Some(time) > self.pending.lock().unsorted_until
     }
 
     /// Returns the sequence at which to start reading for entries of this time or later. It is past the end if there
@@ -241,9 +244,12 @@ impl AuditLog {
         if !self.is_sorted_at(time) {
             return Ok(self.bounds().0);
         }
-        // These are two statements, so that the lock is not held while the disk is read.
-        let part = self.parts.lock().begun_before(time)?;
-        let Some(LentPart { from, reader, .. }) = part else { return Ok(self.parts.lock().first()) };
+
+        // Two statements, so that the lock is released before the disk is read.
+        let part = self.parts.lock().part_started_before(time)?;
+        let Some(PartReader { from, reader, .. }) = part else { return Ok(self.parts.lock().first()) };
+
+        // Binary search within the part.
         let mut low = 0;
         let mut high = reader.next_index();
         while low < high {
@@ -266,56 +272,65 @@ impl AuditLog {
     }
 
     fn check_not_failed(&self) -> io::Result<()> {
-        self.waiting.lock().failed.clone().map_or(Ok(()), |failed| Err(io::Error::other(failed)))
+        self.pending.lock().failed.clone().map_or(Ok(()), |failed| Err(io::Error::other(failed)))
     }
 }
 
 impl AuditSink for AuditLog {
     fn emit(&self, entries: Vec<AuditEntry>, now: UnixMillis) -> io::Result<bool> {
         self.check_not_failed()?;
-        let mut waiting = self.waiting.lock();
-        if std::mem::replace(&mut waiting.now, now) > now {
+
+        let mut pending = self.pending.lock();
+        if std::mem::replace(&mut pending.now, now) > now {
             // Log time was reset.
-            waiting.due = waiting.due.min(now);
+            pending.due = pending.due.min(now);
         }
+
         for entry in entries {
-            // Replay emits entries again that are stored or waiting already.
-            if entry.sequence < waiting.next {
+            // Replay emits entries that are already stored or pending.
+            if entry.sequence < pending.next {
                 continue;
             }
-            if waiting.entries.is_empty() {
-                waiting.due = waiting.due.min(now.plus(SYNC_AFTER));
+
+            if pending.entries.is_empty() {
+                pending.due = pending.due.min(now.plus(SYNC_DELAY));
             }
-            waiting.next = entry.sequence + 1;
-            waiting.weight += weight(&entry);
-            waiting.entries.push_back(entry);
+            pending.next = entry.sequence + 1;
+            pending.weight += weight(&entry);
+            pending.entries.push_back(entry);
         }
-        let due = waiting.now >= waiting.due;
+
+        let due = pending.now >= pending.due;
         if due {
-            // Ask for the sync only once. There is no need to repeat this until it is done.
-            waiting.due = now.plus(SYNC_AFTER);
+            // Postpone the deadline, so that later batches do not request the same sync again.
+            pending.due = now.plus(SYNC_DELAY);
         }
-        Ok(due || waiting.weight >= WAITING_WEIGHT_MAX)
+        Ok(due || pending.weight >= PENDING_WEIGHT_MAX)
     }
 
     fn sync(&self) -> io::Result<()> {
-        // Hold this lock to the end, so that entries are stored in the order in which they are taken out.
+        // Hold this lock throughout, so that concurrent syncs store their entries in order.
         let mut parts = self.parts.lock();
         self.check_not_failed()?;
+
         let (entries, now) = {
-            let mut waiting = self.waiting.lock();
-            waiting.weight = 0;
-            (std::mem::take(&mut waiting.entries), waiting.now)
+            let mut pending = self.pending.lock();
+            pending.weight = 0;
+            (std::mem::take(&mut pending.entries), pending.now)
         };
-        let stored = parts.store(entries).and_then(|()| parts.keep_bounds(now));
-        let mut waiting = self.waiting.lock();
+        let stored = parts.store(entries).and_then(|()| parts.enforce_retention(now));
+
+        let mut pending = self.pending.lock();
         if let Err(error) = &stored {
-            waiting.failed = Some(format!("the audit log has stopped: {}", types::with_causes(error)));
+            pending.failed = Some(format!("the audit log has stopped: {}", types::with_causes(error)));
         }
-        waiting.due = parts.too_old_at().unwrap_or(UnixMillis::new(u64::MAX));
-        if !waiting.entries.is_empty() {
-            waiting.due = waiting.due.min(waiting.now.plus(SYNC_AFTER));
+
+        // Schedule the next sync.
+        pending.due = parts.next_expiry().unwrap_or(UnixMillis::new(u64::MAX));
+        if !pending.entries.is_empty() {
+            pending.due = pending.due.min(pending.now.plus(SYNC_DELAY));
         }
+
         stored.map_err(io::Error::other)
     }
 

@@ -1,4 +1,4 @@
-//! Changes the membership and the leader. Any node accepts a change, and the leader makes it.
+//! Membership changes and leadership transfers. Any node accepts a request, and the leader carries it out.
 //!
 //! A change adds or removes one voter, so the old and new quorums overlap and one log entry is enough. Releases up to
 //! 0.2.0 use a joint membership and two entries. If such a leader is lost between them, the next change finishes the
@@ -29,27 +29,25 @@ use crate::{
     network::{self, Change, LeaderResponse, Timed, encode_forward},
     options::{ADDRESS_BYTES_MAX, MEMBERS_MAX},
     peer::PeerRpc,
-    voter::{RETRIES, Voter, back_off, describe_unconfirmed},
+    voter::{RETRY_BACKOFF, Voter, back_off, describe_unconfirmed},
 };
 
-/// A member that answered within this time counts as reachable. The time is several times that of an election, so that
-/// a busy member does not count as dead.
+/// A member that responded within this time counts as reachable. It spans several election timeouts, so that a busy
+/// member does not count as dead.
 const REACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The leader stops waiting this long before the deadline, so that its response still arrives.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
-/// How long a handover of leadership may take.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a handover may take when the node is about to end. Without it, the others elect a leader in little more
-/// time.
-const LAST_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Kept short, because an election would take only slightly longer.
+const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two checks, for example whether a learner has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A response that ends a change before it is done.
+/// The response to a change that did not complete.
 type Unfinished = LeaderResponse<u64>;
 
 impl<R: Runtime> Voter<R> {
-    /// Tells whether the newest membership in this node's log is applied, and so committed.
+    /// Whether the newest membership in this node's log is applied, and therefore committed.
     fn is_membership_committed(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -59,7 +57,7 @@ impl<R: Runtime> Voter<R> {
     /// Waits until the newest membership is committed.
     async fn await_membership_committed(&self, deadline: R::Instant) -> Result<(), Unfinished> {
         while !self.is_membership_committed() {
-            if !self.leads() {
+            if !self.is_leader() {
                 return Err(LeaderResponse::NotLeader(None));
             }
             if R::Instant::now() + RESPONSE_MARGIN >= deadline {
@@ -72,34 +70,39 @@ impl<R: Runtime> Voter<R> {
         Ok(())
     }
 
-    /// Makes a change, here or at the leader. Every change may be repeated, so this retries until the deadline.
-    pub(crate) async fn change_anywhere(self: &Arc<Self>, change: Change) -> Result<NodeId, ChangeError> {
+    /// Runs a change locally or on the leader. Changes are idempotent, so this retries until the deadline.
+    pub(crate) async fn submit_change(self: &Arc<Self>, change: Change) -> Result<NodeId, ChangeError> {
         let deadline = R::Instant::now() + self.timing.deadline;
-        let mut backoff = RETRIES;
-        let mut unknown = false;
+        let mut backoff = RETRY_BACKOFF;
+        let mut may_have_succeeded = false;
         let mut attempts = 0;
+
         loop {
             self.check_running()
                 .map_err(|reason| ChangeError::Unavailable { reason: format!("this node has stopped: {reason}") })?;
-            let left = deadline - R::Instant::now();
-            let mut response = match self.leader_elsewhere().or_else(|| self.pick_member_to_ask(attempts)) {
-                Some(leader) => self.ask_for_change(leader, &change, left).await,
-                None => self.change_tracked(change.clone(), left).await,
+
+            let remaining = deadline - R::Instant::now();
+            let mut response = match self.remote_leader().or_else(|| self.pick_fallback_target(attempts)) {
+                Some(leader) => self.forward_change(&leader, &change, remaining).await,
+                None => self.spawn_change(change.clone(), remaining).await,
             };
-            // This may be a leader that this node does not hear from, for example because the leader looks for it at an
-            // old address.
+
+            // Follow a redirect. This node may not know the leader, for example if the leader has an old address for
+            // it.
             if let LeaderResponse::NotLeader(Some((leader, address))) = &response
                 && *leader != self.node.get()
             {
-                response = self
-                    .ask_for_change((NodeId::new(*leader), address.clone()), &change, deadline - R::Instant::now())
-                    .await;
+                let leader = (NodeId::new(*leader), address.clone());
+                response = self.forward_change(&leader, &change, deadline - R::Instant::now()).await;
             }
             attempts += 1;
+
             let reason = match response {
                 LeaderResponse::Done(node) => return Ok(NodeId::new(node)),
-                // An earlier attempt whose answer was lost may have made the change.
-                LeaderResponse::Rejected(_) if unknown && self.is_done(&change) => return Ok(self.node),
+                // An earlier attempt may have succeeded although its response was lost.
+                LeaderResponse::Rejected(_) if may_have_succeeded && self.is_change_committed(&change) => {
+                    return Ok(self.node);
+                }
                 LeaderResponse::Rejected(reason) => return Err(ChangeError::Rejected { reason }),
                 LeaderResponse::Behind { matched, last } => {
                     return Err(ChangeError::Behind {
@@ -108,13 +111,14 @@ impl<R: Runtime> Voter<R> {
                     });
                 }
                 LeaderResponse::Unknown(reason) => {
-                    unknown = true;
+                    may_have_succeeded = true;
                     reason
                 }
                 other @ (LeaderResponse::NotLeader(_) | LeaderResponse::NotDone(_)) => other.into_reason(),
             };
-            if R::Instant::now() + POLL_INTERVAL * 4 >= deadline || self.gives_up() {
-                return Err(if unknown {
+
+            if R::Instant::now() + POLL_INTERVAL * 4 >= deadline || self.is_shutting_down() {
+                return Err(if may_have_succeeded {
                     ChangeError::Unknown { reason }
                 } else {
                     ChangeError::Unavailable { reason }
@@ -124,21 +128,22 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Picks a member to ask while no leader is known: first this node itself, then another voter each time.
-    fn pick_member_to_ask(&self, attempts: usize) -> Option<(NodeId, String)> {
+    /// Picks the member to try while no leader is known: first this node (`None`), then each other voter in turn.
+    fn pick_fallback_target(&self, attempts: usize) -> Option<(NodeId, String)> {
         let members = self.members();
         let others = members.voters.into_iter().filter(|(node, _)| *node != self.node);
         let turns: Vec<_> = std::iter::once(None).chain(others.map(Some)).collect();
-        turns.into_iter().cycle().nth(attempts % MEMBERS_MAX).flatten().filter(|_| !self.leads())
+        let target = turns.into_iter().cycle().nth(attempts % MEMBERS_MAX).flatten()?;
+        if self.is_leader() { None } else { Some(target) }
     }
 
-    fn is_done(&self, change: &Change) -> bool {
-        // Read the members first. If the newest membership is settled afterwards, the one that was read is committed
-        // too.
+    fn is_change_committed(&self, change: &Change) -> bool {
+        // Read the members first. If the newest membership is committed afterwards, so is the one that was read.
         let members = self.members();
         if !self.is_membership_committed() {
             return false;
         }
+
         match change {
             Change::Add { node, address } => members.address(NodeId::new(*node)) == Some(address),
             Change::Promote { node } => !members.joint && members.votes(NodeId::new(*node)),
@@ -147,28 +152,30 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    pub(crate) async fn ask_for_change(
+    pub(crate) async fn forward_change(
         &self,
-        leader: (NodeId, String),
+        leader: &(NodeId, String),
         change: &Change,
         within: Duration,
     ) -> LeaderResponse<u64> {
-        self.ask_leader(&leader, PeerRpc::Change, encode_forward(&Timed::new(within, change.clone())), within).await
+        self.call_leader(leader, PeerRpc::Change, encode_forward(&Timed::new(within, change.clone())), within).await
     }
 
-    /// Makes the change in a task of its own, so that a caller that goes away does not leave it halfway.
-    pub(crate) async fn change_tracked(self: &Arc<Self>, change: Change, within: Duration) -> LeaderResponse<u64> {
-        let room = match self.take_room(0) {
-            Ok(room) => room,
+    /// Runs the change in its own task, so that a cancelled caller cannot leave it half done.
+    pub(crate) async fn spawn_change(self: &Arc<Self>, change: Change, within: Duration) -> LeaderResponse<u64> {
+        let permit = match self.acquire_permit(0) {
+            Ok(permit) => permit,
             Err(response) => return response,
         };
+
         let voter = self.clone();
         let deadline = R::Instant::now() + within;
-        // Shutdown waits for the room, and so for this task.
+        // Shutdown waits for the permit, and therefore for this task.
         let work = R::spawn(async move {
-            let _room = room;
-            voter.change_here(change, deadline).await.map_or_else(|response| response, LeaderResponse::Done)
+            let _permit = permit;
+            voter.run_change(change, deadline).await.map_or_else(|response| response, LeaderResponse::Done)
         });
+
         match R::timeout(self.add_grace(within), work).await {
             Ok(Ok(response)) => response,
             Ok(Err(_)) => LeaderResponse::Unknown("this node is shutting down".to_owned()),
@@ -176,52 +183,57 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Makes the change if this node leads, and otherwise says who leads.
-    async fn change_here(&self, change: Change, deadline: R::Instant) -> Result<u64, Unfinished> {
-        if !self.leads() {
-            return Err(self.point_to_leader());
+    /// Runs the change if this node is the leader, and otherwise redirects to the leader.
+    async fn run_change(&self, change: Change, deadline: R::Instant) -> Result<u64, Unfinished> {
+        if !self.is_leader() {
+            return Err(self.redirect_to_leader());
         }
+
         let busy = |_| LeaderResponse::NotDone("another membership change is in progress".to_owned());
-        let _alone = R::timeout(deadline - R::Instant::now(), self.changing.lock()).await.map_err(busy)?;
+        let _change_guard = R::timeout(deadline - R::Instant::now(), self.change_lock.lock()).await.map_err(busy)?;
         self.await_membership_committed(deadline).await?;
+
         let interrupted = self.members().joint;
         if interrupted {
             tracing::info!("finishing an interrupted membership change");
             self.commit_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), false, deadline).await?;
         }
+
         match change {
             Change::Add { node, address } => self.add_learner(node, address, deadline).await,
-            Change::Promote { node } => self.make_voter(node, deadline).await,
+            Change::Promote { node } => self.promote_learner(node, deadline).await,
             Change::Remove { node, force } => self.remove_member(node, force, interrupted, deadline).await,
-            Change::Transfer { to } => self.hand_over(to.map(NodeId::new), deadline).await,
+            Change::Transfer { to } => self.transfer_leadership(to.map(NodeId::new), deadline).await,
         }
     }
 
     async fn add_learner(&self, node: u64, address: String, deadline: R::Instant) -> Result<u64, Unfinished> {
         let members = self.members();
-        let known = members.address(NodeId::new(node));
-        if known == Some(address.as_str()) {
+        let known_address = members.address(NodeId::new(node));
+        if known_address == Some(address.as_str()) {
             return Ok(node);
         }
+
         if address.is_empty() || address.len() > ADDRESS_BYTES_MAX {
             return Err(LeaderResponse::Rejected(format!(
                 "the address must be HOST:PORT and at most {ADDRESS_BYTES_MAX} bytes long"
             )));
         }
-        if known.is_none() && members.voters.len() + members.learners.len() >= MEMBERS_MAX {
+        if known_address.is_none() && members.voters.len() + members.learners.len() >= MEMBERS_MAX {
             return Err(LeaderResponse::Rejected(format!("cluster member limit reached ({MEMBERS_MAX})")));
         }
-        let moved = known.is_some();
-        let rows = [(node, BasicNode { addr: address })].into();
+
+        let moved = known_address.is_some();
+        let nodes = [(node, BasicNode { addr: address })].into();
         // A peer proves by its certificate that it is the node that was called, so a new address cannot lead to another
         // node.
-        let change = if moved { ChangeMembers::SetNodes(rows) } else { ChangeMembers::AddNodes(rows) };
+        let change = if moved { ChangeMembers::SetNodes(nodes) } else { ChangeMembers::AddNodes(nodes) };
         self.commit_membership(change, true, deadline).await?;
         tracing::info!(node, moved, "added a member, or changed its address");
         Ok(node)
     }
 
-    async fn make_voter(&self, node: u64, deadline: R::Instant) -> Result<u64, Unfinished> {
+    async fn promote_learner(&self, node: u64, deadline: R::Instant) -> Result<u64, Unfinished> {
         let members = self.members();
         if members.votes(NodeId::new(node)) {
             return Ok(node);
@@ -229,6 +241,7 @@ impl<R: Runtime> Voter<R> {
         if !members.is_member(NodeId::new(node)) {
             return Err(LeaderResponse::Rejected(format!("node {node} is not a member of the cluster: add it first")));
         }
+
         self.await_caught_up(node, deadline).await?;
         self.commit_membership(ChangeMembers::AddVoterIds([node].into()), true, deadline).await?;
         tracing::info!(node, "promoted a learner to voter");
@@ -238,9 +251,10 @@ impl<R: Runtime> Voter<R> {
     async fn await_caught_up(&self, node: u64, deadline: R::Instant) -> Result<(), Unfinished> {
         let target = self.raft.metrics().borrow_watched().last_log_index;
         loop {
-            if !self.leads() {
+            if !self.is_leader() {
                 return Err(LeaderResponse::NotLeader(None));
             }
+
             let found = self.progress().into_iter().find(|row| row.node.get() == node);
             let matched = found.and_then(|row| row.matched).map(LogIndex::get);
             if matched >= target && self.find_voting_fault(NodeId::new(node)).is_none() {
@@ -270,18 +284,22 @@ impl<R: Runtime> Voter<R> {
                 Err(LeaderResponse::Rejected(format!("node {node} is not a member of the cluster")))
             };
         }
+
         if !members.votes(id) {
             self.commit_membership(ChangeMembers::RemoveNodes([node].into()), true, deadline).await?;
             tracing::info!(node, "a learner was removed");
             return Ok(node);
         }
+
         self.check_quorum_without(id, &members, force, deadline).await?;
+        // A leader does not remove itself. It transfers leadership and redirects the request.
         if id == self.node {
-            let leader = self.hand_over(None, deadline).await?;
+            let leader = self.transfer_leadership(None, deadline).await?;
             return Err(LeaderResponse::NotLeader(
                 members.address(NodeId::new(leader)).map(|address| (leader, address.to_owned())),
             ));
         }
+
         self.commit_membership(ChangeMembers::RemoveVoters([node].into()), false, deadline).await?;
         tracing::info!(node, force, "a voter was removed");
         Ok(node)
@@ -294,26 +312,28 @@ impl<R: Runtime> Voter<R> {
         force: bool,
         deadline: R::Instant,
     ) -> Result<(), Unfinished> {
-        let left: Vec<NodeId> = members.voters.iter().map(|(voter, _)| *voter).filter(|voter| *voter != id).collect();
-        if left.is_empty() {
+        let remaining: Vec<NodeId> =
+            members.voters.iter().map(|(voter, _)| *voter).filter(|voter| *voter != id).collect();
+        if remaining.is_empty() {
             return Err(LeaderResponse::Rejected(format!("node {id} is the last voter. Promote another node first")));
         }
         if force {
             return Ok(());
         }
+
         let is_quorum = |reachable: &BTreeSet<NodeId>| {
-            left.iter().filter(|voter| reachable.contains(voter)).count() > left.len() / 2
+            remaining.iter().filter(|voter| reachable.contains(voter)).count() > remaining.len() / 2
         };
         let reachable = self.find_reachable(deadline, is_quorum).await?;
         if !is_quorum(&reachable) {
-            let dead: Vec<String> =
-                left.iter().filter(|voter| !reachable.contains(voter)).map(ToString::to_string).collect();
+            let unreachable: Vec<String> =
+                remaining.iter().filter(|voter| !reachable.contains(voter)).map(ToString::to_string).collect();
             return Err(LeaderResponse::Rejected(format!(
                 "removing node {id} would lose quorum: {} of the other {} voters are unreachable (nodes {}). \
                  Recover or remove them first, or use force",
-                dead.len(),
-                left.len(),
-                dead.join(", ")
+                unreachable.len(),
+                remaining.len(),
+                unreachable.join(", ")
             )));
         }
         Ok(())
@@ -324,36 +344,46 @@ impl<R: Runtime> Voter<R> {
         self.list_peer_faults().remove(&node).filter(|fault| !matches!(fault, DataFault::Mismatch { .. }))
     }
 
-    /// Returns the intact members that have responded lately, including this node. A leader that was just elected has
-    /// heard nobody yet. So while these members are not `enough`, this waits for those that have never answered, but
-    /// not until the deadline.
+    /// Returns the intact members that responded recently, including this node. A new leader has had no responses yet,
+    /// so until the set `is_enough`, this waits for members that have never responded. It returns before the deadline.
     async fn find_reachable(
         &self,
         deadline: R::Instant,
-        enough: impl Fn(&BTreeSet<NodeId>) -> bool,
+        is_enough: impl Fn(&BTreeSet<NodeId>) -> bool,
     ) -> Result<BTreeSet<NodeId>, Unfinished> {
-        let begun = R::Instant::now();
+        let started = R::Instant::now();
         loop {
             let rows = self.progress();
             if rows.is_empty() {
                 return Err(LeaderResponse::NotLeader(None));
             }
-            let is_new = rows.iter().any(|row| row.contact.is_none());
-            let answered =
+
+            let has_uncontacted = rows.iter().any(|row| row.contact.is_none());
+            let responsive =
                 rows.into_iter().filter(|row| row.contact.is_some_and(|contact| contact <= REACHABLE_TIMEOUT));
             let reachable =
-                answered.map(|row| row.node).filter(|node| self.find_voting_fault(*node).is_none()).collect();
+                responsive.map(|row| row.node).filter(|node| self.find_voting_fault(*node).is_none()).collect();
+
             let now = R::Instant::now();
-            if enough(&reachable) || !is_new || now - begun >= REACHABLE_TIMEOUT || now + RESPONSE_MARGIN >= deadline {
+            if is_enough(&reachable)
+                || !has_uncontacted
+                || now - started >= REACHABLE_TIMEOUT
+                || now + RESPONSE_MARGIN >= deadline
+            {
                 return Ok(reachable);
             }
             R::sleep(POLL_INTERVAL).await;
         }
     }
 
-    pub(crate) async fn hand_over(&self, to: Option<NodeId>, deadline: R::Instant) -> Result<u64, Unfinished> {
+    /// Transfers leadership to `to`, or else to the best reachable voter. Returns the new leader.
+    pub(crate) async fn transfer_leadership(
+        &self,
+        to: Option<NodeId>,
+        deadline: R::Instant,
+    ) -> Result<u64, Unfinished> {
         let members = self.members();
-        let able: Vec<NodeId> = match to {
+        let candidates: Vec<NodeId> = match to {
             Some(to) if to == self.node => return Ok(to.get()),
             Some(to) if !members.votes(to) => {
                 return Err(LeaderResponse::Rejected(format!(
@@ -366,17 +396,22 @@ impl<R: Runtime> Voter<R> {
             },
             None => members.voters.iter().map(|(voter, _)| *voter).filter(|voter| *voter != self.node).collect(),
         };
+
+        // Choose the reachable candidate with the longest log.
         let reachable =
-            self.find_reachable(deadline, |reachable| able.iter().any(|voter| reachable.contains(voter))).await?;
-        let rows = self.progress().into_iter().filter(|row| able.contains(&row.node) && reachable.contains(&row.node));
+            self.find_reachable(deadline, |reachable| candidates.iter().any(|voter| reachable.contains(voter))).await?;
+        let rows =
+            self.progress().into_iter().filter(|row| candidates.contains(&row.node) && reachable.contains(&row.node));
         let best = rows.max_by_key(|row| (row.matched, std::cmp::Reverse(row.node)));
-        let nobody = || match to {
+        let no_candidate = || match to {
             Some(to) => LeaderResponse::Rejected(format!("node {to} is unreachable")),
             None => LeaderResponse::Rejected("no other voter is reachable to take over leadership".to_owned()),
         };
-        let to = best.ok_or_else(nobody)?.node;
+        let to = best.ok_or_else(no_candidate)?.node;
+
         let failed = |fatal: crate::raft::Fatal<R>| LeaderResponse::NotDone(fatal.to_string());
         self.raft.trigger().transfer_leader(to.get()).await.map_err(failed)?;
+
         let wait = self.raft.wait(Some(TRANSFER_TIMEOUT));
         let node = self.node.get();
         let moved = wait
@@ -393,17 +428,19 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Hands leadership over if this node leads and another voter can take over.
-    pub(crate) async fn hand_over_if_leading(&self) {
-        if !self.leads() || self.members().voters.len() < 2 {
+    /// Transfers leadership if this node is the leader and another voter can take over.
+    pub(crate) async fn transfer_if_leader(&self) {
+        if !self.is_leader() || self.members().voters.len() < 2 {
             return;
         }
-        let deadline = R::Instant::now() + LAST_TRANSFER_TIMEOUT;
-        let failure = match R::timeout(LAST_TRANSFER_TIMEOUT, self.hand_over(None, deadline)).await {
+
+        let deadline = R::Instant::now() + SHUTDOWN_TRANSFER_TIMEOUT;
+        let failure = match R::timeout(SHUTDOWN_TRANSFER_TIMEOUT, self.transfer_leadership(None, deadline)).await {
             Ok(Ok(_)) => None,
             Ok(Err(stopped)) => Some(stopped.into_reason()),
-            Err(_) => Some(format!("no other voter became the leader within {LAST_TRANSFER_TIMEOUT:?}")),
+            Err(_) => Some(format!("no other voter became the leader within {SHUTDOWN_TRANSFER_TIMEOUT:?}")),
         };
+
         if let Some(reason) = failure {
             tracing::info!(
                 reason,
@@ -440,33 +477,36 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Returns how far the members have come, as the leader sees it.
-    pub(crate) async fn overview_anywhere(&self) -> Result<Overview, ReadError> {
+    /// Returns the leader's view of each member's replication progress.
+    pub(crate) async fn query_overview(&self) -> Result<Overview, ReadError> {
         let deadline = R::Instant::now() + self.timing.deadline;
-        let mut backoff = RETRIES;
+        let mut backoff = RETRY_BACKOFF;
+
         loop {
             self.check_running().map_err(ReadError::Stopped)?;
-            let left = deadline - R::Instant::now();
-            let found = match self.leader_elsewhere() {
+
+            let remaining = deadline - R::Instant::now();
+            let response = match self.remote_leader() {
                 Some(leader) => {
-                    let request = encode_forward(&Timed::new(left, ()));
-                    self.ask_leader(&leader, PeerRpc::Progress, request, left.min(REACHABLE_TIMEOUT)).await
+                    let request = encode_forward(&Timed::new(remaining, ()));
+                    self.call_leader(&leader, PeerRpc::Progress, request, remaining.min(REACHABLE_TIMEOUT)).await
                 }
-                None => self.overview_here(),
+                None => self.local_overview(),
             };
-            let reason = match found {
+            let reason = match response {
                 LeaderResponse::Done(overview) => return Ok(overview.into()),
                 other => other.into_reason(),
             };
-            if R::Instant::now() + POLL_INTERVAL * 4 >= deadline || self.gives_up() {
+
+            if R::Instant::now() + POLL_INTERVAL * 4 >= deadline || self.is_shutting_down() {
                 return Err(ReadError::Unavailable { reason });
             }
             back_off::<R>(&mut backoff).await;
         }
     }
 
-    /// Answers [`PeerRpc::Progress`].
-    pub(crate) fn overview_here(&self) -> LeaderResponse<network::EncodedOverview> {
+    /// Handles [`PeerRpc::Progress`].
+    pub(crate) fn local_overview(&self) -> LeaderResponse<network::EncodedOverview> {
         let (term, last_log) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -474,8 +514,9 @@ impl<R: Runtime> Voter<R> {
         };
         let progress = self.progress();
         if progress.is_empty() {
-            return self.point_to_leader();
+            return self.redirect_to_leader();
         }
+
         let row = |row: Progress| (row.node.get(), row.matched.map(LogIndex::get), row.contact.map(to_millis));
         LeaderResponse::Done(network::EncodedOverview {
             leader: self.node.get(),

@@ -16,8 +16,8 @@ use crate::{
     start,
 };
 
-/// A handle of a voter. Clones refer to the same voter. Dropping all of them does not stop it: call
-/// [`Engine::shutdown`]. Most of the methods are those of [`Engine`].
+/// A cloneable handle to a voter. Most methods come from [`Engine`]. Dropping all handles does not stop the voter: call
+/// [`Engine::shutdown`].
 #[derive(Clone)]
 pub struct Consensus {
     engine: Arc<dyn Engine>,
@@ -43,8 +43,8 @@ impl Consensus {
 
     /// Starts a voter like [`Consensus::start`], but on another runtime, such as the simulated one.
     pub fn start_on<R: Runtime>(options: Options) -> BoxFuture<'static, Result<Self, StartError>> {
-        // The future is boxed, so that openraft is compiled once for each runtime. Every crate that awaits an
-        // `async fn` compiles it anew.
+        // Boxing compiles openraft once per runtime. An `async fn` would be compiled again in every crate that awaits
+        // it.
         Box::pin(async move { Ok(Self { engine: start::start::<R>(options).await? }) })
     }
 
@@ -73,13 +73,13 @@ impl Consensus {
         self.engine.change(Change::Promote { node: node.get() }).await.map(|_| ())
     }
 
-    /// Removes a member. The last voter cannot be removed. Without `force`, neither can a voter without which no quorum
-    /// would be reachable. A leader hands over its leadership before it is removed.
+    /// Removes a member. Never removes the last voter, and requires `force` if no reachable quorum would remain. A
+    /// leader transfers leadership before it is removed.
     pub async fn remove(&self, node: NodeId, force: bool) -> Result<(), ChangeError> {
         self.engine.change(Change::Remove { node: node.get(), force }).await.map(|_| ())
     }
 
-    /// Hands leadership to `to`, or else to the reachable voter that has most of the log. Returns the new leader.
+    /// Transfers leadership to `to`, or else to the reachable voter with the longest log. Returns the new leader.
     pub async fn transfer(&self, to: Option<NodeId>) -> Result<NodeId, ChangeError> {
         self.engine.change(Change::Transfer { to: to.map(NodeId::get) }).await
     }

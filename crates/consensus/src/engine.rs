@@ -1,4 +1,4 @@
-//! The one layer between a voter and other crates. It hides the voter's runtime, and with it all generics of openraft.
+//! The voter's public interface. It hides the runtime type, and with it all of openraft's generics.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -20,71 +20,69 @@ use crate::{
     members::{ChangeError, Membership, Overview, Status},
     network::{Change, Timed, decode_forward, encode_forward},
     peer::{PeerError, PeerRpc},
-    voter::{ATTEMPT, Voter},
+    voter::{ATTEMPT_TIMEOUT, Voter},
 };
 
-/// While the node closes, `recovered` waits this long before it fails.
+/// During shutdown, `recovered` waits this long before it fails.
 const CLOSING_PAUSE: Duration = Duration::from_millis(50);
 
-/// The methods of a voter, with its runtime hidden. [`Consensus`](crate::Consensus) is a handle of it.
+/// The methods of a voter, independent of its runtime. [`Consensus`](crate::Consensus) dereferences to this trait.
 pub trait Engine: Send + Sync + 'static {
     /// Proposes a command like [`Consensus::propose`](crate::Consensus::propose), but waits no longer than `within`,
     /// and never longer than [`crate::Timing::deadline`] without progress. The leader gets the same limit.
     ///
-    /// The leader may have applied a command that this node does not have by then. The command is committed, so the
-    /// call returns its reply. A linearizable read at any node shows the write, because the node asks the leader first.
+    /// If the leader has applied the command by then but this node has not, the call still returns the reply, because
+    /// the command is committed. A linearizable read on any node sees the write, since it queries the leader first.
     fn propose_within(&self, command: Command, within: Duration) -> BoxFuture<'_, Result<Reply, ProposeError>>;
 
     /// Returns a state that is at least as new as every write acknowledged anywhere before this call (ReadIndex). A
-    /// node that does not lead asks the leader how far it must have applied the log. The call waits for an election
-    /// within the deadline.
+    /// follower gets the read index from the leader. If there is no leader, the call waits for one until the deadline.
     ///
     /// # Errors
     /// [`ReadError`] if no quorum confirms a leader, or if this node is too far behind the leader.
     fn linearizable(&self) -> BoxFuture<'_, Result<State, ReadError>>;
 
-    /// Returns the state as applied here, which may be behind. It never goes back while the process lives.
+    /// Returns the locally applied state, which may be stale. It never moves backwards while the process runs.
     fn local_state(&self) -> State;
 
     /// Waits until this node has applied everything that was committed before the call. After that, the local state is
-    /// at least as new as any state that this voter showed before a restart, even if its own disk did not have the last
-    /// entries yet.
+    /// at least as new as any state that this voter exposed before a restart, even if the last entries had not reached
+    /// its disk.
     ///
     /// # Errors
     /// [`ReadError::Unavailable`] if no quorum was found within the deadline, or [`ReadError::Stopped`].
     fn recovered(&self) -> BoxFuture<'_, Result<(), ReadError>>;
 
-    /// Answers a call of another voter. This is the receiving half of [`PeerTransport`](crate::PeerTransport). The
+    /// Handles an RPC from another voter. This is the receiving half of [`PeerTransport`](crate::PeerTransport). The
     /// caller must have checked that the peer is a control node of this cluster.
     fn handle(&self, rpc: PeerRpc, request: Bytes) -> BoxFuture<'_, Result<Bytes, PeerError>>;
 
-    /// Answers a stream of [`PeerRpc::Append`] calls of one peer, in order. This is the receiving half of
-    /// [`PeerTransport::appends`](crate::PeerTransport::appends). The stream ends after the first answer that is not a
-    /// success.
+    /// Handles one peer's stream of [`PeerRpc::Append`] requests, in order. This is the receiving half of
+    /// [`PeerTransport::appends`](crate::PeerTransport::appends). The stream closes after the first unsuccessful
+    /// response.
     fn handle_appends(&self, requests: BoxStream<'static, Bytes>) -> BoxStream<'static, Result<Bytes, PeerError>>;
 
     /// Returns the voters and learners, as this node knows them.
     fn membership(&self) -> Membership;
 
-    /// Returns how far each member has come, as the leader sees it. A node that does not lead asks the leader.
+    /// Returns the leader's view of each member's replication progress. A follower queries the leader.
     ///
     /// # Errors
-    /// [`ReadError`] if no leader answers.
+    /// [`ReadError`] if no leader responds.
     fn overview(&self) -> BoxFuture<'_, Result<Overview, ReadError>>;
 
     /// Changes the membership or the leader. [`Consensus`](crate::Consensus) has a method for each change.
     fn change(&self, change: Change) -> BoxFuture<'_, Result<NodeId, ChangeError>>;
 
-    /// Prepares the end of the node. If this node leads and another voter can take over, it hands leadership over,
-    /// which takes a second at most. From then on nothing waits for a leader: proposals and reads that find none fail
-    /// at once.
+    /// Prepares for shutdown. A leader transfers leadership if another voter can take over, which takes at most a
+    /// second. From then on, proposals and reads fail immediately if there is no leader.
     fn step_down(&self) -> BoxFuture<'_, ()>;
 
-    /// Tells this voter that the process of the leader of `term` has exited. Once a quorum has been told, it elects
-    /// another leader without waiting for a timeout. Returns when a leader is heard, or when that timeout takes over.
+    /// Notifies this voter that the leader of `term` has exited. Once a quorum is notified, it elects a new leader
+    /// without waiting for the election timeout. Returns when a leader is in contact, or when that timeout expires.
     fn replace_leader(&self, leader: NodeId, term: u64) -> BoxFuture<'_, ()>;
 
-    /// Writes a snapshot file now and cuts the log below it. Returns when the file is durable.
+    /// Writes a snapshot file now and purges the log below it. Returns when the file is durable.
     ///
     /// # Errors
     /// [`ReadError::Stopped`], or [`ReadError::Unavailable`] if the file cannot be written or the deadline passes.
@@ -106,23 +104,23 @@ pub trait Engine: Send + Sync + 'static {
     /// Never waits for the disk.
     fn health(&self) -> Health;
 
-    /// Tells whether [`Status::data_fault`] is `None`. This is cheap enough for every message.
+    /// Whether [`Status::data_fault`] is `None`. Cheap enough to call for every message.
     fn is_intact(&self) -> bool;
 
     /// Compares this node's history with a member's now, so that [`Status::peer_faults`] is current if it responds.
     fn compare_history(&self, member: NodeId) -> BoxFuture<'_, ()>;
 
-    /// Returns the leader if it has shown itself within [`Timing::election_max`](crate::Timing::election_max): by a
-    /// call to this node, or, if this node leads, by answers from a quorum. Returns none without a quorum, and for a
-    /// moment during an election.
+    /// Returns the leader if it was confirmed within [`Timing::election_max`](crate::Timing::election_max): on a
+    /// follower by an RPC from it, and on the leader by responses from a quorum. Returns `None` without a quorum, and
+    /// briefly during an election.
     fn confirmed_leader(&self) -> BoxFuture<'_, Option<NodeId>>;
 
-    /// Waits until the voter has stopped, and returns the reason. If it stopped by itself, the process should end: a
-    /// voter that failed to write or to decode must not go on.
+    /// Waits until the voter has stopped, and returns the reason. If it stopped by itself, the process should exit: a
+    /// voter must not continue after failing to write or decode an entry.
     fn stopped(&self) -> BoxFuture<'_, StopReason>;
 
-    /// Hands leadership over, rejects new proposals, and waits up to [`crate::Timing::drain`] for those in flight. Then
-    /// it writes a snapshot file if the log is long, stops Raft, and flushes and ends the writers.
+    /// Transfers leadership, rejects new proposals, and waits up to [`crate::Timing::drain`] for those in flight. Then
+    /// writes a snapshot file if the log is long, stops Raft, and flushes and closes the logs.
     fn shutdown(&self) -> BoxFuture<'_, ()>;
 }
 
@@ -131,6 +129,7 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
         Box::pin(async move {
             let started = R::Instant::now();
             let result = self.propose(command, within).await;
+
             let outcome = match &result {
                 Ok(_) => "applied",
                 Err(ProposeError::Rejected(_)) => "refused",
@@ -151,17 +150,17 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
     }
 
     fn local_state(&self) -> State {
-        self.core.shown_state()
+        self.core.visible_state()
     }
 
     fn recovered(&self) -> BoxFuture<'_, Result<(), ReadError>> {
         Box::pin(async move {
-            // It is not enough to replay the log on this disk. This node may have shown entries that only a quorum of
-            // the others had on disk, and a new leader knows less of what is committed than this node once did. The
-            // leader's read index lies past all of these entries.
+            // Replaying the local log is not enough. This node may have exposed entries that were durable only on other
+            // voters, and a new leader's commit index may be lower than this node's once was. The leader's read index
+            // covers all such entries.
             let read = self.read().await;
-            if read.is_err() && (self.gives_up() || self.core.vitals.is_sidelined()) {
-                // Reads now give up at once. Pause, so that a caller who retries in a loop does not spin.
+            if read.is_err() && (self.is_shutting_down() || self.core.vitals.is_sidelined()) {
+                // Reads now fail immediately. Pause, so that a caller's retry loop does not spin.
                 R::sleep(CLOSING_PAUSE).await;
             }
             read.map(|_| ())
@@ -172,17 +171,17 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
         Box::pin(async move {
             let malformed = |error: FormatError| PeerError::Malformed { rpc, detail: error.to_string() };
             match rpc {
-                PeerRpc::Propose => Ok(encode_forward(&self.answer_proposal(request).await?)),
+                PeerRpc::Propose => Ok(encode_forward(&self.handle_proposal(request).await?)),
                 PeerRpc::ReadIndex => {
                     let call: Timed<()> = decode_forward("read request", request).map_err(malformed)?;
-                    Ok(encode_forward(&self.read_index_here(call.within().min(ATTEMPT)).await))
+                    Ok(encode_forward(&self.local_read_index(call.within().min(ATTEMPT_TIMEOUT)).await))
                 }
                 PeerRpc::Change => {
                     let call: Timed<Change> = decode_forward("change request", request).map_err(malformed)?;
                     let within = call.within().min(self.timing.deadline);
-                    Ok(encode_forward(&self.change_tracked(call.ask, within).await))
+                    Ok(encode_forward(&self.spawn_change(call.request, within).await))
                 }
-                PeerRpc::Progress => Ok(encode_forward(&self.overview_here())),
+                PeerRpc::Progress => Ok(encode_forward(&self.local_overview())),
                 PeerRpc::Reach => Ok(encode_forward(&(self.reaches_quorum() && self.core.integrity.is_intact()))),
                 PeerRpc::Report => self.handle_report(request).await.map_err(malformed),
                 PeerRpc::Health => Ok(encode_forward(
@@ -192,16 +191,17 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
                     self.server.uploads.lock().receive_part(request, &self.core.vitals).map_err(malformed)
                 }
                 PeerRpc::Clock => {
-                    let mut known = self.clocks.lock();
-                    (known.rounds_unasked, known.has_warned_unreachable) = (0, false);
+                    let mut readings = self.clocks.lock();
+                    readings.rounds_without_inbound = 0;
+                    readings.has_warned_unreachable = false;
                     Ok(encode_forward(&self.clock.wall().get()))
                 }
                 PeerRpc::Snapshot => {
-                    // This needs a task of its own, because the leader may hang up at any moment. A chunk that is half
-                    // received would leave its file behind.
+                    // Spawn a task, because the leader may disconnect at any moment. Cancelling halfway through a chunk
+                    // would leave its file behind.
                     let voter = self.clone();
-                    let taken = R::spawn(async move { voter.server.handle(rpc, request).await });
-                    taken.await.map_err(|_| PeerError::Stopped)?
+                    let task = R::spawn(async move { voter.server.handle(rpc, request).await });
+                    task.await.map_err(|_| PeerError::Stopped)?
                 }
                 PeerRpc::PreVote if self.has_regained_lease().await => self.server.reject_pre_vote().await,
                 _ => self.server.handle(rpc, request).await,
@@ -218,16 +218,16 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
     }
 
     fn overview(&self) -> BoxFuture<'_, Result<Overview, ReadError>> {
-        Box::pin(self.overview_anywhere())
+        Box::pin(self.query_overview())
     }
 
     fn change(&self, change: Change) -> BoxFuture<'_, Result<NodeId, ChangeError>> {
-        Box::pin(self.change_anywhere(change))
+        Box::pin(self.submit_change(change))
     }
 
     fn step_down(&self) -> BoxFuture<'_, ()> {
         self.closing.store(true, Ordering::Relaxed);
-        Box::pin(self.hand_over_if_leading())
+        Box::pin(self.transfer_if_leader())
     }
 
     fn replace_leader(&self, leader: NodeId, term: u64) -> BoxFuture<'_, ()> {
@@ -239,7 +239,7 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
     }
 
     fn snapshot(&self) -> BoxFuture<'_, Result<(), ReadError>> {
-        Box::pin(self.write_file())
+        Box::pin(self.write_snapshot_now())
     }
 
     fn clocks(&self) -> Clocks {
@@ -259,6 +259,7 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
         let index = |id: Option<crate::raft::LogId>| id.map(|id| LogIndex::new(id.index));
         let members = self.members();
         let log_ends = self.core.integrity.reports.lock().list_log_ends();
+
         Status {
             node: self.node,
             term: metrics.current_term,
@@ -274,7 +275,7 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
             applied: index(metrics.last_applied),
             snapshot: index(metrics.snapshot),
             purged: index(metrics.purged),
-            snapshot_trouble: self.core.file_trouble.lock().clone(),
+            snapshot_trouble: self.core.snapshot_error.lock().clone(),
             log_ends,
             scrub_failure: self.core.scrub.failure.lock().clone(),
             data_fault: self.core.integrity.own_fault(),
@@ -310,6 +311,8 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
     fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.step_down().await;
+
+            // Drain the proposals in flight.
             let all = u32::try_from(self.limits.proposals_max).unwrap_or(u32::MAX);
             // A request for all permits queues before any later proposal, whose `try_acquire` then finds none.
             let drained = R::timeout(self.timing.drain, self.slots.acquire_many(all)).await;
@@ -319,17 +322,21 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
                     "shutting down with changes in flight; clients must check whether they were applied"
                 );
             }
-            // Close the semaphore before the permits come back, so that no proposal slips in.
+
+            // Close the semaphore before releasing the permits, so that no new proposal gets one.
             self.slots.close();
             drop(drained);
-            self.write_file_before_stop().await;
+
+            self.write_snapshot_before_stop().await;
             if let Err(error) = self.record_log_end().await {
                 tracing::warn!(%error, "cannot record the length of the Raft log");
             }
+
             self.core.stop(StopReason("shut down".to_owned()));
             if let Err(error) = self.raft.shutdown().await {
                 tracing::error!(%error, "Raft did not shut down cleanly");
             }
+
             self.pumping.store(false, Ordering::Relaxed);
             let writer = self.store.writer.clone();
             let audit = self.core.audit.clone();

@@ -1,4 +1,4 @@
-//! Asks openraft for snapshot files: when one is due, when somebody wants one, and when the voter stops.
+//! Triggers snapshot files: when one is due, on request, and at shutdown.
 
 use std::{
     pin::pin,
@@ -15,25 +15,26 @@ use crate::{
     voter::Voter,
 };
 
-/// The pause between two checks whether a file is there. openraft ignores requests while it writes one, so they are
-/// repeated this often.
+/// How often to check for the new file and repeat the trigger, which openraft ignores while it is writing a file.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl<R: Runtime> Voter<R> {
-    /// Ends with the voter.
-    pub(crate) async fn write_files_when_due(self: Arc<Self>) {
+    /// Runs until the voter stops.
+    pub(crate) async fn write_snapshots_when_due(self: Arc<Self>) {
         loop {
             if matches!(
-                select(pin!(self.core.stopped.wait()), pin!(self.core.file_due.notified())).await,
+                select(pin!(self.core.stopped.wait()), pin!(self.core.snapshot_due.notified())).await,
                 Either::Left(_)
             ) {
                 return;
             }
-            let state_bytes = self.core.shown.lock().stored_bytes();
-            let is_still_due = self.core.replay.lock().is_file_due(state_bytes);
+
+            let state_bytes = self.core.visible.lock().stored_bytes();
+            let is_still_due = self.core.replay.lock().is_snapshot_due(state_bytes);
             if is_still_due && let Err(fatal) = self.raft.trigger().snapshot().await {
                 return self.record_fatal(&fatal);
             }
+
             // openraft purges no further than its newest snapshot.
             let purgeable = self.core.retention.lock().purgeable.take();
             if let Some(index) = purgeable
@@ -41,20 +42,23 @@ impl<R: Runtime> Voter<R> {
             {
                 return self.record_fatal(&fatal);
             }
+
             R::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Writes a file that covers everything applied so far. Returns when it is durable.
-    pub(crate) async fn write_file(&self) -> Result<(), ReadError> {
+    pub(crate) async fn write_snapshot_now(&self) -> Result<(), ReadError> {
         self.check_running().map_err(ReadError::Stopped)?;
+
         let applied = self.raft.metrics().borrow_watched().last_applied;
-        *self.core.file_trouble.lock() = None;
-        self.core.file_wanted.store(true, Ordering::Relaxed);
+        *self.core.snapshot_error.lock() = None;
+        self.core.snapshot_requested.store(true, Ordering::Relaxed);
+
         let deadline = R::Instant::now() + self.timing.deadline;
         while self.raft.metrics().borrow_watched().snapshot < applied {
             self.check_running().map_err(ReadError::Stopped)?;
-            if let Some(reason) = self.core.file_trouble.lock().clone() {
+            if let Some(reason) = self.core.snapshot_error.lock().clone() {
                 return Err(ReadError::Unavailable { reason });
             }
             if R::Instant::now() >= deadline {
@@ -62,7 +66,8 @@ impl<R: Runtime> Voter<R> {
                     reason: format!("no snapshot file was written within {:?}", self.timing.deadline),
                 });
             }
-            if self.core.file_wanted.load(Ordering::Relaxed) {
+
+            if self.core.snapshot_requested.load(Ordering::Relaxed) {
                 self.raft
                     .trigger()
                     .snapshot()
@@ -74,12 +79,12 @@ impl<R: Runtime> Voter<R> {
         Ok(())
     }
 
-    /// Spares the next start a long replay, or a log that is known to be corrupt.
-    pub(crate) async fn write_file_before_stop(&self) {
-        let state_bytes = self.core.shown.lock().stored_bytes();
-        let is_due = self.core.replay.lock().is_file_due_at_stop(state_bytes)
+    /// Writes a file if the next startup would otherwise have to replay a long or corrupt log.
+    pub(crate) async fn write_snapshot_before_stop(&self) {
+        let state_bytes = self.core.visible.lock().stored_bytes();
+        let is_due = self.core.replay.lock().is_snapshot_due_at_stop(state_bytes)
             || self.core.scrub.has_corrupt_log.load(Ordering::Relaxed);
-        if is_due && let Err(ReadError::Unavailable { reason }) = self.write_file().await {
+        if is_due && let Err(ReadError::Unavailable { reason }) = self.write_snapshot_now().await {
             tracing::warn!(
                 reason,
                 "stopping without a new snapshot file. No data is lost, but the next start takes longer"

@@ -1,14 +1,16 @@
 //! Encodes and decodes log records, slots and calls between voters.
 //!
-//! These formats are our own, and not openraft's serde forms, so that another version of openraft cannot change a
-//! stored byte. Numbers are little-endian. Every form begins with one format byte, which is 1 today.
+//! These formats are independent of openraft's serde types, so that upgrading openraft cannot change a stored byte.
+//! Numbers are little-endian. Every record or message (a *form*) begins with a format byte, currently 1.
 //!
 //! | form | bytes after the format byte |
 //! |---|---|
 //! | log record | kind (0 blank, 1 command, 2 membership), term u64, then the command's own bytes or a membership |
 //! | vote slot | term u64, candidate u64, granted u8 |
 //! | log id slot (committed hint, purge mark) | term u64, index u64 |
-//! | membership | count u16 of configs, each: count u16 of voters, each u64; count u16 of nodes, each: u64, length u16, address |
+//! | membership | count u16 and that many configs, then count u16 and that many nodes |
+//! | config | count u16 and that many voters, each u64 |
+//! | node | id u64, length u16, address |
 //! | optional | 0, or 1 and the value |
 //!
 //! **Failure**: [`FormatError`] names the form and what is wrong. If the format byte is above the known one, a newer
@@ -122,6 +124,7 @@ impl Reader {
             }
             configs.push(voters);
         }
+
         let mut nodes = BTreeMap::new();
         for _ in 0..self.u16()? {
             let node = self.u64()?;
@@ -130,6 +133,7 @@ impl Reader {
                 .map_err(|_| self.malformed("address is not UTF-8"))?;
             nodes.insert(node, BasicNode { addr: address });
         }
+
         if configs.is_empty() && nodes.is_empty() {
             return Ok(Membership::default());
         }
@@ -172,8 +176,11 @@ fn put_membership(out: &mut BytesMut, membership: &Membership) {
     out.put_u16_le(configs.len() as u16);
     for config in configs {
         out.put_u16_le(config.len() as u16);
-        config.iter().for_each(|voter| out.put_u64_le(*voter));
+        for voter in config {
+            out.put_u64_le(*voter);
+        }
     }
+
     let nodes: Vec<_> = membership.nodes().collect();
     out.put_u16_le(nodes.len() as u16);
     for (node, BasicNode { addr }) in nodes {
@@ -194,15 +201,15 @@ const BLANK: u8 = 0;
 const COMMAND: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
-/// Encodes an entry as it stands in the log. The number of the record is the entry's index.
+/// Encodes an entry as a log record. The entry's index is implied by the record's position.
 pub(crate) fn encode_entry(entry: &Entry) -> Bytes {
-    let mut out = BytesMut::with_capacity(record_room(entry));
+    let mut out = BytesMut::with_capacity(record_capacity(entry));
     put_entry(&mut out, entry);
     out.freeze()
 }
 
-/// Returns the room to reserve for an entry's record. It is enough for a command.
-pub(crate) fn record_room(entry: &Entry) -> usize {
+/// Returns the capacity to reserve for an entry's record. A membership needs more.
+pub(crate) fn record_capacity(entry: &Entry) -> usize {
     RECORD_HEADER_BYTES
         + match &entry.payload {
             EntryPayload::Normal(Proposal(command)) => command.len(),
@@ -210,7 +217,7 @@ pub(crate) fn record_room(entry: &Entry) -> usize {
         }
 }
 
-/// Appends the same record to `out`.
+/// Like [`encode_entry`], but appends to `out`.
 pub(crate) fn put_entry(out: &mut BytesMut, entry: &Entry) {
     let kind = match &entry.payload {
         EntryPayload::Blank => BLANK,
@@ -220,6 +227,7 @@ pub(crate) fn put_entry(out: &mut BytesMut, entry: &Entry) {
     out.put_u8(FORMAT);
     out.put_u8(kind);
     out.put_u64_le(entry.log_id.leader_id.term);
+
     match &entry.payload {
         EntryPayload::Blank => {}
         EntryPayload::Normal(Proposal(command)) => out.put_slice(command),
@@ -290,30 +298,32 @@ mod tests {
         }
     }
 
-    /// These are stored bytes of format 1, which must decode for ever. Whoever has to change them changes the format.
+    /// Stored bytes of format 1 must always decode. Changing them requires a new format.
     #[test]
-    fn entry_bytes_are_as_they_were_first_written() {
+    fn format_1_encoding_is_stable() {
         let command =
             Entry { log_id: log_id(258, 9), payload: EntryPayload::Normal(Proposal(Bytes::from_static(b"hi"))) };
         assert_eq!(&encode_entry(&command)[..], b"\x01\x01\x02\x01\0\0\0\0\0\0hi");
+
         let vote = Vote { leader_id: RaftLeaderId::new(3, 4), committed: true };
         assert_eq!(&encode_vote(&vote)[..], b"\x01\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x01");
         assert_eq!(&encode_log_id(&log_id(1, 2))[..], b"\x01\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0");
     }
 
     #[test]
-    fn entry_cut_anywhere_or_longer_is_rejected() {
+    fn truncated_or_padded_entry_is_rejected() {
         let whole = encode_entry(&Entry { log_id: log_id(1, 1), payload: EntryPayload::Membership(membership()) });
         for length in 0..whole.len() {
             assert!(decode_entry(1, whole.slice(..length)).is_err(), "{length}");
         }
+
         let mut longer = BytesMut::from(&whole[..]);
         longer.put_u8(0);
         assert!(decode_entry(1, longer.freeze()).is_err());
     }
 
     #[test]
-    fn entry_of_newer_format_says_so() {
+    fn newer_format_error_names_both_versions() {
         let error = decode_entry(1, Bytes::from_static(&[2, 0, 0, 0, 0, 0, 0, 0, 0, 0])).unwrap_err();
         assert_eq!(
             error.to_string(),
@@ -322,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn proposal_prints_its_length_and_nothing_else() {
+    fn proposal_prints_only_its_length() {
         let entry =
             Entry { log_id: log_id(1, 1), payload: EntryPayload::Normal(Proposal(Bytes::from_static(b"canary"))) };
         for text in [format!("{entry}"), format!("{entry:?}")] {

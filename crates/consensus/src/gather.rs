@@ -1,15 +1,14 @@
-//! Collects waiting proposals, so that they enter the log together.
+//! Batches proposals, so that they are appended to the log together (group commit).
 //!
-//! One more entry costs little, at the leader and at every follower. One more group of entries costs much more: a
-//! message to each follower and its response, an fdatasync, copies of the shown nodes of the state, and the tasks that
-//! all of this wakes. So at most [`GROUPS_MAX`] groups are on their way from proposal to reply, and the second leaves
-//! only if it is as large as the first. Without that rule, a few early proposals would take the second place, and 16
-//! writers would form groups of four. Meanwhile new proposals gather here. If nothing is on its way, a proposal leaves
-//! at once.
+//! An extra entry is cheap, on the leader and on every follower. An extra group costs much more: a round trip to each
+//! follower, an fdatasync, copies of the tree nodes shared with the visible state, and several task wakeups. So at most
+//! [`GROUPS_MAX`] groups are in flight, and the second starts only once it is as large as the first. Without that rule,
+//! a few early proposals would take the second slot, and 16 writers would form groups of four. New proposals queue here
+//! meanwhile. If nothing is in flight, a proposal is submitted immediately.
 //!
 //! **Invariants**
-//! 1. While a proposal waits, a carrier task runs. The last one ends only when nothing waits.
-//! 2. A proposal that has waited past its deadline is not proposed any more.
+//! 1. A worker task runs while any proposal is queued. The last worker exits only when the queue is empty.
+//! 2. A proposal whose deadline passes in the queue is never submitted.
 
 use std::collections::VecDeque;
 
@@ -20,63 +19,64 @@ use parking_lot::Mutex;
 use crate::{
     Runtime,
     network::{AppliedEntry, LeaderResponse},
-    voter::Room,
+    voter::ProposalPermit,
 };
 
-/// How many groups may be on their way. While one is on the disks, the other is encoded, sent or applied.
+/// How many groups may be in flight. While one is being synced, the other is encoded, sent or applied.
 const GROUPS_MAX: usize = 2;
 /// The limits of a group, in commands and roughly in bytes. Small groups keep the wait short for the proposals behind
 /// them.
 const GROUP_COMMANDS_MAX: usize = 512;
 const GROUP_BYTES_MAX: usize = 4 << 20;
 
-/// The proposals that wait for a carrier.
-pub(crate) struct Gather<R: Runtime>(Mutex<Inner<R>>);
+/// The proposals that are waiting for a worker task.
+pub(crate) struct ProposalQueue<R: Runtime>(Mutex<Inner<R>>);
 
 struct Inner<R: Runtime> {
-    waiting: VecDeque<Waiting<R>>,
-    carriers: usize,
-    /// The number of proposals that carriers have taken and not finished.
-    on_their_way: usize,
+    waiting: VecDeque<QueuedProposal<R>>,
+    workers: usize,
+    /// The number of proposals that workers have taken but not finished.
+    in_flight: usize,
 }
 
 impl<R: Runtime> Inner<R> {
     fn is_group_due(&self) -> bool {
-        self.waiting.len() >= self.on_their_way
+        self.waiting.len() >= self.in_flight
     }
 }
 
-pub(crate) struct Waiting<R: Runtime> {
+pub(crate) struct QueuedProposal<R: Runtime> {
     pub(crate) command: Bytes,
-    /// The proposal counts as in flight until it has its response, even if its caller has gone.
-    pub(crate) room: Room,
+    /// The proposal counts as in flight until it has a response, even if its caller is cancelled.
+    pub(crate) permit: ProposalPermit,
     pub(crate) until: R::Instant,
     pub(crate) response: oneshot::Sender<LeaderResponse<AppliedEntry>>,
 }
 
-impl<R: Runtime> Gather<R> {
+impl<R: Runtime> ProposalQueue<R> {
     pub(crate) fn new() -> Self {
-        Self(Mutex::new(Inner { waiting: VecDeque::new(), carriers: 0, on_their_way: 0 }))
+        Self(Mutex::new(Inner { waiting: VecDeque::new(), workers: 0, in_flight: 0 }))
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.0.lock().carriers == 0
+        self.0.lock().workers == 0
     }
 
-    /// Adds a proposal. Returns true if it needs a new carrier.
-    pub(crate) fn push(&self, waiting: Waiting<R>) -> bool {
+    /// Queues a proposal. Returns true if the caller must spawn a worker.
+    pub(crate) fn push(&self, waiting: QueuedProposal<R>) -> bool {
         let mut inner = self.0.lock();
         inner.waiting.push_back(waiting);
-        let free = inner.carriers < GROUPS_MAX && inner.is_group_due();
-        inner.carriers += usize::from(free);
-        free
+        let needs_worker = inner.workers < GROUPS_MAX && inner.is_group_due();
+        inner.workers += usize::from(needs_worker);
+        needs_worker
     }
 
-    /// Takes the next group, for a carrier whose last group had `finished` proposals. If none is due, the carrier ends.
-    pub(crate) fn take_group(&self, finished: usize) -> Option<Vec<Waiting<R>>> {
+    /// Takes the next group for a worker whose last group had `finished` proposals. On `None`, the worker must exit.
+    pub(crate) fn take_group(&self, finished: usize) -> Option<Vec<QueuedProposal<R>>> {
         let mut inner = self.0.lock();
-        inner.on_their_way -= finished;
+        inner.in_flight -= finished;
         let is_due = inner.is_group_due();
+
         let mut group = Vec::new();
         let mut bytes = 0;
         while is_due
@@ -87,9 +87,13 @@ impl<R: Runtime> Gather<R> {
             bytes += next.command.len();
             group.push(next);
         }
-        inner.on_their_way += group.len();
-        inner.carriers -= usize::from(group.is_empty());
-        (!group.is_empty()).then_some(group)
+
+        if group.is_empty() {
+            inner.workers -= 1;
+            return None;
+        }
+        inner.in_flight += group.len();
+        Some(group)
     }
 }
 
@@ -101,21 +105,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn second_group_leaves_when_it_is_as_large_as_the_first_or_after_it() {
+    fn second_group_waits_until_as_large_as_first() {
         SimRuntime::with_seed(1).block_on(async {
-            let gather = Gather::<SimRuntime>::new();
-            let waiting = || Waiting {
+            let gather = ProposalQueue::<SimRuntime>::new();
+            let waiting = || QueuedProposal {
                 command: Bytes::new(),
-                room: Room::default(),
+                permit: ProposalPermit::default(),
                 until: SimInstant::now(),
                 response: oneshot::channel().0,
             };
             let push = || gather.push(waiting());
             let take = |finished| gather.take_group(finished).map(|group| group.len());
+
             assert_eq!([push(), push(), push()], [true, true, false]);
             assert_eq!([take(0), take(0)], [Some(3), None]);
+
             assert_eq!([push(), push(), push()], [false, false, true]);
             assert_eq!(take(0), Some(3));
+
             assert!(!push());
             assert_eq!([take(3), take(3), take(1)], [None, Some(1), None]);
         });

@@ -1,15 +1,15 @@
-//! Judges a voter by its progress. Heartbeats are small and need no disk, so Raft alone would keep a leader that can
-//! commit nothing.
+//! Detects a voter that makes no progress. Heartbeats are small and need no disk, so Raft alone would keep a leader
+//! that cannot commit.
 //!
 //! The log, the state machine and the network record their progress in [`Vitals`]. One task (`monitor`) reads them. If
-//! this node is in trouble and the other voters form a healthy quorum (`quorum`), it gets out of their way:
+//! this node is unhealthy and the other voters form a healthy quorum (`quorum`), it yields to them:
 //!
-//! | trouble, for [`Timing::stall`](crate::Timing::stall) | consequence |
+//! | symptom, lasting for [`Timing::stall`](crate::Timing::stall) | action |
 //! |---|---|
-//! | it leads, entries wait, and nothing is applied or reaches another voter | it resigns |
-//! | it leads, and a follower's large messages reach a quorum but not this node (`forwarding`) | it resigns |
-//! | it leads, and its disk is slow | it resigns |
-//! | its disk takes seconds | it is *sidelined*: it rejects reads and writes, so that clients move on at once |
+//! | leader: entries are pending, but none is applied or replicated | resign |
+//! | leader: a follower's large messages reach a quorum but not this node (`forwarding`) | resign |
+//! | leader: the disk is slow | resign |
+//! | any node: disk writes take seconds | *sideline*: reject reads and writes, so that clients fail over immediately |
 //!
 //! **Invariants**
 //! 1. None of this waits for the disk or for openraft's core, which may be blocked on the disk.
@@ -36,8 +36,8 @@ use types::{Backoff, NodeId, roughly};
 
 use crate::options::Timing;
 
-/// After it has resigned, a node neither resigns again nor counts as healthy for this long. So leadership cannot keep
-/// circling.
+/// After resigning, a node neither resigns again nor counts as healthy for this long. This prevents leadership from
+/// flapping.
 const RESIGNATION_BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(160));
 /// After this long, a resignation is no longer reported, and the backoff starts again.
 const RESIGNATION_MEMORY: Duration = Duration::from_secs(600);
@@ -74,7 +74,7 @@ struct Activity {
     /// The number of upload parts and snapshot chunks that each peer has accepted.
     parts_sent: BTreeMap<NodeId, u64>,
     resignation: Option<Resignation>,
-    /// Since when this follower has forwarded commands of several packets without any success.
+    /// Since when this follower has been trying to forward multi-packet commands without success.
     forwarding_since: Option<Duration>,
     /// The term in which a follower could not get such a command to this node.
     unreachable_in_term: Option<u64>,
@@ -108,7 +108,7 @@ impl Vitals {
         self.activity.lock().applied_at = self.now();
     }
 
-    /// Records that new bytes of a large message have reached `peer`, or else this node.
+    /// Records that more of a large message has reached `peer`, or this node if `peer` is `None`.
     pub(crate) fn record_transfer(&self, peer: Option<NodeId>) {
         let mut activity = self.activity.lock();
         activity.transferred_at = Some(self.now());

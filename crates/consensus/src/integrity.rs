@@ -1,4 +1,4 @@
-//! Keeps a voter that may have forgotten something, or whose state is wrong, out of every quorum.
+//! Keeps a voter with lost data or a diverged state out of every quorum.
 //!
 //! Raft assumes that a voter never forgets a vote or an acknowledged entry. Disks and operators break that assumption,
 //! so every Raft message, in either direction, first passes [`Integrity::admit`]:
@@ -77,8 +77,8 @@ pub(crate) enum Phase {
 pub(crate) struct Integrity {
     phase: Mutex<Phase>,
     phase_changed: Notify,
-    /// Set once this process has asked its peers how long its log was.
-    has_asked_peers: SetOnce<()>,
+    /// Set once this process has queried its peers for the last known length of its log.
+    has_queried_peers: SetOnce<()>,
     /// Set once a peer reports that this node has diverged.
     is_divergence_known: SetOnce<()>,
     pub(crate) reports: Mutex<PeerReports>,
@@ -101,7 +101,7 @@ impl Integrity {
     /// Checks that this node may send or receive a Raft message of this kind. Just after startup, this waits for the
     /// peers' reports.
     pub(crate) async fn admit(&self, rpc: PeerRpc) -> Result<(), PeerError> {
-        self.has_asked_peers.wait().await;
+        self.has_queried_peers.wait().await;
         self.check(rpc)
     }
 

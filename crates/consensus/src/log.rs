@@ -6,8 +6,8 @@
 //!
 //! **Invariants**
 //! 1. A vote is durable before [`RaftLogStorage::save_vote`] returns.
-//! 2. Nothing is purged above the newest durable snapshot file. The log is also kept from the end of the file before
-//!    it, so that a start can do without either of the two files ([`SnapshotReach`]).
+//! 2. Nothing above the newest durable snapshot file is purged. The entries after the previous file are kept too, so
+//!    that startup can tolerate the loss of either file ([`SnapshotCoverage`]).
 //! 3. The committed hint costs no write of its own. It becomes durable with the next group of entries.
 
 use std::{
@@ -34,60 +34,61 @@ use crate::{
 
 /// How many bytes of entries are read at a time, for applying.
 const READ_BYTES_MAX: usize = 2 << 20;
-/// How many bytes of entries go into one append request, unless a single entry is larger. A retry sends no more than
-/// this again.
+/// The maximum bytes of entries in one append request, unless a single entry is larger. This also bounds what a retry
+/// resends.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 
-/// How many bytes go to the segment log in one append. openraft hands over everything that waits, which may be more
-/// than the segment log takes.
+/// The maximum bytes in one append to the segment log. openraft passes all pending entries at once, which may exceed
+/// the segment log's limit.
 const APPEND_BYTES_MAX: usize = 16 << 20;
 
-/// Notes how far the durable snapshot files reach. It holds nothing in openraft's own test suite, which has no files.
+/// Tracks which entries the durable snapshot files cover. `None` in openraft's test suite, which has no files.
 #[derive(Clone, Default)]
-pub(crate) struct SnapshotReach(Option<Arc<Mutex<Reach>>>);
+pub(crate) struct SnapshotCoverage(Option<Arc<Mutex<Coverage>>>);
 
 #[derive(Default)]
-struct Reach {
+struct Coverage {
     newest: Option<LogId>,
     /// The last entry of the file before the newest one.
-    before: Option<LogId>,
+    previous: Option<LogId>,
 }
 
-impl SnapshotReach {
-    /// Creates it for a directory in which no file was found yet.
+impl SnapshotCoverage {
+    /// Starts with no known files.
     pub(crate) fn new() -> Self {
         Self(Some(Arc::default()))
     }
 
-    /// Notes that a file up to `id` is durable.
+    /// Records that a file covering the entries up to `id` is durable.
     pub(crate) fn raise(&self, id: LogId) {
-        if let Some(reach) = &self.0 {
-            let mut reach = reach.lock();
-            if reach.newest < Some(id) {
-                reach.before = reach.newest.replace(id);
+        if let Some(coverage) = &self.0 {
+            let mut coverage = coverage.lock();
+            if coverage.newest < Some(id) {
+                coverage.previous = coverage.newest.replace(id);
             }
         }
     }
 
     /// Lets the log be purged up to the newest file, and returns that file's last entry.
     pub(crate) fn rely_on_newest(&self) -> Option<LogId> {
-        let mut reach = self.0.as_ref()?.lock();
-        reach.before = reach.newest;
-        reach.newest
+        let mut coverage = self.0.as_ref()?.lock();
+        coverage.previous = coverage.newest;
+        coverage.newest
     }
 
-    /// Returns how far the log may be purged, if openraft wants to purge it up to `upto` and the next entry will be
-    /// `next`. Returns none if nothing may be purged yet.
+    /// Limits openraft's request to purge up to `upto`. `next` is the index of the next entry to be appended. Returns
+    /// `None` if nothing may be purged yet.
     fn purgeable(&self, upto: LogId, next: u64) -> io::Result<Option<LogId>> {
-        let Some(reach) = &self.0 else { return Ok(Some(upto)) };
-        let reach = reach.lock();
-        if reach.newest < Some(upto) {
+        let Some(coverage) = &self.0 else { return Ok(Some(upto)) };
+        let coverage = coverage.lock();
+        if coverage.newest < Some(upto) {
             let detail = format!("cannot purge the log up to entry {}: no durable snapshot file covers it", upto.index);
             return Err(io::Error::other(detail));
         }
-        // A log that ends at `upto` is no longer needed. This voter goes on from a state that came from elsewhere, and
-        // the entries may never have been committed.
-        if upto.index + 1 >= next { Ok(Some(upto)) } else { Ok(reach.before.map(|before| before.min(upto))) }
+
+        // A log that ends at or before `upto` is obsolete. This voter continues from a state that it received from
+        // elsewhere, and its own entries may never have been committed.
+        if upto.index + 1 >= next { Ok(Some(upto)) } else { Ok(coverage.previous.map(|previous| previous.min(upto))) }
     }
 }
 
@@ -95,7 +96,7 @@ impl SnapshotReach {
 pub(crate) struct RaftLog<R> {
     writer: LogWriter,
     reader: LogReader,
-    snapshots: SnapshotReach,
+    snapshots: SnapshotCoverage,
     marker: Arc<MarkerFile>,
     core: Arc<Shared>,
     offload: Offload<R>,
@@ -114,7 +115,7 @@ impl<R> Clone for RaftLog<R> {
     }
 }
 
-fn failed(error: Arc<LogError>) -> io::Error {
+fn to_io_error(error: Arc<LogError>) -> io::Error {
     io::Error::other(error)
 }
 
@@ -148,7 +149,7 @@ impl<R: Runtime> RaftLog<R> {
     pub(crate) fn new(
         writer: LogWriter,
         reader: LogReader,
-        snapshots: SnapshotReach,
+        snapshots: SnapshotCoverage,
         marker: Arc<MarkerFile>,
         core: Arc<Shared>,
         offload: Offload<R>,
@@ -181,11 +182,11 @@ impl<R: Runtime> RaftLog<R> {
 
     /// Returns the index below which all entries are durable, in the log or in a snapshot file.
     pub(crate) fn durable_end(&self) -> u64 {
-        let in_file = self.snapshots.0.as_ref().and_then(|reach| reach.lock().newest);
+        let in_file = self.snapshots.0.as_ref().and_then(|coverage| coverage.lock().newest);
         self.reader.durable_index().max(in_file.map_or(0, |last| last.index + 1))
     }
 
-    fn holds_nothing(&self) -> bool {
+    fn is_pristine(&self) -> bool {
         self.reader.next_index() == self.reader.first_index() && self.reader.purge_note().is_empty()
     }
 
@@ -203,12 +204,12 @@ impl<R: Runtime> RaftLog<R> {
         if start >= end {
             return Ok(Vec::new());
         }
-        if let Some(records) = self.reader.read_cached(start..end, bytes_max).map_err(failed)? {
+        if let Some(records) = self.reader.read_cached(start..end, bytes_max).map_err(to_io_error)? {
             return Ok(records);
         }
 
         let reader = self.reader.clone();
-        self.offload.run(move || reader.read(start..end, bytes_max).map_err(failed)).await
+        self.offload.run(move || reader.read(start..end, bytes_max).map_err(to_io_error)).await
     }
 
     fn bounds(&self, range: &impl RangeBounds<u64>) -> (u64, u64) {
@@ -223,6 +224,27 @@ impl<R: Runtime> RaftLog<R> {
             Bound::Unbounded => u64::MAX,
         };
         (start.max(self.reader.first_index()), end.min(self.reader.next_index()))
+    }
+}
+
+/// The state of a stream over the entries `next..end`.
+struct EntryCursor<R> {
+    log: RaftLog<R>,
+    next: u64,
+    end: u64,
+    buffered: std::vec::IntoIter<Entry>,
+}
+
+impl<R: Runtime> EntryCursor<R> {
+    /// Returns the next entry, refilling the buffer from the log if necessary.
+    async fn advance(mut self) -> io::Result<Option<(Entry, Self)>> {
+        if self.buffered.len() == 0 && self.next < self.end {
+            self.buffered = self.log.read(self.next, self.end, READ_BYTES_MAX).await?.into_iter();
+        }
+
+        let Some(entry) = self.buffered.next() else { return Ok(None) };
+        self.next = entry.log_id.index + 1;
+        Ok(Some((entry, self)))
     }
 }
 
@@ -250,8 +272,8 @@ impl<R: Runtime> RaftLogReader<Types<R>> for RaftLog<R> {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let (start, end) = self.bounds(&(start..end));
         match self.read(start, end, REQUEST_BYTES_MAX).await {
-            // An error would stop the leader, although a snapshot can take the place of entries that it has applied.
-            Err(error) if is_unreadable(&error) && start <= self.core.shown.lock().applied_index().get() => {
+            // An error would stop the leader, although it can send a snapshot instead of entries that it has applied.
+            Err(error) if is_unreadable(&error) && start <= self.core.visible.lock().applied_index().get() => {
                 self.core.scrub.failed_reads.lock().insert(start);
                 self.core.scrub.request_pass();
                 Ok(Vec::new())
@@ -267,25 +289,8 @@ impl<R: Runtime> RaftLogReader<Types<R>> for RaftLog<R> {
         range: B,
     ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend {
         let (start, end) = self.bounds(&range);
-        let ahead = (self.clone(), start, end, Vec::new().into_iter());
-        stream::try_unfold(
-            ahead,
-            |(log, mut next, end, mut entries): (Self, u64, u64, std::vec::IntoIter<Entry>)| async move {
-                loop {
-                    if let Some(entry) = entries.next() {
-                        next = entry.log_id.index + 1;
-                        return Ok(Some((entry, (log, next, end, entries))));
-                    }
-                    if next >= end {
-                        return Ok(None);
-                    }
-                    entries = log.read(next, end, READ_BYTES_MAX).await?.into_iter();
-                    if entries.len() == 0 {
-                        return Ok(None);
-                    }
-                }
-            },
-        )
+        let cursor = EntryCursor { log: self.clone(), next: start, end, buffered: Vec::new().into_iter() };
+        stream::try_unfold(cursor, EntryCursor::<R>::advance)
     }
 }
 
@@ -304,20 +309,21 @@ impl<R: Runtime> RaftLogStorage<Types<R>> for RaftLog<R> {
         if mutation::is_on(Mutation::VoteForgotten) {
             return Ok(());
         }
+
         let _timed = self.core.vitals.disk.start();
         let (done, durable) = completion();
-        self.writer.write_slot(Slot::Vote, format::encode_vote(vote), done).await.map_err(failed)?;
-        durable.await.map_err(failed)?;
+        self.writer.write_slot(Slot::Vote, format::encode_vote(vote), done).await.map_err(to_io_error)?;
+        durable.await.map_err(to_io_error)?;
 
-        // Every promise to another node begins with a vote. From here on, an empty log is a loss.
+        // A node votes before it acknowledges anything to a peer. From now on, an empty log means data loss.
         let marker = self.marker.clone();
         self.offload.run(move || marker.create_if_missing()).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let bytes = committed.as_ref().map(format::encode_log_id).unwrap_or_default();
-        // This is a hint, so nobody waits for it. If the log has failed, the next append says so.
-        self.writer.write_slot(Slot::Committed, bytes, Box::new(|_| ())).await.map_err(failed)
+        // This is only a hint, so do not wait for the sync. The next append reports any failure of the log.
+        self.writer.write_slot(Slot::Committed, bytes, Box::new(|_| ())).await.map_err(to_io_error)
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
@@ -325,17 +331,21 @@ impl<R: Runtime> RaftLogStorage<Types<R>> for RaftLog<R> {
             Some(bytes) if !bytes.is_empty() => format::decode_log_id(bytes).map_err(malformed)?,
             _ => return Ok(None),
         };
-        // The hint may have survived a crash that entries below it did not, because other voters had committed them.
-        // The rest of the log was a prefix of the committed log when the hint was written, so all of it is committed.
+
+        // After a crash, the hint may point past the end of the log, because other voters committed those entries
+        // first. The remaining log was a prefix of the committed log when the hint was written, so all of it is
+        // committed.
         let last = self.last().await?;
         Ok(if last.is_none_or(|last| last.index < hint.index) { last } else { Some(hint) })
     }
 
+    /// Returns once the entries are readable, and invokes `callback` once they are durable.
     async fn append<I>(&mut self, entries: I, callback: IoFlushed<R>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        // Encode the entries.
         let mut first = None;
         let records: Vec<Bytes> = entries
             .into_iter()
@@ -349,39 +359,44 @@ impl<R: Runtime> RaftLogStorage<Types<R>> for RaftLog<R> {
             return Ok(());
         };
         metrics::counter!("cinnabar_consensus_entries_appended_total").increment(records.len() as u64);
-        if first > self.reader.next_index() && self.holds_nothing() {
+
+        if first > self.reader.next_index() && self.is_pristine() {
             // Only openraft's own test suite begins a log above index 0. Treat the entries before it as purged.
             let before = format::encode_log_id(&log_id(0, first - 1));
-            self.writer.purge_before(first, before, Box::new(|_| ())).await.map_err(failed)?;
+            self.writer.purge_before(first, before, Box::new(|_| ())).await.map_err(to_io_error)?;
         }
+
+        // Queue all parts but the last without a callback. The log becomes durable in order and stops at the first
+        // failure, so the last part's callback covers them.
         let timed = self.core.vitals.disk.start();
         let mut parts = split_into_appends(records);
         let last = parts.pop().unwrap_or_default();
         for part in parts {
             let count = part.len() as u64;
-            // The callback of the last part speaks for all parts: the log becomes durable in order, and a failure stops
-            // it.
-            self.writer.append(first, part, Box::new(|_| ())).await.map_err(failed)?;
+            self.writer.append(first, part, Box::new(|_| ())).await.map_err(to_io_error)?;
             first += count;
         }
+
         if mutation::is_on(Mutation::AppendAcknowledgedEarly) {
-            self.writer.append(first, last, Box::new(|_| ())).await.map_err(failed)?;
+            self.writer.append(first, last, Box::new(|_| ())).await.map_err(to_io_error)?;
             callback.io_completed(Ok(()));
             return Ok(());
         }
+
+        // Acknowledge the entries only after the last part is synced.
         let done = move |durable: Result<(), Arc<LogError>>| {
             drop(timed);
-            callback.io_completed(durable.map_err(failed));
+            callback.io_completed(durable.map_err(to_io_error));
         };
-        self.writer.append(first, last, Box::new(done)).await.map_err(failed)
+        self.writer.append(first, last, Box::new(done)).await.map_err(to_io_error)
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let from = last.map_or(self.reader.first_index(), |id| id.index + 1).min(self.reader.next_index());
         let _timed = self.core.vitals.disk.start();
         let (done, durable) = completion();
-        self.writer.truncate_from(from, done).await.map_err(failed)?;
-        durable.await.map_err(failed)
+        self.writer.truncate_from(from, done).await.map_err(to_io_error)?;
+        durable.await.map_err(to_io_error)
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
@@ -389,11 +404,12 @@ impl<R: Runtime> RaftLogStorage<Types<R>> for RaftLog<R> {
         let purgeable = self.snapshots.purgeable(upto, self.reader.next_index());
         let purgeable = if mutation::is_on(Mutation::PurgedEarly) { Some(upto) } else { purgeable? };
         let Some(upto) = purgeable else { return Ok(()) };
+
         let done = Box::new(move |durable: Result<(), Arc<LogError>>| {
             if let Err(error) = durable {
                 tracing::warn!(index = upto.index, %error, "the log was not purged");
             }
         });
-        self.writer.purge_before(upto.index + 1, format::encode_log_id(&upto), done).await.map_err(failed)
+        self.writer.purge_before(upto.index + 1, format::encode_log_id(&upto), done).await.map_err(to_io_error)
     }
 }

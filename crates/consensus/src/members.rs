@@ -1,4 +1,4 @@
-//! The membership and its condition, as callers see them.
+//! The public types for cluster membership and status.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,13 +13,13 @@ pub struct Membership {
     pub voters: Vec<(NodeId, String)>,
     /// The learners and their addresses, by id.
     pub learners: Vec<(NodeId, String)>,
-    /// Tells whether a two-step change, begun by release 0.2.0 or older, is running or was interrupted. The next change
+    /// Whether a two-step change, begun by release 0.2.0 or older, is running or was interrupted. The next change
     /// finishes it first.
     pub joint: bool,
 }
 
 impl Membership {
-    /// Tells whether there is no membership yet. The node then waits to be added.
+    /// Whether there is no membership yet. The node then waits to be added.
     pub fn is_empty(&self) -> bool {
         self.voters.is_empty() && self.learners.is_empty()
     }
@@ -36,13 +36,13 @@ impl Membership {
             .map(|(_, address)| address.as_str())
     }
 
-    /// Tells whether `node` is a voter or a learner.
+    /// Whether `node` is a voter or a learner.
     pub fn is_member(&self, node: NodeId) -> bool {
         self.address(node).is_some()
     }
 }
 
-/// The condition of a voter at one moment, for status pages and metrics.
+/// A point-in-time view of a voter, for status pages and metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     pub node: NodeId,
@@ -63,8 +63,7 @@ pub struct Status {
     pub applied: Option<LogIndex>,
     /// The last entry that the newest snapshot file covers.
     pub snapshot: Option<LogIndex>,
-    /// The reason why the last snapshot file could not be written, or none if it was. The voter goes on, and tries
-    /// again.
+    /// Why the last snapshot file could not be written, if it failed. The voter keeps running and retries.
     pub snapshot_trouble: Option<String>,
     /// The reason why the Raft files could not be verified or replaced.
     pub scrub_failure: Option<String>,
@@ -80,14 +79,13 @@ pub struct Status {
     pub in_flight: usize,
 }
 
-/// How far a member has come, as the leader sees it.
+/// The leader's view of a member's replication progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     pub node: NodeId,
-    /// The last entry up to which the member's log is known to match the leader's. There is none before the first
-    /// answer.
+    /// The last entry known to match the leader's log, or `None` before the member's first response.
     pub matched: Option<LogIndex>,
-    /// The time since the member last answered. There is none if it never did in this term.
+    /// The time since the member last responded, or `None` if it has not in this term.
     pub contact: Option<Duration>,
 }
 
@@ -108,7 +106,7 @@ pub enum ChangeError {
     /// The change is impossible or not safe. Nothing was changed.
     #[error("{reason}")]
     Rejected { reason: String },
-    /// The learner is too far behind to vote. Nothing was changed. Ask again later, because it goes on catching up.
+    /// The learner is too far behind to vote. Nothing was changed. It keeps catching up, so retry later.
     #[error(
         "the node has received {} of {} log entries, and must catch up before it can vote. Run the same command \
          again in a moment",
@@ -124,7 +122,7 @@ pub enum ChangeError {
     /// Nothing was changed, because no leader or no quorum was found within the deadline.
     #[error("nothing was changed: {reason}. Try again")]
     Unavailable { reason: String },
-    /// The change may have been made, or be halfway done. The same command again finishes it.
+    /// The change may be complete or half done. Repeating the command finishes it.
     #[error("the change may be incomplete: {reason}. Run the same command again to finish it")]
     Unknown { reason: String },
 }

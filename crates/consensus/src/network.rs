@@ -1,13 +1,13 @@
 //! Carries openraft's calls between voters as bytes, over any [`PeerTransport`].
 //!
-//! Each request and each answer is one form of `format`. An entry travels as its log record, so a follower appends
+//! Requests and responses are encoded with `format`. An entry is sent as its log record, so a follower appends
 //! exactly the bytes that the leader has. A snapshot travels as its file, in chunks. The response to each chunk says
 //! how many bytes have arrived so far. A large entry is sent ahead in parts (`upload`).
 //!
 //! **Invariants**
-//! 1. Only a real answer counts as one. A call that fails, hangs past its deadline or returns nonsense is an error.
-//!    This holds for pre-vote too: openraft's default would grant it, and an isolated voter could raise its term.
-//! 2. A received snapshot file is verified before Raft hears of it.
+//! 1. A call that fails, times out or returns a malformed response is an error. This includes pre-votes: openraft's
+//!    default would grant them, and an isolated voter could raise its term.
+//! 2. A received snapshot file is verified before it is passed to Raft.
 //! 3. A node that has lost data sends nothing, and its vote is not counted (`integrity`). Nor does a resigning leader
 //!    send anything (`health`).
 
@@ -140,6 +140,7 @@ impl<R: Runtime> Peer<R> {
     /// Encodes an append, and uploads its entries first if they are large.
     async fn prepare_append(&self, request: &AppendEntriesRequest<Types<R>>) -> Result<Bytes, PeerError> {
         self.check_may_send(self.append)?;
+
         let uploader = Uploader {
             transport: &*self.transport,
             to: self.to,
@@ -181,6 +182,7 @@ impl<R: Runtime> Peer<R> {
             ),
             None => stream::empty().boxed(),
         };
+
         let failure = std::iter::from_fn(move || failure.try_recv().ok().flatten().map(Err));
         responses.chain(stream::iter(failure)).boxed()
     }
@@ -217,7 +219,8 @@ impl<R: Runtime> Peer<R> {
         Ok(response)
     }
 
-    /// Sends the file chunk by chunk. The last answer carries the peer's vote, after the peer has installed the file.
+    /// Sends the file in chunks. Returns the peer's vote from the last response, which it sends after installing the
+    /// file.
     async fn send_file(
         &self,
         vote: &Vote,
@@ -230,32 +233,37 @@ impl<R: Runtime> Peer<R> {
             PeerError::Failed { to: self.to, reason: format!("cannot read the snapshot file: {error}") }
         };
         let length = file.bytes;
-        // An interrupted transfer goes on where it stopped. An empty chunk asks how much of this very file the peer
-        // has.
-        let ask = calls::SnapshotChunk { vote: *vote, meta: meta.clone(), length, offset: length, bytes: Bytes::new() };
-        let asked = R::Instant::now();
-        let held = self.exchange(PeerRpc::Snapshot, ask.encode(), deadline, calls::SnapshotResponse::decode).await?;
-        let mut size = PartSize::new(&self.timing);
-        size.adjust(0, R::Instant::now() - asked);
 
-        let mut offset = if held.received < length { held.received } else { 0 };
+        // Resume an interrupted transfer. An empty chunk queries how much of this file the peer already has.
+        let probe =
+            calls::SnapshotChunk { vote: *vote, meta: meta.clone(), length, offset: length, bytes: Bytes::new() };
+        let probed_at = R::Instant::now();
+        let progress =
+            self.exchange(PeerRpc::Snapshot, probe.encode(), deadline, calls::SnapshotResponse::decode).await?;
+        let mut size = PartSize::new(&self.timing);
+        size.adjust(0, R::Instant::now() - probed_at);
+
+        let mut offset = if progress.received < length { progress.received } else { 0 };
         loop {
             let snapshots = self.snapshots.clone();
             let opened = file.clone();
-            let wanted =
+            let chunk_bytes =
                 (length - offset).min(self.transport.snapshot_chunk_bytes().clamp(1, size.bytes) as u64) as usize;
-            let bytes = self.offload.run(move || snapshots.read(&opened, offset, wanted)).await.map_err(read_failed)?;
-            let last = offset + wanted as u64 == length;
+            let bytes =
+                self.offload.run(move || snapshots.read(&opened, offset, chunk_bytes)).await.map_err(read_failed)?;
+            let is_last = offset + chunk_bytes as u64 == length;
             let request = calls::SnapshotChunk { vote: *vote, meta: meta.clone(), length, offset, bytes };
-            let sent = R::Instant::now();
+
+            let sent_at = R::Instant::now();
             let response =
                 self.exchange(PeerRpc::Snapshot, request.encode(), deadline, calls::SnapshotResponse::decode).await;
-            size.adjust(wanted, R::Instant::now() - sent);
-            if last && response.is_err() {
+            size.adjust(chunk_bytes, R::Instant::now() - sent_at);
+            if is_last && response.is_err() {
                 // The peer verifies the file after the last chunk, so this node's copy may be corrupt.
                 self.core.scrub.request_pass();
             }
             let response = response?;
+
             if response.vote > *vote {
                 return Ok(response.vote);
             }
@@ -263,9 +271,9 @@ impl<R: Runtime> Peer<R> {
                 self.core.vitals.record_transfer(Some(self.to));
             }
             match response.received {
-                received if last && received == length => return Ok(response.vote),
-                // The peer lost what it had, because it restarted or another leader sent a file. Go on from where it is
-                // now.
+                received if is_last && received == length => return Ok(response.vote),
+                // Continue from the peer's offset. It may have moved back, if the peer restarted or another leader sent
+                // it a file.
                 received if received <= length && received != offset => offset = received,
                 received => {
                     return Err(PeerError::Failed {
@@ -300,7 +308,7 @@ fn check_replication<R: Runtime>(
 }
 
 /// The responses to a stream of appends, in the form that openraft takes.
-type Answers<'s, R> = BoxStream<'s, Result<AppendResult<Types<R>>, RPCError<Types<R>>>>;
+type AppendResponses<'s, R> = BoxStream<'s, Result<AppendResult<Types<R>>, RPCError<Types<R>>>>;
 
 impl<R: Runtime> RaftNetworkV2<Types<R>> for Peer<R> {
     type SnapshotData = SnapshotFile;
@@ -328,12 +336,12 @@ impl<R: Runtime> RaftNetworkV2<Types<R>> for Peer<R> {
         check_replication(&self.core, self.to, result).map_err(rpc_error)
     }
 
-    /// Sends appends without waiting for answers if the transport can do that, and otherwise one at a time.
+    /// Pipelines appends if the transport supports it, and otherwise sends one at a time.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<Answers<'s, R>, RPCError<Types<R>>>>
+    ) -> BoxFuture<'s, Result<AppendResponses<'s, R>, RPCError<Types<R>>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types<R>>> + OptionalSend + Unpin + 'static,
     {
@@ -413,13 +421,13 @@ mod tests {
     use sim_runtime::SimRuntime;
 
     use super::*;
-    use crate::{AuditLog, AuditOptions, Drive, log::SnapshotReach};
+    use crate::{AuditLog, AuditOptions, Drive, log::SnapshotCoverage};
 
     /// A transport on which every peer is down. It counts the attempts.
     #[derive(Default)]
-    struct Down(AtomicUsize);
+    struct DownTransport(AtomicUsize);
 
-    impl PeerTransport for Down {
+    impl PeerTransport for DownTransport {
         fn call(
             &self,
             to: NodeId,
@@ -447,12 +455,13 @@ mod tests {
         }
     }
 
-    fn peer(transport: Arc<Down>) -> Peer<SimRuntime> {
+    fn peer(transport: Arc<DownTransport>) -> Peer<SimRuntime> {
         let clock = Arc::new(ManualClock::at(Default::default()));
         let disk = Arc::new(SimDisk::new());
         let audit = AuditLog::open(disk.clone(), AuditOptions::new("/audit")).unwrap();
         let snapshots =
-            Snapshots::open(disk, Path::new("/snapshots"), "/incoming".into(), SnapshotReach::new()).unwrap();
+            Snapshots::open(disk, Path::new("/snapshots"), "/incoming".into(), SnapshotCoverage::new()).unwrap();
+
         Peer {
             to: NodeId::new(2),
             address: "control-2:7400".to_owned(),
@@ -472,16 +481,18 @@ mod tests {
     }
 
     #[test]
-    fn appends_before_the_first_request_dial_nobody() {
-        let down = Arc::new(Down::default());
+    fn append_stream_dials_only_on_first_request() {
+        let down = Arc::new(DownTransport::default());
         let mut peer = peer(down.clone());
         let option = || RPCOption::new(Duration::from_secs(1));
+
         {
             let opened = peer.stream_append(stream::pending(), option());
             let mut responses = opened.now_or_never().unwrap().unwrap();
             assert!(responses.next().now_or_never().is_none(), "it waits for a request");
             assert_eq!(down.0.load(Ordering::Relaxed), 0);
         }
+
         let request =
             AppendEntriesRequest { vote: Vote::new(1, 1), prev_log_id: None, entries: Vec::new(), leader_commit: None };
         let opened = peer.stream_append(stream::iter([request]), option());

@@ -6,7 +6,7 @@ use storage::Drive;
 
 use crate::Runtime;
 
-/// Runs blocking work on the runtime's blocking threads. A simulation runs it in place.
+/// Runs blocking work on the runtime's blocking threads, or inline in a simulation.
 pub(crate) struct Offload<R> {
     drive: Drive,
     runtime: PhantomData<fn() -> R>,
@@ -24,7 +24,7 @@ impl<R: Runtime> Offload<R> {
         Self { drive, runtime: PhantomData }
     }
 
-    /// Runs `work`. Once it has begun it runs to its end, even if the future is dropped.
+    /// Once started, `work` runs to completion even if the future is dropped.
     ///
     /// # Errors
     /// The error of `work`, or an error that the runtime is shutting down.

@@ -1,4 +1,4 @@
-//! The options of a voter, and the listener that hears what it applies.
+//! A voter's options, and the listener for applied entries.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
@@ -12,11 +12,11 @@ use crate::{audit::AuditSink, peer::PeerTransport};
 /// Receives everything that the voter applies, in the order of the log. The applying task makes these calls, so they
 /// must return at once and never block.
 ///
-/// Together the calls tell the history without gaps. [`Applied::replaced`] gives the state to begin from: once at the
-/// start, and again when a snapshot from the leader replaces everything. After that, each batch of entries reports its
-/// changes. Entries that a start replays are reported too.
+/// Together, the calls deliver the history without gaps. [`Applied::replaced`] supplies the base state: once at
+/// startup, and again after each snapshot from the leader. Each later batch then reports its changes, including the
+/// batches replayed at startup.
 pub trait Applied: Send + Sync + 'static {
-    /// Makes `state` the new beginning. Everything reported before is void.
+    /// Sets `state` as the new base, superseding everything reported before.
     fn replaced(&self, state: &State);
 
     /// Reports an applied batch. `sets` are its change sets in order, possibly none, and `state` is the state after the
@@ -59,7 +59,7 @@ impl Bootstrap {
 pub struct Timing {
     /// The time between two heartbeats of a leader.
     pub heartbeat: Duration,
-    /// A follower that hears nothing for a random time between this and [`Timing::election_max`] asks for votes.
+    /// A follower campaigns after a random time between this and [`Timing::election_max`] without leader contact.
     pub election_min: Duration,
     /// See [`Timing::election_min`]. The lease of a leader has the same length.
     pub election_max: Duration,
@@ -156,8 +156,8 @@ pub struct Options {
     pub disk: Arc<dyn Disk>,
     /// The directory of the log and the snapshot files. It is created if it is missing.
     pub dir: PathBuf,
-    /// Decides where disk work runs. Production uses separate threads. A simulation works in the calling task, or with
-    /// [`Drive::Manual`] in a task that waits for a random time first, so that a crash can fall between visible and
+    /// Where disk I/O runs. Production uses separate threads. A simulation uses the calling task, or with
+    /// [`Drive::Manual`] a task with random delays, so that a crash can hit writes that are visible but not yet
     /// durable.
     pub drive: Drive,
     /// Provides the time for stamps and the pauses between ticks.

@@ -1,4 +1,4 @@
-//! The network between voters, which carries only bytes. The simulation delays, drops and cuts its calls.
+//! The byte transport between voters. The simulation implements it with delays, losses and partitions.
 
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ use crate::Runtime;
 pub enum PeerRpc {
     /// Log entries.
     Append,
-    /// An append without entries, which keeps the leader in office.
+    /// An append without entries, which renews the leader's lease.
     Heartbeat,
     /// A request for a vote.
     Vote,
-    /// A question whether a vote would be granted.
+    /// Checks whether a vote would be granted.
     PreVote,
     /// A chunk of a snapshot file.
     Snapshot,
@@ -27,19 +27,19 @@ pub enum PeerRpc {
     Transfer,
     /// A command for the leader to propose.
     Propose,
-    /// The question how far the caller must have applied the log before it reads.
+    /// Requests the index that the caller must apply before a linearizable read.
     ReadIndex,
     /// A change of the membership, or of the leader.
     Change,
-    /// The question how far the members have come, as the leader sees it.
+    /// Requests the leader's view of each member's replication progress.
     Progress,
-    /// The question which time the wall clock shows.
+    /// Reads the node's wall clock.
     Clock,
-    /// The question whether the node's own calls reach a quorum. Releases before 0.2 reject it.
+    /// Checks whether the node's own calls reach a quorum. Releases before 0.2 reject it.
     Reach,
     /// An exchange of log lengths and state hashes. Releases up to 0.2.0 reject it.
     Report,
-    /// The question whether the node could do without the leader. Releases up to 0.2.0 reject it.
+    /// Checks whether the node is healthy enough to do without the leader. Releases up to 0.2.0 reject it.
     Health,
     /// A part of a large request. Releases up to 0.2.0 reject it.
     Upload,
@@ -68,7 +68,7 @@ impl PeerRpc {
     }
 }
 
-/// The reason why a call brought no response. It never counts as a grant or as an acknowledgement.
+/// Why a call failed. A failure never counts as a granted vote or an acknowledgement.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum PeerError {
     /// There was no connection, so the call did not arrive. The next call waits longer.
@@ -88,11 +88,11 @@ pub enum PeerError {
     Fenced,
 }
 
-/// Calls other voters. The receiving side checks by the connection that the caller is a control node of this cluster.
-/// Then it gives the bytes to [`Engine::handle`](crate::Engine::handle), and sends back the result.
+/// Calls other voters. The receiving side authenticates the connection as a control node of this cluster, passes the
+/// bytes to [`Engine::handle`](crate::Engine::handle), and returns the result.
 pub trait PeerTransport: Send + Sync + 'static {
     /// Sends `request` and waits for the response, but no longer than `deadline`. A call that hangs would hold up
-    /// replication, so this crate also enforces the deadline from outside. Dropping the future gives the call up.
+    /// replication, so this crate enforces the deadline too. Dropping the future cancels the call.
     ///
     /// # Errors
     /// [`PeerError::Unreachable`] or [`PeerError::Failed`], or [`PeerError::Malformed`] if the peer cannot read the
@@ -106,26 +106,26 @@ pub trait PeerTransport: Send + Sync + 'static {
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>>;
 
-    /// Returns the most bytes of a snapshot file that go into one call, at least one. A slow link gets fewer.
+    /// Returns the maximum size of a snapshot chunk, at least one byte. A slow link gets smaller chunks.
     fn snapshot_chunk_bytes(&self) -> usize {
         512 << 10
     }
 
-    /// Tells whether [`PeerTransport::appends`] is supported. Without it, only one append is under way at a time.
+    /// Whether [`PeerTransport::appends`] is supported. Without it, only one append is in flight at a time.
     fn pipelines(&self) -> bool {
         false
     }
 
-    /// Tells whether the peer has said that nobody waits there for commits. In a stream of appends, a commit then waits
-    /// a moment for the next entries, which saves a message and its response, and lets the peer apply them together.
+    /// Whether the peer has reported that nothing on it is waiting for commits. A stream of appends then briefly delays
+    /// a commit for the next entries, which saves a round trip and lets the peer apply them together.
     fn commit_may_wait(&self, _to: NodeId) -> bool {
         false
     }
 
-    /// Sends requests of [`PeerRpc::Append`] one after the other without waiting for answers, and returns the responses
-    /// in the same order. The receiving side is [`Engine::handle_appends`](crate::Engine::handle_appends). The stream
-    /// ends with the first error. A response that takes longer than `deadline` is an error, because a lost answer must
-    /// not hold up what follows it. Dropping the stream gives up what is under way.
+    /// Pipelines [`PeerRpc::Append`] requests, and returns the responses in the same order. The receiving side is
+    /// [`Engine::handle_appends`](crate::Engine::handle_appends). The stream closes at the first error. A response
+    /// slower than `deadline` is an error, because a lost response must not block later ones. Dropping the stream
+    /// cancels the requests in flight.
     fn appends(
         &self,
         to: NodeId,
@@ -138,7 +138,7 @@ pub trait PeerTransport: Send + Sync + 'static {
     }
 }
 
-/// The transport of a voter that is alone, and therefore never calls anybody.
+/// The transport of a single-node cluster, which has no peers to call.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Unconnected;
 

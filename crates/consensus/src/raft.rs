@@ -1,4 +1,4 @@
-//! The types that this crate uses openraft with. None of them leaves the crate.
+//! This crate's instantiation of openraft's generic types. None of them is public.
 
 use std::{fmt, marker::PhantomData};
 
@@ -8,7 +8,7 @@ use state::{CommandKind, Rejection, Reply};
 
 use crate::Runtime;
 
-/// Tells openraft which types to use on the runtime `R`. It serves only as a type parameter.
+/// openraft's type configuration for the runtime `R`. Used only as a type parameter.
 pub(crate) struct Types<R>(PhantomData<fn() -> R>);
 
 impl<R: Runtime> RaftTypeConfig for Types<R> {
@@ -52,11 +52,11 @@ pub(crate) type StoredMembership = openraft::StoredMembership<Committed, Members
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<Committed, Membership>;
 /// A snapshot file, and what it covers.
 pub(crate) type Snapshot = openraft::Snapshot<Committed, Membership, crate::snapshot::SnapshotFile>;
-/// The callback to make once an append is durable.
+/// The callback to invoke once an append is durable.
 pub(crate) type IoFlushed<R> = openraft::storage::IOFlushed<Types<R>>;
-/// An entry to apply, and the way to send the reply if it was proposed here.
+/// An entry to apply, and its reply channel if it was proposed on this node.
 pub(crate) type EntryResponder<R> = openraft::storage::EntryResponder<Types<R>>;
-/// An error that ends the Raft core.
+/// An error that stops the Raft core.
 pub(crate) type Fatal<R> = openraft::errors::Fatal<Types<R>>;
 /// openraft's handle of a voter.
 pub(crate) type Raft<R> = openraft::Raft<Types<R>, crate::machine::Machine<R>>;
@@ -87,7 +87,7 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// The outcome of `apply`, or `None` for an entry that is no command.
+/// The outcome of `apply`, or `None` for an entry that is not a command.
 #[derive(Clone)]
 pub(crate) struct ApplyOutcome(pub(crate) Option<Result<Reply, Rejection>>);
 
@@ -101,7 +101,7 @@ impl fmt::Debug for ApplyOutcome {
     }
 }
 
-// Derives would require the same traits of `R`, which has no values either.
+// Implemented by hand, because derives would require the same traits of the marker type `R`.
 impl<R> Clone for Types<R> {
     fn clone(&self) -> Self {
         *self

@@ -1,7 +1,7 @@
-//! Reads the newest state, wherever the leader is.
+//! Linearizable reads on any node.
 //!
-//! The node asks the leader how far it must have applied the log ([`PeerRpc::ReadIndex`]), and waits for that. The
-//! question costs a round of heartbeats to a quorum.
+//! The node gets the read index from the leader ([`PeerRpc::ReadIndex`]), and waits until it has applied that entry.
+//! Each read costs a round of heartbeats to a quorum.
 
 use std::time::Duration;
 
@@ -18,40 +18,50 @@ use crate::{
     error::ReadError,
     network::{LeaderResponse, Timed, encode_forward},
     peer::PeerRpc,
-    voter::{ATTEMPT, RETRIES, RETRY_MAX, Voter, back_off},
+    voter::{ATTEMPT_TIMEOUT, RETRY_BACKOFF, RETRY_MAX, Voter, back_off},
 };
 
 impl<R: Runtime> Voter<R> {
     /// Returns the newest state.
     pub(crate) async fn read(&self) -> Result<State, ReadError> {
         if mutation::is_on(Mutation::ReadIndexSkipped) {
-            return Ok(self.core.shown_state());
+            return Ok(self.core.visible_state());
         }
+
         let deadline = R::Instant::now() + self.timing.deadline;
-        let mut backoff = RETRIES;
+        let mut backoff = RETRY_BACKOFF;
         loop {
             self.check_running().map_err(ReadError::Stopped)?;
             self.core.vitals.check_serving().map_err(|reason| ReadError::Unavailable { reason })?;
-            let left = deadline - R::Instant::now();
+
+            // Get the read index.
+            let remaining = deadline - R::Instant::now();
             let response = match self.core.integrity.own_fault() {
                 Some(fault) => LeaderResponse::NotDone(format!("this node {fault}")),
-                None => self.read_index(left.min(ATTEMPT)).await,
+                None => self.read_index(remaining.min(ATTEMPT_TIMEOUT)).await,
             };
-            let is_led = matches!(response, LeaderResponse::Done(_));
+
+            // Wait until it is applied locally.
+            let has_leader = matches!(response, LeaderResponse::Done(_));
             let reason = match response {
                 LeaderResponse::Done(index) if self.await_applied(index, deadline - R::Instant::now()).await => {
-                    return Ok(self.core.shown_state());
+                    return Ok(self.core.visible_state());
                 }
                 LeaderResponse::Done(index) => format!("this node has not applied entry {index} yet"),
                 other => other.into_reason(),
             };
-            if let Some(reason) = self.explain_if_no_member(self.timing.deadline.saturating_sub(left)) {
+
+            // Give up, or retry.
+            if let Some(reason) = self.explain_if_no_member(self.timing.deadline.saturating_sub(remaining)) {
                 return Err(ReadError::Unavailable { reason });
             }
-            if R::Instant::now() + RETRY_MAX >= deadline || self.gives_up() {
-                let what =
-                    if is_led { "this node has not caught up with the leader" } else { "no quorum confirmed a leader" };
-                let reason = format!("{what} within {:?} ({reason})", self.timing.deadline);
+            if R::Instant::now() + RETRY_MAX >= deadline || self.is_shutting_down() {
+                let problem = if has_leader {
+                    "this node has not caught up with the leader"
+                } else {
+                    "no quorum confirmed a leader"
+                };
+                let reason = format!("{problem} within {:?} ({reason})", self.timing.deadline);
                 return Err(ReadError::Unavailable { reason });
             }
             back_off::<R>(&mut backoff).await;
@@ -59,24 +69,26 @@ impl<R: Runtime> Voter<R> {
     }
 
     async fn read_index(&self, within: Duration) -> LeaderResponse<u64> {
-        let leader = match self.leader_elsewhere() {
+        let leader = match self.remote_leader() {
             Some(leader) => leader,
-            None => match self.read_index_here(within).await {
+            None => match self.local_read_index(within).await {
                 LeaderResponse::NotLeader(Some((leader, address))) => (NodeId::new(leader), address),
                 response => return response,
             },
         };
+
         let request = encode_forward(&Timed::new(within, ()));
-        self.while_it_leads(leader.0, self.ask_leader(&leader, PeerRpc::ReadIndex, request, within)).await
+        self.await_while_leader(leader.0, self.call_leader(&leader, PeerRpc::ReadIndex, request, within)).await
     }
 
-    /// Has a quorum confirm that this node leads, and returns the index that a reader must wait for.
-    pub(crate) async fn read_index_here(&self, within: Duration) -> LeaderResponse<u64> {
+    /// Confirms this node's leadership with a quorum, and returns the index that a reader must wait for.
+    pub(crate) async fn local_read_index(&self, within: Duration) -> LeaderResponse<u64> {
         let deadline = R::Instant::now() + within;
-        let mut backoff = RETRIES;
+        let mut backoff = RETRY_BACKOFF;
+
         loop {
-            let left = deadline - R::Instant::now();
-            match R::timeout(left, self.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
+            let remaining = deadline - R::Instant::now();
+            match R::timeout(remaining, self.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
                 Ok(Ok(linearizer)) => return LeaderResponse::Done(linearizer.read_log_id().index()),
                 Ok(Err(RaftError::Fatal(fatal))) => {
                     self.record_fatal(&fatal);
@@ -86,13 +98,14 @@ impl<R: Runtime> Voter<R> {
                     if let Some(leader) = self.leader_named_by(forward) {
                         return LeaderResponse::NotLeader(Some(leader));
                     }
-                    if !self.leads() {
+                    if !self.is_leader() {
                         return LeaderResponse::NotLeader(None);
                     }
                 }
                 Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => {}
                 Err(_) => return LeaderResponse::NotDone("the leader is not confirmed by a quorum".to_owned()),
             }
+
             back_off::<R>(&mut backoff).await;
         }
     }

@@ -1,9 +1,9 @@
-//! Reads the state out of the directory of a voter that does not run, when its quorum is lost for good.
+//! Recovers the state from a stopped voter's directory after permanent quorum loss.
 //!
-//! A start applies the log only up to the committed hint, and waits for a leader to say more. But the hint lags: the
-//! leader may have acknowledged an entry that this voter holds and has never heard to be committed. So all entries are
-//! applied here. Some of the last ones may never have been committed. Their callers were told that the outcome is
-//! unknown, so either outcome is right.
+//! Normal startup applies the log only up to the committed hint, and waits for a leader to commit more. But the hint
+//! lags: the leader may have acknowledged an entry that this voter holds without knowing that it is committed. So
+//! salvage applies every entry. The last few may never have been committed, but their callers received an unknown
+//! outcome, so either result is correct.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -15,7 +15,7 @@ use types::LogIndex;
 
 use crate::{
     format,
-    log::SnapshotReach,
+    log::SnapshotCoverage,
     snapshot::{LogPosition, Snapshots},
     store::describe_corruption,
 };
@@ -28,22 +28,22 @@ pub struct Salvaged {
     pub audit: Vec<AuditEntry>,
     /// The number of audited commands that the voter did not know to be committed.
     pub unconfirmed: usize,
-    /// Corruption in the log that cost nothing, because the snapshot file covers it.
+    /// Corruption in the log that lost no data, because the snapshot file covers it.
     pub corruption: Option<String>,
     /// The term and the index of the last entry. Raft orders logs by this pair when it elects a leader.
-    /// A position does not do, because not every entry raises it, and a deposed leader may have entries that were never
-    /// committed.
+    /// A position would not work, because not every entry raises it, and a deposed leader may have uncommitted entries.
     pub end: (u64, u64),
 }
 
 /// Loads the newest snapshot file in `dir`, and applies the whole log to it. Blocks.
 ///
-/// Opening a log repairs it. To leave the directory as it is, give a `disk` that keeps writes away from it.
+/// Opening a log repairs it. To leave the directory unchanged, pass a `disk` that redirects writes.
 ///
 /// # Errors
 /// An error of the disk, corruption above the snapshot file, or a command that this build cannot apply.
 pub fn salvage(disk: Arc<dyn Disk>, dir: &Path) -> io::Result<Salvaged> {
-    let snapshots = Snapshots::open(disk.clone(), &dir.join("snapshots"), dir.join("incoming"), SnapshotReach::new())?;
+    let snapshots =
+        Snapshots::open(disk.clone(), &dir.join("snapshots"), dir.join("incoming"), SnapshotCoverage::new())?;
     let (snapshot, mut state) = snapshots.load_newest()?.unwrap_or_default();
 
     let (tail, corruption) = read_log_above(disk, &dir.join("log"), &snapshots, &snapshot)?;
@@ -94,7 +94,7 @@ fn read_log_above(
             };
         }
     };
-    snapshots.check_reaches(snapshot, log.first_index()).map_err(io::Error::other)?;
+    snapshots.check_covers(snapshot, log.first_index()).map_err(io::Error::other)?;
 
     let records = log.read(snapshot.next_index()..u64::MAX, usize::MAX).map_err(io::Error::other)?;
     let entries = records.into_iter().map(|(_, record)| record).collect();

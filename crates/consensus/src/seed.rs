@@ -1,4 +1,4 @@
-//! Prepares a new voter whose state comes from elsewhere, such as a cluster of one that is restored from a backup.
+//! Seeds a new voter with an existing state, for example to restore a single-node cluster from a backup.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +13,7 @@ use state::State;
 use types::NodeId;
 
 use crate::{
-    log::SnapshotReach,
+    log::SnapshotCoverage,
     raft::{Membership, StoredMembership, log_id},
     snapshot::{LogPosition, Snapshots},
 };
@@ -31,12 +31,15 @@ pub fn seed(disk: Arc<dyn Disk>, dir: &Path, voter: NodeId, address: &str, state
     if !disk.list(dir)?.is_empty() {
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{} is not empty", dir.display())));
     }
+
     let nodes = BTreeMap::from([(voter.get(), BasicNode { addr: address.to_owned() })]);
     let membership = Membership::new(vec![BTreeSet::from([voter.get()])], nodes)
         .map_err(|error| io::Error::other(error.to_string()))?;
     let id = log_id(TERM, state.applied_index().get());
-    let standing = LogPosition { applied: Some(id), membership: StoredMembership::new(Some(id), membership) };
-    let snapshots = Snapshots::open(disk.clone(), &dir.join("snapshots"), dir.join("incoming"), SnapshotReach::new())?;
-    snapshots.write(&standing, state)?;
+    let position = LogPosition { applied: Some(id), membership: StoredMembership::new(Some(id), membership) };
+
+    let snapshots =
+        Snapshots::open(disk.clone(), &dir.join("snapshots"), dir.join("incoming"), SnapshotCoverage::new())?;
+    snapshots.write(&position, state)?;
     disk.sync_dir(dir)
 }

@@ -1,10 +1,10 @@
 //! Keeps snapshot files. Each file holds the state at one entry of the log. A voter starts from its newest file, and a
 //! leader sends its own to a voter that is far behind.
 //!
-//! A file is a snapshot of `storage`. Its header carries a [`LogPosition`], and its records are those of the state.
-//! `storage` writes the file under a temporary name, makes it durable and renames it. Only then may the log be purged
-//! ([`SnapshotReach`]). A file from the leader arrives in the directory `incoming`. There it is made durable and
-//! verified, and a new name then makes it this voter's own.
+//! Files use the snapshot format of `storage`, with a [`LogPosition`] in the header and the state's records as the
+//! body. `storage` writes a file under a temporary name, syncs it and renames it. Only then may the log be purged
+//! ([`SnapshotCoverage`]). A file from the leader is received into the directory `incoming`, synced, verified, and then
+//! moved to this voter's snapshot directory.
 
 use std::{
     collections::BTreeSet,
@@ -24,7 +24,7 @@ use storage::{SnapshotDir, SnapshotError, SnapshotReader};
 
 use crate::{
     format::{self, FormatError, Reader},
-    log::SnapshotReach,
+    log::SnapshotCoverage,
     raft::{LogId, SnapshotMeta, StoredMembership},
 };
 
@@ -47,44 +47,45 @@ impl LogPosition {
     }
 }
 
-/// A standing, and how many records its state has. The state itself checks that the propagated records are right,
-/// against the state root in its head.
+/// The header of a snapshot file: a log position and the number of records. The state itself verifies the propagated
+/// records against the state root in its head.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Label {
-    pub(crate) standing: LogPosition,
+    pub(crate) position: LogPosition,
     pub(crate) records: u64,
 }
 
 impl Label {
-    pub(crate) fn new(standing: &LogPosition, state: &State) -> Self {
-        Self { standing: standing.clone(), records: state.record_count() as u64 }
+    pub(crate) fn new(position: &LogPosition, state: &State) -> Self {
+        Self { position: position.clone(), records: state.record_count() as u64 }
     }
 
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = format::begin(128);
-        format::put_log_id_option(&mut out, self.standing.applied.as_ref());
-        format::put_stored_membership(&mut out, &self.standing.membership);
+        format::put_log_id_option(&mut out, self.position.applied.as_ref());
+        format::put_stored_membership(&mut out, &self.position.membership);
         out.put_u64_le(self.records);
         out.freeze()
     }
 
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, FormatError> {
         let mut reader = Reader::new("state label", bytes)?;
-        let standing = LogPosition { applied: reader.log_id_option()?, membership: reader.stored_membership()? };
-        let label = Self { standing, records: reader.u64()? };
+        let position = LogPosition { applied: reader.log_id_option()?, membership: reader.stored_membership()? };
+        let label = Self { position, records: reader.u64()? };
         reader.end().map(|()| label)
     }
 
     /// Builds the state from these records, if none is missing.
     pub(crate) fn build_state(&self, records: impl Iterator<Item = (Key, Bytes)>) -> Result<State, String> {
         let mut count = 0;
-        // The limit tells the loader how much room it needs. One more record shows that there are too many.
+        // The limit gives the loader a size hint. It allows one extra record, to detect a file with too many.
         let records = records.take(usize::try_from(self.records).unwrap_or(usize::MAX).saturating_add(1));
         let state = State::from_records(records.inspect(|_| count += 1)).map_err(|error| types::with_causes(&error))?;
         if count != self.records {
             return Err(format!("it has {count} records instead of {}", self.records));
         }
-        let index = self.standing.applied.map_or(0, |id| id.index);
+
+        let index = self.position.applied.map_or(0, |id| id.index);
         let applied = state.applied_index().get();
         if applied <= index {
             Ok(state)
@@ -94,8 +95,7 @@ impl Label {
     }
 }
 
-/// A complete snapshot file, as openraft handles it. The open file can still be read after a newer one has taken its
-/// place.
+/// A complete snapshot file, as passed to openraft. The open file stays readable after a newer one replaces it.
 #[derive(Clone, Default)]
 pub(crate) struct SnapshotFile {
     pub(crate) path: PathBuf,
@@ -117,7 +117,7 @@ pub(crate) struct Snapshots {
     dir: SnapshotDir,
     incoming: PathBuf,
     transfers: AtomicU64,
-    snapshot_reach: SnapshotReach,
+    snapshot_coverage: SnapshotCoverage,
     newest: Mutex<Option<(SnapshotMeta, SnapshotFile)>>,
     /// The files that [`Snapshots::load_newest`] skipped.
     corrupt: Mutex<Vec<PathBuf>>,
@@ -128,17 +128,17 @@ pub(crate) struct Snapshots {
     writing: Mutex<()>,
 }
 
-fn meta_of(standing: &LogPosition) -> SnapshotMeta {
-    SnapshotMeta { last_log_id: standing.applied, last_membership: standing.membership.clone() }
+fn meta_of(position: &LogPosition) -> SnapshotMeta {
+    SnapshotMeta { last_log_id: position.applied, last_membership: position.membership.clone() }
 }
 
-fn failed(error: SnapshotError) -> io::Error {
+fn to_io_error(error: SnapshotError) -> io::Error {
     io::Error::other(error)
 }
 
 /// Orders files by the entries that they cover. The empty state has order 0.
-fn order_of(standing: &LogPosition) -> u128 {
-    standing.next_index().into()
+fn order_of(position: &LogPosition) -> u128 {
+    position.next_index().into()
 }
 
 impl Snapshots {
@@ -147,21 +147,21 @@ impl Snapshots {
         disk: Arc<dyn Disk>,
         dir: &Path,
         incoming: PathBuf,
-        snapshot_reach: SnapshotReach,
+        snapshot_coverage: SnapshotCoverage,
     ) -> io::Result<Self> {
-        let snapshots = Self::new(disk, dir, incoming, snapshot_reach);
+        let snapshots = Self::new(disk, dir, incoming, snapshot_coverage);
         snapshots.prepare()?;
         Ok(snapshots)
     }
 
     /// Creates the handle without touching the disk.
-    pub(crate) fn new(disk: Arc<dyn Disk>, dir: &Path, incoming: PathBuf, snapshot_reach: SnapshotReach) -> Self {
+    pub(crate) fn new(disk: Arc<dyn Disk>, dir: &Path, incoming: PathBuf, snapshot_coverage: SnapshotCoverage) -> Self {
         Self {
             dir: SnapshotDir::new(disk.clone(), dir.to_owned()),
             disk,
             incoming,
             transfers: AtomicU64::new(0),
-            snapshot_reach,
+            snapshot_coverage,
             newest: Mutex::default(),
             corrupt: Mutex::default(),
             is_newest_corrupt: AtomicBool::new(false),
@@ -171,7 +171,7 @@ impl Snapshots {
 
     /// Creates the directories, and removes what an interrupted write or transfer left.
     pub(crate) fn prepare(&self) -> io::Result<()> {
-        self.dir.prepare().map_err(failed)?;
+        self.dir.prepare().map_err(to_io_error)?;
         self.disk.create_dir_all(&self.incoming)?;
         for name in self.disk.list(&self.incoming)? {
             self.disk.remove_file(&self.incoming.join(name))?;
@@ -179,8 +179,8 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Checks that the loaded file covers all entries below `end`. The error names the file that should have.
-    pub(crate) fn check_reaches(&self, loaded: &LogPosition, end: u64) -> Result<(), String> {
+    /// Checks that the loaded file covers all entries below `end`. The error names the corrupt file, if there is one.
+    pub(crate) fn check_covers(&self, loaded: &LogPosition, end: u64) -> Result<(), String> {
         if loaded.next_index() >= end {
             return Ok(());
         }
@@ -194,13 +194,13 @@ impl Snapshots {
 
     /// Returns the index at which the newest file ends, going by its name alone.
     pub(crate) fn find_newest_end(&self) -> io::Result<u64> {
-        let orders = self.dir.orders().map_err(failed)?;
+        let orders = self.dir.orders().map_err(to_io_error)?;
         Ok(orders.first().map_or(0, |order| u64::try_from(*order).unwrap_or(u64::MAX)))
     }
 
     /// Lists the files, including the newest one even if somebody has deleted it.
     pub(crate) fn list_files(&self) -> io::Result<BTreeSet<PathBuf>> {
-        let listed = self.dir.orders().map_err(failed)?.into_iter().map(|order| self.dir.path(order));
+        let listed = self.dir.orders().map_err(to_io_error)?.into_iter().map(|order| self.dir.path(order));
         Ok(listed.chain(self.newest().map(|(_, file)| file.path)).collect())
     }
 
@@ -210,7 +210,7 @@ impl Snapshots {
 
     /// Takes a corrupt file out of use, and calls `remove` while no file is being written.
     pub(crate) fn discard_own(&self, path: &Path, remove: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let _alone = self.writing.lock();
+        let _write_guard = self.writing.lock();
         if self.newest().is_some_and(|(_, file)| file.path == path) {
             self.is_newest_corrupt.store(true, Ordering::Relaxed);
         }
@@ -223,12 +223,12 @@ impl Snapshots {
 
     /// Loads the newest file that is not corrupt.
     pub(crate) fn load_newest(&self) -> io::Result<Option<(LogPosition, State)>> {
-        let (newest, skipped) = self.dir.read_newest(Contents::read).map_err(failed)?;
+        let (newest, skipped) = self.dir.read_newest(Contents::read).map_err(to_io_error)?;
         for error in skipped {
             // A file that cannot even be opened may be fine, and must not be taken for a loss.
             let (SnapshotError::Corrupt { file, .. } | SnapshotError::Io { operation: "read", file, .. }) = &error
             else {
-                return Err(failed(error));
+                return Err(to_io_error(error));
             };
             tracing::error!(error = %types::with_causes(&error), "snapshot file is corrupt; trying the previous one");
             self.corrupt.lock().push(file.clone());
@@ -236,36 +236,39 @@ impl Snapshots {
 
         let Some(contents) = newest else { return Ok(None) };
         let path = contents.path.clone();
-        let (standing, state) = contents.check()?;
-        self.remember(&standing, &path)?;
-        Ok(Some((standing, state)))
+        let (position, state) = contents.into_state()?;
+        self.set_newest(&position, &path)?;
+        Ok(Some((position, state)))
     }
 
     /// Writes the state as a file, which is durable on return. One older file is kept.
-    pub(crate) fn write(&self, standing: &LogPosition, state: &State) -> io::Result<(SnapshotMeta, SnapshotFile)> {
-        let _alone = self.writing.lock();
-        self.write_alone(standing, state)
+    pub(crate) fn write(&self, position: &LogPosition, state: &State) -> io::Result<(SnapshotMeta, SnapshotFile)> {
+        let _write_guard = self.writing.lock();
+        self.write_locked(position, state)
     }
 
-    fn write_alone(&self, standing: &LogPosition, state: &State) -> io::Result<(SnapshotMeta, SnapshotFile)> {
-        // A file that covers as much is as good. openraft never goes back below the newest one.
+    fn write_locked(&self, position: &LogPosition, state: &State) -> io::Result<(SnapshotMeta, SnapshotFile)> {
+        // Reuse a file that covers at least as much. openraft never needs an older one than the newest.
         if let Some((meta, file)) = self.newest()
-            && (meta.last_log_id > standing.applied
-                || meta.last_log_id == standing.applied && !self.is_newest_corrupt())
+            && (meta.last_log_id > position.applied
+                || meta.last_log_id == position.applied && !self.is_newest_corrupt())
         {
             return Ok((meta, file));
         }
-        let order = order_of(standing);
-        let mut writer = self.dir.create(order, &Label::new(standing, state).encode()).map_err(failed)?;
+
+        let order = order_of(position);
+        let mut writer = self.dir.create(order, &Label::new(position, state).encode()).map_err(to_io_error)?;
         for (key, value) in state.records() {
-            writer.put(key.as_bytes(), &value).map_err(failed)?;
+            writer.put(key.as_bytes(), &value).map_err(to_io_error)?;
         }
-        let info = writer.finish().map_err(failed)?;
-        let newest = self.remember(standing, &info.path)?;
-        self.dir.keep_newest(2).map_err(failed)?;
+        let info = writer.finish().map_err(to_io_error)?;
+
+        let newest = self.set_newest(position, &info.path)?;
+        self.dir.keep_newest(2).map_err(to_io_error)?;
+
         metrics::gauge!("cinnabar_consensus_snapshot_bytes").set(info.bytes as f64);
         tracing::info!(
-            index = standing.applied.map(|id| id.index),
+            index = position.applied.map(|id| id.index),
             records = info.records,
             bytes = info.bytes,
             "wrote a snapshot file"
@@ -273,12 +276,12 @@ impl Snapshots {
         Ok(newest)
     }
 
-    fn remember(&self, standing: &LogPosition, path: &Path) -> io::Result<(SnapshotMeta, SnapshotFile)> {
-        let newest = (meta_of(standing), self.open_file(path)?);
+    fn set_newest(&self, position: &LogPosition, path: &Path) -> io::Result<(SnapshotMeta, SnapshotFile)> {
+        let newest = (meta_of(position), self.open_file(path)?);
         *self.newest.lock() = Some(newest.clone());
         self.is_newest_corrupt.store(false, Ordering::Relaxed);
-        if let Some(id) = standing.applied {
-            self.snapshot_reach.raise(id);
+        if let Some(id) = position.applied {
+            self.snapshot_coverage.raise(id);
         }
         Ok(newest)
     }
@@ -293,27 +296,30 @@ impl Snapshots {
         self.newest.lock().clone()
     }
 
-    /// Loads a file that openraft hands back for installation, and makes it this voter's own. The file is durable on
-    /// return.
+    /// Loads a file that openraft passes for installation, and stores it durably in this voter's snapshot directory.
     pub(crate) fn install(&self, file: &SnapshotFile) -> io::Result<(LogPosition, State)> {
-        let (standing, state) =
-            SnapshotReader::open(self.disk.as_ref(), &file.path).and_then(Contents::read).map_err(failed)?.check()?;
-        let _alone = self.writing.lock();
-        let is_newer = self.newest().is_none_or(|(meta, _)| meta.last_log_id < standing.applied);
-        match file.path.starts_with(&self.incoming) {
-            // openraft ends if this fails, so write nothing here that may not fit on the disk. The file has been
-            // durable since it was received.
-            true if is_newer => {
-                let path = self.dir.adopt(order_of(&standing), &file.path).map_err(failed)?;
-                self.remember(&standing, &path)?;
-                metrics::gauge!("cinnabar_consensus_snapshot_bytes").set(file.bytes as f64);
-            }
-            true => self.disk.remove_file(&file.path)?,
-            false => drop(self.write_alone(&standing, &state)?),
+        let (position, state) = SnapshotReader::open(self.disk.as_ref(), &file.path)
+            .and_then(Contents::read)
+            .map_err(to_io_error)?
+            .into_state()?;
+
+        let _write_guard = self.writing.lock();
+        let is_newer = self.newest().is_none_or(|(meta, _)| meta.last_log_id < position.applied);
+        if !file.path.starts_with(&self.incoming) {
+            self.write_locked(&position, &state)?;
+        } else if is_newer {
+            // An error here stops openraft, so only rename the file, in case the disk is full. It has been durable
+            // since it was received.
+            let path = self.dir.adopt(order_of(&position), &file.path).map_err(to_io_error)?;
+            self.set_newest(&position, &path)?;
+            metrics::gauge!("cinnabar_consensus_snapshot_bytes").set(file.bytes as f64);
+        } else {
+            self.disk.remove_file(&file.path)?;
         }
-        // Remove the older files, because they belong to a log that may have taken another course.
-        self.dir.keep_newest(1).map_err(failed)?;
-        Ok((standing, state))
+
+        // Remove the older files, because their log may have diverged from the leader's.
+        self.dir.keep_newest(1).map_err(to_io_error)?;
+        Ok((position, state))
     }
 
     /// Reads a part of a file, to send it.
@@ -341,8 +347,7 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Makes a received file durable, and checks that it is whole and that it is what the leader announced. A file that
-    /// fails the check is removed.
+    /// Syncs a received file, and checks that it is complete and matches `meta`. Removes the file if it does not.
     pub(crate) fn finish(&self, incoming: Incoming, meta: &SnapshotMeta) -> io::Result<SnapshotFile> {
         let synced = incoming.file.as_ref().map_or(Ok(()), |file| file.sync_data());
         let verified = synced.and_then(|()| self.verify_received(&incoming.path, meta));
@@ -353,9 +358,10 @@ impl Snapshots {
     }
 
     fn verify_received(&self, path: &Path, meta: &SnapshotMeta) -> io::Result<SnapshotFile> {
-        let info = SnapshotReader::open(self.disk.as_ref(), path).and_then(SnapshotReader::verify).map_err(failed)?;
+        let info =
+            SnapshotReader::open(self.disk.as_ref(), path).and_then(SnapshotReader::verify).map_err(to_io_error)?;
         let label = Label::decode(info.meta).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        if meta_of(&label.standing) != *meta {
+        if meta_of(&label.position) != *meta {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 "the file covers a different log entry or membership than the leader announced",
@@ -364,15 +370,14 @@ impl Snapshots {
         self.open_file(path)
     }
 
-    /// Removes a file if it is still there.
-    pub(crate) fn remove_if_there(&self, path: &Path) -> io::Result<()> {
+    pub(crate) fn remove_if_exists(&self, path: &Path) -> io::Result<()> {
         match self.disk.remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
     }
 
-    /// Removes the file of a transfer that was given up.
+    /// Removes the file of an abandoned transfer.
     pub(crate) fn discard(&self, incoming: &Incoming) {
         if incoming.file.is_some()
             && let Err(error) = self.disk.remove_file(&incoming.path)
@@ -389,30 +394,37 @@ impl Snapshots {
 /// The contents of a file that was read to its end.
 struct Contents {
     path: PathBuf,
-    /// The state, or what is wrong with records that the file holds intact.
+    /// The state, or why the records are invalid although the file is intact.
     built: Result<(LogPosition, State), String>,
 }
 
 impl Contents {
-    /// Builds the state chunk by chunk, so that the file is never in memory as a whole. The state root takes the place
-    /// of the file's hash.
+    /// Builds the state chunk by chunk, so that the whole file is never in memory. Verifying the state root makes the
+    /// file's hash unnecessary.
     fn read(reader: SnapshotReader) -> Result<Self, SnapshotError> {
         let mut reader = reader.without_hash();
         let path = reader.path().to_owned();
         let label = Label::decode(reader.meta().clone());
+
         let mut failure = None;
-        let chunks =
-            std::iter::from_fn(|| reader.next_chunk().unwrap_or_else(|error| failure.replace(error).and(None)));
+        let chunks = std::iter::from_fn(|| match reader.next_chunk() {
+            Ok(chunk) => chunk,
+            Err(error) => {
+                failure = Some(error);
+                None
+            }
+        });
         let mut records = chunks.fuse().flatten().map(|(key, value)| (Key::from_bytes(&key), value));
         let built = label
             .map_err(|error| error.to_string())
-            .and_then(|label| Ok((label.standing.clone(), label.build_state(&mut records)?)));
-        // Read on after a wrong record. If the file turns out to be corrupt, the one before it is tried.
+            .and_then(|label| Ok((label.position.clone(), label.build_state(&mut records)?)));
+
+        // Keep reading after an invalid record. If the file turns out to be corrupt, the previous one is tried.
         records.for_each(drop);
         failure.map_or(Ok(Self { path, built }), Err)
     }
 
-    fn check(self) -> io::Result<(LogPosition, State)> {
+    fn into_state(self) -> io::Result<(LogPosition, State)> {
         self.built
             .map_err(|detail| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {detail}", self.path.display())))
     }

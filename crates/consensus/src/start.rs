@@ -23,7 +23,7 @@ use crate::{
     clock::readings::ClockReadings,
     engine::Engine,
     error::{StartError, StopReason},
-    gather::Gather,
+    gather::ProposalQueue,
     integrity::{
         exchange::announce_divergence,
         marker::{Marker, MarkerFile},
@@ -40,9 +40,9 @@ use crate::{
     write::LargeProposals,
 };
 
-/// Shows counters that alarms watch before their first event. Prometheus sees an increase only if it knows the number
-/// from before.
-fn show_counters() {
+/// Exports the counters that alerts watch before their first event. Prometheus detects an increase only if it has
+/// scraped an earlier value.
+fn register_counters() {
     for outcome in ["applied", "refused", "unknown", "not_proposed"] {
         metrics::counter!("cinnabar_consensus_proposals_total", "outcome" => outcome).increment(0);
     }
@@ -57,8 +57,9 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
     if let Some(Bootstrap { voters }) = &options.bootstrap {
         check_voters(options.node, voters).map_err(|detail| StartError::Options { detail })?;
     }
-    show_counters();
+    register_counters();
 
+    // Load the state from disk.
     let offload = Offload::<R>::new(options.drive);
     let Opened { store, marker, position, state, loss } = match open_files(&options, offload).await {
         Err(StartError::Diverged { cause }) => {
@@ -76,19 +77,20 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
         core.integrity.fence(cause);
         config.enable_elect = false;
     }
-    core.check_feature_level(&core.shown_state()).map_err(StartError::Stopped)?;
-    core.applied.replaced(&core.shown_state());
+    core.check_feature_level(&core.visible_state()).map_err(StartError::Stopped)?;
+    core.applied.replaced(&core.visible_state());
 
     let pumping = Arc::new(AtomicBool::new(true));
     if drive == Drive::Manual {
         drop(R::spawn(pump::<R>(disk, store.writer.clone(), pumping.clone())));
     }
 
+    // Start Raft, which replays the log.
     let snapshots = store.snapshots.clone();
     let log = RaftLog::new(
         store.writer.clone(),
         store.reader.clone(),
-        store.snapshot_reach.clone(),
+        store.snapshot_coverage.clone(),
         marker.clone(),
         core.clone(),
         offload,
@@ -121,13 +123,13 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
         server,
         transport,
         closing: AtomicBool::new(false),
-        changing: tokio::sync::Mutex::new(()),
+        change_lock: tokio::sync::Mutex::new(()),
         clocks: ClockReadings::new(clock.monotonic()).into(),
         clock,
         lease_dropped: None.into(),
         timing,
         limits,
-        gather: Gather::new(),
+        gather: ProposalQueue::new(),
         large_proposals: LargeProposals::default(),
         slots: Arc::new(Semaphore::new(limits.proposals_max)),
         bytes: Arc::new(Semaphore::new(limits.proposal_bytes_max)),
@@ -139,23 +141,24 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
         pumping,
     });
 
+    // The integrity tasks come first, because Raft messages wait for the peers' reports.
     voter.spawn_until_stopped(voter.clone().run_reports());
     voter.spawn_until_stopped(voter.clone().maintain_integrity());
-    let begun = match bootstrap {
+    let joined = match bootstrap {
         Some(bootstrap) if is_new => voter.bootstrap(bootstrap).await,
         _ => voter.elect_early().await,
     };
-    if let Err(reason) = begun {
+    if let Err(reason) = joined {
         voter.shutdown().await;
         return Err(StartError::Stopped(reason));
     }
 
     drop(R::spawn(voter.clone().watch_clocks()));
     drop(R::spawn(voter.clone().run_ticks()));
-    drop(R::spawn(voter.clone().write_files_when_due()));
+    drop(R::spawn(voter.clone().write_snapshots_when_due()));
     voter.spawn_until_stopped(voter.clone().monitor_health());
     voter.spawn_until_stopped(voter.clone().monitor_forwarding());
-    voter.spawn_until_stopped(voter.clone().campaign_when_leases_end());
+    voter.spawn_until_stopped(voter.clone().campaign_on_lease_expiry());
     voter.spawn_until_stopped(voter.clone().run_scrub(integrity.scrub_interval));
     Ok(Arc::new(voter))
 }
@@ -166,7 +169,7 @@ struct Opened {
     marker: Arc<MarkerFile>,
     position: LogPosition,
     state: State,
-    /// The reason why the voter may have forgotten something.
+    /// Why the voter may have lost a vote or an entry.
     loss: Option<String>,
 }
 
@@ -242,8 +245,8 @@ impl<R: Runtime> Voter<R> {
     }
 }
 
-/// Writes what waits for the disk, each group after a random pause. So a simulated crash can fall between visible and
-/// durable.
+/// Performs the simulation's pending disk writes after random delays, so that a crash can hit writes that are visible
+/// but not yet durable.
 async fn pump<R: Runtime>(disk: Arc<dyn seams::Disk>, writer: LogWriter, pumping: Arc<AtomicBool>) {
     // openraft draws this number from the randomness of the runtime, which a simulation seeds.
     let draw = Config { election_timeout_min: 100, election_timeout_max: 3_000, ..Config::default() };
@@ -254,14 +257,15 @@ async fn pump<R: Runtime>(disk: Arc<dyn seams::Disk>, writer: LogWriter, pumping
 }
 
 fn config(timing: &Timing, limits: &Limits) -> Result<Config, StartError> {
-    let bad = |detail: &str| StartError::Options { detail: detail.to_owned() };
+    let invalid = |detail: &str| StartError::Options { detail: detail.to_owned() };
     let permits = 1..=Semaphore::MAX_PERMITS.min(u32::MAX as usize);
     if !permits.contains(&limits.proposals_max) || !permits.contains(&limits.proposal_bytes_max) {
-        return Err(bad("proposals_max and proposal_bytes_max must be 1 to 4,294,967,295"));
+        return Err(invalid("proposals_max and proposal_bytes_max must be 1 to 4,294,967,295"));
     }
     if limits.snapshot_entries == 0 {
-        return Err(bad("snapshot_entries must be at least 1"));
+        return Err(invalid("snapshot_entries must be at least 1"));
     }
+
     let config = Config {
         cluster_name: "cinnabar".to_owned(),
         heartbeat_interval: to_millis(timing.heartbeat),
@@ -270,14 +274,14 @@ fn config(timing: &Timing, limits: &Limits) -> Result<Config, StartError> {
         // A leader that restarts would otherwise campaign without a pre-vote, and could disrupt the election of its
         // successor.
         enable_leader_restore: Some(false),
-        // A voter that was cut off must not raise the term when it comes back.
+        // A partitioned voter must not raise the term when it reconnects.
         enable_pre_vote: Some(true),
         // A leader without a quorum must not keep the voters that it still reaches from electing another one. openraft
         // demands at least the length of a lease and an election.
         quorum_loss_probe_interval: Some(2 * to_millis(timing.election_max)),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(limits.snapshot_entries),
         max_in_snapshot_log_to_keep: limits.keep_entries,
-        // The deadline for one chunk of a snapshot file. The last chunk is answered only after the file is installed.
+        // The timeout for one chunk. The response to the last chunk comes only after the file is installed.
         install_snapshot_timeout: 60_000,
         // This queue holds committed entries that wait to be applied. If it were full, everything else would wait too,
         // even heartbeats, and a busy cluster would start elections. The proposals in flight and the log that is sent
@@ -285,6 +289,7 @@ fn config(timing: &Timing, limits: &Limits) -> Result<Config, StartError> {
         state_machine_channel_size: Some(1 << 16),
         ..Config::default()
     };
+
     config.validate().map_err(|error| StartError::Options { detail: error.to_string() })
 }
 

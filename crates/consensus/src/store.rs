@@ -1,4 +1,4 @@
-//! The files of a voter, and the decision at startup whether they still hold everything that it has promised.
+//! A voter's files, and the startup check that they still hold every vote and acknowledged entry.
 //!
 //! ```text
 //! log/          the vote and the entries
@@ -8,7 +8,7 @@
 //! corrupt/      files that were moved aside
 //! ```
 //!
-//! Corruption costs nothing if a snapshot and the log above it are intact. Otherwise the files are *lost*: the voter
+//! Corruption is harmless if a snapshot and the log above it are intact. Otherwise the files are *lost*: the voter
 //! runs with an empty, detached store, and leaves them alone until a leader can replace them.
 //!
 //! All functions block.
@@ -35,7 +35,7 @@ use self::quarantine::Quarantine;
 pub use self::quarantine::list_corrupt_files;
 use crate::{
     error::StartError,
-    log::SnapshotReach,
+    log::SnapshotCoverage,
     snapshot::{LogPosition, Snapshots},
 };
 
@@ -52,7 +52,7 @@ pub(crate) struct Store {
     pub(crate) writer: LogWriter,
     pub(crate) reader: LogReader,
     pub(crate) snapshots: Arc<Snapshots>,
-    pub(crate) snapshot_reach: SnapshotReach,
+    pub(crate) snapshot_coverage: SnapshotCoverage,
 }
 
 pub(crate) enum OpenError {
@@ -67,14 +67,14 @@ impl Store {
     pub(crate) fn detached(disk: Arc<dyn Disk>, dir: &Path, segment_bytes: u64, drive: Drive) -> Self {
         let log_options = LogOptions { name: "raft", segment_bytes, ..LogOptions::new(dir.join(LOG_DIR)) };
         let (writer, reader) = LogWriter::detached(log_options.clone(), drive);
-        let snapshot_reach = SnapshotReach::new();
+        let snapshot_coverage = SnapshotCoverage::new();
 
         Self {
             snapshots: Arc::new(Snapshots::new(
                 disk.clone(),
                 &dir.join(SNAPSHOT_DIR),
                 dir.join(INCOMING_DIR),
-                snapshot_reach.clone(),
+                snapshot_coverage.clone(),
             )),
             quarantine: Quarantine::new(disk.clone(), dir),
             disk,
@@ -83,7 +83,7 @@ impl Store {
             is_attached: AtomicBool::new(false),
             writer,
             reader,
-            snapshot_reach,
+            snapshot_coverage,
         }
     }
 
@@ -120,7 +120,7 @@ impl Store {
         Ok((position, state))
     }
 
-    /// Tells whether nothing was ever written to the log: no vote, no entry, no purge.
+    /// Whether nothing was ever written to the log: no vote, no entry, no purge.
     pub(crate) fn is_pristine(&self) -> bool {
         self.reader.slot(Slot::Vote).is_none() && self.reader.next_index() == 0
     }
@@ -179,12 +179,12 @@ impl Store {
     }
 
     fn check_snapshot_meets_log(&self, snapshot: &LogPosition) -> Result<(), OpenError> {
-        self.snapshots.check_reaches(snapshot, self.reader.first_index()).map_err(OpenError::Lost)?;
+        self.snapshots.check_covers(snapshot, self.reader.first_index()).map_err(OpenError::Lost)?;
 
         // A snapshot from the leader is acknowledged before the log below it is purged.
         let newest_end = self.snapshots.find_newest_end().map_err(|error| self.snapshot_error(error))?;
         if newest_end > self.reader.next_index() {
-            self.snapshots.check_reaches(snapshot, newest_end).map_err(OpenError::Lost)?;
+            self.snapshots.check_covers(snapshot, newest_end).map_err(OpenError::Lost)?;
         }
         Ok(())
     }
@@ -201,7 +201,7 @@ impl Store {
     }
 }
 
-/// Returns `None` for any other error. The text omits the log's own advice, which does not apply to a Raft log.
+/// Describes a corruption error, or returns `None`. Omits the log's own advice, which does not apply to a Raft log.
 pub(crate) fn describe_corruption(error: &LogError) -> Option<String> {
     match error {
         LogError::Corrupt { file, offset, detail } => {

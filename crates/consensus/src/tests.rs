@@ -1,4 +1,4 @@
-//! The crate's tests: openraft's own suite, one voter through crashes, and a cluster in one situation after another.
+//! The crate's tests: openraft's storage suite, crash tests of a single voter, and cluster scenarios.
 //! The simulation (`crates/simulation`) runs whole histories with faults of all kinds.
 
 mod audit;

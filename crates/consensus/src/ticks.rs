@@ -1,5 +1,5 @@
-//! Proposes ticks while this voter leads. They move log time on when nobody writes, and tell edges that their copy is
-//! current.
+//! Proposes ticks while this voter is the leader. Ticks advance log time when there are no writes, and prove to edges
+//! that their replica is current.
 
 use std::sync::Arc;
 
@@ -12,24 +12,28 @@ use state::{Command, CommandBody, Origin, Principal};
 
 use crate::{
     Runtime,
-    voter::{Room, Voter},
+    voter::{ProposalPermit, Voter},
     write::{Deadline, encode},
 };
 
-/// How many times per tick a voter that does not lead checks whether it leads now.
-const LOOKS_A_TICK: u32 = 10;
+/// How many times per tick a follower checks whether it has become the leader.
+const POLLS_PER_TICK: u32 = 10;
 
 impl<R: Runtime> Voter<R> {
     /// Proposes ticks, one a second by default, while this voter leads. The first tick comes soon after the election,
-    /// because edges and lookups that have just started know no age before it. Ends with the voter.
+    /// because edges and lookups that have just started cannot determine their replica's age without one. Runs until
+    /// the voter stops.
     pub(crate) async fn run_ticks(self: Arc<Self>) {
-        let mut led = false;
+        let mut was_leader = false;
         loop {
-            if let Select2::First(_) = R::select2(self.core.stopped.wait(), Box::pin(self.until_tick(led))).await {
+            if let Select2::First(_) =
+                R::select2(self.core.stopped.wait(), Box::pin(self.wait_for_tick(was_leader))).await
+            {
                 return;
             }
-            let (leads, running) = {
-                // Clone the values and release the lock of the watch at once, because the Raft core waits for it.
+
+            let (is_leader, running) = {
+                // Release the watch's lock quickly, because it blocks the Raft core.
                 let receiver = self.raft.metrics();
                 let metrics = receiver.borrow_watched();
                 (metrics.current_leader == Some(self.node.get()), metrics.running_state.clone())
@@ -38,20 +42,22 @@ impl<R: Runtime> Voter<R> {
                 self.record_fatal(&fatal);
                 return;
             }
-            led = leads;
+
+            was_leader = is_leader;
             if mutation::is_on(Mutation::TickUncommitted) {
-                self.core.applied.ticked(&self.core.shown_state(), self.clock.wall());
+                self.core.applied.ticked(&self.core.visible_state(), self.clock.wall());
                 continue;
             }
-            if !leads {
+            if !is_leader {
                 continue;
             }
+
             let Some(tick) = self.tick_command().await else { continue };
             match encode(&tick) {
                 Ok(bytes) => {
-                    if let Err(error) = self
-                        .send_until_applied(bytes, &Room::default(), false, &Deadline::new(&self, self.timing.deadline))
-                        .await
+                    let deadline = Deadline::new(&self, self.timing.deadline);
+                    if let Err(error) =
+                        self.send_until_applied(bytes, &ProposalPermit::default(), false, &deadline).await
                     {
                         tracing::debug!(%error, "a tick was not applied");
                     }
@@ -62,13 +68,14 @@ impl<R: Runtime> Voter<R> {
     }
 
     /// Waits for the time between two ticks, or less if this voter starts to lead meanwhile.
-    async fn until_tick(&self, led: bool) {
-        if led {
+    async fn wait_for_tick(&self, was_leader: bool) {
+        if was_leader {
             return self.clock.sleep(self.timing.tick).await;
         }
-        for _ in 0..LOOKS_A_TICK {
-            self.clock.sleep(self.timing.tick / LOOKS_A_TICK).await;
-            if self.leads() {
+
+        for _ in 0..POLLS_PER_TICK {
+            self.clock.sleep(self.timing.tick / POLLS_PER_TICK).await;
+            if self.is_leader() {
                 return;
             }
         }
@@ -77,12 +84,13 @@ impl<R: Runtime> Voter<R> {
     /// Returns none while the state has no cluster, or does not know this node. A tick would be rejected then, and
     /// would only fill the audit log.
     async fn tick_command(&self) -> Option<Command> {
-        let state = self.core.shown_state();
+        let state = self.core.visible_state();
         let level = state.settings().ok()??.feature_level;
-        let known = state.node(self.node).ok()?.is_some_and(|node| node.revoked.is_none());
-        if !known {
+        let is_registered = state.node(self.node).ok()?.is_some_and(|node| node.revoked.is_none());
+        if !is_registered {
             return None;
         }
+
         Some(Command {
             level,
             principal: Principal::Node { node: self.node },

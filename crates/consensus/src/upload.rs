@@ -6,7 +6,7 @@
 //!
 //! | message | bytes |
 //! |---|---|
-//! | part | format byte, digest, total length u64, offset u64, then the bytes. An empty part only asks. |
+//! | part | format byte, digest, total length u64, offset u64, then the bytes. An empty part only queries the offset. |
 //! | response | format byte, the number of bytes that the receiver held before u64 |
 //! | request | 0xFF, digest, then the bytes that precede the uploaded ones |
 //!
@@ -92,7 +92,7 @@ impl Uploader<'_> {
         }
     }
 
-    /// Tells whether full-sized packets reach the peer. The part has an offset that the peer does not expect, so it
+    /// Whether full-sized packets reach the peer. The part has an offset that the peer does not expect, so it
     /// stores nothing.
     pub(crate) async fn probe<R: Runtime>(&self) -> bool {
         let part = encode_part(&[0; DIGEST_BYTES], PROBE_BYTES + 1, 1, &[0; PROBE_BYTES]);
@@ -163,6 +163,7 @@ impl UploadInbox {
         if !self.0.contains_key(&digest) && reserved.saturating_add(length) > INBOX_BYTES_MAX {
             return Err(reader.malformed("too many uploads are in progress"));
         }
+
         let now = vitals.now();
         let upload =
             self.0.entry(digest).or_insert(Upload { length, received: Vec::new(), touched_at: now, is_used: false });

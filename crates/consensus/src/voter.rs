@@ -1,5 +1,4 @@
-//! The parts of a running voter, and the steps that writes, reads and membership changes share: find the leader, ask
-//! it, and try again.
+//! A running voter, and the steps shared by writes, reads and membership changes: find the leader, call it, and retry.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +23,7 @@ use crate::{
     Runtime,
     clock::readings::ClockReadings,
     error::StopReason,
-    gather::Gather,
+    gather::ProposalQueue,
     integrity::{DataFault, marker::MarkerFile},
     machine::Shared,
     members::{Membership, Progress},
@@ -38,15 +37,14 @@ use crate::{
 };
 
 /// The first and the longest pause before a retry, for example during an election.
-const RETRY_FIRST: Duration = Duration::from_millis(2);
+const RETRY_MIN: Duration = Duration::from_millis(2);
 pub(crate) const RETRY_MAX: Duration = Duration::from_millis(50);
-/// How long to wait for the leader's answer if asking again does no harm. If the leader hangs, another one leads by
-/// then.
-pub(crate) const ATTEMPT: Duration = Duration::from_secs(2);
+/// The timeout for one attempt at a request that is safe to retry. A leader that hangs has been replaced by then.
+pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Counts a proposal as in flight until the last clone is dropped. Ticks need no room, and use the default.
+/// Counts a proposal as in flight until the last clone is dropped. Ticks are not limited, and use the empty default.
 #[derive(Clone, Default)]
-pub(crate) struct Room {
+pub(crate) struct ProposalPermit {
     _permits: Option<Arc<[OwnedSemaphorePermit; 2]>>,
 }
 
@@ -57,10 +55,10 @@ pub(crate) struct Voter<R: Runtime> {
     pub(crate) core: Arc<Shared>,
     pub(crate) server: Server<R>,
     pub(crate) transport: Arc<dyn PeerTransport>,
-    /// Set when the node is about to end. Whatever waits for a leader then gives up.
+    /// Set when shutdown begins. Requests then stop waiting for a leader.
     pub(crate) closing: AtomicBool,
     /// Held by the membership change that is running here.
-    pub(crate) changing: tokio::sync::Mutex<()>,
+    pub(crate) change_lock: tokio::sync::Mutex<()>,
     pub(crate) clock: Arc<dyn Clock>,
     /// The clocks of the other voters, as far as they are known.
     pub(crate) clocks: Mutex<ClockReadings>,
@@ -69,7 +67,7 @@ pub(crate) struct Voter<R: Runtime> {
     pub(crate) timing: Timing,
     pub(crate) limits: Limits,
     /// Proposals that wait to enter the log here.
-    pub(crate) gather: Gather<R>,
+    pub(crate) gather: ProposalQueue<R>,
     pub(crate) large_proposals: LargeProposals,
     /// One permit for each proposal in flight. It is closed when the voter shuts down.
     pub(crate) slots: Arc<Semaphore>,
@@ -81,8 +79,7 @@ pub(crate) struct Voter<R: Runtime> {
     /// See [`IntegrityOptions::peers`](crate::IntegrityOptions::peers).
     pub(crate) saved_peers: BTreeMap<NodeId, String>,
     pub(crate) offload: Offload<R>,
-    /// Keeps the task running that does the disk work in a simulation. It must run for as long as Raft may wait for the
-    /// disk.
+    /// Keeps the simulation's disk task alive. That task must run for as long as Raft may wait for the disk.
     pub(crate) pumping: Arc<AtomicBool>,
 }
 
@@ -104,8 +101,8 @@ impl<R: Runtime> Voter<R> {
         self.core.integrity.reports.lock().list_faults(self.clock.monotonic())
     }
 
-    /// Tells whether to stop waiting for a leader, because this node is about to end.
-    pub(crate) fn gives_up(&self) -> bool {
+    /// Whether shutdown has begun, so that requests must stop waiting for a leader.
+    pub(crate) fn is_shutting_down(&self) -> bool {
         self.closing.load(Ordering::Relaxed)
     }
 
@@ -114,12 +111,12 @@ impl<R: Runtime> Voter<R> {
         self.raft.metrics().borrow_watched().current_leader.map(NodeId::new)
     }
 
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.leader() == Some(self.node)
     }
 
     /// Returns the leader and its address, unless this node leads or no leader is known.
-    pub(crate) fn leader_elsewhere(&self) -> Option<(NodeId, String)> {
+    pub(crate) fn remote_leader(&self) -> Option<(NodeId, String)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let leader = metrics.current_leader.filter(|leader| *leader != self.node.get())?;
@@ -127,15 +124,18 @@ impl<R: Runtime> Voter<R> {
         Some((NodeId::new(leader), address))
     }
 
-    /// Returns a message if this node still has no membership after the time of an election. It then has nobody to ask.
+    /// Returns an error message if this node still has no membership after an election timeout, and so no peer to call.
     pub(crate) fn explain_if_no_member(&self, waited: Duration) -> Option<String> {
         if !self.core.integrity.is_intact() {
             return None;
         }
+
         let metrics = self.raft.metrics();
-        let none = metrics.borrow_watched().membership_config.membership().nodes().next().is_none();
-        (none && waited > self.timing.election_max)
-            .then(|| "this node is not a member of the cluster yet, and must be added".to_owned())
+        let has_no_members = metrics.borrow_watched().membership_config.membership().nodes().next().is_none();
+        if has_no_members && waited > self.timing.election_max {
+            return Some("this node is not a member of the cluster yet, and must be added".to_owned());
+        }
+        None
     }
 
     /// Waits until the entry is applied here. Returns false if that takes too long.
@@ -148,6 +148,7 @@ impl<R: Runtime> Voter<R> {
         let metrics = self.raft.metrics();
         let stored = metrics.borrow_watched().membership_config.clone();
         let membership = stored.membership();
+
         let row =
             |id: u64| (NodeId::new(id), membership.get_node(&id).map(|node| node.addr.clone()).unwrap_or_default());
         Membership {
@@ -163,10 +164,11 @@ impl<R: Runtime> Voter<R> {
         !voter_sets.is_empty() && voter_sets.iter().all(|voters| voters.intersection(nodes).count() > voters.len() / 2)
     }
 
-    /// Returns how far each member has come. The list is empty if this node does not lead.
+    /// Returns each member's replication progress, or an empty list on a follower.
     pub(crate) fn progress(&self) -> Vec<Progress> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let (Some(replication), Some(heartbeats)) = (metrics.replication, metrics.heartbeat) else { return Vec::new() };
+
         let now = R::Instant::now();
         let row = |(id, _): (&u64, &BasicNode)| {
             if *id == self.node.get() {
@@ -176,28 +178,29 @@ impl<R: Runtime> Voter<R> {
                     contact: Some(Duration::ZERO),
                 };
             }
+
             let matched = replication.get(id).copied().flatten().map(|matched| LogIndex::new(matched.index));
-            let contact = heartbeats.get(id).copied().flatten().map(|heard| now - *heard);
+            let contact = heartbeats.get(id).copied().flatten().map(|at| now - *at);
             Progress { node: NodeId::new(*id), matched, contact }
         };
         metrics.membership_config.membership().nodes().map(row).collect()
     }
 
-    /// Records why openraft has ended. An earlier cause stays, which may be one of our own.
+    /// Records why openraft has stopped, unless an earlier cause is already recorded.
     pub(crate) fn record_fatal(&self, fatal: &crate::raft::Fatal<R>) {
-        let ended = self.raft.metrics().borrow_watched().running_state.clone();
-        match (fatal, ended) {
+        let running_state = self.raft.metrics().borrow_watched().running_state.clone();
+        match (fatal, running_state) {
             (crate::raft::Fatal::<R>::Stopped, Err(cause)) => self.core.stop(StopReason(types::with_causes(&cause))),
-            // A call whose answer was dropped knows no cause. The core publishes the cause a moment later, when it
-            // ends, and `tick` sees it.
+            // A dropped response channel carries no cause. The core publishes it a moment later, when it exits, and the
+            // tick task records it.
             (crate::raft::Fatal::<R>::Stopped, Ok(())) => {}
             (fatal, _) => self.core.stop(StopReason(types::with_causes(fatal))),
         }
     }
 
-    /// Says that this node does not lead, and names the leader if it is known.
-    pub(crate) fn point_to_leader<T>(&self) -> LeaderResponse<T> {
-        LeaderResponse::NotLeader(self.leader_elsewhere().map(|(leader, address)| (leader.get(), address)))
+    /// Builds a `NotLeader` response that names the leader, if it is known.
+    pub(crate) fn redirect_to_leader<T>(&self) -> LeaderResponse<T> {
+        LeaderResponse::NotLeader(self.remote_leader().map(|(leader, address)| (leader.get(), address)))
     }
 
     /// Returns the leader that openraft names in a rejection, unless it is this node.
@@ -205,9 +208,8 @@ impl<R: Runtime> Voter<R> {
         Some((forward.leader_id.filter(|leader| *leader != self.node.get())?, forward.leader_node?.addr))
     }
 
-    /// Sends a request to the node that is taken for the leader. Once it may have arrived, each failure leaves the
-    /// outcome unknown.
-    pub(crate) async fn ask_leader<T: DeserializeOwned>(
+    /// Sends a request to the presumed leader. Any failure after the request may have arrived is an unknown outcome.
+    pub(crate) async fn call_leader<T: DeserializeOwned>(
         &self,
         (leader, address): &(NodeId, String),
         rpc: PeerRpc,
@@ -223,9 +225,8 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Waits for the response to a request that may be repeated. This gives up as soon as this node hears of another
-    /// leader, or of none.
-    pub(crate) async fn while_it_leads<T>(
+    /// Awaits the response to an idempotent request, but only while this node considers `leader` the leader.
+    pub(crate) async fn await_while_leader<T>(
         &self,
         leader: NodeId,
         response: impl Future<Output = LeaderResponse<T>>,
@@ -240,23 +241,25 @@ impl<R: Runtime> Voter<R> {
         select(pin!(response), pin!(deposed)).await.factor_first().0
     }
 
-    /// Takes room for a proposal of this many bytes. A voter that shuts down answers that it does not lead.
-    pub(crate) fn take_room<T>(&self, bytes: usize) -> Result<Room, LeaderResponse<T>> {
+    /// Acquires a permit for a proposal of this size, without waiting. Returns `NotLeader` during shutdown.
+    pub(crate) fn acquire_permit<T>(&self, bytes: usize) -> Result<ProposalPermit, LeaderResponse<T>> {
         let slot = self.slots.clone().try_acquire_owned().map_err(|error| match error {
             TryAcquireError::Closed => LeaderResponse::NotLeader(None),
             TryAcquireError::NoPermits => {
                 LeaderResponse::NotDone(format!("{} proposals are in flight", self.limits.proposals_max))
             }
         })?;
+
         let weight = self.bytes.clone().try_acquire_many_owned(bytes.min(self.limits.proposal_bytes_max) as u32);
         let weight = weight.map_err(|_| {
             LeaderResponse::NotDone(format!("{} bytes of proposals are in flight", self.limits.proposal_bytes_max))
         })?;
-        Ok(Room { _permits: Some(Arc::new([slot, weight])) })
+
+        Ok(ProposalPermit { _permits: Some(Arc::new([slot, weight])) })
     }
 
-    /// Returns how long to wait for work that has `within` to begin. This is longer, so that a command that was not
-    /// proposed is not reported as unknown. A caller in a hurry waits only a little longer.
+    /// Extends a timeout by a grace period, so that a command that expires before being proposed is not reported as
+    /// unknown. A short timeout gets a short grace period.
     pub(crate) fn add_grace(&self, within: Duration) -> Duration {
         within + if within + RETRY_MAX < self.timing.deadline { RETRY_MAX } else { Duration::from_secs(1) }
     }
@@ -267,13 +270,12 @@ pub(crate) fn describe_unconfirmed(within: Duration) -> String {
 }
 
 /// The pauses between the attempts to reach a leader.
-pub(crate) const RETRIES: Backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
+pub(crate) const RETRY_BACKOFF: Backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
 
-/// Waits for the next attempt. The pause has jitter, so that callers who wait for the same election do not all come
-/// back at once.
+/// Sleeps before the next attempt, with jitter so that callers waiting for the same election do not retry together.
 pub(crate) async fn back_off<R: Runtime>(backoff: &mut Backoff) {
-    let most = backoff.next_pause().as_micros() as u64;
+    let pause_max = backoff.next_pause().as_micros() as u64;
     // openraft draws this number from the randomness of the runtime, which a simulation seeds.
-    let draw = Config { election_timeout_min: most / 2, election_timeout_max: most, ..Config::default() };
+    let draw = Config { election_timeout_min: pause_max / 2, election_timeout_max: pause_max, ..Config::default() };
     R::sleep(Duration::from_micros(draw.new_rand_election_timeout::<R>())).await;
 }

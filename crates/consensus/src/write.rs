@@ -1,17 +1,15 @@
 //! Proposes commands, wherever the leader is.
 //!
-//! [`Voter::propose`] stamps a command and sends it to the leader until it is applied. The leader appends it to the
-//! log, in a group with others that wait. Any other node calls the leader ([`PeerRpc::Propose`]), which checks the
-//! command and stamps it again. After the answer, that node waits until its own state has the entry too, so that
-//! callers can read their own writes there.
+//! [`Voter::propose`] timestamps a command and sends it to the leader, retrying until it is applied. The leader appends
+//! it to the log in a group with other queued commands. A follower forwards it ([`PeerRpc::Propose`]), and the leader
+//! validates and timestamps it again. The follower then waits until it has applied the entry too, so that callers can
+//! read their own writes.
 //!
 //! **Invariants**
-//! 1. A command is proposed again only if it certainly was not accepted, or if it has a request key, by which `apply`
-//!    recognises it.
-//! 2. Every command in the log has a stamp that this crate made ([`Voter::stamp`]). The stamp that a caller sent is
-//!    always replaced.
-//! 3. A node that is asked as the leader but does not lead says so. It never forwards the call, so no call travels in
-//!    circles.
+//! 1. A command is retried only if it certainly was not accepted, or if it has a request key, by which `apply`
+//!    deduplicates it.
+//! 2. Every command in the log has a stamp from [`Voter::stamp`]. The caller's stamp is always replaced.
+//! 3. A follower rejects a forwarded command instead of forwarding it again, so there are no forwarding loops.
 
 mod deadline;
 mod in_flight;
@@ -29,131 +27,146 @@ pub(crate) use self::{deadline::Deadline, in_flight::LargeProposals};
 use crate::{
     Runtime,
     error::{ProposeError, StopReason},
-    gather::Waiting,
+    gather::QueuedProposal,
     integrity::DataFault,
     network::{AppliedEntry, LeaderResponse, ProposeCall},
     peer::{PeerError, PeerRpc},
     raft::Proposal,
     upload::{INLINE_BYTES_MAX, Uploader},
-    voter::{ATTEMPT, RETRIES, RETRY_MAX, Room, Voter, back_off, describe_unconfirmed},
+    voter::{ATTEMPT_TIMEOUT, ProposalPermit, RETRY_BACKOFF, RETRY_MAX, Voter, back_off, describe_unconfirmed},
 };
 
 /// A command of this size fits into a packet on any link, with all headers.
 const ONE_PACKET_BYTES: usize = 800;
 
-/// A leader does not propose a command for one of these reasons.
+// Reasons why a leader did not propose a command.
 const OVERLOADED: &str = "the leader was overloaded: the command timed out in its queue";
 const CLOCKS_UNKNOWN: &str = "the leader has just started and has not checked the other voters' clocks yet";
 
 impl<R: Runtime> Voter<R> {
+    /// Proposes a command, and returns its reply once it is committed and applied.
     pub(crate) async fn propose(self: &Arc<Self>, command: Command, within: Duration) -> Result<Reply, ProposeError> {
         self.check_running().map_err(ProposeError::Stopped)?;
         let deadline = Deadline::new(self, within);
-        let may_repeat = command.request.is_some();
+        let is_idempotent = command.request.is_some();
+
+        // Replace the caller's timestamp with one that this node trusts.
         let stamp = self
             .stamp(deadline.end())
             .await
             .ok_or_else(|| ProposeError::Unavailable { reason: CLOCKS_UNKNOWN.to_owned() })?;
         let bytes = encode(&Command { stamp, ..command })?;
-        let room = self.take_room::<()>(bytes.len()).map_err(|response| match response {
+
+        // Apply backpressure: fail immediately if too many proposals are in flight.
+        let permit = self.acquire_permit::<()>(bytes.len()).map_err(|response| match response {
             LeaderResponse::NotDone(reason) => ProposeError::Unavailable { reason },
             _ => ProposeError::Stopped(StopReason("shutting down".to_owned())),
         })?;
 
-        let applied = deadline.run(self.send_until_applied(bytes, &room, may_repeat, &deadline)).await;
+        let applied = deadline.run(self.send_until_applied(bytes, &permit, is_idempotent, &deadline)).await;
         applied.unwrap_or_else(|| Err(ProposeError::Unknown { reason: describe_unconfirmed(deadline.elapsed()) }))
     }
 
-    /// Tries until the deadline. Without `may_repeat`, a command that may have arrived is not sent again.
+    /// Retries until the deadline. A command that may have arrived is resent only if it `is_idempotent`.
     pub(crate) async fn send_until_applied(
         self: &Arc<Self>,
         bytes: Bytes,
-        room: &Room,
-        may_repeat: bool,
+        permit: &ProposalPermit,
+        is_idempotent: bool,
         deadline: &Deadline<'_, R>,
     ) -> Result<Reply, ProposeError> {
-        // After a lost attempt the command may be in the log. From then on only a reply or a rejection of `apply` tells
-        // the outcome.
-        let mut backoff = RETRIES;
-        let mut lost = false;
+        let mut backoff = RETRY_BACKOFF;
+        // Set after an attempt with an unknown outcome. From then on, only a result from `apply` can settle it.
+        let mut may_be_appended = false;
+
         let reason = loop {
+            // Check that this node still accepts writes.
             match self.check_running() {
                 Ok(()) => {}
-                Err(reason) if lost => break reason.0,
+                Err(reason) if may_be_appended => break reason.0,
                 Err(reason) => return Err(ProposeError::Stopped(reason)),
             }
             if let Err(reason) = self.core.vitals.check_serving() {
                 break reason;
             }
 
-            let reason = match self.send_to_leader(&bytes, room, may_repeat, deadline).await {
+            // Make one attempt.
+            let reason = match self.send_to_leader(&bytes, permit, is_idempotent, deadline).await {
                 LeaderResponse::Done((_, result)) => return result.map_err(ProposeError::Rejected),
                 LeaderResponse::Rejected(reason) => break reason,
                 response @ (LeaderResponse::NotLeader(_) | LeaderResponse::NotDone(_)) => response.into_reason(),
                 response @ (LeaderResponse::Unknown(_) | LeaderResponse::Behind { .. }) => {
-                    lost = true;
+                    may_be_appended = true;
                     response.into_reason()
                 }
             };
-            if lost && !may_repeat && !mutation::is_on(Mutation::LostProposalRepeated) {
+
+            // Give up if a retry is unsafe, pointless or too late.
+            if may_be_appended && !is_idempotent && !mutation::is_on(Mutation::LostProposalRepeated) {
                 break reason;
             }
             if let Some(reason) = self.explain_if_no_member(deadline.elapsed()) {
                 break reason;
             }
-            if deadline.time_left() <= RETRY_MAX || self.gives_up() {
+            if deadline.time_left() <= RETRY_MAX || self.is_shutting_down() {
                 break format!("the cluster did not accept it within {:.1?} ({reason})", deadline.elapsed());
             }
+
             metrics::counter!("cinnabar_consensus_proposal_retries_total").increment(1);
             back_off::<R>(&mut backoff).await;
         };
-        Err(if lost { ProposeError::Unknown { reason } } else { ProposeError::Unavailable { reason } })
+
+        Err(if may_be_appended { ProposeError::Unknown { reason } } else { ProposeError::Unavailable { reason } })
     }
 
     /// Makes one attempt. The leader may be this node.
     async fn send_to_leader(
         self: &Arc<Self>,
         bytes: &Bytes,
-        room: &Room,
-        may_repeat: bool,
+        permit: &ProposalPermit,
+        is_idempotent: bool,
         deadline: &Deadline<'_, R>,
     ) -> LeaderResponse<AppliedEntry> {
-        let leader = match self.leader_elsewhere() {
+        let leader = match self.remote_leader() {
             Some(leader) => leader,
-            None => match self.append_command(bytes.clone(), room, deadline.end()).await {
+            None => match self.append_command(bytes.clone(), permit, deadline.end()).await {
                 LeaderResponse::NotLeader(Some((leader, address))) => (NodeId::new(leader), address),
                 response => return response,
             },
         };
-        // The box keeps this large future out of every proposal at the leader.
-        Box::pin(self.forward_command(leader, bytes, may_repeat, deadline)).await
+        // Boxed, so that this large future does not inflate every proposal on the leader.
+        Box::pin(self.forward_command(&leader, bytes, is_idempotent, deadline)).await
     }
 
+    /// Sends a command to a remote leader, and waits until it is applied locally too.
     async fn forward_command(
         &self,
-        leader: (NodeId, String),
+        leader: &(NodeId, String),
         bytes: &Bytes,
-        may_repeat: bool,
+        is_idempotent: bool,
         deadline: &Deadline<'_, R>,
     ) -> LeaderResponse<AppliedEntry> {
-        let is_cheap_to_repeat = may_repeat && bytes.len() <= INLINE_BYTES_MAX;
-        let within = if is_cheap_to_repeat { deadline.time_left().min(ATTEMPT) } else { deadline.time_until_limit() };
+        let is_cheap_to_retry = is_idempotent && bytes.len() <= INLINE_BYTES_MAX;
+        let within =
+            if is_cheap_to_retry { deadline.time_left().min(ATTEMPT_TIMEOUT) } else { deadline.time_until_limit() };
 
-        let is_watched = bytes.len() > ONE_PACKET_BYTES;
-        if is_watched {
+        // Let the health monitor detect a leader that receives only small packets.
+        let is_multi_packet = bytes.len() > ONE_PACKET_BYTES;
+        if is_multi_packet {
             self.core.vitals.begin_forwarding();
         }
 
-        let call = self.send_proposal(&leader, ProposeCall { within, command: bytes.clone() });
-        let response = if may_repeat { self.while_it_leads(leader.0, call).await } else { call.await };
+        let call = self.send_proposal(leader, ProposeCall { within, command: bytes.clone() });
+        let response = if is_idempotent { self.await_while_leader(leader.0, call).await } else { call.await };
+
         match response {
             LeaderResponse::Done((index, _)) => {
-                if is_watched {
+                if is_multi_packet {
                     self.core.vitals.end_forwarding();
                 }
-                // The command is committed, even if this node does not have it yet, so its reply stands. The caller may
-                // read here next, so wait for the entry in the time that is left. A linearizable read asks the leader
-                // anyway.
+
+                // The caller may read from this node next, so wait for the entry until the deadline. A timeout is not
+                // an error: the command is committed, and a linearizable read queries the leader anyway.
                 self.await_applied(index, deadline.time_left()).await;
                 response
             }
@@ -169,17 +182,19 @@ impl<R: Runtime> Voter<R> {
         let uploader =
             Uploader { transport: &*self.transport, to: *to, address, timing: &self.timing, vitals: &self.core.vitals };
         match uploader.upload_if_large::<R>(call.encode(), ProposeCall::HEADER_BYTES).await {
-            Ok(request) => self.ask_leader(leader, PeerRpc::Propose, request, call.within).await,
+            Ok(request) => self.call_leader(leader, PeerRpc::Propose, request, call.within).await,
             Err(error) => LeaderResponse::NotDone(error.to_string()),
         }
     }
 
-    /// Answers [`PeerRpc::Propose`].
-    pub(crate) async fn answer_proposal(
+    /// Handles [`PeerRpc::Propose`], a command that a follower has forwarded.
+    pub(crate) async fn handle_proposal(
         self: &Arc<Self>,
         request: Bytes,
     ) -> Result<LeaderResponse<AppliedEntry>, PeerError> {
         let malformed = |detail: String| PeerError::Malformed { rpc: PeerRpc::Propose, detail };
+
+        // A large command was uploaded ahead of the request.
         let Some(request) = self.server.uploads.lock().restore_request(request) else {
             return Ok(LeaderResponse::NotDone("the leader no longer has the uploaded command".to_owned()));
         };
@@ -195,37 +210,46 @@ impl<R: Runtime> Voter<R> {
                 return Ok(LeaderResponse::Rejected(reason));
             }
         };
+
+        // Timestamp and admit it like a local proposal.
         let Some(stamp) = self.stamp(deadline.end()).await else {
             return Ok(LeaderResponse::NotDone(CLOCKS_UNKNOWN.to_owned()));
         };
         let bytes = encode(&Command { stamp, ..command }).map_err(|error| malformed(error.to_string()))?;
-        let room = match self.take_room(bytes.len()) {
-            Ok(room) => room,
+        let permit = match self.acquire_permit(bytes.len()) {
+            Ok(permit) => permit,
             Err(response) => return Ok(response),
         };
-        let append = async {
-            let mut backoff = RETRIES;
-            loop {
-                match self.append_command(bytes.clone(), &room, deadline.end()).await {
-                    // No quorum has confirmed this leader yet. That takes a few milliseconds after an election.
-                    LeaderResponse::NotLeader(None)
-                        if self.leads() && !deadline.time_left().is_zero() && !self.gives_up() => {}
-                    response => return response,
-                }
-                back_off::<R>(&mut backoff).await;
+
+        let response = deadline.run(self.append_when_confirmed(&bytes, &permit, &deadline)).await;
+        Ok(response.unwrap_or_else(|| LeaderResponse::Unknown(describe_unconfirmed(deadline.elapsed()))))
+    }
+
+    /// Appends a command, retrying while this node is the leader but no quorum has confirmed it yet. That takes a
+    /// few milliseconds after an election.
+    async fn append_when_confirmed(
+        self: &Arc<Self>,
+        bytes: &Bytes,
+        permit: &ProposalPermit,
+        deadline: &Deadline<'_, R>,
+    ) -> LeaderResponse<AppliedEntry> {
+        let mut backoff = RETRY_BACKOFF;
+        loop {
+            let response = self.append_command(bytes.clone(), permit, deadline.end()).await;
+            let is_unconfirmed = matches!(response, LeaderResponse::NotLeader(None)) && self.is_leader();
+            if !is_unconfirmed || deadline.time_left().is_zero() || self.is_shutting_down() {
+                return response;
             }
-        };
-        Ok(deadline
-            .run(append)
-            .await
-            .unwrap_or_else(|| LeaderResponse::Unknown(describe_unconfirmed(deadline.elapsed()))))
+
+            back_off::<R>(&mut backoff).await;
+        }
     }
 
     /// Appends a command with the next group if this node leads, but not after `until`. Returns when it is applied.
     async fn append_command(
         self: &Arc<Self>,
         command: Bytes,
-        room: &Room,
+        permit: &ProposalPermit,
         until: R::Instant,
     ) -> LeaderResponse<AppliedEntry> {
         // A sole voter commits without any message that could be fenced.
@@ -236,49 +260,58 @@ impl<R: Runtime> Voter<R> {
             return LeaderResponse::NotDone(format!("node {} is giving up leadership", self.node));
         }
 
-        let (response, answered) = oneshot::channel();
-        let mut answered = answered.shared();
-        if let Some(earlier) = self.large_proposals.join_or_register(&command, &answered) {
-            answered = earlier;
-        } else if self.gather.push(Waiting { command, room: room.clone(), until, response }) {
-            let voter = self.clone();
-            // Nobody joins this carrier. It ends when no group is due.
-            drop(R::spawn(async move {
-                let mut finished = 0;
-                while let Some(group) = voter.gather.take_group(finished) {
-                    finished = group.len();
-                    voter.append_group(group).await;
-                }
-            }));
+        // Queue the command, unless it is a retry of a large one that is still in flight.
+        let (response, receiver) = oneshot::channel();
+        let mut outcome = receiver.shared();
+        if let Some(earlier) = self.large_proposals.join_or_register(&command, &outcome) {
+            outcome = earlier;
+        } else if self.gather.push(QueuedProposal { command, permit: permit.clone(), until, response }) {
+            drop(R::spawn(self.clone().run_append_worker()));
         }
-        answered.await.unwrap_or_else(|_| LeaderResponse::Unknown("this node is shutting down".to_owned()))
+
+        outcome.await.unwrap_or_else(|_| LeaderResponse::Unknown("this node is shutting down".to_owned()))
     }
 
-    async fn append_group(&self, group: Vec<Waiting<R>>) {
+    /// Appends one group after another in a detached task, and exits when no group is due.
+    async fn run_append_worker(self: Arc<Self>) {
+        let mut finished = 0;
+        while let Some(group) = self.gather.take_group(finished) {
+            finished = group.len();
+            self.append_group(group).await;
+        }
+    }
+
+    async fn append_group(&self, group: Vec<QueuedProposal<R>>) {
+        // Fail the proposals that expired in the queue.
         let now = R::Instant::now();
-        let (group, late): (Vec<_>, Vec<_>) = group.into_iter().partition(|waiting| now < waiting.until);
-        late.into_iter()
-            .for_each(|waiting| drop(waiting.response.send(LeaderResponse::NotDone(OVERLOADED.to_owned()))));
+        let (group, expired): (Vec<_>, Vec<_>) = group.into_iter().partition(|proposal| now < proposal.until);
+        for proposal in expired {
+            drop(proposal.response.send(LeaderResponse::NotDone(OVERLOADED.to_owned())));
+        }
         if group.is_empty() {
             return;
         }
-        let commands: Vec<_> = group.iter().map(|waiting| Proposal(waiting.command.clone())).collect();
+
+        // Submit the rest to Raft together.
+        let commands: Vec<_> = group.iter().map(|proposal| Proposal(proposal.command.clone())).collect();
         let mut written = match self.raft.client_write_many(commands, WriteOption::default()).await {
-            // The stream ends at a failure, but the loop below polls it once for every proposal. A stream that is not
-            // fused would panic then.
+            // The stream ends at a failure, but the loop below polls it once per proposal. Without `fuse`, that would
+            // panic.
             Ok(written) => written.fuse(),
             Err(fatal) => {
                 self.record_fatal(&fatal);
-                group.into_iter().for_each(|waiting| {
-                    drop(waiting.response.send(LeaderResponse::Unknown(format!("the voter stopped: {fatal}"))))
-                });
+                for proposal in group {
+                    drop(proposal.response.send(LeaderResponse::Unknown(format!("the voter stopped: {fatal}"))));
+                }
                 return;
             }
         };
-        for Waiting { room, response, .. } in group {
+
+        // Respond to each caller as its entry is applied.
+        for QueuedProposal { permit, response, .. } in group {
             let outcome = match written.next().await {
                 Some(Ok(Ok(written))) => match written.response.0 {
-                    Some(judged) => LeaderResponse::Done((written.log_id.index, judged)),
+                    Some(result) => LeaderResponse::Done((written.log_id.index, result)),
                     None => LeaderResponse::Unknown("the entry was applied without a reply".to_owned()),
                 },
                 Some(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => {
@@ -291,8 +324,9 @@ impl<R: Runtime> Voter<R> {
                 }
                 None => LeaderResponse::Unknown("this node is shutting down".to_owned()),
             };
-            drop(room);
-            // The caller may have gone.
+
+            drop(permit);
+            // The caller may have been cancelled.
             drop(response.send(outcome));
         }
     }

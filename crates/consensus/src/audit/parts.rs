@@ -1,15 +1,15 @@
-//! Stores the audit log on disk as a row of parts. Each part is a segment log in a directory of its own, and only the
-//! newest part is open.
+//! Stores the audit log as a series of parts. Each part is a segment log in its own directory, and only the newest part
+//! is open.
 //!
-//! A part is called `from-SEQUENCE-TIME`. SEQUENCE has 20 digits, and is that of the part's first entry, which has
-//! index 0 in the part's log. TIME has 16 hex digits, and is the log time at which the part was begun. No entry of an
-//! earlier part is later than that. So the names alone tell which parts to cut. A part that is full or old is closed,
-//! and another one is begun. The same happens after a gap, when the next entry does not continue the sequence.
+//! A part is named `from-SEQUENCE-TIME`. SEQUENCE (20 digits) is the sequence number of its first entry, which has
+//! index 0 in the part's log. TIME (16 hex digits) is the log time at which the part was started. No entry of an
+//! earlier part is newer than that, so the names alone determine which parts to cut. A new part is started when the
+//! open one is full or old, and after a gap in the sequence.
 //!
-//! The file `cut` describes the last entry that was removed, and who says so. It is a text with lines of the form
-//! `name value` (format, sequence, hash, index, time, node, signature, end). The lines `node` and `signature` are
-//! missing if nobody signs. The file is replaced as a whole, and is durable before the part is removed. If the removal
-//! of a part is interrupted, the next start completes it.
+//! The file `cut` describes the last removed entry and the node that signed for the removal. It is a text file of
+//! `name value` lines (format, sequence, hash, index, time, node, signature, end), without `node` and `signature` if
+//! there is no signer. It is replaced atomically, and is durable before the part is removed. An interrupted removal is
+//! completed at the next startup.
 
 use std::{
     collections::VecDeque,
@@ -27,27 +27,27 @@ use types::{Hash, LogIndex, NodeId, UnixMillis, from_hex, to_hex};
 
 use super::{AuditCut, AuditOptions, CutSignature, CutSigner};
 
-/// How many parts the bounds are divided into. One part is cut at a time.
+/// The size and age limits are divided into this many parts. One part is cut at a time.
 const PARTS: u32 = 16;
-/// The smallest and the largest size of a part. The smallest holds a few hundred entries. A start reads the largest in
-/// a tenth of a second.
-const PART_BYTES: (u64, u64) = (32 << 10, 16 << 20);
+/// Enough for a few hundred entries.
+const PART_BYTES_MIN: u64 = 32 << 10;
+/// Startup reads a part of this size in a tenth of a second.
+const PART_BYTES_MAX: u64 = 16 << 20;
 /// How many bytes of entries go into one append.
 const APPEND_BYTES_MAX: usize = 4 << 20;
 /// The name of the file that describes the last cut.
-const CUT: &str = "cut";
+const CUT_FILE: &str = "cut";
 
-fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> LogError {
+fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> LogError {
     let file = path.to_owned();
     move |source| LogError::Io { operation, file, source }
 }
 
-/// A part that is closed.
 #[derive(Clone, Debug)]
 struct ClosedPart {
     name: String,
     from: u64,
-    /// The log time at which the next part was begun. No entry of this part is later.
+    /// The log time at which the next part was started. No entry of this part is newer.
     end: UnixMillis,
     bytes: u64,
 }
@@ -56,7 +56,7 @@ struct ClosedPart {
 struct OpenPart {
     name: String,
     from: u64,
-    begun: UnixMillis,
+    started: UnixMillis,
     /// The log time of its last entry.
     last: UnixMillis,
     writer: LogWriter,
@@ -70,15 +70,16 @@ impl OpenPart {
         self.from + self.reader.next_index()
     }
 
-    /// Writes and syncs the records. Nobody else uses the queue, so there is room in it, and the call itself does the
-    /// disk's work.
+    /// Writes and syncs the records. Both futures are ready immediately: the queue has no other user, and the I/O runs
+    /// inline.
     fn append(&self, sequence: u64, records: Vec<Bytes>) -> Result<(), LogError> {
         let (done, durable) = completion();
-        let at_once = |done: Option<Result<(), Arc<LogError>>>| {
-            done.unwrap_or_else(|| Err(Arc::new(LogError::Closed))).map_err(unshared)
+        let expect_ready = |done: Option<Result<(), Arc<LogError>>>| {
+            done.unwrap_or_else(|| Err(Arc::new(LogError::Closed))).map_err(into_owned_error)
         };
-        at_once(self.writer.append(sequence - self.from, records, done).now_or_never())?;
-        at_once(durable.now_or_never())
+
+        expect_ready(self.writer.append(sequence - self.from, records, done).now_or_never())?;
+        expect_ready(durable.now_or_never())
     }
 }
 
@@ -91,13 +92,13 @@ pub(super) struct Parts {
     cut: Option<AuditCut>,
     /// The sequence after the last stored entry, or 0 if nothing was ever stored.
     next: u64,
-    /// Readers of closed parts, each with the part's first sequence, the last used at the end. They are kept because
-    /// opening a part means reading all of it.
-    lent: VecDeque<(u64, LogReader)>,
+    /// Readers of closed parts by first sequence number, most recently used last. Cached because opening a part reads
+    /// all of it.
+    cached_readers: VecDeque<(u64, LogReader)>,
 }
 
 /// A part that is being read. It stays readable even if it is removed meanwhile.
-pub(super) struct LentPart {
+pub(super) struct PartReader {
     /// The sequence of its first entry.
     pub(super) from: u64,
     /// No entry of the part has this sequence or a later one.
@@ -105,14 +106,14 @@ pub(super) struct LentPart {
     pub(super) reader: LogReader,
 }
 
-/// How many readers of closed parts are kept. Each takes some 2 MiB.
-const LENT_MAX: usize = 4;
+/// Each reader takes about 2 MiB.
+const CACHED_READERS_MAX: usize = 4;
 
 /// How many bytes a segment log adds to each entry.
 const RECORD_OVERHEAD: u64 = 17;
 
 fn part_bytes(options: &AuditOptions) -> u64 {
-    (options.bytes_max / u64::from(PARTS)).clamp(PART_BYTES.0, PART_BYTES.1)
+    (options.bytes_max / u64::from(PARTS)).clamp(PART_BYTES_MIN, PART_BYTES_MAX)
 }
 
 /// Returns the options for the log of a part. Its segments have an eighth of the part's size, so that little is
@@ -128,13 +129,13 @@ fn log_options(options: &AuditOptions, dir: PathBuf) -> LogOptions {
     }
 }
 
-fn name_of(from: u64, begun: UnixMillis) -> String {
-    format!("from-{from:020}-{:016x}", begun.get())
+fn part_name(from: u64, started: UnixMillis) -> String {
+    format!("from-{from:020}-{:016x}", started.get())
 }
 
 fn parse_name(name: &str) -> Option<(u64, UnixMillis)> {
-    let (from, begun) = name.strip_prefix("from-")?.split_once('-')?;
-    Some((from.parse().ok()?, UnixMillis::new(u64::from_str_radix(begun, 16).ok()?)))
+    let (from, started) = name.strip_prefix("from-")?.split_once('-')?;
+    Some((from.parse().ok()?, UnixMillis::new(u64::from_str_radix(started, 16).ok()?)))
 }
 
 impl Parts {
@@ -144,17 +145,18 @@ impl Parts {
         signer: Option<Arc<dyn CutSigner>>,
     ) -> Result<Self, LogError> {
         let dir = options.dir.clone();
-        disk.create_dir_all(&dir).map_err(failed("create", &dir))?;
-        let names = disk.list(&dir).map_err(failed("list", &dir))?;
-        let cut = match names.iter().any(|name| name == CUT) {
-            true => {
-                // A process may have died before it synced the name of this file, and parts are removed below because
-                // of it.
-                disk.sync_dir(&dir).map_err(failed("sync", &dir))?;
-                Some(read_cut(&*disk, &dir.join(CUT))?)
-            }
-            false => None,
+        disk.create_dir_all(&dir).map_err(io_error("create", &dir))?;
+        let names = disk.list(&dir).map_err(io_error("list", &dir))?;
+
+        let cut = if names.iter().any(|name| name == CUT_FILE) {
+            // The previous process may have crashed before syncing this file's directory entry. It must be durable
+            // before parts are removed below.
+            disk.sync_dir(&dir).map_err(io_error("sync", &dir))?;
+            Some(read_cut(&*disk, &dir.join(CUT_FILE))?)
+        } else {
+            None
         };
+
         let mut parts = Self {
             disk,
             options,
@@ -163,28 +165,35 @@ impl Parts {
             open: None,
             cut,
             next: cut.map_or(0, |cut| cut.sequence + 1),
-            lent: VecDeque::new(),
+            cached_readers: VecDeque::new(),
         };
-        let mut found: VecDeque<(String, u64, UnixMillis)> =
-            names.into_iter().filter_map(|name| parse_name(&name).map(|(from, begun)| (name, from, begun))).collect();
+        let mut found: VecDeque<(String, u64, UnixMillis)> = names
+            .into_iter()
+            .filter_map(|name| parse_name(&name).map(|(from, started)| (name, from, started)))
+            .collect();
+
+        // Complete an interrupted removal.
         while let Some((name, ..)) = found.pop_front_if(|(_, from, _)| cut.is_some_and(|cut| *from <= cut.sequence)) {
             parts.remove(&name)?;
         }
-        while let Some((name, from, begun)) = found.pop_front() {
+
+        // Reopen the newest part. All others stay closed.
+        while let Some((name, from, started)) = found.pop_front() {
             match found.front() {
                 Some((_, _, end)) => {
-                    let bytes = parts.bytes_of(&name)?;
+                    let bytes = parts.measure_part(&name)?;
                     parts.closed.push_back(ClosedPart { name, from, end: *end, bytes });
                 }
-                None => parts.open = Some(parts.open_part(name, from, begun)?),
+                None => parts.open = Some(parts.open_part(name, from, started)?),
             }
         }
+
         parts.next = parts.open.as_ref().map_or(parts.next, OpenPart::next);
-        parts.report();
+        parts.update_metrics();
         Ok(parts)
     }
 
-    fn open_part(&self, name: String, from: u64, begun: UnixMillis) -> Result<OpenPart, LogError> {
+    fn open_part(&self, name: String, from: u64, started: UnixMillis) -> Result<OpenPart, LogError> {
         let options = log_options(&self.options, self.options.dir.join(&name));
         let (writer, reader) = LogWriter::open(self.disk.clone(), options, Drive::Inline)?;
         if let Some(cut) = writer.torn_end() {
@@ -194,12 +203,18 @@ impl Parts {
                 "truncated an incomplete write at the end of the audit log; rewriting its entries"
             );
         }
-        let bytes = self.bytes_of(&name)?;
-        let newest =
-            reader.next_index().checked_sub(1).map(|at| reader.read(at..at + 1, 1)).transpose().map_err(unshared)?;
-        let newest = newest.unwrap_or_default().pop().map(|(_, stored)| self.decode(&name, &stored)).transpose()?;
-        let last = newest.map_or(begun, |entry| entry.time);
-        Ok(OpenPart { name, from, begun, last, writer, reader, bytes })
+
+        let bytes = self.measure_part(&name)?;
+        let newest = match reader.next_index().checked_sub(1) {
+            Some(index) => reader.read(index..index + 1, 1).map_err(into_owned_error)?.pop(),
+            None => None,
+        };
+        let last = match newest {
+            Some((_, stored)) => self.decode(&name, &stored)?.time,
+            None => started,
+        };
+
+        Ok(OpenPart { name, from, started, last, writer, reader, bytes })
     }
 
     pub(super) const fn next(&self) -> u64 {
@@ -214,18 +229,18 @@ impl Parts {
         self.closed.iter().map(|part| part.bytes).sum::<u64>() + self.open.as_ref().map_or(0, |open| open.bytes)
     }
 
-    /// Returns the log time at which something becomes too old: the oldest closed part, or else the open part, which is
-    /// closed then.
-    pub(super) fn too_old_at(&self) -> Option<UnixMillis> {
+    /// Returns the log time at which the oldest part expires. If that is the open part, it is closed then.
+    pub(super) fn next_expiry(&self) -> Option<UnixMillis> {
         let oldest = self.closed.front().map(|part| part.end).or(self.open.as_ref().map(|open| open.last));
         Some(oldest?.plus(self.options.age_max?))
     }
 
-    /// Stores entries durably. Each run without gaps goes in one write to the part that it belongs to.
+    /// Stores entries durably, with one write for each run of consecutive sequence numbers.
     pub(super) fn store(&mut self, mut entries: VecDeque<AuditEntry>) -> Result<(), LogError> {
         while let Some(first) = entries.front() {
             let sequence = first.sequence;
             let time = first.time;
+
             let mut records = Vec::new();
             let mut bytes = 0;
             let mut expected = sequence;
@@ -236,8 +251,10 @@ impl Parts {
                 let record = entry.encode();
                 bytes += record.len() + RECORD_OVERHEAD as usize;
                 records.push(record);
-                (expected, last) = (expected + 1, entry.time);
+                expected += 1;
+                last = entry.time;
             }
+
             self.append(sequence, time, records, bytes as u64)?;
             if let Some(open) = &mut self.open {
                 open.last = last;
@@ -249,11 +266,13 @@ impl Parts {
     fn append(&mut self, sequence: u64, time: UnixMillis, records: Vec<Bytes>, bytes: u64) -> Result<(), LogError> {
         let full = part_bytes(&self.options);
         let options = &self.options;
-        let fits = |open: &OpenPart| open.next() == sequence && open.bytes < full && !options.is_old(open.begun, time);
+        let fits =
+            |open: &OpenPart| open.next() == sequence && open.bytes < full && !options.is_old(open.started, time);
         if !self.open.as_ref().is_some_and(fits) {
             self.close_part(time)?;
-            self.open = Some(self.open_part(name_of(sequence, time), sequence, time)?);
+            self.open = Some(self.open_part(part_name(sequence, time), sequence, time)?);
         }
+
         if let Some(open) = &mut self.open {
             self.next = sequence + records.len() as u64;
             open.append(sequence, records)?;
@@ -262,44 +281,54 @@ impl Parts {
         Ok(())
     }
 
-    /// Closes the part that is being written, if there is one. `end` is the time of what comes after it.
+    /// Closes the open part, if any. `end` is the log time at which its successor starts.
     fn close_part(&mut self, end: UnixMillis) -> Result<(), LogError> {
         let Some(open) = self.open.take() else { return Ok(()) };
-        open.writer.close().map_err(unshared)?;
+        open.writer.close().map_err(into_owned_error)?;
+
+        // Remove preallocated segments.
         let dir = self.options.dir.join(&open.name);
-        for name in self.disk.list(&dir).map_err(failed("list", &dir))? {
+        for name in self.disk.list(&dir).map_err(io_error("list", &dir))? {
             if name.ends_with(".new") {
                 let spare = dir.join(name);
-                self.disk.remove_file(&spare).map_err(failed("remove", &spare))?;
+                self.disk.remove_file(&spare).map_err(io_error("remove", &spare))?;
             }
         }
-        let bytes = self.bytes_of(&open.name)?;
+
+        let bytes = self.measure_part(&open.name)?;
         self.closed.push_back(ClosedPart { name: open.name, from: open.from, end, bytes });
         Ok(())
     }
 
-    /// Removes the oldest parts until size and age are within the bounds. The part that is being written stays.
-    pub(super) fn keep_bounds(&mut self, now: UnixMillis) -> Result<(), LogError> {
+    /// Removes the oldest closed parts until size and age are within their limits.
+    pub(super) fn enforce_retention(&mut self, now: UnixMillis) -> Result<(), LogError> {
         let age_max = self.options.age_max;
-        let idle =
-            self.open.as_ref().map(|open| open.last).filter(|last| age_max.is_some_and(|age| last.plus(age) <= now));
-        if let Some(last) = idle {
-            // Nothing has come for long, so nothing else has closed this part.
+        if let Some(last) = self.open.as_ref().map(|open| open.last)
+            && age_max.is_some_and(|age| last.plus(age) <= now)
+        {
+            // The log is idle, so no append has closed this expired part.
             self.close_part(last)?;
         }
+
         while let Some(oldest) = self.closed.front().cloned() {
-            let bound = match age_max.is_some_and(|age| oldest.end.plus(age) <= now) {
-                true => "age",
-                false if self.bytes() > self.options.bytes_max => "size",
-                false => break,
+            let bound = if age_max.is_some_and(|age| oldest.end.plus(age) <= now) {
+                "age"
+            } else if self.bytes() > self.options.bytes_max {
+                "size"
+            } else {
+                break;
             };
-            let cut = self.last_of(&oldest);
+
+            // The cut record must be durable before the part is removed.
+            let cut = self.build_cut(&oldest);
             let cut = self.signer.as_deref().map_or(cut, |signer| cut.signed(signer));
             write_cut(&*self.disk, &self.options.dir, &cut)?;
             self.cut = Some(cut);
+
             self.closed.pop_front();
-            self.lent.retain(|(from, _)| *from != oldest.from);
+            self.cached_readers.retain(|(from, _)| *from != oldest.from);
             self.remove(&oldest.name)?;
+
             metrics::counter!("cinnabar_audit_parts_cut_total", "bound" => bound).increment(1);
             tracing::info!(
                 sequence = cut.sequence,
@@ -309,16 +338,17 @@ impl Parts {
                 "audit log retention limit reached; removed the oldest segment"
             );
         }
-        self.report();
+
+        self.update_metrics();
         Ok(())
     }
 
-    fn report(&self) {
+    fn update_metrics(&self) {
         metrics::gauge!("cinnabar_audit_bytes").set(self.bytes() as f64);
     }
 
     /// Describes the last entry of a part that is about to be removed.
-    fn last_of(&self, part: &ClosedPart) -> AuditCut {
+    fn build_cut(&self, part: &ClosedPart) -> AuditCut {
         match self.read_last(part) {
             Ok(Some(entry)) => entry,
             found => {
@@ -329,7 +359,8 @@ impl Parts {
                     cause,
                     "removing a corrupt old audit log segment; cannot record the hash of its last entry"
                 );
-                // The hash is not lost: the entry that follows, or the head in the state, still names it.
+
+                // The hash is not lost: the next entry, or the chain head in the state, still contains it.
                 let next = self
                     .closed
                     .get(1)
@@ -348,10 +379,11 @@ impl Parts {
     }
 
     fn read_last(&self, part: &ClosedPart) -> Result<Option<AuditCut>, LogError> {
-        let reader = self.reader_of(part)?;
+        let reader = self.open_reader(part)?;
         let next = reader.next_index();
-        let last = reader.read(next.saturating_sub(1)..next, 1).map_err(unshared)?.pop();
+        let last = reader.read(next.saturating_sub(1)..next, 1).map_err(into_owned_error)?.pop();
         let Some((at, stored)) = last else { return Ok(None) };
+
         let entry = self.decode(&part.name, &stored)?;
         let hash = AuditEntry::hash_of(&stored);
         let index = entry.index;
@@ -367,7 +399,7 @@ impl Parts {
         })
     }
 
-    fn reader_of(&self, part: &ClosedPart) -> Result<LogReader, LogError> {
+    fn open_reader(&self, part: &ClosedPart) -> Result<LogReader, LogError> {
         let options = log_options(&self.options, self.options.dir.join(&part.name));
         LogWriter::open(self.disk.clone(), options, Drive::Inline).map(|(_, reader)| reader)
     }
@@ -378,75 +410,80 @@ impl Parts {
     }
 
     /// Returns the first part with an entry of this sequence or a later one.
-    pub(super) fn lend_part_from(&mut self, sequence: u64) -> Result<Option<LentPart>, LogError> {
+    pub(super) fn part_from(&mut self, sequence: u64) -> Result<Option<PartReader>, LogError> {
         let open = self.open.as_ref().map(|open| open.from).unwrap_or(self.next);
         let ends: Vec<u64> =
             self.closed.iter().skip(1).map(|part| part.from).chain([open]).take(self.closed.len()).collect();
         match ends.iter().position(|end| *end > sequence) {
-            Some(place) => self.lend(place, ends[place]),
-            None => Ok(self.lend_open().filter(|lent| lent.end > sequence)),
+            Some(index) => self.closed_part(index, ends[index]),
+            None => Ok(self.current_part().filter(|part| part.end > sequence)),
         }
     }
 
     /// Returns the last part that begins before this sequence.
-    pub(super) fn lend_part_before(&mut self, sequence: u64) -> Result<Option<LentPart>, LogError> {
+    pub(super) fn part_before(&mut self, sequence: u64) -> Result<Option<PartReader>, LogError> {
         if self.open.as_ref().is_some_and(|open| open.from < sequence) {
-            return Ok(self.lend_open());
+            return Ok(self.current_part());
         }
         match self.closed.iter().rposition(|part| part.from < sequence) {
-            Some(place) => self.lend(place, u64::MAX),
+            Some(index) => self.closed_part(index, u64::MAX),
             None => Ok(None),
         }
     }
 
-    /// Returns the last part that was begun before `time`.
-    pub(super) fn begun_before(&mut self, time: UnixMillis) -> Result<Option<LentPart>, LogError> {
-        if self.open.as_ref().is_some_and(|open| open.begun < time) {
-            return Ok(self.lend_open());
+    /// Returns the last part that was started before `time`.
+    pub(super) fn part_started_before(&mut self, time: UnixMillis) -> Result<Option<PartReader>, LogError> {
+        if self.open.as_ref().is_some_and(|open| open.started < time) {
+            return Ok(self.current_part());
         }
-        let begun = |part: &ClosedPart| parse_name(&part.name).is_some_and(|(_, begun)| begun < time);
-        match self.closed.iter().rposition(begun) {
-            Some(place) => self.lend(place, u64::MAX),
+
+        let started = |part: &ClosedPart| parse_name(&part.name).is_some_and(|(_, started)| started < time);
+        match self.closed.iter().rposition(started) {
+            Some(index) => self.closed_part(index, u64::MAX),
             None => Ok(None),
         }
     }
 
-    fn lend_open(&self) -> Option<LentPart> {
-        self.open.as_ref().map(|open| LentPart { from: open.from, end: open.next(), reader: open.reader.clone() })
+    fn current_part(&self) -> Option<PartReader> {
+        self.open.as_ref().map(|open| PartReader { from: open.from, end: open.next(), reader: open.reader.clone() })
     }
 
-    fn lend(&mut self, place: usize, end: u64) -> Result<Option<LentPart>, LogError> {
-        let Some(part) = self.closed.get(place) else { return Ok(None) };
+    fn closed_part(&mut self, index: usize, end: u64) -> Result<Option<PartReader>, LogError> {
+        let Some(part) = self.closed.get(index) else { return Ok(None) };
         let from = part.from;
-        let reader = match self.lent.iter().position(|(lent, _)| *lent == from).and_then(|at| self.lent.remove(at)) {
+
+        let cached = self.cached_readers.iter().position(|(first, _)| *first == from);
+        let reader = match cached.and_then(|at| self.cached_readers.remove(at)) {
             Some((_, reader)) => reader,
-            None => self.reader_of(part)?,
+            None => self.open_reader(part)?,
         };
-        self.lent.push_back((from, reader.clone()));
-        if self.lent.len() > LENT_MAX {
-            self.lent.pop_front();
+
+        self.cached_readers.push_back((from, reader.clone()));
+        if self.cached_readers.len() > CACHED_READERS_MAX {
+            self.cached_readers.pop_front();
         }
-        Ok(Some(LentPart { from, end, reader }))
+        Ok(Some(PartReader { from, end, reader }))
     }
 
-    fn bytes_of(&self, name: &str) -> Result<u64, LogError> {
+    fn measure_part(&self, name: &str) -> Result<u64, LogError> {
         let dir = self.options.dir.join(name);
-        let names = self.disk.list(&dir).map_err(failed("list", &dir))?;
+        let names = self.disk.list(&dir).map_err(io_error("list", &dir))?;
         let len = |name: String| {
             let file = dir.join(name);
-            self.disk.open(&file, OpenMode::Read).and_then(|opened| opened.len()).map_err(failed("measure", &file))
+            self.disk.open(&file, OpenMode::Read).and_then(|opened| opened.len()).map_err(io_error("measure", &file))
         };
         names.into_iter().map(len).sum()
     }
 
     fn remove(&self, name: &str) -> Result<(), LogError> {
         let dir = self.options.dir.join(name);
-        for file in self.disk.list(&dir).map_err(failed("list", &dir))? {
+        for file in self.disk.list(&dir).map_err(io_error("list", &dir))? {
             let file = dir.join(file);
-            self.disk.remove_file(&file).map_err(failed("remove", &file))?;
+            self.disk.remove_file(&file).map_err(io_error("remove", &file))?;
         }
-        self.disk.remove_dir(&dir).map_err(failed("remove", &dir))?;
-        self.disk.sync_dir(&self.options.dir).map_err(failed("sync", &self.options.dir))
+
+        self.disk.remove_dir(&dir).map_err(io_error("remove", &dir))?;
+        self.disk.sync_dir(&self.options.dir).map_err(io_error("sync", &self.options.dir))
     }
 
     pub(super) fn close(&mut self) -> Result<(), Arc<LogError>> {
@@ -455,28 +492,32 @@ impl Parts {
 }
 
 impl AuditOptions {
-    /// Tells whether a part that was begun at `begun` covers as much time as one part should.
-    fn is_old(&self, begun: UnixMillis, now: UnixMillis) -> bool {
-        self.age_max.is_some_and(|age| now.since(begun) >= age / PARTS)
+    /// Whether a part that began at `started` has covered its share of the maximum age.
+    fn is_old(&self, started: UnixMillis, now: UnixMillis) -> bool {
+        self.age_max.is_some_and(|age| now.since(started) >= age / PARTS)
     }
 }
 
-/// Returns the error itself, or one that refers to it if the log has kept it.
-fn unshared(error: Arc<LogError>) -> LogError {
+/// Unwraps the `Arc`, or wraps it in `LogError::Stopped` if the log still holds a reference.
+fn into_owned_error(error: Arc<LogError>) -> LogError {
     Arc::try_unwrap(error).unwrap_or_else(LogError::Stopped)
 }
 
 fn read_cut(disk: &dyn Disk, path: &Path) -> Result<AuditCut, LogError> {
     const BYTES_MAX: u64 = 4096;
-    let file = disk.open(path, OpenMode::Read).map_err(failed("open", path))?;
-    let length = file.len().map_err(failed("measure", path))?.min(BYTES_MAX);
+
+    let file = disk.open(path, OpenMode::Read).map_err(io_error("open", path))?;
+    let length = file.len().map_err(io_error("measure", path))?.min(BYTES_MAX);
     let mut bytes = vec![0; length as usize];
-    file.read_exact_at(&mut bytes, 0).map_err(failed("read", path))?;
+    file.read_exact_at(&mut bytes, 0).map_err(io_error("read", path))?;
     let text = String::from_utf8_lossy(&bytes);
+
     let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     let number = |name: &str| field(name).and_then(|text| text.parse().ok());
-    let whole = || {
-        (number("format")? == 1_u64 && text.ends_with("end\n")).then_some(())?;
+    let parse = || {
+        if number("format")? != 1_u64 || !text.ends_with("end\n") {
+            return None;
+        }
         Some(AuditCut {
             sequence: number("sequence")?,
             hash: field("hash")?.parse().ok()?,
@@ -488,7 +529,8 @@ fn read_cut(disk: &dyn Disk, path: &Path) -> Result<AuditCut, LogError> {
             },
         })
     };
-    whole().ok_or_else(|| LogError::Corrupt {
+
+    parse().ok_or_else(|| LogError::Corrupt {
         file: path.to_owned(),
         offset: 0,
         detail: "the file is corrupt or was written by a newer version of Cinnabar".into(),
@@ -496,11 +538,11 @@ fn read_cut(disk: &dyn Disk, path: &Path) -> Result<AuditCut, LogError> {
 }
 
 fn write_cut(disk: &dyn Disk, dir: &Path, cut: &AuditCut) -> Result<(), LogError> {
-    let path = dir.join(CUT);
+    let path = dir.join(CUT_FILE);
     let AuditCut { sequence, hash, index, time, signature } = cut;
     let signed = signature.map_or_else(String::new, |CutSignature { node, signature }| {
         format!("node {node}\nsignature {}\n", to_hex(&signature))
     });
     let text = format!("format 1\nsequence {sequence}\nhash {hash}\nindex {index}\ntime {}\n{signed}end\n", time.get());
-    disk.replace(&path, text.as_bytes()).map_err(failed("write", &path))
+    disk.replace(&path, text.as_bytes()).map_err(io_error("write", &path))
 }

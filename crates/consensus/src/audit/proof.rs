@@ -1,4 +1,4 @@
-//! Proves the audit log without its cluster: the signatures of a cut and of an export.
+//! Signatures of cuts and exports, which make the audit log verifiable without its cluster.
 
 use types::{ClusterId, Hash, NodeId};
 
@@ -6,13 +6,13 @@ use super::AuditCut;
 
 /// Signs the records of cuts with the node's own signing key.
 pub trait CutSigner: Send + Sync + 'static {
-    /// Returns the cluster, which the signature names.
+    /// Returns the cluster id to include in the signed bytes.
     fn cluster(&self) -> ClusterId;
 
     /// Returns the node that signs.
     fn node(&self) -> NodeId;
 
-    /// Returns an Ed25519 signature of the bytes, which carry their label already.
+    /// Returns an Ed25519 signature of `bytes`, which already include the domain separation label.
     fn sign(&self, bytes: &[u8]) -> [u8; 64];
 }
 
@@ -59,8 +59,8 @@ impl AuditCut {
         Self { signature: Some(CutSignature { node, signature }), ..self }
     }
 
-    /// Replaces a signature for which `is_previous` holds. So one key verifies a whole export, also after the node's
-    /// key replacement.
+    /// Signs the record again if `is_previous` attributes its signature to the node's previous key. One key then
+    /// verifies a whole export, even after a key rotation.
     #[must_use]
     pub fn with_current_signature(
         self,
@@ -69,6 +69,7 @@ impl AuditCut {
         sign: impl FnOnce(&[u8]) -> [u8; 64],
     ) -> Self {
         let Some(CutSignature { node, signature }) = self.signature else { return self };
+
         let bytes = self.signing_bytes(cluster, node);
         if is_previous(&bytes, &signature) {
             Self { signature: Some(CutSignature { node, signature: sign(&bytes) }), ..self }
@@ -77,24 +78,24 @@ impl AuditCut {
         }
     }
 
-    /// Checks that a node of the cluster made this record. `verifies` tells whether a signature of some bytes is that
-    /// node's. The caller decides which key to believe: one from the signer sets, or one that the operator was told.
+    /// Checks that a node of the cluster signed this record. `verifies` checks a node's signature, so the caller
+    /// chooses which key to trust: one from the signer sets, or one supplied by the operator.
     pub fn verify(
         &self,
         cluster: ClusterId,
         verifies: impl FnOnce(NodeId, &[u8], &[u8; 64]) -> bool,
-    ) -> Result<(), AuditFault> {
+    ) -> Result<(), CutVerifyError> {
         let CutSignature { node, signature } =
-            self.signature.ok_or(AuditFault::Unsigned { sequence: self.sequence })?;
-        let good = verifies(node, &self.signing_bytes(cluster, node), &signature);
-        if good { Ok(()) } else { Err(AuditFault::Signature { sequence: self.sequence, node }) }
+            self.signature.ok_or(CutVerifyError::Unsigned { sequence: self.sequence })?;
+
+        let is_valid = verifies(node, &self.signing_bytes(cluster, node), &signature);
+        if is_valid { Ok(()) } else { Err(CutVerifyError::Signature { sequence: self.sequence, node }) }
     }
 }
 
 const HEAD_LABEL: &[u8] = b"cinnabar audit head v1\0";
 
-/// Returns the bytes that a node signs for an export of its audit log. They say with which entry the export begins and
-/// ends.
+/// Returns the bytes that a node signs for an export of its audit log. They identify the first and last entry.
 ///
 /// ```text
 /// offset  bytes  content; numbers are big-endian
@@ -118,9 +119,9 @@ pub fn audit_head_signing_bytes(cluster: ClusterId, node: NodeId, first: (u64, H
     bytes
 }
 
-/// The reason why the record of a cut is not genuine.
+/// Why a cut record failed verification.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AuditFault {
+pub enum CutVerifyError {
     /// The record at the cut has no signature.
     #[error("entries up to {sequence} were removed, but the truncation record is not signed")]
     Unsigned {

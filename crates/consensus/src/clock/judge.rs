@@ -1,8 +1,7 @@
-//! Judges this node's clock by those of the voters, and derives the stamp. This module is pure: readings go in, a
-//! verdict and a stamp come out.
+//! Pure functions that compare the local clock with the voters' clocks and derive the next stamp.
 //!
-//! A clock is held as its *offset*: how far the wall clock is ahead of this node's monotonic time. So a reading of
-//! another clock stays right while time passes, and a step of the own clock shows at once, without another call.
+//! A clock is represented by its *offset*: how far it is ahead of this node's monotonic time. A reading of another
+//! clock therefore stays valid as time passes, and a jump of the local clock is visible immediately, without an RPC.
 
 use std::time::Duration;
 
@@ -11,9 +10,9 @@ use types::{UnixMillis, to_millis};
 /// Two clocks agree if they differ by at most this, plus half of the round trip of a reading. `feed` has the same limit
 /// for the ticks that a voter signs.
 pub(crate) const TOLERANCE: Duration = Duration::from_secs(1);
-/// When log time is ahead of the quorum, it runs this many times more slowly until they meet. It never stands still, so
-/// that a grace period always ends. They still meet nearly as soon as if it stood still.
-const SLOW: u32 = 10;
+/// Log time that is ahead of the quorum slows down by this factor. It never stops, so grace periods always expire, yet
+/// the quorum catches up almost as quickly as if it did.
+const SLOWDOWN: u32 = 10;
 
 /// The milliseconds by which a wall clock is ahead of this node's monotonic time.
 pub(crate) type Offset = i64;
@@ -36,19 +35,19 @@ fn signed(number: u64) -> i64 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Reading {
     pub(crate) offset: Offset,
-    /// The reading may be off by this much in either direction. It is half of the time from question to answer.
-    pub(crate) unsure: Duration,
+    /// The maximum error in either direction: half the round-trip time.
+    pub(crate) uncertainty: Duration,
 }
 
 impl Reading {
-    /// Takes a wall clock that was read at some moment between two monotonic times of this node.
-    pub(crate) fn between(wall: UnixMillis, asked: Duration, answered: Duration) -> Self {
-        let unsure = answered.saturating_sub(asked) / 2;
-        Self { offset: offset(wall, asked + unsure), unsure }
+    /// Creates a reading from a wall time that was sampled between two local monotonic times.
+    pub(crate) fn between(wall: UnixMillis, sent_at: Duration, received_at: Duration) -> Self {
+        let uncertainty = received_at.saturating_sub(sent_at) / 2;
+        Self { offset: offset(wall, sent_at + uncertainty), uncertainty }
     }
 
-    pub(crate) fn agrees_with(&self, other: Offset, unsure: Duration) -> bool {
-        self.offset.abs_diff(other) <= to_millis(TOLERANCE + self.unsure + unsure)
+    pub(crate) fn agrees_with(&self, other: Offset, uncertainty: Duration) -> bool {
+        self.offset.abs_diff(other) <= to_millis(TOLERANCE + self.uncertainty + uncertainty)
     }
 }
 
@@ -65,25 +64,27 @@ pub(crate) enum Verdict {
     Unknown,
 }
 
-/// Judges this node's clock. `votes` tells whether this node is a voter. `others` has an entry for each other voter,
-/// which is none if its clock could not be read lately.
-pub(crate) fn judge_clock(own: Offset, votes: bool, others: &[Option<Reading>]) -> Verdict {
-    let voters = others.len() + usize::from(votes);
+/// Compares the local clock with a quorum. `others` has an entry for each other voter, which is `None` if there is no
+/// recent reading of its clock.
+pub(crate) fn judge_clock(own: Offset, is_voter: bool, others: &[Option<Reading>]) -> Verdict {
+    let voters = others.len() + usize::from(is_voter);
     let quorum_size = voters / 2 + 1;
+
     let known = others.iter().flatten();
     let agreeing =
-        known.clone().filter(|reading| reading.agrees_with(own, Duration::ZERO)).count() + usize::from(votes);
+        known.clone().filter(|reading| reading.agrees_with(own, Duration::ZERO)).count() + usize::from(is_voter);
     if voters > 0 && agreeing >= quorum_size {
         return Verdict::Agrees;
     }
-    if voters == 0 || known.clone().count() + usize::from(votes) < quorum_size {
+    if voters == 0 || known.clone().count() + usize::from(is_voter) < quorum_size {
         return Verdict::Unknown;
     }
+
     let mut known: Vec<Reading> = known.copied().collect();
     known.sort_unstable_by_key(|reading| reading.offset);
-    // For each clock, collect it and all later ones that agree with it. The largest of these groups counts.
+    // Group each clock with all later ones that agree with it, and take the largest group.
     let group = |(nth, first): (usize, &Reading)| {
-        let later = known[nth..].iter().filter(|reading| reading.agrees_with(first.offset, first.unsure));
+        let later = known[nth..].iter().filter(|reading| reading.agrees_with(first.offset, first.uncertainty));
         later.map(|reading| reading.offset).collect::<Vec<_>>()
     };
     let largest = known.iter().enumerate().map(group).max_by_key(Vec::len).filter(|group| group.len() >= quorum_size);
@@ -93,18 +94,25 @@ pub(crate) fn judge_clock(own: Offset, votes: bool, others: &[Option<Reading>]) 
     }
 }
 
-/// Returns the middle of all known clocks, including this node's own.
+/// Returns the median of all known clocks, including the local one.
 pub(crate) fn median_offset(own: Offset, others: &[Option<Reading>]) -> Offset {
     let mut known: Vec<Offset> = others.iter().flatten().map(|reading| reading.offset).chain([own]).collect();
     known.sort_unstable();
     known[(known.len() - 1) / 2]
 }
 
-/// The stamps that this node gives. They go back only with a reset of log time. If they are ahead of the trusted
-/// clocks, they slow down until the clocks catch up.
+/// The log time of a state, and how often an operator has reset it.
+#[derive(Clone, Copy)]
+pub(crate) struct LogTime {
+    pub(crate) resets: u16,
+    pub(crate) time: UnixMillis,
+}
+
+/// Issues this node's stamps. They go backwards only when log time is reset. If they are ahead of the trusted clocks,
+/// they slow down until the clocks catch up.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Stamps {
-    /// The last stamp that was given here or seen in the log.
+    /// The last stamp that was issued here or seen in the log.
     last: UnixMillis,
     /// The monotonic time to which `last` belongs.
     at: Duration,
@@ -113,19 +121,20 @@ pub(crate) struct Stamps {
 }
 
 impl Stamps {
-    /// Starts over at log time after an operator has moved it back. A time that was read before that is ignored.
-    pub(crate) fn follow_log(&mut self, (resets, log_time): (u16, UnixMillis), now: Duration) {
-        if resets > self.resets {
-            *self = Self { last: log_time, at: now, resets };
-        } else if resets == self.resets {
-            self.note_log_time(log_time, now);
+    /// Follows log time, even backwards after an operator has reset it. Ignores a time read before that reset.
+    pub(crate) fn follow_log(&mut self, log: LogTime, now: Duration) {
+        if log.resets > self.resets {
+            *self = Self { last: log.time, at: now, resets: log.resets };
+        } else if log.resets == self.resets {
+            self.observe_log_time(log.time, now);
         }
     }
 
-    /// Notes log time. Call this about once a second, so that the time since then is counted from there.
-    fn note_log_time(&mut self, log_time: UnixMillis, now: Duration) {
+    /// Call this about once a second, so that elapsed time is measured from a recent log time.
+    fn observe_log_time(&mut self, log_time: UnixMillis, now: Duration) {
         if log_time > self.last {
-            (self.last, self.at) = (log_time, now);
+            self.last = log_time;
+            self.at = now;
         }
     }
 
@@ -134,22 +143,25 @@ impl Stamps {
         self.last == UnixMillis::new(0)
     }
 
-    /// Returns the stamp of this moment. `agreed` is the time that a quorum agrees on, if one does.
+    /// Returns the next stamp. `agreed` is the time that a quorum agrees on, if any.
     pub(crate) fn next(&mut self, agreed: Option<UnixMillis>, now: Duration) -> UnixMillis {
         let elapsed = now.saturating_sub(self.at);
         match agreed {
-            Some(time) if time >= self.last => (self.last, self.at) = (time, now),
-            Some(_) => self.advance(elapsed / SLOW, SLOW),
+            Some(time) if time >= self.last => {
+                self.last = time;
+                self.at = now;
+            }
+            Some(_) => self.advance(elapsed / SLOWDOWN, SLOWDOWN),
             None => self.advance(elapsed, 1),
         }
         self.last
     }
 
-    /// Advances by whole milliseconds. The rest counts the next time.
-    fn advance(&mut self, by: Duration, slower: u32) {
+    /// Advances by whole milliseconds, and carries the remainder over to the next call.
+    fn advance(&mut self, by: Duration, slowdown: u32) {
         let whole = Duration::from_millis(to_millis(by));
         self.last = self.last.plus(whole);
-        self.at += whole * slower;
+        self.at += whole * slowdown;
     }
 }
 
@@ -161,13 +173,13 @@ mod tests {
     const YEAR: Offset = 365 * 24 * HOUR;
 
     fn read(offset: Offset) -> Option<Reading> {
-        Some(Reading { offset, unsure: Duration::from_millis(5) })
+        Some(Reading { offset, uncertainty: Duration::from_millis(5) })
     }
 
     #[test]
-    fn own_clock_is_judged_by_a_quorum_of_the_voters() {
+    fn local_clock_is_compared_with_quorum() {
         let differs = |quorum| Verdict::Differs { quorum };
-        for (situation, own, votes, others, verdict) in [
+        for (situation, own, is_voter, others, verdict) in [
             ("alone", YEAR, true, vec![], Verdict::Agrees),
             ("no member of anything yet", 0, false, vec![], Verdict::Unknown),
             ("three, all right", 0, true, vec![read(300), read(-400)], Verdict::Agrees),
@@ -204,20 +216,20 @@ mod tests {
             ("learner with one voter of three", 0, false, vec![read(0), None, None], Verdict::Unknown),
             ("learner that is wrong", HOUR, false, vec![read(0)], differs(0)),
         ] {
-            assert_eq!(judge_clock(own, votes, &others), verdict, "{situation}");
+            assert_eq!(judge_clock(own, is_voter, &others), verdict, "{situation}");
         }
     }
 
     #[test]
-    fn slow_answer_leaves_more_room() {
+    fn slow_response_widens_tolerance() {
         let slow = Reading::between(UnixMillis::new(10_000), Duration::from_secs(1), Duration::from_secs(3));
-        assert_eq!(slow, Reading { offset: 8_000, unsure: Duration::from_secs(1) });
+        assert_eq!(slow, Reading { offset: 8_000, uncertainty: Duration::from_secs(1) });
         assert_eq!(judge_clock(10_000, true, &[Some(slow), None]), Verdict::Agrees);
         assert_eq!(judge_clock(10_001, true, &[Some(slow), None]), Verdict::Split);
     }
 
     #[test]
-    fn offsets_survive_absurd_clocks() {
+    fn extreme_clock_offsets_saturate() {
         let far = offset(UnixMillis::new(u64::MAX), Duration::ZERO);
         assert_eq!(wall_time(far, Duration::from_secs(1)), UnixMillis::new(i64::MAX as u64));
         assert_eq!(wall_time(-5, Duration::ZERO), UnixMillis::new(0));
@@ -242,19 +254,19 @@ mod tests {
     }
 
     #[test]
-    fn stamp_without_an_agreed_time_goes_on_from_the_log() {
+    fn stamp_without_agreed_time_continues_from_log_time() {
         let mut stamps = Stamps::default();
-        stamps.note_log_time(time(1_000), at(10));
-        stamps.note_log_time(time(900), at(11));
+        stamps.observe_log_time(time(1_000), at(10));
+        stamps.observe_log_time(time(900), at(11));
         assert_eq!(stamps.next(None, at(15)), time(1_005));
-        stamps.note_log_time(time(1_100), at(20));
+        stamps.observe_log_time(time(1_100), at(20));
         assert_eq!(stamps.next(None, at(21)), time(1_101));
     }
 
     #[test]
-    fn stamp_ahead_of_the_agreed_time_slows_down_until_they_meet() {
+    fn stamp_ahead_of_quorum_slows_down() {
         let mut stamps = Stamps::default();
-        stamps.note_log_time(time(1_090), at(0));
+        stamps.observe_log_time(time(1_090), at(0));
         assert_eq!(stamps.next(Some(time(1_010)), at(10)), time(1_091));
         assert_eq!(stamps.next(Some(time(1_090)), at(90)), time(1_099));
         assert_eq!(stamps.next(Some(time(1_101)), at(101)), time(1_101));
@@ -264,10 +276,11 @@ mod tests {
     fn stamps_in_quick_succession_lose_no_time() {
         for agreed in [None, Some(time(0))] {
             let mut stamps = Stamps::default();
-            stamps.note_log_time(time(1_000), at(0));
+            stamps.observe_log_time(time(1_000), at(0));
+
             let last = (1..=100_000).map(|step| stamps.next(agreed, Duration::from_micros(100) * step)).last();
-            let gone = if agreed.is_some() { 1 } else { 10 };
-            assert_eq!(last, Some(time(1_000 + gone)));
+            let elapsed = if agreed.is_some() { 1 } else { 10 };
+            assert_eq!(last, Some(time(1_000 + elapsed)));
         }
     }
 }

@@ -7,46 +7,46 @@ use types::{NodeId, to_millis};
 use super::judge::{Reading, Stamps, TOLERANCE, Verdict, judge_clock};
 use crate::members::Membership;
 
-/// The readings that a node has of the other clocks, and the stamps that it gave.
+/// The latest readings of the other clocks, and the stamps that this node has issued.
 #[derive(Default)]
 pub(crate) struct ClockReadings {
-    pub(crate) begun: Duration,
+    pub(crate) started_at: Duration,
     votes: bool,
     /// The other voters.
     pub(crate) nodes: Vec<NodeId>,
     /// Their clocks, in the same order. All were read at the same time, because an older reading could agree with a
     /// clock that went wrong since.
     pub(crate) others: Vec<Option<Reading>>,
-    /// This node's own clock, just before the last reading of the others.
-    pub(crate) own_then: Option<i64>,
+    /// The local clock's offset just before the others were last read.
+    pub(crate) own_offset_at_reading: Option<i64>,
     pub(crate) stamps: Stamps,
     /// The monotonic time at which this node's clock was first contradicted.
     pub(crate) wrong_since: Option<Duration>,
-    pub(crate) told: bool,
-    pub(crate) handed_over_at: Option<Duration>,
-    /// How often in a row this node has read a quorum's clocks since any node asked for its own.
-    pub(crate) rounds_unasked: u32,
+    /// Whether the wrong clock has been logged.
+    pub(crate) is_reported: bool,
+    pub(crate) transfer_attempted_at: Option<Duration>,
+    /// The consecutive rounds in which this node read a quorum's clocks but received no clock request itself.
+    pub(crate) rounds_without_inbound: u32,
     pub(crate) has_warned_unreachable: bool,
 }
 
 impl ClockReadings {
-    /// Starts without readings, at the start of the node.
-    pub(crate) fn new(begun: Duration) -> Self {
-        Self { begun, ..Self::default() }
+    pub(crate) fn new(started_at: Duration) -> Self {
+        Self { started_at, ..Self::default() }
     }
 
     /// Stores the current voters and what was read from them.
     pub(crate) fn store(&mut self, me: NodeId, members: &Membership, read: &[(NodeId, Option<Reading>)]) {
-        let of = |node| read.iter().find(|row| row.0 == node).and_then(|row| row.1);
+        let reading_of = |node| read.iter().find(|row| row.0 == node).and_then(|row| row.1);
         self.votes = members.votes(me);
         self.nodes = members.voters.iter().map(|(node, _)| *node).filter(|node| *node != me).collect();
-        self.others = self.nodes.iter().map(|node| of(*node)).collect();
+        self.others = self.nodes.iter().map(|node| reading_of(*node)).collect();
     }
 
     pub(crate) fn judge_own_clock(&self, own: i64) -> Verdict {
-        let stepped = self.own_then.is_some_and(|then| then.abs_diff(own) > to_millis(TOLERANCE));
+        let has_jumped = self.own_offset_at_reading.is_some_and(|then| then.abs_diff(own) > to_millis(TOLERANCE));
         match judge_clock(own, self.votes, &self.others) {
-            Verdict::Agrees if stepped && !self.others.is_empty() => Verdict::Unknown,
+            Verdict::Agrees if has_jumped && !self.others.is_empty() => Verdict::Unknown,
             verdict => verdict,
         }
     }
@@ -79,37 +79,44 @@ mod tests {
     }
 
     fn read(node: u64, offset: i64) -> (NodeId, Option<Reading>) {
-        (NodeId::new(node), Some(Reading { offset, unsure: Duration::ZERO }))
+        (NodeId::new(node), Some(Reading { offset, uncertainty: Duration::ZERO }))
     }
 
     #[test]
-    fn only_what_was_read_last_counts_and_only_of_voters() {
-        let mut known = ClockReadings::new(Duration::ZERO);
-        assert_eq!(known.judge_own_clock(0), Verdict::Unknown, "no membership yet");
-        known.store(ME, &members(&[1]), &[]);
-        assert_eq!(known.judge_own_clock(0), Verdict::Agrees, "alone");
-        known.store(ME, &members(&[1, 2, 3]), &[read(2, 0), read(3, 10)]);
-        assert_eq!(known.judge_own_clock(9_000), Verdict::Differs { quorum: 0 });
-        assert_eq!(known.agreeing_voters(0), [NodeId::new(2), NodeId::new(3)]);
-        known.store(ME, &members(&[1, 2, 3]), &[(NodeId::new(2), None), read(3, 10)]);
-        assert_eq!(known.judge_own_clock(0), Verdict::Agrees);
-        assert_eq!(known.judge_own_clock(9_000), Verdict::Split);
-        known.store(ME, &members(&[1, 2]), &[read(3, 10)]);
-        assert_eq!(known.judge_own_clock(0), Verdict::Unknown);
-        known.store(ME, &members(&[2]), &[read(2, 0)]);
-        assert_eq!(known.judge_own_clock(9_000), Verdict::Differs { quorum: 0 }, "a learner");
+    fn only_latest_readings_of_voters_count() {
+        let mut readings = ClockReadings::new(Duration::ZERO);
+        assert_eq!(readings.judge_own_clock(0), Verdict::Unknown, "no membership yet");
+
+        readings.store(ME, &members(&[1]), &[]);
+        assert_eq!(readings.judge_own_clock(0), Verdict::Agrees, "alone");
+
+        readings.store(ME, &members(&[1, 2, 3]), &[read(2, 0), read(3, 10)]);
+        assert_eq!(readings.judge_own_clock(9_000), Verdict::Differs { quorum: 0 });
+        assert_eq!(readings.agreeing_voters(0), [NodeId::new(2), NodeId::new(3)]);
+
+        readings.store(ME, &members(&[1, 2, 3]), &[(NodeId::new(2), None), read(3, 10)]);
+        assert_eq!(readings.judge_own_clock(0), Verdict::Agrees);
+        assert_eq!(readings.judge_own_clock(9_000), Verdict::Split);
+
+        readings.store(ME, &members(&[1, 2]), &[read(3, 10)]);
+        assert_eq!(readings.judge_own_clock(0), Verdict::Unknown);
+
+        readings.store(ME, &members(&[2]), &[read(2, 0)]);
+        assert_eq!(readings.judge_own_clock(9_000), Verdict::Differs { quorum: 0 }, "a learner");
     }
 
     #[test]
-    fn step_of_the_own_clock_is_believed_by_later_readings_only() {
-        let mut known = ClockReadings::new(Duration::ZERO);
-        known.store(ME, &members(&[1, 2, 3]), &[read(2, 9_000), read(3, 0)]);
-        known.own_then = Some(0);
-        assert_eq!(known.judge_own_clock(400), Verdict::Agrees);
-        assert_eq!(known.judge_own_clock(9_000), Verdict::Unknown, "2 may have been set right at the same moment");
-        known.own_then = Some(9_000);
-        assert_eq!(known.judge_own_clock(9_000), Verdict::Agrees);
-        known.store(ME, &members(&[1]), &[]);
-        assert_eq!(known.judge_own_clock(0), Verdict::Agrees, "alone");
+    fn local_clock_jump_needs_fresh_readings() {
+        let mut readings = ClockReadings::new(Duration::ZERO);
+        readings.store(ME, &members(&[1, 2, 3]), &[read(2, 9_000), read(3, 0)]);
+        readings.own_offset_at_reading = Some(0);
+        assert_eq!(readings.judge_own_clock(400), Verdict::Agrees);
+        assert_eq!(readings.judge_own_clock(9_000), Verdict::Unknown, "2 may have been set right at the same moment");
+
+        readings.own_offset_at_reading = Some(9_000);
+        assert_eq!(readings.judge_own_clock(9_000), Verdict::Agrees);
+
+        readings.store(ME, &members(&[1]), &[]);
+        assert_eq!(readings.judge_own_clock(0), Verdict::Agrees, "alone");
     }
 }

@@ -18,15 +18,15 @@ impl<R: Runtime> Voter<R> {
         loop {
             R::sleep(CHECK_INTERVAL).await;
             if self.core.vitals.time_without_forwarding() >= PROBE_AFTER {
-                self.complain_if_leader_is_at_fault().await;
+                self.notify_leader_if_unreachable().await;
             }
         }
     }
 
-    async fn complain_if_leader_is_at_fault(&self) {
+    async fn notify_leader_if_unreachable(&self) {
         let vitals = &self.core.vitals;
         let term = self.raft.metrics().borrow_watched().current_term;
-        let Some((leader, address)) = self.leader_elsewhere() else { return vitals.end_forwarding() };
+        let Some((leader, address)) = self.remote_leader() else { return vitals.end_forwarding() };
 
         let reached = self.probe_voters().await;
         if reached.contains(&leader.get()) {

@@ -12,14 +12,15 @@ use types::{NodeId, roughly};
 use crate::{Runtime, voter::Voter};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// A faster disk is no reason to resign, however fast the others are. The followers' disks make the quorum meanwhile.
+/// A leader with a lower disk latency never resigns for it, however fast the others are. The followers' disks form the
+/// quorum meanwhile.
 const SLOW_DISK: Duration = Duration::from_millis(250);
 /// `apply` waits for the audit log's previous sync about once a second, so a disk this slow delays clients.
 const STALLED_DISK: Duration = Duration::from_secs(1);
 /// A resigning leader stays silent for this many leases: one must expire, and a split vote takes another.
 const SILENT_LEASES: u32 = 4;
 
-/// Changes whenever a leader gets anything done.
+/// Changes whenever the leader makes progress.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct LeaderProgress {
     term: u64,
@@ -28,7 +29,7 @@ struct LeaderProgress {
     replicated: u64,
 }
 
-/// How long this node has been in trouble. The durations count checks, so a pause of the whole process adds nothing.
+/// How long this node has been unhealthy. Durations are counted in checks, so pausing the process adds nothing.
 #[derive(Default)]
 struct Symptoms {
     progress: Option<LeaderProgress>,
@@ -55,13 +56,13 @@ impl<R: Runtime> Voter<R> {
             R::sleep(CHECK_INTERVAL).await;
             self.server.uploads.lock().discard_abandoned(vitals.now());
 
-            symptoms.update(self.read_progress_if_entries_wait(), vitals.disk.latency());
+            symptoms.update(self.read_progress_if_pending(), vitals.disk.latency());
             metrics::gauge!("cinnabar_consensus_disk_latency_seconds").set(vitals.disk.latency().as_secs_f64());
             symptoms.unreachable_in_term = vitals.activity.lock().unreachable_in_term.take();
 
-            let is_well = symptoms.stalled_for.max(symptoms.slow_disk_for) < self.timing.stall()
+            let is_healthy = symptoms.stalled_for.max(symptoms.slow_disk_for) < self.timing.stall()
                 && symptoms.unreachable_in_term.is_none();
-            if is_well || mutation::is_on(Mutation::StallIgnored) {
+            if is_healthy || mutation::is_on(Mutation::StallIgnored) {
                 self.set_sidelined(false);
             } else if let Some(reason) = self.compare_with_peers(&symptoms).await {
                 self.resign(reason).await;
@@ -71,7 +72,7 @@ impl<R: Runtime> Voter<R> {
     }
 
     /// Returns `None` unless this node leads, and has entries that are not applied.
-    fn read_progress_if_entries_wait(&self) -> Option<LeaderProgress> {
+    fn read_progress_if_pending(&self) -> Option<LeaderProgress> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let matched = metrics.replication?;
         let applied = metrics.last_applied.map(|id| id.index);
@@ -94,18 +95,18 @@ impl<R: Runtime> Voter<R> {
         let vitals = &self.core.vitals;
         let peers = self.survey_voters().await;
 
-        // The trouble may have ended during the survey.
+        // The node may have recovered during the survey.
         let disk_latency = vitals.disk.latency();
         let has_slow_disk = symptoms.slow_disk_for >= self.timing.stall() && disk_latency >= SLOW_DISK;
         let is_stalled =
-            symptoms.stalled_for >= self.timing.stall() && self.read_progress_if_entries_wait() == symptoms.progress;
+            symptoms.stalled_for >= self.timing.stall() && self.read_progress_if_pending() == symptoms.progress;
 
         let has_slowest_disk = has_slow_disk && self.has_healthy_quorum(&peers, disk_latency);
         self.set_sidelined(has_slowest_disk && disk_latency >= STALLED_DISK);
 
-        // A deposed leader that cannot store the new term still takes itself for the leader.
+        // A deposed leader that cannot store the new term still considers itself the leader.
         let term = self.raft.metrics().borrow_watched().current_term;
-        if !self.leads() || peers.values().any(|peer| peer.term > term) || vitals.is_backing_off() {
+        if !self.is_leader() || peers.values().any(|peer| peer.term > term) || vitals.is_backing_off() {
             return None;
         }
 
@@ -136,8 +137,8 @@ impl<R: Runtime> Voter<R> {
         vitals.record_resignation(reason);
 
         vitals.is_resigning.store(true, Ordering::Relaxed);
-        let end = R::Instant::now() + self.timing.election_max * SILENT_LEASES;
-        while R::Instant::now() < end && self.leader_elsewhere().is_none() {
+        let deadline = R::Instant::now() + self.timing.election_max * SILENT_LEASES;
+        while R::Instant::now() < deadline && self.remote_leader().is_none() {
             R::sleep(CHECK_INTERVAL).await;
         }
         vitals.is_resigning.store(false, Ordering::Relaxed);

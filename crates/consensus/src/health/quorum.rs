@@ -30,7 +30,7 @@ pub(crate) struct HealthRequest {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct PeerHealth {
     pub(super) term: u64,
-    /// False while it is being repaired or shutting down, and after it has resigned.
+    /// False while the peer is being repaired or shutting down, and after it has resigned.
     is_available: bool,
     /// The longest that a write to disk or a batch of entries has recently taken.
     peak_latency: Duration,
@@ -48,13 +48,13 @@ impl<R: Runtime> Voter<R> {
         let term = self.raft.metrics().borrow_watched().current_term;
         PeerHealth {
             term,
-            is_available: self.core.integrity.is_intact() && !self.gives_up() && !vitals.is_backing_off(),
+            is_available: self.core.integrity.is_intact() && !self.is_shutting_down() && !vitals.is_backing_off(),
             peak_latency: vitals.disk.peak_latency().max(vitals.apply.peak_latency()),
             reaches: self.clocks.lock().list_responders().map(NodeId::get).collect(),
         }
     }
 
-    /// Leaves out the voters that do not respond, and those that run 0.2.0 or older.
+    /// Fetches the other voters' health. Omits those that do not respond or run 0.2.0 or older.
     pub(super) async fn survey_voters(&self) -> BTreeMap<u64, PeerHealth> {
         let voters = self.members().voters;
         let others = voters.iter().filter(|(voter, _)| *voter != self.node);
@@ -82,7 +82,7 @@ impl<R: Runtime> Voter<R> {
         Some((voter.get(), decode_forward("health response", response.await.ok()?).ok()?))
     }
 
-    /// Tells whether one of the peers reaches a quorum of voters that are all much faster than `own_latency`.
+    /// Whether some peer reaches a quorum of voters that are all much faster than `own_latency`.
     pub(super) fn has_healthy_quorum(&self, peers: &BTreeMap<u64, PeerHealth>, own_latency: Duration) -> bool {
         let is_healthy = |node: &u64| {
             peers.get(node).is_some_and(|peer| peer.is_available && peer.peak_latency <= own_latency / SPEEDUP_MIN)

@@ -1,5 +1,5 @@
-//! Exchanges a [`Report`] with every member at startup and once a second, and fences or stops this node if one calls
-//! for that.
+//! Exchanges a [`Report`] with every member at startup and once a second. Fences or stops this node if a report shows
+//! that it has lost data or diverged.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,7 +28,7 @@ use crate::{
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Tells the peers why this node does not start. They forget that if all of them restart at once.
+/// Reports to the peers why this node cannot start. They lose that information if they all restart together.
 pub(crate) async fn announce_divergence<R: Runtime>(options: &Options, cause: &str) {
     let report =
         Report { node: options.node.get(), fault: Some(DataFault::Diverged(cause.to_owned())), ..Report::default() };
@@ -53,7 +53,7 @@ impl<R: Runtime> Voter<R> {
         loop {
             self.exchange_reports().await;
             // Only the first round sets this.
-            let _ = integrity.has_asked_peers.set(());
+            let _ = integrity.has_queried_peers.set(());
 
             R::sleep(REPORT_INTERVAL).await;
 
@@ -84,7 +84,8 @@ impl<R: Runtime> Voter<R> {
             Err(error) => return tracing::debug!(%peer, %error, "a member sent no report"),
         };
 
-        // Log lengths mean nothing in another history. Only after the response have both sides looked for one.
+        // Log lengths from different histories are not comparable, and only after the response have both sides checked
+        // for a conflict.
         if self.shares_generation(&report) {
             self.compare_with(&report).await;
             self.accept_log_ends(&report);
@@ -127,7 +128,7 @@ impl<R: Runtime> Voter<R> {
         let integrity = &self.core.integrity;
         let last_applied = self.checksum_if_applied(self.applied_end().saturating_sub(1)).await;
         let generation = self.generation();
-        let progress = StateProgress::read(&self.core.shown.lock());
+        let progress = StateProgress::read(&self.core.visible.lock());
         let fault = integrity.own_fault();
         let hashes = integrity.hashes.lock().list();
         let stored_end = self.stored_end();
@@ -204,7 +205,7 @@ impl<R: Runtime> Voter<R> {
             return;
         }
 
-        let own_progress = StateProgress::read(&self.core.shown.lock());
+        let own_progress = StateProgress::read(&self.core.visible.lock());
         if let Some((own, theirs)) = own_progress.zip(report.progress)
             && own.contradicts(theirs)
         {
@@ -252,7 +253,7 @@ impl<R: Runtime> Voter<R> {
     }
 
     fn generation(&self) -> Option<Generation> {
-        let position = self.core.shown.lock().position();
+        let position = self.core.visible.lock().position();
         (position.revision.get() > 0).then_some(position.generation)
     }
 }

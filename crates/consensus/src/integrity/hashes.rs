@@ -32,7 +32,7 @@ impl StateHash {
     }
 }
 
-/// Tells whether to sample `state`, whose log time was `time_before` until its last command.
+/// Whether to sample `state`. `time_before` is its log time before the last command.
 pub(crate) fn is_sample_due(time_before: UnixMillis, state: &State) -> bool {
     // With powers of two, states whose sizes differ still have samples in common.
     let interval = INTERVAL_MS_MIN * state.control_bytes().div_ceil(BYTES_PER_INTERVAL).next_power_of_two();

@@ -1,5 +1,5 @@
-//! The file in which a node remembers, outside its Raft directory, that it has taken part in Raft. With it, an empty
-//! directory is a loss, and without it a first join.
+//! A file outside the Raft directory that records that this node has taken part in Raft. An empty Raft directory means
+//! data loss if the file exists, and a first join otherwise.
 //!
 //! The file has one line: `member: LOG_END`, `lost: CAUSE` or `diverged: CAUSE`.
 
@@ -12,7 +12,7 @@ const BYTES_MAX: u64 = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Marker {
-    /// The node has stored at least the entries below `log_end`. This exposes an old copy of the Raft directory alone.
+    /// The node has stored at least the entries below `log_end`. This detects a rollback of only the Raft directory.
     Member {
         log_end: u64,
     },
@@ -52,7 +52,8 @@ impl MarkerFile {
         Self { disk, path, stored: Mutex::default() }
     }
 
-    /// A corrupt file may have recorded a loss, so it counts as one. A node without peers never records any.
+    /// Treats a corrupt file as data loss, because it may have recorded one. The exception is a node without peers,
+    /// which never records a loss.
     pub(crate) fn load(&self, has_peers: bool) -> io::Result<Option<Marker>> {
         let text = match self.read_text() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -72,7 +73,7 @@ impl MarkerFile {
         self.store_if(&marker, |stored| stored != Some(&marker))
     }
 
-    /// Records that the node has a log, unless the file already says that or more.
+    /// Records that the node has a log, unless a marker already exists.
     pub(crate) fn create_if_missing(&self) -> io::Result<()> {
         self.store_if(&Marker::Member { log_end: 0 }, |stored| stored.is_none())
     }

@@ -4,7 +4,7 @@
 //! without this node. The node then promises the leader's term, follows it like any lagging member, and votes again
 //! once it holds the barrier.
 //!
-//! - Whatever the node acknowledged before the loss lies below the barrier, or can never be committed.
+//! - Any entry that the node acknowledged before the loss is below the barrier, or can never be committed.
 //! - A vote that it cast in a later term elects nobody. That candidate's log is older than the barrier, so the quorum
 //!   that stored the barrier rejects it. The promise keeps the node from voting again in any earlier term.
 //!
@@ -24,7 +24,7 @@ use crate::{
     network::{Change, EncodedOverview, LeaderResponse, Timed, encode_forward},
     peer::PeerRpc,
     raft::{Vote, log_id},
-    voter::{ATTEMPT, Voter},
+    voter::{ATTEMPT_TIMEOUT, Voter},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -61,7 +61,7 @@ enum Blocked {
 }
 
 impl<R: Runtime> Voter<R> {
-    /// Acts on each phase. Returns when it has stopped the voter.
+    /// Drives the phase transitions. Returns only after stopping the voter.
     pub(crate) async fn maintain_integrity(self: Arc<Self>) {
         loop {
             let phase = self.core.integrity.phase.lock().clone();
@@ -98,7 +98,7 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// A node without peers could do nothing about a rollback, so it saves the write.
+    /// Skips the write on a node without peers, which could not repair a rollback anyway.
     pub(crate) async fn record_log_end(&self) -> io::Result<()> {
         if self.list_peers().is_empty() {
             return Ok(());
@@ -141,8 +141,8 @@ impl<R: Runtime> Voter<R> {
             tracing::error!(%error, "cannot record that this node has diverged; do not start it again");
         }
 
-        // A node that started as the only voter can call nobody. It has to stay until it is asked, or it would merely
-        // seem to be down.
+        // A node that started as the only voter knows no peers. It must stay up until one contacts it, or it would
+        // merely appear to be down.
         self.exchange_reports().await;
         if R::timeout(DIVERGENCE_NOTICE_TIMEOUT, self.core.integrity.is_divergence_known.wait()).await.is_err() {
             tracing::warn!("no other control node has confirmed that it knows of this node's divergence");
@@ -165,8 +165,11 @@ impl<R: Runtime> Voter<R> {
                 Ok(barrier) => return Some(barrier),
                 Err(reason) if !has_warned && started.elapsed() > WARNING_DELAY => {
                     has_warned = true;
-                    tracing::warn!(%reason, "cannot repair this node yet; retrying. Start the other voters. If too many have lost \
-                         data, see \"Recover from quorum loss\" in the manual");
+                    tracing::warn!(
+                        %reason,
+                        "cannot repair this node yet; retrying. Start the other voters. If too many have lost \
+                         data, see \"Recover from quorum loss\" in the manual"
+                    );
                 }
                 Err(_) => {}
             }
@@ -247,8 +250,8 @@ impl<R: Runtime> Voter<R> {
         Err(Blocked::NoCommit)
     }
 
-    /// Asks the leader to hand over to a member that holds the barrier. Returns false if it rejects them all, as it
-    /// does learners.
+    /// Requests a leadership transfer to a member that has the barrier. Returns false if the leader rejects every
+    /// candidate, for example because they are learners.
     async fn request_transfer(&self, leader: &Leader, members: &[Progress], barrier: u64) -> bool {
         for member in members {
             if member.node == leader.0 || member.matched.is_none_or(|matched| matched.get() < barrier) {
@@ -256,10 +259,8 @@ impl<R: Runtime> Voter<R> {
             }
 
             let transfer = Change::Transfer { to: Some(member.node.get()) };
-            if !matches!(
-                self.ask_for_change(leader.clone(), &transfer, self.timing.deadline).await,
-                LeaderResponse::Rejected(_)
-            ) {
+            let response = self.forward_change(leader, &transfer, self.timing.deadline).await;
+            if !matches!(response, LeaderResponse::Rejected(_)) {
                 return true;
             }
         }
@@ -267,7 +268,7 @@ impl<R: Runtime> Voter<R> {
     }
 
     async fn query<T: DeserializeOwned>(&self, peer: &Leader, rpc: PeerRpc) -> LeaderResponse<T> {
-        self.ask_leader(peer, rpc, encode_forward(&Timed::new(ATTEMPT, ())), ATTEMPT).await
+        self.call_leader(peer, rpc, encode_forward(&Timed::new(ATTEMPT_TIMEOUT, ())), ATTEMPT_TIMEOUT).await
     }
 
     /// Votes for nobody in `term`, durably. The node then rejects older leaders, and all candidates up to that term.

@@ -1,4 +1,4 @@
-//! What members tell each other about their data, and what a node concludes from that.
+//! The reports that members exchange about their data, and the faults that a node infers from them.
 //!
 //! A committed entry never leaves a member's disk, except into a snapshot. So each node remembers how many committed
 //! entries each member has stored, and passes that on. A member that has fewer was started from an old disk image.
@@ -7,8 +7,8 @@
 //! different entries at one index. They exchange no Raft messages, because openraft would mix the histories.
 //!
 //! **Invariants**
-//! 1. Silence is no evidence, and neither is a release that sends no reports.
-//! 2. A node is outvoted only by a quorum of the full membership that agrees within itself.
+//! 1. A missing report is not evidence of a fault, whether the member is down or its release sends none.
+//! 2. A node is outvoted only by a quorum of the full membership whose members agree with each other.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,9 +41,9 @@ pub(crate) struct Report {
     /// `None` if that entry is only in a snapshot.
     pub(super) last_applied: Option<EntryChecksum>,
     pub(super) progress: Option<StateProgress>,
-    /// The members that this node has found to conflict with it, and at which index. Often only one side can tell.
+    /// The members that conflict with this node, and at which index. Often only one side can detect a conflict.
     pub(super) conflicts: BTreeMap<u64, u64>,
-    /// The members that have stopped because they diverged, and why. Such a member may have told only one peer.
+    /// The members that have stopped because they diverged, and why. Such a member may have notified only one peer.
     pub(super) diverged: BTreeMap<u64, String>,
 }
 
@@ -100,7 +100,7 @@ struct LatestReport {
 }
 
 impl PeerReports {
-    /// Tells whether a member whose log ends at `last_index` has lost entries. It may not know that yet, or run a
+    /// Whether a member whose log ends at `last_index` has lost entries. The member may not know that yet, or run a
     /// release that ignores it.
     pub(crate) fn is_rolled_back(&self, node: u64, last_index: Option<u64>) -> bool {
         let end = last_index.map_or(0, |last| last.saturating_add(1));
@@ -161,6 +161,7 @@ impl PeerReports {
         if self.diverged.contains_key(&report.node) {
             return;
         }
+
         self.diverged.extend(report.diverged.clone().into_iter().filter(|(node, _)| *node != own));
         if let Some(DataFault::Diverged(cause)) = &report.fault {
             self.diverged.insert(report.node, cause.clone());

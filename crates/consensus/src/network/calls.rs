@@ -1,17 +1,20 @@
-//! Encodes and decodes each call and each answer.
+//! Encodes and decodes Raft requests and responses.
 //!
 //! | form | bytes after the format byte |
 //! |---|---|
 //! | vote | term u64, candidate u64, granted u8 |
-//! | append | vote, optional previous log id, optional commit log id, count u32, each: index u64, length u32, log record |
-//! | append answer | 0 success; 1 partial success, optional log id; 2 conflict; 3 higher vote, vote |
-//! | answer in a stream of appends | 0 durable up to, optional log id; 1 conflict, log id; 2 higher vote, vote |
+//! | append request | vote, optional previous log id, optional commit log id, count u32 and that many entries |
+//! | entry | index u64, length u32, log record |
+//! | append response | 0 success; 1 partial success, optional log id; 2 conflict; 3 higher vote, vote |
+//! | append stream response | 0 durable up to, optional log id; 1 conflict, log id; 2 higher vote, vote |
 //! | vote request | vote, optional last log id, leadership transfer u8 |
-//! | vote answer | vote, granted u8, optional last log id |
+//! | vote response | vote, granted u8, optional last log id |
 //! | snapshot chunk | vote, optional last log id, membership, file length u64, offset u64, then the bytes |
-//! | snapshot answer | vote, bytes received u64 |
-//! | transfer | vote of the leader, to u64, optional last log id |
-//! | transfer answer | 0 accepted; 1 vote changed, expected and actual vote; 2 log not flushed, expected and actual optional log id |
+//! | snapshot response | vote, bytes received u64 |
+//! | transfer request | vote of the leader, to u64, optional last log id |
+//! | transfer response | 0 accepted; 1 vote changed, two votes; 2 log not flushed, two optional log ids |
+//!
+//! In a transfer response, the expected value precedes the actual one.
 //!
 //! openraft's conflict hints are not sent. Without one, the leader finds the last matching entry by binary search.
 
@@ -29,20 +32,22 @@ use crate::{
 
 pub(crate) fn encode_append<R: Runtime>(request: &AppendEntriesRequest<Types<R>>) -> Bytes {
     let mut out =
-        format::begin(64 + request.entries.iter().map(|entry| 12 + format::record_room(entry)).sum::<usize>());
+        format::begin(64 + request.entries.iter().map(|entry| 12 + format::record_capacity(entry)).sum::<usize>());
     format::put_vote(&mut out, &request.vote);
     format::put_log_id_option(&mut out, request.prev_log_id.as_ref());
     format::put_log_id_option(&mut out, request.leader_commit.as_ref());
+
     out.put_u32_le(request.entries.len() as u32);
     for entry in &request.entries {
         out.put_u64_le(entry.log_id.index);
+
         // Write the entry straight into the message, so that it is copied only once. Its length is known only
         // afterwards.
-        let length = out.len();
+        let length_at = out.len();
         out.put_u32_le(0);
         format::put_entry(&mut out, entry);
-        let written = (out.len() - length - 4) as u32;
-        out[length..length + 4].copy_from_slice(&written.to_le_bytes());
+        let written = (out.len() - length_at - 4) as u32;
+        out[length_at..length_at + 4].copy_from_slice(&written.to_le_bytes());
     }
     out.freeze()
 }
@@ -57,6 +62,7 @@ pub(super) fn decode_append<R: Runtime>(bytes: Bytes) -> Result<AppendEntriesReq
     let vote = reader.vote()?;
     let prev_log_id = reader.log_id_option()?;
     let leader_commit = reader.log_id_option()?;
+
     let first = prev_log_id.as_ref().map_or(0, |id| id.index.saturating_add(1));
     let mut entries = Vec::new();
     for nth in 0..u64::from(reader.u32()?) {
@@ -68,6 +74,7 @@ pub(super) fn decode_append<R: Runtime>(bytes: Bytes) -> Result<AppendEntriesReq
         }
         entries.push(format::decode_entry(index, reader.take(length as usize)?)?);
     }
+
     reader.end()?;
     Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
 }

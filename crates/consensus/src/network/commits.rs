@@ -1,12 +1,11 @@
-//! Lets a commit travel with the next entry.
+//! Piggybacks the commit index on the next append.
 //!
-//! After each commit, openraft sends every follower an append without entries, which is answered. That doubles the
-//! messages of a lone write. The next append carries the commit too, so the empty one is dropped if another follows at
-//! once. openraft counts a response for all earlier appends as well.
+//! After each commit, openraft sends every follower an empty append, which needs a response. That doubles the messages
+//! of a single write. The next append carries the commit index too, so the empty one is dropped if another follows
+//! promptly. openraft treats a response as acknowledging all earlier appends.
 //!
-//! While appends follow each other closely, they name a new commit only every few entries. The follower then applies
-//! those entries together, which is cheaper than one by one. An older commit index is always safe, and an append
-//! without entries always has the newest.
+//! During a burst of appends, the commit index advances only every few entries, so that the follower applies them in
+//! cheaper batches. An older commit index is always safe, and an empty append always has the newest.
 
 use std::time::Duration;
 
@@ -18,13 +17,13 @@ use crate::{
     raft::{LogId, Types},
 };
 
-/// A commit waits this long for the next entry. The writers of a whole group need a few milliseconds to come back.
+/// How long an empty append waits for the next entry. A group's writers take a few milliseconds to write again.
 const COMMIT_WAIT: Duration = Duration::from_millis(5);
-/// An append with entries names a new commit only if that is at least this many entries further.
+/// A non-empty append advances the commit index only by at least this many entries.
 const COMMIT_STEP: u64 = 8;
 
-/// Holds back commits while `may_wait` is true. The first append never waits, because it asks where the follower's log
-/// ends.
+/// Delays commits while `may_wait` returns true. The first append never waits, because it probes for the end of the
+/// follower's log.
 pub(super) fn merge_commits<R: Runtime>(
     requests: impl Stream<Item = AppendEntriesRequest<Types<R>>> + Send + Unpin,
     may_wait: impl Fn() -> bool + Send,
@@ -38,13 +37,15 @@ pub(super) fn merge_commits<R: Runtime>(
                 if request.entries.is_empty() {
                     request = R::timeout(COMMIT_WAIT, requests.next()).await.ok().flatten().unwrap_or(request);
                 }
-                // If all its entries are committed already, no append without entries would follow this one.
-                let has_open_entry =
+
+                // If all its entries are already committed, no empty append would follow to deliver the index.
+                let has_uncommitted_entry =
                     request.entries.last().is_some_and(|last| Some(last.log_id) > request.leader_commit);
-                if has_open_entry && is_small_step(commit_sent, request.leader_commit) {
+                if has_uncommitted_entry && is_small_step(commit_sent, request.leader_commit) {
                     request.leader_commit = commit_sent;
                 }
             }
+
             let commit_sent = request.leader_commit;
             Some((request, (requests, may_wait, false, commit_sent)))
         },
@@ -68,8 +69,8 @@ mod tests {
         AppendEntriesRequest { vote: Vote::new(1, 1), prev_log_id: None, entries, leader_commit }
     }
 
-    /// Sends a probe, an entry, its commit, another entry and its commit. Returns the numbers of entries that left, and
-    /// the time it took.
+    /// Sends a probe, an entry, its commit, another entry and its commit. Returns the entry count of each append that
+    /// was sent, and the elapsed time.
     fn send(may_wait: bool, count: usize) -> (Vec<usize>, Duration) {
         let requests = [0, 1, 0, 1, 0].map(|entries| append(entries, None));
         SimRuntime::with_seed(1).block_on(async {
@@ -81,21 +82,22 @@ mod tests {
     }
 
     #[test]
-    fn commit_goes_with_the_next_entry_or_soon_alone_unless_the_peer_needs_it_at_once() {
+    fn commit_piggybacks_on_next_entry_if_peer_allows() {
         assert_eq!(send(true, 4), (vec![0, 1, 1, 0], COMMIT_WAIT));
         assert_eq!(send(false, 5), (vec![0, 1, 0, 1, 0], Duration::ZERO));
     }
 
     #[test]
-    fn commit_moves_in_steps_while_entries_follow_and_to_the_end_after_them() {
-        let named = |may_wait: bool| {
+    fn commit_index_advances_in_steps_during_burst() {
+        let commits_sent = |may_wait: bool| {
             let requests = [(0, 1), (1, 2), (1, 8), (1, 9), (1, 10), (0, 11)]
                 .map(|(entries, commit)| append(entries, Some(log_id(1, commit))));
             let merged = merge_commits::<SimRuntime>(stream::iter(requests), move || may_wait);
             SimRuntime::with_seed(1)
                 .block_on(merged.map(|request| request.leader_commit.unwrap().index).collect::<Vec<_>>())
         };
-        assert_eq!(named(true), [1, 1, 1, 9, 10, 11], "the entry 10 needs no further commit");
-        assert_eq!(named(false), [1, 2, 8, 9, 10, 11]);
+
+        assert_eq!(commits_sent(true), [1, 1, 1, 9, 10, 11], "the entry 10 needs no further commit");
+        assert_eq!(commits_sent(false), [1, 2, 8, 9, 10, 11]);
     }
 }

@@ -1,5 +1,4 @@
-//! Lists the forms that only this crate reads, for tests that feed them hostile bytes. Each form is decoded, and the
-//! result is encoded again.
+//! Exposes this crate's private encodings to the fuzz tests. Each form is decoded, and the result is encoded again.
 
 use bytes::Bytes;
 
@@ -39,7 +38,6 @@ macro_rules! forms {
     };
 }
 
-/// Returns all forms.
 pub fn forms<R: Runtime>() -> Vec<Form> {
     let mut forms = forms! {
         "log record": |bytes| format::decode_entry(9, bytes), format::encode_entry;
@@ -57,6 +55,7 @@ pub fn forms<R: Runtime>() -> Vec<Form> {
         "transfer answer": calls::decode_transfer_response::<R>, calls::encode_transfer_response::<R>;
         "propose call": ProposeCall::decode, ProposeCall::encode;
     };
+
     forms.push(Form { name: "change call", reread: forward::<Timed<Change>> });
     forms.push(Form { name: "question", reread: forward::<Timed<()>> });
     forms.push(Form { name: "answer to a proposal", reread: forward::<LeaderResponse<AppliedEntry>> });

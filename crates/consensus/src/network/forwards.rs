@@ -1,8 +1,8 @@
-//! The questions that a node sends to the leader, and the one about clocks that all nodes ask each other.
+//! The requests that a node forwards to the leader, and the encoding of other non-Raft RPCs such as clock readings.
 //!
 //! | form | bytes after the format byte |
 //! |---|---|
-//! | propose call | milliseconds that the asker waits u32, then the command's own bytes |
+//! | propose request | timeout in milliseconds u32, then the encoded command |
 //! | all others | postcard of the types below |
 
 use bytes::{BufMut, Bytes};
@@ -43,16 +43,16 @@ impl ProposeCall {
     }
 }
 
-/// A question, and how many milliseconds the caller waits for the response.
+/// A request, and how many milliseconds the caller waits for the response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Timed<T> {
     within_ms: u32,
-    pub(crate) ask: T,
+    pub(crate) request: T,
 }
 
 impl<T> Timed<T> {
-    pub(crate) fn new(within: Duration, ask: T) -> Self {
-        Self { within_ms: millis(within), ask }
+    pub(crate) fn new(within: Duration, request: T) -> Self {
+        Self { within_ms: millis(within), request }
     }
 
     pub(crate) fn within(&self) -> Duration {
@@ -60,7 +60,7 @@ impl<T> Timed<T> {
     }
 }
 
-/// A change that the leader is asked to make.
+/// A membership change or leadership transfer for the leader to carry out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     Add { node: u64, address: String },
@@ -69,25 +69,27 @@ pub enum Change {
     Transfer { to: Option<u64> },
 }
 
-/// The response of the leader, or of a node that was taken for the leader.
+/// The response of the presumed leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum LeaderResponse<T> {
-    /// It was done.
     Done(T),
     /// Nothing was done here. The named node leads, if one is known.
     NotLeader(Option<(u64, String)>),
     /// Nothing was done. Try again.
     NotDone(String),
-    /// It may have been done.
+    /// The request may or may not have taken effect.
     Unknown(String),
     /// Nothing was done, and a retry does not help.
     Rejected(String),
     /// Nothing was done, because the learner is behind.
-    Behind { matched: Option<u64>, last: Option<u64> },
+    Behind {
+        matched: Option<u64>,
+        last: Option<u64>,
+    },
 }
 
 impl<T> LeaderResponse<T> {
-    /// Describes the response for people.
+    /// Describes the response for an error message.
     pub(crate) fn into_reason(self) -> String {
         match self {
             Self::Done(_) => "done".to_owned(),
@@ -109,7 +111,7 @@ pub(crate) struct EncodedOverview {
     pub(crate) term: u64,
     pub(crate) last_log: Option<u64>,
     /// For each member: its id, the index up to which its log matches the leader's, and the milliseconds since it last
-    /// answered.
+    /// responded.
     pub(crate) progress: Vec<(u64, Option<u64>, Option<u64>)>,
 }
 

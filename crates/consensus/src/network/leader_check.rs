@@ -1,5 +1,5 @@
-//! Rejects a leader that contradicts what this node knows to be decided. Such a leader was elected by a voter whose
-//! loss nobody saw. openraft assumes that this cannot happen, and would mix the two histories, stall or panic.
+//! Rejects a leader that contradicts what this node knows to be committed. Such a leader was elected by a voter with
+//! undetected data loss. openraft assumes that this cannot happen, and would mix the two histories, stall or panic.
 
 use std::sync::Arc;
 

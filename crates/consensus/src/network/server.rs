@@ -1,4 +1,4 @@
-//! Answers the calls of other voters.
+//! Handles Raft RPCs from other voters.
 
 use std::{future::ready, sync::Arc};
 
@@ -23,7 +23,7 @@ use crate::{
     machine::Shared,
     offload::Offload,
     peer::{PeerError, PeerRpc},
-    raft::{LogId, Raft, Snapshot, Types, Vote},
+    raft::{LogId, Raft, Snapshot, SnapshotMeta, Types, Vote},
     snapshot::{Incoming, Snapshots},
     upload::UploadInbox,
 };
@@ -137,41 +137,41 @@ impl<R: Runtime> Server<R> {
         response.map(|response| calls::encode_vote_response::<R>(&response)).map_err(|_| PeerError::Stopped)
     }
 
-    /// Answers a stream of appends, in order. The stream ends after the first answer that is not a success, as
-    /// openraft's does, and at a malformed or rejected request.
+    /// Handles a stream of appends, in order. Like openraft's, the stream closes after the first unsuccessful response.
+    /// It also closes at a malformed or rejected request.
     pub(crate) fn appends(&self, requests: BoxStream<'static, Bytes>) -> BoxStream<'static, Result<Bytes, PeerError>> {
         stream_appends(self.uploads.clone(), self.leader_check.clone(), requests).flatten_stream().boxed()
     }
 
-    /// Takes a chunk. After the last chunk, the file is verified and installed.
+    /// Stores a chunk. After the last chunk, verifies and installs the file.
     async fn receive_chunk(&self, chunk: SnapshotChunk) -> Result<Bytes, PeerError> {
-        let rejected = |detail: String| PeerError::Malformed { rpc: PeerRpc::Snapshot, detail };
         if chunk.length > SNAPSHOT_BYTES_MAX
             || chunk.offset.checked_add(chunk.bytes.len() as u64).is_none_or(|end| end > chunk.length)
         {
-            return Err(rejected(
+            return Err(reject_snapshot(
                 "the chunk is outside the bounds of the snapshot file, or the file is too large".to_owned(),
             ));
         }
+
+        // Accept a snapshot only from the current leader.
         self.leader_check.check(&chunk.vote, chunk.meta.last_log_id)?;
         let own = self.own_vote().await?;
         if own > chunk.vote {
             return Ok(SnapshotResponse { vote: own, received: 0 }.encode());
         }
+
         let vote = chunk.vote;
-        let Some(mut transfer) = self.transfer_for(&chunk).await else {
-            // This is not the next chunk of the running transfer. Tell the leader where to go on.
-            let received = self
-                .incoming
-                .lock()
-                .as_ref()
-                .filter(|transfer| transfer.is_of(&chunk))
-                .map_or(0, |held| held.file.received);
+        let Some(mut transfer) = self.take_or_start_transfer(&chunk).await else {
+            // This is not the next chunk of the current transfer. Respond with the offset to resume from.
+            let received = match &*self.incoming.lock() {
+                Some(current) if current.matches_chunk(&chunk) => current.file.received,
+                _ => 0,
+            };
             return Ok(SnapshotResponse { vote, received }.encode());
         };
-        let bytes = chunk.bytes;
-        let length = chunk.length;
-        let meta = chunk.meta;
+
+        // Append the chunk to the file.
+        let SnapshotChunk { bytes, length, meta, .. } = chunk;
         let snapshots = self.snapshots.clone();
         let stored = self.offload.run(move || match snapshots.receive(&mut transfer.file, &bytes) {
             Ok(()) => Ok(transfer),
@@ -181,18 +181,26 @@ impl<R: Runtime> Server<R> {
             }
         });
         let stored = stored.await;
-        let transfer = stored.map_err(|error| rejected(format!("cannot store the chunk: {error}")))?;
+        let transfer = stored.map_err(|error| reject_snapshot(format!("cannot store the chunk: {error}")))?;
+
         let received = transfer.file.received;
         self.core.vitals.record_transfer(None);
         if received < length {
             // Another transfer may have begun while this chunk was written. Discard that one, with its file.
-            let given_up = self.incoming.lock().replace(transfer);
-            self.discard(given_up).await;
+            let abandoned = self.incoming.lock().replace(transfer);
+            self.discard(abandoned).await;
             return Ok(SnapshotResponse { vote, received }.encode());
         }
+
+        let vote = self.install_received(vote, meta, transfer.file).await?;
+        Ok(SnapshotResponse { vote, received }.encode())
+    }
+
+    /// Verifies a complete file and passes it to Raft. Returns this node's vote afterwards.
+    async fn install_received(&self, vote: Vote, meta: SnapshotMeta, file: Incoming) -> Result<Vote, PeerError> {
         let snapshots = self.snapshots.clone();
-        let wanted = meta.clone();
-        let finished = self.offload.run(move || snapshots.finish(transfer.file, &wanted)).await;
+        let expected = meta.clone();
+        let finished = self.offload.run(move || snapshots.finish(file, &expected)).await;
         let snapshot = finished.map_err(|error| {
             let leader = vote.leader_id.voted_for;
             tracing::error!(
@@ -200,30 +208,33 @@ impl<R: Runtime> Server<R> {
                 %error,
                 "rejected a corrupt snapshot file from the leader. If this repeats, run `cinnabar cluster transfer`"
             );
-            rejected(format!("the received snapshot file is corrupt: {error}"))
+            reject_snapshot(format!("the received snapshot file is corrupt: {error}"))
         })?;
-        // Verifying a large file takes a while.
+
+        // Check the leader again, because verifying a large file takes a while.
         self.leader_check.check(&vote, meta.last_log_id)?;
         let path = snapshot.path.clone();
         let response =
             self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await.map_err(|_| PeerError::Stopped)?;
-        // An installed file has moved away. The file is still here if Raft had no use for it, because its entries were
-        // applied meanwhile or the vote is old.
+
+        // Installation moves the file. It remains here if Raft ignored it, because its entries were applied meanwhile
+        // or the vote is stale.
         let snapshots = self.snapshots.clone();
-        let removed = self.offload.run(move || snapshots.remove_if_there(&path)).await;
-        removed.map_err(|error| rejected(format!("the received file cannot be removed: {error}")))?;
-        Ok(SnapshotResponse { vote: response.vote, received }.encode())
+        let removed = self.offload.run(move || snapshots.remove_if_exists(&path)).await;
+        removed.map_err(|error| reject_snapshot(format!("the received file cannot be removed: {error}")))?;
+        Ok(response.vote)
     }
 
-    /// Takes the transfer that `chunk` continues, or starts a new one if this is a first chunk. An empty chunk only
-    /// asks.
-    async fn transfer_for(&self, chunk: &SnapshotChunk) -> Option<Transfer> {
+    /// Takes the transfer that `chunk` continues, or starts a new one for a first chunk. An empty chunk only queries
+    /// the offset.
+    async fn take_or_start_transfer(&self, chunk: &SnapshotChunk) -> Option<Transfer> {
         if chunk.bytes.is_empty() {
             return None;
         }
+
         if chunk.offset == 0 {
-            let given_up = self.incoming.lock().take();
-            self.discard(given_up).await;
+            let abandoned = self.incoming.lock().take();
+            self.discard(abandoned).await;
             let file = self.snapshots.incoming();
             return Some(Transfer {
                 vote: chunk.vote,
@@ -232,13 +243,13 @@ impl<R: Runtime> Server<R> {
                 file,
             });
         }
-        self.incoming.lock().take_if(|transfer| transfer.is_of(chunk) && transfer.file.received == chunk.offset)
+
+        self.incoming.lock().take_if(|transfer| transfer.matches_chunk(chunk) && transfer.file.received == chunk.offset)
     }
 
-    /// Removes the file of a transfer that was given up. Large files take a while, so this needs a thread for disk
-    /// work.
-    async fn discard(&self, given_up: Option<Transfer>) {
-        let Some(transfer) = given_up else { return };
+    /// Removes the file of an abandoned transfer. Uses a blocking thread, because removing a large file is slow.
+    async fn discard(&self, abandoned: Option<Transfer>) {
+        let Some(transfer) = abandoned else { return };
         let snapshots = self.snapshots.clone();
         let discarded = self.offload.run(move || {
             snapshots.discard(&transfer.file);
@@ -251,6 +262,10 @@ impl<R: Runtime> Server<R> {
     async fn own_vote(&self) -> Result<Vote, PeerError> {
         self.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(|_| PeerError::Stopped)
     }
+}
+
+fn reject_snapshot(detail: String) -> PeerError {
+    PeerError::Malformed { rpc: PeerRpc::Snapshot, detail }
 }
 
 fn read_append<R: Runtime>(
@@ -284,7 +299,7 @@ async fn stream_appends<R: Runtime>(
 }
 
 impl Transfer {
-    fn is_of(&self, chunk: &SnapshotChunk) -> bool {
+    fn matches_chunk(&self, chunk: &SnapshotChunk) -> bool {
         self.vote == chunk.vote && self.last_log_id == chunk.meta.last_log_id && self.length == chunk.length
     }
 }

@@ -1,4 +1,4 @@
-//! Replaces a log whose corruption lies below a snapshot with one that holds only the vote and the entries above that
+//! Rebuilds a log that is corrupt only below a snapshot. The new log holds the vote and the entries above that
 //! snapshot.
 //!
 //! The new log is written to `log.new`, and renamed to `log.rebuilt` once it is complete. Then the old one is moved

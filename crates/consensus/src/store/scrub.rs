@@ -1,6 +1,6 @@
 //! Reads a running voter's log and snapshot files in the background, and replaces those that are corrupt or deleted.
 //!
-//! The state in memory holds everything that the applied entries did, so this needs no peer. A corrupt snapshot file is
+//! The in-memory state reflects every applied entry, so this needs no peer. A corrupt snapshot file is
 //! written again. A corrupt log segment is purged below a new snapshot.
 
 use std::{
@@ -19,7 +19,7 @@ use super::{Store, describe_corruption};
 use crate::{Runtime, voter::Voter};
 
 const BYTES_PER_SECOND: f64 = (8 << 20) as f64;
-/// The least time between two passes, however often they are requested.
+/// The minimum time between two passes, however often they are requested.
 const PASS_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -96,6 +96,7 @@ impl<R: Runtime> Voter<R> {
                 self.scrub_segment(scrub, number).await?;
             }
         }
+
         if !scrub.corrupt_segments.is_empty() {
             self.purge_applied_entries().await?;
         }
@@ -151,12 +152,12 @@ impl<R: Runtime> Voter<R> {
         let builder = self.raft.with_state_machine(|machine| Box::pin(machine.get_snapshot_builder())).await;
         builder.map_err(|fatal| io::Error::other(fatal.to_string()))?.build_snapshot().await?;
 
-        self.core.file_trouble.lock().clone().map_or(Ok(()), |reason| Err(io::Error::other(reason)))
+        self.core.snapshot_error.lock().clone().map_or(Ok(()), |reason| Err(io::Error::other(reason)))
     }
 
     async fn purge_applied_entries(&self) -> io::Result<()> {
-        self.write_file().await.map_err(io::Error::other)?;
-        let Some(covered) = self.store.snapshot_reach.rely_on_newest() else { return Ok(()) };
+        self.write_snapshot_now().await.map_err(io::Error::other)?;
+        let Some(covered) = self.store.snapshot_coverage.rely_on_newest() else { return Ok(()) };
         self.raft.trigger().purge_log(covered.index).await.map_err(|fatal| io::Error::other(fatal.to_string()))
     }
 }

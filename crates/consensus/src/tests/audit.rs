@@ -1,4 +1,4 @@
-//! Tests the audit log by itself: which entries it keeps, which it cuts, and where it goes on.
+//! Tests the audit log in isolation: storage, retention, and continuity of the hash chain.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -9,7 +9,7 @@ use seams::{
 use state::{AuditEntry, AuditOutcome, AuditPrincipal, CommandKind, Origin};
 use types::{ClusterId, Hash, LogIndex, NodeId, Position, UnixMillis};
 
-use crate::{AuditCut, AuditFault, AuditLog, AuditOptions, AuditSink, CutSigner};
+use crate::{AuditCut, AuditLog, AuditOptions, AuditSink, CutSigner, CutVerifyError};
 
 const HOUR: u64 = 3_600_000;
 
@@ -55,19 +55,22 @@ fn sequences(log: &AuditLog) -> Vec<u64> {
 }
 
 #[test]
-fn entries_are_stored_by_a_sync_and_once_however_often_they_come() {
+fn sync_stores_each_entry_exactly_once() {
     let disk = SimDisk::new();
     let log = open(&disk, None);
     let entries = chain(1..6);
+
     assert!(!emit(&log, &entries[..1]), "nothing is due yet");
     assert!(sequences(&log).is_empty());
     assert!(emit(&log, &entries[1..3]), "it has waited for an hour of log time");
     log.sync().unwrap();
     assert_eq!(sequences(&log), [1, 2, 3]);
+
     emit(&log, &entries);
     let syncs = disk.syncs();
     log.sync().unwrap();
     assert_eq!((sequences(&log), disk.syncs() - syncs), (vec![1, 2, 3, 4, 5], 1), "one fdatasync for all that waited");
+
     emit(&log, &chain(1..8)[5..]);
     disk.crash(&SimEntropy::new(1));
 
@@ -79,20 +82,21 @@ fn entries_are_stored_by_a_sync_and_once_however_often_they_come() {
 }
 
 #[test]
-fn log_goes_on_after_a_gap_that_a_snapshot_leaves() {
+fn audit_log_continues_after_snapshot_gap() {
     let disk = SimDisk::new();
     let log = open(&disk, None);
     emit(&log, &chain(1..4));
     emit(&log, &chain(10..13));
     log.sync().unwrap();
     assert_eq!(sequences(&log), [1, 2, 3, 10, 11, 12]);
+
     drop(log);
     let log = open(&disk, None);
     assert_eq!((log.bounds().1 - 1, log.read(3..11, usize::MAX).unwrap().len()), (12, 2));
 }
 
 #[test]
-fn entries_that_are_too_old_are_cut_and_the_record_of_the_cut_names_the_last() {
+fn expired_entries_are_cut_and_recorded() {
     let disk = SimDisk::new();
     let log = open(&disk, Some(Duration::from_secs(16 * 3600)));
     let entries = chain(1..41);
@@ -100,6 +104,7 @@ fn entries_that_are_too_old_are_cut_and_the_record_of_the_cut_names_the_last() {
         emit(&log, std::slice::from_ref(entry));
         log.sync().unwrap();
     }
+
     let kept = sequences(&log);
     let cut = log.cut().unwrap();
     assert!((16..=18).contains(&kept.len()) && kept.last() == Some(&40), "{kept:?}");
@@ -107,13 +112,14 @@ fn entries_that_are_too_old_are_cut_and_the_record_of_the_cut_names_the_last() {
     let hash = AuditEntry::hash_of(&last.encode());
     let expected = AuditCut { sequence: kept[0] - 1, hash, index: last.index, time: last.time, signature: None };
     assert_eq!(cut, expected);
-    assert_eq!(entries[kept[0] as usize - 1].previous, cut.hash, "the first that is kept goes on from it");
+    assert_eq!(entries[kept[0] as usize - 1].previous, cut.hash, "the chain continues from the cut");
 
-    // No entry comes any more, but time goes on. The old entries are cut all the same, and the sequence continues.
+    // Entries also expire while the log is idle, and the sequence continues afterwards.
     assert!(log.emit(Vec::new(), UnixMillis::new(100 * HOUR)).unwrap(), "a cut is due");
     log.sync().unwrap();
     log.sync().unwrap();
     assert_eq!((sequences(&log), log.cut().unwrap().sequence), (vec![], 40));
+
     drop(log);
     let log = open(&disk, None);
     assert_eq!(log.bounds().1 - 1, 40);
@@ -123,7 +129,7 @@ fn entries_that_are_too_old_are_cut_and_the_record_of_the_cut_names_the_last() {
 }
 
 #[test]
-fn part_that_was_half_removed_is_gone_at_the_next_start() {
+fn interrupted_part_removal_completes_at_startup() {
     let disk = SimDisk::new();
     let log = open(&disk, Some(Duration::from_secs(16 * 3600)));
     for entry in &chain(1..5) {
@@ -131,26 +137,26 @@ fn part_that_was_half_removed_is_gone_at_the_next_start() {
         log.sync().unwrap();
     }
     drop(log);
+
     let first = disk.files()[0].clone();
-    let text = "format 1\nsequence 1\nhash 0000000000000000000000000000000000000000000000000000000000000000\nindex 101\n\
-         time 1\nend\n";
+    let text = "format 1\nsequence 1\nhash 0000000000000000000000000000000000000000000000000000000000000000\n\
+                index 101\ntime 1\nend\n";
     let cut = disk.open(&PathBuf::from("audit/cut"), OpenMode::CreateNew).unwrap();
     cut.write_all_at(text.as_bytes(), 0).unwrap();
     disk.remove_file(&first).unwrap();
     assert_eq!(sequences(&open(&disk, None)), [2, 3, 4]);
+
     cut.write_all_at(b"nonsense", 0).unwrap();
     let options = AuditOptions::new("audit");
-    assert!(
-        AuditLog::open(Arc::new(disk), options).is_err(),
-        "a record of a cut that cannot be read is not passed over"
-    );
+    assert!(AuditLog::open(Arc::new(disk), options).is_err(), "a corrupt cut record must not be ignored");
 }
 
 #[test]
-fn entries_are_read_from_either_end_and_found_by_their_time_across_parts_and_gaps() {
+fn read_last_and_seek_work_across_parts_and_gaps() {
     let disk = SimDisk::new();
     let log = open(&disk, Some(Duration::from_secs(16 * 3600)));
     assert_eq!((log.bounds(), log.seek(UnixMillis::new(5)).unwrap()), ((0, 0), 0));
+
     for entry in chain(1..5).iter().chain(&chain(8..15)) {
         emit(&log, std::slice::from_ref(entry));
         log.store_waiting().unwrap();
@@ -158,6 +164,7 @@ fn entries_are_read_from_either_end_and_found_by_their_time_across_parts_and_gap
     emit(&log, &chain(15..16));
     log.store_waiting().unwrap();
     assert_eq!(log.bounds(), (1, 16), "what waited is stored, too");
+
     let last = |range: std::ops::Range<u64>, count| -> Vec<u64> {
         log.read_last(range, count).unwrap().into_iter().map(|(sequence, _)| sequence).collect()
     };
@@ -166,13 +173,15 @@ fn entries_are_read_from_either_end_and_found_by_their_time_across_parts_and_gap
         (last(0..u64::MAX, 9), last(0..8, 9), last(0..4, 9), last(5..8, 9)),
         (vec![15], vec![4], vec![3], vec![])
     );
+
     let times = [(0, 1), (1, 1), (4, 4), (5, 8), (8, 8), (15, 15), (16, 16)];
     for (hour, sequence) in times {
         let found = log.seek(UnixMillis::new(hour * HOUR)).unwrap();
         let next = log.read(found..u64::MAX, 1).unwrap().first().map_or(16, |(sequence, _)| *sequence);
         assert_eq!(next, sequence, "at hour {hour}");
     }
-    // Here all entries are in one part, and the search goes on inside it.
+
+    // With all entries in one part, the search runs within that part.
     let disk = SimDisk::new();
     let log = open(&disk, None);
     emit(&log, &chain(1..40));
@@ -187,7 +196,7 @@ fn entries_are_read_from_either_end_and_found_by_their_time_across_parts_and_gap
 }
 
 #[test]
-fn entries_of_many_parts_are_read_without_a_gap_however_little_is_taken_at_a_time() {
+fn paged_reads_across_parts_skip_no_entry() {
     let disk = SimDisk::new();
     let log = open(&disk, Some(Duration::from_secs(1600 * 3600)));
     // Each part has a hundred entries.
@@ -195,6 +204,7 @@ fn entries_of_many_parts_are_read_without_a_gap_however_little_is_taken_at_a_tim
         emit(&log, entries);
         log.store_waiting().unwrap();
     }
+
     for bytes_max in [1, 300, 5_000, 40_000, usize::MAX] {
         let mut at = 1;
         let end = 1000;
@@ -208,12 +218,14 @@ fn entries_of_many_parts_are_read_without_a_gap_however_little_is_taken_at_a_tim
 }
 
 #[test]
-fn log_whose_disk_failed_says_so_to_everybody_from_then_on() {
+fn disk_failure_fails_all_later_audit_calls() {
     let disk = SimDisk::new();
     let log = open(&disk, None);
     emit(&log, &chain(1..2));
+
     disk.set_faults(DiskFaults { sync_fails: true, ..DiskFaults::default() });
     assert!(log.sync().is_err());
+
     disk.set_faults(DiskFaults::default());
     assert!(log.sync().is_err(), "it is not known what is durable");
     let error = log.emit(Vec::new(), UnixMillis::default()).unwrap_err().to_string();
@@ -223,15 +235,15 @@ fn log_whose_disk_failed_says_so_to_everybody_from_then_on() {
 const CLUSTER: ClusterId = ClusterId::from_bytes([3; 16]);
 const NODE: NodeId = NodeId::new(7);
 
-/// Stands in for a signature: a sum of the bytes, which the verifier computes too.
-struct Sums;
+/// Signs with a plain hash, which the verifier recomputes.
+struct FakeSigner;
 
-fn sum(bytes: &[u8]) -> [u8; 64] {
+fn fake_signature(bytes: &[u8]) -> [u8; 64] {
     let hash = AuditEntry::hash_of(bytes);
-    std::array::from_fn(|place| hash.as_bytes()[place % 32])
+    std::array::from_fn(|index| hash.as_bytes()[index % 32])
 }
 
-impl CutSigner for Sums {
+impl CutSigner for FakeSigner {
     fn cluster(&self) -> ClusterId {
         CLUSTER
     }
@@ -241,19 +253,19 @@ impl CutSigner for Sums {
     }
 
     fn sign(&self, bytes: &[u8]) -> [u8; 64] {
-        sum(bytes)
+        fake_signature(bytes)
     }
 }
 
 #[test]
-fn log_that_was_cut_continues_from_a_signed_record_that_cannot_be_changed() {
+fn cut_record_signature_covers_every_field() {
     let disk = SimDisk::new();
     let options = AuditOptions {
         bytes_max: 4 << 20,
         age_max: Some(Duration::from_secs(16 * 3600)),
         ..AuditOptions::new("audit")
     };
-    let open = || AuditLog::open_signing(Arc::new(disk.clone()), options.clone(), Some(Arc::new(Sums))).unwrap();
+    let open = || AuditLog::open_signing(Arc::new(disk.clone()), options.clone(), Some(Arc::new(FakeSigner))).unwrap();
     let log = open();
     let entries = chain(1..41);
     for entry in &entries {
@@ -261,11 +273,13 @@ fn log_that_was_cut_continues_from_a_signed_record_that_cannot_be_changed() {
         log.sync().unwrap();
     }
     drop(log);
-    // Read the log back from its files, like somebody who has nothing else.
+
+    // Reopen the log, as an offline verifier would.
     let log = open();
     let cut = log.cut().unwrap();
     let kept = log.read(0..u64::MAX, usize::MAX).unwrap();
-    let by_node = |node: NodeId, bytes: &[u8], signature: &[u8; 64]| node == NODE && *signature == sum(bytes);
+    let by_node =
+        |node: NodeId, bytes: &[u8], signature: &[u8; 64]| node == NODE && *signature == fake_signature(bytes);
     cut.verify(CLUSTER, by_node).unwrap();
     let rest = &entries[cut.sequence as usize..];
     assert_eq!(kept, rest.iter().map(|entry| (entry.sequence, entry.encode())).collect::<Vec<_>>());
@@ -281,9 +295,9 @@ fn log_that_was_cut_continues_from_a_signed_record_that_cannot_be_changed() {
         AuditCut { signature: Some(crate::CutSignature { node: NodeId::new(8), ..signed }), ..cut },
     ];
     for (number, forged) in forged.into_iter().enumerate() {
-        assert!(matches!(forged.verify(CLUSTER, by_node), Err(AuditFault::Signature { .. })), "{number}");
+        assert!(matches!(forged.verify(CLUSTER, by_node), Err(CutVerifyError::Signature { .. })), "{number}");
     }
     assert!(cut.verify(ClusterId::from_bytes([4; 16]), by_node).is_err());
     let unsigned = AuditCut { signature: None, ..cut };
-    assert_eq!(unsigned.verify(CLUSTER, by_node), Err(AuditFault::Unsigned { sequence: cut.sequence }));
+    assert_eq!(unsigned.verify(CLUSTER, by_node), Err(CutVerifyError::Unsigned { sequence: cut.sequence }));
 }

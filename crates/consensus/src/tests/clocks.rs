@@ -1,5 +1,5 @@
-//! Tests clocks that step while a cluster runs. Log time stays with the quorum, a leader with a wrong clock gives up
-//! leadership, and writes go on.
+//! Tests clock jumps in a running cluster. Log time follows the quorum, a leader with a wrong clock steps down, and
+//! writes continue.
 
 use std::time::Duration;
 
@@ -18,60 +18,63 @@ use crate::{ClockStatus, Consensus, Runtime};
 const HOUR: i64 = 3_600_000;
 const WEEK: i64 = 7 * 24 * HOUR;
 const YEAR: i64 = 365 * 24 * HOUR;
-const STEPS: [i64; 4] = [HOUR, -HOUR, YEAR, -YEAR];
-/// One step in each direction. The simulation tries out which clock steps, how far, and when.
+const JUMPS: [i64; 4] = [HOUR, -HOUR, YEAR, -YEAR];
+/// One jump in each direction. The simulation varies which clock jumps, how far, and when.
 const BOTH_WAYS: [i64; 2] = [YEAR, -HOUR];
 
-/// Log time may be ahead of the middle clock of the voters by this much: as far as two clocks may differ, plus half of
-/// the longest round trip.
+/// How far log time may be ahead of the median clock: the tolerance, plus half of the longest round trip.
 const AHEAD_MAX_MS: u64 = 1_003;
 /// It may be behind that clock by this much: an election, plus the second between two ticks.
 const BEHIND_MAX_MS: u64 = 5_000;
 
-/// Returns the middle one of the voters' clocks.
-fn middle(cluster: &Cluster) -> UnixMillis {
-    let mut shown: Vec<UnixMillis> = cluster.rigs.iter().map(|fixture| fixture.skew.wall()).collect();
-    shown.sort_unstable();
-    shown[shown.len() / 2]
+fn median_time(cluster: &Cluster) -> UnixMillis {
+    let mut times: Vec<UnixMillis> = cluster.fixtures.iter().map(|fixture| fixture.skew.wall()).collect();
+    times.sort_unstable();
+    times[times.len() / 2]
 }
 
-/// Checks log time all the while that `run` runs.
-async fn watched<T>(cluster: &Cluster, behind_max_ms: u64, run: impl Future<Output = T>) -> T {
+/// Asserts that log time stays near the median clock while `run` runs.
+async fn with_log_time_check<T>(cluster: &Cluster, behind_max_ms: u64, run: impl Future<Output = T>) -> T {
     let watch = async {
         loop {
-            let middle = middle(cluster).get();
+            let median_time = median_time(cluster).get();
             let times = cluster.voters.iter().map(|voter| voter.local_state().last_time().get());
             let newest = times.max().unwrap();
-            assert!(newest <= middle + AHEAD_MAX_MS, "log time is {} ms ahead", newest - middle);
-            assert!(newest == 0 || newest + behind_max_ms >= middle, "log time is {} ms behind", middle - newest);
+            assert!(newest <= median_time + AHEAD_MAX_MS, "log time is {} ms ahead", newest - median_time);
+            assert!(
+                newest == 0 || newest + behind_max_ms >= median_time,
+                "log time is {} ms behind",
+                median_time - newest
+            );
             SimRuntime::sleep(Duration::from_millis(50)).await;
         }
     };
+
     match select(Box::pin(watch), Box::pin(run)).await {
         Either::Left(((), _)) => unreachable!("it watches for ever"),
         Either::Right((done, _)) => done,
     }
 }
 
-/// Waits for something that takes at most this many seconds.
-async fn within(seconds: u64, what: &str, mut so: impl AsyncFnMut() -> bool) {
-    let late = SimClock.monotonic() + Duration::from_secs(seconds);
-    while !so().await {
-        assert!(SimClock.monotonic() < late, "{what}: not within {seconds} s");
+/// Panics if the condition does not hold within `seconds`.
+async fn wait_until(seconds: u64, what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let deadline = SimClock.monotonic() + Duration::from_secs(seconds);
+    while !condition().await {
+        assert!(SimClock.monotonic() < deadline, "{what}: not within {seconds} s");
         SimRuntime::sleep(Duration::from_millis(20)).await;
     }
 }
 
-async fn leads(cluster: &Cluster, index: usize) -> bool {
+async fn is_leader(cluster: &Cluster, index: usize) -> bool {
     cluster.leader().await == index
 }
 
-fn standing(voter: &Consensus) -> ClockStatus {
+fn clock_status(voter: &Consensus) -> ClockStatus {
     voter.clocks().standing
 }
 
 #[test]
-fn leader_steps_down_only_when_no_voter_can_call_it_and_another_can_lead() {
+fn unreachable_leader_steps_down_only_with_viable_successor() {
     simulate(7, async {
         let cluster = Cluster::start(7, 2).await;
         assert!(cluster.write(0).await);
@@ -79,7 +82,9 @@ fn leader_steps_down_only_when_no_voter_can_call_it_and_another_can_lead() {
         let nodes = cluster.nodes();
         let [leader, one, other] = [0, 1, 2].map(|offset| nodes[(first + offset) % 3]);
         let inbound = [(one, leader), (other, leader)];
-        // One follower can still call it; no follower can call anybody; and only one follower is left.
+
+        // The leader stays if one follower can call it, if no follower can call any node, or if only one follower is
+        // up.
         for (blocked, is_other_down) in
             [(&inbound[..1], false), (&[inbound[0], inbound[1], (one, other), (other, one)], false), (&inbound, true)]
         {
@@ -89,125 +94,142 @@ fn leader_steps_down_only_when_no_voter_can_call_it_and_another_can_lead() {
             }
             SimRuntime::sleep(Duration::from_secs(30)).await;
             cluster.voters[first].propose(create_account_once(2)).await.unwrap();
-            assert!(leads(&cluster, first).await, "{blocked:?}");
+            assert!(is_leader(&cluster, first).await, "{blocked:?}");
         }
+
         cluster.net.cut.lock().clear();
         let follower = &cluster.voters[(first + 1) % 3];
-        within(8, "a follower's write is accepted", async || follower.propose(create_account_once(1)).await.is_ok())
-            .await;
+        wait_until(8, "a follower's write is accepted", async || {
+            follower.propose(create_account_once(1)).await.is_ok()
+        })
+        .await;
         assert_ne!(follower.status().leader, Some(nodes[first]));
     });
 }
 
-async fn leader_steps(seed: u64, step: i64) {
+async fn run_leader_clock_jump(seed: u64, jump: i64) {
     let cluster = Cluster::start(seed, 1).await;
     assert!(cluster.write(0).await);
-    watched(&cluster, BEHIND_MAX_MS, async {
+
+    with_log_time_check(&cluster, BEHIND_MAX_MS, async {
         let wrong = cluster.leader().await;
         let node = cluster.nodes()[wrong];
         let voter = &cluster.voters[wrong];
-        within(5, "the clocks are known", async || {
-            cluster.voters.iter().all(|voter| standing(voter) == ClockStatus::Agrees)
+        wait_until(5, "the clocks are known", async || {
+            cluster.voters.iter().all(|voter| clock_status(voter) == ClockStatus::Agrees)
         })
         .await;
-        cluster.rigs[wrong].skew.set(step);
+
+        cluster.fixtures[wrong].skew.set(jump);
         for number in 1..=20 {
-            assert!(cluster.write(number).await, "writes go on");
+            assert!(cluster.write(number).await, "writes continue");
         }
-        within(10, "leadership leaves it", async || !leads(&cluster, wrong).await).await;
+        wait_until(10, "leadership leaves it", async || !is_leader(&cluster, wrong).await).await;
         assert!(
-            matches!(standing(voter), ClockStatus::Differs { ahead_ms } if ahead_ms.abs_diff(step) < 10),
+            matches!(clock_status(voter), ClockStatus::Differs { ahead_ms } if ahead_ms.abs_diff(jump) < 10),
             "{:?}",
-            standing(voter)
+            clock_status(voter)
         );
+
         let others = cluster.voters.iter().filter(|other| !std::ptr::eq(*other, voter));
         // If a response is lost, a right clock and the wrong one look like a split for a second.
-        within(5, "the others are right", async || others.clone().all(|other| standing(other) == ClockStatus::Agrees))
-            .await;
-        within(5, "the others know of it", async || {
-            others
-                .clone()
-                .all(|other| other.clocks().ahead_ms.iter().any(|row| row.0 == node && row.1.abs_diff(step) < 10))
+        wait_until(5, "the others are right", async || {
+            others.clone().all(|other| clock_status(other) == ClockStatus::Agrees)
         })
         .await;
+        wait_until(5, "the others know of it", async || {
+            others
+                .clone()
+                .all(|other| other.clocks().ahead_ms.iter().any(|row| row.0 == node && row.1.abs_diff(jump) < 10))
+        })
+        .await;
+
         // The leader stamps the proposals of this voter.
         voter.propose(create_account_once(21)).await.unwrap();
+
         // Once its clock is right, the voter may lead again, and keeps leadership.
-        cluster.rigs[wrong].skew.set(0);
-        within(2, "it is seen to be right", async || standing(voter) == ClockStatus::Agrees).await;
-        let led = voter.transfer(Some(node)).await.unwrap();
-        assert_eq!(led, node);
+        cluster.fixtures[wrong].skew.set(0);
+        wait_until(2, "it is seen to be right", async || clock_status(voter) == ClockStatus::Agrees).await;
+        let new_leader = voter.transfer(Some(node)).await.unwrap();
+        assert_eq!(new_leader, node);
         SimRuntime::sleep(Duration::from_secs(5)).await;
-        assert!(leads(&cluster, wrong).await);
+        assert!(is_leader(&cluster, wrong).await);
         assert!(cluster.write(22).await);
-        cluster.agree().await;
+        cluster.await_convergence().await;
     })
     .await;
 }
 
 #[test]
-pub(super) fn leader_whose_clock_steps_spoils_no_log_time_and_gives_up_leadership() {
-    for (seed, step) in BOTH_WAYS.into_iter().enumerate() {
-        simulate(seed as u64, leader_steps(seed as u64, step));
+pub(super) fn leader_with_wrong_clock_steps_down_without_skewing_log_time() {
+    for (seed, jump) in BOTH_WAYS.into_iter().enumerate() {
+        simulate(seed as u64, run_leader_clock_jump(seed as u64, jump));
     }
 }
 
-/// Clocks step one at a time, also while a voter is cut off. The clocks that are right differ by some tenths of a
-/// second.
+/// Clocks jump one at a time, also while a voter is partitioned. The correct clocks differ by tenths of a second.
 #[test]
-fn log_time_stays_with_the_quorum_whichever_clock_steps() {
+fn log_time_follows_quorum_through_clock_jumps() {
     let seed = 0;
     simulate(seed, async {
         let entropy = SimEntropy::new(seed);
         let cluster = Cluster::start(seed, 2).await;
         assert!(cluster.write(0).await);
-        // With one voter cut off and one clock wrong, no two clocks agree. Each new leader then goes on from the log
-        // time that it saw last.
-        watched(&cluster, 4 * BEHIND_MAX_MS, async {
+
+        // With one voter partitioned and one clock wrong, no two clocks agree. Each new leader then continues from the
+        // last log time that it saw.
+        with_log_time_check(&cluster, 4 * BEHIND_MAX_MS, async {
             for round in 0..3 {
-                for fixture in &cluster.rigs {
+                for fixture in &cluster.fixtures {
                     fixture.skew.set((entropy.number() % 800) as i64 - 400);
                 }
                 let wrong = entropy.number() as usize % VOTERS.len();
-                cluster.rigs[wrong].skew.set(STEPS[entropy.number() as usize % STEPS.len()]);
+                cluster.fixtures[wrong].skew.set(JUMPS[entropy.number() as usize % JUMPS.len()]);
+
                 cluster.net.cut.lock().clear();
                 if round % 3 == 2 {
                     cluster.net.isolate(cluster.nodes()[entropy.number() as usize % VOTERS.len()], &cluster.nodes());
                 }
+
                 for number in 1..=5 {
-                    assert!(cluster.write(round * 5 + number).await, "seed {seed}: no majority");
+                    assert!(cluster.write(round * 5 + number).await, "seed {seed}: no quorum");
                     SimRuntime::sleep(Duration::from_millis(entropy.number() % 1_500)).await;
                 }
             }
         })
         .await;
+
         cluster.net.cut.lock().clear();
-        cluster.rigs.iter().for_each(|fixture| fixture.skew.set(0));
-        watched(&cluster, u64::MAX / 2, async {
-            within(20, "all agree again", async || {
-                cluster.voters.iter().all(|voter| standing(voter) == ClockStatus::Agrees)
+        for fixture in &cluster.fixtures {
+            fixture.skew.set(0);
+        }
+        with_log_time_check(&cluster, u64::MAX / 2, async {
+            wait_until(20, "all agree again", async || {
+                cluster.voters.iter().all(|voter| clock_status(voter) == ClockStatus::Agrees)
             })
             .await;
             assert!(cluster.write(100).await);
         })
         .await;
-        watched(&cluster, BEHIND_MAX_MS, SimRuntime::sleep(Duration::from_secs(5))).await;
+        with_log_time_check(&cluster, BEHIND_MAX_MS, SimRuntime::sleep(Duration::from_secs(5))).await;
     });
 }
 
 #[test]
-fn cluster_is_bootstrapped_in_the_majoritys_time_though_one_clock_is_wrong() {
-    for (seed, step) in STEPS.into_iter().enumerate() {
+fn bootstrap_uses_quorum_time_despite_one_wrong_clock() {
+    for (seed, jump) in JUMPS.into_iter().enumerate() {
         simulate(seed as u64, async {
             for wrong in 0..VOTERS.len() {
-                let rigs: Vec<Fixture> = VOTERS.map(|node| Fixture::new(node, &VOTERS)).into();
-                rigs[wrong].skew.set(step);
-                let cluster = Cluster::start_over(rigs, seed as u64, 0).await;
-                watched(&cluster, BEHIND_MAX_MS, async {
+                let fixtures: Vec<Fixture> = VOTERS.map(|node| Fixture::new(node, &VOTERS)).into();
+                fixtures[wrong].skew.set(jump);
+                let cluster = Cluster::start_with(fixtures, seed as u64, 0).await;
+
+                with_log_time_check(&cluster, BEHIND_MAX_MS, async {
                     assert!(cluster.write(0).await);
                     assert!(cluster.write(1).await);
                 })
                 .await;
+
                 for voter in &cluster.voters {
                     voter.shutdown().await;
                 }
@@ -217,19 +239,21 @@ fn cluster_is_bootstrapped_in_the_majoritys_time_though_one_clock_is_wrong() {
 }
 
 #[test]
-fn without_a_quorum_of_clocks_log_time_goes_on_from_the_last_stamp() {
-    for (seed, step) in BOTH_WAYS.into_iter().enumerate() {
+fn log_time_continues_monotonically_without_clock_quorum() {
+    for (seed, jump) in BOTH_WAYS.into_iter().enumerate() {
         simulate(seed as u64, async {
             let cluster = Cluster::start(seed as u64, 0).await;
             assert!(cluster.write(0).await);
             let leader = cluster.leader().await;
             let other = (leader + 1) % 3;
+
             // Let the others notice that this voter is silent before the clock steps.
             cluster.net.isolate(cluster.nodes()[other], &cluster.nodes());
             SimRuntime::sleep(Duration::from_secs(3)).await;
-            watched(&cluster, BEHIND_MAX_MS, async {
-                cluster.rigs[leader].skew.set(step);
-                assert_eq!(standing(&cluster.voters[leader]), ClockStatus::Split);
+
+            with_log_time_check(&cluster, BEHIND_MAX_MS, async {
+                cluster.fixtures[leader].skew.set(jump);
+                assert_eq!(clock_status(&cluster.voters[leader]), ClockStatus::Split);
                 SimRuntime::sleep(Duration::from_secs(10)).await;
                 assert!(cluster.voters[leader].propose(create_account_once(1)).await.is_ok());
                 assert_eq!(
@@ -237,9 +261,10 @@ fn without_a_quorum_of_clocks_log_time_goes_on_from_the_last_stamp() {
                     Some(cluster.nodes()[leader]),
                     "nobody is known to be better"
                 );
+
                 // The clock of the voter that comes back decides.
                 cluster.net.cut.lock().clear();
-                within(15, "leadership leaves it", async || !leads(&cluster, leader).await).await;
+                wait_until(15, "leadership leaves it", async || !is_leader(&cluster, leader).await).await;
             })
             .await;
         });
@@ -247,36 +272,42 @@ fn without_a_quorum_of_clocks_log_time_goes_on_from_the_last_stamp() {
 }
 
 #[test]
-fn cluster_that_slept_a_week_goes_on_in_the_present() {
+fn log_time_catches_up_after_cluster_suspend() {
     simulate(3, async {
         let cluster = Cluster::start(3, 0).await;
         assert!(cluster.write(0).await);
         let leader = cluster.leader().await;
         SimRuntime::sleep(Duration::from_secs(3)).await;
-        cluster.rigs.iter().for_each(|fixture| fixture.skew.set(WEEK));
-        within(5, "the log is in the present", async || {
+
+        for fixture in &cluster.fixtures {
+            fixture.skew.set(WEEK);
+        }
+        wait_until(5, "the log is in the present", async || {
             let time = cluster.voters[leader].local_state().last_time();
-            time.get() + 2_000 > middle(&cluster).get()
+            time.get() + 2_000 > median_time(&cluster).get()
         })
         .await;
+
         SimRuntime::sleep(Duration::from_secs(10)).await;
-        assert!(leads(&cluster, leader).await, "no clock is wrong");
+        assert!(is_leader(&cluster, leader).await, "no clock is wrong");
     });
 }
 
 #[test]
-fn voter_alone_follows_its_clock_and_slows_down_when_it_went_back() {
+fn sole_voter_follows_clock_and_slows_after_backward_jump() {
     let fixture = Fixture::new(1, &[1]);
     simulate(1, async {
         let voter = fixture.start(std::sync::Arc::new(())).await.unwrap();
         voter.propose(init(&[1])).await.unwrap();
+
         fixture.skew.set(WEEK);
         voter.propose(create_account(1)).await.unwrap();
         let ahead = voter.local_state().last_time();
         assert!(ahead.since(SimClock.wall()) > Duration::from_millis(WEEK as u64 - 100));
+
         fixture.skew.set(0);
         SimRuntime::sleep(Duration::from_secs(60)).await;
-        let gone = voter.local_state().last_time().since(ahead);
-        assert!((Duration::from_secs(5)..Duration::from_secs(7)).contains(&gone), "{gone:?}");
+        let elapsed = voter.local_state().last_time().since(ahead);
+        assert!((Duration::from_secs(5)..Duration::from_secs(7)).contains(&elapsed), "{elapsed:?}");
     });
 }

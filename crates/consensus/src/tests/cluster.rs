@@ -1,5 +1,4 @@
-//! Tests three voters in one thread under a seed: without a quorum, after a power cut, and with a voter that is far
-//! behind.
+//! Deterministic tests of three voters: quorum loss, power loss, failover, and catching up from a snapshot.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +20,7 @@ use types::NodeId;
 
 use super::{
     commands::{account_id, create_account_once, init, set_quota},
-    fixture::{Fixture, Heard, SimClock, simulate},
+    fixture::{Fixture, Recorder, SimClock, simulate},
 };
 use crate::{Consensus, Limits, PeerError, PeerRpc, PeerTransport, ProposeError, ReadError, Runtime, Timing};
 
@@ -30,22 +29,22 @@ pub(super) struct Net {
     entropy: SimEntropy,
     voters: Mutex<BTreeMap<NodeId, Consensus>>,
     pub(super) cut: Mutex<BTreeSet<(NodeId, NodeId)>>,
-    /// Nodes that take calls and never answer, like a process that is stopped.
+    /// Nodes that accept calls but never respond, like a suspended process.
     pub(super) hung: Mutex<BTreeSet<NodeId>>,
-    /// The first node cannot call the second, but can answer it.
+    /// The first node cannot call the second, but can respond to it.
     pub(super) firewalled: Mutex<BTreeSet<(NodeId, NodeId)>>,
     loss_percent: u64,
     /// The chunks of snapshot files that were sent.
-    parts: Mutex<Vec<Bytes>>,
+    chunks: Mutex<Vec<Bytes>>,
 }
 
 /// One voter's view of the network.
-struct Port {
+struct NodeTransport {
     net: Arc<Net>,
     from: NodeId,
 }
 
-impl PeerTransport for Port {
+impl PeerTransport for NodeTransport {
     fn call(
         &self,
         to: NodeId,
@@ -58,25 +57,29 @@ impl PeerTransport for Port {
         let from = self.from;
         Box::pin(async move {
             if rpc == PeerRpc::Snapshot {
-                net.parts.lock().push(request.clone());
+                net.chunks.lock().push(request.clone());
             }
-            net.travel(from, to).await?;
-            let peer = net.voters.lock().get(&to).cloned().filter(|_| !net.firewalled.lock().contains(&(from, to)));
-            let peer = peer.ok_or(PeerError::Unreachable { to, reason: "down".to_owned() })?;
+
+            net.deliver(from, to).await?;
+            let peer = match net.voters.lock().get(&to) {
+                Some(peer) if !net.firewalled.lock().contains(&(from, to)) => peer.clone(),
+                _ => return Err(PeerError::Unreachable { to, reason: "down".to_owned() }),
+            };
             if net.hung.lock().contains(&to) {
                 std::future::pending::<()>().await;
             }
+
             let response = peer.handle(rpc, request).await?;
-            net.travel(to, from)
+            net.deliver(to, from)
                 .await
-                .map_err(|_| PeerError::Failed { to, reason: "the answer was lost".to_owned() })?;
+                .map_err(|_| PeerError::Failed { to, reason: "the response was lost".to_owned() })?;
             Ok(response)
         })
     }
 }
 
 impl Net {
-    async fn travel(&self, from: NodeId, to: NodeId) -> Result<(), PeerError> {
+    async fn deliver(&self, from: NodeId, to: NodeId) -> Result<(), PeerError> {
         SimRuntime::sleep(Duration::from_micros(100 + self.entropy.number() % 2_000)).await;
         let lost = self.entropy.number() % 100 < self.loss_percent;
         if lost || self.cut.lock().contains(&(from, to)) {
@@ -100,31 +103,31 @@ impl Net {
 
 pub(super) const VOTERS: [u64; 3] = [1, 2, 3];
 /// After this many writes, a voter with a short log needs a snapshot.
-pub(super) const LONG_AWAY: u64 = 35;
+pub(super) const WRITES_FORCING_SNAPSHOT: u64 = 35;
 
 pub(super) struct Cluster {
     pub(super) net: Arc<Net>,
-    pub(super) rigs: Vec<Fixture>,
-    pub(super) heard: Vec<Arc<Heard>>,
+    pub(super) fixtures: Vec<Fixture>,
+    pub(super) recorders: Vec<Arc<Recorder>>,
     pub(super) voters: Vec<Consensus>,
 }
 
 impl Cluster {
     pub(super) async fn start(seed: u64, loss_percent: u64) -> Self {
-        Self::start_over(VOTERS.map(|node| Fixture::new(node, &VOTERS)).into(), seed, loss_percent).await
+        Self::start_with(VOTERS.map(|node| Fixture::new(node, &VOTERS)).into(), seed, loss_percent).await
     }
 
     /// Starts voters that write a snapshot file every ten entries, and keep hardly any log below it. After
-    /// [`LONG_AWAY`] writes, a voter that was away needs a snapshot.
+    /// [`WRITES_FORCING_SNAPSHOT`] writes, a voter that was away needs a snapshot.
     pub(super) async fn with_short_logs(seed: u64) -> Self {
         let short = |node| {
             let fixture = Fixture::new(node, &VOTERS);
             Fixture { limits: Limits { snapshot_entries: 10, keep_entries: 2, ..fixture.limits }, ..fixture }
         };
-        Self::start_over(VOTERS.map(short).into(), seed, 0).await
+        Self::start_with(VOTERS.map(short).into(), seed, 0).await
     }
 
-    pub(super) async fn start_over(rigs: Vec<Fixture>, seed: u64, loss_percent: u64) -> Self {
+    pub(super) async fn start_with(fixtures: Vec<Fixture>, seed: u64, loss_percent: u64) -> Self {
         let net = Arc::new(Net {
             entropy: SimEntropy::new(seed),
             voters: Mutex::default(),
@@ -132,38 +135,39 @@ impl Cluster {
             hung: Mutex::default(),
             firewalled: Mutex::default(),
             loss_percent,
-            parts: Mutex::default(),
+            chunks: Mutex::default(),
         });
-        let mut cluster = Self { net, rigs, heard: Vec::new(), voters: Vec::new() };
-        for index in 0..cluster.rigs.len() {
-            let (heard, voter) = cluster.start_voter(index).await;
-            cluster.heard.push(heard);
+
+        let mut cluster = Self { net, fixtures, recorders: Vec::new(), voters: Vec::new() };
+        for index in 0..cluster.fixtures.len() {
+            let (recorder, voter) = cluster.start_voter(index).await;
+            cluster.recorders.push(recorder);
             cluster.voters.push(voter);
         }
         cluster
     }
 
-    pub(super) async fn start_voter(&self, index: usize) -> (Arc<Heard>, Consensus) {
-        let fixture = &self.rigs[index];
-        let heard = Arc::new(Heard::default());
-        let port = Port { net: self.net.clone(), from: fixture.node };
-        let options = fixture.options(heard.clone(), Arc::new(port), Arc::new(fixture.skew.clone()));
+    pub(super) async fn start_voter(&self, index: usize) -> (Arc<Recorder>, Consensus) {
+        let fixture = &self.fixtures[index];
+        let recorder = Arc::new(Recorder::default());
+        let transport = NodeTransport { net: self.net.clone(), from: fixture.node };
+        let options = fixture.options(recorder.clone(), Arc::new(transport), Arc::new(fixture.skew.clone()));
         let voter = Consensus::start_on::<SimRuntime>(options).await.unwrap();
         self.net.voters.lock().insert(fixture.node, voter.clone());
-        (heard, voter)
+        (recorder, voter)
     }
 
     pub(super) fn nodes(&self) -> Vec<NodeId> {
-        self.rigs.iter().map(|fixture| fixture.node).collect()
+        self.fixtures.iter().map(|fixture| fixture.node).collect()
     }
 
     /// Returns the voter that a quorum follows.
     pub(super) async fn leader(&self) -> usize {
         loop {
             let leaders: Vec<_> = self.voters.iter().filter_map(|voter| voter.status().leader).collect();
-            let most = self.voters.len() / 2 + 1;
+            let quorum = self.voters.len() / 2 + 1;
             let found =
-                self.nodes().iter().position(|node| leaders.iter().filter(|leader| *leader == node).count() >= most);
+                self.nodes().iter().position(|node| leaders.iter().filter(|leader| *leader == node).count() >= quorum);
             match found {
                 Some(index) => return index,
                 None => SimRuntime::sleep(Duration::from_millis(20)).await,
@@ -174,8 +178,9 @@ impl Cluster {
     /// Proposes as a client does: tries one voter after the other, and repeats the request id when the outcome is not
     /// known.
     pub(super) async fn write(&self, number: u64) -> bool {
-        let founders: Vec<u64> = self.rigs[0].voters.keys().map(|node| node.get()).collect();
-        let command = if number == 0 { init(&founders) } else { create_account_once(number) };
+        let initial_voters: Vec<u64> = self.fixtures[0].voters.keys().map(|node| node.get()).collect();
+        let command = if number == 0 { init(&initial_voters) } else { create_account_once(number) };
+
         for attempt in 0..200 {
             let voter = &self.voters[(number as usize + attempt) % self.voters.len()];
             match voter.propose(command.clone()).await {
@@ -189,14 +194,14 @@ impl Cluster {
         false
     }
 
-    pub(super) async fn agree(&self) {
-        self.agree_but(&[]).await;
+    pub(super) async fn await_convergence(&self) {
+        self.await_convergence_except(&[]).await;
     }
 
-    /// Waits until all voters but these hold the same state.
-    pub(super) async fn agree_but(&self, out: &[usize]) {
+    /// Waits until all voters except `excluded` hold the same state.
+    pub(super) async fn await_convergence_except(&self, excluded: &[usize]) {
         loop {
-            let counted = self.voters.iter().enumerate().filter(|(index, _)| !out.contains(index));
+            let counted = self.voters.iter().enumerate().filter(|(index, _)| !excluded.contains(index));
             let states: Vec<_> = counted.map(|(_, voter)| voter.local_state()).collect();
             if states.windows(2).all(|pair| pair[0].position() == pair[1].position()) {
                 assert!(
@@ -213,32 +218,35 @@ impl Cluster {
 impl Cluster {
     /// Starts one more node, which waits to be added.
     pub(super) async fn join(&mut self, node: u64) -> usize {
-        self.rigs.push(Fixture { voters: BTreeMap::new(), ..Fixture::new(node, &[]) });
-        let index = self.rigs.len() - 1;
-        let (heard, voter) = self.start_voter(index).await;
-        self.heard.push(heard);
+        self.fixtures.push(Fixture { voters: BTreeMap::new(), ..Fixture::new(node, &[]) });
+        let index = self.fixtures.len() - 1;
+        let (recorder, voter) = self.start_voter(index).await;
+        self.recorders.push(recorder);
         self.voters.push(voter);
         index
     }
 }
 
-/// Cuts the power everywhere as soon as a write is acknowledged, and then asks the voter that led first. This voter
-/// knows what is committed from a hint that no sync of its own makes durable (`crate::log`, invariant 3). So it must
-/// not go on leading by that hint.
+/// Cuts the power on all nodes right after a write is acknowledged, and then reads from the former leader. Its
+/// committed hint is not synced on its own (`crate::log`, invariant 3), so it must not resume leading from that hint.
 fn power_fails_right_after_an_acknowledgement(seed: u64) {
     let entropy = SimEntropy::new(seed);
-    let (rigs, led): (Vec<Fixture>, usize) = simulate(seed, async {
+    let (fixtures, leader_index): (Vec<Fixture>, usize) = simulate(seed, async {
         let cluster = Cluster::start(entropy.number(), 0).await;
         assert!(cluster.write(0).await);
-        let led = cluster.leader().await;
-        cluster.voters[led].propose(create_account_once(1)).await.unwrap();
-        (cluster.rigs.iter().map(Fixture::survivor).collect(), led)
+        let leader_index = cluster.leader().await;
+        cluster.voters[leader_index].propose(create_account_once(1)).await.unwrap();
+        (cluster.fixtures.iter().map(Fixture::share_disk).collect(), leader_index)
     });
-    rigs.iter().for_each(|fixture| fixture.crash(entropy.number()));
+
+    for fixture in &fixtures {
+        fixture.crash(entropy.number());
+    }
+
     simulate(seed + 1000, async {
-        let cluster = Cluster::start_over(rigs, entropy.number(), 0).await;
+        let cluster = Cluster::start_with(fixtures, entropy.number(), 0).await;
         let state = loop {
-            if let Ok(state) = cluster.voters[led].linearizable().await {
+            if let Ok(state) = cluster.voters[leader_index].linearizable().await {
                 break state;
             }
         };
@@ -247,8 +255,10 @@ fn power_fails_right_after_an_acknowledgement(seed: u64) {
 }
 
 #[test]
-fn leader_that_restarts_reads_what_it_acknowledged() {
-    (0..5).for_each(power_fails_right_after_an_acknowledgement);
+fn restarted_leader_reads_acknowledged_writes() {
+    for seed in 0..5 {
+        power_fails_right_after_an_acknowledgement(seed);
+    }
 }
 
 #[test]
@@ -259,38 +269,43 @@ pub(super) fn leader_without_quorum_neither_acknowledges_nor_reads() {
         let leader = cluster.leader().await;
         let deposed = &cluster.voters[leader];
         let node = cluster.nodes()[leader];
+
         cluster.net.isolate(node, &cluster.nodes());
         let (read, written) = futures::join!(deposed.linearizable(), deposed.propose(create_account_once(1)));
         assert!(matches!(read, Err(ReadError::Unavailable { .. })), "{:?}", read.err());
         let written = written.unwrap_err();
         assert!(matches!(written, ProposeError::Unavailable { .. } | ProposeError::Unknown { .. }), "{written}");
-        // Meanwhile the other two voters go on, and nothing disturbs their term.
+
+        // The other two voters continue, and their term is undisturbed.
         assert!(cluster.write(2).await);
         cluster.net.cut.lock().clear();
-        cluster.agree().await;
+        cluster.await_convergence().await;
     });
 }
 
 #[test]
-fn exited_leader_is_replaced_before_any_timeout_even_if_one_survivor_lags() {
+fn exited_leader_is_replaced_before_election_timeout() {
     for seed in 0..20 {
         simulate(seed, async {
             let cluster = Cluster::start(seed, 0).await;
             assert!(cluster.write(0).await);
-            cluster.agree().await;
-            let led = cluster.leader().await;
-            let leader = cluster.nodes()[led];
-            let term = cluster.voters[led].status().term;
-            let [one, other] = [1, 2].map(|step| &cluster.voters[(led + step) % 3]);
+            cluster.await_convergence().await;
+
+            let leader_index = cluster.leader().await;
+            let leader = cluster.nodes()[leader_index];
+            let term = cluster.voters[leader_index].status().term;
+            let [one, other] = [1, 2].map(|step| &cluster.voters[(leader_index + step) % 3]);
             if seed % 2 == 0 {
                 cluster.net.isolate(leader, &[one.status().node]);
-                cluster.voters[led].propose(create_account_once(1)).await.unwrap();
+                cluster.voters[leader_index].propose(create_account_once(1)).await.unwrap();
             }
+
             cluster.net.isolate(leader, &cluster.nodes());
             let exited = SimClock.monotonic();
             let write = async { one.propose(create_account_once(2)).await.map(|_| SimClock.monotonic() - exited) };
             let (pause, (), ()) =
                 futures::join!(write, one.replace_leader(leader, term), other.replace_leader(leader, term));
+
             assert!(*pause.as_ref().unwrap() < Timing::default().election_min, "seed {seed}: {pause:?}");
             assert!(seed % 2 == 1 || one.linearizable().await.unwrap().account(account_id(1)).unwrap().is_some());
         });
@@ -298,7 +313,7 @@ fn exited_leader_is_replaced_before_any_timeout_even_if_one_survivor_lags() {
 }
 
 #[test]
-fn silent_leader_is_replaced_as_soon_as_its_lease_ends() {
+fn silent_leader_is_replaced_when_lease_expires() {
     for seed in 1..=10 {
         simulate(seed, async {
             let cluster = Cluster::start(seed, 0).await;
@@ -333,42 +348,46 @@ fn retry_of_a_large_write_joins_the_attempt_in_flight() {
 }
 
 #[test]
-fn mistaken_voter_and_outdated_suspicions_cause_no_election_on_a_lossy_network() {
+fn false_or_stale_leader_exit_notice_causes_no_election() {
     for seed in 0..10 {
         simulate(seed, async {
             let cluster = Cluster::start(seed, 5).await;
             assert!(cluster.write(0).await);
-            cluster.agree().await;
-            let led = cluster.leader().await;
-            let leader = cluster.nodes()[led];
-            let term = cluster.voters[led].status().term;
+            cluster.await_convergence().await;
+            let leader_index = cluster.leader().await;
+            let leader = cluster.nodes()[leader_index];
+            let term = cluster.voters[leader_index].status().term;
+
             for number in 1..=5 {
-                let [one, other] = [1, 2].map(|step| &cluster.voters[(led + step) % 3]);
+                let [one, other] = [1, 2].map(|step| &cluster.voters[(leader_index + step) % 3]);
                 futures::join!(one.replace_leader(leader, term), other.replace_leader(leader, term - 1));
                 assert!(cluster.write(number).await);
                 SimRuntime::sleep(Duration::from_secs(1)).await;
             }
+
             assert!(cluster.voters.iter().all(|voter| voter.status().term == term), "seed {seed}");
         });
     }
 }
 
 #[test]
-fn voters_mistaken_in_turn_cause_no_election_and_still_replace_a_leader_that_exits() {
+fn successive_false_exit_notices_neither_cause_nor_block_election() {
     for seed in 0..10 {
         simulate(seed, async {
             let cluster = Cluster::start(seed, 0).await;
             assert!(cluster.write(0).await);
-            cluster.agree().await;
-            let led = cluster.leader().await;
-            let leader = cluster.nodes()[led];
-            let term = cluster.voters[led].status().term;
-            let [one, other] = [1, 2].map(|step| &cluster.voters[(led + step) % 3]);
+            cluster.await_convergence().await;
+            let leader_index = cluster.leader().await;
+            let leader = cluster.nodes()[leader_index];
+            let term = cluster.voters[leader_index].status().term;
+            let [one, other] = [1, 2].map(|step| &cluster.voters[(leader_index + step) % 3]);
+
             for mistaken in [one, other, one] {
                 mistaken.replace_leader(leader, term).await;
                 SimRuntime::sleep(Duration::from_secs(1)).await;
             }
             assert!(cluster.voters.iter().all(|voter| voter.status().term == term), "seed {seed}");
+
             cluster.net.isolate(leader, &cluster.nodes());
             let exited = SimClock.monotonic();
             let write = async { one.propose(create_account_once(1)).await.map(|_| SimClock.monotonic() - exited) };
@@ -380,14 +399,15 @@ fn voters_mistaken_in_turn_cause_no_election_and_still_replace_a_leader_that_exi
 }
 
 #[test]
-fn voter_far_behind_gets_a_snapshot_and_follows_on() {
+fn lagging_voter_catches_up_from_snapshot() {
     simulate(8, async {
         let mut cluster = Cluster::with_short_logs(8).await;
         assert!(cluster.write(0).await);
+
         let behind = (cluster.leader().await + 1) % 3;
         let node = cluster.nodes()[behind];
         cluster.net.isolate(node, &cluster.nodes());
-        for number in 1..=LONG_AWAY {
+        for number in 1..=WRITES_FORCING_SNAPSHOT {
             assert!(cluster.write(number).await);
         }
         let leader = &cluster.voters[cluster.leader().await];
@@ -395,33 +415,37 @@ fn voter_far_behind_gets_a_snapshot_and_follows_on() {
             leader.status().purged > cluster.voters[behind].status().last_log,
             "the log that it would need is gone"
         );
+
         cluster.net.cut.lock().clear();
-        cluster.agree().await;
+        cluster.await_convergence().await;
+
         // The voter must also start from its own files.
         cluster.voters[behind].shutdown().await;
         let (_, voter) = cluster.start_voter(behind).await;
         voter.recovered().await.unwrap();
         cluster.voters[behind] = voter;
-        assert!(cluster.write(LONG_AWAY + 1).await);
-        cluster.agree().await;
+        assert!(cluster.write(WRITES_FORCING_SNAPSHOT + 1).await);
+        cluster.await_convergence().await;
     });
 }
 
 #[test]
-fn voter_lives_on_while_the_leaders_snapshot_does_not_fit_and_needs_room_for_one_file_alone() {
+fn voter_survives_full_disk_while_receiving_snapshot() {
     simulate(11, async {
         let cluster = Cluster::with_short_logs(11).await;
         assert!(cluster.write(0).await);
         let behind = (cluster.leader().await + 1) % 3;
         cluster.net.isolate(cluster.nodes()[behind], &cluster.nodes());
-        for number in 1..=LONG_AWAY {
+        for number in 1..=WRITES_FORCING_SNAPSHOT {
             assert!(cluster.write(number).await);
         }
+
         let size = |fixture: &Fixture, path: &PathBuf| fixture.disk.read(path).unwrap().len() as u64;
-        let leader = &cluster.rigs[cluster.leader().await];
+        let leader = &cluster.fixtures[cluster.leader().await];
         let snapshot = leader.snapshot_files().iter().map(|path| size(leader, path)).max().unwrap();
-        let fixture = &cluster.rigs[behind];
+        let fixture = &cluster.fixtures[behind];
         let used: u64 = fixture.disk.files().iter().map(|path| size(fixture, path)).sum();
+
         fixture.disk.set_faults(DiskFaults { capacity: Some(used + snapshot / 2), ..DiskFaults::default() });
         cluster.net.cut.lock().clear();
         SimRuntime::sleep(Duration::from_secs(10)).await;
@@ -429,24 +453,27 @@ fn voter_lives_on_while_the_leaders_snapshot_does_not_fit_and_needs_room_for_one
             cluster.voters[behind].status().last_log < cluster.voters[cluster.leader().await].status().purged,
             "it cannot follow yet"
         );
+
         fixture.disk.set_faults(DiskFaults { capacity: Some(used + snapshot * 3 / 2), ..DiskFaults::default() });
-        cluster.agree().await;
+        cluster.await_convergence().await;
     });
 }
 
 #[test]
-pub(super) fn snapshot_that_is_received_takes_the_place_of_all_that_was_there() {
+pub(super) fn received_snapshot_replaces_entire_state() {
     simulate(10, async {
         let cluster = Cluster::with_short_logs(10).await;
         assert!(cluster.write(0).await && cluster.write(1).await);
         let leader = cluster.leader().await;
+
         // Only control nodes hold this record, and it is removed before the snapshot is made.
         cluster.voters[leader].propose(set_quota(1, Some(Quota::default()))).await.unwrap();
-        cluster.agree().await;
+        cluster.await_convergence().await;
+
         let behind = (leader + 1) % 3;
         cluster.net.isolate(cluster.nodes()[behind], &cluster.nodes());
         cluster.voters[cluster.leader().await].propose(set_quota(1, None)).await.unwrap();
-        for number in 2..=LONG_AWAY {
+        for number in 2..=WRITES_FORCING_SNAPSHOT {
             assert!(cluster.write(number).await);
         }
         let leader = cluster.leader().await;
@@ -454,9 +481,11 @@ pub(super) fn snapshot_that_is_received_takes_the_place_of_all_that_was_there() 
             cluster.voters[leader].status().purged > cluster.voters[behind].status().last_log,
             "the log that it would need is gone"
         );
+
         cluster.net.cut.lock().clear();
         let newest = cluster.voters[behind].linearizable().await.unwrap();
         assert_eq!(newest.record_count(), State::from_records(newest.records()).unwrap().record_count());
+
         while cluster.voters.iter().any(|voter| voter.local_state().applied_index() != newest.applied_index()) {
             SimRuntime::sleep(Duration::from_millis(50)).await;
             assert!(
@@ -464,49 +493,53 @@ pub(super) fn snapshot_that_is_received_takes_the_place_of_all_that_was_there() 
                 "nobody writes"
             );
         }
+
         for voter in &cluster.voters {
             assert!(
                 voter.local_state().records().eq(newest.records()),
-                "each holds the same, what control nodes alone hold included"
+                "all voters hold the same records, including control-only ones"
             );
         }
     });
 }
 
 #[test]
-fn snapshot_that_comes_twice_or_corrupt_leaves_no_file_behind() {
+fn duplicate_or_corrupt_snapshot_leaves_no_files() {
     simulate(9, async {
         let cluster = Cluster::with_short_logs(9).await;
         assert!(cluster.write(0).await);
         let behind = (cluster.leader().await + 1) % 3;
         cluster.net.isolate(cluster.nodes()[behind], &cluster.nodes());
-        for number in 1..=LONG_AWAY {
+        for number in 1..=WRITES_FORCING_SNAPSHOT {
             assert!(cluster.write(number).await);
         }
         cluster.net.cut.lock().clear();
-        cluster.agree().await;
-        let parts = cluster.net.parts.lock().clone();
-        let left = || -> Vec<_> {
-            let files = cluster.rigs[behind].disk.files();
+        cluster.await_convergence().await;
+
+        let chunks = cluster.net.chunks.lock().clone();
+        let leftovers = || -> Vec<_> {
+            let files = cluster.fixtures[behind].disk.files();
             files.into_iter().filter(|path| path.components().any(|part| part.as_os_str() == "incoming")).collect()
         };
-        assert!(!parts.is_empty() && left().is_empty(), "{:?}", left());
+        assert!(!chunks.is_empty() && leftovers().is_empty(), "{:?}", leftovers());
+
         for corrupt in [false, true] {
-            for part in &parts {
-                let mut part = part.to_vec();
-                if let Some(last) = part.last_mut().filter(|_| corrupt) {
+            for chunk in &chunks {
+                let mut chunk = chunk.to_vec();
+                if corrupt && let Some(last) = chunk.last_mut() {
                     *last ^= 1;
                 }
-                let response = cluster.voters[behind].handle(PeerRpc::Snapshot, part.into()).await;
+                let response = cluster.voters[behind].handle(PeerRpc::Snapshot, chunk.into()).await;
                 assert!(response.is_ok() || corrupt, "{response:?}");
             }
-            assert!(left().is_empty(), "damaged {corrupt}: {:?}", left());
+            assert!(leftovers().is_empty(), "corrupt {corrupt}: {:?}", leftovers());
         }
-        // The leader hangs up in the middle of a call, each round a little later.
-        for patience in 1..6 {
-            for part in &parts {
-                let mut call = Box::pin(cluster.voters[behind].handle(PeerRpc::Snapshot, part.to_vec().into()));
-                for _ in 0..patience {
+
+        // The leader cancels each call midway, a little later in each round.
+        for polls in 1..6 {
+            for chunk in &chunks {
+                let mut call = Box::pin(cluster.voters[behind].handle(PeerRpc::Snapshot, chunk.to_vec().into()));
+                for _ in 0..polls {
                     if (&mut call).now_or_never().is_some() {
                         break;
                     }
@@ -515,24 +548,28 @@ fn snapshot_that_comes_twice_or_corrupt_leaves_no_file_behind() {
                 drop(call);
                 SimRuntime::sleep(Duration::from_millis(20)).await;
             }
-            assert!(left().is_empty(), "hung up after {patience}: {:?}", left());
+            assert!(leftovers().is_empty(), "hung up after {polls}: {:?}", leftovers());
         }
-        assert!(cluster.write(LONG_AWAY + 1).await, "the voter goes on");
-        cluster.agree().await;
+
+        assert!(cluster.write(WRITES_FORCING_SNAPSHOT + 1).await, "the voter keeps running");
+        cluster.await_convergence().await;
     });
 }
 
 #[test]
-fn voters_that_start_again_elect_at_once_but_leave_a_leader_alone() {
-    let rigs = simulate(1, async {
+fn restarted_voters_elect_immediately_unless_leader_exists() {
+    let fixtures = simulate(1, async {
         let cluster = Cluster::start(1, 0).await;
         assert!(cluster.write(0).await);
-        cluster.agree().await;
-        cluster.rigs
+        cluster.await_convergence().await;
+        cluster.fixtures
     });
-    rigs.iter().for_each(|fixture| fixture.crash(1));
+    for fixture in &fixtures {
+        fixture.crash(1);
+    }
+
     simulate(2, async {
-        let mut cluster = Cluster::start_over(rigs, 2, 0).await;
+        let mut cluster = Cluster::start_with(fixtures, 2, 0).await;
         let recovered = futures::future::try_join_all(cluster.voters.iter().map(|voter| voter.recovered()));
         SimRuntime::timeout(crate::Timing::default().election_min, recovered)
             .await
@@ -543,8 +580,8 @@ fn voters_that_start_again_elect_at_once_but_leave_a_leader_alone() {
         let follower = (leader + 1) % 3;
         let term = cluster.voters[leader].status().term;
         cluster.voters[follower].shutdown().await;
-        // The follower can ask both others for votes, but does not hear the leader.
-        cluster.net.cut.lock().insert((cluster.rigs[leader].node, cluster.rigs[follower].node));
+        // The follower can request votes from both peers, but receives nothing from the leader.
+        cluster.net.cut.lock().insert((cluster.fixtures[leader].node, cluster.fixtures[follower].node));
         cluster.voters[follower] = cluster.start_voter(follower).await.1;
         SimRuntime::sleep(Duration::from_secs(2)).await;
         assert!(cluster.voters.iter().all(|voter| voter.status().term == term));

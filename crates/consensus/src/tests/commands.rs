@@ -38,6 +38,7 @@ pub(super) fn init(voters: &[u64]) -> Command {
         address: None,
         feature_level: FeatureLevel::new(1),
     };
+
     let body = CommandBody::InitCluster(Box::new(InitCluster {
         cluster,
         settings: SettingsRecord::defaults(cluster),
@@ -62,7 +63,7 @@ fn id(number: u64) -> [u8; 16] {
     bytes
 }
 
-/// The account that [`create_account`] makes.
+/// The id of the account that [`create_account`] creates.
 pub(super) fn account_id(number: u64) -> AccountId {
     AccountId::from_bytes(id(number))
 }

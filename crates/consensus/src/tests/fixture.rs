@@ -26,7 +26,7 @@ use crate::{
     Timing, Unconnected,
 };
 
-/// Shows the time of the simulated runtime.
+/// The clock of the simulated runtime.
 pub(super) struct SimClock;
 
 impl Clock for SimClock {
@@ -67,9 +67,9 @@ impl Clock for Skew {
     }
 }
 
-/// Records everything that a voter tells its listener, and checks that nothing is missing, repeated or out of order.
+/// Records a voter's listener calls, and checks that none is missing, repeated or out of order.
 #[derive(Default)]
-pub(super) struct Heard {
+pub(super) struct Recorder {
     inner: Mutex<Inner>,
 }
 
@@ -80,7 +80,7 @@ struct Inner {
     ticks: Vec<UnixMillis>,
 }
 
-impl Applied for Heard {
+impl Applied for Recorder {
     fn replaced(&self, state: &State) {
         self.inner.lock().at = Some(state.position());
     }
@@ -103,7 +103,7 @@ impl Applied for Heard {
     }
 }
 
-impl Heard {
+impl Recorder {
     /// Returns the hash of each change set, by position.
     pub(super) fn sets(&self) -> BTreeMap<Position, Hash> {
         self.inner.lock().sets.clone()
@@ -115,7 +115,7 @@ impl Heard {
     }
 }
 
-/// Segments are small, so that a log goes from one to the next, and a simulated disk stays quick.
+/// Small segments exercise rotation and keep the simulated disk fast.
 pub(super) const SEGMENT_BYTES: u64 = 32 << 10;
 
 /// The parts of a voter that survive its process.
@@ -165,13 +165,14 @@ impl Fixture {
         AuditOptions { bytes_max: self.audit_bytes_max, ..AuditOptions::new(self.dir().join("audit")) }
     }
 
-    /// Reads the last cut and the audit entries from a copy of the disk, so that the voter may go on running.
+    /// Reads the last cut and the audit entries from a copy of the disk, so that the voter can keep running.
     pub(super) fn audit_entries(&self) -> (Option<crate::AuditCut>, Vec<state::AuditEntry>) {
         let copy = SimDisk::new();
         for path in self.disk.files() {
             let file = copy.open(&path, OpenMode::CreateNew).unwrap();
             file.write_all_at(&self.disk.read(&path).unwrap(), 0).unwrap();
         }
+
         let log = AuditLog::open(Arc::new(copy), self.audit_options()).unwrap();
         let stored = log.read(0..u64::MAX, usize::MAX).unwrap();
         (log.cut(), stored.iter().map(|(_, stored)| state::AuditEntry::decode(stored).unwrap()).collect())
@@ -188,7 +189,7 @@ impl Fixture {
     /// Returns the options for a voter on this disk.
     pub(super) fn options(
         &self,
-        heard: Arc<dyn Applied>,
+        recorder: Arc<dyn Applied>,
         transport: Arc<dyn PeerTransport>,
         clock: Arc<dyn Clock>,
     ) -> Options {
@@ -199,7 +200,7 @@ impl Fixture {
             drive: self.drive,
             clock,
             transport,
-            applied: heard,
+            applied: recorder,
             audit: Arc::new(self.audit()),
             bootstrap: (!self.voters.is_empty()).then(|| Bootstrap { voters: self.voters.clone() }),
             integrity: crate::IntegrityOptions {
@@ -211,14 +212,15 @@ impl Fixture {
         }
     }
 
-    /// Returns what is left when the process is gone: the same disk.
-    pub(super) fn survivor(&self) -> Self {
+    /// Returns a fixture that shares this one's disk and clock skew.
+    pub(super) fn share_disk(&self) -> Self {
         Self { disk: self.disk.clone(), voters: self.voters.clone(), skew: self.skew.clone(), ..*self }
     }
 
     /// Starts the voter alone, in the simulated runtime.
-    pub(super) async fn start(&self, heard: Arc<dyn Applied>) -> Result<Consensus, StartError> {
-        Consensus::start_on::<SimRuntime>(self.options(heard, Arc::new(Unconnected), Arc::new(self.skew.clone()))).await
+    pub(super) async fn start(&self, recorder: Arc<dyn Applied>) -> Result<Consensus, StartError> {
+        Consensus::start_on::<SimRuntime>(self.options(recorder, Arc::new(Unconnected), Arc::new(self.skew.clone())))
+            .await
     }
 
     /// Cuts the power. The runtime of the voter must be gone.
@@ -227,7 +229,7 @@ impl Fixture {
     }
 }
 
-/// Runs a future in a new simulated runtime. Tasks that are still running end with the runtime, as in a crash.
+/// Runs a future in a new simulated runtime. Remaining tasks are dropped with the runtime, as in a crash.
 pub(super) fn simulate<T>(seed: u64, future: impl Future<Output = T>) -> T {
     SimRuntime::with_seed(seed).block_on(future)
 }

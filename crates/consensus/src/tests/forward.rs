@@ -1,4 +1,4 @@
-//! Tests proposals and reads at nodes that do not lead.
+//! Tests proposals and reads on followers.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::{ProposeError, ReadError};
 
 async fn cluster_of(voters: u64, seed: u64, loss_percent: u64) -> Cluster {
     let ids: Vec<u64> = (1..=voters).collect();
-    Cluster::start_over(ids.iter().map(|id| Fixture::new(*id, &ids)).collect(), seed, loss_percent).await
+    Cluster::start_with(ids.iter().map(|id| Fixture::new(*id, &ids)).collect(), seed, loss_percent).await
 }
 
 fn now() -> Duration {
@@ -21,19 +21,21 @@ fn now() -> Duration {
 }
 
 #[test]
-fn write_at_any_node_is_read_there_at_once_and_everywhere_after() {
+fn write_on_any_node_is_immediately_readable() {
     for voters in [3, 5] {
         simulate(voters, async {
             let cluster = cluster_of(voters, voters, 0).await;
             assert!(cluster.write(0).await);
-            cluster.agree().await;
+            cluster.await_convergence().await;
+
             for (index, voter) in cluster.voters.iter().enumerate() {
                 let number = 1 + index as u64;
                 voter.propose(create_account(number)).await.unwrap();
                 assert!(
                     voter.local_state().account(account_id(number)).unwrap().is_some(),
-                    "who wrote at node {number} reads it there"
+                    "node {number} must read its own write"
                 );
+
                 for other in &cluster.voters {
                     let state = other.linearizable().await.unwrap();
                     assert!(state.account(account_id(number)).unwrap().is_some(), "acknowledged at node {number}");
@@ -44,15 +46,17 @@ fn write_at_any_node_is_read_there_at_once_and_everywhere_after() {
 }
 
 #[test]
-fn write_and_read_during_an_election_wait_for_it() {
+fn requests_during_election_wait_for_new_leader() {
     simulate(21, async {
         let cluster = cluster_of(3, 21, 0).await;
         assert!(cluster.write(0).await);
-        cluster.agree().await;
+        cluster.await_convergence().await;
+
         let leader = cluster.leader().await;
         cluster.net.isolate(cluster.nodes()[leader], &cluster.nodes());
         let follower = &cluster.voters[(leader + 1) % 3];
         let (written, read) = futures::join!(follower.propose(create_account_once(1)), follower.linearizable());
+
         written.unwrap();
         read.unwrap();
         assert!(now() < Duration::from_secs(6), "{:?}", now());
@@ -60,15 +64,17 @@ fn write_and_read_during_an_election_wait_for_it() {
 }
 
 #[test]
-fn follower_without_quorum_rejects_to_read_and_to_write() {
+fn follower_without_quorum_rejects_reads_and_writes() {
     simulate(22, async {
         let cluster = cluster_of(3, 22, 0).await;
         assert!(cluster.write(0).await);
-        cluster.agree().await;
+        cluster.await_convergence().await;
+
         let follower = (cluster.leader().await + 1) % 3;
         cluster.net.isolate(cluster.nodes()[follower], &cluster.nodes());
         let voter = &cluster.voters[follower];
         let (read, written) = futures::join!(voter.linearizable(), voter.propose(create_account(1)));
+
         assert!(matches!(read, Err(ReadError::Unavailable { .. })), "{:?}", read.err());
         assert!(
             matches!(written, Err(ProposeError::Unavailable { .. })),

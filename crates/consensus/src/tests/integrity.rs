@@ -13,18 +13,18 @@ use state::{Keyspace, Prefix, State};
 use storage::SnapshotDir;
 
 use super::{
-    cluster::{Cluster, LONG_AWAY},
+    cluster::{Cluster, WRITES_FORCING_SNAPSHOT},
     commands::{account_id, create_account_once},
     fixture::{Fixture, simulate},
 };
 use crate::{
     DataFault, Runtime, StartError, list_corrupt_files,
-    log::SnapshotReach,
+    log::SnapshotCoverage,
     snapshot::{Label, Snapshots},
 };
 
 /// Virtual time that is ample for elections, a repair and several state comparisons.
-const AMPLE: Duration = Duration::from_secs(20);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn copy_disk(disk: &SimDisk) -> SimDisk {
     let copy = SimDisk::new();
@@ -58,7 +58,7 @@ impl Fixture {
     fn remove_control_record(&self) {
         let dir = self.dir().join("snapshots");
         let disk = Arc::new(self.disk.clone());
-        let snapshots = Snapshots::open(disk.clone(), &dir, "incoming".into(), SnapshotReach::new()).unwrap();
+        let snapshots = Snapshots::open(disk.clone(), &dir, "incoming".into(), SnapshotCoverage::new()).unwrap();
         let (position, intact) = snapshots.load_newest().unwrap().unwrap();
 
         let requests = Prefix::keyspace(Keyspace::Request);
@@ -79,9 +79,9 @@ impl Fixture {
 impl Cluster {
     async fn with_voters(count: u64) -> Self {
         let nodes: Vec<u64> = (1..=count).collect();
-        let cluster = Self::start_over(nodes.iter().map(|node| Fixture::new(*node, &nodes)).collect(), 1, 0).await;
+        let cluster = Self::start_with(nodes.iter().map(|node| Fixture::new(*node, &nodes)).collect(), 1, 0).await;
         cluster.write_all(0..3).await;
-        cluster.agree().await;
+        cluster.await_convergence().await;
         cluster
     }
 
@@ -97,17 +97,17 @@ impl Cluster {
     }
 
     async fn stop_node(&self, index: usize) {
-        self.net.forget(self.rigs[index].node);
+        self.net.forget(self.fixtures[index].node);
         self.voters[index].shutdown().await;
     }
 
     async fn start_node(&mut self, index: usize) {
-        (self.heard[index], self.voters[index]) = self.start_voter(index).await;
+        (self.recorders[index], self.voters[index]) = self.start_voter(index).await;
     }
 
     async fn restart_wiped(&mut self, index: usize) {
         self.stop_node(index).await;
-        self.rigs[index].wipe();
+        self.fixtures[index].wipe();
         self.start_node(index).await;
         assert!(!self.voters[index].is_intact());
     }
@@ -115,7 +115,7 @@ impl Cluster {
     async fn restart_with_other_state(&mut self, index: usize) {
         self.voters[index].snapshot().await.unwrap();
         self.stop_node(index).await;
-        self.rigs[index].remove_control_record();
+        self.fixtures[index].remove_control_record();
         self.start_node(index).await;
     }
 
@@ -129,7 +129,7 @@ impl Cluster {
                 SimRuntime::sleep(Duration::from_millis(20)).await;
             }
         };
-        let outcome = SimRuntime::timeout(AMPLE, waiting).await;
+        let outcome = SimRuntime::timeout(SETTLE_TIMEOUT, waiting).await;
         assert!(outcome.is_ok(), "timed out: {:?}", self.voters.iter().map(|voter| voter.status()).collect::<Vec<_>>());
     }
 
@@ -142,13 +142,13 @@ impl Cluster {
     }
 
     async fn assert_no_leader(&self, index: usize) {
-        SimRuntime::sleep(AMPLE).await;
+        SimRuntime::sleep(SETTLE_TIMEOUT).await;
         assert_eq!(self.voters[index].confirmed_leader().await, None);
     }
 }
 
 #[test]
-fn wiped_voter_elects_nobody_even_after_a_restart() {
+fn wiped_voter_does_not_vote_even_after_restart() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(3).await;
         let [leader, wiped, lagging] = cluster.leader_and_followers().await;
@@ -197,34 +197,35 @@ fn rolled_back_learner_of_a_sole_voter_is_repaired() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(1).await;
         let learner = cluster.join(2).await;
-        cluster.voters[0].add_learner(cluster.rigs[learner].node, "learner:1").await.unwrap();
+        cluster.voters[0].add_learner(cluster.fixtures[learner].node, "learner:1").await.unwrap();
         cluster.until_intact_with(learner, 2).await;
+
         cluster.stop_node(learner).await;
-        let image = copy_disk(&cluster.rigs[learner].disk);
+        let image = copy_disk(&cluster.fixtures[learner].disk);
         cluster.start_node(learner).await;
         cluster.write_all(3..6).await;
         cluster.until_intact_with(learner, 5).await;
 
         cluster.stop_node(learner).await;
-        cluster.rigs[learner].disk = image;
+        cluster.fixtures[learner].disk = image;
         cluster.start_node(learner).await;
         cluster.until_intact_with(learner, 5).await;
     });
 }
 
 #[test]
-fn rollback_that_only_a_lagging_follower_knows_of_blocks_the_election() {
+fn rollback_known_only_to_lagging_follower_blocks_election() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(3).await;
         let [leader, rolled_back, lagging] = cluster.leader_and_followers().await;
-        let image = copy_disk(&cluster.rigs[rolled_back].disk);
-        cluster.net.isolate(cluster.rigs[lagging].node, &[cluster.rigs[leader].node]);
+        let image = copy_disk(&cluster.fixtures[rolled_back].disk);
+        cluster.net.isolate(cluster.fixtures[lagging].node, &[cluster.fixtures[leader].node]);
         cluster.write_all(3..4).await;
         SimRuntime::sleep(Duration::from_secs(2)).await;
 
         cluster.stop_node(rolled_back).await;
         cluster.stop_node(leader).await;
-        cluster.rigs[rolled_back].disk = image;
+        cluster.fixtures[rolled_back].disk = image;
         cluster.start_node(rolled_back).await;
         cluster.assert_no_leader(lagging).await;
 
@@ -235,13 +236,14 @@ fn rollback_that_only_a_lagging_follower_knows_of_blocks_the_election() {
 }
 
 #[test]
-fn corrupt_files_stay_in_place_until_a_leader_can_replace_them() {
+fn corrupt_files_are_untouched_until_repair_begins() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(3).await;
         let [_, corrupt, absent] = cluster.leader_and_followers().await;
         cluster.stop_node(absent).await;
         cluster.stop_node(corrupt).await;
-        let fixture = cluster.rigs[corrupt].survivor();
+
+        let fixture = cluster.fixtures[corrupt].share_disk();
         fixture.corrupt_log();
         let read_log = |dir| fixture.files_in(dir).iter().map(|path| fixture.disk.read(path)).collect::<Vec<_>>();
         fixture.disk.remove_file(&fixture.dir().join("log/marks")).unwrap();
@@ -262,7 +264,7 @@ fn corrupt_marker_counts_as_a_loss() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(3).await;
         cluster.stop_node(0).await;
-        cluster.rigs[0].disk.corrupt(Path::new("identity/voter"), 1, 1).unwrap();
+        cluster.fixtures[0].disk.corrupt(Path::new("identity/voter"), 1, 1).unwrap();
         cluster.start_node(0).await;
 
         assert!(!cluster.voters[0].is_intact());
@@ -278,12 +280,12 @@ fn sole_voter_drops_corruption_below_its_snapshot() {
         cluster.write_all(3..6).await;
         let term = cluster.voters[0].status().term;
         cluster.stop_node(0).await;
-        cluster.rigs[0].corrupt_log();
+        cluster.fixtures[0].corrupt_log();
 
         cluster.start_node(0).await;
         cluster.voters[0].recovered().await.unwrap();
         assert!(cluster.has_write(0, 5) && cluster.voters[0].status().term > term);
-        assert_eq!(cluster.rigs[0].corrupt_files(), ["1-log"]);
+        assert_eq!(cluster.fixtures[0].corrupt_files(), ["1-log"]);
     });
 }
 
@@ -294,14 +296,14 @@ fn leader_rewrites_a_corrupt_snapshot_even_without_a_quorum() {
         cluster.write_all(0..1).await;
         let [leader, other, lagging] = cluster.leader_and_followers().await;
         cluster.stop_node(lagging).await;
-        cluster.write_all(1..LONG_AWAY).await;
+        cluster.write_all(1..WRITES_FORCING_SNAPSHOT).await;
         cluster.stop_node(other).await;
         cluster.voters[leader].snapshot().await.unwrap();
-        let fixture = cluster.rigs[leader].survivor();
+        let fixture = cluster.fixtures[leader].share_disk();
         fixture.disk.corrupt(fixture.snapshot_files().last().unwrap(), 700, 1).unwrap();
 
         cluster.start_node(lagging).await;
-        cluster.until_intact_with(lagging, LONG_AWAY - 1).await;
+        cluster.until_intact_with(lagging, WRITES_FORCING_SNAPSHOT - 1).await;
         assert_eq!(fixture.corrupt_files().len(), 1);
     });
 }
@@ -314,20 +316,20 @@ fn leader_sends_a_snapshot_in_place_of_corrupt_entries() {
         cluster.stop_node(0).await;
         cluster.start_node(0).await;
         cluster.voters[0].recovered().await.unwrap();
-        let fixture = cluster.rigs[0].survivor();
+        let fixture = cluster.fixtures[0].share_disk();
         for block in 1..8 {
             fixture.disk.corrupt(&fixture.files_in("log")[0], block * 512 + 45, 1).unwrap();
         }
 
         let learner = cluster.join(2).await;
-        cluster.voters[0].add_learner(cluster.rigs[learner].node, "learner:1").await.unwrap();
+        cluster.voters[0].add_learner(cluster.fixtures[learner].node, "learner:1").await.unwrap();
         cluster.until_intact_with(learner, 2).await;
         assert_eq!(fixture.corrupt_files().len(), 1);
     });
 }
 
 #[test]
-fn voter_that_a_quorum_contradicts_stops_permanently() {
+fn voter_diverged_from_quorum_stops_permanently() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(3).await;
         cluster.restart_with_other_state(0).await;
@@ -335,21 +337,22 @@ fn voter_that_a_quorum_contradicts_stops_permanently() {
 
         for other in [1, 2] {
             let faults = cluster.voters[other].status().peer_faults;
-            assert!(matches!(faults[&cluster.rigs[0].node], DataFault::Diverged(_)), "{faults:?}");
+            assert!(matches!(faults[&cluster.fixtures[0].node], DataFault::Diverged(_)), "{faults:?}");
         }
+
         cluster.stop_node(0).await;
-        assert!(matches!(cluster.rigs[0].start(Arc::new(())).await, Err(StartError::Diverged { .. })));
+        assert!(matches!(cluster.fixtures[0].start(Arc::new(())).await, Err(StartError::Diverged { .. })));
         cluster.write_all(3..4).await;
     });
 }
 
 #[test]
-fn mismatch_without_a_quorum_is_reported_and_stops_nobody() {
+fn state_mismatch_without_quorum_is_only_reported() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(3).await;
         cluster.stop_node(2).await;
         cluster.restart_with_other_state(0).await;
-        SimRuntime::sleep(AMPLE).await;
+        SimRuntime::sleep(SETTLE_TIMEOUT).await;
 
         for index in [0, 1] {
             let faults: Vec<_> = cluster.voters[index].status().peer_faults.into_values().collect();
@@ -360,20 +363,20 @@ fn mismatch_without_a_quorum_is_reported_and_stops_nobody() {
 }
 
 #[test]
-fn holder_of_a_lost_history_stops_even_if_its_term_and_log_are_ahead() {
+fn voter_with_forked_history_stops_despite_newer_log() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(3).await;
         let [holder, rolled_back, lagging] = cluster.leader_and_followers().await;
         cluster.stop_node(lagging).await;
-        let image = copy_disk(&cluster.rigs[rolled_back].disk);
+        let image = copy_disk(&cluster.fixtures[rolled_back].disk);
         for index in [rolled_back, holder, rolled_back, holder] {
-            cluster.voters[holder].transfer(Some(cluster.rigs[index].node)).await.unwrap();
+            cluster.voters[holder].transfer(Some(cluster.fixtures[index].node)).await.unwrap();
         }
         cluster.write_all(3..20).await;
 
         cluster.stop_node(rolled_back).await;
         cluster.stop_node(holder).await;
-        cluster.rigs[rolled_back].disk = image;
+        cluster.fixtures[rolled_back].disk = image;
         cluster.start_node(rolled_back).await;
         cluster.start_node(lagging).await;
         cluster.write_all(20..21).await;
@@ -391,18 +394,18 @@ fn holder_of_a_lost_history_stops_even_if_its_term_and_log_are_ahead() {
 }
 
 #[test]
-fn old_copy_of_the_raft_directory_is_noticed_without_any_peer() {
+fn raft_directory_rollback_is_detected_without_peers() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(3).await;
-        let image = copy_disk(&cluster.rigs[0].disk);
+        let image = copy_disk(&cluster.fixtures[0].disk);
         cluster.write_all(3..9).await;
         for index in 0..3 {
             cluster.stop_node(index).await;
         }
 
         let marker = Path::new("identity/voter");
-        image.replace(marker, &cluster.rigs[0].disk.read(marker).unwrap()).unwrap();
-        cluster.rigs[0].disk = image;
+        image.replace(marker, &cluster.fixtures[0].disk.read(marker).unwrap()).unwrap();
+        cluster.fixtures[0].disk = image;
         cluster.start_node(0).await;
         assert!(!cluster.voters[0].is_intact());
     });

@@ -1,4 +1,4 @@
-//! Tests changes of the membership while the cluster runs.
+//! Tests membership changes in a running cluster.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,7 +8,7 @@ use sim_runtime::{SimInstant, SimRuntime};
 use types::NodeId;
 
 use super::{
-    cluster::{Cluster, LONG_AWAY},
+    cluster::{Cluster, WRITES_FORCING_SNAPSHOT},
     commands::{account_id, create_account_once},
     fixture::simulate,
 };
@@ -22,15 +22,15 @@ fn voters(membership: &Membership) -> Vec<u64> {
     membership.voters.iter().map(|(node, _)| node.get()).collect()
 }
 
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = now() + Duration::from_secs(30);
-    while !holds() {
+    while !condition() {
         assert!(now() < deadline, "never: {what}");
         SimRuntime::sleep(Duration::from_millis(1)).await;
     }
 }
 
-async fn promoted(voter: &Consensus, node: u64) {
+async fn add_and_promote(voter: &Consensus, node: u64) {
     voter.add_learner(NodeId::new(node), format!("voter-{node}")).await.unwrap();
     while let Err(error) = voter.promote(NodeId::new(node)).await {
         assert!(matches!(error, ChangeError::Behind { .. }), "{error}");
@@ -38,42 +38,47 @@ async fn promoted(voter: &Consensus, node: u64) {
 }
 
 #[test]
-fn learner_catches_up_by_a_snapshot_is_promoted_and_votes() {
+fn learner_catches_up_from_snapshot_and_becomes_voter() {
     simulate(51, async {
         let mut cluster = Cluster::with_short_logs(51).await;
-        for number in 0..=LONG_AWAY {
+        for number in 0..=WRITES_FORCING_SNAPSHOT {
             assert!(cluster.write(number).await);
         }
         assert!(cluster.voters[cluster.leader().await].status().purged.is_some(), "the beginning of the log is gone");
+
         let fourth = cluster.join(4).await;
-        // Ask a node that does not lead.
-        let asked = (cluster.leader().await + 1) % 3;
-        cluster.voters[asked].add_learner(NodeId::new(4), "voter-4").await.unwrap();
+        // Send the request to a follower.
+        let coordinator = (cluster.leader().await + 1) % 3;
+        cluster.voters[coordinator].add_learner(NodeId::new(4), "voter-4").await.unwrap();
         until("the learner has everything", || {
-            cluster.voters[fourth].local_state().account(account_id(LONG_AWAY)).unwrap().is_some()
+            cluster.voters[fourth].local_state().account(account_id(WRITES_FORCING_SNAPSHOT)).unwrap().is_some()
         })
         .await;
         let membership = cluster.voters[fourth].membership();
         assert_eq!((voters(&membership), membership.learners.len()), (vec![1, 2, 3], 1));
-        promoted(&cluster.voters[asked], 4).await;
+
+        add_and_promote(&cluster.voters[coordinator], 4).await;
         until("all know", || cluster.voters.iter().all(|voter| voters(&voter.membership()) == [1, 2, 3, 4])).await;
-        // The new vote counts: with one of the old voters gone, three of four go on.
+
+        // The new vote counts: with one old voter gone, three of four still form a quorum.
         cluster.net.isolate(NodeId::new(1), &cluster.nodes());
         cluster.voters[fourth].propose(create_account_once(500)).await.unwrap();
     });
 }
 
 #[test]
-fn learner_that_is_behind_is_not_promoted() {
+fn lagging_learner_is_not_promoted() {
     simulate(52, async {
         let mut cluster = Cluster::start(52, 0).await;
         assert!(cluster.write(0).await);
         cluster.join(4).await;
         let leader = cluster.leader().await;
         cluster.net.isolate(NodeId::new(4), &cluster.nodes());
+
         let leader = &cluster.voters[leader];
         leader.add_learner(NodeId::new(4), "voter-4").await.unwrap();
         let error = leader.promote(NodeId::new(4)).await.unwrap_err();
+
         assert!(matches!(error, ChangeError::Behind { matched: None, .. }), "{error}");
         assert_eq!(voters(&leader.membership()), [1, 2, 3]);
         assert!(cluster.write(1).await, "a learner that cannot be reached holds up nothing");
@@ -81,23 +86,25 @@ fn learner_that_is_behind_is_not_promoted() {
 }
 
 #[test]
-fn voter_whose_disk_is_lost_is_replaced_under_a_new_identity() {
+fn voter_with_lost_disk_is_replaced_under_new_id() {
     // Lose a voter that leads, and then one that does not.
-    for leads in [true, false] {
+    for is_leader in [true, false] {
         simulate(60, async {
             let mut cluster = Cluster::with_short_logs(60).await;
-            for number in 0..=LONG_AWAY {
+            for number in 0..=WRITES_FORCING_SNAPSHOT {
                 assert!(cluster.write(number).await);
             }
-            let lost = (cluster.leader().await + usize::from(!leads)) % 3;
+
+            let lost = (cluster.leader().await + usize::from(!is_leader)) % 3;
             let gone = cluster.nodes()[lost];
             cluster.net.forget(gone);
             cluster.net.isolate(gone, &[1, 2, 3, 4].map(NodeId::new));
-            let asked = (lost + 1) % 3;
-            cluster.voters[asked].propose(create_account_once(LONG_AWAY + 1)).await.unwrap();
+            let coordinator = (lost + 1) % 3;
+            cluster.voters[coordinator].propose(create_account_once(WRITES_FORCING_SNAPSHOT + 1)).await.unwrap();
+
             let new = cluster.join(4).await;
-            promoted(&cluster.voters[asked], 4).await;
-            cluster.voters[asked].remove(gone, false).await.unwrap();
+            add_and_promote(&cluster.voters[coordinator], 4).await;
+            cluster.voters[coordinator].remove(gone, false).await.unwrap();
             let rest: Vec<u64> = [1, 2, 3, 4].into_iter().filter(|node| *node != gone.get()).collect();
             until("all know", || {
                 let known = cluster.voters.iter().enumerate().filter(|(index, _)| *index != lost);
@@ -106,10 +113,11 @@ fn voter_whose_disk_is_lost_is_replaced_under_a_new_identity() {
                     .all(|membership| voters(&membership) == rest && !membership.joint)
             })
             .await;
-            cluster.voters[new].propose(create_account_once(LONG_AWAY + 2)).await.unwrap();
-            cluster.agree_but(&[lost]).await;
+
+            cluster.voters[new].propose(create_account_once(WRITES_FORCING_SNAPSHOT + 2)).await.unwrap();
+            cluster.await_convergence_except(&[lost]).await;
             let state = cluster.voters[new].local_state();
-            for number in 1..=LONG_AWAY + 2 {
+            for number in 1..=WRITES_FORCING_SNAPSHOT + 2 {
                 assert!(
                     state.account(account_id(number)).unwrap().is_some(),
                     "account {number} was acknowledged and is gone"
@@ -138,7 +146,7 @@ fn encode_joint_promotion(leader: &Status) -> Bytes {
 }
 
 #[test]
-fn change_that_was_interrupted_is_finished_by_the_next_one() {
+fn next_change_finishes_interrupted_joint_membership() {
     simulate(70, async {
         let mut cluster = Cluster::start(70, 0).await;
         assert!(cluster.write(0).await);
@@ -147,7 +155,8 @@ fn change_that_was_interrupted_is_finished_by_the_next_one() {
         let node = cluster.nodes()[leader];
         let other = (leader + 1) % 3;
         cluster.voters[leader].add_learner(NodeId::new(4), "voter-4").await.unwrap();
-        cluster.agree().await;
+        cluster.await_convergence().await;
+
         cluster.net.isolate(node, &cluster.nodes());
         let append = encode_joint_promotion(&cluster.voters[leader].status());
         for follower in cluster.voters.iter().filter(|voter| voter.status().node != node) {
@@ -156,6 +165,7 @@ fn change_that_was_interrupted_is_finished_by_the_next_one() {
         until("another leader", || cluster.voters[other].status().leader.is_some_and(|leader| leader != node)).await;
         let joint = cluster.voters[other].membership();
         assert!(joint.joint, "{joint:?}");
+
         // The next change of any kind finishes the interrupted one, and is then made itself.
         cluster.voters[other].remove(node, false).await.unwrap();
         let rest: Vec<u64> = [1, 2, 3, 4].into_iter().filter(|id| *id != node.get()).collect();
@@ -170,13 +180,14 @@ fn change_that_was_interrupted_is_finished_by_the_next_one() {
 
 /// A leader must not take its own log as proof that a change is done, because the entry may be lost with this leader.
 #[test]
-fn change_that_only_the_leader_has_is_not_done_however_often_it_is_asked_for() {
+fn uncommitted_change_is_not_reported_done_on_retry() {
     simulate(73, async {
         let mut cluster = Cluster::start(73, 0).await;
         assert!(cluster.write(0).await);
         cluster.join(4).await;
         let leader = cluster.leader().await;
         cluster.net.isolate(cluster.nodes()[leader], &cluster.nodes());
+
         for _ in 0..2 {
             let response = cluster.voters[leader].add_learner(NodeId::new(4), "voter-4").await;
             assert!(
@@ -188,9 +199,12 @@ fn change_that_only_the_leader_has_is_not_done_however_often_it_is_asked_for() {
             cluster.voters[leader].membership().is_member(NodeId::new(4)),
             "it is in the leader's log, and nowhere else"
         );
+
         let other = &cluster.voters[(leader + 1) % 3];
-        until("another leader", || other.status().leader.is_some_and(|led| led != cluster.nodes()[leader])).await;
+        until("another leader", || other.status().leader.is_some_and(|current| current != cluster.nodes()[leader]))
+            .await;
         assert!(!other.membership().is_member(NodeId::new(4)));
+
         cluster.net.cut.lock().clear();
         cluster.voters[leader].add_learner(NodeId::new(4), "voter-4").await.unwrap();
         until("all know", || cluster.voters.iter().all(|voter| voter.membership().is_member(NodeId::new(4)))).await;
@@ -198,17 +212,19 @@ fn change_that_only_the_leader_has_is_not_done_however_often_it_is_asked_for() {
 }
 
 #[test]
-fn removal_of_the_leader_hands_over_first_and_writes_go_on() {
+fn removing_leader_transfers_leadership_first() {
     simulate(71, async {
         let cluster = Cluster::start(71, 0).await;
         assert!(cluster.write(0).await);
-        cluster.agree().await;
+        cluster.await_convergence().await;
         let leader = cluster.leader().await;
         let node = cluster.nodes()[leader];
         let other = &cluster.voters[(leader + 1) % 3];
+
         let started = now();
         other.remove(node, false).await.unwrap();
         other.propose(create_account_once(1)).await.unwrap();
+
         assert!(
             now() - started < Duration::from_millis(500),
             "no election timeout was waited for: {:?}",
@@ -220,36 +236,39 @@ fn removal_of_the_leader_hands_over_first_and_writes_go_on() {
 }
 
 #[test]
-fn removal_right_after_an_election_waits_until_the_voters_have_answered() {
+fn removal_after_election_waits_for_voter_responses() {
     simulate(79, async {
         let cluster = Cluster::start(79, 0).await;
         assert!(cluster.write(0).await);
-        cluster.agree().await;
+        cluster.await_convergence().await;
         let leader = cluster.leader().await;
         let [next, third] = [1, 2].map(|step| (leader + step) % 3);
-        let asked = &cluster.voters[next];
+        let coordinator = &cluster.voters[next];
         let node = cluster.nodes()[next];
+
         let removal = async {
-            until("it leads", || asked.status().leader == Some(node)).await;
-            asked.remove(cluster.nodes()[third], false).await
+            until("it leads", || coordinator.status().leader == Some(node)).await;
+            coordinator.remove(cluster.nodes()[third], false).await
         };
         let (moved, removed) = futures::join!(cluster.voters[leader].transfer(Some(node)), removal);
+
         assert_eq!(moved.unwrap(), node);
         removed.unwrap();
     });
 }
 
 #[test]
-fn removal_that_costs_the_quorum_is_rejected_unless_forced() {
+fn removal_that_loses_quorum_is_rejected_unless_forced() {
     simulate(72, async {
         let cluster = Cluster::start(72, 0).await;
         assert!(cluster.write(0).await);
-        cluster.agree().await;
+        cluster.await_convergence().await;
         let leader = cluster.leader().await;
         let dead = (leader + 1) % 3;
         let alive = (leader + 2) % 3;
         cluster.net.isolate(cluster.nodes()[dead], &cluster.nodes());
         SimRuntime::sleep(Duration::from_secs(5)).await;
+
         let voter = &cluster.voters[leader];
         let alive = cluster.nodes()[alive];
         let rejected = voter.remove(alive, false).await.unwrap_err();
@@ -257,28 +276,32 @@ fn removal_that_costs_the_quorum_is_rejected_unless_forced() {
             matches!(&rejected, ChangeError::Rejected { reason } if reason.contains("would lose quorum")),
             "{rejected}"
         );
-        // The dead voter may go. Then the other one may go too, because the last voter is a quorum by itself.
+
+        // The dead voter can be removed. So can the other one then, because the last voter is a quorum by itself.
         voter.remove(cluster.nodes()[dead], false).await.unwrap();
         voter.remove(alive, true).await.unwrap();
+
         let last = voter.remove(cluster.nodes()[leader], true).await.unwrap_err();
         assert!(matches!(&last, ChangeError::Rejected { reason } if reason.contains("last voter")), "{last}");
-        let stranger = voter.remove(NodeId::new(9), false).await.unwrap_err();
-        assert!(matches!(stranger, ChangeError::Rejected { .. }), "{stranger}");
+        let non_member = voter.remove(NodeId::new(9), false).await.unwrap_err();
+        assert!(matches!(non_member, ChangeError::Rejected { .. }), "{non_member}");
         voter.propose(create_account_once(1)).await.unwrap();
     });
 }
 
 #[test]
-fn leadership_goes_where_it_is_asked_to_and_nowhere_else() {
+fn leadership_transfers_to_requested_voter() {
     simulate(73, async {
         let cluster = Cluster::start(73, 0).await;
         assert!(cluster.write(0).await);
-        cluster.agree().await;
+        cluster.await_convergence().await;
         let leader = cluster.leader().await;
         let to = cluster.nodes()[(leader + 1) % 3];
-        // Ask the third voter.
+
+        // Send the request to the third voter.
         assert_eq!(cluster.voters[(leader + 2) % 3].transfer(Some(to)).await.unwrap(), to);
         until("all follow", || cluster.voters.iter().all(|voter| voter.status().leader == Some(to))).await;
+
         assert!(matches!(cluster.voters[0].transfer(Some(NodeId::new(9))).await, Err(ChangeError::Rejected { .. })));
         assert!(cluster.write(1).await);
     });
@@ -309,14 +332,15 @@ fn transfer_flag_overrides_a_lease_only_for_the_next_term() {
 }
 
 #[test]
-fn leader_that_shuts_down_hands_over_first() {
+fn leader_transfers_leadership_before_shutdown() {
     simulate(74, async {
         let cluster = Cluster::start(74, 0).await;
         assert!(cluster.write(0).await);
-        cluster.agree().await;
+        cluster.await_convergence().await;
         let leader = cluster.leader().await;
         let node = cluster.nodes()[leader];
         let term = cluster.voters[leader].status().term;
+
         let started = now();
         let other = &cluster.voters[(leader + 1) % 3];
         let follow = async {
@@ -325,26 +349,29 @@ fn leader_that_shuts_down_hands_over_first() {
             now() - started
         };
         let ((), took) = futures::join!(cluster.voters[leader].shutdown(), follow);
+
         assert!(took < Duration::from_millis(400), "no election timeout was waited for: {took:?}");
         assert_eq!(other.status().term, term + 1);
     });
 }
 
 #[test]
-fn voter_that_was_cut_off_does_not_disturb_when_it_returns() {
+fn partitioned_voter_rejoins_without_election() {
     simulate(75, async {
         let cluster = Cluster::start(75, 0).await;
         assert!(cluster.write(0).await);
-        cluster.agree().await;
+        cluster.await_convergence().await;
         let leader = cluster.leader().await;
         let term = cluster.voters[leader].status().term;
-        let away = (leader + 1) % 3;
-        cluster.net.isolate(cluster.nodes()[away], &cluster.nodes());
+
+        let isolated = (leader + 1) % 3;
+        cluster.net.isolate(cluster.nodes()[isolated], &cluster.nodes());
         // This is as long as several elections.
         SimRuntime::sleep(Duration::from_secs(6)).await;
         assert!(cluster.voters[leader].propose(create_account_once(1)).await.is_ok());
+
         cluster.net.cut.lock().clear();
-        cluster.agree().await;
+        cluster.await_convergence().await;
         SimRuntime::sleep(Duration::from_secs(2)).await;
         for voter in &cluster.voters {
             assert_eq!((voter.status().term, voter.status().leader), (term, Some(cluster.nodes()[leader])));
@@ -353,49 +380,53 @@ fn voter_that_was_cut_off_does_not_disturb_when_it_returns() {
 }
 
 #[test]
-fn peer_that_hangs_holds_up_neither_writes_nor_reads() {
+fn hung_peer_delays_neither_writes_nor_reads() {
     simulate(76, async {
         let cluster = Cluster::start(76, 0).await;
         assert!(cluster.write(0).await);
-        cluster.agree().await;
+        cluster.await_convergence().await;
         let leader = cluster.leader().await;
         cluster.net.hung.lock().insert(cluster.nodes()[(leader + 1) % 3]);
+
         for number in 1..=50 {
             let started = now();
             cluster.voters[leader].propose(create_account_once(number)).await.unwrap();
             cluster.voters[leader].linearizable().await.unwrap();
             assert!(now() - started < Duration::from_millis(100), "{:?}", now() - started);
         }
+
         cluster.net.hung.lock().clear();
-        cluster.agree().await;
+        cluster.await_convergence().await;
     });
 }
 
 #[test]
-fn overview_says_how_far_members_are_at_any_node() {
+fn overview_on_follower_reports_member_progress() {
     simulate(77, async {
         let cluster = Cluster::start(77, 0).await;
         assert!(cluster.write(0).await);
-        cluster.agree().await;
+        cluster.await_convergence().await;
         let leader = cluster.leader().await;
-        let away = (leader + 1) % 3;
-        cluster.net.isolate(cluster.nodes()[away], &cluster.nodes());
+        let isolated = (leader + 1) % 3;
+        cluster.net.isolate(cluster.nodes()[isolated], &cluster.nodes());
         SimRuntime::sleep(Duration::from_secs(5)).await;
+
         let overview = cluster.voters[(leader + 2) % 3].overview().await.unwrap();
         assert_eq!(overview.leader, cluster.nodes()[leader]);
         for row in overview.progress {
-            let is_away = row.node == cluster.nodes()[away];
-            assert_eq!(row.contact.is_none_or(|contact| contact > Duration::from_secs(3)), is_away, "{row:?}");
+            let is_isolated = row.node == cluster.nodes()[isolated];
+            assert_eq!(row.contact.is_none_or(|contact| contact > Duration::from_secs(3)), is_isolated, "{row:?}");
         }
     });
 }
 
 #[test]
-fn member_that_moved_gets_another_address_and_keeps_its_vote() {
+fn member_address_change_keeps_its_vote() {
     simulate(78, async {
         let cluster = Cluster::start(78, 0).await;
         assert!(cluster.write(0).await);
-        cluster.agree().await;
+        cluster.await_convergence().await;
+
         for (index, voter) in cluster.voters.iter().enumerate() {
             let node = cluster.nodes()[index];
             // Each voter reports its own new address.

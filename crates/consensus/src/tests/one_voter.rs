@@ -1,4 +1,4 @@
-//! Tests one voter: what it acknowledged survives every crash, and damage is repaired or rejected.
+//! Tests a single voter: acknowledged writes survive every crash, and corruption is repaired or rejected.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,12 +14,12 @@ use types::LogIndex;
 
 use super::{
     commands::{account_id, create_account, create_account_once, create_store, init, raise_level, update_level},
-    fixture::{Fixture, Heard, simulate},
+    fixture::{Fixture, Recorder, simulate},
 };
 use crate::{Drive, Limits, ProposeError, ReadError, Runtime, StartError};
 
-async fn ready(fixture: &Fixture, heard: &Arc<Heard>) -> crate::Consensus {
-    let voter = fixture.start(heard.clone()).await.unwrap();
+async fn start_initialized(fixture: &Fixture, recorder: &Arc<Recorder>) -> crate::Consensus {
+    let voter = fixture.start(recorder.clone()).await.unwrap();
     voter.recovered().await.unwrap();
     if voter.local_state().settings().unwrap().is_none() {
         voter.propose(init(&[1])).await.unwrap();
@@ -27,44 +27,49 @@ async fn ready(fixture: &Fixture, heard: &Arc<Heard>) -> crate::Consensus {
     voter
 }
 
-/// Rebuilds the state from its own records, to show that nothing of it lives outside of them.
+/// Rebuilds the state from its records, to show that they contain all of it.
 fn rebuilt(state: &State) -> State {
     State::from_records(state.records()).unwrap()
 }
 
 #[test]
-pub(super) fn proposal_is_applied_and_read_back_by_who_was_answered() {
+pub(super) fn acknowledged_proposal_is_immediately_readable() {
     let fixture = Fixture::new(1, &[1]);
     simulate(1, async {
-        let heard = Arc::new(Heard::default());
-        let voter = ready(&fixture, &heard).await;
+        let recorder = Arc::new(Recorder::default());
+        let voter = start_initialized(&fixture, &recorder).await;
+
         let reply = voter.propose(create_account(1)).await.unwrap();
         assert!(voter.local_state().position() >= reply.position);
         assert!(voter.linearizable().await.unwrap().account(account_id(1)).unwrap().is_some());
+
         let rejected = voter.propose(create_account(1)).await.unwrap_err();
         assert!(
             matches!(&rejected, ProposeError::Rejected(rejection) if rejection.kind == RejectionKind::AlreadyExists),
             "{rejected}"
         );
+
         let status = voter.status();
         assert_eq!((status.leader, status.in_flight, status.voters.len()), (Some(fixture.node), 0, 1));
-        assert_eq!(heard.sets().keys().last(), Some(&reply.position));
+        assert_eq!(recorder.sets().keys().last(), Some(&reply.position));
+
         voter.shutdown().await;
         assert!(matches!(voter.propose(create_account(2)).await, Err(ProposeError::Stopped(_))));
     });
 }
 
-/// Starts writers, crashes at a random moment and restarts, four times over. Panics if something acknowledged is gone,
-/// if a read goes back, or if the chain or the audit log has changed.
-pub(super) fn crash_again_and_again(seed: u64) {
+/// Starts writers, crashes at a random moment and restarts, four times. Panics if an acknowledged write is lost, a read
+/// is stale, or the chain or the audit log has changed.
+pub(super) fn run_crash_loop(seed: u64) {
     let entropy = SimEntropy::new(seed);
     let fixture = Fixture::new(1, &[1]);
     let acknowledged = Arc::new(Mutex::new(Vec::new()));
-    let mut told = std::collections::BTreeMap::new();
+    let mut reported = std::collections::BTreeMap::new();
+
     for round in 0..4_u64 {
-        let heard = Arc::new(Heard::default());
+        let recorder = Arc::new(Recorder::default());
         simulate(seed * 100 + round, async {
-            let voter = fixture.start(heard.clone()).await.unwrap();
+            let voter = fixture.start(recorder.clone()).await.unwrap();
             // Read at once, while the log may still hold more than is known to be committed.
             let state = voter.linearizable().await.unwrap();
             for (number, position) in acknowledged.lock().iter() {
@@ -76,9 +81,11 @@ pub(super) fn crash_again_and_again(seed: u64) {
             }
             assert_eq!(rebuilt(&state).state_root(), state.state_root());
             check_audit(&fixture, &state);
+
             if state.settings().unwrap().is_none() {
                 voter.propose(init(&[1])).await.unwrap();
             }
+
             for writer in 0..8_u64 {
                 let voter = voter.clone();
                 let acknowledged = acknowledged.clone();
@@ -96,19 +103,21 @@ pub(super) fn crash_again_and_again(seed: u64) {
             }
             SimRuntime::sleep(Duration::from_micros(entropy.number() % 60_000)).await;
         });
-        // The listener hears only of committed change sets. If it hears of one again, the hash must be the same.
-        for (position, hash) in heard.sets() {
+
+        // The listener receives only committed change sets, so a replayed one must have the same hash.
+        for (position, hash) in recorder.sets() {
             assert!(
-                told.insert(position, hash).is_none_or(|before| before == hash),
+                reported.insert(position, hash).is_none_or(|before| before == hash),
                 "seed {seed}: another change set at {position}"
             );
         }
         fixture.crash(entropy.number());
     }
     assert!(!acknowledged.lock().is_empty(), "seed {seed}: nothing was acknowledged, so nothing was tested");
-    // A voter that ends in good order has stored everything that replay made again.
+
+    // After a clean shutdown, all audit entries recreated by replay are stored.
     let state = simulate(seed, async {
-        let voter = ready(&fixture, &Arc::default()).await;
+        let voter = start_initialized(&fixture, &Arc::default()).await;
         voter.shutdown().await;
         voter.local_state()
     });
@@ -119,6 +128,7 @@ pub(super) fn crash_again_and_again(seed: u64) {
 fn check_audit(fixture: &Fixture, state: &State) {
     let head = state.audit_head().unwrap();
     let (cut, entries) = fixture.audit_entries();
+
     let (mut sequence, mut hash) = cut.map_or((0, types::Hash::ZERO), |cut| (cut.sequence, cut.hash));
     for entry in entries {
         assert_eq!(
@@ -126,25 +136,28 @@ fn check_audit(fixture: &Fixture, state: &State) {
             (sequence + 1, hash),
             "the audit log has a gap, or lost its beginning"
         );
-        (sequence, hash) = (entry.sequence, state::AuditEntry::hash_of(&entry.encode()));
+        sequence = entry.sequence;
+        hash = state::AuditEntry::hash_of(&entry.encode());
     }
-    assert!(sequence <= head.sequence, "the audit log holds what never was");
+
+    assert!(sequence <= head.sequence, "the audit log is ahead of the state");
     assert!(sequence < head.sequence || hash == head.hash, "the audit log ends in another chain");
 }
 
 #[test]
-fn audit_log_is_cut_by_size_and_its_chain_goes_on_from_the_cut() {
+fn audit_chain_continues_after_size_based_cut() {
     let fixture = Fixture { audit_bytes_max: 1, ..Fixture::new(1, &[1]) };
     let mut cuts = 0;
     for round in 0..8 {
         simulate(round, async {
-            let voter = ready(&fixture, &Arc::default()).await;
+            let voter = start_initialized(&fixture, &Arc::default()).await;
             voter.recovered().await.unwrap();
             for number in 1..=60 {
                 voter.propose(create_account(round * 100 + number)).await.unwrap();
             }
             check_audit(&fixture, &voter.local_state());
         });
+
         let before = fixture.audit_entries().0;
         fixture.crash(round);
         let after = fixture.audit_entries().0;
@@ -152,9 +165,11 @@ fn audit_log_is_cut_by_size_and_its_chain_goes_on_from_the_cut() {
         cuts += u64::from(after.is_some());
     }
     assert!(cuts > 2, "nothing was cut, so nothing was tested");
+
     simulate(99, async {
-        let voter = ready(&fixture, &Arc::default()).await;
+        let voter = start_initialized(&fixture, &Arc::default()).await;
         voter.shutdown().await;
+
         let (cut, entries) = fixture.audit_entries();
         let state = voter.local_state();
         check_audit(&fixture, &state);
@@ -166,7 +181,9 @@ fn audit_log_is_cut_by_size_and_its_chain_goes_on_from_the_cut() {
 
 #[test]
 fn acknowledged_proposals_survive_every_crash() {
-    (0..6).for_each(crash_again_and_again);
+    for seed in 0..6 {
+        run_crash_loop(seed);
+    }
 }
 
 #[test]
@@ -175,7 +192,7 @@ fn sole_voter_serves_without_waiting_for_an_election_timeout() {
     for round in 0..3 {
         simulate(round, async {
             let begin = sim_runtime::SimInstant::try_now().unwrap().elapsed_since_start();
-            let voter = ready(&fixture, &Arc::default()).await;
+            let voter = start_initialized(&fixture, &Arc::default()).await;
             voter.propose(create_account(round + 1)).await.unwrap();
             let took = sim_runtime::SimInstant::try_now().unwrap().elapsed_since_start() - begin;
             assert!(took < Duration::from_millis(200), "round {round}: {took:?}");
@@ -185,10 +202,10 @@ fn sole_voter_serves_without_waiting_for_an_election_timeout() {
 }
 
 #[test]
-fn restart_loads_the_newest_snapshot_file_and_replays_what_came_after() {
+fn restart_replays_only_entries_after_newest_snapshot() {
     let fixture = Fixture::new(1, &[1]);
     let state_root = simulate(1, async {
-        let voter = ready(&fixture, &Arc::default()).await;
+        let voter = start_initialized(&fixture, &Arc::default()).await;
         for number in 1..=30 {
             voter.propose(create_account(number)).await.unwrap();
         }
@@ -197,22 +214,23 @@ fn restart_loads_the_newest_snapshot_file_and_replays_what_came_after() {
         voter.shutdown().await;
         voter.local_state().state_root()
     });
-    let heard = Arc::new(Heard::default());
+
+    let recorder = Arc::new(Recorder::default());
     simulate(2, async {
-        let voter = fixture.start(heard.clone()).await.unwrap();
+        let voter = fixture.start(recorder.clone()).await.unwrap();
         voter.recovered().await.unwrap();
-        assert_eq!((voter.local_state().state_root(), heard.sets().len()), (state_root, 1));
+        assert_eq!((voter.local_state().state_root(), recorder.sets().len()), (state_root, 1));
     });
 }
 
 #[test]
-fn voter_goes_on_without_a_snapshot_file_that_does_not_fit_and_writes_it_once_there_is_room() {
+fn snapshot_write_is_retried_after_full_disk() {
     let fixture = Fixture::new(1, &[1]);
     // Run once without an earlier file, and once with one.
     for run in 0..2 {
         simulate(1 + run, async {
             let voter = if run == 0 {
-                ready(&fixture, &Arc::default()).await
+                start_initialized(&fixture, &Arc::default()).await
             } else {
                 fixture.start(Arc::new(())).await.unwrap()
             };
@@ -220,6 +238,7 @@ fn voter_goes_on_without_a_snapshot_file_that_does_not_fit_and_writes_it_once_th
             let first = 1 + run * 100;
             // The audit log creates its files when the first entries are a second old.
             SimRuntime::sleep(Duration::from_secs(3)).await;
+
             let used =
                 fixture.disk.files().iter().map(|file| fixture.disk.read(file).unwrap().len() as u64).sum::<u64>();
             fixture.disk.set_faults(DiskFaults { capacity: Some(used + 200), ..DiskFaults::default() });
@@ -227,6 +246,7 @@ fn voter_goes_on_without_a_snapshot_file_that_does_not_fit_and_writes_it_once_th
             let ReadError::Unavailable { reason } = rejected else { panic!("{rejected}") };
             assert!(reason.contains("the disk is full"), "{reason}");
             assert_eq!(voter.status().snapshot_trouble, Some(reason.clone()));
+
             fixture.disk.set_faults(DiskFaults::default());
             for number in first..first + 100 {
                 voter.propose(create_account(number)).await.unwrap();
@@ -241,10 +261,10 @@ fn voter_goes_on_without_a_snapshot_file_that_does_not_fit_and_writes_it_once_th
 }
 
 #[test]
-fn proposal_that_waited_too_long_at_the_leader_does_not_say_that_there_is_none() {
+fn queue_timeout_on_leader_reports_overload() {
     let fixture = Fixture::new(1, &[1]);
     simulate(1, async {
-        let voter = ready(&fixture, &Arc::default()).await;
+        let voter = start_initialized(&fixture, &Arc::default()).await;
         let error = voter.propose_within(create_account(1), Duration::ZERO).await.unwrap_err();
         assert!(
             matches!(error, ProposeError::Unavailable { .. }) && error.to_string().contains("overloaded"),
@@ -254,10 +274,10 @@ fn proposal_that_waited_too_long_at_the_leader_does_not_say_that_there_is_none()
 }
 
 #[test]
-fn voter_starts_without_the_newest_snapshot_file_when_that_is_corrupt() {
+fn corrupt_newest_snapshot_falls_back_to_previous() {
     let fixture = Fixture::new(1, &[1]);
     let (state_root, purged) = simulate(1, async {
-        let voter = ready(&fixture, &Arc::default()).await;
+        let voter = start_initialized(&fixture, &Arc::default()).await;
         for number in 1..=120 {
             voter.propose(create_account(number)).await.unwrap();
         }
@@ -271,6 +291,7 @@ fn voter_starts_without_the_newest_snapshot_file_when_that_is_corrupt() {
         result
     });
     assert!(purged > Some(LogIndex::new(50)), "the log was purged below the snapshot: {purged:?}");
+
     let files = fixture.snapshot_files();
     assert_eq!(files.len(), 2);
     fixture.disk.corrupt(&files[1], 700, 1).unwrap();
@@ -281,6 +302,7 @@ fn voter_starts_without_the_newest_snapshot_file_when_that_is_corrupt() {
         voter.snapshot().await.unwrap();
         voter.shutdown().await;
     });
+
     // The corrupt file is gone. So there is still a good one when the next one is corrupt, too.
     fixture.disk.corrupt(fixture.snapshot_files().last().unwrap(), 700, 1).unwrap();
     simulate(3, async {
@@ -291,19 +313,21 @@ fn voter_starts_without_the_newest_snapshot_file_when_that_is_corrupt() {
 }
 
 #[test]
-fn voter_whose_copies_are_all_gone_fails_to_start() {
+fn startup_fails_when_all_snapshots_are_corrupt() {
     let fixture = Fixture::new(1, &[1]);
     simulate(1, async {
-        let voter = ready(&fixture, &Arc::default()).await;
+        let voter = start_initialized(&fixture, &Arc::default()).await;
         for number in 1..=120 {
             voter.propose(create_account(number)).await.unwrap();
         }
         voter.snapshot().await.unwrap();
         voter.shutdown().await;
     });
+
     for file in fixture.snapshot_files() {
         fixture.disk.corrupt(&file, 700, 1).unwrap();
     }
+
     simulate(2, async {
         let error = fixture.start(Arc::new(())).await.err().unwrap();
         assert!(matches!(error, StartError::Lost { .. }), "{error}");
@@ -316,17 +340,19 @@ fn audit_log_keeps_each_entry_once_through_crashes() {
     let fixture = Fixture::new(1, &[1]);
     for round in 0..6 {
         simulate(round, async {
-            let voter = ready(&fixture, &Arc::default()).await;
+            let voter = start_initialized(&fixture, &Arc::default()).await;
             for number in 1..=20 {
                 voter.propose(create_account(round * 100 + number)).await.unwrap();
             }
         });
         fixture.crash(round);
     }
+
     simulate(99, async {
-        let voter = ready(&fixture, &Arc::default()).await;
+        let voter = start_initialized(&fixture, &Arc::default()).await;
         let head = voter.local_state().audit_head().unwrap();
         voter.shutdown().await;
+
         let audit = fixture.audit();
         let entries = audit.read(1..u64::MAX, usize::MAX).unwrap();
         assert_eq!(entries.len() as u64, head.sequence);
@@ -341,13 +367,14 @@ fn audit_log_keeps_each_entry_once_through_crashes() {
 }
 
 #[test]
-fn entry_that_does_not_decode_stops_the_voter_before_it_is_applied() {
+fn undecodable_entry_stops_voter_before_apply() {
     let fixture = Fixture::new(1, &[1]);
     simulate(1, async {
-        let voter = ready(&fixture, &Arc::default()).await;
+        let voter = start_initialized(&fixture, &Arc::default()).await;
         voter.propose(create_account(1)).await.unwrap();
         voter.shutdown().await;
     });
+
     // Put the entry of a newer voter straight into the log.
     let mut newer = create_account(2).encode().to_vec();
     newer[1..5].copy_from_slice(&99_u32.to_be_bytes());
@@ -357,11 +384,13 @@ fn entry_that_does_not_decode_stops_the_voter_before_it_is_applied() {
         let next = reader.next_index();
         let (_, last) = reader.read(next - 1..next, 1).unwrap().remove(0);
         let last = crate::format::decode_entry(next - 1, last).unwrap();
+
         let payload = openraft::EntryPayload::Normal(crate::raft::Proposal(Bytes::from(newer)));
         let entry = crate::raft::Entry { log_id: crate::raft::log_id(last.log_id.leader_id.term, next), payload };
         writer.append(next, vec![crate::format::encode_entry(&entry)], Box::new(|_| ())).await.unwrap();
         writer.close().unwrap();
     });
+
     simulate(3, async {
         let voter = fixture.start(Arc::new(())).await.unwrap();
         let reason = voter.stopped().await;
@@ -372,17 +401,19 @@ fn entry_that_does_not_decode_stops_the_voter_before_it_is_applied() {
 }
 
 #[test]
-fn voter_held_at_level_1_stops_before_the_level_rises_and_does_not_start_above_it() {
-    let held = |fixture: &Fixture| Fixture {
+fn voter_never_runs_above_its_max_feature_level() {
+    let capped = |fixture: &Fixture| Fixture {
         limits: Limits { level_max: types::FeatureLevel::new(1), ..fixture.limits },
-        ..fixture.survivor()
+        ..fixture.share_disk()
     };
     let fixture = Fixture::new(1, &[1]);
     let text = "it needs feature level 2, but this node supports up to 1: upgrade this node";
+
     simulate(1, async {
-        let voter = ready(&held(&fixture), &Arc::default()).await;
+        let voter = start_initialized(&capped(&fixture), &Arc::default()).await;
         voter.propose(create_account(1)).await.unwrap();
         voter.propose(update_level(1, 2)).await.unwrap();
+
         let lost = voter.propose(raise_level(2)).await.unwrap_err();
         assert!(matches!(lost, ProposeError::Unknown { .. }), "{lost}");
         let reason = voter.stopped().await.to_string();
@@ -390,30 +421,33 @@ fn voter_held_at_level_1_stops_before_the_level_rises_and_does_not_start_above_i
         assert_eq!(voter.local_state().feature_level().unwrap().get(), 1);
         assert!(voter.local_state().account(account_id(1)).unwrap().is_some());
     });
-    // After an update, the voter applies the command that stopped it. The older build cannot go on from there, neither
-    // by the log nor by a snapshot file.
+
+    // After an upgrade, the voter applies the command that stopped it. The older build then cannot start, either from
+    // the log or from a snapshot file.
     for (round, rejected) in [(0, text), (1, "the state needs feature level 2, but this node supports up to 1")] {
         simulate(2 + round, async {
-            let voter = ready(&fixture, &Arc::default()).await;
+            let voter = start_initialized(&fixture, &Arc::default()).await;
             assert_eq!(voter.local_state().feature_level().unwrap().get(), 2);
             if round == 1 {
                 voter.snapshot().await.unwrap();
             }
             voter.shutdown().await;
         });
+
         simulate(4 + round, async {
-            let error = held(&fixture).start(Arc::new(())).await.err().unwrap();
+            let error = capped(&fixture).start(Arc::new(())).await.err().unwrap();
             assert!(error.to_string().contains(rejected), "{error}");
         });
     }
 }
 
 #[test]
-fn proposals_over_the_limit_are_told_to_try_again() {
+fn proposals_over_in_flight_limit_are_unavailable() {
     let mut fixture = Fixture::new(1, &[1]);
     fixture.limits = Limits { proposals_max: 2, ..fixture.limits };
     simulate(1, async {
-        let voter = ready(&fixture, &Arc::default()).await;
+        let voter = start_initialized(&fixture, &Arc::default()).await;
+
         let all: Vec<_> = (1..=3).map(|number| voter.propose(create_account(number))).collect();
         let results = futures::future::join_all(all).await;
         assert!(results[0].is_ok() && results[1].is_ok());
@@ -422,21 +456,24 @@ fn proposals_over_the_limit_are_told_to_try_again() {
             "{:?}",
             results[2]
         );
+
         voter.propose(create_account(3)).await.unwrap();
     });
 }
 
 #[test]
-fn caller_that_hangs_up_does_not_stop_its_proposal() {
+fn cancelled_caller_does_not_cancel_proposal() {
     let fixture = Fixture::new(1, &[1]);
     simulate(1, async {
-        let heard = Arc::new(Heard::default());
-        let voter = ready(&fixture, &heard).await;
+        let recorder = Arc::new(Recorder::default());
+        let voter = start_initialized(&fixture, &recorder).await;
         let before = voter.local_state().position();
+
         {
             let mut proposal = Box::pin(voter.propose(create_account(1)));
             assert!(futures::poll!(&mut proposal).is_pending());
         }
+
         while voter.local_state().position() == before {
             SimRuntime::sleep(Duration::from_millis(1)).await;
         }
@@ -445,20 +482,21 @@ fn caller_that_hangs_up_does_not_stop_its_proposal() {
 }
 
 #[test]
-pub(super) fn leader_ticks_once_a_second_by_its_clock() {
+pub(super) fn leader_ticks_once_per_second() {
     let fixture = Fixture::new(1, &[1]);
     simulate(1, async {
-        let heard = Arc::new(Heard::default());
-        let _voter = ready(&fixture, &heard).await;
+        let recorder = Arc::new(Recorder::default());
+        let _voter = start_initialized(&fixture, &recorder).await;
         SimRuntime::sleep(Duration::from_millis(5_500)).await;
-        let ticks = heard.ticks();
+
+        let ticks = recorder.ticks();
         assert!((5..=6).contains(&ticks.len()), "{ticks:?}");
         assert!(ticks.windows(2).all(|pair| (900..1_200).contains(&(pair[1].get() - pair[0].get()))), "{ticks:?}");
     });
 }
 
 #[test]
-fn bad_options_are_rejected_before_anything_is_touched() {
+fn invalid_options_are_rejected_at_startup() {
     let fixture = Fixture::new(1, &[2, 3]);
     simulate(1, async {
         let error = fixture.start(Arc::new(())).await.err().unwrap();

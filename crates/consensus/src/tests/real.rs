@@ -11,9 +11,9 @@ use super::commands::{account_id, create_account, init};
 use crate::{AuditLog, AuditOptions, Bootstrap, Consensus, Drive, Limits, Options, Timing, Unconnected};
 
 /// A clock whose ticks never come due.
-struct Still;
+struct FrozenClock;
 
-impl Clock for Still {
+impl Clock for FrozenClock {
     fn wall(&self) -> UnixMillis {
         UnixMillis::new(1_700_000_000_000)
     }
@@ -35,7 +35,7 @@ async fn start(dir: &Path) -> Consensus {
         disk,
         dir: dir.to_owned(),
         drive: Drive::Thread,
-        clock: Arc::new(Still),
+        clock: Arc::new(FrozenClock),
         transport: Arc::new(Unconnected),
         applied: Arc::new(()),
         audit: Arc::new(audit),
@@ -44,6 +44,7 @@ async fn start(dir: &Path) -> Consensus {
         timing: Timing::default(),
         limits: Limits { snapshot_entries: 100, keep_entries: 20, ..Limits::default() },
     });
+
     let voter = voter.await.unwrap();
     voter.recovered().await.unwrap();
     voter
@@ -58,7 +59,7 @@ fn corrupt_newest(dir: &Path) {
 }
 
 #[test]
-fn voter_on_real_files_keeps_its_state_through_restarts_and_a_corrupt_snapshot_file() {
+fn state_on_real_files_survives_restarts_and_corrupt_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     for round in 0..4_u64 {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
@@ -73,6 +74,7 @@ fn voter_on_real_files_keeps_its_state_through_restarts_and_a_corrupt_snapshot_f
                     "round {round}: account {number}"
                 );
             }
+
             let writers = (1..=200).map(|number| voter.propose(create_account(round * 200 + number)));
             for result in futures::future::join_all(writers).await {
                 result.unwrap();
@@ -80,6 +82,7 @@ fn voter_on_real_files_keeps_its_state_through_restarts_and_a_corrupt_snapshot_f
             assert_eq!(voter.linearizable().await.unwrap().state_root(), voter.local_state().state_root());
             voter.shutdown().await;
         });
+
         if round > 0 {
             corrupt_newest(&dir.path().join("snapshots"));
         }
@@ -87,24 +90,27 @@ fn voter_on_real_files_keeps_its_state_through_restarts_and_a_corrupt_snapshot_f
 }
 
 #[test]
-fn voter_seeded_with_a_state_from_elsewhere_goes_on_from_it_alone() {
+fn seeded_voter_continues_from_given_state() {
     let before = tempfile::tempdir().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+
     runtime.block_on(async {
         let voter = start(before.path()).await;
         voter.propose(init(&[1])).await.unwrap();
         voter.propose(create_account(1)).await.unwrap();
         let state = voter.local_state();
         voter.shutdown().await;
+
         let seed = || crate::seed(Arc::new(RealDisk), dir.path(), NodeId::new(1), "127.0.0.1:0", &state);
         seed().unwrap();
         assert_eq!(seed().unwrap_err().kind(), std::io::ErrorKind::AlreadyExists);
+
         for account in 2..=3 {
             let voter = start(dir.path()).await;
             assert!(voter.local_state().applied_index() >= state.applied_index());
-            for there in 1..account {
-                assert!(voter.local_state().account(account_id(there)).unwrap().is_some(), "account {there}");
+            for existing in 1..account {
+                assert!(voter.local_state().account(account_id(existing)).unwrap().is_some(), "account {existing}");
             }
             voter.propose(create_account(account)).await.unwrap();
             voter.shutdown().await;

@@ -17,7 +17,7 @@ use storage::Drive;
 use super::fixture::SEGMENT_BYTES;
 use crate::{
     integrity::marker::MarkerFile,
-    log::{RaftLog, SnapshotReach},
+    log::{RaftLog, SnapshotCoverage},
     machine::{Machine, Shared},
     offload::Offload,
     raft::Types,
@@ -56,15 +56,15 @@ impl StoreBuilder<Raft, RaftLog<TokioRuntime>, Machine<TokioRuntime>> for OnSimD
 }
 
 fn storage(disk: Arc<dyn Disk>, dir: &std::path::Path, drive: Drive) -> (RaftLog<TokioRuntime>, Machine<TokioRuntime>) {
-    // The suite purges the log without snapshots, so the marks hold nothing.
-    open_storage(disk, dir, drive, SnapshotReach::default())
+    // The suite purges the log without snapshots, so disable the coverage check.
+    open_storage(disk, dir, drive, SnapshotCoverage::default())
 }
 
 fn open_storage(
     disk: Arc<dyn Disk>,
     dir: &std::path::Path,
     drive: Drive,
-    reach: SnapshotReach,
+    reach: SnapshotCoverage,
 ) -> (RaftLog<TokioRuntime>, Machine<TokioRuntime>) {
     let offload = Offload::new(drive);
     let store = Store::detached(disk.clone(), dir, SEGMENT_BYTES, drive);
@@ -85,28 +85,30 @@ fn open_storage(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn storage_suite_of_openraft_passes_on_real_files() {
+async fn openraft_storage_suite_passes_on_real_files() {
     Suite::<Raft, _, _, _, _>::test_all(OnRealFiles).await.unwrap();
 }
 
 #[tokio::test]
-pub(super) async fn storage_suite_of_openraft_passes_on_the_simulated_disk() {
+pub(super) async fn openraft_storage_suite_passes_on_simulated_disk() {
     Suite::<Raft, _, _, _, _>::test_all(OnSimDisk::default()).await.unwrap();
 }
 
 #[tokio::test]
-async fn log_is_purged_below_two_snapshot_files_and_never_above_the_newest() {
+async fn purge_keeps_entries_after_previous_snapshot() {
     use openraft::storage::RaftLogStorage;
 
     let disk = Arc::new(SimDisk::new());
-    let snapshot_reach = SnapshotReach::new();
-    let (mut log, _) = open_storage(disk, "voter".as_ref(), Drive::Inline, snapshot_reach.clone());
+    let snapshot_coverage = SnapshotCoverage::new();
+    let (mut log, _) = open_storage(disk, "voter".as_ref(), Drive::Inline, snapshot_coverage.clone());
     assert!(log.purge(crate::raft::log_id(1, 3)).await.unwrap_err().to_string().contains("no durable snapshot file"));
+
     let entry =
         |index| crate::raft::Entry { log_id: crate::raft::log_id(1, index), payload: openraft::EntryPayload::Blank };
     log.append((0..10).map(entry), openraft::storage::IOFlushed::noop()).await.unwrap();
+
     for (file, wanted, purged) in [(4, 3, None), (8, 7, Some(4)), (9, 2, Some(4)), (9, 9, Some(9))] {
-        snapshot_reach.raise(crate::raft::log_id(1, file));
+        snapshot_coverage.raise(crate::raft::log_id(1, file));
         log.purge(crate::raft::log_id(1, wanted)).await.unwrap();
         assert_eq!(
             log.get_log_state().await.unwrap().last_purged_log_id,

@@ -13,7 +13,7 @@ const WAIT_MAX: Duration = Duration::from_secs(600);
 pub(crate) struct Deadline<'a, R: Runtime> {
     voter: &'a Voter<R>,
     started: R::Instant,
-    /// No progress extends the wait beyond this.
+    /// The hard limit, which progress does not extend.
     limit: Duration,
 }
 
@@ -26,7 +26,7 @@ impl<'a, R: Runtime> Deadline<'a, R> {
         R::Instant::now() - self.started
     }
 
-    /// Returns when the deadline passes, unless there is progress until then.
+    /// Returns when the deadline expires if there is no further progress.
     pub(super) fn end(&self) -> R::Instant {
         let last_progress = self.elapsed().saturating_sub(self.voter.core.vitals.time_since_transfer());
         self.started + self.limit.min(last_progress + self.voter.timing.deadline)
