@@ -5,9 +5,9 @@
 //!
 //! **Invariants**
 //! 1. Each lookup in `cinnabar_lookups_total` ends up in exactly one [`AccessEvent`], or in the count of lost ones.
-//! 2. An event has a requested name only if the account has that name, because people paste values there.
+//! 2. An event includes a requested name only if it exists in the account, because people paste values as names.
 //!
-//! **Concurrency**: lookups never take the lock of [`Accesses`]. Whoever does must be on a thread that may block.
+//! **Concurrency**: lookups never lock [`Accesses`]. Lock it only on a thread that may block.
 
 pub(crate) mod holders;
 mod names;
@@ -77,13 +77,25 @@ pub struct Accesses {
 struct TrackedRow {
     row: Arc<Row>,
     name: KnownName,
-    /// The lookups since the last event, and the time of the first of them.
-    unlogged: Option<(u64, UnixMillis)>,
+    /// The lookups since the last event.
+    unlogged: Option<UnloggedLookups>,
     last: Moment,
     logged: Option<Duration>,
-    /// The row's sequence number when its holder was last updated, and when the next update is due.
-    refresh: Option<(u64, Duration)>,
+    refresh: Option<HolderRefresh>,
     is_reported: bool,
+}
+
+struct UnloggedLookups {
+    count: u64,
+    first: UnixMillis,
+}
+
+#[derive(Clone, Copy)]
+struct HolderRefresh {
+    /// The row's sequence number when its holder was last updated.
+    sequence: u64,
+    /// When the next update is due.
+    due: Duration,
 }
 
 impl Serving {
@@ -94,6 +106,7 @@ impl Serving {
         let view = self.view();
         let now = Moment::read(&**self.clock());
         let state = view.as_ref().map(|view| &view.state);
+
         let mut names = NameFinder::default();
         for row in new_rows {
             let name = state.and_then(|state| names.find(state, &row.access).ok()).unwrap_or_default();
@@ -107,11 +120,13 @@ impl Serving {
                 is_reported: false,
             });
         }
+
         accesses.holders.retire_exited();
         accesses.drain_counters(now);
         for (reader, report) in self.table.take_reports() {
             accesses.holders.apply_report(&reader, report, now);
         }
+
         let (lost_reads, lost_denials) = self.table.take_losses();
         accesses.lost += lost_reads + lost_denials;
         if let Some(state) = state {
@@ -120,17 +135,17 @@ impl Serving {
         accesses
     }
 
-    /// Returns the events that are due, and the number of lookups that found no room. A new row is due at once, and
-    /// repeats `every` so often.
-    pub fn take_access_events(&self, every: Duration) -> (Vec<AccessEvent>, u64) {
+    /// Returns the events that are due, and the number of lookups lost because the table was full. A row is due
+    /// immediately at first, and then once per `interval`.
+    pub fn take_access_events(&self, interval: Duration) -> (Vec<AccessEvent>, u64) {
         let mut accesses = self.collect_accesses();
         let now = self.clock().monotonic();
+
         let mut events = Vec::new();
         accesses.rows.retain_mut(|tracked| {
             let is_closed = now >= tracked.last.monotonic + ROW_IDLE_MAX && self.table.close(&tracked.row);
-            if let Some((count, first)) =
-                tracked.unlogged.take_if(|_| is_closed || tracked.logged.is_none_or(|at| now >= at + every))
-            {
+            let is_due = is_closed || tracked.logged.is_none_or(|at| now >= at + interval);
+            if is_due && let Some(UnloggedLookups { count, first }) = tracked.unlogged.take() {
                 let KnownName { account_name, secret, binding, .. } = tracked.name.clone();
                 let access = tracked.row.access.clone();
                 events.push(AccessEvent {
@@ -146,12 +161,13 @@ impl Serving {
             }
             !is_closed
         });
+
         (events, std::mem::take(&mut accesses.lost))
     }
 
     /// Returns this node's holders and recent denials. There is no report before the first state.
     pub fn report_holders(&self) -> Option<internal::HoldersReport> {
-        // The position comes first, so that the report covers the lookups in all earlier states.
+        // Load the state first, so that the report covers the lookups in all earlier states.
         let view = self.view().clone()?;
         Some(self.collect_accesses().build_report(&view.state, self.clock().monotonic()))
     }
@@ -163,11 +179,14 @@ impl Accesses {
             let Some((count, sequence)) = tracked.row.drain() else { continue };
             let Access { reader, outcome } = &*tracked.row.access;
             if count > 0 {
-                tracked.unlogged.get_or_insert((0, now.wall)).0 += count;
+                tracked.unlogged.get_or_insert(UnloggedLookups { count: 0, first: now.wall }).count += count;
                 tracked.last = now;
             }
-            if let (AccessOutcome::Read(value), Some(consumer), false) =
-                (outcome, &reader.consumer, tracked.is_reported)
+
+            // Queue the reader for the daily record of reads.
+            if let AccessOutcome::Read(value) = outcome
+                && let Some(consumer) = &reader.consumer
+                && !tracked.is_reported
             {
                 tracked.is_reported = true;
                 if self.unreported.len() < READERS_MAX {
@@ -180,12 +199,14 @@ impl Accesses {
                     self.readers_left_out += 1;
                 }
             }
-            if tracked.refresh.is_some_and(|(seen, due)| seen == sequence && now.monotonic < due) {
+
+            if tracked.refresh.is_some_and(|last| last.sequence == sequence && now.monotonic < last.due) {
                 continue;
             }
-            // The second sighting shows that the reader rereads, so it is not delayed.
-            tracked.refresh =
-                Some((sequence, now.monotonic + tracked.refresh.map_or(Duration::ZERO, |_| REFRESH_INTERVAL)));
+            // The second update shows that the reader rereads, so it is not delayed.
+            let delay = if tracked.refresh.is_some() { REFRESH_INTERVAL } else { Duration::ZERO };
+            tracked.refresh = Some(HolderRefresh { sequence, due: now.monotonic + delay });
+
             match (outcome, tracked.name.id) {
                 (AccessOutcome::Read(value), _) => self.holders.apply_read(reader, value, sequence, now),
                 (AccessOutcome::Denied { kind, .. }, Some(secret)) => {
@@ -203,6 +224,7 @@ impl Accesses {
     }
 
     fn build_report(&self, state: &Propagated, now: Duration) -> internal::HoldersReport {
+        // Holders of current versions come last, so truncation drops them first.
         let entries = self
             .holders
             .list(state, now, false)
@@ -212,6 +234,7 @@ impl Accesses {
             secret_id: Bytes::copy_from_slice(secret.as_bytes()),
             holder: Some(holder),
         });
+
         internal::HoldersReport {
             position: Some(state.position().into()),
             holders: entries.by_ref().take(REPORTED_HOLDERS_MAX).collect(),
@@ -220,12 +243,16 @@ impl Accesses {
         }
     }
 
-    /// Adds those who have read since the last call to `waiting`, and returns how many found no room.
+    /// Adds the readers seen since the last call to `waiting`. Returns how many were dropped at the size limit.
     pub fn queue_readers(&mut self, waiting: &mut Vec<SecretReader>) -> u64 {
-        self.rows.iter_mut().for_each(|tracked| tracked.is_reported = false);
+        for tracked in &mut self.rows {
+            tracked.is_reported = false;
+        }
+
         waiting.retain(|row| !self.unreported.contains(row));
         waiting.extend(std::mem::take(&mut self.unreported));
-        waiting.drain(..waiting.len().saturating_sub(READERS_MAX)).count() as u64
-            + std::mem::take(&mut self.readers_left_out)
+
+        let dropped = waiting.drain(..waiting.len().saturating_sub(READERS_MAX)).count() as u64;
+        dropped + std::mem::take(&mut self.readers_left_out)
     }
 }

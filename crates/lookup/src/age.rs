@@ -1,12 +1,12 @@
-//! The age of a state is the time since the control plane last vouched for it. Only a verified checkpoint proves that.
+//! The age of a state is the time since the control plane last confirmed it in a verified checkpoint.
 //!
 //! When a checkpoint arrives, its age is the difference between the wall clock and the time in the checkpoint. From
 //! then on the monotonic clock counts, so a wall clock that is set back later does not make an old state look young.
-//! After a restart, nobody knows when the checkpoint arrived. The age is then computed from the wall clock each time.
+//! After a restart, the checkpoint's arrival time is unknown, so the age is computed from the wall clock each time.
 //!
-//! If the wall clock is behind a time that was signed or seen before, it is wrong now, or was ahead before. Neither
-//! makes the copy old. Until the clock has passed that time, only a lower bound of the age is known. That bound ignores
-//! times that only this node's clock has shown.
+//! A wall clock that is behind a previously signed or observed time is either wrong now, or was ahead before. Neither
+//! makes the replica stale. Until the clock passes that time, only a lower bound of the age is known. That bound
+//! ignores times that only this node's clock has shown.
 //!
 //! **Invariants**
 //! 1. The age never falls while no checkpoint arrives and nobody sets the wall clock.
@@ -34,12 +34,12 @@ pub enum Age {
 }
 
 impl Age {
-    /// Tells if the age is certainly within `bound`.
+    /// Whether the age is certainly within `bound`.
     pub fn within(self, bound: Duration) -> bool {
         matches!(self, Self::Known(age) if age <= bound)
     }
 
-    /// Tells if the age may be within `bound`, because nothing proves the opposite.
+    /// Returns true unless the age is unknown or certainly exceeds `bound`.
     pub fn may_be_within(self, bound: Duration) -> bool {
         matches!(self, Self::Known(age) | Self::AtLeast(age) if age <= bound)
     }
@@ -68,12 +68,12 @@ impl fmt::Display for Age {
 pub struct Checkpoint {
     /// The time in the checkpoint, which the control plane signed.
     time: UnixMillis,
-    /// This time had passed at `counted_from`. It is the time of the checkpoint, or the highest time that this node's
-    /// clock had reached before a restart.
-    over: UnixMillis,
-    /// This time had passed at `counted_from`, even if this node's clock was ahead before a restart.
+    /// The latest time seen before `counted_from`: the checkpoint's time, or the highest reading of this node's clock
+    /// before a restart.
+    high_water: UnixMillis,
+    /// A time that had certainly passed at `counted_from`, even if this node's clock was ahead before a restart.
     passed: UnixMillis,
-    /// The age at `counted_from`. It is none after a restart and for a future date, when only the wall clock can tell.
+    /// The age at `counted_from`. `None` after a restart or for a future date, when only the wall clock gives the age.
     received: Option<Duration>,
     /// The monotonic clock when this checkpoint arrived or was restored.
     counted_from: Duration,
@@ -84,14 +84,14 @@ impl Checkpoint {
     pub fn received(time: UnixMillis, clock: &dyn Clock) -> Self {
         let wall = clock.wall();
         let received = (time.since(wall) <= AHEAD_MAX).then(|| wall.since(time));
-        Self { time, over: time, passed: time, received, counted_from: clock.monotonic() }
+        Self { time, high_water: time, passed: time, received, counted_from: clock.monotonic() }
     }
 
     /// The last checkpoint before a restart. `wall_mark` is the highest time of the wall clock that was stored since,
     /// and `passed` the highest time that has surely passed.
     pub fn restored(time: UnixMillis, wall_mark: UnixMillis, passed: UnixMillis, clock: &dyn Clock) -> Self {
         let passed = passed.max(time);
-        Self { time, over: wall_mark.max(passed), passed, received: None, counted_from: clock.monotonic() }
+        Self { time, high_water: wall_mark.max(passed), passed, received: None, counted_from: clock.monotonic() }
     }
 
     /// Returns the time that the control plane signed.
@@ -112,21 +112,21 @@ impl Checkpoint {
         if let Some(age) = self.received {
             return Age::Known(age.saturating_add(elapsed));
         }
+
         let wall = clock.wall();
         let least = self.passed.since(self.time).saturating_add(elapsed);
-        if wall >= self.over { Age::Known(wall.since(self.time).max(least)) } else { Age::AtLeast(least) }
+        if wall >= self.high_water { Age::Known(wall.since(self.time).max(least)) } else { Age::AtLeast(least) }
     }
 
     /// Returns how far the wall clock is behind a time that has passed already.
     pub fn clock_behind(&self, clock: &dyn Clock) -> Duration {
-        self.over.plus(self.elapsed(clock)).since(clock.wall())
+        self.high_water.plus(self.elapsed(clock)).since(clock.wall())
     }
 
-    /// Returns the time that decides if a credential has expired. It is the wall clock, but never earlier than `over`
-    /// plus the time that the monotonic clock has counted since. So setting the wall clock back revives no expired
-    /// credential.
+    /// Returns the time to check credential expiry against: the wall clock, but never earlier than `high_water` plus
+    /// the monotonic time elapsed since. Setting the wall clock back therefore cannot revive an expired credential.
     pub fn now(&self, clock: &dyn Clock) -> UnixMillis {
-        clock.wall().max(self.over.plus(self.elapsed(clock)))
+        clock.wall().max(self.high_water.plus(self.elapsed(clock)))
     }
 }
 
@@ -141,59 +141,66 @@ mod tests {
     }
 
     #[test]
-    fn age_of_a_received_checkpoint_counts_monotonic_time_only() {
+    fn received_checkpoint_age_uses_monotonic_clock() {
         let clock = ManualClock::at(at(10_000));
         let checkpoint = Checkpoint::received(at(9_400), &clock);
         assert_eq!(checkpoint.age(&clock), Age::Known(Duration::from_millis(600)));
+
         clock.advance(Duration::from_millis(400));
         assert_eq!(checkpoint.age(&clock), Age::Known(Duration::from_secs(1)));
+
         clock.set_wall(at(0));
         assert_eq!(
             checkpoint.age(&clock),
             Age::Known(Duration::from_secs(1)),
             "a wall clock set back makes nothing younger"
         );
+
         clock.set_wall(at(999_000));
         assert_eq!(checkpoint.age(&clock), Age::Known(Duration::from_secs(1)), "nor older");
     }
 
     #[test]
-    fn age_of_a_checkpoint_from_the_future_is_zero() {
+    fn future_checkpoint_has_age_zero() {
         let clock = ManualClock::at(at(10_000));
         assert_eq!(Checkpoint::received(at(10_300), &clock).age(&clock), Age::Known(Duration::ZERO));
     }
 
     #[test]
-    fn age_after_a_restart_is_taken_from_the_wall_clock() {
+    fn age_after_restart_uses_wall_clock() {
         let clock = ManualClock::at(at(70_000));
         let checkpoint = Checkpoint::restored(at(10_000), at(12_000), at(10_000), &clock);
         assert_eq!(checkpoint.age(&clock), Age::Known(Duration::from_secs(60)));
+
         clock.advance(Duration::from_secs(5));
         assert_eq!(checkpoint.age(&clock), Age::Known(Duration::from_secs(65)));
     }
 
     #[test]
-    fn age_after_a_restart_with_a_clock_that_is_behind_is_known_from_below_until_the_clock_is_right() {
+    fn age_after_restart_is_lower_bound_while_clock_is_behind() {
         let clock = ManualClock::at(at(0));
         let checkpoint = Checkpoint::restored(at(10_000), at(12_000), at(12_000), &clock);
         assert_eq!(checkpoint.age(&clock), Age::AtLeast(Duration::from_secs(2)));
         let demand = Duration::MAX;
         let week = Duration::from_secs(7 * 86_400);
         assert!(!checkpoint.age(&clock).within(demand) && checkpoint.age(&clock).may_be_within(week));
+
         clock.advance(Duration::from_secs(3));
         assert_eq!(checkpoint.age(&clock), Age::AtLeast(Duration::from_secs(5)));
         assert_eq!((checkpoint.clock_behind(&clock), checkpoint.now(&clock)), (Duration::from_secs(12), at(15_000)));
-        assert!(!checkpoint.age(&clock).may_be_within(Duration::from_secs(4)), "what is certain counts");
+        assert!(!checkpoint.age(&clock).may_be_within(Duration::from_secs(4)), "the lower bound applies");
+
         clock.set_wall(at(70_000));
         assert_eq!(checkpoint.age(&clock), Age::Known(Duration::from_secs(60)));
         assert_eq!(checkpoint.clock_behind(&clock), Duration::ZERO);
     }
 
     #[test]
-    fn clock_that_was_ahead_before_a_restart_makes_no_copy_old() {
+    fn clock_ahead_before_restart_does_not_make_replica_stale() {
         let clock = ManualClock::at(at(11_000));
         let days = Duration::from_secs(8 * 86_400);
         let checkpoint = Checkpoint::restored(at(10_000), at(10_000).plus(days), at(10_500), &clock);
+
         assert_eq!(checkpoint.age(&clock), Age::AtLeast(Duration::from_millis(500)));
         assert!(checkpoint.age(&clock).may_be_within(Duration::from_secs(7 * 86_400)));
         assert_eq!(checkpoint.now(&clock), at(10_000).plus(days), "but nothing that had expired comes back");
@@ -203,21 +210,23 @@ mod tests {
     fn now_is_never_before_the_checkpoint() {
         let clock = ManualClock::at(at(5_000));
         assert_eq!(Checkpoint::received(at(9_000), &clock).now(&clock), at(9_000));
+
         clock.set_wall(at(20_000));
         assert_eq!(Checkpoint::received(at(9_000), &clock).now(&clock), at(20_000));
     }
 
     #[test]
-    fn now_goes_on_when_the_wall_clock_is_set_back() {
+    fn now_advances_when_wall_clock_is_set_back() {
         let clock = ManualClock::at(at(10_000));
         let checkpoint = Checkpoint::received(at(9_000), &clock);
+
         clock.advance(Duration::from_secs(60));
         clock.set_wall(at(10_000));
-        assert_eq!(checkpoint.now(&clock), at(69_000), "a token that ended at 60 s stays ended");
+        assert_eq!(checkpoint.now(&clock), at(69_000), "a token that expired at 60 s stays expired");
     }
 
     #[test]
-    fn checkpoint_dated_far_ahead_meets_no_limit_on_age() {
+    fn checkpoint_far_in_future_has_no_known_age() {
         let clock = ManualClock::at(at(1000));
         assert_eq!(Checkpoint::received(at(60_000), &clock).age(&clock), Age::Known(Duration::ZERO));
         assert_eq!(Checkpoint::received(at(3_600_000), &clock).age(&clock), Age::AtLeast(Duration::ZERO));

@@ -1,16 +1,15 @@
-//! A caller proves who it is with a token, a certificate or its uid. This module finds the consumer that the proof
-//! stands for in a given state.
+//! Authenticates callers by token, certificate or uid, and maps that proof to a consumer in a given state.
 //!
-//! Only [`Authenticator::verify_caller`] creates a [`Caller`]. It holds the proof and not the consumer. Each lookup
-//! asks its own state who the proof stands for. So a token stops working with the next state after it was revoked or
-//! its consumer was deleted, and at once when it expires.
+//! Only [`Authenticator::verify_caller`] creates a [`Caller`], which holds the proof and not the consumer. Each lookup
+//! resolves the proof in its own state. So a token stops working with the first state in which it is revoked or its
+//! consumer is deleted, and immediately when it expires.
 //!
 //! **Invariants**
 //! 1. The identity in a certificate and the uid come from the transport ([`ProvenPeer`]), and never from the data of
 //!    the peer.
 //! 2. Only the hash of a consumer's token is kept. A pod's token is kept whole, because it is checked again when a rule
 //!    changes.
-//! 3. The rules for uids can be replaced. Whoever keeps a [`Caller`] across a wait must call
+//! 3. The uid rules can be replaced at any time. Code that holds a [`Caller`] across a wait must call
 //!    [`Authenticator::confirm_caller`] afterwards.
 
 use std::{
@@ -46,7 +45,7 @@ pub struct ProvenPeer {
     pub not_after: Option<UnixMillis>,
     /// The uid of the process at the other end of a UNIX socket, as the kernel reports it.
     pub uid: Option<u32>,
-    /// A call on this connection has succeeded before. Later calls are checked all the same, but may send larger
+    /// A call on this connection has succeeded before. Later calls are still authenticated, but may send larger
     /// requests from the start.
     pub has_called: bool,
     pub pid: Option<i32>,
@@ -123,7 +122,7 @@ enum Proof {
     },
 }
 
-/// The output leaves out the proof. The hash of a token has no use in a log.
+/// Omits the proof, to keep token hashes out of logs.
 impl fmt::Debug for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.proof {
@@ -138,7 +137,7 @@ impl Authenticator {
         Self(Arc::new(SharedRules { peers: ArcSwap::from_pointee(peers), ..SharedRules::default() }))
     }
 
-    /// Puts other rules in force, here and in all clones.
+    /// Replaces the rules for this authenticator and all its clones.
     pub fn replace_rules(&self, peers: Vec<LocalUserRule>) {
         self.0.peers.store(Arc::new(peers));
         self.0.edition.fetch_add(1, Ordering::Release);
@@ -156,7 +155,7 @@ impl Authenticator {
         self.0.replaced.subscribe()
     }
 
-    /// Fails if a rule admitted this caller, and no rule does so any more.
+    /// Fails if the caller was admitted by a uid rule, and the current rules no longer admit it.
     pub fn confirm_caller(&self, caller: &Caller) -> Result<(), LookupError> {
         match &caller.proof {
             Proof::Consumer { consumer, uid: Some(uid), .. } if !self.may_act_as(*uid, consumer) => {
@@ -167,9 +166,9 @@ impl Authenticator {
         }
     }
 
-    /// Verifies who calls, by the strongest proof that there is: a token, a certificate, or a uid. `bearer` is the text
-    /// after `Bearer `. If there is a token, only the token counts, even if it is invalid. Falling back to another
-    /// identity would hide a mistake. Each lookup checks later if the proof stands for `wanted`.
+    /// Authenticates a caller by its strongest proof: a token, then a certificate, then a uid. `bearer` is the text
+    /// after `Bearer `. A token takes precedence even if it is invalid, because falling back to another identity would
+    /// hide the mistake. Each lookup later checks that the proof matches `wanted`.
     pub fn verify_caller(
         &self,
         connection: &ProvenPeer,
@@ -189,6 +188,7 @@ impl Authenticator {
             },
             (None, None, None) => return Err(LookupError::Unauthenticated),
         };
+
         let hash = hash_key((&proof, &wanted, connection.pid, connection.address));
         Ok(Caller { hash, proof, wanted, origin: connection.origin() })
     }
@@ -197,8 +197,9 @@ impl Authenticator {
     fn consumer_for_uid(&self, uid: u32, wanted: Option<&ConsumerTarget>) -> Result<ConsumerRef, LookupError> {
         let peers = self.0.peers.load();
         let not_mapped = || LookupError::PeerNotMapped { uid, wanted: wanted.cloned().map(Box::new) };
+
         if let Some(wanted) = wanted {
-            // The name of an account is compared later, when there is a state that knows it.
+            // An account name needs a state to resolve, so the lookup compares it later.
             let account = wanted.account.as_ref().and_then(|account| account.id);
             let allows = |rule: &&LocalUserRule| {
                 account.is_none_or(|account| account == rule.account) && rule.pattern.matches(wanted)
@@ -206,12 +207,15 @@ impl Authenticator {
             let mut accounts: Vec<_> = rules_for_uid(&peers, uid).filter(allows).map(|rule| rule.account).collect();
             accounts.sort();
             accounts.dedup();
+
             return match accounts[..] {
                 [] => Err(not_mapped()),
                 [account] => Ok(ConsumerRef { account, kind: wanted.kind, name: wanted.name.clone() }),
                 _ => Err(LookupError::PeerAmbiguous { uid }),
             };
         }
+
+        // The request names no consumer, so the rules must allow exactly one.
         let mut rules = rules_for_uid(&peers, uid);
         match (rules.next(), rules.next()) {
             (None, _) => Err(not_mapped()),
@@ -234,7 +238,7 @@ impl Authenticator {
         rules_for_uid(&self.0.peers.load(), uid).filter(|rule| every(&rule.pattern)).map(|rule| rule.account).collect()
     }
 
-    /// Tells if a rule lets processes of `uid` act as `consumer`.
+    /// Whether a rule lets processes of `uid` act as `consumer`.
     pub fn may_act_as(&self, uid: u32, consumer: &ConsumerRef) -> bool {
         let wanted = ConsumerTarget { account: None, kind: consumer.kind, name: consumer.name.clone() };
         rules_for_uid(&self.0.peers.load(), uid)
@@ -247,15 +251,16 @@ fn rules_for_uid(peers: &[LocalUserRule], uid: u32) -> impl Iterator<Item = &Loc
 }
 
 impl Caller {
-    /// Adds what the client says about itself.
+    /// Adds the client's self-reported kind and instance.
     #[must_use]
     pub fn with_mark(mut self, kind: ReaderKind, instance: Option<Arc<str>>) -> Self {
         self.hash ^= kind as u64 ^ instance.as_ref().map_or(0, hash_key);
-        (self.origin.kind, self.origin.instance) = (kind, instance);
+        self.origin.kind = kind;
+        self.origin.instance = instance;
         self
     }
 
-    /// Says whose credential this is, even if it has expired. Nothing is kept of an unknown token.
+    /// Identifies the credential's owner for the access log, even if it has expired. An unknown token is not recorded.
     pub(crate) fn describe(&self, serving: &Serving, state: Option<&Propagated>) -> Reader {
         let mut origin = self.origin.clone();
         let (consumer, token) = match &self.proof {
@@ -271,15 +276,19 @@ impl Caller {
                 let token = state.and_then(|state| state.consumer_by_token(*hash).ok()?);
                 token.map(|token| (token.consumer, token.token_id.to_string().into())).unzip()
             }
-            Proof::Pod(token) => serving.pod_tokens.find(token).map_or((None, None), |known| {
-                origin.instance = origin.instance.take().or_else(|| known.pod.clone());
-                (
-                    state.and_then(|state| self.choose_consumer(&known.consumers, state).ok()?),
-                    Some(known.subject.clone()),
-                )
-            }),
+            Proof::Pod(token) => match serving.pod_tokens.find(token) {
+                Some(known) => {
+                    origin.instance = origin.instance.take().or_else(|| known.pod.clone());
+                    let consumer = state.and_then(|state| self.choose_consumer(&known.consumers, state).ok()?);
+                    (consumer, Some(known.subject.clone()))
+                }
+                None => (None, None),
+            },
         };
-        origin.instance.take_if(|_| consumer.is_none());
+
+        if consumer.is_none() {
+            origin.instance = None;
+        }
         Reader { consumer, token, origin }
     }
 
@@ -288,9 +297,9 @@ impl Caller {
         self.hash
     }
 
-    /// Returns an equal caller that is cheap to keep. Otherwise each prepared lookup of a pod would hold its own copy
-    /// of the token.
-    pub(crate) fn copy_to_keep(&self, serving: &Serving) -> Self {
+    /// Clones the caller, sharing a pod's token with the token cache. Otherwise each of the pod's cached lookups would
+    /// hold its own copy.
+    pub(crate) fn clone_for_cache(&self, serving: &Serving) -> Self {
         let Proof::Pod(token) = &self.proof else { return self.clone() };
         Self {
             hash: self.hash,
@@ -300,10 +309,12 @@ impl Caller {
         }
     }
 
-    /// Returns the consumer that the proof stands for in `state` now.
+    /// Resolves the proof to a consumer in `state`.
     pub(crate) fn consumer(&self, serving: &Serving, state: &Propagated) -> Result<ConsumerRef, LookupError> {
         let now = serving.now();
         let revoked = |what: String| LookupError::Revoked { what, position: state.position() };
+
+        // Find the credential's owner, and check its expiry.
         let consumer = match &self.proof {
             Proof::Consumer { consumer, not_after, .. } => {
                 if not_after.is_some_and(|end| end <= now) {
@@ -314,7 +325,10 @@ impl Caller {
             Proof::Token(hash) => {
                 let ignored = mutation::is_on(Mutation::RevocationIgnored);
                 let Some(token) = find_token(state, *hash)? else {
-                    return self.named().filter(|_| ignored).ok_or_else(|| revoked("this token is unknown".to_owned()));
+                    if ignored && let Some(named) = self.named() {
+                        return Ok(named);
+                    }
+                    return Err(revoked("this token is unknown".to_owned()));
                 };
                 if token.expires.is_some_and(|expires| expires <= now) && !ignored {
                     return Err(LookupError::Expired { what: "this token" });
@@ -327,11 +341,15 @@ impl Caller {
                     .ok_or_else(|| revoked("no issuer rule maps this token to a consumer".to_owned()))?
             }
         };
+
+        // If the request names a consumer, it must be the owner.
         if let Some(wanted) = &self.wanted
             && !is_same_consumer(wanted, &consumer, state)?
         {
             return Err(LookupError::OtherConsumer { proven: consumer, wanted: Box::new(wanted.clone()) });
         }
+
+        // The consumer must still exist.
         match state.consumer(&consumer)? {
             Some(_) => Ok(consumer),
             None => Err(LookupError::NoConsumer { consumer, position: state.position() }),
@@ -343,14 +361,17 @@ impl Caller {
         let Proof::Pod(token) = &self.proof else {
             return Err(LookupError::NotAToken { reason: "not a JWT".to_owned() });
         };
+
         let view = serving.view();
         let state = &view.as_deref().ok_or(LookupError::NotSynced)?.state;
         let accepted = serving.pod_tokens.accept(token, state, serving.now())?;
+
         let names: Vec<_> = accepted.rules.iter().map(|name| name.as_str()).collect();
         let Some((_, consumer)) = names.iter().zip(&accepted.consumers).find(|(name, _)| **name == rule) else {
             let what = format!("the role must name an issuer rule that this token matches: {}", names.join(", "));
             return Err(LookupError::Revoked { what, position: state.position() });
         };
+
         Ok(ConsumerTarget {
             account: Some(IdOrName { id: Some(consumer.account), name: None }),
             kind: consumer.kind,
@@ -394,7 +415,7 @@ impl Caller {
     }
 }
 
-/// Tells if the request means this consumer.
+/// Whether `wanted` refers to `consumer`.
 pub fn is_same_consumer(
     wanted: &ConsumerTarget,
     consumer: &ConsumerRef,
@@ -403,6 +424,7 @@ pub fn is_same_consumer(
     if wanted.kind != consumer.kind || wanted.name != consumer.name {
         return Ok(false);
     }
+
     let Some(account) = &wanted.account else { return Ok(true) };
     if account.id.is_some() || account.name.is_none() {
         return Ok(account.id == Some(consumer.account));

@@ -1,5 +1,5 @@
-//! These counters count lookups by outcome, and reads that could not be noted. The handles are made once, because
-//! asking the recorder for one costs more than all checks of a lookup.
+//! Metrics for lookups by outcome, and for reads that could not be recorded. The handles are created once, because
+//! getting one from the recorder costs more than all the checks of a lookup.
 
 use metrics::{Counter, counter};
 use types::NodeName;
@@ -24,6 +24,7 @@ impl Counters {
             )
         };
         let readers_left_out = counter!("cinnabar_lookup_readers_left_out_total", "node" => node.to_string());
+
         Self {
             found: register("found"),
             readers_left_out,

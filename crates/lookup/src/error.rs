@@ -1,15 +1,15 @@
-//! These errors say why a lookup was rejected.
+//! The reasons for rejecting a lookup.
 //!
 //! The message says what is wrong. The advice comes from the table in `wire`, by the kind of the error. A message has
 //! advice only if it can be more precise than the table, and it names no command: the command line adds that by the
 //! reason.
 //!
 //! Errors must not reveal what a caller may not know:
-//! - A caller without proof learns only that.
+//! - An unauthenticated caller learns only that it is unauthenticated.
 //! - A consumer learns about the names of its own bindings. For a binding to one secret, "scope not allowed" and
 //!   "deleted" are different errors. The operator who made the binding could see that secret.
 //! - For a binding to a store, the caller chooses the name of the secret. A secret that it may not read therefore gives
-//!   the same answer as one that does not exist.
+//!   the same error as one that does not exist.
 //! - No message has the name of a secret or store that the caller did not send.
 
 use std::time::Duration;
@@ -27,12 +27,11 @@ use crate::Age;
 
 /// While an edge is catching up, callers should try again after this time. A few batches take about as long.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-const MAY_BE_NEW: &str = "If it was just created, it may not have replicated to this node yet: retry, or set `min_position` to the \
-     position returned when it was created";
+const MAY_BE_NEW: &str = "If it was just created, it may not have replicated to this node yet: retry, or set \
+     `min_position` to the position returned when it was created";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LookupError {
-    /// Nothing proves who is calling.
     #[error(
         "the request has no credentials: send the header `authorization: Bearer cbc_...`, use a client \
          certificate, or connect to the UNIX socket as a user with a [[peer]] rule in this node's configuration"
@@ -41,7 +40,7 @@ pub enum LookupError {
     /// The text that was sent as a token is not a token.
     #[error("the credential is {reason}")]
     NotAToken {
-        /// Says what is wrong with it, without the text itself.
+        /// What is wrong. Never contains the text itself.
         reason: String,
     },
     /// The configuration does not let this uid act as the requested consumer.
@@ -58,19 +57,20 @@ pub enum LookupError {
         describe_target(wanted)
     )]
     OtherConsumer { proven: ConsumerRef, wanted: Box<ConsumerTarget> },
-    /// The credential stands for nobody in this copy. It was revoked, or the copy is too old to know it.
+    /// The credential maps to no consumer. It was revoked, or is newer than this replica.
     #[error("{what} (at position {position}). {MAY_BE_NEW}")]
     Revoked {
-        /// Says what is wrong, such as "this token is unknown".
+        /// For example "this token is unknown".
         what: String,
         position: Position,
     },
     #[error("{what} has expired: replace it")]
     Expired { what: &'static str },
-    /// The issuer may have a new key. A proxy must not take this error about its client's token for one about its own.
+    /// The issuer may have a new key. `is_callers` is false if a proxy was checking its client's token, so that the
+    /// proxy does not suspect its own.
     #[error("the token's signing key is not among the issuer's known keys yet: retry shortly")]
     UnknownSigningKey { is_callers: bool },
-    /// The credential names a consumer that this copy does not have.
+    /// The credential names a consumer that this replica does not have.
     #[error("{consumer} does not exist in account {} (at position {position}). {MAY_BE_NEW}", consumer.account)]
     NoConsumer { consumer: ConsumerRef, position: Position },
     #[error(
@@ -99,7 +99,11 @@ pub enum LookupError {
         /// The scope that the consumer needs.
         scope: Scope,
     },
-    #[error("the secret bound as {binding}{} has no {}", secret.as_ref().map(|name| format!("/{name}")).unwrap_or_default(), describe_version(wanted))]
+    #[error(
+        "the secret bound as {binding}{} has no {}",
+        secret.as_ref().map(|name| format!("/{name}")).unwrap_or_default(),
+        describe_version(wanted)
+    )]
     NoSuchVersion {
         /// The binding that leads to the secret.
         binding: BindingName,
@@ -107,7 +111,7 @@ pub enum LookupError {
         secret: Option<SecretName>,
         wanted: VersionChoice,
     },
-    /// A failure was reported for a value that the caller has not got here as a candidate.
+    /// A failure was reported for a value that this node has not served to the caller as a candidate.
     #[error(
         "the failure was not recorded: this node has not served that version to this consumer as a candidate in \
          an active rollout"
@@ -123,7 +127,10 @@ pub enum LookupError {
     #[error("this node has not finished its initial sync: retry shortly")]
     NotSynced,
     /// The state is older than the request or the cluster allows.
-    #[error("this node's replica is stale: its age is {age}, and the limit is {} ({bound})", roughly(Duration::from_millis(*allowed)))]
+    #[error(
+        "this node's replica is stale: its age is {age}, and the limit is {} ({bound})",
+        roughly(Duration::from_millis(*allowed))
+    )]
     TooStale {
         age: Age,
         /// The limit in milliseconds.
@@ -147,7 +154,7 @@ pub enum LookupError {
     /// This edge never gets the keys of the value's domain. The message does not say which domains it holds.
     #[error("the value is encrypted in the key domain {domain}, which this edge does not hold")]
     ForeignDomain { domain: KeyDomain },
-    /// The record does not open with its own keys, so this copy or its keys are corrupt.
+    /// The record cannot be decrypted with its own keys, so this replica or its keys are corrupt.
     #[error("cannot decrypt the value because this node's replica or keys are corrupt: use another node")]
     Corrupt,
     /// The value is on this node's disk and cannot be read now.
@@ -171,13 +178,13 @@ pub enum LookupError {
     /// This node has reached its limit of watches, streams or reply bytes.
     #[error("too many {what}: the limit is {max} {whose}")]
     Busy {
-        /// Says what there are too many of.
+        /// The exhausted resource.
         what: &'static str,
-        /// Says whose limit it is: "on this edge" or "per caller".
+        /// The scope of the limit: "on this edge" or "per caller".
         whose: &'static str,
         max: usize,
     },
-    /// A connection in frames sent something that is not a valid frame.
+    /// A framed connection sent an invalid frame.
     #[error("invalid request: {reason}")]
     BadFrame { reason: FrameError },
     #[error("this connection has reached its maximum age: reconnect")]
@@ -246,8 +253,8 @@ impl LookupError {
         }
     }
 
-    /// Tells if no later change of the state can help: the caller is not identified, the request is wrong, or this node
-    /// stops serving.
+    /// Returns true if no later state can resolve the error: the caller is not identified, the request is invalid, or
+    /// this node has stopped serving.
     pub const fn is_final(&self) -> bool {
         match self.kind() {
             ErrorKind::Unauthenticated | ErrorKind::Denied | ErrorKind::InvalidArgument | ErrorKind::Revoked => true,
@@ -256,7 +263,7 @@ impl LookupError {
     }
 }
 
-/// A record that cannot be decoded means that this copy is corrupt. The log gets the details.
+/// An undecodable record means that this replica is corrupt. The details are logged.
 impl From<RecordError> for LookupError {
     fn from(error: RecordError) -> Self {
         match &error {

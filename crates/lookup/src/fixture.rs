@@ -3,7 +3,7 @@
     clippy::expect_used,
     clippy::unwrap_used,
     clippy::panic,
-    reason = "this is for tests: it fails where it stands, and says so"
+    reason = "a test fixture should panic at the point of failure"
 )]
 
 mod disk;
@@ -53,7 +53,7 @@ pub struct Fixture {
     /// The backend for large values of the next states. None keeps them in memory.
     pub backend: Option<Arc<dyn LargeValues>>,
     /// The last published state, and its records.
-    shown: Option<(Propagated, BTreeMap<Key, Bytes>)>,
+    published: Option<(Propagated, BTreeMap<Key, Bytes>)>,
     entropy: SimEntropy,
     dek: MintedDek,
     revision: u64,
@@ -116,7 +116,7 @@ impl Default for Fixture {
 }
 
 impl Fixture {
-    /// Creates a world where `worker/web` has bound `API_KEY` to a secret with the scope `workers` and the value
+    /// Creates a cluster in which `worker/web` has bound `API_KEY` to a secret with the scope `workers` and the value
     /// "first".
     pub fn new() -> Self {
         let entropy = SimEntropy::new(7);
@@ -125,35 +125,39 @@ impl Fixture {
         let announced = commitment(&KekName { cluster: CLUSTER, domain: &domain(), epoch: epoch() }, &kek).unwrap();
         keys.install_kek(&domain(), epoch(), &announced, kek).unwrap();
         let dek = keys.mint_dek(&entropy, &domain(), epoch(), ACCOUNT).unwrap();
+
         let clock = Arc::new(ManualClock::at(START));
         let serving = Arc::new(Serving::new(clock.clone(), keys).keeping_prepared(4096));
         let lookup = Arc::new(Lookup::new(serving.clone(), &"edge-1".parse().unwrap()));
+
         let mut fixture = Self {
             clock,
             serving,
             lookup,
             records: BTreeMap::new(),
-            shown: None,
+            published: None,
             backend: None,
             entropy,
             dek,
             revision: 0,
             generation: Generation::new(1),
         };
-        fixture.found();
+        fixture.bootstrap();
         fixture
     }
 
-    fn found(&mut self) {
+    fn bootstrap(&mut self) {
         let wraps = vec![WrappedDek { domain: domain(), epoch: epoch(), bytes: self.dek.wrapped.as_bytes().to_vec() }];
         let dek =
             DekRecord { account: ACCOUNT, id: self.dek.id, wraps, created: START, state: DekState::Active, era: 0 };
         self.put(TypedKey::Settings, SettingsRecord::defaults(CLUSTER).encode());
         self.put(TypedKey::Dek { account: ACCOUNT, dek: self.dek.id }, dek.encode());
+
         self.store(STORE, "default", ACCOUNT);
         self.consumer("worker/web");
         let secret = self.secret("SECRET", "workers", "first");
         self.bind("worker/web", "API_KEY", self.to_secret(secret));
+
         self.publish();
         self.checkpoint();
     }
@@ -166,8 +170,8 @@ impl Fixture {
         self.records.remove(&key.encode()).expect("there is such a record");
     }
 
-    /// Builds a state out of nothing, as an edge does from a snapshot.
-    fn loaded(&self, position: Position) -> Propagated {
+    /// Builds a state from scratch, as an edge does from a snapshot.
+    fn load_snapshot(&self, position: Position) -> Propagated {
         let mut loading = self.backend.clone().map_or_else(Propagated::empty, Propagated::empty_with).load();
         for (key, bytes) in &self.records {
             loading.put_bytes(key.clone(), bytes);
@@ -175,15 +179,20 @@ impl Fixture {
         loading.finish(ChainHead { position, hash: Hash::from_bytes([9; 32]), time: START, ..ChainHead::default() })
     }
 
-    /// Builds a state out of the one before, as an edge does with each change set. Returns none if no set holds all
-    /// changes.
-    fn grown(&self, position: Position) -> Option<Propagated> {
-        // Large values have a backend that tests exchange.
-        let (state, before) = self.shown.as_ref().filter(|_| self.backend.is_none())?;
+    /// Builds a state from the previous one, as an edge does with each change set. Returns `None` if the changes cannot
+    /// be applied as one set.
+    fn apply_changes(&self, position: Position) -> Option<Propagated> {
+        // Tests replace the backend for large values, which requires a full load.
+        if self.backend.is_some() {
+            return None;
+        }
+
+        let (state, before) = self.published.as_ref()?;
         let keys: BTreeSet<_> =
             before.keys().chain(self.records.keys()).filter(|key| before.get(*key) != self.records.get(*key)).collect();
         let changes =
             keys.into_iter().map(|key| Change { key: key.clone(), value: self.records.get(key).cloned() }).collect();
+
         let mut state = state.clone();
         let set = ChangeSet::new(state.head().chain, position, START, state.chain_hash(), changes);
         state.accept(&set).ok().map(|()| state)
@@ -193,8 +202,9 @@ impl Fixture {
     pub fn served(&mut self) -> Arc<ServedState> {
         self.revision += 1;
         let position = Position::new(self.generation, Revision::new(self.revision));
-        let state = self.grown(position).unwrap_or_else(|| self.loaded(position));
-        self.shown = Some((state.clone(), self.records.clone()));
+        let state = self.apply_changes(position).unwrap_or_else(|| self.load_snapshot(position));
+        self.published = Some((state.clone(), self.records.clone()));
+
         let signed = Signed {
             statement: state.batch_statement(CLUSTER),
             signer: NodeId::new(1),
@@ -253,6 +263,7 @@ impl Fixture {
             candidate: None,
             deleting: false,
         };
+
         self.put(TypedKey::SecretName { store: STORE, name: record.name.clone() }, encoded_id(id));
         self.put(TypedKey::Secret { store: STORE, secret: id }, record.encode());
         self.set(id, value);
@@ -275,9 +286,11 @@ impl Fixture {
             newest = record.newest.next().unwrap();
             record.versions.push(VersionEntry { version: newest, value_id, created: START });
             record.previous = (record.current.get() > 0).then_some(record.current);
-            (record.current, record.newest) = (newest, newest);
+            record.current = newest;
+            record.newest = newest;
             name = Some(record.name.clone());
         });
+
         let domain = domain();
         let name = name.unwrap();
         let context = ValueContext {
@@ -291,6 +304,7 @@ impl Fixture {
         };
         let wrap = DekWrap { epoch: epoch(), bytes: self.dek.wrapped.as_bytes() };
         let sealed = self.serving.keys().seal_value(&self.entropy, &context, wrap, value.as_bytes()).unwrap();
+
         let record = ValueRecord { secret: id, dek: self.dek.id, domain: domain.clone(), sealed };
         self.put(TypedKey::Value { secret: id, value: value_id }, record.encode());
         newest

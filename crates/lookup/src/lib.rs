@@ -26,12 +26,15 @@ mod age;
 mod caller;
 mod counters;
 mod error;
+mod fetch;
 mod found;
+mod identify;
 mod listing;
 mod path;
 mod pods;
 mod prepare;
 mod prepared;
+mod report;
 mod rollout_health;
 
 #[cfg(any(test, feature = "sim"))]
@@ -48,7 +51,7 @@ pub use caller::{Authenticator, Caller, LocalUserRule, PeerPattern, ProvenPeer, 
 pub use error::LookupError;
 pub use found::{OpenedValue, Tag};
 pub use listing::{BoundName, Listing, Unreadable, count_excluded};
-pub use path::{Allowed, Lookup, Stage};
+pub use path::{Authorized, Lookup, ResolvedVersion, Stage};
 pub use prepare::Query;
 pub use prepared::RawTarget;
 pub use rollout_health::{CandidateResult, RolloutReports};

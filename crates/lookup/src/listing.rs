@@ -53,7 +53,7 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// Returns about how many bytes the names take in a reply.
+    /// Estimates the size of the names in a response.
     pub fn bytes(&self) -> usize {
         let name = |bound: &BoundName| {
             bound.binding.as_str().len() + bound.secret.as_ref().map_or(0, |secret| secret.as_str().len())
@@ -70,12 +70,13 @@ impl Lookup {
         if self.serving().is_revoked() {
             return Err(LookupError::NodeRevoked);
         }
+
         let consumer = identify_caller(self.serving(), view, caller, freshness)?;
         check_freshness(self.serving(), view, freshness)?;
         list_readable(view, &consumer, |_, _| ())
     }
 
-    /// Takes a client's report of the values that it has in use.
+    /// Records which values a client reports to be using.
     pub fn report_use(
         &self,
         caller: &Caller,
@@ -85,8 +86,10 @@ impl Lookup {
         let view = self.serving().view();
         let view = view.as_deref().ok_or(LookupError::NotSynced)?;
         let consumer = view.identify(serving, caller)?;
+
         let pending = report.pending_tags.iter().map(|tag| (*tag, false));
         let tags: BTreeMap<u64, bool> = report.tags.iter().map(|tag| (*tag, true)).chain(pending).collect();
+
         let mut values = Vec::new();
         let mut has_candidate = false;
         let now = serving.clock().wall();
@@ -96,25 +99,27 @@ impl Lookup {
                 values.push((id, Holding::new(record.store, entry.version, entry.value_id.tag(), now)));
             }
         })?;
+
         let report = UseReport { tags, values, is_partial: report.partial, is_following: report.following };
         serving.table.queue_report(caller.describe(serving, Some(&view.state)), report);
         Ok(v1::ReportUseReply { has_candidate })
     }
 
-    /// Lists the consumers that `may` accepts and that have the given binding, or any binding. This reads all bindings
-    /// of the accounts, which is slow. Only users who may act as several consumers need it.
+    /// Lists the consumers that `may_act_as` accepts and that have the given binding, or any binding. This reads all
+    /// bindings of the accounts, which is slow. Only users who may act as several consumers need it.
     pub fn list_readers(
         &self,
         accounts: &BTreeSet<AccountId>,
         only_account: Option<&AccountTarget>,
         binding: Option<&BindingName>,
-        may: impl Fn(&ConsumerRef) -> bool,
+        may_act_as: impl Fn(&ConsumerRef) -> bool,
         freshness: FreshnessTarget,
     ) -> Result<BTreeSet<ConsumerRef>, LookupError> {
         let view = self.serving().view();
         let view = view.as_deref().ok_or(LookupError::NotSynced)?;
         // An older state may lack the binding, so do not search it.
         check_freshness(self.serving(), view, freshness)?;
+
         let state = &view.state;
         let mut readers = BTreeSet::new();
         for account in accounts {
@@ -126,7 +131,7 @@ impl Lookup {
                     name: consumer.name.clone(),
                 };
                 if binding.is_none_or(|binding| name == *binding)
-                    && may(&consumer)
+                    && may_act_as(&consumer)
                     && is_same_consumer(&named(), &consumer, state)?
                 {
                     readers.insert(consumer);
@@ -138,7 +143,7 @@ impl Lookup {
 }
 
 /// Lists the secrets that a consumer may read, under the consumer's own names for them. A list that is too long is
-/// rejected and not cut, because a service would start without the other secrets.
+/// rejected, because a service would start without the secrets that truncation dropped.
 fn list_readable(
     view: &View,
     consumer: &ConsumerRef,
@@ -149,6 +154,8 @@ fn list_readable(
     let mut exclusions = Vec::new();
     let state = &view.state;
     let scope = Scope::of_kind(consumer.kind);
+
+    // Adds a secret to the list. Returns false if its account or scopes exclude the consumer.
     let mut add = |binding: &BindingName,
                    secret: Option<SecretName>,
                    id: SecretId,
@@ -159,6 +166,7 @@ fn list_readable(
         if record.account != consumer.account || !state.scopes_of(record)?.admits(consumer.kind) {
             return Ok(false);
         }
+
         if view.unstored.is_some() {
             let wanted =
                 LookupTarget { binding: binding.clone(), secret: secret.clone(), which: VersionChoice::Current };
@@ -169,6 +177,7 @@ fn list_readable(
                 return Ok(true);
             }
         }
+
         if found.len() == LISTED_MAX {
             return Err(LookupError::TooManyNames { consumer: consumer.clone(), max: LISTED_MAX });
         }
@@ -176,6 +185,7 @@ fn list_readable(
         found.push(BoundName { binding: binding.clone(), secret, version: entry.version, tag: entry.value_id.into() });
         Ok(true)
     };
+
     for binding in state::read_all_pages(|after| state.bindings(consumer, after, PAGE_MAX, |_| true)) {
         let (name, record) = binding?;
         match record.target {
@@ -202,10 +212,11 @@ fn list_readable(
             }
         }
     }
+
     Ok(Listing { bound: found, unreadable, exclusions, consumer: consumer.clone(), position: view.position() })
 }
 
-/// Counts the secrets of a store that their scopes keep from this kind of consumer. Returns none if there is nothing to
+/// Counts the secrets in a store whose scopes exclude this kind of consumer. Returns `None` if there is nothing to
 /// report.
 pub fn count_excluded(
     state: &Propagated,
@@ -214,6 +225,7 @@ pub fn count_excluded(
 ) -> Result<Option<v1::ScopeExclusion>, RecordError> {
     let Some(record) = state.store(store)? else { return Ok(None) };
     let inherited = state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS);
+
     let mut total = 0;
     let mut inheriting = 0;
     let mut own = 0;
@@ -224,6 +236,7 @@ pub fn count_excluded(
             SecretScopes::Own(scopes) => own += u64::from(!scopes.admits(kind)),
         }
     }
+
     let store_name = record.name.to_string();
     let scope = Scope::of_kind(kind).name().to_owned();
     let store_scopes = inherited.iter().map(|scope| scope.name().to_owned()).collect();

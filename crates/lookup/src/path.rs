@@ -1,16 +1,28 @@
-//! This is the lookup path. [`Lookup::decide`] decides a lookup: it repeats what was prepared before (`prepared.rs`),
-//! or [prepares](prepare) it. [`Lookup::open`] opens the value.
+//! The lookup path. A lookup has two steps: **authorize** checks the caller's access and selects a value, and
+//! **decrypt** returns the plaintext. Only the first step can create the [`Authorized`] that the second needs. In
+//! between, a server can reserve space for the response.
 //!
-//! **Concurrency**: everything is in memory except large values, which an edge keeps in its table on disk. Reading one
-//! takes microseconds if the table has the page in memory. Otherwise it takes as long as the disk, or as the table's
-//! copying of itself. Async callers use [`Lookup::fetch`] and [`Lookup::fetch_many`], which read large values on a
-//! thread that may block. [`Lookup::get`] reads them on the calling thread.
+//! | method | use | callers |
+//! |---|---|---|
+//! | [`Lookup::authorize`] | the default; may wait for the disk | gRPC `Get`, watches, stream lookups that must wait |
+//! | [`Lookup::try_authorize`] | returns `None` instead of waiting | streams, frames, the HTTP fast path |
+//! | [`Lookup::authorize_cached`] | cache hits only; takes unparsed names | frames, the HTTP fast path |
+//! | [`Lookup::decrypt`] | returns an owned plaintext | gRPC, watches, the Vault API |
+//! | [`Lookup::decrypt_into`] | writes into a response buffer | frames, the HTTP fast path |
+//! | [`Lookup::resolve_version`] | a dry run that yields no value | watches, long polls, systemd, the HTTP fast path |
+//!
+//! `fetch.rs` combines both steps for all other callers. The checks themselves are in `prepare.rs`, and `prepared.rs`
+//! caches their results.
+//!
+//! **Concurrency**: everything is in memory except large values, which an edge keeps in a table on disk. Reading one
+//! takes microseconds if its page is cached. Otherwise the read waits for the disk, or for the table to finish copying
+//! itself. Async methods therefore read large values on a blocking thread.
 
 use std::{sync::Arc, time::Duration};
 
 use seal::SealError;
 use tokio::sync::Semaphore;
-use types::{ConsumerRef, Generation, NodeName, Position, SecretId, UnixMillis, Version};
+use types::{ConsumerRef, Generation, NodeName, Position, SecretId, Version};
 use wire::{
     ErrorKind,
     parse::{FreshnessTarget, LookupTarget},
@@ -18,27 +30,27 @@ use wire::{
 };
 
 use crate::{
-    Age, Caller, CandidateResult, LookupError, OpenedValue, Origin, Reader, SecretReader, Serving, Tag,
+    Age, Caller, LookupError, OpenedValue, Origin, Reader, SecretReader, Serving, Tag,
     access::table::Row,
     counters::Counters,
     prepare::{
-        Chosen, Disk, Query, check_domain, check_freshness, check_permission, choose_version, convert_seal_error,
-        identify_caller, prepare, require_view,
+        Chosen, DiskRead, Query, check_domain, check_freshness, check_permission, choose_version, convert_seal_error,
+        prepare, require_view,
     },
     prepared::{Prepared, RawTarget},
     serving::View,
 };
 
-/// The number of large values that may be read at the same time. Others wait. Each of them is in memory twice, sealed
-/// and open. A batch takes one permit for each of its values, or all permits if it has more values than that.
+/// Limits concurrent reads of large values, each of which is in memory twice: encrypted and decrypted. A batch takes
+/// one permit per value, up to all permits.
 const DISK_READS_MAX: usize = 64;
 
-/// The stages of a lookup, in order.
+/// The stages of a lookup, in order. `cinnabar bench lookup` times each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Find what was prepared for the same lookup before.
+    /// Search the cache of prepared lookups.
     Find,
-    /// Prepare it, if there is nothing.
+    /// On a cache miss, run all checks and derive the value's key.
     Prepare,
     /// Check the position and the age of the state.
     Fresh,
@@ -46,7 +58,7 @@ pub enum Stage {
     Open,
 }
 
-/// Answers callers from the state in [`Serving`].
+/// Serves lookups from the state in [`Serving`].
 pub struct Lookup {
     serving: Arc<Serving>,
     counters: Counters,
@@ -54,8 +66,7 @@ pub struct Lookup {
 }
 
 impl Lookup {
-    /// Reads from `serving`. The metrics have the label `node`, and their recorder must be installed
-    /// before.
+    /// Install the metrics recorder before calling this. `node` labels the metrics.
     pub fn new(serving: Arc<Serving>, node: &NodeName) -> Self {
         Self { serving, counters: Counters::new(node), disk_reads: Arc::new(Semaphore::new(DISK_READS_MAX)) }
     }
@@ -65,211 +76,179 @@ impl Lookup {
         &self.serving
     }
 
-    /// Adds those who have read since the last call to `waiting`, for the daily record of reads.
-    pub async fn queue_readers(self: &Arc<Self>, waiting: &mut Vec<SecretReader>) {
-        let lookup = self.clone();
-        let mut queue = std::mem::take(waiting);
-        let work = move || {
-            lookup.counters.readers_left_out.increment(lookup.serving.collect_accesses().queue_readers(&mut queue));
-            queue
-        };
-        *waiting = tokio::task::spawn_blocking(work).await.unwrap_or_default();
+    /// Waits up to `timeout` until this node can serve the `min_position` of `freshness`. If the wait times out, the
+    /// lookup that follows reports the error.
+    pub async fn wait_for_position(&self, freshness: FreshnessTarget, timeout: Duration) {
+        if let Some(position) = freshness.min_position {
+            self.serving.wait_until_serving(position, timeout).await;
+        }
     }
 
-    /// Looks up one value in the current state. It never waits for `min_position`, but rejects an older state. It may
-    /// wait for the disk if the value is large.
-    pub fn get(
-        &self,
-        caller: &Caller,
-        wanted: &LookupTarget,
-        freshness: FreshnessTarget,
-    ) -> Result<OpenedValue, LookupError> {
-        self.open(&self.allow_blocking(self.serving.view().as_deref(), &Query { caller, wanted, freshness }, |_| ())?)
-    }
-
-    /// Looks up one value as [`Lookup::get`] does, but reads a large value on another thread.
-    pub async fn fetch(
-        self: &Arc<Self>,
-        caller: &Caller,
-        wanted: &LookupTarget,
-        freshness: FreshnessTarget,
-    ) -> Result<OpenedValue, LookupError> {
-        let allowed = self.allow(&Query { caller, wanted, freshness }).await?;
-        self.open(&allowed)
-    }
-
-    /// Decides one lookup in the current state, and reads a large value on another thread.
-    pub async fn allow(self: &Arc<Self>, query: &Query<'_>) -> Result<Allowed, LookupError> {
-        if let Some(outcome) = self.allow_in_memory(self.serving.view().as_deref(), query) {
+    /// Authorizes a lookup in the current state. Fails instead of waiting if that state is behind `min_position`.
+    pub async fn authorize(self: &Arc<Self>, query: &Query<'_>) -> Result<Authorized, LookupError> {
+        if let Some(outcome) = self.authorize_in_memory(self.serving.view().as_deref(), query) {
             return outcome;
         }
+
+        // The value is on disk, so start over on a blocking thread.
         let caller = query.caller.clone();
         let wanted = query.wanted.clone();
         let freshness = query.freshness;
-        let allow = move |lookup: &Self| {
-            lookup.allow_blocking(
-                lookup.serving.view().as_deref(),
-                &Query { caller: &caller, wanted: &wanted, freshness },
-                |_| (),
-            )
+        let authorize = move |lookup: &Self| {
+            let query = Query { caller: &caller, wanted: &wanted, freshness };
+            lookup.authorize_blocking(lookup.serving.view().as_deref(), &query, |_| ())
         };
-        self.run_blocking(1, allow).await?
+        self.run_blocking(1, authorize).await?
     }
 
-    /// Decides a lookup that has nothing to wait for. Returns none, and counts nothing, if it needs a later position or
-    /// the disk.
+    /// Authorizes a lookup without waiting. Returns `None`, and counts nothing, if the lookup needs a later position or
+    /// a disk read.
     #[inline]
-    pub fn allow_at_once(&self, query: &Query<'_>) -> Option<Result<Allowed, LookupError>> {
-        if query.freshness.min_position.is_some_and(|position| !self.serving.can_answer_at(position)) {
+    pub fn try_authorize(&self, query: &Query<'_>) -> Option<Result<Authorized, LookupError>> {
+        if query.freshness.min_position.is_some_and(|position| !self.serving.can_serve_at(position)) {
             return None;
         }
-        self.allow_in_memory(self.serving.view().as_deref(), query)
+        self.authorize_in_memory(self.serving.view().as_deref(), query)
     }
 
-    /// Returns none, and counts nothing, if the value is on the disk.
-    fn allow_in_memory(&self, view: Option<&View>, query: &Query<'_>) -> Option<Result<Allowed, LookupError>> {
-        self.decide(view, query, Disk::MayNot, |_| ())
+    /// Authorizes a lookup from the cache alone. Returns `None` on a cache miss, and for a lookup that must be
+    /// rejected. [`Lookup::authorize`] then gives the reason.
+    pub fn authorize_cached(&self, caller: &Caller, target: RawTarget<'_>) -> Option<Authorized> {
+        let serving = &*self.serving;
+        let view = serving.view();
+        let view = view.as_deref()?;
+        if serving.is_revoked() {
+            return None;
+        }
+
+        let prepared = serving.prepared().find(serving, view, caller, target)?;
+        let age = check_freshness(serving, view, FreshnessTarget::default()).ok()?;
+        Some(Authorized { prepared, position: view.position(), age })
+    }
+
+    /// Authorizes a lookup in `view`. Returns `None`, and counts nothing, if the value is on disk.
+    pub(crate) fn authorize_in_memory(
+        &self,
+        view: Option<&View>,
+        query: &Query<'_>,
+    ) -> Option<Result<Authorized, LookupError>> {
+        self.find_or_prepare(view, query, DiskRead::Skip, |_| ())
             .map_err(|error| self.deny(query.caller, Some(query.wanted), error))
             .transpose()
     }
 
-    /// Reads a large value on the calling thread.
-    pub(crate) fn allow_blocking(
+    /// Authorizes a lookup in `view`, and reads a large value on the calling thread.
+    pub(crate) fn authorize_blocking(
         &self,
         view: Option<&View>,
         query: &Query<'_>,
         end_stage: impl FnMut(Stage),
-    ) -> Result<Allowed, LookupError> {
-        let decided = self.decide(view, query, Disk::May, end_stage);
-        // `Disk::May` always gives an outcome, so this error never occurs.
-        decided
-            .and_then(|allowed| allowed.ok_or(LookupError::Unreadable))
+    ) -> Result<Authorized, LookupError> {
+        // `DiskRead::Block` never yields `None`, so `Unreadable` is only a placeholder.
+        self.find_or_prepare(view, query, DiskRead::Block, end_stage)
+            .and_then(|authorized| authorized.ok_or(LookupError::Unreadable))
             .map_err(|error| self.deny(query.caller, Some(query.wanted), error))
     }
 
-    /// Decides one lookup in one state. Returns none if the value is on the disk and `disk` forbids to wait for it.
-    /// Outside the bench, `end_stage` does nothing.
-    fn decide(
+    /// The core of authorization. Returns `None` if the value is on disk and `disk` is [`DiskRead::Skip`].
+    /// Only the benchmark passes an `end_stage` that does anything.
+    fn find_or_prepare(
         &self,
         view: Option<&View>,
         query: &Query<'_>,
-        disk: Disk,
+        disk: DiskRead,
         mut end_stage: impl FnMut(Stage),
-    ) -> Result<Option<Allowed>, LookupError> {
+    ) -> Result<Option<Authorized>, LookupError> {
         let serving = &*self.serving;
         let view = require_view(serving, view, query)?;
-        let kept = serving.prepared().find(serving, view, query.caller, query.wanted.into());
+
+        // Reuse an earlier result if the records that it depends on are unchanged.
+        let cached = serving.prepared().find(serving, view, query.caller, query.wanted.into());
         end_stage(Stage::Find);
-        let prepared = match kept {
-            Some(kept) => kept,
+
+        // Otherwise run all checks, and cache the result.
+        let prepared = match cached {
+            Some(cached) => cached,
             None => match prepare(serving, view, query, disk)? {
                 Some(prepared) => serving.prepared().insert(prepared),
                 None => return Ok(None),
             },
         };
         end_stage(Stage::Prepare);
+
+        // Freshness depends on the time and the request, so it is never cached.
         let age = check_freshness(serving, view, query.freshness)?;
         end_stage(Stage::Fresh);
-        Ok(Some(Allowed { prepared, position: view.position(), age }))
+
+        Ok(Some(Authorized { prepared, position: view.position(), age }))
     }
 
-    /// Decides a lookup that was prepared before. Returns none for every other one, and for one that must be rejected:
-    /// [`Lookup::allow`] says why.
-    pub fn allow_again(&self, caller: &Caller, target: RawTarget<'_>) -> Option<Allowed> {
-        let serving = &*self.serving;
-        let view = self.serving.view();
-        let view = view.as_deref().filter(|_| !serving.is_revoked())?;
-        let prepared = serving.prepared().find(serving, view, caller, target)?;
-        let age = check_freshness(serving, view, FreshnessTarget::default()).ok()?;
-        Some(Allowed { prepared, position: view.position(), age })
-    }
+    /// Decrypts the value of an authorized lookup, and counts the read.
+    pub fn decrypt(&self, authorized: &Authorized) -> Result<OpenedValue, LookupError> {
+        let Authorized { prepared, position, age } = authorized;
+        let value = self.count_decryption(prepared, prepared.value.open())?;
 
-    /// Looks up several values in one state, so all have the same position. The outcomes are in the order of `wanted`.
-    pub async fn fetch_many(
-        self: &Arc<Self>,
-        caller: &Caller,
-        wanted: &[LookupTarget],
-        freshness: FreshnessTarget,
-    ) -> Vec<Result<OpenedValue, LookupError>> {
-        let mut on_disk = Vec::new();
-        let (outcomes, view) = {
-            let view = self.serving.view();
-            let get_from_memory = |wanted: &LookupTarget| {
-                let decided = self.allow_in_memory(view.as_deref(), &Query { caller, wanted, freshness });
-                if decided.is_none() {
-                    on_disk.push(wanted.clone());
-                }
-                decided.map(|allowed| self.open(&allowed?))
-            };
-            let outcomes: Vec<_> = wanted.iter().map(get_from_memory).collect();
-            // The values on the disk must come from the same state, so the view is kept for them.
-            let view = view.as_ref().filter(|_| !on_disk.is_empty()).cloned();
-            (outcomes, view)
-        };
-        let count = on_disk.len();
-        let read = if count == 0 {
-            Ok(Vec::new())
-        } else {
-            let caller = caller.clone();
-            let get = move |lookup: &Self, wanted: &LookupTarget| {
-                lookup.open(&lookup.allow_blocking(
-                    view.as_deref(),
-                    &Query { caller: &caller, wanted, freshness },
-                    |_| (),
-                )?)
-            };
-            self.run_blocking(count, move |lookup| on_disk.iter().map(|wanted| get(lookup, wanted)).collect::<Vec<_>>())
-                .await
-        };
-        let mut read = read.unwrap_or_else(|error| (0..count).map(|_| Err(error.clone())).collect()).into_iter();
-        outcomes.into_iter().filter_map(|outcome| outcome.or_else(|| read.next())).collect()
-    }
-
-    /// Opens the value of a lookup that was allowed.
-    pub fn open(&self, allowed: &Allowed) -> Result<OpenedValue, LookupError> {
-        let Allowed { prepared, position, age } = allowed;
-        let value = self.count_opened(prepared, prepared.value.open())?;
-        let version = prepared.version;
-        let tag = prepared.tag;
-        let secret = prepared.read.secret;
         Ok(OpenedValue {
             value,
-            version,
+            version: prepared.version,
             fallback: prepared.fallback,
             rollout: prepared.rollout,
             position: *position,
             age: *age,
-            tag,
-            secret,
+            tag: prepared.tag,
+            secret: prepared.read.secret,
         })
     }
 
-    /// Opens the value straight into a reply. `target` must be as long as [`Allowed::value_bytes`].
+    /// Like [`Lookup::decrypt`], but writes into `target`, whose length must be [`Authorized::value_bytes`].
     #[inline]
-    pub fn open_into(&self, allowed: &Allowed, target: &mut [u8]) -> Result<(), LookupError> {
-        self.count_opened(&allowed.prepared, allowed.prepared.value.open_into(target))
+    pub fn decrypt_into(&self, authorized: &Authorized, target: &mut [u8]) -> Result<(), LookupError> {
+        self.count_decryption(&authorized.prepared, authorized.prepared.value.open_into(target))
     }
 
-    /// Counts a lookup whose value was opened, and notes who reads it.
-    fn count_opened<T>(&self, prepared: &Prepared, value: Result<T, SealError>) -> Result<T, LookupError> {
+    /// Finds which value a lookup would return now. Decrypts, caches and counts nothing.
+    ///
+    /// # Errors
+    /// Returns the errors of a lookup, except those from reading the value from disk or decrypting it.
+    pub fn resolve_version(&self, query: &Query<'_>) -> Result<ResolvedVersion, LookupError> {
+        let view = self.serving.view();
+        let view = require_view(&self.serving, view.as_deref(), query)?;
+
+        let permitted = check_permission(&self.serving, view, query)?;
+        let Chosen { version, value_id, .. } = choose_version(&permitted, query.wanted)?;
+        if !view.foreign.is_empty()
+            && let Some(record) = view.state.value_inline(permitted.id, value_id)?
+        {
+            check_domain(view, &record)?;
+        }
+
+        Ok(ResolvedVersion {
+            secret: permitted.id,
+            version,
+            generation: view.position().generation,
+            tag: value_id.into(),
+        })
+    }
+
+    /// Counts a read in the metrics and the access log, or a denial if decryption failed.
+    fn count_decryption<T>(&self, prepared: &Prepared, value: Result<T, SealError>) -> Result<T, LookupError> {
         let value = value.map_err(|error| {
             self.deny(&prepared.caller, Some(&prepared.wanted), convert_seal_error(prepared.read.secret, error))
         })?;
+
         self.counters.found.increment(1);
         self.serving.table.count_read(prepared.read.row.as_deref());
         Ok(value)
     }
 
-    /// Counts a denial in the metrics and the access log, and hands the error back.
+    /// Counts a denial in the metrics and the access log, and returns the error.
     pub fn deny(&self, caller: &Caller, wanted: Option<&LookupTarget>, error: impl Into<LookupError>) -> LookupError {
         let error = error.into();
         let view = self.serving.view();
         self.counters.count_rejection(error.kind());
-        self.serving.table.count_denial(
-            caller.describe(&self.serving, view.as_ref().map(|view| &view.state)),
-            error.kind(),
-            wanted,
-        );
+
+        let reader = caller.describe(&self.serving, view.as_ref().map(|view| &view.state));
+        self.serving.table.count_denial(reader, error.kind(), wanted);
         error
     }
 
@@ -279,112 +258,20 @@ impl Lookup {
         self.serving.table.count_denial(Reader { origin, ..Reader::default() }, kind, None);
     }
 
-    /// Returns the consumer that `caller` stands for now, and the time when its credential expires.
-    pub fn whoami(&self, caller: &Caller) -> Result<(ConsumerRef, Option<UnixMillis>), LookupError> {
-        let view = self.serving.view();
-        let view = view.as_deref().ok_or(LookupError::NotSynced)?;
-        Ok((view.identify(&self.serving, caller)?, caller.expires(&self.serving, &view.state)?))
-    }
+    /// Adds the readers seen since the last call to `waiting`, for the daily record of reads.
+    pub async fn queue_readers(self: &Arc<Self>, waiting: &mut Vec<SecretReader>) {
+        let lookup = self.clone();
+        let mut queue = std::mem::take(waiting);
 
-    /// Returns the consumer that `caller` stands for now.
-    ///
-    /// # Errors
-    /// Returns [`LookupError`] if the caller stands for nobody. If that may be because this node has not reached the
-    /// position that `freshness` demands, the error is [`LookupError::NotSynced`].
-    pub fn identify_reader(&self, caller: &Caller, freshness: FreshnessTarget) -> Result<ConsumerRef, LookupError> {
-        let view = self.serving.view();
-        identify_caller(&self.serving, view.as_deref().ok_or(LookupError::NotSynced)?, caller, freshness)
-    }
-
-    /// Like [`Lookup::identify_reader`], for a response that others rely on. So it also fails if this node may not
-    /// serve lookups now, because it was revoked or its copy is too old.
-    pub fn vouch_for(&self, caller: &Caller) -> Result<ConsumerRef, LookupError> {
-        if self.serving.is_revoked() {
-            return Err(LookupError::NodeRevoked);
-        }
-        if self.serving.only_relays {
-            return Err(LookupError::OnlyRelay);
-        }
-        let view = self.serving.view();
-        let view = view.as_deref().ok_or(LookupError::NotSynced)?;
-        check_freshness(&self.serving, view, FreshnessTarget::default())?;
-        view.identify(&self.serving, caller)
-    }
-
-    /// Waits until the node can answer a lookup with the `min_position` of `freshness`, for at most `patience`. It
-    /// returns no result, because the lookup that follows finds out.
-    pub async fn wait_for_position(&self, freshness: FreshnessTarget, patience: Duration) {
-        if let Some(position) = freshness.min_position {
-            self.serving.wait_until_answering(position, patience).await;
-        }
-    }
-
-    /// Looks up one value and reports the end of each stage, for `cinnabar bench lookup`.
-    pub fn get_staged(
-        &self,
-        caller: &Caller,
-        wanted: &LookupTarget,
-        freshness: FreshnessTarget,
-        end_stage: &mut dyn FnMut(Stage),
-    ) -> Result<OpenedValue, LookupError> {
-        let view = self.serving.view();
-        let found =
-            self.open(&self.allow_blocking(view.as_deref(), &Query { caller, wanted, freshness }, &mut *end_stage)?);
-        end_stage(Stage::Open);
-        found
-    }
-
-    /// Says which value [`Lookup::get`] would open now, without opening it.
-    ///
-    /// # Errors
-    /// Returns the errors of [`Lookup::get`], except those that only opening the value, or reading it from the disk,
-    /// can show.
-    pub fn peek(&self, query: &Query<'_>) -> Result<(SecretId, Version, Generation, Tag), LookupError> {
-        let view = self.serving.view();
-        let permitted = check_permission(&self.serving, require_view(&self.serving, view.as_deref(), query)?, query)?;
-        let Chosen { version, value_id: value, .. } = choose_version(&permitted, query.wanted)?;
-        if !permitted.view.foreign.is_empty()
-            && let Some(record) = permitted.view.state.value_inline(permitted.id, value)?
-        {
-            check_domain(permitted.view, &record)?;
-        }
-        Ok((permitted.id, version, permitted.view.position().generation, value.into()))
-    }
-
-    /// Notes the result of using the candidate that `wanted` selects. The edge reports that to the control plane.
-    ///
-    /// # Errors
-    /// Returns the errors of a lookup, or [`LookupError::NoCandidateServed`].
-    pub fn report_result(
-        &self,
-        caller: &Caller,
-        wanted: &LookupTarget,
-        result: CandidateResult<'_>,
-    ) -> Result<(), LookupError> {
-        let view = self.serving.view();
-        let query = Query { caller, wanted, freshness: FreshnessTarget::default() };
-        let permitted = check_permission(&self.serving, require_view(&self.serving, view.as_deref(), &query)?, &query)?;
-        let rollout = match choose_version(&permitted, wanted) {
-            // The candidate may have been dropped a moment ago.
-            Err(LookupError::NoSuchVersion { .. }) => None,
-            chosen => chosen?.rollout,
+        let work = move || {
+            lookup.counters.readers_left_out.increment(lookup.serving.collect_accesses().queue_readers(&mut queue));
+            queue
         };
-        let rollout = rollout.ok_or(LookupError::NoCandidateServed)?;
-        let result = match (result, permitted.view.state.selection(rollout)?) {
-            // The rollout keeps the rules of feature level 8.
-            (CandidateResult::Suspect(reason), None) => CandidateResult::Failure(reason),
-            (CandidateResult::Error, None) => return Ok(()),
-            _ => result,
-        };
-        let now = self.serving.clock().monotonic();
-        self.serving
-            .health
-            .note_result(rollout, permitted.id, &permitted.reader, result, now)
-            .ok_or(LookupError::NoCandidateServed)
+        *waiting = tokio::task::spawn_blocking(work).await.unwrap_or_default();
     }
 
-    /// Runs `work` on a thread that may block, with permits for `values` reads. If the caller gives up, the work still
-    /// runs to its end.
+    /// Runs `work` on a blocking thread, with permits to read `values` values. Cancelling the future does not stop work
+    /// that has started.
     pub(crate) async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         values: usize,
@@ -393,25 +280,35 @@ impl Lookup {
         let permits = u32::try_from(values.min(DISK_READS_MAX)).unwrap_or(1);
         let permit =
             Arc::clone(&self.disk_reads).acquire_many_owned(permits).await.map_err(|_| LookupError::Stopping)?;
+
         let lookup = Arc::clone(self);
         let reading = tokio::task::spawn_blocking(move || {
             let outcome = work(&lookup);
             drop(permit);
             outcome
         });
-        // The work can only be lost when the runtime shuts down.
+
+        // The task is only lost when the runtime shuts down.
         reading.await.map_err(|_| LookupError::Stopping)
     }
 }
 
-/// A lookup that was allowed. Its value is still sealed.
-pub struct Allowed {
+/// Identifies the value that a lookup would return.
+pub struct ResolvedVersion {
+    pub(crate) secret: SecretId,
+    pub(crate) version: Version,
+    pub(crate) generation: Generation,
+    pub tag: Tag,
+}
+
+/// A lookup that has passed all checks. Its value is still encrypted.
+pub struct Authorized {
     prepared: Arc<Prepared>,
     position: Position,
     age: Age,
 }
 
-impl Allowed {
+impl Authorized {
     pub(crate) fn row(&self) -> Option<Arc<Row>> {
         self.prepared.read.row.clone()
     }

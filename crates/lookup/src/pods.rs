@@ -1,15 +1,15 @@
-//! A pod proves who it is with the token of its service account. The node checks it against its own copy of the
-//! issuers' keys and rules, so this works without the control plane.
+//! Authenticates pods by their service account tokens. The node verifies a token against the issuer keys and rules in
+//! its own replica, so this works without the control plane.
 //!
-//! A signature costs many lookups, so the node remembers each token that it has accepted.
+//! Verifying a signature costs as much as many lookups, so accepted tokens are cached.
 //!
 //! **Invariants**
-//! 1. A remembered token counts until it expires, and only while the state has the same [`IssuersEdition`]. A prepared
-//!    lookup has read that record too, so it ends with any change of an issuer or a rule.
-//! 2. Only tokens that match a rule are remembered. Strangers cannot push one out, even with valid tokens of a public
+//! 1. A cached token is valid until it expires, and only while the state has the same [`IssuersEdition`]. Prepared
+//!    lookups depend on that record too, so any change to an issuer or a rule invalidates them.
+//! 2. Only tokens that match a rule are cached. Unknown clients cannot evict one, even with valid tokens from a public
 //!    issuer.
 //!
-//! **Concurrency**: a repeated lookup does not come here. The lock is never held during the check of a signature.
+//! **Concurrency**: cached lookups bypass this module. The lock is never held while verifying a signature.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,11 +32,11 @@ const TOKENS_MAX: usize = 16_384;
 /// This many bytes at the end of a token are part of its signature.
 const TAIL_BYTES: usize = 64;
 
-/// The key is random, so that a caller can learn nothing from the time that a comparison takes.
+/// Randomly keyed, so that the timing of a comparison reveals nothing to a caller.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
-/// The text of a token, which nobody has checked. SHA-256 over its kilobyte would take longer than the lookup, so
-/// tokens are found by a hash of their signature, and then compared in full. The allocator wipes the text.
+/// An unverified token. SHA-256 over its kilobyte of text would take longer than the lookup, so tokens are indexed by a
+/// hash of their signature, and then compared in full. The allocator wipes the text.
 #[derive(Clone, Eq)]
 pub(crate) struct PodToken {
     hash: u64,
@@ -93,6 +93,7 @@ impl PodTokens {
         if let Some(known) = self.find(token).filter(|known| known.edition == edition && now < known.expires) {
             return Ok(known);
         }
+
         let (valid, rules, consumers) = check_token(token, self, state, now)?;
         let subject = format!("{}:{}", valid.issuer, valid.describe_holder()).into();
         let pod = valid.describe_pod().map(Into::into);
@@ -108,7 +109,7 @@ impl PodTokens {
 
         let mut all = self.accepted.write();
         if all.len() >= TOKENS_MAX {
-            // The hashes are random, so this drops a token by chance.
+            // The hashes are random, so this is random eviction.
             all.pop_first();
         }
         all.insert(token.hash, accepted.clone());
@@ -119,7 +120,7 @@ impl PodTokens {
         self.accepted.read().get(&token.hash).filter(|known| known.token == *token).cloned()
     }
 
-    /// Returns the remembered copy of a token, if there is one.
+    /// Returns an equal token that shares its text with the cached one, if there is one.
     pub(crate) fn share(&self, token: &PodToken) -> PodToken {
         self.find(token).map_or_else(|| token.clone(), |known| known.token.clone())
     }
@@ -133,14 +134,15 @@ impl PodTokens {
     }
 }
 
-fn check_token(
+/// Converts a verification error. If the token has an unknown key, this may mark its issuers as outdated.
+fn reject_token(
+    error: TokenError,
     token: &PodToken,
     seen: &PodTokens,
     state: &Propagated,
     now: UnixMillis,
-) -> Result<(ValidToken, Vec<RuleName>, Vec<ConsumerRef>), LookupError> {
-    let revoked = |what: String| LookupError::Revoked { what, position: state.position() };
-    let reject = |error: TokenError| match error {
+) -> LookupError {
+    match error {
         // If the token has expired, or its key was known before, only a new token helps. `revoked` makes its holder
         // reread the file.
         TokenError::UnknownKey { issuers, claimed_expiry }
@@ -150,21 +152,35 @@ fn check_token(
             LookupError::UnknownSigningKey { is_callers: true }
         }
         TokenError::Expired => LookupError::Expired { what: "this token" },
-        // A later state may change these, or the pod's next token.
+        // A later state, or the pod's next token, may resolve these errors.
         TokenError::UnknownIssuer { .. } | TokenError::UnknownKey { .. } | TokenError::NotYetValid => {
-            revoked(error.to_string())
+            LookupError::Revoked { what: error.to_string(), position: state.position() }
         }
         _ => LookupError::NotAToken { reason: format!("invalid: {error}") },
-    };
+    }
+}
+
+/// Verifies a token. Returns it with the names of the matching rules, and their consumers.
+fn check_token(
+    token: &PodToken,
+    seen: &PodTokens,
+    state: &Propagated,
+    now: UnixMillis,
+) -> Result<(ValidToken, Vec<RuleName>, Vec<ConsumerRef>), LookupError> {
+    // Verify the signature, the audience and the validity period.
+    let reject = |error: TokenError| reject_token(error, token, seen, state, now);
     let signed = SignedToken::verify(&token.text, &state.issuers()?).map_err(reject)?;
     let cluster = state.settings()?.ok_or(LookupError::NotSynced)?.cluster;
     let token = signed.accept_for(Purpose::Lookup, cluster, now).map_err(reject)?;
+
+    // Map the claims to consumers.
     let rules = token.select_rules(state.lookup_rules(&token.issuer)?);
     let consumers = rules.into_iter().filter_map(|(rule, record)| match record.result {
         RuleResult::Consumer(consumer) => Some((rule.name, consumer)),
         RuleResult::Login(_) | RuleResult::Edge(_) => None,
     });
     let (names, consumers): (Vec<_>, Vec<_>) = consumers.unzip();
+
     if consumers.is_empty() {
         // A job never sees its own token, so show what a rule must match.
         let claims: Vec<_> = token
@@ -172,10 +188,8 @@ fn check_token(
             .iter()
             .map(|(name, value)| format!("{}={value}", state::record::name_claim(name)))
             .collect();
-        return Err(revoked(format!(
-            "no issuer rule maps this token to a consumer; its claims include {}",
-            claims.join(" ")
-        )));
+        let what = format!("no issuer rule maps this token to a consumer; its claims include {}", claims.join(" "));
+        return Err(LookupError::Revoked { what, position: state.position() });
     }
     Ok((token, names, consumers))
 }

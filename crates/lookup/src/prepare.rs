@@ -1,11 +1,11 @@
-//! Decides a lookup for the first time. [`prepare`] has the steps: [`check_permission`], [`choose_version`],
+//! Authorizes a lookup that is not in the cache. The steps of [`prepare`] are [`check_permission`], [`choose_version`],
 //! [`read_sealed`], [`check_domain`] and [`unlock_key`].
 //!
 //! **Invariants**
 //! 1. All steps read the same immutable state of the cluster.
-//! 2. A failed step ends the lookup. No step names anything that a later step could still reject.
+//! 2. The first failed step rejects the lookup. Its error reveals nothing that a later step could still deny.
 
-use std::sync::atomic::AtomicBool;
+use std::{sync::atomic::AtomicBool, time::Duration};
 
 use seal::{DekWrap, ReadyValue, SealError, ValueContext};
 use seams::mutation::{self, Mutation};
@@ -13,7 +13,9 @@ use state::{
     Propagated,
     record::{BindingTarget, DekRecord, SecretRecord, ValueRecord},
 };
-use types::{BindingName, ConsumerRef, Position, Scope, SecretId, SecretName, StoreId, ValueId, Version, to_millis};
+use types::{
+    BindingName, ConsumerRef, Position, Scope, SecretId, SecretName, StoreId, UnixMillis, ValueId, Version, to_millis,
+};
 use wire::parse::{FieldError, FreshnessTarget, LookupTarget, VersionChoice};
 
 use crate::{
@@ -29,14 +31,14 @@ pub struct Query<'a> {
     pub freshness: FreshnessTarget,
 }
 
-/// Says if a lookup may wait for the disk.
+/// What to do if the value is on disk.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Disk {
-    May,
-    MayNot,
+pub(crate) enum DiskRead {
+    Block,
+    Skip,
 }
 
-/// Returns the state that this node serves.
+/// Returns the state to serve from, or the reason why this node cannot serve lookups.
 pub(crate) fn require_view<'a>(
     serving: &Serving,
     view: Option<&'a View>,
@@ -51,38 +53,34 @@ pub(crate) fn require_view<'a>(
     view.ok_or_else(|| not_synced(query.caller, query.wanted))
 }
 
-/// Makes all decisions of a lookup, and gets its value ready to be opened.
-/// Returns none if the value is on the disk and `disk` forbids to wait for it.
+/// Runs all checks of a lookup, and makes its value ready to decrypt. Returns `None` if the value is on disk and `disk`
+/// is [`DiskRead::Skip`].
 pub(crate) fn prepare(
     serving: &Serving,
     view: &View,
     query: &Query<'_>,
-    disk: Disk,
+    disk: DiskRead,
 ) -> Result<Option<Prepared>, LookupError> {
     let Query { caller, wanted, .. } = *query;
+
+    // Track the keys and records that the checks depend on, so that a change invalidates the cached result.
     let removals = serving.keys().removals();
-    let (decided, basis) = view.state.with_basis(|| {
-        let permitted = check_permission(serving, view, query)?;
-        let chosen = choose_version(&permitted, wanted)?;
-        let Some((record, dek)) = read_sealed(&permitted, chosen.value_id, disk)? else { return Ok(None) };
-        check_domain(view, &record)?;
-        if disk == Disk::May {
-            check_version_remains(&permitted, chosen.version, disk)?;
-        }
-        let value = unlock_key(serving, &permitted, chosen.value_id, record, &dek)?;
-        Ok::<_, LookupError>(Some((permitted, chosen, value, caller.expires(serving, &view.state)?)))
-    });
-    let Some((Permitted { reader, store, id, secret, .. }, chosen, value, expires)) = decided? else { return Ok(None) };
+    let (checked, basis) = view.state.with_basis(|| check_and_unlock(serving, view, query, disk));
+    let Some(Unlocked { permitted, chosen, value, expires }) = checked? else { return Ok(None) };
+    let Permitted { reader, store, id, secret, .. } = permitted;
     let Chosen { version, value_id, rollout } = chosen;
+
+    // Register the reader with rollout health and the access log.
     let who = Reader { consumer: Some(reader.clone()), ..caller.describe(serving, Some(&view.state)) };
     if let Some(rollout) = rollout {
-        serving.health.note_served(rollout, id, &who, serving.clock().monotonic());
+        serving.health.record_served(rollout, id, &who, serving.clock().monotonic());
     }
     let served =
         ServedValue { store, secret: id, name: secret.name, version, tag: value_id.tag(), which: wanted.which };
     let read = ReadBy { secret: id, reader, row: serving.table.open_row(who, served) };
+
     Ok(Some(Prepared {
-        caller: caller.copy_to_keep(serving),
+        caller: caller.clone_for_cache(serving),
         wanted: wanted.clone(),
         basis,
         removals,
@@ -97,7 +95,37 @@ pub(crate) fn prepare(
     }))
 }
 
-/// A secret that the caller may read, and the state that was checked for that.
+/// The result of [`check_and_unlock`].
+struct Unlocked<'a> {
+    permitted: Permitted<'a>,
+    chosen: Chosen,
+    value: ReadyValue,
+    /// When the caller's credential expires.
+    expires: Option<UnixMillis>,
+}
+
+fn check_and_unlock<'a>(
+    serving: &Serving,
+    view: &'a View,
+    query: &Query<'_>,
+    disk: DiskRead,
+) -> Result<Option<Unlocked<'a>>, LookupError> {
+    let permitted = check_permission(serving, view, query)?;
+    let chosen = choose_version(&permitted, query.wanted)?;
+
+    let Some((record, dek)) = read_sealed(&permitted, chosen.value_id, disk)? else { return Ok(None) };
+    check_domain(view, &record)?;
+    if disk == DiskRead::Block {
+        // `choose_version` ran this check without reading large values.
+        check_version_remains(&permitted, chosen.version, disk)?;
+    }
+
+    let value = unlock_key(serving, &permitted, chosen.value_id, record, &dek)?;
+    let expires = query.caller.expires(serving, &view.state)?;
+    Ok(Some(Unlocked { permitted, chosen, value, expires }))
+}
+
+/// A secret that the caller may read, and the state in which that was checked.
 pub(crate) struct Permitted<'a> {
     pub(crate) view: &'a View,
     pub(crate) reader: ConsumerRef,
@@ -106,7 +134,7 @@ pub(crate) struct Permitted<'a> {
     pub(crate) secret: SecretRecord,
 }
 
-/// Decides if the caller may read the secret.
+/// Checks that the caller may read the secret.
 pub(crate) fn check_permission<'a>(
     serving: &Serving,
     view: &'a View,
@@ -114,17 +142,20 @@ pub(crate) fn check_permission<'a>(
 ) -> Result<Permitted<'a>, LookupError> {
     let Query { caller, wanted, freshness } = *query;
     let state = &view.state;
+
     let consumer = identify_caller(serving, view, caller, freshness)?;
-    // An old state may lack the binding, so its age comes first.
+    // A stale state may lack the binding, so check freshness first.
     check_freshness(serving, view, freshness)?;
+
     let target = find_binding(state, &consumer, &wanted.binding)?;
     let (store, id, secret) = resolve_secret(state, &consumer, wanted, target)?;
     check_scope(state, &consumer, wanted, &secret)?;
     check_not_revoked(view, &consumer, wanted, id)?;
+
     Ok(Permitted { view, reader: consumer, store, id, secret })
 }
 
-/// Checks that the state which the edge could not store, if there is one, still grants the same secret (P7).
+/// If the edge has a newer state that it could not store, checks that this state still grants the same secret (P7).
 pub(crate) fn check_not_revoked(
     view: &View,
     consumer: &ConsumerRef,
@@ -153,15 +184,15 @@ pub(crate) fn check_not_revoked(
 
 /// Checks that the state which the edge could not store has not destroyed this version, or moved it to a foreign key
 /// domain.
-fn check_version_remains(permitted: &Permitted<'_>, version: Version, disk: Disk) -> Result<(), LookupError> {
+fn check_version_remains(permitted: &Permitted<'_>, version: Version, disk: DiskRead) -> Result<(), LookupError> {
     let Some(newer) = &permitted.view.unstored else { return Ok(()) };
     let secret = newer.secret(permitted.store, permitted.id)?;
     let value_id = secret.as_ref().and_then(|secret| secret.version(version)).ok_or(LookupError::Unstored)?.value_id;
 
     let Some(edge) = permitted.view.edge else { return Ok(()) };
     let record = match disk {
-        Disk::May => newer.value(permitted.id, value_id)?,
-        Disk::MayNot => newer.value_inline(permitted.id, value_id)?,
+        DiskRead::Block => newer.value(permitted.id, value_id)?,
+        DiskRead::Skip => newer.value_inline(permitted.id, value_id)?,
     };
     match record {
         Some(ValueRecord { domain, .. }) if newer.foreign_domains(edge)?.contains(&domain) => {
@@ -171,7 +202,7 @@ fn check_version_remains(permitted: &Permitted<'_>, version: Version, disk: Disk
     }
 }
 
-/// The error before the first state. The node knows nothing yet, so it must not say that anything is absent.
+/// The error before the initial sync. Without a state, the node must not report anything as absent.
 fn not_synced(caller: &Caller, wanted: &LookupTarget) -> LookupError {
     match caller.named() {
         Some(consumer) if mutation::is_on(Mutation::AbsentWhenNotSynced) => {
@@ -181,8 +212,8 @@ fn not_synced(caller: &Caller, wanted: &LookupTarget) -> LookupError {
     }
 }
 
-/// Finds the consumer that the caller stands for in this state. The caller may be unknown only because the state is
-/// older than the requested position. In that case the error is "not synced" and not "revoked".
+/// Resolves the caller to a consumer. If the state is behind the requested position, an unknown caller may simply be
+/// new, so the error is "not synced" instead of "revoked".
 pub(crate) fn identify_caller(
     serving: &Serving,
     view: &View,
@@ -204,22 +235,35 @@ pub(crate) fn check_freshness(serving: &Serving, view: &View, freshness: Freshne
 
     let age = serving.age();
     let position = view.position();
-    if let Some(wanted) =
-        freshness.min_position.filter(|wanted| *wanted > position && !mutation::is_on(Mutation::MinPositionIgnored))
+    if let Some(wanted) = freshness.min_position
+        && wanted > position
+        && !mutation::is_on(Mutation::MinPositionIgnored)
     {
         return Err(LookupError::BehindPosition { position, wanted });
     }
-    // The cluster's limit rejects a state only if that is certainly too old. A caller's limit accepts a state only if
-    // that is certainly new enough.
-    let too_old =
-        view.edge_offline_max.filter(|bound| !age.may_be_within(*bound)).map(|bound| ("edge_offline_max", bound));
-    let unproven = freshness.max_age.filter(|bound| !age.within(*bound)).map(|bound| ("max_age", bound));
-    for (name, bound) in too_old.into_iter().chain(unproven) {
-        if !mutation::is_on(Mutation::AgeUnbounded) {
-            return Err(LookupError::TooStale { age, allowed: to_millis(bound), bound: name });
-        }
+
+    // The cluster's limit rejects a state only if it is certainly too old.
+    if let Some(limit) = view.edge_offline_max
+        && !age.may_be_within(limit)
+    {
+        reject_stale(age, limit, "edge_offline_max")?;
+    }
+
+    // The caller's limit accepts a state only if it is certainly new enough.
+    if let Some(limit) = freshness.max_age
+        && !age.within(limit)
+    {
+        reject_stale(age, limit, "max_age")?;
     }
     Ok(age)
+}
+
+/// Always fails, except under a mutation test.
+fn reject_stale(age: Age, limit: Duration, limit_name: &'static str) -> Result<(), LookupError> {
+    if !mutation::is_on(Mutation::AgeUnbounded) {
+        return Err(LookupError::TooStale { age, allowed: to_millis(limit), bound: limit_name });
+    }
+    Ok(())
 }
 
 /// Finds the target of the consumer's binding.
@@ -234,8 +278,7 @@ fn find_binding(
     Ok(record.ok_or_else(not_bound)?.target)
 }
 
-/// Finds the secret that the binding and the request name together. It uses the
-/// ids that are stored in the binding. A name counts only within a bound store.
+/// Finds the secret by the ids stored in the binding. The requested name is used only within a bound store.
 fn resolve_secret(
     state: &Propagated,
     consumer: &ConsumerRef,
@@ -244,6 +287,7 @@ fn resolve_secret(
 ) -> Result<(StoreId, SecretId, SecretRecord), LookupError> {
     let deleted = || LookupError::Deleted { consumer: consumer.clone(), binding: wanted.binding.clone() };
     let store = target.store();
+
     match (target, &wanted.secret) {
         (BindingTarget::Secret { secret: id, .. }, None) => {
             let secret =
@@ -253,8 +297,8 @@ fn resolve_secret(
         (BindingTarget::Store { .. }, Some(name)) => {
             let named = state.secret_by_name(store, name)?.filter(|(_, secret)| secret.account == consumer.account);
             let Some((id, secret)) = named else {
-                let there = state.store(store)?.is_some_and(|store| store.account == consumer.account);
-                return Err(if there { no_such_secret(consumer, wanted, name) } else { deleted() });
+                let store_exists = state.store(store)?.is_some_and(|store| store.account == consumer.account);
+                return Err(if store_exists { no_such_secret(consumer, wanted, name) } else { deleted() });
             };
             Ok((store, id, secret))
         }
@@ -270,8 +314,8 @@ fn resolve_secret(
     }
 }
 
-/// Checks that the secret has the scope of the consumer's kind. This is
-/// the second of the two permission checks, on the node's own copy (P6).
+/// Checks that the secret has the scope of the consumer's kind. This is the second of the two permission checks, made
+/// against the node's own replica (P6).
 fn check_scope(
     state: &Propagated,
     consumer: &ConsumerRef,
@@ -281,6 +325,7 @@ fn check_scope(
     if state.scopes_of(secret)?.admits(consumer.kind) {
         return Ok(());
     }
+
     let scope = Scope::of_kind(consumer.kind);
     Err(match &wanted.secret {
         // The caller chose this name, and must not learn that such a secret exists.
@@ -305,14 +350,15 @@ pub(crate) struct Chosen {
     pub(crate) rollout: Option<Position>,
 }
 
-/// Returns the secret's candidate and the id of its rollout, if that has reached this edge (P9). Without a candidate,
-/// nothing is read.
+/// Returns the secret's candidate and its rollout id, if the rollout has reached this edge (P9). Reads no records if
+/// there is no candidate.
 pub(crate) fn find_staged(
     view: &View,
     id: SecretId,
     secret: &SecretRecord,
 ) -> Result<Option<(Version, Position)>, LookupError> {
-    let (Some(candidate), Some(edge)) = (secret.candidate, view.edge) else { return Ok(None) };
+    let Some(candidate) = secret.candidate else { return Ok(None) };
+    let Some(edge) = view.edge else { return Ok(None) };
     let Some(staged) = view.state.staged(id)?.filter(|staged| staged.version == candidate) else { return Ok(None) };
     if let Some(newer) = &view.unstored
         && newer.dropped(id, candidate)?.is_some()
@@ -325,8 +371,8 @@ pub(crate) fn find_staged(
     Ok(is_reached.then_some((candidate, staged.rollout)))
 }
 
-/// Finds the requested version and the id of its value. An edge that a rollout has reached answers as if the candidate
-/// were promoted. Everywhere else, lookups do not see the candidate.
+/// Finds the requested version and the id of its value. An edge that a rollout has reached responds as if the candidate
+/// were promoted. Other nodes hide the candidate.
 pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &LookupTarget) -> Result<Chosen, LookupError> {
     let secret = &permitted.secret;
     let staged = find_staged(permitted.view, permitted.id, secret)?;
@@ -334,48 +380,51 @@ pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &LookupTarget) -
         Some((candidate, _)) => (candidate, Some(secret.current), None),
         None => (secret.current, secret.previous, secret.candidate),
     };
+
     let version = match wanted.which {
         VersionChoice::Current => Some(current),
         VersionChoice::Previous => previous,
         VersionChoice::Exact(version) if permitted.view.state.dropped(permitted.id, version)?.is_some() => None,
-        VersionChoice::Exact(version) => Some(version).filter(|version| hidden != Some(*version)),
+        VersionChoice::Exact(version) if hidden == Some(version) => None,
+        VersionChoice::Exact(version) => Some(version),
     };
+
     let entry = version.and_then(|version| secret.version(version));
     let entry = entry.ok_or_else(|| LookupError::NoSuchVersion {
         binding: wanted.binding.clone(),
         secret: wanted.secret.clone(),
         wanted: wanted.which,
     })?;
-    check_version_remains(permitted, entry.version, Disk::MayNot)?;
+    check_version_remains(permitted, entry.version, DiskRead::Skip)?;
 
     let rollout = staged.filter(|(candidate, _)| *candidate == entry.version).map(|(_, rollout)| rollout);
     Ok(Chosen { version: entry.version, value_id: entry.value_id, rollout })
 }
 
-/// Reads the encrypted value and the wrapped data key that opens it. Returns none if the value is on the disk and
-/// `disk` forbids to wait for it. Each state holds both records of its values, so a missing one means that the copy is
-/// corrupt.
+/// Reads the encrypted value and its wrapped data key. Returns `None` if the value is on disk and `disk` is
+/// [`DiskRead::Skip`]. Every state has both records for each value, so a missing one means that the replica is corrupt.
 fn read_sealed(
     permitted: &Permitted<'_>,
     value: ValueId,
-    disk: Disk,
+    disk: DiskRead,
 ) -> Result<Option<(ValueRecord, DekRecord)>, LookupError> {
     let state = &permitted.view.state;
     let record = match disk {
-        Disk::May => state.value(permitted.id, value)?,
-        Disk::MayNot => state.value_inline(permitted.id, value)?,
+        DiskRead::Block => state.value(permitted.id, value)?,
+        DiskRead::Skip => state.value_inline(permitted.id, value)?,
     };
     let record = match record {
         Some(record) => record,
-        None if disk == Disk::MayNot && state.value_is_large(permitted.id, value) => return Ok(None),
+        None if disk == DiskRead::Skip && state.value_is_large(permitted.id, value) => return Ok(None),
         None => return Err(LookupError::Corrupt),
     };
+
     let dek = state.dek(permitted.secret.account, record.dek)?.ok_or(LookupError::Corrupt)?;
     Ok(Some((record, dek)))
 }
 
-/// Checks that this node holds the key domain that the value is sealed in. While a store moves, that is not the same
-/// for all its values.
+/// Checks that this node holds the value's key domain. While a store moves between domains, its values can be in
+/// different ones.
 pub(crate) fn check_domain(view: &View, value: &ValueRecord) -> Result<(), LookupError> {
     if view.foreign.contains(&value.domain) {
         Err(LookupError::ForeignDomain { domain: value.domain.clone() })
@@ -384,8 +433,7 @@ pub(crate) fn check_domain(view: &View, value: &ValueRecord) -> Result<(), Looku
     }
 }
 
-/// Unlocks the value's key. The context says where the record was found, so a record that was moved to another place
-/// does not open.
+/// Unlocks the value's key. The context includes the record's location, so a record that was moved fails to decrypt.
 fn unlock_key(
     serving: &Serving,
     permitted: &Permitted<'_>,
@@ -403,6 +451,7 @@ fn unlock_key(
         dek: record.dek,
         domain: &record.domain,
     };
+
     let wrap = dek.wrap(&record.domain).ok_or(LookupError::Corrupt)?;
     let wrap = DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes };
     serving.keys().ready_value(&context, wrap, record.sealed).map_err(|error| convert_seal_error(permitted.id, error))

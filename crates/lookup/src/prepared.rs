@@ -1,17 +1,16 @@
-//! Lookups that were prepared before, and can be repeated.
+//! The cache of prepared lookups.
 //!
-//! To prepare a lookup, a node reads and decodes up to ten records, and derives the key of the value. Most callers ask
-//! for the same values again and again, so the node keeps what it has prepared.
+//! Preparing a lookup reads and decodes up to ten records, and derives the value's key. Most callers request the same
+//! values repeatedly, so the result is cached.
 //!
 //! **Invariants**
-//! 1. The next lookup by the same caller uses it only if all records behind it are the same in the state that this
-//!    lookup reads, and if no key was taken away since. The checks would then have the same result. So a revoked token,
-//!    a removed binding or a new value counts at once.
-//! 2. Values are kept sealed. Each lookup opens the value again.
-//! 3. The keys are wiped when an entry is replaced, and within [`SWEEPS`] sweeps after the entry has become useless.
+//! 1. An entry is used only for the same caller, only if every record that it depends on is unchanged in the lookup's
+//!    state, and only if no key has been removed since. The checks would then have the same result. So a revoked token,
+//!    a removed binding or a new value takes effect immediately.
+//! 2. Values are cached encrypted. Each lookup decrypts the value again.
+//! 3. An entry's keys are wiped when it is replaced, or within [`SWEEPS`] sweeps after it becomes invalid.
 //!
-//! **Concurrency**: readers take no lock. Two writers of one slot do not wait for each other either: the last one
-//! stays.
+//! **Concurrency**: neither readers nor writers take a lock. If two writers race for a slot, the last one wins.
 
 use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash},
@@ -30,23 +29,22 @@ use wire::parse::{LookupTarget, VersionChoice};
 
 use crate::{Caller, Serving, Tag, access::table::Row, serving::View};
 
-/// The most lookups that a node keeps. Each takes about a kilobyte, and its sealed value. An entry
-/// may stand in one of two slots, so nearly all of 100,000 different lookups find room.
+/// The cache capacity. An entry takes about a kilobyte plus its encrypted value. Each has two candidate slots, so
+/// nearly all of 100,000 distinct lookups fit.
 pub(crate) const SLOTS: usize = 1 << 18;
-/// Longer values are not kept: opening them takes longer than all other steps.
+/// Longer values are not cached, because decrypting them takes longer than all other steps.
 const VALUE_BYTES_MAX: usize = 1024;
-/// This many sweeps for useless entries cover all slots. Together they must take less than the half minute that P2
-/// promises.
+/// The number of sweeps that cover all slots. Together they must take less than the 30 seconds that P2 promises.
 const SWEEPS: usize = 32;
 /// Entries that were not used for this many rounds of sweeps are dropped. Most belong to processes that have exited.
 const IDLE_ROUNDS: usize = 4;
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
-/// All that is needed to repeat a lookup.
+/// Everything needed to repeat a lookup.
 pub(crate) struct Prepared {
     pub(crate) caller: Caller,
     pub(crate) wanted: LookupTarget,
-    /// The records behind the decision. It is none if it cannot be kept.
+    /// The records that the checks read. `None` if the result cannot be cached.
     pub(crate) basis: Option<Basis>,
     /// The key ring's count of removed keys when this was prepared.
     pub(crate) removals: u64,
@@ -72,7 +70,7 @@ pub(crate) struct ReadBy {
 }
 
 impl Prepared {
-    /// Tells if preparing the lookup again in this state would have the same result.
+    /// Whether preparing the lookup again in this state would give the same result.
     fn is_still_valid(&self, serving: &Serving, view: &View) -> bool {
         view.unstored.is_none()
             && self.basis.as_ref().is_some_and(|basis| view.state.is_unchanged_since(basis))
@@ -103,11 +101,10 @@ impl<'a> From<&'a LookupTarget> for RawTarget<'a> {
 
 type Slot = ArcSwapOption<Prepared>;
 
-/// The lookups that a node has prepared.
 pub(crate) struct PreparedLookups {
     /// The number of slots is a power of two.
     slot_count: usize,
-    /// Made with the first entry.
+    /// Allocated on the first insert.
     slots: OnceLock<Box<[Slot]>>,
     /// The next sweep begins here.
     sweep: AtomicUsize,
@@ -122,7 +119,7 @@ impl PreparedLookups {
         }
     }
 
-    /// Finds what was prepared for the same lookup.
+    /// Returns the cached entry for this lookup, if it is still valid.
     pub(crate) fn find(
         &self,
         serving: &Serving,
@@ -131,9 +128,9 @@ impl PreparedLookups {
         target: RawTarget<'_>,
     ) -> Option<Arc<Prepared>> {
         for slot in choose_slots(self.slots.get()?, caller, target) {
-            let kept = slot.load();
-            if let Some(prepared) = kept.as_ref().filter(|kept| kept.is_for(caller, target)) {
-                // Write only what changes. A store at every lookup would move the entry between cores.
+            let entry = slot.load();
+            if let Some(prepared) = entry.as_ref().filter(|entry| entry.is_for(caller, target)) {
+                // An unconditional store would bounce the cache line between cores.
                 if !prepared.used.load(Ordering::Relaxed) {
                     prepared.used.store(true, Ordering::Relaxed);
                 }
@@ -143,37 +140,41 @@ impl PreparedLookups {
         None
     }
 
-    /// Keeps a lookup if it may be repeated, and returns it.
+    /// Caches the lookup if possible, and returns it.
     pub(crate) fn insert(&self, prepared: Prepared) -> Arc<Prepared> {
         let prepared = Arc::new(prepared);
         if prepared.basis.is_none() || prepared.value.plaintext_len() > VALUE_BYTES_MAX {
             return prepared;
         }
+
         let slots = self.slots.get_or_init(|| (0..self.slot_count).map(|_| Slot::empty()).collect());
         let target = RawTarget::from(&prepared.wanted);
-        let is_free = |slot: &&Slot| slot.load().as_ref().is_none_or(|kept| kept.is_for(&prepared.caller, target));
-        // An entry that was used lately gets a second chance. Otherwise lookups that come in turn would push each other
-        // out.
-        let is_idle = |slot: &&Slot| slot.load().as_ref().is_none_or(|kept| !kept.used.swap(false, Ordering::Relaxed));
-        let two = choose_slots(slots, &prepared.caller, target);
-        if let Some(slot) = two.into_iter().find(is_free).or_else(|| two.into_iter().find(is_idle)) {
+        let is_free = |slot: &&Slot| slot.load().as_ref().is_none_or(|entry| entry.is_for(&prepared.caller, target));
+        // Second-chance eviction, so that alternating lookups do not keep evicting each other.
+        let is_idle =
+            |slot: &&Slot| slot.load().as_ref().is_none_or(|entry| !entry.used.swap(false, Ordering::Relaxed));
+
+        let candidates = choose_slots(slots, &prepared.caller, target);
+        if let Some(slot) = candidates.into_iter().find(is_free).or_else(|| candidates.into_iter().find(is_idle)) {
             slot.store(Some(Arc::clone(&prepared)));
         }
         prepared
     }
 
-    /// Removes the useless entries of a part of all slots, so that their keys are wiped.
+    /// Removes invalid and idle entries from the next range of slots, which wipes their keys.
     pub(crate) fn sweep(&self, serving: &Serving, view: &View) {
         let Some(slots) = self.slots.get() else { return };
         let part = slots.len() / SWEEPS;
         let sweep = self.sweep.fetch_add(1, Ordering::Relaxed);
         let begin = sweep % SWEEPS * part;
+
         let drops_idle = sweep / SWEEPS % IDLE_ROUNDS == IDLE_ROUNDS - 1;
-        // An entry without a row gets another chance to find one.
+        // Also evict entries without an access log row, so that the next lookup can try to get one.
         let is_idle =
-            |kept: &Prepared| drops_idle && (!kept.used.swap(false, Ordering::Relaxed) || kept.read.row.is_none());
+            |entry: &Prepared| drops_idle && (!entry.used.swap(false, Ordering::Relaxed) || entry.read.row.is_none());
+
         for slot in &slots[begin..begin + part] {
-            if slot.load().as_ref().is_some_and(|kept| !kept.is_still_valid(serving, view) || is_idle(kept)) {
+            if slot.load().as_ref().is_some_and(|entry| !entry.is_still_valid(serving, view) || is_idle(entry)) {
                 slot.store(None);
             }
         }
@@ -186,7 +187,11 @@ impl PreparedLookups {
 
     pub(crate) fn clear(&self) {
         // Reading costs less than writing, and most slots are empty.
-        self.slots.get().into_iter().flatten().filter(|slot| slot.load().is_some()).for_each(|slot| slot.store(None));
+        for slot in self.slots.get().into_iter().flatten() {
+            if slot.load().is_some() {
+                slot.store(None);
+            }
+        }
     }
 }
 
@@ -194,7 +199,11 @@ impl Drop for PreparedLookups {
     /// Dropping a slot visits the readers of every thread, which takes seconds for all of them. An empty slot owns
     /// nothing, so forget it.
     fn drop(&mut self) {
-        self.slots.take().into_iter().flatten().filter(|slot| slot.load().is_none()).for_each(std::mem::forget);
+        for slot in self.slots.take().into_iter().flatten() {
+            if slot.load().is_none() {
+                std::mem::forget(slot);
+            }
+        }
     }
 }
 

@@ -1,17 +1,16 @@
-//! An edge judges the rollouts that it sees. It notes which consumers got a candidate, takes their reports, and says
-//! what the control plane should hear: failures, and the state of each reader ([`evidence`]).
+//! Evaluates rollout health on an edge. The edge records which consumers got a candidate, and collects their results.
+//! It reports failures and the state of each reader ([`evidence`]) to the control plane.
 //!
-//! The edge times the soak itself, and says nothing good before that has passed. So whoever holds its reports back can
-//! stall a rollout, but cannot make a failure look like health.
+//! The edge times the soak itself, and reports no success before the soak is over. Withholding its reports can
+//! therefore stall a rollout, but cannot make a failed one look healthy.
 //!
 //! **Invariants**
 //! 1. Only a consumer that was served a candidate of a rollout can report its failure.
 //! 2. After a failure, the edge reports no success for that rollout.
 //!
-//! **Concurrency**: only preparing the lookup of a candidate takes the lock. Other lookups, and repeated ones, never
-//! come here.
+//! **Concurrency**: a lookup takes the lock only when it prepares a candidate. Cached lookups never do.
 //!
-//! **Failure**: the notes are only in memory. After a restart, the soak begins again, and evidence must be given again.
+//! **Failure**: observations are kept only in memory. After a restart, the soak and the evidence start over.
 
 mod evidence;
 
@@ -31,7 +30,7 @@ use crate::{
     access::{Reader, holders::Moment},
 };
 
-/// A reason is cut after this many characters.
+/// Longer reasons are truncated.
 const REASON_CHARACTERS_MAX: usize = 200;
 /// A series of errors must last this long, or for the soak time.
 const ERRORS_LAST_MIN: Duration = Duration::from_secs(10);
@@ -55,40 +54,49 @@ pub struct RolloutReports {
     pub evidence: BTreeMap<Position, EdgeEvidence>,
 }
 
-/// The notes on each rollout, by its id. Times are those of the monotonic clock.
+/// Observations by rollout id. All times are monotonic.
 #[derive(Default)]
-pub(crate) struct RolloutHealth(Mutex<BTreeMap<Position, Notes>>);
+pub(crate) struct RolloutHealth(Mutex<BTreeMap<Position, RolloutObservations>>);
 
 #[derive(Default)]
-struct Notes {
-    /// The stage of the rollout, and the time when this edge first saw it there.
-    stage: Option<(u32, Duration)>,
-    trials: BTreeMap<ConsumerRef, BTreeMap<SecretId, CandidateUse>>,
+struct RolloutObservations {
+    stage: Option<ObservedStage>,
+    uses: BTreeMap<ConsumerRef, BTreeMap<SecretId, CandidateUse>>,
     /// The time when the newest of the readers first got a candidate.
     last_new_reader: Option<Duration>,
     failure: Option<HealthOutcome>,
 }
 
+#[derive(Clone, Copy)]
+struct ObservedStage {
+    number: u32,
+    /// When this edge first saw the rollout at this stage.
+    since: Duration,
+}
+
 impl RolloutHealth {
-    pub(crate) fn note_served(&self, rollout: Position, secret: SecretId, reader: &Reader, now: Duration) {
-        let (mut health, Some(consumer)) = (self.0.lock(), &reader.consumer) else { return };
-        let notes = health.entry(rollout).or_default();
-        if !notes.trials.contains_key(consumer) {
-            notes.last_new_reader = Some(now);
+    pub(crate) fn record_served(&self, rollout: Position, secret: SecretId, reader: &Reader, now: Duration) {
+        let mut health = self.0.lock();
+        let Some(consumer) = &reader.consumer else { return };
+
+        let observed = health.entry(rollout).or_default();
+        if !observed.uses.contains_key(consumer) {
+            observed.last_new_reader = Some(now);
         }
-        let trial = notes.trials.entry(consumer.clone()).or_default().entry(secret).or_default();
+
+        let usage = observed.uses.entry(consumer.clone()).or_default().entry(secret).or_default();
         match (reader.origin.kind, reader.origin.pid) {
             (ReaderKind::Inspection, _) => {}
-            // A remote `exec` has become its command, so nobody would report a crash.
+            // A remote `exec` replaces itself with its command, so nothing would report a crash.
             (ReaderKind::Exec, None) if reader.origin.address.is_some() => {}
-            (ReaderKind::Unmarked, _) | (ReaderKind::Exec, None) => _ = trial.read_at.get_or_insert(now),
-            (ReaderKind::Exec, Some(_)) => trial.was_executed = true,
-            _ => trial.needs_proof = true,
+            (ReaderKind::Unmarked, _) | (ReaderKind::Exec, None) => _ = usage.read_at.get_or_insert(now),
+            (ReaderKind::Exec, Some(_)) => usage.was_executed = true,
+            _ => usage.needs_proof = true,
         }
     }
 
     /// Returns `None` if the consumer was served no candidate of this rollout.
-    pub(crate) fn note_result(
+    pub(crate) fn record_result(
         &self,
         rollout: Position,
         secret: SecretId,
@@ -97,24 +105,29 @@ impl RolloutHealth {
         now: Duration,
     ) -> Option<()> {
         let mut health = self.0.lock();
-        let notes = health.get_mut(&rollout)?;
-        let trial = notes.trials.get_mut(consumer)?.entry(secret).or_default();
+        let observed = health.get_mut(&rollout)?;
+        let usage = observed.uses.get_mut(consumer)?.entry(secret).or_default();
+
         match result {
             CandidateResult::Success => {
-                (trial.succeeded_at, trial.errors) = (trial.succeeded_at.or(Some(now)), trial.errors.saturating_sub(1))
+                usage.succeeded_at = usage.succeeded_at.or(Some(now));
+                usage.errors = usage.errors.saturating_sub(1);
             }
             CandidateResult::Error => {
-                trial.failing_since = if trial.errors == 0 { now } else { trial.failing_since };
-                (trial.errors, trial.last_error) = (ERRORS_MAX.min(trial.errors + 1), now);
+                if usage.errors == 0 {
+                    usage.failing_since = now;
+                }
+                usage.errors = ERRORS_MAX.min(usage.errors + 1);
+                usage.last_error = now;
             }
-            CandidateResult::Suspect(_) => *trial = CandidateUse { needs_proof: true, ..CandidateUse::default() },
-            CandidateResult::Failure(reason) => notes.fail(consumer.clone(), reason),
+            CandidateResult::Suspect(_) => *usage = CandidateUse { needs_proof: true, ..CandidateUse::default() },
+            CandidateResult::Failure(reason) => observed.fail(consumer.clone(), reason),
         }
         Some(())
     }
 }
 
-impl Notes {
+impl RolloutObservations {
     fn fail(&mut self, consumer: ConsumerRef, reason: &str) {
         let reason: String = reason.chars().take(REASON_CHARACTERS_MAX).collect();
         self.failure.get_or_insert(HealthOutcome::Failed { consumer, reason: escape_invisible(&reason).into_owned() });
@@ -122,25 +135,32 @@ impl Notes {
 
     /// Returns true once this edge has served the candidates at this stage for the soak time.
     fn time_stage(&mut self, stage: u32, soak: Duration, now: Duration) -> bool {
-        let (_, since) = *self.stage.insert(self.stage.filter(|(seen, _)| *seen == stage).unwrap_or((stage, now)));
+        let since = match self.stage {
+            Some(seen) if seen.number == stage => seen.since,
+            _ => now,
+        };
+        self.stage = Some(ObservedStage { number: stage, since });
         now >= since + soak
     }
 
     /// A candidate that has worked before gets the whole soak time to recover, for example from a rate limit.
     fn check_errors(&mut self, soak: Duration) {
-        let has_failed = |trial: &CandidateUse| {
-            let patience = if trial.succeeded_at.is_some() { soak } else { soak.min(ERRORS_LAST_MIN) };
-            trial.errors >= ERRORS_MIN && trial.last_error >= trial.failing_since + patience
+        let has_failed = |usage: &CandidateUse| {
+            let timeout = if usage.succeeded_at.is_some() { soak } else { soak.min(ERRORS_LAST_MIN) };
+            usage.errors >= ERRORS_MIN && usage.last_error >= usage.failing_since + timeout
         };
-        if let Some((consumer, _)) = self.trials.iter().find(|(_, trials)| trials.values().any(has_failed)) {
+        if let Some((consumer, _)) = self.uses.iter().find(|(_, uses)| uses.values().any(has_failed)) {
             self.fail(consumer.clone(), "requests with the new value keep failing");
         }
     }
 
-    /// The rule of feature level 8, where any read counts. Returns none while there is nothing to say yet.
+    /// The rule of feature level 8, where any read counts as evidence. Returns `None` while there is no outcome yet.
     fn judge_by_reads(&self, soak: Duration, now: Duration) -> Option<HealthOutcome> {
-        self.last_new_reader
-            .map_or(Some(HealthOutcome::Unread), |read| (now >= read + soak).then_some(HealthOutcome::Healthy))
+        match self.last_new_reader {
+            None => Some(HealthOutcome::Unread),
+            Some(read) if now >= read + soak => Some(HealthOutcome::Healthy),
+            Some(_) => None,
+        }
     }
 }
 
@@ -153,54 +173,65 @@ impl Serving {
     /// stage begins with the first call that sees it.
     ///
     /// # Errors
-    /// Returns [`LookupError`] if the copy is corrupt.
+    /// Returns [`LookupError`] if the replica is corrupt.
     pub fn judge_rollouts(&self) -> Result<RolloutReports, LookupError> {
-        let view = self.view().clone().filter(|_| !self.only_relays);
         let mut reports = RolloutReports::default();
-        let Some((edge, view)) = view.and_then(|view| Some((view.edge?, view))) else { return Ok(reports) };
-        let mut running = BTreeMap::<Position, Vec<(SecretId, StagedRecord)>>::new();
-        for (secret, staged) in
-            view.state.all_staged()?.into_iter().filter(|(_, staged)| !view.foreign.contains(&staged.reach.domain))
-        {
-            running.entry(staged.rollout).or_default().push((secret, staged));
+        let Some(view) = self.view().clone() else { return Ok(reports) };
+        let Some(edge) = view.edge else { return Ok(reports) };
+        if self.only_relays {
+            return Ok(reports);
         }
-        // A lookup may have read a newer state than this one.
+
+        // Group the candidates in this edge's key domains by rollout.
+        let mut running = BTreeMap::<Position, Vec<(SecretId, StagedRecord)>>::new();
+        for (secret, staged) in view.state.all_staged()? {
+            if !view.foreign.contains(&staged.reach.domain) {
+                running.entry(staged.rollout).or_default().push((secret, staged));
+            }
+        }
+
+        // Forget finished rollouts. Keep newer ones, which a lookup may have seen in a later state.
         self.health.0.lock().retain(|rollout, _| running.contains_key(rollout) || *rollout > view.position());
         if running.is_empty() {
             return Ok(reports);
         }
+
         let mut accesses = self.collect_accesses();
         let now = Moment::read(&**self.clock());
         accesses.holders.rollouts.retain(|rollout, _| running.contains_key(rollout));
+
         for (rollout, secrets) in running {
             let StagedRecord { account, reach, soak_ms, .. } = &secrets[0].1;
             let stage = reach.stage();
             let soak = Duration::from_millis(*soak_ms);
             let needs_evidence = view.state.selection(rollout)?.is_some();
             let is_reached = view.state.is_reached(rollout, reach, edge)?;
+
             let mut health = self.health.0.lock();
-            let notes = health.entry(rollout).or_default();
-            if !is_reached && notes.stage.is_some() {
-                // The edge has lost its label. If it gets that back, the time in between is no soak.
-                *notes = Notes { failure: notes.failure.take(), ..Notes::default() };
+            let observed = health.entry(rollout).or_default();
+            if !is_reached && observed.stage.is_some() {
+                // The edge has lost its label. If it regains the label, the gap must not count as soak time.
+                *observed = RolloutObservations { failure: observed.failure.take(), ..RolloutObservations::default() };
             }
-            notes.check_errors(soak);
-            let has_soaked = is_reached && notes.time_stage(stage, soak, now.monotonic) && notes.failure.is_none();
+
+            // Report a failure, or the health of a rollout that needs no evidence.
+            observed.check_errors(soak);
+            let has_soaked =
+                is_reached && observed.time_stage(stage, soak, now.monotonic) && observed.failure.is_none();
             let outcome = if has_soaked && !needs_evidence {
-                notes.judge_by_reads(soak, now.monotonic)
+                observed.judge_by_reads(soak, now.monotonic)
             } else {
-                notes.failure.clone()
+                observed.failure.clone()
             };
-            reports.health.extend(outcome.filter(|_| is_reached).map(|outcome| HealthReport {
-                account: *account,
-                rollout,
-                stage,
-                outcome,
-            }));
-            let trials = notes.trials.clone();
+            if is_reached && let Some(outcome) = outcome {
+                reports.health.push(HealthReport { account: *account, rollout, stage, outcome });
+            }
+
+            // Gather evidence without the lock, which lookups need.
+            let uses = observed.uses.clone();
             drop(health);
             if needs_evidence {
-                let found = evidence::gather(&view.state, &mut accesses.holders, &secrets, &trials, now)?;
+                let found = evidence::gather(&view.state, &mut accesses.holders, &secrets, &uses, now)?;
                 reports.evidence.insert(rollout, EdgeEvidence { stage, has_soaked, ..found });
             }
         }

@@ -55,7 +55,7 @@ impl View {
         self.state.position()
     }
 
-    /// Returns the consumer that the caller stands for.
+    /// Resolves the caller to a consumer, which must be the same in the unstored state.
     pub(crate) fn identify(&self, serving: &Serving, caller: &Caller) -> Result<ConsumerRef, LookupError> {
         let consumer = caller.consumer(serving, &self.state)?;
         match &self.unstored {
@@ -74,12 +74,12 @@ pub struct Serving {
     keys: Arc<KeyRing>,
     /// The edge that serves; none on a control node.
     edge: Option<NodeId>,
-    /// The node has the role `relay`. It holds a state, but answers no lookups.
+    /// The node has the role `relay`. It holds a state, but serves no lookups.
     pub(crate) only_relays: bool,
     view: ArcSwapOption<View>,
     checkpoint: ArcSwapOption<Checkpoint>,
-    /// Set if log time may have moved back since that checkpoint, so that the next one replaces it whatever its time
-    /// is.
+    /// Set if log time may have moved back since the last checkpoint. The next one then replaces it regardless of its
+    /// time.
     is_checkpoint_void: AtomicBool,
     prepared: PreparedLookups,
     pub(crate) health: RolloutHealth,
@@ -127,27 +127,28 @@ impl Serving {
         Self { only_relays, ..self }
     }
 
-    /// Keeps only about `count` prepared lookups. Tests that start many nodes would spend most of their time on the
-    /// usual table.
+    /// Caches only about `count` prepared lookups. Tests that start many nodes would spend most of their time on a
+    /// cache of the default size.
     #[must_use]
     pub fn keeping_prepared(self, count: usize) -> Self {
         Self { prepared: PreparedLookups::new(count), ..self }
     }
 
-    /// Shows `served` to readers. If it is older than the current one, it is ignored and logged, because readers must
-    /// never go back.
+    /// Makes `served` visible to readers. An older state is logged and ignored, because positions must never go back.
     pub fn publish(&self, served: Arc<ServedState>) {
         self.publish_view(served.state.clone(), Some(served));
     }
 
-    /// Shows a state that this control node has applied itself. There is no signature for it.
+    /// Publishes an unsigned state that this control node has applied itself.
     pub fn publish_own(&self, state: Propagated) {
         self.publish_view(state, None);
     }
 
     fn publish_view(&self, state: Propagated, served: Option<Arc<ServedState>>) {
         let position = state.position();
-        if let Some(current) = self.position().filter(|current| *current > position) {
+        if let Some(current) = self.position()
+            && current > position
+        {
             tracing::error!(
                 served = %current,
                 offered = %position,
@@ -155,18 +156,25 @@ impl Serving {
             );
             return;
         }
+
+        // If log time may have moved back, the last checkpoint cannot be compared with the next one.
         let before = self.position().unwrap_or_default();
         if before < state.time_base() {
             self.is_checkpoint_void.store(true, Ordering::Relaxed);
             // A reset is itself signed evidence of a time, so lookups continue until the next checkpoint.
-            if let Some(reset) = state.time_reset().ok().flatten().filter(|reset| before < reset.position) {
+            if let Ok(Some(reset)) = state.time_reset()
+                && before < reset.position
+            {
                 self.checkpoint.store(Some(Arc::new(Checkpoint::restored(reset.to, reset.to, reset.to, &*self.clock))));
             }
         }
+
         let edge_offline_max = read_offline_max(&state);
         // If the edge's record is corrupt, foreign lookups still fail, because the keys are missing.
         let foreign = self.edge.and_then(|edge| state.foreign_domains(edge).ok()).unwrap_or_default();
         let view = View { state, unstored: None, served, edge_offline_max, foreign, edge: self.edge };
+
+        // Swap the view. An unstored state stays in force while it is ahead.
         self.view.rcu(|before| {
             let unstored =
                 before.as_ref().and_then(|before| before.unstored.clone()).filter(|newer| newer.position() > position);
@@ -185,6 +193,7 @@ impl Serving {
             }
             Some(Arc::new(View { unstored: Some(newer.clone()), ..View::clone(view) }))
         });
+
         // Watches must notice a denial.
         self.position.send_modify(|_| {});
     }
@@ -194,24 +203,24 @@ impl Serving {
         self.view.load().as_ref()?.unstored.clone()
     }
 
-    /// Counts the age from this checkpoint. It ignores a checkpoint that is not newer than the last one. Otherwise a
-    /// repeated one would make the state look younger, and one from the disk could replace the same checkpoint as it
-    /// was received.
+    /// Measures the age from this checkpoint, if it is newer than the last one. Otherwise a replayed checkpoint would
+    /// make the state look younger, and one loaded from disk could replace the same one received live.
     pub fn record_checkpoint(&self, checkpoint: Checkpoint) {
         let is_void = self.is_checkpoint_void.swap(false, Ordering::Relaxed);
         if !is_void && self.checkpoint.load().as_ref().is_some_and(|last| last.time() >= checkpoint.time()) {
             return;
         }
+
         let stale = !self.fresh_enough();
         self.checkpoint.store(Some(Arc::new(checkpoint)));
         if stale {
-            // The state was too old and is not any more, so wake the watches and the lookups that wait.
+            // The state is no longer stale, so wake the waiting watches and lookups.
             self.position.send_modify(|_| {});
         }
     }
 
-    /// Wipes the keys of lookups that can no longer be repeated, until `stop` is cancelled. This goes by the clock,
-    /// because tokens also expire while the node is cut off.
+    /// Evicts invalid cached lookups and wipes their keys, until `stop` is cancelled. Runs on a timer, because tokens
+    /// also expire while the node is disconnected.
     pub async fn wipe_useless_keys(self: Arc<Self>, stop: CancellationToken) {
         while stop.run_until_cancelled(sleep_to_beat(&*self.clock, SWEEP_INTERVAL)).await.is_some() {
             if let Some(view) = &*self.view.load() {
@@ -233,7 +242,7 @@ impl Serving {
         std::mem::take(&mut *self.pod_tokens.outdated_issuers.lock()).into_iter().collect()
     }
 
-    /// Rejects all lookups for now, because the cluster is moving on without this control node, which would miss
+    /// Temporarily rejects all lookups, because this control node is falling behind the cluster and would miss
     /// revocations.
     pub fn set_suspended(&self, is_suspended: bool) {
         if self.suspended.swap(is_suspended, Ordering::Relaxed) != is_suspended {
@@ -269,8 +278,8 @@ impl Serving {
         self.checkpoint.load().as_ref().map_or(Age::Unknown, |checkpoint| checkpoint.age(&*self.clock))
     }
 
-    /// Tells if a checkpoint has arrived since this process started. Until then, the state lacks what was written while
-    /// it was down.
+    /// Whether a checkpoint has arrived since this process started. Until then, the state lacks the writes made while
+    /// the node was down.
     pub fn has_caught_up(&self) -> bool {
         self.checkpoint.load().as_ref().is_some_and(|checkpoint| checkpoint.was_received())
     }
@@ -280,7 +289,8 @@ impl Serving {
         self.checkpoint.load().as_ref().map_or(Duration::ZERO, |checkpoint| checkpoint.clock_behind(&*self.clock))
     }
 
-    /// Tells if the node answers lookups that make no demands on age or position. It needs a state that is not too old.
+    /// Whether the node has a state within the cluster's age limit, and so can serve lookups without freshness
+    /// requirements.
     pub fn fresh_enough(&self) -> bool {
         let view = self.view.load();
         view.as_ref().is_some_and(|view| view.edge_offline_max.is_none_or(|bound| self.age().may_be_within(bound)))
@@ -295,7 +305,6 @@ impl Serving {
         &self.keys
     }
 
-    /// Returns the lookups that were prepared from the states so far.
     pub(crate) fn prepared(&self) -> &PreparedLookups {
         &self.prepared
     }
@@ -305,29 +314,28 @@ impl Serving {
         &self.clock
     }
 
-    /// Waits until readers see `wanted` or a later position, for at most `patience`. Tells if they do.
-    pub async fn wait_until_reached(&self, wanted: Position, patience: Duration) -> bool {
-        self.wait_until(patience, |seen| seen.is_some_and(|seen| seen >= wanted)).await
+    /// Waits until readers see `wanted` or a later position. Returns false on timeout.
+    pub async fn wait_until_reached(&self, wanted: Position, timeout: Duration) -> bool {
+        self.wait_until(timeout, |seen| seen.is_some_and(|seen| seen >= wanted)).await
     }
 
-    /// Tells if a lookup that demands `wanted` would be answered: readers see that position, and the state is not too
-    /// old for the cluster.
-    pub(crate) fn can_answer_at(&self, wanted: Position) -> bool {
+    /// Whether the state has reached `wanted` and is within the cluster's age limit.
+    pub(crate) fn can_serve_at(&self, wanted: Position) -> bool {
         self.position().is_some_and(|seen| seen >= wanted) && self.fresh_enough()
     }
 
-    /// Waits until a lookup that demands `wanted` would be answered, for at most `patience`. An edge that has just
-    /// synced does not know its age until the next checkpoint arrives, within a second.
-    pub(crate) async fn wait_until_answering(&self, wanted: Position, patience: Duration) -> bool {
-        self.wait_until(patience, |seen| seen.is_some_and(|seen| seen >= wanted) && self.fresh_enough()).await
+    /// Waits up to `timeout` until [`Serving::can_serve_at`] holds. An edge that has just synced does not know its age
+    /// until the next checkpoint arrives, within a second.
+    pub(crate) async fn wait_until_serving(&self, wanted: Position, timeout: Duration) -> bool {
+        self.wait_until(timeout, |seen| seen.is_some_and(|seen| seen >= wanted) && self.fresh_enough()).await
     }
 
-    async fn wait_until(&self, patience: Duration, until: impl Fn(Option<Position>) -> bool) -> bool {
+    async fn wait_until(&self, timeout: Duration, until: impl Fn(Option<Position>) -> bool) -> bool {
         let mut position = self.position.subscribe();
         tokio::select! {
             biased;
             seen = position.wait_for(|seen| until(*seen)) => seen.is_ok(),
-            () = self.clock.sleep(patience) => false,
+            () = self.clock.sleep(timeout) => false,
         }
     }
 
@@ -341,7 +349,7 @@ impl Serving {
         self.view.load()
     }
 
-    /// Returns the time that decides if a token has expired.
+    /// Returns the time to check token expiry against.
     pub fn now(&self) -> UnixMillis {
         self.checkpoint.load().as_ref().map_or_else(|| self.clock.wall(), |checkpoint| checkpoint.now(&*self.clock))
     }
@@ -367,14 +375,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn checkpoint_from_the_disk_does_not_replace_the_same_that_was_received() {
+    fn restored_checkpoint_does_not_replace_received_one() {
         let clock = Arc::new(ManualClock::at(UnixMillis::new(10_000)));
         let serving = Serving::new(clock.clone(), Arc::new(KeyRing::new(ClusterId::from_bytes([1; 16]))));
         let time = UnixMillis::new(9_000);
         serving.record_checkpoint(Checkpoint::received(time, &*clock));
+
         clock.advance(Duration::from_secs(5));
         clock.set_wall(UnixMillis::new(9_000));
         serving.record_checkpoint(Checkpoint::restored(time, time, time, &*clock));
+
         assert_eq!(serving.age(), Age::Known(Duration::from_secs(6)), "it became no younger");
     }
 }

@@ -40,15 +40,21 @@ pub struct Tree<'a> {
     dangling: Vec<BindingName>,
 }
 
-/// A binding's place in the tree.
+/// A binding's location in the tree.
 struct Branch {
     binding: BindingName,
     store: StoreId,
     directory: String,
-    /// Set if only this secret is bound: its name, and its path within the store.
-    secret: Option<(SecretName, String)>,
-    /// A binding outlives its secret, and must then not hide one to a new secret of the same name.
+    /// Set if the binding is to a single secret.
+    secret: Option<BoundSecret>,
+    /// False if the bound secret was deleted. Such a binding must not hide a binding to a new secret of the same name.
     exists: bool,
+}
+
+struct BoundSecret {
+    name: SecretName,
+    /// The path within the store.
+    path: String,
 }
 
 /// The versions of a secret that this node serves.
@@ -67,7 +73,7 @@ impl Lookup {
         work: impl FnOnce(&Tree<'_>) -> Result<T, LookupError> + Send + 'static,
     ) -> Result<T, LookupError> {
         let run = move |lookup: &Self| {
-            let consumer = lookup.vouch_for(&caller)?;
+            let consumer = lookup.identify_if_serving(&caller)?;
             let view = lookup.serving().view().clone().ok_or(LookupError::NotSynced)?;
             let (branches, dangling) = list_branches(&view, &consumer)?;
             work(&Tree { lookup, view: &view, caller: &caller, consumer, branches, dangling })
@@ -80,6 +86,7 @@ fn list_branches(view: &View, consumer: &ConsumerRef) -> Result<(Vec<Branch>, Ve
     let state = &view.state;
     let mut branches = Vec::new();
     let mut dangling = Vec::new();
+
     for found in state::read_all_pages(|after| state.bindings(consumer, after, PAGE_MAX, |_| true)) {
         let (binding, record) = found?;
         if let Some(newer) = &view.unstored
@@ -87,15 +94,18 @@ fn list_branches(view: &View, consumer: &ConsumerRef) -> Result<(Vec<Branch>, Ve
         {
             continue;
         }
+
         let store = record.target.store();
         let Some(StoreRecord { name, .. }) = state.store(store)? else {
             dangling.push(binding);
             continue;
         };
+
         let (secret, exists) = match record.target {
             BindingTarget::Store { .. } => (None, true),
             BindingTarget::Secret { secret, name, .. } => {
-                (Some((name.clone(), vault_path::from_name(name.as_str()))), state.secret(store, secret)?.is_some())
+                let path = vault_path::from_name(name.as_str());
+                (Some(BoundSecret { name, path }), state.secret(store, secret)?.is_some())
             }
         };
         branches.push(Branch { binding, store, directory: vault_path::from_name(name.as_str()), secret, exists });
@@ -107,7 +117,7 @@ impl Tree<'_> {
     pub fn read(&self, path: &str, which: VersionChoice) -> Result<OpenedValue, LookupError> {
         let wanted = LookupTarget { which, ..self.resolve(path)? };
         let query = Query { caller: self.caller, wanted: &wanted, freshness: FreshnessTarget::default() };
-        self.lookup.open(&self.lookup.allow_blocking(Some(self.view), &query, |_| ())?)
+        self.lookup.get_in_view(Some(self.view), &query)
     }
 
     pub fn read_history(&self, path: &str) -> Result<History, LookupError> {
@@ -115,6 +125,7 @@ impl Tree<'_> {
         let query = Query { caller: self.caller, wanted: &wanted, freshness: FreshnessTarget::default() };
         let permitted = check_permission(self.lookup.serving(), self.view, &query)
             .map_err(|error| self.lookup.deny(self.caller, Some(&wanted), error))?;
+
         let is_served = |version| {
             choose_version(&permitted, &LookupTarget { which: VersionChoice::Exact(version), ..wanted.clone() }).is_ok()
         };
@@ -125,6 +136,7 @@ impl Tree<'_> {
             .filter(|entry| is_served(entry.version))
             .map(|entry| (entry.version, entry.created))
             .collect();
+
         Ok(History {
             current: choose_version(&permitted, &wanted)?.version,
             created: permitted.secret.created,
@@ -132,28 +144,32 @@ impl Tree<'_> {
         })
     }
 
-    /// Lists the readable entries of a directory. Those of subdirectories end with `/`.
+    /// Lists the readable entries of a directory. Subdirectories end with `/`.
     pub fn list(&self, directory: &str) -> Result<BTreeSet<String>, LookupError> {
         let state = &self.view.state;
         let mut keys = BTreeSet::new();
         let mut out_of_scope = None;
+
         for branch in self.branches.iter().filter(|branch| branch.exists) {
             let is_above = strip_directory(directory, &branch.directory).is_some();
             let secrets: Box<dyn Iterator<Item = _>> = match &branch.secret {
                 _ if !is_above && strip_directory(&branch.directory, directory).is_none() => continue,
-                Some((name, _)) => Box::new(state.secret_by_name(branch.store, name).transpose().into_iter()),
+                Some(bound) => Box::new(state.secret_by_name(branch.store, &bound.name).transpose().into_iter()),
                 None => Box::new(state::read_all_pages(|after| state.secrets(branch.store, after, PAGE_MAX))),
             };
+
             for secret in secrets {
                 let (id, secret) = secret?;
                 if self.is_withdrawn(branch.store, id)? {
                     continue;
                 }
+
                 let path = format!("{}/{}", branch.directory, vault_path::from_name(secret.name.as_str()));
                 let Some(key) = strip_directory(&path, directory).and_then(|rest| rest.split_inclusive('/').next())
                 else {
                     continue;
                 };
+
                 let is_selected =
                     || self.select_branch(&path).is_some_and(|(selected, _)| selected.store == branch.store);
                 if !keys.contains(key) && is_selected() {
@@ -163,31 +179,33 @@ impl Tree<'_> {
                         out_of_scope = Some(branch);
                     }
                 }
+
                 // A deeper store contributes only one subdirectory.
                 if !is_above && keys.contains(key) {
                     break;
                 }
             }
         }
+
         if keys.is_empty() {
             return Err(out_of_scope.map_or_else(|| self.deny_path(directory), |branch| self.deny_scope(branch, None)));
         }
         Ok(keys)
     }
 
-    /// Tells if the state that the edge could not store has deleted the secret, or taken its scope away.
+    /// Whether the newer state that the edge could not store deletes the secret or removes its scope.
     fn is_withdrawn(&self, store: StoreId, id: types::SecretId) -> Result<bool, LookupError> {
         let Some(newer) = &self.view.unstored else { return Ok(false) };
         let Some(secret) = newer.secret(store, id)? else { return Ok(true) };
         Ok(!newer.scopes_of(&secret)?.admits(self.consumer.kind))
     }
 
-    /// Also returns the path within the store.
+    /// Selects the binding for `path` (invariant 2). Also returns the path within the store.
     fn select_branch<'p>(&self, path: &'p str) -> Option<(&Branch, &'p str)> {
         self.branches
             .iter()
             .filter_map(|branch| Some((branch, strip_directory(path, &branch.directory)?)))
-            .filter(|(branch, rest)| branch.secret.as_ref().map_or(!rest.is_empty(), |(_, own)| own == rest))
+            .filter(|(branch, rest)| branch.secret.as_ref().map_or(!rest.is_empty(), |bound| bound.path == *rest))
             .max_by_key(|(branch, _)| (branch.exists && branch.secret.is_some(), branch.directory.len(), branch.exists))
     }
 
@@ -197,6 +215,7 @@ impl Tree<'_> {
         if branch.secret.is_some() {
             return if branch.exists { Ok(wanted) } else { Err(self.deny_path(path)) };
         }
+
         let names =
             [vault_path::to_name(rest), rest.to_owned()].into_iter().filter_map(|name| SecretName::new(name).ok());
         for name in names.filter(|name| vault_path::from_name(name.as_str()) == rest) {
@@ -205,15 +224,17 @@ impl Tree<'_> {
                 return if is_admitted { Ok(wanted) } else { Err(self.deny_scope(branch, Some(&wanted))) };
             }
         }
+
         if wanted.secret.is_some() && !self.exists_unbound(path)? { Ok(wanted) } else { Err(self.deny_path(path)) }
     }
 
-    /// Tells if the path names a secret or a store that the caller would have to bind, or lies in an unbound or deleted
-    /// store below a bound one.
+    /// Whether the path names a secret or store that the caller has not bound, or is in an unbound or deleted store
+    /// below a bound one.
     fn exists_unbound(&self, path: &str) -> Result<bool, LookupError> {
         let state = &self.view.state;
         let whole = (path, "");
         let splits = path.match_indices('/').map(|(index, _)| (&path[..index], &path[index + 1..])).chain([whole]);
+
         let mut is_below_bound = false;
         let mut is_in_unbound = false;
         for (name, rest) in
@@ -224,12 +245,14 @@ impl Tree<'_> {
                     self.dangling.iter().any(|binding| binding.as_str() == name_store_binding(name.as_str()));
                 continue;
             };
+
             let is_bound = self.branches.iter().any(|branch| branch.store == store && branch.secret.is_none());
             let secret = SecretName::new(vault_path::to_name(rest))
                 .map_or(Ok(None), |name| state.secret_by_name(store, &name))?;
             if !is_bound && (rest.is_empty() || secret.is_some()) {
                 return Ok(true);
             }
+
             is_in_unbound = is_below_bound && !is_bound;
             is_below_bound |= is_bound;
         }
@@ -247,17 +270,15 @@ impl Tree<'_> {
     fn deny_path(&self, path: &str) -> LookupError {
         let covers = |branch: &Branch| {
             strip_directory(path, &branch.directory)
-                .is_some_and(|rest| branch.secret.as_ref().is_none_or(|(_, own)| own == rest))
+                .is_some_and(|rest| branch.secret.as_ref().is_none_or(|bound| bound.path == rest))
         };
         let is_bound = self.branches.iter().any(covers) && self.exists_unbound(path) == Ok(false);
-        self.lookup.deny(
-            self.caller,
-            None,
-            if is_bound {
-                LookupError::NoSuchPath
-            } else {
-                LookupError::PathNotBound { consumer: self.consumer.clone() }
-            },
-        )
+
+        let error = if is_bound {
+            LookupError::NoSuchPath
+        } else {
+            LookupError::PathNotBound { consumer: self.consumer.clone() }
+        };
+        self.lookup.deny(self.caller, None, error)
     }
 }

@@ -1,7 +1,7 @@
 //! A watch follows one binding. It returns the current value, and then each later change of the response.
 //!
-//! A watch remembers only the last answer that it returned. If several changes happen while its reader is busy, the
-//! next call returns the newest one. So it needs no queue, and a slow reader costs no memory.
+//! A watch remembers only its last response. If several changes happen while its reader is busy, the next call returns
+//! the newest one. So it needs no queue, and a slow reader costs no memory.
 //!
 //! **Concurrency**: one task reads a watch. [`Watch::next`] is safe to cancel, because a response counts as seen only
 //! when it is returned.
@@ -16,16 +16,25 @@ use tokio::sync::watch;
 use types::{Generation, Position, SecretId, Version};
 use wire::parse::{FreshnessTarget, LookupTarget};
 
-use crate::{Allowed, Caller, Lookup, LookupError, OpenedValue, access::table::Row, prepare::Query};
+use crate::{
+    Authorized, Caller, Lookup, LookupError, OpenedValue, ResolvedVersion, access::table::Row, prepare::Query,
+};
 
-/// The time between two checks without a new state. The age, an expired token or a new key can change the response
-/// without one.
-const RECHECK: Duration = Duration::from_secs(2);
+/// How often to check without a new state. Staleness, an expired token or a new key can also change the response.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Tells answers apart. For a value it holds the version and not the id, because encrypting the same value again must
-/// not wake readers. After the cluster was restored from a backup, a version number can come again with another value.
-/// So the generation counts too.
-type Fingerprint = Result<(SecretId, Version, Generation), Discriminant<LookupError>>;
+/// Identifies a response, to detect changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fingerprint {
+    /// Uses the version instead of the value id, because re-encrypting a value must not wake readers. A restore can
+    /// reuse a version number for another value, so the generation is included.
+    Value {
+        secret: SecretId,
+        version: Version,
+        generation: Generation,
+    },
+    Error(Discriminant<LookupError>),
+}
 
 pub struct Watch {
     lookup: Arc<Lookup>,
@@ -49,53 +58,61 @@ impl Watch {
         &self.caller
     }
 
-    /// Returns the current answer at the first call. Each later call waits until the response has changed.
+    /// The first call returns the current response. Each later call waits until the response has changed.
     ///
     /// # Errors
-    /// Returns [`LookupError`] if that is the current answer. A later change may resolve most of them. After an error
-    /// for which [`LookupError::is_final`] holds, drop the watch.
+    /// Returns the error that a lookup would get. A later change may resolve most errors. Drop the watch if
+    /// [`LookupError::is_final`] returns true.
     pub async fn next(&mut self) -> Result<OpenedValue, LookupError> {
         loop {
-            // Mark the position as seen before looking. The wait below then notices a state that arrives during the
-            // look.
+            // Mark the position as seen first, so that the wait below notices a state published during the check.
             self.positions.borrow_and_update();
             if let Some(change) = self.check_for_change().await {
                 return change;
             }
+
             tokio::select! {
                 biased;
                 changed = self.positions.changed() => if changed.is_err() {
                     return Err(LookupError::NotSynced);
                 },
-                () = self.lookup.serving().clock().sleep(RECHECK) => {}
+                () = self.lookup.serving().clock().sleep(RECHECK_INTERVAL) => {}
             }
         }
     }
 
-    /// Returns the response if it differs from the last one. It first checks without opening the value, because most
-    /// states change something else.
+    /// Returns the response if it differs from the last one.
     async fn check_for_change(&mut self) -> Option<Result<OpenedValue, LookupError>> {
-        let peeked = self.lookup.peek(&Query { caller: &self.caller, wanted: &self.wanted, freshness: self.freshness });
-        if self.last
-            == Some(
-                peeked
-                    .as_ref()
-                    .map(|&(secret, version, generation, _)| (secret, version, generation))
-                    .map_err(discriminant),
-            )
-        {
-            self.row.iter().for_each(|row| row.note_watched());
+        let query = Query { caller: &self.caller, wanted: &self.wanted, freshness: self.freshness };
+
+        // Most new states change something else, so check without decrypting first.
+        let expected = match self.lookup.resolve_version(&query) {
+            Ok(ResolvedVersion { secret, version, generation, .. }) => {
+                Fingerprint::Value { secret, version, generation }
+            }
+            Err(error) => Fingerprint::Error(discriminant(&error)),
+        };
+        if self.last == Some(expected) {
+            if let Some(row) = &self.row {
+                row.mark_watched();
+            }
             return None;
         }
-        // This lookup may read a newer state than the check above, so its own answer is compared again.
-        let allowed =
-            self.lookup.allow(&Query { caller: &self.caller, wanted: &self.wanted, freshness: self.freshness }).await;
-        self.row = allowed.as_ref().ok().and_then(Allowed::row);
-        let response = allowed.and_then(|allowed| self.lookup.open(&allowed));
-        let fingerprint = response
-            .as_ref()
-            .map(|found| (found.secret, found.version, found.position.generation))
-            .map_err(discriminant);
-        (self.last.replace(fingerprint) != Some(fingerprint)).then_some(response)
+
+        let authorized = self.lookup.authorize(&query).await;
+        self.row = authorized.as_ref().ok().and_then(Authorized::row);
+        let response = authorized.and_then(|authorized| self.lookup.decrypt(&authorized));
+
+        // The lookup may have read a newer state than the check above, so compare again.
+        let actual = match &response {
+            Ok(found) => Fingerprint::Value {
+                secret: found.secret,
+                version: found.version,
+                generation: found.position.generation,
+            },
+            Err(error) => Fingerprint::Error(discriminant(error)),
+        };
+        let has_changed = self.last.replace(actual) != Some(actual);
+        has_changed.then_some(response)
     }
 }

@@ -6,8 +6,8 @@
 //!
 //! **Invariants**
 //! 1. Only the writer thread touches the log, so a full disk or a blocked pipe delays nothing else.
-//! 2. Every loss shows: as a `lost` line, as a gap in `seq`, or as a `start` without a `stop`. The job fails meanwhile,
-//!    which `doctor` reports.
+//! 2. Every loss is visible: as a `lost` line, a gap in `seq`, or a `start` without a `stop`. The job also fails, which
+//!    `doctor` reports.
 
 mod files;
 mod holders;
@@ -62,13 +62,16 @@ impl AccessLog {
         let losses = Arc::new(Losses::new(node, serving.clock().clone()));
         let (queue, batches) = mpsc::sync_channel(QUEUED_BATCHES_MAX);
         if config.enabled {
-            let sink = Sink::new(choose_path(config, &node.data_dir), role, config.bytes_max.bytes());
+            let (path, mode) = choose_path(config, &node.data_dir);
+            let sink = Sink::new(path, mode, role, config.bytes_max.bytes());
             let writer = Writer::new(sink, config, node, losses.clone());
             // Without the thread, the queue is closed and every event counts as lost.
             drop(std::thread::Builder::new().name("access-log".into()).spawn(move || writer.run(&batches)));
         }
+
         let holders = HolderFile::restore(&node.data_dir, &serving, served_until);
         let log = Arc::new(Self { serving, queue: config.enabled.then_some(queue), losses, holders });
+
         let every = config.every;
         let job = Job {
             backoff: Backoff::new(COLLECT_INTERVAL, COLLECT_INTERVAL),
@@ -76,6 +79,7 @@ impl AccessLog {
             ..Job::new("access_log", COLLECT_INTERVAL)
         };
         jobs.start(job, log.clone(), move |log| step(log.run_blocking(move |log| log.queue_events(every, None))));
+
         let job = Job { writes_files: true, ..Job::new("save_holders", COLLECT_INTERVAL) };
         jobs.start(job, log.clone(), |log| step(log.run_blocking(|log| log.holders.save(&log.serving, false))));
         log
@@ -89,6 +93,7 @@ impl AccessLog {
             let _ = done.recv_timeout(LAST_LINES_TIMEOUT);
             log.holders.save(&log.serving, true)
         });
+
         if let Err(error) = closing.await {
             tracing::warn!(%error, "cannot save the list of holders; `secret usage` will show this node as incomplete");
         }
@@ -99,10 +104,11 @@ impl AccessLog {
         tokio::task::spawn_blocking(move || work(&log)).await?
     }
 
-    fn queue_events(&self, every: Duration, last: Option<SyncSender<()>>) -> JobResult {
-        let (events, without_room) = self.serving.take_access_events(every);
+    fn queue_events(&self, interval: Duration, last: Option<SyncSender<()>>) -> JobResult {
+        let (events, lost) = self.serving.take_access_events(interval);
         let Some(queue) = &self.queue else { return Ok(Outcome::Done) };
-        self.losses.add("table_full", without_room);
+        self.losses.add("table_full", lost);
+
         if let Err(TrySendError::Full(batch) | TrySendError::Disconnected(batch)) =
             queue.try_send(Batch { events, last })
         {
@@ -113,8 +119,11 @@ impl AccessLog {
     }
 }
 
-/// Returns the directory and its mode. Everything in the data directory belongs to its owner alone.
+/// Returns the log directory and its mode. Inside the data directory, only the owner gets access.
 fn choose_path(config: &AccessLogConfig, data: &Path) -> (PathBuf, u32) {
     let of_unit = || std::env::split_paths(&runtime::variable("LOGS_DIRECTORY")?).next();
-    config.path.clone().or_else(of_unit).map_or_else(|| (data.join("access-log"), 0o700), |path| (path, 0o750))
+    match config.path.clone().or_else(of_unit) {
+        Some(path) => (path, 0o750),
+        None => (data.join("access-log"), 0o700),
+    }
 }

@@ -35,7 +35,7 @@ pub struct Listeners {
     tls: Option<(TcpListener, SocketAddr)>,
     vault: Option<(TcpListener, VaultMounts)>,
     /// These sockets were passed, but the configuration does not name them.
-    strays: PassedSockets,
+    unconfigured: PassedSockets,
     rules: Rules,
     entrance: Entrance,
 }
@@ -53,13 +53,15 @@ impl Listeners {
         mut passed: PassedSockets,
         rules: Rules,
     ) -> Result<Self, BindError> {
+        // Adopt the sockets that systemd has passed.
         let mut adopt =
             |listener: Option<_>| listener.map_or(Ok(None), |(key, listen)| take_unix(&mut passed, key, listen));
         let unix = adopt(addresses.unix)?;
         let credentials = adopt(addresses.credentials)?;
         let tls = addresses.tls.map_or(Ok(None), |(key, address)| take_tcp(&mut passed, key, address))?;
         let vault = addresses.vault.map_or(Ok(None), |(key, address, _)| take_tcp(&mut passed, key, address))?;
-        // Say this before binding, because such a socket may hold the port.
+
+        // Warn before binding, because an unconfigured socket may hold the port.
         for address in passed.list_addresses() {
             tracing::warn!(
                 address,
@@ -67,6 +69,8 @@ impl Listeners {
                  same address in the socket unit and under [listen]"
             );
         }
+
+        // Bind the remaining addresses.
         let unix = match (unix, addresses.unix) {
             (None, Some((key, listen))) => Some(bind_unix(listen).map_err(fail_at_path(key, listen))?),
             (adopted, _) => adopted,
@@ -89,7 +93,8 @@ impl Listeners {
             (None, Some((key, address, mounts))) => Some((bind_tcp(key, address).await?.0, mounts.clone())),
             (_, None) => None,
         };
-        Ok(Self { unix, credentials, tls, vault, strays: passed, rules, entrance: Entrance::default() })
+
+        Ok(Self { unix, credentials, tls, vault, unconfigured: passed, rules, entrance: Entrance::default() })
     }
 
     /// Returns the address of the TLS listener. If the configured port is 0, it has the port that the system chose.
@@ -101,7 +106,7 @@ impl Listeners {
         &self.rules
     }
 
-    /// Returns a handle that tells if callers were turned away.
+    /// Returns a handle that reports whether connections were rejected.
     pub fn entrance(&self) -> Entrance {
         self.entrance.clone()
     }
@@ -118,8 +123,10 @@ impl Listeners {
         let accept = AcceptLimits { entrance: self.entrance, ..AcceptLimits::from(limits) };
         let service = offer.service;
         let routes = offer.routes.prepare();
+
         let retrying = self.rules.clone().retry_unknown_users(Arc::clone(clock));
         tasks.spawn("find users", Box::pin(tasks.token().child_token().run_until_cancelled_owned(retrying).map(drop)));
+
         if let Some(socket) = self.credentials {
             let accept = accept.clone();
             let service = service.clone();
@@ -133,18 +140,21 @@ impl Listeners {
             };
             tasks.spawn("open credentials", Box::pin(opening));
         }
-        if !self.strays.is_empty() {
-            let strays = self.strays;
+
+        if !self.unconfigured.is_empty() {
+            let unconfigured = self.unconfigured;
             let clock = Arc::clone(clock);
-            let turning = async move { turn_away(&strays, &*clock).await };
+            let turning = async move { turn_away(&unconfigured, &*clock).await };
             tasks
                 .spawn("turn away", Box::pin(tasks.token().child_token().run_until_cancelled_owned(turning).map(drop)));
         }
+
         if let Some((listener, mounts)) = self.vault {
             let connections = accept_tls(listener, tls.clone().with_http1(), accept.clone(), tasks);
             let routes = vault::build_router(service.clone(), offer.readiness, mounts).into();
             grpc::serve("lookups_vault", routes, limits, connections, tasks, Arc::clone(clock));
         }
+
         let dispatcher = Dispatcher::new(service, limits, tasks, clock);
         if let Some(unix) = self.unix {
             let connections = dispatcher.dispatch(accept_unix(unix, &accept, tasks), Dispatcher::route_unix, tasks);
@@ -168,6 +178,7 @@ impl CredentialSocket {
             Self::Bound(socket) => return Some(socket),
             Self::Unneeded(listen) => listen,
         };
+
         let mut units = rules.watch_units();
         loop {
             units.wait_for(|units| !units.is_empty()).await.ok()?;

@@ -1,14 +1,14 @@
 //! systemd loads the credentials of a unit from this socket: `LoadCredential=DB:/run/cinnabar-credentials/socket`.
 //!
 //! systemd sends no request. It connects from an address that names the unit and the credential, and reads until the
-//! connection ends. The protocol has no way to report an error.
+//! connection closes. The protocol has no way to report an error.
 //!
 //! **Invariants**
-//! 1. Only root is answered, because any process can use such an address.
-//! 2. Every connection gets a value or a rejection before it ends, unless this process dies. With an empty answer,
-//!    systemd would start the unit with an empty credential. A rejection is longer than a credential may be, so systemd
-//!    does not start the unit.
-//! 3. No connection keeps its slot, because a listener whose slots are all kept closes new connections without a word.
+//! 1. Only root is served, because any process can use such an address.
+//! 2. Every connection gets a value or a rejection before it closes, unless this process dies. After an empty response,
+//!    systemd would start the unit with an empty credential. A rejection exceeds the size limit for credentials, so
+//!    systemd does not start the unit.
+//! 3. No connection reserves its slot, because a listener whose slots are all reserved silently closes new connections.
 
 use std::{io, time::Duration};
 
@@ -27,18 +27,17 @@ use crate::{Rules, service::Service};
 
 /// systemd accepts credentials of up to 1 MiB. A rejection is one byte longer.
 const REJECTION_BYTES: usize = (1 << 20) + 1;
-/// A unit waits this long for an edge that has no copy yet. Normally the unit's own `TimeoutStartSec` ends the wait
-/// earlier.
+/// How long a unit waits for an edge that has no replica yet. The unit's own `TimeoutStartSec` normally expires first.
 const TIMEOUT: Duration = Duration::from_mins(10);
 
-/// The unit and the credential in the address of systemd.
+/// The unit and credential encoded in systemd's peer address.
 #[derive(Debug, PartialEq, Eq)]
 struct CredentialRequest<'a> {
     unit: &'a str,
     credential: &'a str,
 }
 
-/// Answers all connections until `incoming` ends.
+/// Serves all connections until `incoming` ends.
 pub(crate) fn serve(
     incoming: impl Stream<Item = io::Result<UnixConnection>> + Send + 'static,
     service: Service,
@@ -52,19 +51,21 @@ pub(crate) fn serve(
             let Ok(connection) = accepted else { continue };
             let service = service.clone();
             let rules = rules.clone();
-            spawn.spawn("credential", Box::pin(async move { answer_connection(connection, &service, &rules).await }));
+            spawn.spawn("credential", Box::pin(async move { serve_connection(connection, &service, &rules).await }));
         }
     };
     tasks.spawn("credentials", Box::pin(accepting));
 }
 
-async fn answer_connection(mut connection: UnixConnection, service: &Service, rules: &Rules) {
+async fn serve_connection(mut connection: UnixConnection, service: &Service, rules: &Rules) {
     let address = connection.abstract_name().unwrap_or_default();
-    let request = parse_address(&address).filter(|_| connection.peer().uid() == Some(0));
+    let is_root = connection.peer().uid() == Some(0);
+    let request = if is_root { parse_address(&address) } else { None };
     let origin = Origin {
         instance: request.as_ref().map(|request| request.unit.into()),
         ..crate::grpc::convert_peer(connection.peer()).origin()
     };
+
     let sent = match fetch_credential(request.as_ref(), origin, service, rules).await {
         Ok(found) => connection.write_all(found.value.expose()).await,
         Err(reason) => {
@@ -79,6 +80,7 @@ async fn answer_connection(mut connection: UnixConnection, service: &Service, ru
             connection.write_all(&vec![0; REJECTION_BYTES]).await
         }
     };
+
     if let Err(error) = sent.and(connection.shutdown().await) {
         tracing::debug!(%error, "systemd closed the connection before it had read the whole credential");
     }
@@ -94,6 +96,7 @@ async fn fetch_credential(
         service.lookup.deny_unidentified(origin.clone(), ErrorKind::Denied);
         reason.to_owned()
     };
+
     let request = request.ok_or_else(|| deny("only systemd may use this socket"))?;
     let rule = rules
         .find_unit(request.unit)
@@ -102,9 +105,11 @@ async fn fetch_credential(
         return Err("the [[unit]] rule must specify a single consumer, such as worker/shop".to_owned());
     };
     let consumer = ConsumerRef { account: rule.account, kind: *kind, name: name.clone() };
+
     let wanted = parse_credential(request.credential).map_err(|error| deny(&error.to_string()))?;
     let found =
-        service.fetch_patiently(consumer, request.unit, &wanted, TIMEOUT).await.map_err(|error| error.to_string())?;
+        service.fetch_when_ready(consumer, request.unit, &wanted, TIMEOUT).await.map_err(|error| error.to_string())?;
+
     if rules.find_unit(request.unit).as_ref() != Some(&rule) {
         return Err("the [[unit]] rule changed while the unit waited".to_owned());
     }
@@ -143,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn address_of_systemd_names_unit_and_credential() {
+    fn systemd_address_parses_to_unit_and_credential() {
         let expected = CredentialRequest { unit: "shop@1.service", credential: "DB" };
         assert_eq!(parse_address(b"9f86d081884c7d65/unit/shop@1.service/DB"), Some(expected));
         for other in [&b""[..], b"9f86/shop.service/DB", b"9f86/unit/shop.service", b"\xff/unit/shop.service/DB"] {
@@ -152,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn credential_is_a_binding_or_a_secret_of_a_bound_store() {
+    fn credential_name_parses_to_binding_or_store_secret() {
         assert_eq!(parse_credential("DB").unwrap().secret, None);
         assert_eq!(parse_credential("shared.api-key").unwrap().secret.unwrap().to_string(), "api-key");
         assert!(parse_credential("api-key").is_err() && parse_credential("shared.").is_err());

@@ -62,6 +62,7 @@ impl Dispatcher {
         let (server, taken) = mpsc::channel(READY_MAX);
         let dispatcher = self.clone();
         let spawn = tasks.clone();
+
         let accepting = async move {
             let mut incoming = std::pin::pin!(incoming);
             while let Some(accepted) = incoming.next().await {
@@ -81,49 +82,53 @@ impl Dispatcher {
             () = wait_for_stop_grace(&self.stop) => None,
         };
         let Some(Ok(_)) = read else { return };
+
         if preface == frames::PREFACE {
-            // The stream of the other connections must not wait for this one to end.
+            // Drop the sender, so that this connection does not keep the HTTP server's accept stream open.
             drop(server);
             let peer = accepted.peer().clone();
-            // It ends by itself when the node stops, unless its caller does not read.
+            // The session closes itself at shutdown, unless the client has stopped reading.
             tokio::select! {
                 () = self.service.serve_frames(accepted, convert_peer(&peer), self.limits, || peer.keep_slot()) => {}
                 () = wait_for_cutoff(&self.stop, &*self.clock) => {}
             }
             return;
         }
+
         // The HTTP server also handles invalid data, and reports what is wrong.
-        let unanswered = if preface == GET {
+        let unhandled = if preface == GET {
             self.serve_plain_gets(&preface, &mut accepted).await
         } else {
             Some(preface[..].into())
         };
-        if let Some(unanswered) = unanswered {
-            let _ = server.send(Ok(AnyAuthority::new(&unanswered, accepted))).await;
+        if let Some(unhandled) = unhandled {
+            let _ = server.send(Ok(AnyAuthority::new(&unhandled, accepted))).await;
         }
     }
 
     /// There is no timeout for the first request, because proxies open connections before they need them.
     pub(crate) async fn route_tls(self, mut accepted: TlsConnection, server: ToServer<TlsConnection>) {
-        let mut unanswered = BytesMut::new();
+        let mut unhandled = BytesMut::new();
         if !accepted.is_http2() {
             match self.serve_plain_gets(&[], &mut accepted).await {
-                // The node is stopping, and a request may be on its way.
+                // The node is stopping, and a request may be in flight.
                 Some(rest) if rest.is_empty() => {
-                    drop(timeout(&*self.clock, LINGER, accepted.read_buf(&mut unanswered)).await)
+                    drop(timeout(&*self.clock, LINGER, accepted.read_buf(&mut unhandled)).await)
                 }
-                rest => unanswered = rest.unwrap_or_default(),
+                rest => unhandled = rest.unwrap_or_default(),
             }
-            if unanswered.is_empty() {
+
+            if unhandled.is_empty() {
                 // Strict clients report an error if a connection ends without TLS's closing alert.
                 timeout(&*self.clock, LINGER, accepted.shutdown()).await;
                 return;
             }
         }
-        let _ = server.send(Ok(AnyAuthority::unchanged(&unanswered, accepted))).await;
+
+        let _ = server.send(Ok(AnyAuthority::unchanged(&unhandled, accepted))).await;
     }
 
-    /// Returns the bytes that the HTTP server must go on with, or none if the connection has ended.
+    /// Returns the unhandled bytes for the HTTP server, or `None` if the connection is closed.
     async fn serve_plain_gets<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         first: &[u8],
@@ -133,7 +138,9 @@ impl Dispatcher {
         let proved = convert_peer(&peer);
         tokio::select! {
             biased;
-            unanswered = self.service.serve_plain_gets(first, accepted, &proved, self.limits, |token| peer.keep_slot_of(token)) => unanswered,
+            unhandled = self.service.serve_plain_gets(first, accepted, &proved, self.limits, |token| {
+                peer.keep_slot_of(token)
+            }) => unhandled,
             () = wait_for_cutoff(&self.stop, &*self.clock) => None,
         }
     }

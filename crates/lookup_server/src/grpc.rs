@@ -1,4 +1,4 @@
-//! This module serves gRPC and HTTP on the connections of one listener.
+//! Serves gRPC and HTTP on the connections of one listener.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -27,11 +27,10 @@ use tower::util::{MapRequestLayer, MapResponseLayer};
 /// wait for round trips.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
-/// When the node stops, open connections have this long to end. After that they are cut.
-const CONNECTIONS_END_TIMEOUT: Duration = Duration::from_secs(3);
-/// A node that stops serves its open connections as usual for this long. So it reads the requests that are on their
-/// way, and its answers tell busy clients of HTTP/1 to connect again. New callers wait meanwhile, so this must be
-/// short.
+/// At shutdown, open connections have this long to finish before they are aborted.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// A stopping node keeps serving open connections for this long, to read requests in flight and to make busy HTTP/1
+/// clients reconnect. New clients wait meanwhile, so this must be short.
 pub(crate) const LINGER: Duration = Duration::from_millis(250);
 /// A silent connection is probed after this time. Otherwise the watches of clients that are gone would keep their
 /// permits.
@@ -39,9 +38,9 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// The connection is closed if a probe has no response after this time.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A connection that can be cut from outside.
+/// A connection that can be aborted from outside.
 pub(crate) trait Cut {
-    /// Makes the connection break when `end` completes.
+    /// Aborts the connection when `end` completes.
     fn cut_after(self, end: BoxFuture<'static, ()>) -> Self;
 }
 
@@ -51,8 +50,8 @@ impl<S> Cut for Connection<S> {
     }
 }
 
-/// Serves every connection of `incoming`, which must end after the token of `tasks` is cancelled. Then it lets open
-/// calls end.
+/// Serves every connection of `incoming`, which must end after the token of `tasks` is cancelled. Then drains the open
+/// calls.
 pub(crate) fn serve<S>(
     name: &'static str,
     routes: Routes,
@@ -66,9 +65,9 @@ pub(crate) fn serve<S>(
     let cancel: CancellationToken = tasks.token().child_token();
     let cut = CancellationToken::new();
     let cutting = cut.clone();
-    // The client learns of the end when the connection has reached its maximum age, and calls under way finish. tonic's
-    // own grace would cut the connection without a word. A watch can last for ever, so it is cut after the time that a
-    // call may take.
+
+    // At the maximum connection age, the client is notified and calls in progress finish. tonic's own grace period
+    // would abort the connection silently. A watch can last forever, so it is aborted after one more request timeout.
     let age_max = limits.connection_age_max + limits.request_timeout;
     let timer = clock.clone();
     let open = TaskTracker::new();
@@ -76,12 +75,13 @@ pub(crate) fn serve<S>(
     let incoming = incoming.map(move |connection| {
         // A connection may have been served on the fast path before.
         let age = connection.as_ref().map_or(Duration::ZERO, |connection| connection.connect_info().age());
-        let old = timer.sleep(age_max.saturating_sub(age));
+        let expired = timer.sleep(age_max.saturating_sub(age));
         let stopped = cutting.clone().cancelled_owned();
         connection.map(|connection| {
-            connection.cut_after(Box::pin(open.track_future(select(old, Box::pin(stopped)).map(drop))))
+            connection.cut_after(Box::pin(open.track_future(select(expired, Box::pin(stopped)).map(drop))))
         })
     });
+
     let server = Server::builder()
         .accept_http1(true)
         .max_concurrent_streams(limits.streams_max)
@@ -98,16 +98,17 @@ pub(crate) fn serve<S>(
         // The end of the stream begins the shutdown. A signal would drop connections that were accepted, but not served
         // yet.
         .serve_with_incoming_shutdown(incoming.chain(lingering), pending());
+
     let serving = async move {
         let mut server = std::pin::pin!(server);
-        let ended = tokio::select! {
-            ended = &mut server => ended,
+        let result = tokio::select! {
+            result = &mut server => result,
             () = wait_for_cutoff(&cancel, &*clock) => {
                 cut.cancel();
                 server.await
             }
         };
-        if let Err(error) = ended {
+        if let Err(error) = result {
             tracing::error!(name, %error, "a lookup listener stopped unexpectedly: restart this node");
         }
     };
@@ -120,10 +121,10 @@ async fn linger(open: TaskTracker) {
     let _ = tokio::time::timeout(LINGER, open.wait()).await;
 }
 
-/// Completes when the node stops and open connections have had their time to end.
+/// Completes [`DRAIN_TIMEOUT`] after the node begins to stop.
 pub(crate) async fn wait_for_cutoff(stop: &CancellationToken, clock: &dyn Clock) {
     stop.cancelled().await;
-    clock.sleep(CONNECTIONS_END_TIMEOUT).await;
+    clock.sleep(DRAIN_TIMEOUT).await;
 }
 
 /// Gives the services the identity that the transport has proved.

@@ -67,6 +67,7 @@ impl Health for HealthService {
             let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
             return Ok(Response::new(stream::iter([Ok(unknown)]).chain(stream::pending()).boxed()));
         }
+
         Ok(Response::new(Box::pin(stream::unfold((self.clone(), None), |(health, last)| async move {
             if let Some(was_serving) = last {
                 health.wait_for_change(was_serving).await;

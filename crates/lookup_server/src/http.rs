@@ -1,4 +1,4 @@
-//! The listeners answer plain HTTP beside gRPC. It gets each path that no gRPC service has.
+//! Routes every path that no gRPC service claims to the plain HTTP API.
 
 use axum::{
     Router,
@@ -9,27 +9,27 @@ use runtime::listen::Peer;
 
 use crate::service::Service;
 
-/// Answers all requests that are not calls of a known gRPC service.
+/// Handles all requests that are not calls to a known gRPC service.
 pub(crate) fn router(service: Service) -> Router {
     Router::new().fallback(move |request: Request<Body>| {
         let service = service.clone();
         async move {
             let kind = request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
-            // A gRPC client only understands a gRPC status. Any other would take its HTTP status, which is 200, for a
-            // value.
+            // Only gRPC clients get a gRPC status. Other clients would mistake its HTTP status 200 for a value.
             if request.method() == Method::POST && kind.starts_with(b"application/grpc") {
                 return tonic::Status::unimplemented(
                     "this listener does not implement this gRPC method; send writes to a control node",
                 )
                 .into_http::<Body>();
             }
+
             let request = request.map(drop);
             let keep_slot = || {
                 if let Some(peer) = request.extensions().get::<Peer>() {
                     peer.keep_slot_of(request.headers().get(header::AUTHORIZATION).map(HeaderValue::as_bytes));
                 }
             };
-            let response: Response<tonic::body::Body> = service.answer_http(&request, &keep_slot).await;
+            let response: Response<tonic::body::Body> = service.handle_http(&request, &keep_slot).await;
             response.map(Body::new)
         }
     })

@@ -3,8 +3,8 @@
 //! host. Nothing here needs the authority. So this module replaces each authority by letters before the library reads
 //! it.
 //!
-//! Both ends of a connection keep a table of recent headers, which is limited by their length (HPACK, RFC 7541). The
-//! tables must stay equal. So the letters are as many as the original characters, and take as many bytes.
+//! Both peers keep a table of recent headers, limited by total length (HPACK, RFC 7541). The tables must stay in sync,
+//! so the replacement has the same decoded and encoded lengths as the original.
 
 use std::{
     io,
@@ -28,7 +28,7 @@ const FRAME_HEADER_BYTES: usize = 9;
 const READ_BYTES: usize = 8 << 10;
 /// The longest frame that a client may send, unless the server allows more.
 const FRAME_BYTES_MAX: usize = 16 << 10;
-/// No byte of the connection needs a check.
+/// A value for `passing` that disables checks for the whole connection.
 const ALL: usize = usize::MAX;
 const HEADERS: u8 = 1;
 const PADDED: u8 = 0x08;
@@ -52,12 +52,13 @@ impl<S> AnyAuthority<S> {
         if !first.starts_with(b"PRI ") {
             return Self::unchanged(first, stream);
         }
-        let mut begun = Self { stream, read: BytesMut::from(first), checked: 0, passing: PREFACE_BYTES };
-        begun.check();
-        begun
+
+        let mut connection = Self { stream, read: BytesMut::from(first), checked: 0, passing: PREFACE_BYTES };
+        connection.check();
+        connection
     }
 
-    /// Only puts the first bytes back, for a connection whose authority needs no repair.
+    /// Only replays the first bytes, for a connection whose authority needs no rewriting.
     pub(crate) fn unchanged(first: &[u8], stream: S) -> Self {
         Self { stream, read: BytesMut::from(first), checked: first.len(), passing: ALL }
     }
@@ -68,11 +69,13 @@ impl<S> AnyAuthority<S> {
             let passed = self.passing.min(self.read.len() - self.checked);
             self.checked += passed;
             self.passing -= passed;
+
             let Some((header, rest)) = self.read[self.checked..].split_first_chunk_mut::<FRAME_HEADER_BYTES>() else {
                 return;
             };
             let length = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
             let [kind, flags] = [header[3], header[4]];
+
             if kind == HEADERS && length <= FRAME_BYTES_MAX {
                 let Some(frame) = rest.get_mut(..length) else { return };
                 replace_authority(frame, flags);
@@ -90,7 +93,7 @@ fn replace_authority(frame: &mut [u8], flags: u8) {
     while let Some(value) = next_authority(&mut fields) {
         match value {
             Text::Plain(bytes) => bytes.fill(b'a'),
-            Text::Coded(bytes) => write_letters(bytes),
+            Text::Huffman(bytes) => write_letters(bytes),
         }
     }
 }
@@ -98,14 +101,14 @@ fn replace_authority(frame: &mut [u8], flags: u8) {
 /// A string in a header, in one of its two encodings.
 enum Text<'a> {
     Plain(&'a mut [u8]),
-    Coded(&'a mut [u8]),
+    Huffman(&'a mut [u8]),
 }
 
 impl Text<'_> {
     fn is_authority(&self) -> bool {
         match self {
             Self::Plain(bytes) => **bytes == *b":authority",
-            Self::Coded(bytes) => **bytes == [0xb8, 0x3b, 0x53, 0x39, 0xec, 0x32, 0x7d, 0x7f],
+            Self::Huffman(bytes) => **bytes == [0xb8, 0x3b, 0x53, 0x39, 0xec, 0x32, 0x7d, 0x7f],
         }
     }
 }
@@ -121,6 +124,7 @@ fn next_authority<'a>(fields: &mut &'a mut [u8]) -> Option<Text<'a>> {
             0x20.. => (false, 5),
             _ => (true, 4),
         };
+
         let entry = read_number(fields, prefix)?;
         if has_value {
             let is_authority = if entry == 0 { read_text(fields)?.is_authority() } else { entry == 1 };
@@ -134,9 +138,9 @@ fn next_authority<'a>(fields: &mut &'a mut [u8]) -> Option<Text<'a>> {
 
 /// Reads a number that begins in the last `prefix` bits of a byte.
 fn read_number(from: &mut &mut [u8], prefix: u32) -> Option<usize> {
-    let most = (1 << prefix) - 1;
-    let mut value = usize::from(take_bytes(from, 1)?[0]) & most;
-    if value == most {
+    let prefix_max = (1 << prefix) - 1;
+    let mut value = usize::from(take_bytes(from, 1)?[0]) & prefix_max;
+    if value == prefix_max {
         for shift in [0, 7, 14] {
             let byte = usize::from(take_bytes(from, 1)?[0]);
             value += (byte & 0x7f) << shift;
@@ -153,7 +157,7 @@ fn read_text<'a>(from: &mut &'a mut [u8]) -> Option<Text<'a>> {
     let coded = *from.first()? >= 0x80;
     let length = read_number(from, 7)?;
     let bytes = take_bytes(from, length)?;
-    Some(if coded { Text::Coded(bytes) } else { Text::Plain(bytes) })
+    Some(if coded { Text::Huffman(bytes) } else { Text::Plain(bytes) })
 }
 
 fn take_bytes<'a>(from: &mut &'a mut [u8], length: usize) -> Option<&'a mut [u8]> {
@@ -173,13 +177,18 @@ fn count_characters(coded: &[u8]) -> usize {
     let mut code = 0_u32;
     let mut first = 0_u32;
     let mut length = 0;
+
     for bit in coded.iter().flat_map(|byte| (0..8).rev().map(move |at| u32::from(byte >> at & 1))) {
         code = code << 1 | bit;
         first <<= 1;
         let Some(codes) = CODES.get(length) else { return count };
         length += 1;
+
         if code - first < *codes {
-            (count, code, first, length) = (count + 1, 0, 0, 0);
+            count += 1;
+            code = 0;
+            first = 0;
+            length = 0;
         } else {
             first += codes;
         }
@@ -194,6 +203,7 @@ fn write_letters(coded: &mut [u8]) {
     let letters = count_characters(coded);
     let bits = coded.len() * 8;
     let Some(mut spare) = bits.checked_sub(letters * 5).filter(|spare| *spare <= letters * 3) else { return };
+
     let mut written = 0_u32;
     let mut length = 0;
     let mut bytes = coded.iter_mut();
@@ -203,6 +213,7 @@ fn write_letters(coded: &mut [u8]) {
         let (bits, code) = LETTERS[more];
         written = written << bits | u32::from(code);
         length += bits;
+
         if length >= 8 {
             length -= 8;
             if let Some(byte) = bytes.next() {
@@ -232,6 +243,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AnyAuthority<S> {
         if this.checked == 0 && this.passing == ALL {
             return Pin::new(&mut this.stream).poll_read(cx, buffer);
         }
+
         while this.checked == 0 {
             this.read.reserve(READ_BYTES);
             if ready!(poll_read_buf(Pin::new(&mut this.stream), cx, &mut this.read))? == 0 {
@@ -241,6 +253,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AnyAuthority<S> {
             }
             this.check();
         }
+
         let count = this.checked.min(buffer.remaining());
         buffer.put_slice(&this.read[..count]);
         this.read.advance(count);
@@ -298,6 +311,7 @@ mod tests {
         let (mut responses, mut client) = tokio::io::split(client);
         let (first, rest) = sent.split_at(4);
         let connection = AnyAuthority::new(first, server);
+
         let serving = async {
             let mut server = h2::server::handshake(connection).await.unwrap();
             let mut seen = Vec::new();
@@ -307,15 +321,17 @@ mod tests {
             }
             seen
         };
+
         let mut nowhere = tokio::io::sink();
         tokio::join!(serving, client.write_all(rest), tokio::io::copy(&mut responses, &mut nowhere)).0
     }
 
     #[tokio::test]
-    async fn path_of_the_socket_will_do_as_an_authority_however_it_is_sent() {
+    async fn socket_path_authority_is_accepted_in_every_encoding() {
         let begin = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
         let name = b"\x0a:authority";
         let coded_name = b"\x88\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
+
         for piece in [1, 7, 4096] {
             for fields in [
                 [b"\x41", PLAIN].concat(),
@@ -338,29 +354,31 @@ mod tests {
     }
 
     #[test]
-    fn letters_are_as_many_as_the_characters_and_fill_the_same_bytes() {
+    fn replacement_keeps_decoded_and_encoded_length() {
         let mut path = CODED[1..].to_vec();
         assert_eq!(count_characters(&path), 26);
         write_letters(&mut path);
         assert_eq!((count_characters(&path), path.len()), (26, 19));
         assert_ne!(path, CODED[1..]);
+
         let mut rare = *b"\xff\xef\xff\x7f\xfb";
         write_letters(&mut rare);
         assert_eq!(
             (count_characters(&rare), &rare),
             (3, b"\xff\xef\xff\x7f\xfb"),
-            "three tildes take more than letters can"
+            "the codes of three tildes are longer than those of any three letters"
         );
     }
 
     #[test]
-    fn headers_that_end_early_or_lie_about_their_length_are_left_alone() {
+    fn truncated_or_malformed_headers_are_left_unchanged() {
         let whole = request(1, &[b"\x41", PLAIN]);
         for end in 0..whole.len() - FRAME_HEADER_BYTES {
             let mut cut = whole[FRAME_HEADER_BYTES..][..end].to_vec();
             replace_authority(&mut cut, 0x05);
             assert_eq!(cut, whole[FRAME_HEADER_BYTES..][..end]);
         }
+
         for flags in 0..=u8::MAX {
             replace_authority(&mut [0x41, 0xff, 0xff, 0xff, 0xff, 0xff], flags);
         }

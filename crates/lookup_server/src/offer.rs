@@ -1,4 +1,4 @@
-//! An offer holds the services of a node's listeners: lookups, health, and anything else that the node adds.
+//! The services on a node's lookup listeners: lookups, health, and any others that the node adds.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,24 +18,24 @@ use crate::{
 /// The configured limits of lookups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LookupLimits {
-    /// The most open watches.
+    /// The maximum number of open watches.
     pub watches_max: usize,
-    /// The most lookups of one stream that may wait for a position.
+    /// The maximum number of lookups per stream that may wait for a position.
     pub pipelined_max: usize,
-    /// The listener cuts a call after this time.
+    /// The listener aborts a call after this time.
     pub request_timeout: Duration,
 }
 
 pub struct Offer {
-    /// Answers frames and systemd.
+    /// Serves frames and systemd credentials.
     pub(crate) service: Service,
-    /// Answers gRPC and HTTP.
+    /// Serves gRPC and HTTP.
     pub(crate) routes: Routes,
     pub(crate) readiness: Readiness,
 }
 
 impl Offer {
-    /// Offers lookups in `lookup` by the node `name`, and health. Watches and lookup streams end when `stop` is
+    /// Creates the lookup and health services of the node `name`. Watches and lookup streams close when `stop` is
     /// cancelled.
     pub fn lookups(
         lookup: Arc<Lookup>,
@@ -48,10 +48,11 @@ impl Offer {
         let options = ServiceOptions {
             watches_max: limits.watches_max,
             stream_waiting_max: limits.pipelined_max,
-            // A lookup must give up before the listener cuts the call, so that the caller gets its error.
+            // A lookup must time out before the listener aborts the call, so that the caller gets its error.
             timeout_max: limits.request_timeout / 10 * 9,
             ..ServiceOptions::default()
         };
+
         let health = HealthService::build_server(vec![SERVICE_NAME.to_owned()], readiness.clone(), stop.clone());
         let service = Service::new(lookup, authenticator, name, options, stop);
         let routes =
@@ -65,7 +66,7 @@ impl Offer {
         Self { routes: add(self.routes), ..self }
     }
 
-    /// Adds paths of plain HTTP.
+    /// Adds plain HTTP routes.
     #[must_use]
     pub fn with_http(self, paths: Router) -> Self {
         Self { routes: Routes::from(self.routes.into_axum_router().merge(paths)), ..self }

@@ -24,12 +24,13 @@ impl Rules {
         rules
     }
 
-    /// Puts other rules in force, also for connections and watches that are open.
+    /// Replaces the rules, including for open connections and watches.
     pub fn replace(&self, peers: &[PeerRule], units: &[UnitRule]) {
         let resolved = resolve_users(peers);
         for rule in resolved.iter().filter(|rule| rule.uid.is_none()) {
             tracing::warn!(user = rule.user, "a [[peer]] rule names an unknown user; it applies once the user exists");
         }
+
         self.units.send_replace(units.to_vec());
         let mut peers = self.peers.lock();
         self.authenticator.replace_rules(convert_peers(&resolved));
@@ -45,11 +46,14 @@ impl Rules {
                 let Ok(()) = reloads.changed().await else { return };
                 continue;
             }
+
             clock.sleep(Duration::from_secs(2)).await;
             let Ok((after, before)) = tokio::task::spawn_blocking(move || (resolve_users(&before), before)).await
             else {
                 return;
             };
+
+            // Discard the result if a reload has replaced the rules meanwhile.
             let mut peers = self.peers.lock();
             if *peers == before && after != before {
                 tracing::info!("found a user that a [[peer]] rule names");
@@ -78,17 +82,19 @@ fn resolve_users(peers: &[PeerRule]) -> Vec<PeerRule> {
 }
 
 fn convert_peers(peers: &[PeerRule]) -> Vec<LocalUserRule> {
-    let rules = peers.iter().flat_map(|rule| {
-        rule.consumers.iter().filter_map(|pattern| {
+    let mut rules = Vec::new();
+    for rule in peers {
+        let Some(uid) = rule.uid else { continue };
+        for pattern in &rule.consumers {
             let pattern = match pattern {
                 ConsumerPattern::Any => PeerPattern::Any,
                 ConsumerPattern::Kind(kind) => PeerPattern::Kind(*kind),
                 ConsumerPattern::One(kind, name) => PeerPattern::One(*kind, name.clone()),
             };
-            Some(LocalUserRule { uid: rule.uid?, account: rule.account, pattern })
-        })
-    });
-    rules.collect()
+            rules.push(LocalUserRule { uid, account: rule.account, pattern });
+        }
+    }
+    rules
 }
 
 #[cfg(test)]
@@ -100,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peer_rule_needs_uid_account_and_a_pattern_that_fits() {
+    fn peer_rule_must_match_uid_account_and_pattern() {
         let own = AccountId::from_bytes([7; 16]);
         let other = AccountId::from_bytes([8; 16]);
         let cases: [(&[&str], _, _, _, _); 8] = [
@@ -113,6 +119,7 @@ mod tests {
             (&["worker/web"], 1000, own, "worker/web2", false),
             (&[], 1000, own, "worker/web", false),
         ];
+
         for (patterns, uid, account, consumer, allowed) in cases {
             let rule = PeerRule {
                 user: None,
@@ -122,6 +129,7 @@ mod tests {
             };
             let ConsumerRef { kind, name, .. } = ConsumerRef::parse(account, consumer).unwrap();
             let wanted = ConsumerTarget { account: Some(IdOrName { id: Some(account), name: None }), kind, name };
+
             let caller = Rules::new(&[rule], &[]).authenticator().verify_caller(
                 &ProvenPeer { uid: Some(uid), ..ProvenPeer::default() },
                 None,

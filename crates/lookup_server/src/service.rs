@@ -1,11 +1,13 @@
-//! This service offers lookups over gRPC: `Get`, `GetMany`, `List`, `Watch` and the pipelined `Stream`. It also answers
-//! lookups in frames (`frames.rs`) and over plain HTTP (`http.rs`, `plain_get.rs`).
+//! Serves lookups over gRPC: `Get`, `GetMany`, `List`, `Watch` and the pipelined `Stream`. Submodules add the framed
+//! protocol (`frames.rs`) and plain HTTP (`http.rs`, `plain_get.rs`).
 //!
 //! The server that mounts [`Service`] puts a [`ProvenPeer`](lookup::ProvenPeer) into the extensions of each request.
-//! The other part of a credential is the `authorization` metadata. `Stream` has no task and no channel of its own. Its
-//! reply stream pulls the request stream, so the flow control of HTTP/2 limits the work in progress, and replies that
-//! are ready together leave in one frame. A unary reply has no such limit: it is in memory until its reader has taken
-//! it. So the bytes of replies with values are counted (`bounds.rs`).
+//! The other part of a credential is the `authorization` metadata.
+//!
+//! `Stream` has no task or channel of its own. Its reply stream polls the request stream, so HTTP/2 flow control limits
+//! the work in progress, and replies that are ready together are sent in one frame. A unary reply has no such
+//! backpressure: it stays in memory until the client reads it. So the bytes of replies with values are counted
+//! (`bounds.rs`).
 //!
 //! Watches, streams and reply bytes are limited. Only callers that the current state knows get a part of them, and one
 //! caller gets at most a quarter (`permits.rs`).
@@ -17,13 +19,13 @@ mod bounds;
 mod credential;
 mod frames;
 mod http;
-mod patient;
 mod permits;
 mod pipeline;
 mod plain_get;
 #[cfg(test)]
 mod tests;
 pub mod vault;
+mod wait;
 
 use std::{
     pin::Pin,
@@ -38,7 +40,7 @@ use futures::{Stream, stream};
 use lookup::{Authenticator, Caller, Lookup, LookupError, OpenedValue, Query, Watch};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
-use types::{ConsumerRef, NodeName, Version};
+use types::{BindingName, ConsumerRef, NodeName, Version};
 use wire::{
     ErrorKind,
     parse::{ConsumerTarget, FieldError, FreshnessTarget, GetManyTarget, GetTarget, LookupTarget},
@@ -48,30 +50,29 @@ use wire::{
 use self::{
     bounds::BoundedRequests,
     credential::CallId,
-    permits::{Holder, Permit, Permits},
+    permits::{Permit, PermitOwner, Permits},
     pipeline::{Pipeline, StreamLookups},
 };
 pub use self::{credential::Credential, http::build_error_response};
 pub(crate) use self::{frames::FrameLimits, plain_get::GET};
 
-/// The bytes that a reply counts in addition to its values.
+/// The overhead in bytes that is charged for each reply, in addition to its values.
 const REPLY_WEIGHT: usize = 1024;
 
 /// The limits of the service. One caller gets at most a quarter of the watches, streams and reply bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ServiceOptions {
-    /// The most open watches. Another one fails with "busy".
+    /// Watches above this limit fail with "busy".
     pub(crate) watches_max: usize,
-    /// The most open lookup streams. Another one fails with "busy".
+    /// Lookup streams above this limit fail with "busy".
     pub(crate) streams_max: usize,
-    /// The most bytes of unary replies that their readers have not taken yet. Another reply fails with "busy".
+    /// Limits the bytes of unary replies that clients have not read yet. Further replies fail with "busy".
     pub(crate) reply_bytes_max: usize,
-    /// The most lookups of one stream that may wait for a position. While there are that many, the stream is not read.
+    /// How many lookups per stream may wait for a position. At the limit, the server stops reading the stream.
     pub(crate) stream_waiting_max: usize,
     /// The time that a lookup waits for its `min_position` if the call has no deadline.
-    pub(crate) patience: Duration,
-    /// The longest time that a lookup waits, even if the deadline of the call is later. A request over plain HTTP ends
-    /// after this time.
+    pub(crate) position_timeout: Duration,
+    /// Caps a lookup's wait, even if the call's deadline is later. Also the timeout for plain HTTP requests.
     pub(crate) timeout_max: Duration,
 }
 
@@ -83,7 +84,7 @@ impl Default for ServiceOptions {
             // This leaves one caller room for two replies of the largest size.
             reply_bytes_max: 136 << 20,
             stream_waiting_max: 64,
-            patience: Duration::from_secs(1),
+            position_timeout: Duration::from_secs(1),
             timeout_max: Duration::from_secs(30),
         }
     }
@@ -131,7 +132,7 @@ impl Service {
         BoundedRequests::new(self)
     }
 
-    /// Counts the denial of a request that did not get as far as a lookup, and hands the error back.
+    /// Counts the denial of a request that failed before its lookup, and returns the error.
     fn reject(&self, credential: &Credential, error: impl Into<LookupError>) -> LookupError {
         let error = error.into();
         if let Ok(caller) = credential.verify_caller(&self.authenticator, None) {
@@ -141,7 +142,7 @@ impl Service {
         error
     }
 
-    /// Verifies who calls, and counts a rejection.
+    /// Authenticates the caller, and counts a failure as a denial.
     fn verify_caller(&self, credential: &Credential, consumer: Option<ConsumerTarget>) -> Result<Caller, LookupError> {
         credential.verify_caller(&self.authenticator, consumer).map_err(|error| self.reject(credential, error))
     }
@@ -156,21 +157,22 @@ impl Service {
         &self,
         caller: &Caller,
         freshness: FreshnessTarget,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), LookupError> {
         if freshness.min_position.is_none() {
             return Ok(());
         }
-        self.lookup.wait_for_position(freshness, patience).await;
+        self.lookup.wait_for_position(freshness, timeout).await;
         self.confirm_caller(caller)
     }
 
-    /// Creates the error of a call. It has the id that the caller sent, or a new one, which finds the call in the log.
+    /// Logs an error and converts it to a status. Both carry the caller's request id, or a generated one.
     fn report_error(&self, call: &'static str, call_id: Option<String>, error: &LookupError) -> Status {
         let request =
             call_id.unwrap_or_else(|| format!("{}-{}", self.node, self.next_call_id.fetch_add(1, Ordering::Relaxed)));
         let public = error.public();
-        // Mistakes of callers could fill the log, so they are only counted. The callers see their errors.
+
+        // Client errors could flood the log, and are already counted and returned, so they are logged at debug level.
         if public.kind == ErrorKind::Internal {
             tracing::error!(node = %self.node, call, request, %error, "lookup failed with an internal error");
         } else {
@@ -179,10 +181,10 @@ impl Service {
         public.with_request_id(request).into()
     }
 
-    /// Takes a permit for a reply with this many bytes of values or names.
-    fn take_reply_permit(&self, caller: &Caller, bytes: usize) -> Result<Permit, LookupError> {
+    /// Acquires a permit for a reply with this many bytes of values or names.
+    fn acquire_reply_permit(&self, caller: &Caller, bytes: usize) -> Result<Permit, LookupError> {
         let reader = self.lookup.identify_reader(caller, FreshnessTarget::default())?;
-        self.reply_bytes.take(|| Holder::Consumer(reader), REPLY_WEIGHT + bytes)
+        self.reply_bytes.take(|| PermitOwner::Consumer(reader), REPLY_WEIGHT + bytes)
     }
 
     fn encode_found(&self, found: &OpenedValue) -> v1::Found {
@@ -204,42 +206,48 @@ impl Service {
         outcome.map(|found| self.encode_found(&found)).map_err(|error| error.public()).into()
     }
 
-    async fn answer_get(
+    async fn handle_get(
         &self,
         credential: Credential,
         request: v1::GetRequest,
     ) -> Result<Response<v1::Found>, LookupError> {
         let get = GetTarget::try_from(request).map_err(|error| self.reject(&credential, error))?;
         let caller = self.verify_caller(&credential, get.consumer)?;
-        self.wait_for_position(&caller, get.freshness, credential.patience(&self.options)).await?;
-        let allowed =
-            self.lookup.allow(&Query { caller: &caller, wanted: &get.wanted, freshness: get.freshness }).await?;
-        let permit = self
-            .reply_bytes
-            .take(|| Holder::Consumer(allowed.reader().clone()), REPLY_WEIGHT + allowed.value_bytes())?;
-        Ok(reply_with_permit(permit, self.encode_found(&self.lookup.open(&allowed)?)))
+        self.wait_for_position(&caller, get.freshness, credential.position_timeout(&self.options)).await?;
+
+        let query = Query { caller: &caller, wanted: &get.wanted, freshness: get.freshness };
+        let authorized = self.lookup.authorize(&query).await?;
+
+        // Reserve memory for the reply before decrypting.
+        let owner = || PermitOwner::Consumer(authorized.reader().clone());
+        let permit = self.reply_bytes.take(owner, REPLY_WEIGHT + authorized.value_bytes())?;
+
+        let found = self.lookup.decrypt(&authorized)?;
+        Ok(reply_with_permit(permit, self.encode_found(&found)))
     }
 
-    async fn answer_get_many(
+    async fn handle_get_many(
         &self,
         credential: Credential,
         request: v1::GetManyRequest,
     ) -> Result<Response<v1::GetManyReply>, LookupError> {
         let many = GetManyTarget::try_from(request).map_err(|error| self.reject(&credential, error))?;
         let caller = self.verify_caller(&credential, many.consumer)?;
-        self.wait_for_position(&caller, many.freshness, credential.patience(&self.options)).await?;
-        let good: Vec<_> = many.wanted.iter().filter_map(|wanted| wanted.as_ref().ok().cloned()).collect();
-        let found = self.lookup.fetch_many(&caller, &good, many.freshness).await;
+        self.wait_for_position(&caller, many.freshness, credential.position_timeout(&self.options)).await?;
+
+        let valid: Vec<_> = many.wanted.iter().filter_map(|wanted| wanted.as_ref().ok().cloned()).collect();
+        let found = self.lookup.fetch_many(&caller, &valid, many.freshness).await;
         if found.iter().all(Result::is_err) {
-            // There are no values to count. A caller that the state does not know must still get an error, because a
-            // connection keeps its permit after a good answer.
+            // A reply without values needs no permit. But the call must fail for an unknown caller, because a
+            // successful call lets the connection keep its slot.
             self.lookup
                 .identify_reader(&caller, many.freshness)
                 .map_err(|error| self.lookup.deny(&caller, None, error))?;
             return Ok(Response::new(self.order_outcomes(&caller, many.wanted, found)));
         }
-        let values = found.iter().flatten().map(|found| found.value.expose().len()).sum();
-        let permit = self.take_reply_permit(&caller, values)?;
+
+        let value_bytes = found.iter().flatten().map(|found| found.value.expose().len()).sum();
+        let permit = self.acquire_reply_permit(&caller, value_bytes)?;
         Ok(reply_with_permit(permit, self.order_outcomes(&caller, many.wanted, found)))
     }
 
@@ -270,9 +278,11 @@ impl Service {
             .map_err(|error| self.reject(&credential, error))?;
         let freshness = FreshnessTarget::from(request.freshness);
         let caller = self.verify_caller(&credential, consumer)?;
-        self.wait_for_position(&caller, freshness, credential.patience(&self.options)).await?;
+        self.wait_for_position(&caller, freshness, credential.position_timeout(&self.options)).await?;
+
         let listed = self.lookup.list(&caller, freshness).map_err(|error| self.lookup.deny(&caller, None, error))?;
         let bytes = listed.bytes();
+
         let bound = listed.bound.into_iter().map(|bound| v1::Bound {
             binding: bound.binding.to_string(),
             secret: bound.secret.map(|name| name.to_string()).unwrap_or_default(),
@@ -286,16 +296,10 @@ impl Service {
             name: name.to_string(),
         };
         let position = Some(listed.position.into());
-        let unreadable = listed.unreadable.into_iter().map(|(name, reason)| {
-            // The other reasons say themselves what to do.
-            let advice = if reason.kind() == ErrorKind::ScopeNotAllowed { reason.kind().advice() } else { "" };
-            v1::Unreadable {
-                binding: name.to_string(),
-                reason: format!("{reason}. {advice}").trim_end_matches([' ', '.']).to_owned(),
-            }
-        });
-        let unreadable = unreadable.collect();
-        let permit = self.take_reply_permit(&caller, bytes)?;
+        let unreadable =
+            listed.unreadable.into_iter().map(|(name, reason)| encode_unreadable(&name, &reason)).collect();
+
+        let permit = self.acquire_reply_permit(&caller, bytes)?;
         let bound = bound.collect();
         let exclusions = listed.exclusions;
         Ok(reply_with_permit(
@@ -304,55 +308,66 @@ impl Service {
         ))
     }
 
-    async fn begin_watch(&self, credential: Credential, request: v1::GetRequest) -> Result<Watching, LookupError> {
+    async fn begin_watch(&self, credential: Credential, request: v1::GetRequest) -> Result<OpenWatch, LookupError> {
         let get = GetTarget::try_from(request).map_err(|error| self.reject(&credential, error))?;
         let caller = self.verify_caller(&credential, get.consumer)?;
-        self.wait_for_position(&caller, get.freshness, credential.patience(&self.options)).await?;
-        let known = self
+        self.wait_for_position(&caller, get.freshness, credential.position_timeout(&self.options)).await?;
+
+        let consumer = self
             .lookup
             .identify_reader(&caller, get.freshness)
             .map_err(|error| self.lookup.deny(&caller, Some(&get.wanted), error))?;
-        let permit = self.watches.take(|| Holder::Consumer(known), 1)?;
+        let permit = self.watches.take(|| PermitOwner::Consumer(consumer), 1)?;
+
         let watch = Watch::new(Arc::clone(&self.lookup), caller, get.wanted, get.freshness);
-        Ok(Watching { service: self.clone(), watch, ended: false, _permit: permit })
+        Ok(OpenWatch { service: self.clone(), watch, ended: false, _permit: permit })
     }
 
-    /// Takes a permit among the open streams, for the consumer that the credential stands for in the current state.
-    fn take_stream_permit(&self, credential: &Credential) -> Result<Permit, LookupError> {
+    /// Acquires a stream permit for the credential's consumer in the current state.
+    fn acquire_stream_permit(&self, credential: &Credential) -> Result<Permit, LookupError> {
         let holder = match credential.verify_caller(&self.authenticator, None) {
             Ok(caller) => {
-                let known = self.lookup.identify_reader(&caller, FreshnessTarget::default());
-                Holder::Consumer(known.map_err(|error| self.lookup.deny(&caller, None, error))?)
+                let consumer = self.lookup.identify_reader(&caller, FreshnessTarget::default());
+                PermitOwner::Consumer(consumer.map_err(|error| self.lookup.deny(&caller, None, error))?)
             }
             // This user may act as several consumers, and each request names one.
-            Err(LookupError::PeerAmbiguous { uid }) => Holder::Uid(uid),
+            Err(LookupError::PeerAmbiguous { uid }) => PermitOwner::Uid(uid),
             Err(error) => return Err(self.reject(credential, error)),
         };
         self.streams.take(|| holder, 1)
     }
 }
 
-/// Creates a reply that keeps its permit until its reader has taken it.
+fn encode_unreadable(binding: &BindingName, reason: &LookupError) -> v1::Unreadable {
+    // The other errors already include advice in their messages.
+    let advice = if reason.kind() == ErrorKind::ScopeNotAllowed { reason.kind().advice() } else { "" };
+    v1::Unreadable {
+        binding: binding.to_string(),
+        reason: format!("{reason}. {advice}").trim_end_matches([' ', '.']).to_owned(),
+    }
+}
+
+/// Creates a reply that holds its permit until the client has read it.
 fn reply_with_permit<T>(permit: Permit, reply: T) -> Response<T> {
     let mut response = Response::new(reply);
     response.extensions_mut().insert(Arc::new(permit));
     response
 }
 
-struct Watching {
+struct OpenWatch {
     service: Service,
     watch: Watch,
     ended: bool,
     _permit: Permit,
 }
 
-impl Watching {
-    /// Returns the next reply, and the watch for the one after it. The stream ends after an error that no later change
-    /// can resolve.
+impl OpenWatch {
+    /// The step function for `stream::unfold`. The stream ends after an error that no later change can resolve.
     async fn step(mut self) -> Option<(Result<v1::WatchReply, Status>, Self)> {
         if self.ended {
             return None;
         }
+
         let response = self.wait_for_response().await;
         self.ended = response.as_ref().is_err_and(LookupError::is_final);
         let reply = v1::WatchReply { outcome: Some(self.service.encode_outcome(response)) };
@@ -378,7 +393,7 @@ impl v1::lookup_server::Lookup for Service {
     async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::Found>, Status> {
         let credential = Credential::from_request(&request);
         let call_id = CallId::from_headers(request.metadata().as_ref());
-        self.answer_get(credential, request.into_inner())
+        self.handle_get(credential, request.into_inner())
             .await
             .map_err(|error| self.report_error("get", call_id.text(), &error))
     }
@@ -386,7 +401,7 @@ impl v1::lookup_server::Lookup for Service {
     async fn get_many(&self, request: Request<v1::GetManyRequest>) -> Result<Response<v1::GetManyReply>, Status> {
         let credential = Credential::from_request(&request);
         let call_id = CallId::from_headers(request.metadata().as_ref());
-        self.answer_get_many(credential, request.into_inner())
+        self.handle_get_many(credential, request.into_inner())
             .await
             .map_err(|error| self.report_error("get_many", call_id.text(), &error))
     }
@@ -401,12 +416,13 @@ impl v1::lookup_server::Lookup for Service {
     async fn report_use(&self, request: Request<v1::ReportUseRequest>) -> Result<Response<v1::ReportUseReply>, Status> {
         let credential = Credential::from_request(&request);
         let call_id = CallId::from_headers(request.metadata().as_ref());
+
         let consumer =
             request.get_ref().consumer.clone().map(ConsumerTarget::try_from).transpose().map_err(LookupError::from);
-        let taken = consumer.and_then(|named| {
+        let reply = consumer.and_then(|named| {
             self.lookup.report_use(&credential.verify_caller(&self.authenticator, named)?, request.get_ref())
         });
-        taken.map(Response::new).map_err(|error| self.report_error("report_use", call_id.text(), &error))
+        reply.map(Response::new).map_err(|error| self.report_error("report_use", call_id.text(), &error))
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::WatchReply, Status>> + Send>>;
@@ -416,7 +432,7 @@ impl v1::lookup_server::Lookup for Service {
         let call_id = CallId::from_headers(request.metadata().as_ref());
         let begun = self.begin_watch(credential, request.into_inner()).await;
         let watching = begun.map_err(|error| self.report_error("watch", call_id.text(), &error))?;
-        Ok(Response::new(Box::pin(stream::unfold(watching, Watching::step))))
+        Ok(Response::new(Box::pin(stream::unfold(watching, OpenWatch::step))))
     }
 
     type StreamStream = Pin<Box<dyn Stream<Item = Result<v1::StreamReply, Status>> + Send>>;
@@ -428,8 +444,9 @@ impl v1::lookup_server::Lookup for Service {
         let credential = Credential::from_request(&request);
         let call_id = CallId::from_headers(request.metadata().as_ref());
         let permit = self
-            .take_stream_permit(&credential)
+            .acquire_stream_permit(&credential)
             .map_err(|error| self.report_error("stream", call_id.text(), &error))?;
+
         let lookups = StreamLookups::new(self.clone(), credential);
         let pipeline = Pipeline { lookups, requests: request.into_inner(), ended: false, _permit: permit };
         Ok(Response::new(Box::pin(stream::unfold(pipeline, Pipeline::step))))

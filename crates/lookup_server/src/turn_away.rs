@@ -1,5 +1,5 @@
-//! Callers wait at a socket that systemd holds until somebody accepts them. If no listener will open there soon, this
-//! module ends their connections, so that they fail like callers of a stopped node and do not hang.
+//! Connections to a socket that systemd holds are queued until a process accepts them. If no listener will start soon,
+//! this module closes them, so that clients fail as they would with a stopped node instead of hanging.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// systemd has this long to read its rejection.
 const REJECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Ends the connections that wait now.
+/// Closes the connections that are queued now.
 pub async fn turn_away_waiting(sockets: &PassedSockets) {
     sockets.close_waiting_tcp();
     // An error means that the caller is gone.
@@ -22,11 +22,11 @@ pub async fn turn_away_waiting(sockets: &PassedSockets) {
             .await;
 }
 
-/// Ends all connections until the future is dropped.
+/// Closes all incoming connections until the future is dropped.
 pub async fn turn_away(sockets: &PassedSockets, clock: &dyn Clock) -> Infallible {
     loop {
-        // In a task of its own, a rejection is finished even if this future is dropped. Half of one would pass for a
-        // credential.
+        // Spawn a task, so that a rejection is written in full even if this future is dropped. systemd would accept a
+        // partial one as a credential.
         let sockets = sockets.clone();
         let _ = tokio::spawn(async move { turn_away_waiting(&sockets).await }).await;
         clock.sleep(POLL_INTERVAL).await;

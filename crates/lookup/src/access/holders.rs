@@ -4,7 +4,7 @@
 //! | instance | holder | until |
 //! |---|---|---|
 //! | a running process, or a client that keeps reporting | certain | it reads or reports another version |
-//! | a unit, a pod or rendered files | uncertain | the same instance reads another version, or the version is destroyed |
+//! | a unit, a pod or rendered files | uncertain | the instance reads another version, or the version is destroyed |
 //! | an exited process, or a remote address | uncertain | the version is destroyed |
 //!
 //! Exited processes merge into one holder per credential. A gateway or Worker leaves nothing behind, and a supervisor
@@ -22,8 +22,7 @@ use super::{Origin, Reader, ServedValue};
 use crate::VersionChoice;
 
 const HOLDINGS_MAX: usize = 100_000;
-/// Beyond this, the uncertain holders that were seen longest ago lose their names and addresses. Most of them are
-/// deleted pods.
+/// Above this limit, the least recently seen uncertain holders lose their names and addresses. Most are deleted pods.
 const UNCERTAIN_MAX: usize = 1000;
 const REPORT_VALID_FOR: Duration = Duration::from_secs(30);
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
@@ -40,9 +39,9 @@ impl Moment {
     }
 }
 
-/// A client's report, with the values that its tags stand for.
+/// A client's report of the values that it uses, with its tags resolved to versions.
 pub(crate) struct UseReport {
-    /// Tells for each tag whether its value is known to work.
+    /// For each tag, whether its value is known to work.
     pub(crate) tags: BTreeMap<u64, bool>,
     /// The versions in `tags` that the consumer may still read.
     pub(crate) values: Vec<(SecretId, Holding)>,
@@ -51,19 +50,19 @@ pub(crate) struct UseReport {
     pub(crate) is_following: bool,
 }
 
-/// A node saves this, so a changed field needs another file name.
+/// Persisted by the node. Changing a field requires a new file name.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Holders {
-    /// The key of a single instance has no token, because that may be replaced.
+    /// The key of an identified instance omits the token, because tokens get replaced.
     pub(crate) instances: BTreeMap<Reader, Holder>,
-    /// What running rollouts must not forget when the node restarts.
+    /// Rollout state that must survive a restart.
     pub(crate) rollouts: BTreeMap<Position, BTreeMap<(SecretId, ConsumerRef), CandidateHistory>>,
     /// Holders of versions created up to this cluster time may be missing.
     pub incomplete_until: UnixMillis,
-    /// Rises with each change that is worth saving and reporting.
+    /// Incremented on each change that should be saved and reported.
     #[serde(skip)]
     pub changes: u64,
-    /// Without this, every process counts as running.
+    /// Checks whether a pid is alive. If `None`, every process counts as running.
     #[serde(skip)]
     pub is_running: Option<fn(i32) -> bool>,
     #[serde(skip)]
@@ -74,7 +73,7 @@ pub struct Holders {
 pub(crate) struct Holder {
     token: Option<Arc<str>>,
     last_seen: UnixMillis,
-    /// Its reports say what it uses, so its reads no longer count.
+    /// The instance reports which values it uses, so its reads are ignored.
     pub(crate) has_reported: bool,
 
     is_following: bool,
@@ -90,9 +89,9 @@ pub(crate) struct Holding {
     version: Version,
     pub(crate) tag: u64,
     pub(crate) last_seen: UnixMillis,
-    /// It was read by its number, so no other read replaces it.
+    /// The version was requested by number, so other reads do not replace this holding.
     pub(crate) is_pinned: bool,
-    /// Since when reports have said that the value works.
+    /// Since when the client has reported that the value works.
     #[serde(skip)]
     pub(crate) working_since: Option<Duration>,
     #[serde(skip)]
@@ -105,8 +104,8 @@ pub(crate) struct Holding {
 pub(crate) struct CandidateHistory {
     /// The consumer got the candidate, and must show that it works.
     pub(crate) needs_proof: bool,
-    /// Its plain `exec` was seen running with the old value for the soak time. So an early exit is a crash, and not the
-    /// end of a job.
+    /// The consumer's plain `exec` ran with the old value for the soak time. An early exit is therefore a crash, not a
+    /// finished job.
     pub(crate) is_service: bool,
 }
 
@@ -115,18 +114,21 @@ impl Holding {
         Self { store, version, tag, last_seen, is_pinned: false, working_since: None, reread_at: None, sequence: 0 }
     }
 
-    /// Tells if the version is current, or returns `None` if it was destroyed. A deleted secret may be undeleted, so
-    /// its holders stay.
+    /// Whether the version is current, or `None` if it was destroyed. A deleted secret may be undeleted, so its holders
+    /// stay.
     fn is_current(&self, state: &Propagated, key: &Reader, secret: SecretId) -> Option<bool> {
         let Ok(Some(record)) = state.secret(self.store, secret) else { return Some(true) };
-        // Nobody has destroyed a version that a restore has lost, or that newer ones have pushed out.
+
+        // A version that was lost in a restore, or pushed out by newer versions, does not count as destroyed.
         let was_pruned = key.origin.is_identified()
             && record.versions.len() >= VERSIONS_MAX
             && self.version < record.versions[0].version;
-        let retained = record
-            .version(self.version)
-            .map(|entry| entry.value_id.tag() == self.tag && record.current == self.version);
-        retained.or((self.version > record.newest || was_pruned).then_some(false))
+
+        match record.version(self.version) {
+            Some(entry) => Some(entry.value_id.tag() == self.tag && record.current == self.version),
+            None if self.version > record.newest || was_pruned => Some(false),
+            None => None,
+        }
     }
 }
 
@@ -164,7 +166,7 @@ impl Holder {
 fn make_key(reader: &Reader, origin: Origin) -> Reader {
     Reader {
         consumer: reader.consumer.clone(),
-        token: reader.token.clone().filter(|_| !origin.is_identified()),
+        token: if origin.is_identified() { None } else { reader.token.clone() },
         origin,
     }
 }
@@ -175,7 +177,7 @@ fn make_exited_key(reader: &Reader) -> Reader {
 }
 
 impl Holders {
-    fn open(&mut self, reader: &Reader) -> &mut Holder {
+    fn find_or_add(&mut self, reader: &Reader) -> &mut Holder {
         let holder = self.instances.entry(make_key(reader, reader.origin.clone())).or_default();
         holder.token.clone_from(&reader.token);
         holder
@@ -184,12 +186,18 @@ impl Holders {
     pub(super) fn apply_read(&mut self, reader: &Reader, value: &ServedValue, sequence: u64, now: Moment) {
         let Origin { kind, instance, .. } = &reader.origin;
         let secret = value.secret;
-        if *kind == ReaderKind::Inspection || value.which == VersionChoice::Previous || self.open(reader).has_reported {
+        if *kind == ReaderKind::Inspection
+            || value.which == VersionChoice::Previous
+            || self.find_or_add(reader).has_reported
+        {
             return;
         }
-        let reports = matches!(kind, ReaderKind::Exec | ReaderKind::Supervisor | ReaderKind::Render);
-        let is_pinned = value.which != VersionChoice::Current && !reports;
+
+        let sends_reports = matches!(kind, ReaderKind::Exec | ReaderKind::Supervisor | ReaderKind::Render);
+        let is_pinned = value.which != VersionChoice::Current && !sends_reports;
         let mut is_reread = *kind == ReaderKind::Requests;
+
+        // Compare with what this process and its exited predecessors hold.
         let own = (make_key(reader, reader.origin.clone()), reader.origin.is_identified());
         for (key, is_same_instance) in [own, (make_exited_key(reader), instance.is_some())] {
             let Some(held) = self.instances.get_mut(&key).and_then(|holder| holder.secrets.get_mut(&secret)) else {
@@ -198,35 +206,43 @@ impl Holders {
             is_reread |= held
                 .iter()
                 .any(|old| (1..=60).contains(&now.wall.since(old.last_seen).as_secs()) || old.reread_at.is_some());
-            if is_same_instance && !reports && !is_pinned {
-                // Rows are drained in any order.
+
+            if is_same_instance && !sends_reports && !is_pinned {
+                // Rows are drained in any order, so a later read may already have been applied.
                 if held.iter().any(|other| other.tag != value.tag && !other.is_pinned && other.sequence > sequence) {
                     return;
                 }
                 held.retain(|old| old.is_pinned || old.tag == value.tag && key.origin == reader.origin);
             }
         }
-        let reread_at = (is_reread && !reports).then_some(now.monotonic);
+
+        let reread_at = (is_reread && !sends_reports).then_some(now.monotonic);
         let holding =
             Holding { is_pinned, reread_at, sequence, ..Holding::new(value.store, value.version, value.tag, now.wall) };
-        self.changes += u64::from(self.open(reader).add(secret, holding));
+        self.changes += u64::from(self.find_or_add(reader).add(secret, holding));
     }
 
     pub(super) fn apply_report(&mut self, reader: &Reader, report: UseReport, now: Moment) {
+        // A complete report from a restarted instance supersedes its exited processes.
         let replaces_exited = reader.origin.pid.is_some() && reader.origin.instance.is_some() && !report.is_partial;
         let mut has_changed = replaces_exited && self.instances.remove(&make_exited_key(reader)).is_some();
-        let holder = self.open(reader);
+
+        let holder = self.find_or_add(reader);
         let is_identified = reader.origin.is_identified();
-        has_changed |=
-            holder.remove(|_, old| is_identified && !report.is_partial && !report.tags.contains_key(&old.tag));
+        let lists_all_values = is_identified && !report.is_partial;
+        has_changed |= holder.remove(|_, old| lists_all_values && !report.tags.contains_key(&old.tag));
+
         for (secret, new) in report.values {
             let old = holder.secrets.get(&secret).and_then(|held| held.iter().find(|old| old.tag == new.tag));
+            let is_working = report.tags[&new.tag];
             let working_since =
-                report.tags[&new.tag].then(|| old.and_then(|old| old.working_since).unwrap_or(now.monotonic));
+                if is_working { Some(old.and_then(|old| old.working_since).unwrap_or(now.monotonic)) } else { None };
             has_changed |= holder.add(secret, Holding { working_since, ..new });
         }
-        (holder.has_reported, holder.is_following, holder.reported_at) =
-            (is_identified, report.is_following, now.monotonic);
+
+        holder.has_reported = is_identified;
+        holder.is_following = report.is_following;
+        holder.reported_at = now.monotonic;
 
         self.changes += u64::from(has_changed);
     }
@@ -236,6 +252,7 @@ impl Holders {
         let Some(is_running) = self.is_running else { return };
         let exited: Vec<_> =
             self.instances.extract_if(.., |key, _| key.origin.pid.is_some_and(|pid| !is_running(pid))).collect();
+
         for (key, holder) in exited {
             self.changes += 1;
 
@@ -246,9 +263,11 @@ impl Holders {
     }
 
     fn merge(&mut self, into: Reader, holder: Holder) {
-        let merged = self.open(&Reader { token: holder.token, ..into });
+        let merged = self.find_or_add(&Reader { token: holder.token, ..into });
         for (secret, held) in holder.secrets {
-            held.into_iter().for_each(|holding| _ = merged.add(secret, holding));
+            for holding in held {
+                merged.add(secret, holding);
+            }
         }
     }
 
@@ -265,20 +284,26 @@ impl Holders {
                     u64::from(holder.remove(|secret, holding| holding.is_current(state, key, secret).is_none()));
                 uncertain.push((holder.last_seen, key.clone()));
             }
+
+            // Merge the least recently seen holders into one per credential.
             uncertain.sort();
             for (_, key) in uncertain.into_iter().rev().skip(UNCERTAIN_MAX) {
                 let holder = self.instances.remove(&key).unwrap_or_default();
                 self.merge(Reader { origin: Origin::default(), ..key }, holder);
             }
             self.instances.retain(|key, holder| !holder.secrets.is_empty() || holder.is_certain(key, now.monotonic));
+
+            // While there are too many holdings, clear the largest holder.
             let count = |holder: &Holder| holder.secrets.values().map(Vec::len).sum::<usize>();
             let mut excess = self.instances.values().map(count).sum::<usize>().saturating_sub(HOLDINGS_MAX);
             while excess > 0
                 && let Some(largest) = self.instances.values_mut().max_by_key(|holder| holder.secrets.len())
             {
-                (excess, has_lost) = (excess.saturating_sub(count(&std::mem::take(largest))), true);
+                excess = excess.saturating_sub(count(&std::mem::take(largest)));
+                has_lost = true;
             }
         }
+
         if has_lost {
             self.incomplete_until = self.incomplete_until.max(state.head().time);
             self.changes += 1;
@@ -296,10 +321,14 @@ impl Holders {
             let all = holder.secrets.iter().flat_map(|(secret, held)| held.iter().map(|holding| (*secret, holding)));
             all.filter_map(move |(secret, holding)| {
                 let certain = holder.is_certain(key, now) && !holding.is_pinned;
-                (holding.is_current(state, key, secret).or(certain.then_some(false)) == Some(current)).then(|| {
-                    let shown = Reader { token: holder.token.clone(), ..key.clone() }.describe(holding.last_seen);
-                    (secret, v1::SecretHolder { version: holding.version.get(), tag: holding.tag, certain, ..shown })
-                })
+                // A destroyed version is listed, as not current, only while its holder is certain.
+                let is_current = holding.is_current(state, key, secret).or(certain.then_some(false))?;
+                if is_current != current {
+                    return None;
+                }
+
+                let shown = Reader { token: holder.token.clone(), ..key.clone() }.describe(holding.last_seen);
+                Some((secret, v1::SecretHolder { version: holding.version.get(), tag: holding.tag, certain, ..shown }))
             })
         })
     }

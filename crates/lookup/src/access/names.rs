@@ -1,4 +1,4 @@
-//! Finds the names for an event in the state. A denied request keeps only names that its account has.
+//! Resolves the names in an access event. A denied request keeps only names that exist in its account.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
@@ -29,6 +29,7 @@ impl NameFinder {
             account_name: state.account(consumer.account)?.map(|it| it.name.to_string()),
             ..KnownName::default()
         };
+
         let secret = match &access.outcome {
             AccessOutcome::Read(value) => Some((value.store, value.secret, value.name.clone())),
             AccessOutcome::Denied { wanted: None, .. } => None,
@@ -39,10 +40,12 @@ impl NameFinder {
                 find_denied_secret(state, consumer, wanted)?
             }
         };
+
         if let Some((store, id, name)) = secret {
             let store =
                 state.store_even_deleting(store)?.map_or_else(|| store.to_string(), |store| store.name.to_string());
-            (known.id, known.secret) = (Some(id), Some(format!("{store}/{name}")));
+            known.id = Some(id);
+            known.secret = Some(format!("{store}/{name}"));
         }
         Ok(known)
     }
@@ -76,10 +79,11 @@ fn find_denied_secret(
             named.map(|(id, _)| id).collect()
         }
     };
+
     let Some(name) = wanted.secret.clone().or_else(|| wanted.binding.as_str().parse().ok()) else { return Ok(None) };
     let mut found = Vec::new();
     for store in stores {
         found.extend(state.secret_id(store, &name)?.map(|id| (store, id, name.clone())));
     }
-    Ok(found.pop().filter(|_| found.is_empty()))
+    Ok(if found.len() == 1 { found.pop() } else { None })
 }

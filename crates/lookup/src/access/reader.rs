@@ -26,13 +26,14 @@ impl Origin {
         let is_plain =
             (1..=INSTANCE_BYTES_MAX).contains(&name.len()) && name.iter().all(|byte| (b' '..=b'~').contains(byte));
         let tokens = [prefixes::CONSUMER_TOKEN, prefixes::OPERATOR_TOKEN, prefixes::JOIN_TOKEN, prefixes::SIGNED_TOKEN];
+
         str::from_utf8(name)
             .ok()
             .filter(|name| is_plain && !tokens.iter().any(|prefix| name.contains(prefix)))
             .map(Into::into)
     }
 
-    /// Tells if this is a single instance. Replicas share a uid or an address.
+    /// Whether this origin identifies a single instance. A uid or an address does not, because replicas share them.
     pub(crate) fn is_identified(&self) -> bool {
         self.pid.is_some() || self.instance.is_some()
     }
@@ -58,6 +59,7 @@ impl Reader {
             pid.map(|pid| format!("pid={pid}")),
             self.token.as_ref().map(|token| format!("token={token}")),
         ];
+
         let consumer = self.consumer.as_ref().map(ToString::to_string).unwrap_or_default();
         let instance = parts.into_iter().flatten().collect::<Vec<_>>().join(" ");
         v1::SecretHolder { consumer, instance, last_seen_ms: seen.get(), ..Default::default() }

@@ -1,9 +1,9 @@
 //! The bounded table of counters that lookups write to, with one row for each distinct [`Access`].
 //!
-//! Reads and denials have separate limits, so unauthenticated clients cannot push out a read. A consumer with over a
-//! quarter of the rows gets coarser ones. What still finds no room is counted as lost.
+//! Reads and denials have separate limits, so unauthenticated clients cannot evict a read. A consumer with over a
+//! quarter of the rows gets coarser ones. Lookups that still do not fit are counted as lost.
 //!
-//! **Concurrency**: a repeated lookup has its row already. Others hold the lock of one shard for a hash lookup.
+//! **Concurrency**: a cached lookup already has its row. Other lookups lock one shard for a hash map access.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -57,23 +57,25 @@ pub struct ServedValue {
 pub(crate) struct Row {
     pub(super) access: Arc<Access>,
     count: AtomicU64,
-    /// Rises whenever a lookup is prepared. It tells which of two versions a reader got last.
+    /// Increases whenever a lookup is prepared, which shows which of two versions a reader got last.
     sequence: AtomicU64,
     is_watched: AtomicBool,
 }
 
 impl Row {
-    /// Notes that the reader is still waiting for a newer value.
-    pub(crate) fn note_watched(&self) {
+    /// Records that the reader is still waiting for a newer value.
+    pub(crate) fn mark_watched(&self) {
         self.is_watched.store(true, Relaxed);
     }
 
     /// Returns the count and the sequence number, if anything has happened since the last call.
     pub(super) fn drain(&self) -> Option<(u64, u64)> {
-        (self.count.load(Relaxed) > 0 || self.is_watched.load(Relaxed)).then(|| {
-            self.is_watched.store(false, Relaxed);
-            (self.count.swap(0, Relaxed), self.sequence.load(Relaxed))
-        })
+        if self.count.load(Relaxed) == 0 && !self.is_watched.load(Relaxed) {
+            return None;
+        }
+
+        self.is_watched.store(false, Relaxed);
+        Some((self.count.swap(0, Relaxed), self.sequence.load(Relaxed)))
     }
 }
 
@@ -90,6 +92,8 @@ impl Shard {
         if let Some(row) = self.rows.get(&access) {
             return Some(row.clone());
         }
+
+        // Drop details if the consumer has used up its share, so that its accesses collapse into fewer rows.
         if self.rows_by_consumer.get(&access.reader.consumer).is_some_and(|rows| *rows >= rows_max / 4) {
             access.reader.origin =
                 Origin { uid: access.reader.origin.uid, kind: access.reader.origin.kind, ..Origin::default() };
@@ -100,6 +104,7 @@ impl Shard {
         if self.rows.len() >= rows_max || self.rows.contains_key(&access) {
             return self.rows.get(&access).cloned();
         }
+
         *self.rows_by_consumer.entry(access.reader.consumer.clone()).or_default() += 1;
         let row =
             Arc::new(Row { access: Arc::new(access), count: 0.into(), sequence: 0.into(), is_watched: false.into() });
@@ -127,7 +132,7 @@ impl AccessTable {
         }
     }
 
-    /// Returns `None` if there is no room.
+    /// Returns `None` if the shard is full.
     pub(crate) fn open_row(&self, reader: Reader, value: ServedValue) -> Option<Arc<Row>> {
         let access = Access { reader, outcome: AccessOutcome::Read(value) };
         let mut shard = self.choose_shard(&access).lock();
@@ -141,12 +146,13 @@ impl AccessTable {
     }
 
     pub(crate) fn count_denial(&self, reader: Reader, kind: ErrorKind, wanted: Option<&LookupTarget>) {
-        let outcome = AccessOutcome::Denied { kind, wanted: wanted.filter(|_| reader.consumer.is_some()).cloned() };
+        let wanted = if reader.consumer.is_some() { wanted.cloned() } else { None };
+        let outcome = AccessOutcome::Denied { kind, wanted };
         let row = self.denials.lock().find_or_add(Access { reader, outcome }, DENIAL_ROWS);
         row.as_ref().map_or(&self.lost_denials, |row| &row.count).fetch_add(1, Relaxed);
     }
 
-    /// A report without room is dropped, which leaves its instance with the values of the last one.
+    /// Drops the report if the queue is full. The instance then keeps the values from its previous report.
     pub(crate) fn queue_report(&self, reader: Reader, report: UseReport) {
         let mut reports = self.reports.lock();
         if reports.len() < WAITING_REPORTS_MAX {
@@ -170,14 +176,15 @@ impl AccessTable {
     pub(super) fn close(&self, row: &Arc<Row>) -> bool {
         let mut shard = self.choose_shard(&row.access).lock();
         let is_shared = Arc::strong_count(row) > 2;
-        // This makes the increment of a lookup visible that has just dropped the row.
+        // If a lookup has just dropped the row, this fence makes its increment visible.
         std::sync::atomic::fence(Ordering::Acquire);
         if is_shared || row.count.load(Relaxed) > 0 {
             return false;
         }
+
         shard.rows.remove(&row.access);
-        if let Some((consumer, rows)) =
-            shard.rows_by_consumer.remove_entry(&row.access.reader.consumer).filter(|(_, rows)| *rows > 1)
+        if let Some((consumer, rows)) = shard.rows_by_consumer.remove_entry(&row.access.reader.consumer)
+            && rows > 1
         {
             shard.rows_by_consumer.insert(consumer, rows - 1);
         }

@@ -2,7 +2,7 @@
 //!
 //! | reader | is evidence once |
 //! |---|---|
-//! | `exec --on-change restart`, `render --watch` | every instance has reported the candidate as working for the soak time, and still runs |
+//! | `exec --on-change restart`, `render --watch` | every instance has reported success for the soak time, and runs |
 //! | plain `exec` | its process has lived for the soak time, and still runs |
 //! | gateway, Worker, a single `render` | a success is as old as the soak time, and no series of errors is open |
 //! | unmarked | its first read is as old as the soak time |
@@ -23,21 +23,21 @@ use crate::access::{
     holders::{CandidateHistory, Holder, Holders, Holding, Moment},
 };
 
-/// A single error may be the fault of its request, so a series needs this many.
+/// A single error may be caused by the request itself, so a series needs at least this many.
 pub(super) const ERRORS_MIN: u32 = 3;
 /// A client that rereads counts as following for this long after its last read, or for the soak time.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// A process that exited longer ago than a monthly job would have is no reader any more.
+/// An exited process stops counting as a reader after this long, which allows for monthly jobs.
 const IDLE_MAX: Duration = Duration::from_hours(35 * 24);
 
 /// What one consumer has done with one candidate.
 #[derive(Clone, Copy, Default)]
 pub(super) struct CandidateUse {
-    /// The first read by a client of which nothing more can be known.
+    /// The first read by a client that gives no other signal.
     pub(super) read_at: Option<Duration>,
-    /// A client has read it that reports whether it works.
+    /// The candidate was read by a client that reports whether it works.
     pub(super) needs_proof: bool,
-    /// A plain `exec` has read it whose process this edge can see.
+    /// The candidate was read by a plain `exec` whose process this edge can observe.
     pub(super) was_executed: bool,
     pub(super) succeeded_at: Option<Duration>,
     /// Each error adds one and each success takes one away, so this stays above zero while most requests fail.
@@ -46,7 +46,7 @@ pub(super) struct CandidateUse {
     pub(super) last_error: Duration,
 }
 
-/// One consumer's instances, summed up.
+/// A summary of one consumer's instances.
 #[derive(Default)]
 struct Instances {
     best: Option<ReaderState>,
@@ -86,35 +86,45 @@ impl Soak {
             let is_candidate = Some(holding.tag) == self.tag;
             all.has_service |= is_exec && !is_candidate && survival == ReaderState::Proven;
             all.rereads |= holding.reread_at.is_some_and(|at| now < at + self.length.max(RELOAD_TIMEOUT));
+
             let is_recent = key.origin.instance.is_some() || self.now.wall.since(holding.last_seen) < IDLE_MAX;
-            let states = [
-                (is_exec && is_candidate, survival),
-                (all.rereads, ReaderState::Following),
-                (is_running, ReaderState::Holding),
-                (is_recent, ReaderState::Idle),
-            ];
-            all.best = all.best.max(states.into_iter().find_map(|(applies, state)| applies.then_some(state)));
+            let state = if is_exec && is_candidate {
+                Some(survival)
+            } else if all.rereads {
+                Some(ReaderState::Following)
+            } else if is_running {
+                Some(ReaderState::Holding)
+            } else if is_recent {
+                Some(ReaderState::Idle)
+            } else {
+                None
+            };
+            all.best = all.best.max(state);
         }
     }
 
     fn judge_consumer(
         &self,
         instances: &Instances,
-        trial: CandidateUse,
+        usage: CandidateUse,
         history: &mut CandidateHistory,
     ) -> Option<ReaderState> {
-        history.needs_proof |= trial.needs_proof;
+        history.needs_proof |= usage.needs_proof;
         // A long job that has outlived the soak time with the candidate may finish.
         history.is_service =
             (history.is_service || instances.has_service) && instances.best != Some(ReaderState::Proven);
-        if trial.errors >= ERRORS_MIN {
+        if usage.errors >= ERRORS_MIN {
             return Some(ReaderState::Trying);
         }
-        let needs_proof = history.needs_proof || trial.was_executed && history.is_service;
-        let since = trial.succeeded_at.or(trial.read_at.filter(|_| !needs_proof));
-        let tried = since
-            .map(|since| self.judge(since, self.now.monotonic))
-            .or(needs_proof.then_some(ReaderState::Unconfirmed));
+
+        let needs_proof = history.needs_proof || usage.was_executed && history.is_service;
+        let since = if needs_proof { usage.succeeded_at } else { usage.succeeded_at.or(usage.read_at) };
+        let tried = match since {
+            Some(since) => Some(self.judge(since, self.now.monotonic)),
+            None if needs_proof => Some(ReaderState::Unconfirmed),
+            None => None,
+        };
+
         let at_most = if instances.rereads { ReaderState::Proven } else { ReaderState::ProvenOnce };
         instances.slowest_follower.or(instances.best.max(tried).min(Some(at_most)))
     }
@@ -124,7 +134,7 @@ pub(super) fn gather(
     state: &Propagated,
     holders: &mut Holders,
     secrets: &[(SecretId, StagedRecord)],
-    trials: &BTreeMap<ConsumerRef, BTreeMap<SecretId, CandidateUse>>,
+    uses: &BTreeMap<ConsumerRef, BTreeMap<SecretId, CandidateUse>>,
     now: Moment,
 ) -> Result<EdgeEvidence, RecordError> {
     let mut evidence = EdgeEvidence::default();
@@ -133,21 +143,25 @@ pub(super) fn gather(
         evidence.is_partial |= record.created <= holders.incomplete_until;
         let tag = record.version(staged.version).map(|entry| entry.value_id.tag());
         let soak = Soak { tag, length: Duration::from_millis(staged.soak_ms), now };
+
+        // Collect every consumer that got a candidate, has a history, or holds the secret.
         let histories = holders.rollouts.entry(staged.rollout).or_default();
         let remembered = histories.keys().filter(|(of, _)| of == secret).map(|(_, consumer)| consumer);
         let mut consumers: BTreeMap<_, _> =
-            trials.keys().chain(remembered).map(|consumer| (consumer.clone(), Instances::default())).collect();
+            uses.keys().chain(remembered).map(|consumer| (consumer.clone(), Instances::default())).collect();
         for (key, holder) in &holders.instances {
             if let Some((consumer, held)) = key.consumer.as_ref().zip(holder.secrets.get(secret)) {
                 soak.add_instance(consumers.entry(consumer.clone()).or_default(), key, holder, held);
             }
         }
+
         for (consumer, instances) in consumers {
-            let trial = trials.get(&consumer).and_then(|trials| trials.get(secret)).copied().unwrap_or_default();
+            let usage = uses.get(&consumer).and_then(|uses| uses.get(secret)).copied().unwrap_or_default();
             let history = histories.entry((*secret, consumer.clone())).or_default();
             let before = *history;
-            let found = soak.judge_consumer(&instances, trial, history);
+            let found = soak.judge_consumer(&instances, usage, history);
             holders.changes += u64::from(before != *history);
+
             if let Some(found) = found
                 && may_read(state, &consumer, *secret, &record)?
             {
@@ -165,11 +179,11 @@ fn may_read(
     id: SecretId,
     record: &SecretRecord,
 ) -> Result<bool, RecordError> {
-    let leads_there = |binding: &BindingRecord| match binding.target {
+    let covers_secret = |binding: &BindingRecord| match binding.target {
         BindingTarget::Secret { secret, .. } => secret == id,
         BindingTarget::Store { store, .. } => store == record.store,
     };
     let binding =
-        state::read_all_pages(|after| state.bindings(consumer, after, PAGE_MAX, leads_there)).next().transpose()?;
+        state::read_all_pages(|after| state.bindings(consumer, after, PAGE_MAX, covers_secret)).next().transpose()?;
     Ok(binding.is_some() && state.scopes_of(record)?.admits(consumer.kind))
 }

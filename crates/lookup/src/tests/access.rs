@@ -35,12 +35,13 @@ fn list_holders(fixture: &Fixture) -> Vec<String> {
 }
 
 #[test]
-fn read_of_one_replica_clears_no_other_even_after_that_has_exited() {
+fn read_by_one_instance_does_not_clear_other_holders() {
     let mut fixture = Fixture::new();
     let [one, two] = [1, 2].map(|pid| process(pid, ReaderKind::Unmarked, None));
     for caller in [&one, &two, &process(3, ReaderKind::Inspection, None)] {
         read(&fixture, caller);
     }
+
     rotate(&mut fixture);
     read(&fixture, &two);
     fixture
@@ -48,47 +49,56 @@ fn read_of_one_replica_clears_no_other_even_after_that_has_exited() {
         .get(&two, &LookupTarget { which: VersionChoice::Previous, ..wanted("API_KEY") }, unbounded())
         .unwrap();
     assert_eq!(list_holders(&fixture), ["v1 pid=1", "v2 pid=2"]);
+
     fixture.serving.collect_accesses().holders.is_running = Some(|pid| pid != 1);
     read(&fixture, &certified("worker/web"));
     assert_eq!(list_holders(&fixture), ["v1?", "v2?", "v2 pid=2"]);
+
     fixture.edit(fixture.first(), |record| _ = record.versions.remove(0));
     fixture.publish();
     assert_eq!(list_holders(&fixture), ["v2?", "v2 pid=2"]);
 }
 
 #[test]
-fn rendered_files_hold_what_was_reported_until_the_same_instance_reports_again() {
+fn rendered_files_hold_reported_version_until_next_report() {
     let mut fixture = Fixture::new();
     let [first, second] = [1, 2].map(|pid| process(pid, ReaderKind::Render, Some("files")));
     report_use(&fixture, &first, read(&fixture, &first), true);
+
     rotate(&mut fixture);
     let fetched = read(&fixture, &first);
     assert_eq!(list_holders(&fixture), ["v1 render files pid=1"]);
+
     fixture.serving.collect_accesses().holders.is_running = Some(|pid| pid != 1);
     assert_eq!(list_holders(&fixture), ["v1? render files"]);
+
     report_use(&fixture, &second, fetched, true);
     assert_eq!(list_holders(&fixture), ["v2 render files pid=2"]);
 }
 
 #[test]
-fn first_read_is_due_at_once_and_repeats_are_summed_up() {
+fn first_read_is_logged_immediately_and_repeats_are_aggregated() {
     let fixture = Fixture::new();
     let read_and_take = |reads: usize| {
-        (0..reads).for_each(|_| drop(fixture.get()));
+        for _ in 0..reads {
+            drop(fixture.get());
+        }
         fixture.serving.take_access_events(INTERVAL).0.iter().map(|event| event.count).collect::<Vec<_>>()
     };
+
     assert_eq!([read_and_take(1), read_and_take(5)], [vec![1], vec![]]);
     fixture.advance(INTERVAL);
     assert_eq!(read_and_take(2), [7]);
 }
 
 #[test]
-fn flood_of_denials_is_counted_within_bounds_and_pushes_out_no_read() {
+fn denial_flood_is_bounded_and_evicts_no_reads() {
     let fixture = Fixture::new();
     for number in 0..3000 {
         assert!(fixture.lookup.get(&certified(&format!("worker/w{number}")), &wanted("hunter2"), unbounded()).is_err());
         read(&fixture, &process(number, ReaderKind::Unmarked, None));
     }
+
     let (events, lost) = fixture.serving.take_access_events(INTERVAL);
     let (reads, denials): (Vec<_>, Vec<_>) =
         events.iter().partition(|event| matches!(event.access.outcome, AccessOutcome::Read(_)));
@@ -97,6 +107,7 @@ fn flood_of_denials_is_counted_within_bounds_and_pushes_out_no_read() {
         (3000, 1025, 1000, 2000)
     );
     assert!(denials.iter().all(|event| event.binding.is_none() && event.secret.is_none()));
+
     fixture.advance(INTERVAL);
     fixture.serving.take_access_events(INTERVAL);
     assert!(fixture.lookup.get(&certified("worker/web"), &wanted("SECRET"), unbounded()).is_err());
@@ -104,11 +115,12 @@ fn flood_of_denials_is_counted_within_bounds_and_pushes_out_no_read() {
 }
 
 #[test]
-fn holder_of_a_value_that_a_restore_has_lost_stays_listed() {
+fn holder_of_version_lost_in_restore_stays_listed() {
     let mut fixture = Fixture::new();
     let backup = fixture.records.clone();
     rotate(&mut fixture);
     read(&fixture, &certified("worker/web"));
+
     fixture.records = backup;
     fixture.publish();
     assert_eq!(list_holders(&fixture), ["v2?"]);

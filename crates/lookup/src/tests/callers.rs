@@ -21,6 +21,7 @@ fn token_reads_until_it_is_removed() {
     fixture.publish();
     let caller = bearer(&token);
     assert_eq!(get(&fixture, &caller), Ok(("first".to_owned(), 1)));
+
     fixture.remove(TypedKey::ConsumerToken { hash: token.hash() });
     let position = fixture.publish();
     assert_eq!(
@@ -30,36 +31,40 @@ fn token_reads_until_it_is_removed() {
 }
 
 #[test]
-pub(super) fn token_ends_by_the_later_of_wall_clock_and_checkpoint() {
+pub(super) fn token_expiry_uses_later_of_wall_clock_and_checkpoint() {
     let mut fixture = Fixture::new();
     let token = fixture.token("worker/web", Some(START.plus(Duration::from_secs(60))));
     fixture.publish();
     let caller = bearer(&token);
+
     fixture.advance(Duration::from_secs(59));
     assert!(get(&fixture, &caller).is_ok());
     fixture.advance(Duration::from_secs(1));
     assert_eq!(get(&fixture, &caller), Err(LookupError::Expired { what: "this token" }));
+
     fixture.checkpoint();
     fixture.clock.set_wall(START);
-    assert!(get(&fixture, &caller).is_err(), "a clock set back revives nothing that a checkpoint has seen end");
+    assert!(get(&fixture, &caller).is_err(), "setting the clock back must not revive an expired token");
     assert_eq!(fixture.clock.wall(), START);
 }
 
 #[test]
-fn token_newer_than_the_copy_is_not_synced_when_the_request_demands_its_position() {
+fn unknown_token_behind_min_position_returns_not_synced() {
     let mut fixture = Fixture::new();
     let token = fixture.token("worker/web", None);
     let caller = bearer(&token);
     let freshness = FreshnessTarget { min_position: Some(at(2)), ..unbounded() };
+
     let before = opened(fixture.lookup.get(&caller, &wanted("API_KEY"), freshness));
-    assert_eq!(before, Err(LookupError::NotSynced), "revoked is claimed only from a copy that could know");
+    assert_eq!(before, Err(LookupError::NotSynced), "a replica that is behind must not report a revocation");
     assert!(matches!(get(&fixture, &caller), Err(LookupError::Revoked { .. })));
+
     fixture.publish();
     assert!(opened(fixture.lookup.get(&caller, &wanted("API_KEY"), freshness)).is_ok());
 }
 
 #[test]
-fn token_of_a_bad_form_is_rejected_without_repeating_it() {
+fn malformed_token_is_rejected_without_echoing_it() {
     for text in ["", "cbc_", "cbc_aaaa", "cbo_aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa", "hunter2"] {
         let error = Authenticator::default().verify_caller(&ProvenPeer::default(), Some(text), None).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unauthenticated, "{text}");
@@ -75,7 +80,7 @@ fn caller_without_any_proof_is_unauthenticated() {
 }
 
 #[test]
-fn token_that_is_sent_decides_alone() {
+fn invalid_token_does_not_fall_back_to_certificate() {
     let connection =
         ProvenPeer { identity: Some(consumer("worker/web")), not_after: None, uid: Some(0), ..Default::default() };
     assert!(Authenticator::default().verify_caller(&connection, Some("cbc_bad"), None).is_err());
@@ -86,25 +91,27 @@ fn certificate_reads_while_its_consumer_exists() {
     let mut fixture = Fixture::new();
     assert!(get(&fixture, &certified("worker/web")).is_ok());
     assert!(matches!(get(&fixture, &certified("worker/unknown")), Err(LookupError::NoConsumer { .. })));
+
     fixture.remove(TypedKey::Consumer { consumer: consumer("worker/web") });
     fixture.publish();
     assert!(matches!(get(&fixture, &certified("worker/web")), Err(LookupError::NoConsumer { .. })));
 }
 
 #[test]
-fn certificate_reads_no_longer_than_it_lasts_though_its_connection_does() {
+fn certificate_expires_on_open_connection() {
     let fixture = Fixture::new();
     let not_after = Some(START.plus(Duration::from_secs(60)));
     let connection = ProvenPeer { identity: Some(consumer("worker/web")), not_after, uid: None, ..Default::default() };
     let caller = Authenticator::default().verify_caller(&connection, None, None).unwrap();
     assert!(get(&fixture, &caller).is_ok());
     assert_eq!(fixture.lookup.whoami(&caller).unwrap().1, not_after);
+
     fixture.advance(Duration::from_secs(60));
     assert!(matches!(get(&fixture, &caller), Err(LookupError::Expired { .. })));
 }
 
 #[test]
-fn caller_named_in_the_request_must_be_whom_the_credential_proves() {
+fn requested_consumer_must_match_credential() {
     let mut fixture = Fixture::new();
     fixture.consumer("worker/other");
     let token = fixture.token("worker/web", None);
@@ -113,6 +120,7 @@ fn caller_named_in_the_request_must_be_whom_the_credential_proves() {
         state::record::AccountRecord { name: name.clone(), created: START, current_dek: None, previous_dek: None };
     fixture.put(TypedKey::Account { account: ACCOUNT }, account.encode());
     fixture.publish();
+
     let get_as = |act_as: ConsumerTarget| {
         let text = token.text();
         let caller =
@@ -121,9 +129,11 @@ fn caller_named_in_the_request_must_be_whom_the_credential_proves() {
     };
     let by_id = |account| Some(IdOrName { id: Some(account), name: None });
     let by_name = |name: &str| Some(IdOrName { id: None, name: Some(AccountName::new(name).unwrap()) });
+
     assert!(get_as(target("worker/web")).is_ok());
     assert!(get_as(ConsumerTarget { account: by_id(ACCOUNT), ..target("worker/web") }).is_ok());
     assert!(get_as(ConsumerTarget { account: by_name("Acme"), ..target("worker/web") }).is_ok());
+
     for other in [
         target("worker/other"),
         target("gateway/web"),
@@ -148,6 +158,7 @@ fn uid_acts_as_the_consumers_that_the_rules_allow() {
         rule(1003, ACCOUNT, one("worker/web")),
         rule(1003, ACCOUNT, one("worker/other")),
     ]);
+
     let act = |uid, wanted: Option<ConsumerTarget>| {
         let caller = authenticator.verify_caller(
             &ProvenPeer { identity: None, not_after: None, uid: Some(uid), ..Default::default() },
@@ -160,6 +171,7 @@ fn uid_acts_as_the_consumers_that_the_rules_allow() {
         Some(ConsumerTarget { account: Some(IdOrName { id: Some(account), name: None }), ..target(text) })
     };
     let kind = |outcome: Result<(), LookupError>| outcome.map_err(|error| error.kind());
+
     let cases = [
         (1000, None, Ok(())),
         (1000, Some(target("worker/web")), Ok(())),
@@ -176,13 +188,14 @@ fn uid_acts_as_the_consumers_that_the_rules_allow() {
         (1004, None, Err(ErrorKind::Denied)),
         (0, Some(target("worker/web")), Err(ErrorKind::Denied)),
     ];
+
     for (uid, wanted, expected) in cases {
         assert_eq!(kind(act(uid, wanted.clone())), expected, "{uid} as {wanted:?}");
     }
 }
 
 #[test]
-fn caller_debug_shows_no_hash_of_a_token() {
+fn caller_debug_omits_token_hash() {
     let mut fixture = Fixture::new();
     let token = fixture.token("worker/web", None);
     assert_eq!(format!("{:?}", bearer(&token)), "Caller(token)");

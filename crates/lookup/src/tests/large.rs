@@ -9,33 +9,38 @@ use wire::ErrorKind;
 use crate::{LookupError, Query, fixture::*};
 
 #[tokio::test]
-async fn large_value_is_read_and_opened_off_the_async_threads_and_a_small_one_in_place() {
+async fn only_large_values_are_read_on_blocking_thread() {
     let mut fixture = Fixture::new();
     let (disk, value) = on_disk(&mut fixture);
     let caller = certified("worker/web");
     let here = thread::current().id();
+
     let small = fixture.lookup.fetch(&caller, &wanted("API_KEY"), unbounded()).await;
     assert_eq!((opened(small), disk.readers()), (Ok(("first".to_owned(), 1)), vec![]));
+
     assert!(
         fixture
             .lookup
-            .allow_at_once(&Query { caller: &caller, wanted: &wanted("LARGE"), freshness: unbounded() })
+            .try_authorize(&Query { caller: &caller, wanted: &wanted("LARGE"), freshness: unbounded() })
             .is_none()
     );
     assert_eq!(disk.readers(), []);
+
     let large = fixture.lookup.fetch(&caller, &wanted("LARGE"), unbounded()).await;
     assert_eq!(opened(large), Ok((value.clone(), 1)));
     assert!(matches!(disk.readers()[..], [thread] if thread != here));
+
     // The synchronous lookup reads the value on the calling thread.
     assert_eq!(opened(fixture.lookup.get(&caller, &wanted("LARGE"), unbounded())), Ok((value, 1)));
     assert_eq!(disk.readers(), [here]);
 }
 
 #[tokio::test]
-async fn large_values_among_many_keep_their_order_and_see_one_state() {
+async fn fetch_many_with_large_values_keeps_order_and_position() {
     let mut fixture = Fixture::new();
     let (_disk, value) = on_disk(&mut fixture);
     let many = [wanted("LARGE"), wanted("NOTHING"), wanted("API_KEY"), wanted("LARGE")];
+
     let outcomes = fixture.lookup.fetch_many(&certified("worker/web"), &many, unbounded()).await;
     let positions: Vec<_> = outcomes.iter().flatten().map(|found| found.position).collect();
     assert_eq!(positions, [at(2); 3]);
@@ -47,12 +52,13 @@ async fn large_values_among_many_keep_their_order_and_see_one_state() {
 }
 
 #[tokio::test]
-async fn large_value_that_is_missing_or_changed_is_unavailable_and_never_another() {
+async fn missing_or_corrupt_large_value_is_unavailable() {
     let mut fixture = Fixture::new();
     let (disk, value) = on_disk(&mut fixture);
     let caller = certified("worker/web");
     let kept = disk.0.lock().unwrap().values.clone();
-    // Each case says what happens to a value, whether the disk keeps it, and how often the disk is told about damage.
+
+    // Each case modifies a value (returning false deletes it), and gives the expected number of corruption reports.
     type Change = fn(&mut Bytes) -> bool;
     let cases: [(Change, usize); 3] = [
         (|_| false, 0),
@@ -73,6 +79,7 @@ async fn large_value_that_is_missing_or_changed_is_unavailable_and_never_another
             1,
         ),
     ];
+
     for (change, corrupt) in cases {
         disk.change(|values| values.retain(|_, bytes| change(bytes)));
         let outcome = opened(fixture.lookup.fetch(&caller, &wanted("LARGE"), unbounded()).await);
@@ -80,11 +87,13 @@ async fn large_value_that_is_missing_or_changed_is_unavailable_and_never_another
         assert_eq!(std::mem::take(&mut disk.0.lock().unwrap().corrupt), corrupt);
         assert!(
             fixture.lookup.fetch(&caller, &wanted("API_KEY"), unbounded()).await.is_ok(),
-            "what is small is served on"
+            "small values are still served"
         );
+
         disk.change(|values| *values = kept.clone());
         assert_eq!(opened(fixture.lookup.fetch(&caller, &wanted("LARGE"), unbounded()).await), Ok((value.clone(), 1)));
     }
+
     assert_eq!(LookupError::Unreadable.kind(), ErrorKind::Unavailable);
     assert!(!LookupError::Unreadable.is_final());
 }

@@ -8,22 +8,25 @@ use wire::ErrorKind;
 use crate::{Age, FreshnessTarget, LookupError, LookupTarget, Serving, Stage, VersionChoice, fixture::*};
 
 #[test]
-fn lookup_finds_the_current_value_with_version_position_and_age() {
+fn lookup_returns_value_version_position_and_age() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.get(), Ok(("first".to_owned(), 1)));
+
     fixture.set(fixture.first(), "second");
     let position = fixture.publish();
     fixture.advance(Duration::from_millis(700));
+
     let found = fixture.lookup.get(&certified("worker/web"), &wanted("API_KEY"), unbounded()).unwrap();
     assert_eq!((found.value.expose(), found.version.get()), (&b"second"[..], 2));
     assert_eq!((found.position, found.age), (position, Age::Known(Duration::from_millis(700))));
+
     let mut readers = Vec::new();
     fixture.serving.collect_accesses().queue_readers(&mut readers);
     assert_eq!(readers.len(), 1, "one reader of one secret");
 }
 
 #[test]
-fn lookup_by_version_finds_previous_and_exact_ones_and_no_candidate() {
+fn lookup_by_version_finds_old_versions_but_not_candidate() {
     let mut fixture = Fixture::new();
     let id = fixture.first();
     let get = |fixture: &Fixture, which| {
@@ -31,14 +34,17 @@ fn lookup_by_version_finds_previous_and_exact_ones_and_no_candidate() {
     };
     let none = |which| Err(LookupError::NoSuchVersion { binding: binding("API_KEY"), secret: None, wanted: which });
     assert_eq!(get(&fixture, VersionChoice::Previous), none(VersionChoice::Previous));
+
     fixture.set(id, "second");
     fixture.set(id, "third");
     fixture.edit(id, |record| {
         // `SetValue` with the stage "candidate" leaves such a record.
         record.candidate = Some(Version::new(3));
-        (record.current, record.previous) = (Version::new(2), Some(Version::new(1)));
+        record.current = Version::new(2);
+        record.previous = Some(Version::new(1));
     });
     fixture.publish();
+
     assert_eq!(get(&fixture, VersionChoice::Current), Ok(("second".to_owned(), 2)));
     assert_eq!(get(&fixture, VersionChoice::Previous), Ok(("first".to_owned(), 1)));
     assert_eq!(get(&fixture, VersionChoice::Exact(Version::new(1))), Ok(("first".to_owned(), 1)));
@@ -50,10 +56,11 @@ fn lookup_by_version_finds_previous_and_exact_ones_and_no_candidate() {
 }
 
 #[test]
-pub(super) fn lookup_before_the_first_state_says_not_synced_and_never_absent() {
+pub(super) fn lookup_before_initial_sync_returns_not_synced() {
     let fixture = Fixture::new();
     let empty = Serving::new(fixture.clock.clone(), fixture.serving.keys().clone());
     let lookup = std::sync::Arc::new(crate::Lookup::new(empty.into(), &"edge-1".parse().unwrap()));
+
     for name in ["API_KEY", "NOTHING"] {
         assert_eq!(
             opened(lookup.get(&certified("worker/web"), &wanted(name), unbounded())),
@@ -76,6 +83,7 @@ fn lookup_rejections_are_distinct() {
     let consumer = consumer("worker/web");
     let binding = binding("API_KEY");
     let deleted = LookupError::Deleted { consumer: consumer.clone(), binding: binding.clone() };
+
     let cases: [(&str, Break, LookupError, ErrorKind); 8] = [
         (
             "binding removed",
@@ -109,7 +117,7 @@ fn lookup_rejections_are_distinct() {
             deleted.clone(),
             ErrorKind::Absent,
         ),
-        ("store marked as deleting", mark_store, deleted.clone(), ErrorKind::Absent),
+        ("store marked as deleting", mark_store_deleting, deleted.clone(), ErrorKind::Absent),
         (
             "secret deleted",
             |fixture| fixture.remove(TypedKey::Secret { store: STORE, secret: fixture.first() }),
@@ -134,6 +142,7 @@ fn lookup_rejections_are_distinct() {
             ErrorKind::Unavailable,
         ),
     ];
+
     for (what, change, error, kind) in cases {
         let mut fixture = Fixture::new();
         assert!(fixture.get().is_ok());
@@ -145,7 +154,7 @@ fn lookup_rejections_are_distinct() {
     }
 }
 
-fn mark_store(fixture: &mut Fixture) {
+fn mark_store_deleting(fixture: &mut Fixture) {
     let key = TypedKey::Store { store: STORE };
     let mut record = state::record::StoreRecord::decode(&fixture.records[&key.clone().encode()]).unwrap();
     record.deleting = true;
@@ -153,7 +162,7 @@ fn mark_store(fixture: &mut Fixture) {
 }
 
 #[test]
-fn lookup_of_a_value_that_was_moved_or_lost_in_this_copy_is_corruption_not_absence() {
+fn moved_or_missing_value_record_is_reported_as_corrupt() {
     let mut fixture = Fixture::new();
     let a = fixture.first();
     let b = fixture.secret("OTHER", "workers", "other");
@@ -166,13 +175,16 @@ fn lookup_of_a_value_that_was_moved_or_lost_in_this_copy_is_corruption_not_absen
     };
     let of_a = value_of(&fixture, a);
     let of_b = value_of(&fixture, b);
+
     let moved = fixture.records[&of_b.encode()].clone();
     fixture.put(of_a.clone(), moved);
     fixture.publish();
     assert_eq!(fixture.get(), Err(LookupError::Corrupt), "another secret's sealed value does not open here");
+
     fixture.remove(of_a);
     fixture.publish();
     assert_eq!(fixture.get(), Err(LookupError::Corrupt));
+
     fixture.put(TypedKey::Secret { store: STORE, secret: a }, bytes::Bytes::from_static(b"\x01\xff"));
     fixture.publish();
     assert_eq!(fixture.get(), Err(LookupError::Corrupt));
@@ -180,7 +192,7 @@ fn lookup_of_a_value_that_was_moved_or_lost_in_this_copy_is_corruption_not_absen
 }
 
 #[test]
-fn lookup_through_a_store_finds_by_name_and_does_not_tell_what_it_may_not() {
+fn store_binding_hides_out_of_scope_secrets() {
     let mut fixture = Fixture::new();
     fixture.bind("worker/web", "STORE", fixture.to_store());
     fixture.secret("HIDDEN", "dex", "not for workers");
@@ -189,25 +201,28 @@ fn lookup_through_a_store_finds_by_name_and_does_not_tell_what_it_may_not() {
         let wanted = LookupTarget { secret: Some(name.parse().unwrap()), ..wanted("STORE") };
         opened(fixture.lookup.get(&certified("worker/web"), &wanted, unbounded()))
     };
+
     assert_eq!(get(&fixture, "SECRET"), Ok(("first".to_owned(), 1)));
     let hidden = get(&fixture, "HIDDEN").unwrap_err();
     let unknown = get(&fixture, "UNKNOWN").unwrap_err();
     assert_eq!(
         hidden.to_string().replace("HIDDEN", "UNKNOWN"),
         unknown.to_string(),
-        "what may not be read is as if it did not exist"
+        "an unreadable secret must look like a missing one"
     );
     assert_eq!((hidden.kind(), unknown.kind()), (ErrorKind::Absent, ErrorKind::Absent));
+
     fixture.remove(TypedKey::Store { store: STORE });
     fixture.publish();
     assert!(matches!(get(&fixture, "SECRET"), Err(LookupError::Deleted { .. })));
 }
 
 #[test]
-fn lookup_of_the_wrong_sort_of_binding_says_what_to_send() {
+fn wrong_binding_kind_error_explains_what_to_send() {
     let mut fixture = Fixture::new();
     fixture.bind("worker/web", "STORE", fixture.to_store());
     fixture.publish();
+
     let caller = certified("worker/web");
     let named = LookupTarget { secret: Some("SECRET".parse().unwrap()), ..wanted("API_KEY") };
     let cases = [
@@ -217,6 +232,7 @@ fn lookup_of_the_wrong_sort_of_binding_says_what_to_send() {
             "field `wanted.secret`: is missing: STORE is bound to a store, so specify a secret in that store",
         ),
     ];
+
     for (wanted, text) in cases {
         let error = opened(fixture.lookup.get(&caller, &wanted, unbounded())).unwrap_err();
         assert_eq!((error.to_string().as_str(), error.kind()), (text, ErrorKind::InvalidArgument));
@@ -224,7 +240,7 @@ fn lookup_of_the_wrong_sort_of_binding_says_what_to_send() {
 }
 
 #[test]
-fn lookup_in_another_account_finds_nothing_through_a_forged_binding() {
+fn forged_binding_cannot_read_another_account() {
     let mut fixture = Fixture::new();
     let id = fixture.first();
     let outsider = types::ConsumerRef { account: OTHER_ACCOUNT, ..consumer("worker/web") };
@@ -235,6 +251,7 @@ fn lookup_in_another_account_finds_nothing_through_a_forged_binding() {
     let key = TypedKey::Binding { consumer: outsider.clone(), name: binding("API_KEY") };
     fixture.put(key, state::record::BindingRecord { target: fixture.to_secret(id), created: START }.encode());
     fixture.publish();
+
     let connection = crate::ProvenPeer { identity: Some(outsider), not_after: None, uid: None, ..Default::default() };
     let caller = crate::Authenticator::default().verify_caller(&connection, None, None).unwrap();
     assert!(matches!(
@@ -244,7 +261,7 @@ fn lookup_in_another_account_finds_nothing_through_a_forged_binding() {
 }
 
 #[test]
-pub(super) fn lookup_freshness_is_rejected_by_position_by_max_age_and_by_the_cluster() {
+pub(super) fn lookup_enforces_min_position_max_age_and_offline_limit() {
     let mut fixture = Fixture::new();
     let get = |fixture: &Fixture, freshness| {
         opened(fixture.lookup.get(&certified("worker/web"), &wanted("API_KEY"), freshness))
@@ -254,6 +271,7 @@ pub(super) fn lookup_freshness_is_rejected_by_position_by_max_age_and_by_the_clu
 
     assert!(get(&fixture, min_position(1)).is_ok());
     assert_eq!(get(&fixture, min_position(2)), Err(LookupError::BehindPosition { position: at(1), wanted: at(2) }));
+
     fixture.advance(Duration::from_millis(500));
     assert!(get(&fixture, max_age(500)).is_ok());
     let stale = |age, allowed, bound| {
@@ -270,11 +288,13 @@ pub(super) fn lookup_freshness_is_rejected_by_position_by_max_age_and_by_the_clu
     fixture.publish();
     fixture.advance(bound - Duration::from_millis(500));
     assert!(get(&fixture, unbounded()).is_ok() && fixture.serving.fresh_enough());
+
     fixture.advance(Duration::from_millis(1));
     assert_eq!(get(&fixture, unbounded()), stale(3_600_001, 3_600_000, "edge_offline_max"));
     assert!(!fixture.serving.fresh_enough());
+
     fixture.checkpoint();
-    assert!(get(&fixture, unbounded()).is_ok(), "the next checkpoint mends it");
+    assert!(get(&fixture, unbounded()).is_ok(), "the next checkpoint makes the replica fresh again");
 
     fixture.put(
         TypedKey::Settings,
@@ -282,11 +302,11 @@ pub(super) fn lookup_freshness_is_rejected_by_position_by_max_age_and_by_the_clu
     );
     fixture.publish();
     fixture.advance(Duration::from_secs(365 * 86_400));
-    assert!(get(&fixture, unbounded()).is_ok(), "never means never");
+    assert!(get(&fixture, unbounded()).is_ok(), "without a limit, any age is served");
 }
 
 #[test]
-fn lookup_of_unknown_age_is_within_no_bound_but_served_where_there_is_none() {
+fn unknown_age_is_served_only_without_age_limit() {
     let mut fixture = Fixture::new();
     fixture.put(
         TypedKey::Settings,
@@ -297,21 +317,25 @@ fn lookup_of_unknown_age_is_within_no_bound_but_served_where_there_is_none() {
     restarted.publish(served);
     let lookup = std::sync::Arc::new(crate::Lookup::new(restarted.clone(), &"edge-1".parse().unwrap()));
     let get = |freshness| lookup.get(&certified("worker/web"), &wanted("API_KEY"), freshness);
+
     let found = get(unbounded()).unwrap();
     assert_eq!((found.age, found.age.millis()), (Age::Unknown, None));
+
     let demanding = FreshnessTarget { max_age: Some(Duration::MAX), ..unbounded() };
     assert!(matches!(opened(get(demanding)), Err(LookupError::TooStale { age: Age::Unknown, bound: "max_age", .. })));
+
     restarted.record_checkpoint(crate::Checkpoint::restored(START, START, START, &*fixture.clock));
     assert!(get(demanding).is_ok());
 }
 
 #[test]
-fn serving_never_goes_back_in_position_or_checkpoint() {
+fn older_state_and_checkpoint_are_ignored() {
     let mut fixture = Fixture::new();
     let old = fixture.served();
     fixture.publish();
     fixture.serving.publish(old);
     assert_eq!(fixture.serving.position(), Some(at(3)));
+
     fixture.advance(Duration::from_secs(10));
     fixture.checkpoint();
     fixture.serving.record_checkpoint(crate::Checkpoint::received(START, &*fixture.clock));
@@ -319,44 +343,48 @@ fn serving_never_goes_back_in_position_or_checkpoint() {
 }
 
 #[test]
-pub(super) fn revoked_node_serves_nothing_more() {
+pub(super) fn revoked_node_rejects_lookups() {
     let fixture = Fixture::new();
     fixture.serving.revoke();
     assert_eq!(fixture.get(), Err(LookupError::NodeRevoked));
 }
 
 #[test]
-fn get_many_answers_each_in_order_from_one_state() {
+fn fetch_many_returns_outcomes_in_request_order() {
     let mut fixture = Fixture::new();
     let second = fixture.secret("SECOND", "workers", "2");
     fixture.bind("worker/web", "TWO", fixture.to_secret(second));
     fixture.publish();
+
     let many = [wanted("TWO"), wanted("NOTHING"), wanted("API_KEY")];
     let outcomes = fixture.lookup.fetch_many(&certified("worker/web"), &many, unbounded()).now_or_never().unwrap();
     let outcomes: Vec<_> = outcomes.into_iter().map(opened).collect();
+
     assert_eq!(outcomes[0], Ok(("2".to_owned(), 1)));
     assert!(matches!(outcomes[1], Err(LookupError::NotBound { .. })));
     assert_eq!(outcomes[2], Ok(("first".to_owned(), 1)));
 }
 
 #[test]
-fn staged_lookup_finds_the_same_and_reports_its_stages() {
+fn staged_lookup_reports_each_stage() {
     let fixture = Fixture::new();
     let mut stages = Vec::new();
     let found = fixture
         .lookup
         .get_staged(&certified("worker/web"), &wanted("API_KEY"), unbounded(), &mut |stage| stages.push(stage))
         .unwrap();
+
     assert_eq!(found.version.get(), 1);
     assert_eq!(stages, [Stage::Find, Stage::Prepare, Stage::Fresh, Stage::Open]);
 }
 
 #[test]
-fn errors_name_no_secret_that_the_caller_did_not_name_and_no_value() {
+fn errors_leak_no_secret_names_or_values() {
     let mut fixture = Fixture::new();
     let id: SecretId = fixture.first();
     fixture.edit(id, |record| record.scopes = ["dex".parse::<Scope>().unwrap()].into_iter().collect());
     fixture.publish();
+
     for (caller, name) in [("worker/web", "API_KEY"), ("worker/web", "NOTHING"), ("worker/other", "API_KEY")] {
         let error = opened(fixture.lookup.get(&certified(caller), &wanted(name), unbounded())).unwrap_err();
         for text in [error.to_string(), format!("{error:?}"), error.public().message] {
@@ -366,10 +394,11 @@ fn errors_name_no_secret_that_the_caller_did_not_name_and_no_value() {
 }
 
 #[test]
-fn list_says_which_bindings_cannot_be_read() {
+fn list_reports_unreadable_bindings() {
     let mut fixture = Fixture::new();
     fixture.edit(fixture.first(), |record| record.scopes = ["dex".parse::<Scope>().unwrap()].into_iter().collect());
     fixture.publish();
+
     let listed = fixture.lookup.list(&certified("worker/web"), unbounded()).unwrap();
     let [(name, LookupError::ScopeNotAllowed { .. })] = &listed.unreadable[..] else {
         panic!("{:?}", listed.unreadable)
@@ -378,16 +407,18 @@ fn list_says_which_bindings_cannot_be_read() {
 }
 
 #[test]
-fn list_that_is_too_long_is_rejected_and_not_cut() {
+fn oversized_list_is_rejected_not_truncated() {
     let mut fixture = Fixture::new();
     let secret = fixture.to_secret(fixture.first());
     for number in 1..10_000 {
         fixture.bind("worker/web", &format!("B{number}"), secret.clone());
     }
     fixture.publish();
+
     let list =
         |fixture: &Fixture| fixture.lookup.list(&certified("worker/web"), unbounded()).map(|listed| listed.bound.len());
     assert_eq!(list(&fixture), Ok(10_000));
+
     fixture.bind("worker/web", "ONE_MORE", secret);
     fixture.publish();
     assert!(matches!(list(&fixture), Err(LookupError::TooManyNames { max: 10_000, .. })));

@@ -43,6 +43,7 @@ impl Fixture {
             scopes: vec![],
         };
         let published = IssuerKeys { keys: oidc::read_keys(signer.keys_json().as_bytes()).unwrap(), endpoints: None };
+
         self.put(
             TypedKey::Issuer { issuer: "cluster".parse().unwrap() },
             IssuerRecord { settings, published, modified: START }.encode(),
@@ -51,7 +52,7 @@ impl Fixture {
         signer
     }
 
-    fn give_to_web_pods(&mut self, rule: &str, given: &str) {
+    fn map_web_pods_to(&mut self, rule: &str, given: &str) {
         let claims = [("/sub".to_owned(), "web".to_owned())].into();
         let result = RuleResult::Consumer(consumer(given));
         self.put(name_rule(rule), RuleRecord { claims, result, made: LogIndex::new(1), created: START }.encode());
@@ -69,42 +70,45 @@ impl Fixture {
         let outcomes = [(); 3].map(|()| {
             self.lookup.get(&caller, &wanted("API_KEY"), unbounded()).map(drop).map_err(|error| error.kind())
         });
+
         assert_eq!(outcomes, [outcomes[0]; 3]);
-        assert_eq!(self.lookup.allow_again(&caller, (&wanted("API_KEY")).into()).is_some(), outcomes[0].is_ok());
+        assert_eq!(self.lookup.authorize_cached(&caller, (&wanted("API_KEY")).into()).is_some(), outcomes[0].is_ok());
         outcomes[0]
     }
 }
 
 #[test]
-fn pod_reads_until_its_rule_or_key_is_gone_or_its_token_expires() {
+fn pod_token_needs_current_rule_key_and_expiry() {
     let mut fixture = Fixture::new();
-    fixture.give_to_web_pods("web", "worker/web");
+    fixture.map_web_pods_to("web", "worker/web");
     let token = sign(&fixture.trust_new_key(1), "web", Purpose::Lookup);
     assert_eq!(fixture.read_as_pod(&token, None), Ok(()));
 
     fixture.remove(name_rule("web"));
     fixture.publish_edition(2);
     assert_eq!(fixture.read_as_pod(&token, None), Err(ErrorKind::Revoked));
-    fixture.give_to_web_pods("web", "worker/web");
+    fixture.map_web_pods_to("web", "worker/web");
     fixture.publish_edition(3);
     assert_eq!(fixture.read_as_pod(&token, None), Ok(()));
 
     let renewed = sign(&fixture.trust_new_key(4), "web", Purpose::Lookup);
     assert_eq!(fixture.read_as_pod(&token, None), Err(ErrorKind::Revoked));
     assert_eq!(fixture.read_as_pod(&renewed, None), Ok(()));
+
     fixture.clock.advance(Duration::from_secs(600));
     assert_eq!(fixture.read_as_pod(&renewed, None), Err(ErrorKind::Revoked));
 }
 
 #[test]
-fn pod_gets_only_what_its_own_signed_claims_match() {
+fn pod_access_is_limited_to_its_signed_claims() {
     let mut fixture = Fixture::new();
     fixture.consumer("worker/other");
-    fixture.give_to_web_pods("first", "worker/other");
-    fixture.give_to_web_pods("second", "worker/web");
+    fixture.map_web_pods_to("first", "worker/other");
+    fixture.map_web_pods_to("second", "worker/web");
     let signer = fixture.trust_new_key(1);
     let web = sign(&signer, "web", Purpose::Lookup);
     let shop = sign(&signer, "shop", Purpose::Lookup);
+
     assert_eq!(fixture.read_as_pod(&web, Some("worker/web")), Ok(()));
     assert_eq!(fixture.read_as_pod(&web, None), Err(ErrorKind::NotBound));
     assert_eq!(fixture.read_as_pod(&web, Some("worker/third")), Err(ErrorKind::Denied));
@@ -113,7 +117,8 @@ fn pod_gets_only_what_its_own_signed_claims_match() {
         fixture.read_as_pod(&sign(&signer, "web", Purpose::Admission), Some("worker/web")),
         Err(ErrorKind::Unauthenticated)
     );
-    // This one is found under the same hash as the known token.
+
+    // This forged token has the signature, and so the cache hash, of the accepted one.
     let mixed = format!("{}.{}", shop.rsplit_once('.').unwrap().0, web.rsplit_once('.').unwrap().1);
     assert_eq!(fixture.read_as_pod(&mixed, Some("worker/web")), Err(ErrorKind::Unauthenticated));
 }

@@ -16,31 +16,35 @@ impl Fixture {
 }
 
 #[test]
-fn lookup_is_prepared_once_and_anew_after_a_change_behind_it() {
+fn cached_lookup_is_invalidated_only_by_relevant_changes() {
     let mut fixture = Fixture::new();
     assert!(!fixture.is_prepared());
     fixture.get().unwrap();
     assert!(fixture.is_prepared());
+
     fixture.consumer("worker/other");
     fixture.publish();
-    assert!(fixture.is_prepared(), "that has nothing to do with it");
+    assert!(fixture.is_prepared(), "an unrelated change keeps the entry");
+
     fixture.set(fixture.first(), "second");
     fixture.publish();
     assert!(!fixture.is_prepared());
     assert_eq!(fixture.get(), Ok(("second".to_owned(), 2)));
     assert!(fixture.is_prepared());
+
     fixture.serving.keys().lock();
     assert!(!fixture.is_prepared(), "its key is gone");
 }
 
 #[test]
-fn prepared_lookup_that_is_useless_is_wiped_within_half_a_minute_and_all_are_when_the_node_is_revoked() {
+fn cache_entries_are_wiped_by_sweep_or_node_revocation() {
     let mut fixture = Fixture::new();
     fixture.get().unwrap();
     fixture.unbind("worker/web", "API_KEY");
     fixture.publish();
     assert_eq!(fixture.serving.prepared().len(), 1);
-    // No checkpoint arrives, as on an edge that is cut off.
+
+    // Let 30 seconds pass without a checkpoint, as on a disconnected edge.
     let mut wiping = Box::pin(fixture.serving.clone().wipe_useless_keys(CancellationToken::new()));
     for _ in 0..300 {
         assert!(wiping.as_mut().now_or_never().is_none());

@@ -9,7 +9,7 @@ use wire::ReaderKind;
 
 use super::{
     access::{process, read, report_use},
-    watches::told,
+    watches::poll_watch,
 };
 use crate::{CandidateResult, Lookup, LookupTarget, Serving, VersionChoice, Watch, fixture::*};
 
@@ -40,22 +40,25 @@ pub(super) fn stage(fixture: &mut Fixture, stages: &[ReachedStage]) {
     );
 }
 
-/// Makes an edge whose first secret has version 2 as its candidate.
+/// Creates an edge whose first secret has version 2 as its candidate.
 pub(super) fn make_edge() -> Fixture {
     let mut fixture = Fixture::new();
     fixture.serving = Arc::new(Serving::new(fixture.clock.clone(), fixture.serving.keys().clone()).for_edge(EDGE));
     fixture.lookup = Arc::new(Lookup::new(fixture.serving.clone(), &"edge-7".parse().unwrap()));
     fixture.checkpoint();
+
     let secret = fixture.first();
     let candidate = fixture.set(secret, "second");
     fixture.edit(secret, |record| {
-        (record.current, record.previous, record.candidate) = (Version::new(1), None, Some(candidate))
+        record.current = Version::new(1);
+        record.previous = None;
+        record.candidate = Some(candidate);
     });
     fixture
 }
 
 #[test]
-fn edge_that_gets_its_label_back_soaks_again_and_needs_a_new_reader() {
+fn relabelled_edge_restarts_soak_and_needs_new_reader() {
     let mut fixture = make_edge();
     stage(&mut fixture, &[ReachedStage::Label { key: "canary".into(), value: "true".into() }]);
     let mut judge_after_soak = |canary: &str, is_read: bool| {
@@ -64,15 +67,16 @@ fn edge_that_gets_its_label_back_soaks_again_and_needs_a_new_reader() {
         assert!(!is_read || fixture.get().is_ok());
         assert_eq!(fixture.serving.judge_rollouts().unwrap().health, []);
         fixture.advance(Duration::from_millis(1));
-        fixture.serving.judge_rollouts().unwrap().health.pop().map(|trial| trial.outcome)
+        fixture.serving.judge_rollouts().unwrap().health.pop().map(|report| report.outcome)
     };
+
     assert_eq!(judge_after_soak("true", true), Some(HealthOutcome::Healthy));
     assert_eq!(judge_after_soak("false", false), None);
     assert_eq!(judge_after_soak("true", false), Some(HealthOutcome::Unread));
 }
 
 #[test]
-fn kept_lookups_lists_and_watches_have_the_candidate_only_while_a_stage_has_their_edge() {
+fn candidate_is_served_only_while_stage_includes_edge() {
     let mut fixture = make_edge();
     let secret = fixture.first();
     let candidate = Version::new(2);
@@ -81,7 +85,7 @@ fn kept_lookups_lists_and_watches_have_the_candidate_only_while_a_stage_has_thei
     let mut expect_change_to = |fixture: &mut Fixture, value: &str, version: u64| {
         fixture.publish();
         let current = Ok((value.to_owned(), version));
-        assert_eq!((fixture.get(), told(&mut watch)), (current.clone(), Some(current)));
+        assert_eq!((fixture.get(), poll_watch(&mut watch)), (current.clone(), Some(current)));
         assert_eq!(fixture.lookup.list(&caller, unbounded()).unwrap().bound[0].version.get(), version);
         for which in [VersionChoice::Exact(candidate), VersionChoice::Previous] {
             assert_eq!(
@@ -99,13 +103,14 @@ fn kept_lookups_lists_and_watches_have_the_candidate_only_while_a_stage_has_thei
     expect_change_to(&mut fixture, "second", 2);
     label_edge(&mut fixture, "false");
     expect_change_to(&mut fixture, "first", 1);
+
     stage(&mut fixture, &[canary, ReachedStage::Places { last: u64::MAX }]);
     expect_change_to(&mut fixture, "second", 2);
     fixture.remove(TypedKey::Staged { secret });
     expect_change_to(&mut fixture, "first", 1);
 }
 
-/// Makes a canary in a rollout that needs evidence.
+/// Creates a canary edge in a rollout that needs evidence.
 fn make_canary() -> Fixture {
     let mut fixture = make_edge();
     label_edge(&mut fixture, "true");
@@ -139,15 +144,17 @@ fn process_is_evidence_only_while_it_runs() {
         report_use(&fixture, &caller, read(&fixture, &caller), true);
         assert_eq!(soak(&fixture), Some(state));
     }
+
     fixture.serving.collect_accesses().holders.is_running = Some(|_| false);
     assert_eq!(soak(&fixture), Some(ReaderState::Unconfirmed));
+
     let restarted = make_canary();
     restarted.serving.collect_accesses().holders = fixture.serving.collect_accesses().holders.clone();
     assert_eq!(soak(&restarted), Some(ReaderState::Unconfirmed));
 }
 
 #[test]
-fn exit_of_a_plain_exec_blocks_only_if_it_came_sooner_than_with_the_old_value() {
+fn plain_exec_exit_blocks_only_if_earlier_than_before() {
     for (was_running, survives, state) in
         [(true, false, ReaderState::Unconfirmed), (true, true, ReaderState::Idle), (false, false, ReaderState::Idle)]
     {
@@ -162,35 +169,42 @@ fn exit_of_a_plain_exec_blocks_only_if_it_came_sooner_than_with_the_old_value() 
             report_use(&fixture, &old, previous.unwrap().tag.0, false);
             assert_eq!(soak(&fixture), Some(ReaderState::Holding));
         }
+
         report_use(&fixture, &new, read(&fixture, &new), false);
         assert!(!survives || soak(&fixture) == Some(ReaderState::ProvenOnce));
+
         fixture.serving.collect_accesses().holders.is_running = Some(|_| false);
         assert_eq!(soak(&fixture), Some(state));
     }
 }
 
 #[test]
-fn requests_need_a_success_and_only_a_series_of_errors_fails_them() {
+fn request_reader_needs_success_and_fails_on_sustained_errors() {
     let fixture = make_canary();
     let caller = process(1, ReaderKind::Requests, None);
     let report = |result| fixture.lookup.report_result(&caller, &wanted("API_KEY"), result);
     assert!(report(CandidateResult::Failure("never served")).is_err());
+
     read(&fixture, &caller);
     assert_eq!(soak(&fixture), Some(ReaderState::Unconfirmed));
+
     for (result, times, state) in [
         (CandidateResult::Success, 1, ReaderState::Proven),
         (CandidateResult::Error, 5, ReaderState::Trying),
         (CandidateResult::Success, 1, ReaderState::Trying),
     ] {
-        (0..times).for_each(|_| report(result).unwrap());
+        for _ in 0..times {
+            report(result).unwrap();
+        }
         assert_eq!((soak(&fixture), fixture.serving.judge_rollouts().unwrap().health), (Some(state), vec![]));
     }
+
     report(CandidateResult::Error).unwrap();
     assert!(matches!(fixture.serving.judge_rollouts().unwrap().health[0].outcome, HealthOutcome::Failed { .. }));
 }
 
 #[test]
-fn suspicion_fails_only_a_rollout_of_feature_level_8() {
+fn suspect_report_fails_rollout_only_at_feature_level_8() {
     let mut fixture = make_canary();
     let caller = certified("worker/web");
     for failure in
@@ -200,6 +214,7 @@ fn suspicion_fails_only_a_rollout_of_feature_level_8() {
             fixture.remove(TypedKey::Selection { rollout: at(2) });
             fixture.publish();
         }
+
         read(&fixture, &caller);
         fixture.lookup.report_result(&caller, &wanted("API_KEY"), CandidateResult::Suspect("no\nlogin")).unwrap();
         assert_eq!(fixture.serving.judge_rollouts().unwrap().health.pop().map(|report| report.outcome), failure);

@@ -10,11 +10,12 @@ use crate::{LookupError, fixture::*};
 
 /// Both secrets have the same value in each state. Readers look them up while states are replaced.
 #[test]
-fn get_many_under_swaps_sees_one_state_and_positions_never_go_back() {
+fn fetch_many_reads_one_state_during_concurrent_publishes() {
     let mut fixture = Fixture::new();
     let pair = [fixture.first(), fixture.secret("SECOND", "workers", "first")];
     fixture.bind("worker/web", "TWO", fixture.to_secret(pair[1]));
     fixture.publish();
+
     let states: Vec<_> = (0..200)
         .map(|number| {
             for id in pair {
@@ -24,6 +25,7 @@ fn get_many_under_swaps_sees_one_state_and_positions_never_go_back() {
             fixture.served()
         })
         .collect();
+
     let done = AtomicBool::new(false);
     thread::scope(|scope| {
         for _ in 0..3 {
@@ -40,6 +42,7 @@ fn get_many_under_swaps_sees_one_state_and_positions_never_go_back() {
                         .into_iter()
                         .map(|outcome| outcome.unwrap())
                         .collect();
+
                     assert_eq!(found[0].position, found[1].position);
                     assert!(found[0].value == found[1].value, "both values are of one state");
                     assert_eq!(found[0].version, found[1].version);
@@ -48,12 +51,14 @@ fn get_many_under_swaps_sees_one_state_and_positions_never_go_back() {
                 }
             });
         }
+
         for served in states {
             fixture.serving.publish(served);
             thread::yield_now();
         }
         done.store(true, Ordering::Release);
     });
+
     assert_eq!(fixture.serving.position(), Some(at(202)));
 }
 
@@ -83,8 +88,12 @@ proptest! {
     #[test]
     fn lookup_succeeds_exactly_when_every_condition_holds(steps in prop::collection::vec(step(), 1..24)) {
         let mut fixture = Fixture::new();
-        let (mut id, mut bound_to) = (fixture.first(), Some(fixture.first()));
-        let (mut scope, mut consumer_there, mut value) = (true, true, "first".to_owned());
+        let mut id = fixture.first();
+        let mut bound_to = Some(fixture.first());
+        let mut scope = true;
+        let mut consumer_exists = true;
+        let mut value = "first".to_owned();
+
         for (number, step) in steps.into_iter().enumerate() {
             match step {
                 Step::Set => {
@@ -99,23 +108,26 @@ proptest! {
                 Step::DropScope | Step::AddScope => {
                     scope = matches!(step, Step::AddScope);
                     let name = if scope { "workers" } else { "dex" };
-                    fixture.edit(id, |record| record.scopes = [name.parse::<types::Scope>().unwrap()].into_iter().collect());
+                    let parsed = name.parse::<types::Scope>().unwrap();
+                    fixture.edit(id, |record| record.scopes = [parsed].into_iter().collect());
                 }
-                Step::DeleteConsumer => if std::mem::take(&mut consumer_there) {
+                Step::DeleteConsumer => if std::mem::take(&mut consumer_exists) {
                     fixture.remove(state::TypedKey::Consumer { consumer: consumer("worker/web") });
                 },
                 Step::MakeConsumer => {
                     fixture.consumer("worker/web");
-                    consumer_there = true;
+                    consumer_exists = true;
                 }
                 Step::Recreate => {
                     fixture.remove(state::TypedKey::Secret { store: STORE, secret: id });
-                    (value, scope) = (format!("again {number}"), true);
+                    value = format!("again {number}");
+                    scope = true;
                     id = fixture.secret("SECRET", "workers", &value);
                 }
             }
             fixture.publish();
-            let expected = match (consumer_there, bound_to) {
+
+            let expected = match (consumer_exists, bound_to) {
                 (false, _) => Err("revoked"),
                 (true, None) => Err("not_bound"),
                 (true, Some(bound)) if bound != id => Err("absent"),

@@ -8,7 +8,7 @@ use types::{KeyDomain, Scope, UnixMillis, Version};
 
 use super::{
     stages::{label_edge, make_edge, stage},
-    watches::told,
+    watches::poll_watch,
 };
 use crate::{LookupError, Watch, fixture::*};
 
@@ -46,20 +46,21 @@ fn each_kind_of_revocation_denies_cached_lookups_and_watches() {
             fixture.bind("worker/web", "API_KEY", fixture.to_secret(other));
         },
     ];
+
     for (number, revoke) in revocations.into_iter().enumerate() {
         let mut fixture = Fixture::new();
         let mut watch = Watch::new(fixture.lookup.clone(), certified("worker/web"), wanted("API_KEY"), unbounded());
-        told(&mut watch).unwrap().unwrap();
+        poll_watch(&mut watch).unwrap().unwrap();
 
         revoke(&mut fixture);
         restrict(&mut fixture);
         assert!(fixture.get().is_err(), "{number}");
-        assert!(told(&mut watch).unwrap().is_err(), "{number}");
+        assert!(poll_watch(&mut watch).unwrap().is_err(), "{number}");
     }
 }
 
 #[test]
-fn revoked_token_identifies_nobody() {
+fn unstored_token_revocation_denies_caller() {
     let mut fixture = Fixture::new();
     let without_token = fixture.records.clone();
     let caller = bearer(&fixture.token("worker/web", None));
@@ -67,11 +68,12 @@ fn revoked_token_identifies_nobody() {
 
     fixture.records = without_token;
     restrict(&mut fixture);
+
     let lookup = &fixture.lookup;
     let errors = [
         lookup.get(&caller, &wanted("API_KEY"), unbounded()).err(),
         lookup.list(&caller, unbounded()).err(),
-        lookup.vouch_for(&caller).err(),
+        lookup.identify_if_serving(&caller).err(),
     ];
     assert!(errors.iter().all(|error| matches!(error, Some(LookupError::Revoked { .. }))), "{errors:?}");
 }
@@ -107,7 +109,7 @@ fn denial_lasts_until_the_edge_has_caught_up() {
 }
 
 #[test]
-fn aborted_candidate_gives_way_to_the_current_version() {
+fn unstored_rollout_abort_serves_current_version() {
     let mut fixture = make_edge();
     label_edge(&mut fixture, "true");
     stage(&mut fixture, &[ReachedStage::Label { key: "canary".into(), value: "true".into() }]);

@@ -12,7 +12,7 @@ use std::{
 };
 
 const FILES_MAX: usize = 16;
-/// The log stops while less is free, so that it never takes the last space from the replica.
+/// Logging pauses below this much free space, to leave the rest for the replica.
 const FREE_BYTES_MIN: u64 = 128 << 20;
 
 pub(super) struct Sink {
@@ -25,7 +25,7 @@ pub(super) struct Sink {
 }
 
 impl Sink {
-    pub(super) fn new((path, directory_mode): (PathBuf, u32), role: &str, bytes_max: u64) -> Self {
+    pub(super) fn new(path: PathBuf, directory_mode: u32, role: &str, bytes_max: u64) -> Self {
         Self {
             path,
             prefix: format!("{role}-"),
@@ -41,33 +41,40 @@ impl Sink {
             // A blocked write must not hold the lock of `stdout`.
             return File::from(io::stdout().as_fd().try_clone_to_owned()?).write_all(lines[0].as_bytes()).map(|()| 1);
         }
+
+        // Write as many lines as fit in the file.
         let (mut file, length) = self.open_file(lines[0].len() as u64)?;
         let ends = lines.iter().scan(length, |end, line| {
             *end += line.len() as u64;
             Some(*end)
         });
         let count = ends.take_while(|end| *end <= self.file_bytes_max).count().max(1);
+
+        // On failure, truncate the partial write.
         let written = file.write_all(lines[..count].concat().as_bytes()).and_then(|()| file.sync_data());
         written.map(|()| count).inspect_err(|_| drop(file.set_len(length)))
     }
 
-    /// Opens the newest file by its name, so that one that was deleted or moved is noticed. A restart continues it,
-    /// because a crash loop would otherwise push out all others.
+    /// Opens the newest file by name, to notice if it was deleted or moved. After a restart the same file is reused,
+    /// because a crash loop would otherwise rotate out all others.
     fn open_file(&mut self, needed: u64) -> io::Result<(File, u64)> {
         if !self.path.is_dir() {
             fs::create_dir_all(&self.path)?;
             fs::set_permissions(&self.path, Permissions::from_mode(self.directory_mode))?;
         }
+
         let room = runtime::measure_room(&self.path)?;
         if room.free_bytes < FREE_BYTES_MIN.min(room.bytes / 10) {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk is nearly full"));
         }
+
         let parse = |entry: fs::DirEntry| {
             entry.file_name().to_str()?.strip_prefix(&self.prefix)?.strip_suffix(".jsonl")?.parse().ok()
         };
         let mut numbers: Vec<u64> = fs::read_dir(&self.path)?.flatten().filter_map(parse).collect();
         numbers.sort_unstable();
         self.number = self.number.max(numbers.last().copied().unwrap_or_default());
+
         if let Ok(file) = File::options().read(true).append(true).open(self.name_file(self.number)) {
             let length = file.metadata()?.len();
             let mut last = [b'\n'];
@@ -77,7 +84,11 @@ impl Sink {
                 return Ok((file, length));
             }
         }
-        numbers.iter().rev().skip(FILES_MAX - 1).try_for_each(|old| fs::remove_file(self.name_file(*old)))?;
+
+        // Rotate: delete the oldest files, and create the next one.
+        for old in numbers.iter().rev().skip(FILES_MAX - 1) {
+            fs::remove_file(self.name_file(*old))?;
+        }
         let file = File::options().append(true).create_new(true).open(self.name_file(self.number.saturating_add(1)))?;
         self.number += 1;
         file.set_permissions(Permissions::from_mode(self.directory_mode & 0o666))?;
@@ -98,13 +109,18 @@ mod tests {
         let top = tempfile::tempdir().unwrap();
         let path = top.path().join("log");
         let lines = vec!["123456789\n".to_owned(); 5];
-        let restart = || Sink::new((path.clone(), 0o750), "edge", 16 * 30);
+        let restart = || Sink::new(path.clone(), 0o750, "edge", 16 * 30);
         let list =
             || fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().metadata().unwrap().len()).collect::<Vec<_>>();
+
         assert_eq!([restart().append(&lines[..1]).unwrap(), restart().append(&lines).unwrap()], [1, 2]);
+
         let mut sink = restart();
-        (0..40).for_each(|_| assert_eq!(sink.append(&lines).unwrap(), 3));
+        for _ in 0..40 {
+            assert_eq!(sink.append(&lines).unwrap(), 3);
+        }
         assert_eq!(list(), [30; 16]);
+
         fs::remove_dir_all(&path).unwrap();
         sink.append(&lines).unwrap();
         fs::write(sink.name_file(42), "torn").unwrap();

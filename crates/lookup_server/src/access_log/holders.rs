@@ -1,7 +1,8 @@
-//! Saves a node's holders, and decides when to report them.
+//! Persists a node's holders across restarts, and schedules their reports to the control plane.
 //!
-//! A clean shutdown saves them under another name, which the next start removes. Without that file, the node has
-//! crashed or was upgraded, so it may have served values to holders that it does not know.
+//! A running node saves them to `holders`. A clean shutdown saves them to `holders.complete`, which the next start
+//! renames to `holders`. If `holders.complete` is missing at startup, the node has crashed or was upgraded, so it may
+//! have served values to holders that it has no record of.
 
 use std::{
     path::{Path, PathBuf},
@@ -19,121 +20,202 @@ use rustix::{
     process::{Pid, test_kill_process},
     time::{ClockId, clock_gettime},
 };
+use serde::{Deserialize, Serialize};
 use types::{Position, UnixMillis, to_millis};
-use wire::internal::UsageReport;
+use wire::internal::{HoldersReport, UsageReport};
 
-/// A long list is saved less often.
+/// Limits the write rate, so that a long list is saved less often.
 const SAVED_BYTES_PER_SECOND: u64 = 16 << 10;
+/// A larger change of the computed boot time counts as a reboot.
+const BOOT_TIME_TOLERANCE_SECONDS: u64 = 10;
+/// Large reports are sent less often, to spare slow links.
+const REPORT_PAUSE_PER_HOLDER: Duration = Duration::from_millis(30);
+
+/// The file's contents. Postcard is positional, so never reorder the fields.
+#[derive(Default, Serialize, Deserialize)]
+struct SavedHolders<H> {
+    /// In Unix seconds.
+    boot_time: u64,
+    progress: ReplicaProgress,
+    /// `Holders` when loading, and `&Holders` when saving.
+    holders: H,
+}
+
+/// How far replication had advanced. Ordered by position first.
+#[derive(Default, PartialEq, PartialOrd, Serialize, Deserialize)]
+struct ReplicaProgress {
+    position: Option<Position>,
+    checkpoint_time: Option<UnixMillis>,
+}
 
 pub(super) struct HolderFile {
-    running: PathBuf,
-    stopped: PathBuf,
+    running_path: PathBuf,
+    stopped_path: PathBuf,
+    /// The value of [`Holders::changes`] at the last save.
     saved_changes: AtomicU64,
 }
 
 impl HolderFile {
-    pub(super) fn restore(data: &Path, serving: &Serving, served_until: Option<UnixMillis>) -> Self {
-        let running = data.join("holders");
-        let stopped = data.join("holders.complete");
-        let was_stopped = std::fs::rename(&stopped, &running).is_ok();
-        let saved: Option<(u64, Progress, Holders)> =
-            runtime::read_checked_file(&running).ok().and_then(|bytes| postcard::from_bytes(&bytes).ok());
+    /// Loads the saved holders into `serving`. An earlier run may have served values created up to `served_until`.
+    pub(super) fn restore(data_dir: &Path, serving: &Serving, served_until: Option<UnixMillis>) -> Self {
+        let running_path = data_dir.join("holders");
+        let stopped_path = data_dir.join("holders.complete");
+
+        let was_stopped = std::fs::rename(&stopped_path, &running_path).is_ok();
+        let saved = read_saved_holders(&running_path);
         let is_complete = was_stopped && saved.is_some();
-        let (boot, progress, mut holders) = saved.unwrap_or_default();
-        // If the replica has moved on since, an earlier release has run in between.
+        let SavedHolders { boot_time, progress, mut holders } = saved.unwrap_or_default();
+
+        // If the replica has advanced since the save, an older release has run in between without tracking holders.
         if !is_complete || read_progress(serving) > progress {
-            // A node that has lost its replica cannot tell which values it had.
-            let served_until = served_until.or(running.exists().then(|| serving.clock().wall())).unwrap_or_default();
-            holders.incomplete_until = holders.incomplete_until.max(served_until);
+            // A node that has lost its replica does not know which values it served, so it assumes all up to now.
+            let fallback = if running_path.exists() { serving.clock().wall() } else { UnixMillis::default() };
+            holders.incomplete_until = holders.incomplete_until.max(served_until.unwrap_or(fallback));
         }
-        // After a reboot, the pids belong to other processes. A step of the clock looks the same, and only makes
+
+        // After a reboot, the saved pids belong to other processes. A clock step looks like a reboot, but only makes
         // holders uncertain.
-        if boot.abs_diff(read_boot_time(serving)) > 10 {
+        let has_rebooted = boot_time.abs_diff(read_boot_time(serving)) > BOOT_TIME_TOLERANCE_SECONDS;
+        if has_rebooted {
             holders.is_running = Some(|_| false);
             holders.retire_exited();
         }
+
         holders.is_running = Some(is_running);
         serving.collect_accesses().holders = holders;
-        Self { running, stopped, saved_changes: u64::MAX.into() }
+        Self { running_path, stopped_path, saved_changes: u64::MAX.into() }
     }
 
-    pub(super) fn save(&self, serving: &Serving, is_last: bool) -> JobResult {
+    /// Saves the holders if they have changed, and always at shutdown.
+    pub(super) fn save(&self, serving: &Serving, is_shutdown: bool) -> JobResult {
         let accesses = serving.collect_accesses();
         let changes = accesses.holders.changes;
-        if is_last || changes != self.saved_changes.load(Ordering::Relaxed) {
-            let bytes = postcard::to_allocvec(&(read_boot_time(serving), read_progress(serving), &accesses.holders))?;
-            drop(accesses);
-            runtime::write_checked_file(if is_last { &self.stopped } else { &self.running }, &bytes)?;
-            self.saved_changes.store(changes, Ordering::Relaxed);
-            return Ok(Outcome::RunAgainIn(Duration::from_secs(
-                (bytes.len() as u64 / SAVED_BYTES_PER_SECOND).clamp(1, 60),
-            )));
+        if !is_shutdown && changes == self.saved_changes.load(Ordering::Relaxed) {
+            return Ok(Outcome::Done);
         }
-        Ok(Outcome::Done)
+
+        // Encode under the lock, and write without it.
+        let saved = SavedHolders {
+            boot_time: read_boot_time(serving),
+            progress: read_progress(serving),
+            holders: &accesses.holders,
+        };
+        let bytes = postcard::to_allocvec(&saved)?;
+        drop(accesses);
+
+        let path = if is_shutdown { &self.stopped_path } else { &self.running_path };
+        runtime::write_checked_file(path, &bytes)?;
+        self.saved_changes.store(changes, Ordering::Relaxed);
+
+        let pause_seconds = (bytes.len() as u64 / SAVED_BYTES_PER_SECOND).clamp(1, 60);
+        Ok(Outcome::RunAgainIn(Duration::from_secs(pause_seconds)))
     }
 }
 
-type Progress = (Option<Position>, Option<UnixMillis>);
-
-fn read_progress(serving: &Serving) -> Progress {
-    (serving.position(), serving.checkpoint_time())
+/// Returns `None` if the file is missing, unreadable or corrupt.
+fn read_saved_holders(path: &Path) -> Option<SavedHolders<Holders>> {
+    let bytes = runtime::read_checked_file(path).ok()?;
+    postcard::from_bytes(&bytes).ok()
 }
 
-/// A zombie is recognised only if `/proc` shows it.
+fn read_progress(serving: &Serving) -> ReplicaProgress {
+    ReplicaProgress { position: serving.position(), checkpoint_time: serving.checkpoint_time() }
+}
+
+/// Whether the process exists and is not a zombie. Zombies are detected only if they are visible in `/proc`.
 fn is_running(pid: i32) -> bool {
     let is_zombie = |status: String| status.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with('Z'));
-    Pid::from_raw(pid).is_some_and(|pid| test_kill_process(pid) != Err(Errno::SRCH))
-        && !std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(is_zombie)
+    let exists = Pid::from_raw(pid).is_some_and(|pid| test_kill_process(pid) != Err(Errno::SRCH));
+    exists && !std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(is_zombie)
 }
 
-/// Returns Unix seconds. The systemd units hide the boot id in `/proc`.
+/// Returns the boot time in Unix seconds. The boot id is unavailable, because our systemd units hide it in `/proc`.
 fn read_boot_time(serving: &Serving) -> u64 {
-    (serving.clock().wall().get() / 1000).saturating_sub(clock_gettime(ClockId::Boottime).tv_sec.unsigned_abs())
+    let now_seconds = serving.clock().wall().get() / 1000;
+    let uptime_seconds = clock_gettime(ClockId::Boottime).tv_sec.unsigned_abs();
+    now_seconds.saturating_sub(uptime_seconds)
 }
 
-/// Reports the holders at least `every` so often, and sooner in a small fleet.
+/// Reports the holders at least once per `interval_max`, and more often in a small fleet.
 pub struct HolderReports {
     serving: Arc<Serving>,
-    every: Duration,
+    interval_max: Duration,
     started: UnixMillis,
-    /// What the last accepted report was based on, and when the next is due.
-    sent: Option<((u64, Option<Position>), Duration)>,
+    /// The last report that the control plane accepted.
+    last_sent: Option<SentReport>,
+}
+
+#[derive(Clone, Copy)]
+struct SentReport {
+    basis: ReportBasis,
+    /// When to repeat the report even if nothing has changed, by the monotonic clock.
+    repeat_at: Duration,
+}
+
+/// The inputs of a report. A new report is due when they change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct ReportBasis {
+    changes: u64,
+    position: Option<Position>,
 }
 
 impl HolderReports {
-    pub fn new(serving: Arc<Serving>, every: Duration) -> Self {
-        Self { started: serving.clock().wall(), serving, every, sent: None }
+    pub fn new(serving: Arc<Serving>, interval_max: Duration) -> Self {
+        Self { started: serving.clock().wall(), serving, interval_max, last_sent: None }
     }
 
-    /// One run of the job.
+    /// Runs the reporting job once.
     pub async fn send_if_due<F: Future<Output = Result<(), String>>>(
         &mut self,
         send: impl FnOnce(UsageReport) -> F,
     ) -> JobResult {
         let serving = self.serving.clone();
-        let sent = self.sent;
+        let last_sent = self.last_sent;
         let now = self.serving.clock().monotonic();
-        let build = move || {
-            let basis = (serving.collect_accesses().holders.changes, serving.position());
-            sent.is_none_or(|(known, due)| known != basis || now >= due)
-                .then(|| Some((basis, serving.report_holders()?)))?
+        let build = move || build_report_if_due(&serving, last_sent, now);
+        let Some((basis, report)) = tokio::task::spawn_blocking(build).await? else { return Ok(Outcome::Skipped) };
+
+        // Unchanged reports are repeated, because a control node forgets them when it restarts.
+        let pause = self.choose_pause(report.holders.len());
+        let repeat_interval = self.interval_max.min(pause * 3);
+
+        let usage = UsageReport {
+            started_ms: self.started.get(),
+            uptime_ms: to_millis(now),
+            interval_ms: to_millis(repeat_interval),
+            holders: Some(report),
+            ..Default::default()
         };
-        let Some((basis, holders)) = tokio::task::spawn_blocking(build).await? else { return Ok(Outcome::Skipped) };
-        // Large reports are sent less often, to spare slow links. So are all, if the operator has raised `every` above
-        // its default.
-        let pause = self
-            .serving
-            .report_interval()
-            .unwrap_or_default()
-            .max(Duration::from_millis(30) * holders.holders.len() as u32);
-        let pause = pause.mul_f64((self.every.as_secs_f64() / 60.0).max(1.0)).min(self.every);
-        // A control node that restarts knows nothing until the report is repeated.
-        let repeat = self.every.min(pause * 3);
-        let started_ms = self.started.get();
-        let uptime_ms = to_millis(now);
-        let interval_ms = to_millis(repeat);
-        send(UsageReport { started_ms, uptime_ms, interval_ms, holders: Some(holders), ..Default::default() }).await?;
-        self.sent = Some((basis, now + repeat));
+        send(usage).await?;
+
+        self.last_sent = Some(SentReport { basis, repeat_at: now + repeat_interval });
         Ok(Outcome::RunAgainIn(pause))
     }
+
+    /// Returns the minimum time until the next report.
+    fn choose_pause(&self, holder_count: usize) -> Duration {
+        let fleet_interval = self.serving.report_interval().unwrap_or_default();
+        let pause = fleet_interval.max(REPORT_PAUSE_PER_HOLDER * holder_count as u32);
+
+        // Raising the interval above its default of 60 seconds slows all reports in proportion.
+        let slowdown = (self.interval_max.as_secs_f64() / 60.0).max(1.0);
+        pause.mul_f64(slowdown).min(self.interval_max)
+    }
+}
+
+/// Returns `None` if no report is due, or if the node has no state yet. May block.
+fn build_report_if_due(
+    serving: &Serving,
+    last_sent: Option<SentReport>,
+    now: Duration,
+) -> Option<(ReportBasis, HoldersReport)> {
+    let basis = ReportBasis { changes: serving.collect_accesses().holders.changes, position: serving.position() };
+    if let Some(sent) = last_sent
+        && sent.basis == basis
+        && now < sent.repeat_at
+    {
+        return None;
+    }
+
+    Some((basis, serving.report_holders()?))
 }

@@ -25,23 +25,37 @@ use super::files::Sink;
 
 /// `doctor` shows a loss for this long.
 const LOSS_SHOWN_FOR: Duration = Duration::from_mins(5);
-/// Losses are summed up for this long, so that their own lines do not flood the log.
+/// Losses are aggregated for this long, so that `lost` lines do not flood the log.
 const LOSSES_INTERVAL: Duration = Duration::from_secs(10);
 
 type Fields = Vec<(&'static str, Value)>;
 
 pub(super) struct Batch {
     pub(super) events: Vec<AccessEvent>,
-    /// The node stops. The writer drops this when it has finished.
+    /// Set on the final batch at shutdown. The writer drops the sender when it has finished.
     pub(super) last: Option<SyncSender<()>>,
+}
+
+/// Lookups that are missing from the log, with the times of the first and the last.
+#[derive(Clone, Copy)]
+struct Loss {
+    count: u64,
+    first: UnixMillis,
+    last: UnixMillis,
+}
+
+#[derive(Clone, Copy)]
+struct LatestLoss {
+    at: Duration,
+    cause: &'static str,
 }
 
 pub(super) struct Losses {
     clock: Arc<dyn Clock>,
     counter: metrics::Counter,
-    /// By cause: the lookups that no `lost` line has yet, and the times of the first and the last.
-    unlogged: Mutex<BTreeMap<&'static str, (u64, UnixMillis, UnixMillis)>>,
-    latest: Mutex<Option<(Duration, &'static str)>>,
+    /// Losses that have no `lost` line yet, by cause.
+    unlogged: Mutex<BTreeMap<&'static str, Loss>>,
+    latest: Mutex<Option<LatestLoss>>,
     write_error: Mutex<Option<String>>,
 }
 
@@ -54,25 +68,27 @@ impl Losses {
     pub(super) fn add(&self, cause: &'static str, count: u64) {
         if count > 0 {
             self.counter.increment(count);
-            *self.latest.lock() = Some((self.clock.monotonic(), cause));
-            self.remember(cause, (count, self.clock.wall(), self.clock.wall()));
+            *self.latest.lock() = Some(LatestLoss { at: self.clock.monotonic(), cause });
+            self.remember(cause, Loss { count, first: self.clock.wall(), last: self.clock.wall() });
         }
     }
 
-    fn remember(&self, cause: &'static str, new: (u64, UnixMillis, UnixMillis)) {
-        self.unlogged
-            .lock()
-            .entry(cause)
-            .and_modify(|old| *old = (old.0 + new.0, old.1.min(new.1), old.2.max(new.2)))
-            .or_insert(new);
+    fn remember(&self, cause: &'static str, new: Loss) {
+        let mut unlogged = self.unlogged.lock();
+        let total = unlogged.entry(cause).or_insert(Loss { count: 0, ..new });
+        total.count += new.count;
+        total.first = total.first.min(new.first);
+        total.last = total.last.max(new.last);
     }
 
     pub(super) fn describe_problem(&self) -> Option<String> {
-        let recent = self.latest.lock().filter(|(at, _)| self.clock.monotonic() < *at + LOSS_SHOWN_FOR);
-        self.write_error
-            .lock()
-            .clone()
-            .or_else(|| recent.map(|(_, cause)| format!("recent lookups are missing from the access log ({cause})")))
+        let recent = self.latest.lock().filter(|loss| self.clock.monotonic() < loss.at + LOSS_SHOWN_FOR);
+        if let Some(error) = self.write_error.lock().clone() {
+            return Some(error);
+        }
+
+        let cause = recent?.cause;
+        Some(format!("recent lookups are missing from the access log ({cause})"))
     }
 }
 
@@ -84,11 +100,12 @@ pub(super) struct Writer {
     /// The number of lines written. A gap therefore means that a line was lost afterwards.
     sequence: u64,
     every: Duration,
-    /// Denials may take a tenth of the log per day, so that they cannot push out reads. This is the number of lines per
-    /// hour.
+    /// The hourly limit on denial lines. Denials may fill a tenth of the log per day, so that they cannot push out
+    /// reads.
     denials_max: u64,
-    /// The current hour, and its lines of denials.
-    denials: (u64, u64),
+    /// The hour for which `denials_logged` counts.
+    denials_hour: u64,
+    denials_logged: u64,
 }
 
 impl Writer {
@@ -103,7 +120,8 @@ impl Writer {
             sequence: 0,
             every: config.every,
             denials_max,
-            denials: (0, 0),
+            denials_hour: 0,
+            denials_logged: 0,
         }
     }
 
@@ -115,10 +133,12 @@ impl Writer {
             if now >= alive_at && self.write_marker(if self.sequence == 0 { "start" } else { "alive" }) {
                 alive_at = now + self.every;
             }
+
             let over_limit = events.extract_if(.., |event| !self.admit(event, now)).map(|event| event.count).sum();
             self.losses.add("denial_limit", over_limit);
             let written = self.write_lines(events.iter().map(describe_event));
             self.losses.add("write_failed", events[written..].iter().map(|event| event.count).sum());
+
             if (now >= losses_at || last.is_some()) && self.write_losses() {
                 losses_at = now + LOSSES_INTERVAL;
             }
@@ -129,14 +149,20 @@ impl Writer {
         }
     }
 
+    /// Applies the hourly limit on denials. Returns true if the event may be logged.
     fn admit(&mut self, event: &AccessEvent, now: Duration) -> bool {
         let AccessOutcome::Denied { .. } = event.access.outcome else { return true };
+
         let hour = now.as_secs() / 3600;
-        let logged = if self.denials.0 == hour { self.denials.1 } else { 0 };
+        if self.denials_hour != hour {
+            self.denials_hour = hour;
+            self.denials_logged = 0;
+        }
+
         // Unauthenticated clients must leave room for the denials of known consumers.
-        let has_room =
-            logged < if event.access.reader.consumer.is_some() { self.denials_max } else { self.denials_max / 2 };
-        self.denials = (hour, logged + u64::from(has_room));
+        let limit = if event.access.reader.consumer.is_some() { self.denials_max } else { self.denials_max / 2 };
+        let has_room = self.denials_logged < limit;
+        self.denials_logged += u64::from(has_room);
         has_room
     }
 
@@ -146,26 +172,24 @@ impl Writer {
 
     fn write_losses(&mut self) -> bool {
         let losses = std::mem::take(&mut *self.losses.unlogged.lock());
-        let written = self.write_lines(losses.iter().map(|(cause, (count, first, last))| {
+        let written = self.write_lines(losses.iter().map(|(cause, Loss { count, first, last })| {
             [vec![("event", json!("lost")), ("cause", json!(cause))], describe_period(*count, *first, *last)].concat()
         }));
-        losses.into_iter().skip(written).for_each(|(cause, loss)| self.losses.remember(cause, loss));
+
+        for (cause, loss) in losses.into_iter().skip(written) {
+            self.losses.remember(cause, loss);
+        }
         written > 0
     }
 
     /// Returns how many lines were written.
     fn write_lines(&mut self, lines: impl Iterator<Item = Fields>) -> usize {
         let time = date(self.losses.clock.wall().get());
-        let format_line = |(fields, sequence): (Fields, u64)| {
-            let head =
-                [("time", json!(time)), ("node", json!(self.node)), ("run", json!(self.run)), ("seq", json!(sequence))];
-            let present = head.into_iter().chain(fields).filter(|(_, value)| !value.is_null());
-            format!(
-                "{{{}}}\n",
-                present.map(|(name, value)| format!("\"{name}\":{value}")).collect::<Vec<_>>().join(",")
-            )
-        };
-        let lines: Vec<String> = lines.zip(self.sequence + 1..).map(format_line).collect();
+        let lines: Vec<String> = lines
+            .zip(self.sequence + 1..)
+            .map(|(fields, sequence)| self.format_line(&time, sequence, fields))
+            .collect();
+
         let mut written = 0;
         while written < lines.len() {
             let result = self.sink.append(&lines[written..]);
@@ -174,8 +198,18 @@ impl Writer {
             let Ok(count) = result else { break };
             written += count;
         }
+
         self.sequence += written as u64;
         written
+    }
+
+    /// Formats one line of JSON. Keeps the order of the fields, and omits nulls.
+    fn format_line(&self, time: &str, sequence: u64, fields: Fields) -> String {
+        let head =
+            [("time", json!(time)), ("node", json!(self.node)), ("run", json!(self.run)), ("seq", json!(sequence))];
+        let present = head.into_iter().chain(fields).filter(|(_, value)| !value.is_null());
+        let members: Vec<_> = present.map(|(name, value)| format!("\"{name}\":{value}")).collect();
+        format!("{{{}}}\n", members.join(","))
     }
 }
 
@@ -201,6 +235,7 @@ fn describe_event(event: &AccessEvent) -> Fields {
             )
         }
     };
+
     let who = vec![
         ("event", json!(name)),
         ("account", json!(event.account_name)),

@@ -1,4 +1,4 @@
-//! These limits say how much memory a request may use before its sender is known.
+//! Limits the memory that a request may use before its sender is authenticated.
 //!
 //! tonic allocates the memory for a message as soon as its length has arrived, and decodes the message before the
 //! handler can check the caller. So the sender is checked before that, by headers and connection alone:
@@ -6,11 +6,11 @@
 //! | sender | largest message |
 //! |---|---|
 //! | has no valid proof | none: the call is rejected at once |
-//! | not known in this copy, for example with a new token | 2 KiB, and only a limited number of calls at the same time |
+//! | unknown to this replica, for example with a new token | 2 KiB, and a limited number of concurrent calls |
 //! | known | 16 KiB, or 256 KiB for calls that may name many secrets |
 //!
-//! A reply is limited too: it stays in memory after its handler has finished, until its reader has taken it. So the
-//! handler puts a [`Permit`] into the extensions of the reply, and this layer moves it into the body.
+//! Replies are limited too, because they stay in memory until the client reads them. The handler puts a [`Permit`] into
+//! the reply's extensions, and this layer moves it into the body.
 
 use std::{
     convert::Infallible,
@@ -35,11 +35,11 @@ use super::{
 
 /// This is enough for 256 of the longest names.
 const MANY_NAMES_BYTES_MAX: usize = 256 << 10;
-/// This is enough for 256 names of usual length, and for every other call.
+/// This is enough for 256 names of typical length, and for every other call.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// This is enough for one lookup with the longest names.
 const UNKNOWN_BYTES_MAX: usize = 2 << 10;
-/// The most calls of unknown senders at the same time, over all connections. tonic needs another 8 KiB for each.
+/// Limits concurrent calls from unknown senders, across all connections. tonic needs another 8 KiB for each.
 const UNKNOWN_CALLS_MAX: usize = 2048;
 
 /// The calls whose requests may name many secrets.
@@ -52,7 +52,7 @@ pub(crate) struct BoundedRequests(Arc<Bounded>);
 struct Bounded {
     service: Service,
     small: LookupServer<Service>,
-    usual: LookupServer<Service>,
+    standard: LookupServer<Service>,
     large: LookupServer<Service>,
     unknown_calls: Arc<Semaphore>,
 }
@@ -62,7 +62,7 @@ impl BoundedRequests {
         let bounded = |bytes| LookupServer::new(service.clone()).max_decoding_message_size(bytes);
         Self(Arc::new(Bounded {
             small: bounded(UNKNOWN_BYTES_MAX),
-            usual: bounded(REQUEST_BYTES_MAX),
+            standard: bounded(REQUEST_BYTES_MAX),
             large: bounded(MANY_NAMES_BYTES_MAX),
             unknown_calls: Arc::new(Semaphore::new(UNKNOWN_CALLS_MAX)),
             service,
@@ -80,19 +80,21 @@ impl Bounded {
         let may_be_large = MANY_NAMES.iter().any(|call| request.uri().path().ends_with(call));
         let connection = request.extensions().get::<ProvenPeer>();
         if !may_be_large && connection.is_some_and(|connection| connection.has_called) {
-            return Ok((&self.usual, None));
+            return Ok((&self.standard, None));
         }
+
         let known = match Credential::from_head(request.headers(), request.extensions())
             .verify_caller(&self.service.authenticator, None)
         {
             Ok(caller) => self.service.lookup.whoami(&caller).is_ok(),
-            // This user of the same machine names its consumer in the request.
+            // A local user who names its consumer in the request.
             Err(LookupError::PeerAmbiguous { .. }) => true,
             Err(error) => return Err(error),
         };
+
         match (known, may_be_large) {
             (true, true) => Ok((&self.large, None)),
-            (true, false) => Ok((&self.usual, None)),
+            (true, false) => Ok((&self.standard, None)),
             (false, _) => {
                 let busy = LookupError::Busy {
                     what: "concurrent unauthenticated requests",
@@ -123,7 +125,7 @@ where
     type Future = BoxFuture<http::Response<Body>, Infallible>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        self.0.usual.clone().poll_ready(context)
+        self.0.standard.clone().poll_ready(context)
     }
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
@@ -132,14 +134,12 @@ where
             Err(error) => {
                 let call_id = CallId::from_headers(request.headers()).text();
                 let credential = Credential::from_head(request.headers(), request.extensions());
-                let rejection = self
-                    .0
-                    .service
-                    .report_error("head", call_id, &self.0.service.reject(&credential, error))
-                    .into_http();
+                let error = self.0.service.reject(&credential, error);
+                let rejection = self.0.service.report_error("head", call_id, &error).into_http();
                 return Box::pin(async move { Ok(rejection) });
             }
         };
+
         Box::pin(async move {
             let mut reply = response.await?;
             drop(permit);

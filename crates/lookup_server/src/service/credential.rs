@@ -1,4 +1,4 @@
-//! A credential is everything that one call brings to prove who makes it.
+//! Extracts a call's credential and request id from its headers and connection.
 
 use std::{sync::Arc, time::Duration};
 
@@ -43,9 +43,9 @@ impl Credential {
         }
     }
 
-    /// Creates the credential of a connection in frames. `authorization` is the text that gRPC sends as metadata. It is
+    /// Creates a credential for frames and the HTTP fast path. `authorization` has the format of the header, and is
     /// empty if the caller has no token.
-    pub(crate) fn in_frames(connection: ProvenPeer, authorization: &[u8]) -> Self {
+    pub(crate) fn from_authorization(connection: ProvenPeer, authorization: &[u8]) -> Self {
         let bearer = (!authorization.is_empty()).then(|| parse_bearer(authorization));
         Self { connection, bearer, timeout: None, kind: ReaderKind::Unmarked, instance: None }
     }
@@ -54,12 +54,12 @@ impl Credential {
         Self { bearer: Some(parse_bearer(format!("Bearer {token}").as_bytes())), ..self }
     }
 
-    /// Leaves out what the client says about itself, which counts only once it is authenticated.
+    /// Omits the client's self-reported fields, which are recorded only after authentication.
     pub(super) fn origin(&self) -> Origin {
         self.connection.origin()
     }
 
-    /// Verifies who calls. If the request names a consumer, the caller acts as that one.
+    /// Authenticates the caller. If the request names a consumer, the caller acts as that consumer.
     pub fn verify_caller(
         &self,
         authenticator: &Authenticator,
@@ -72,8 +72,8 @@ impl Credential {
 
     /// Returns how long the call may wait for a position. If the call has a
     /// deadline, it is nine tenths of that, which leaves time for the reply.
-    pub(crate) fn patience(&self, options: &ServiceOptions) -> Duration {
-        self.timeout.map_or(options.patience, |timeout| timeout - timeout / 10).min(options.timeout_max)
+    pub(crate) fn position_timeout(&self, options: &ServiceOptions) -> Duration {
+        self.timeout.map_or(options.position_timeout, |timeout| timeout - timeout / 10).min(options.timeout_max)
     }
 }
 
@@ -104,6 +104,7 @@ fn parse_bearer(value: &[u8]) -> Result<zeroize::Zeroizing<String>, LookupError>
     if value.len() > AUTHORIZATION_BYTES_MAX {
         return Err(reject("too long to be a token"));
     }
+
     let text = std::str::from_utf8(value).map_err(|_| reject("not text"))?;
     let parts = text.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
     let (_, token) = parts.ok_or_else(|| reject("not of the form `Bearer TOKEN`"))?;
@@ -115,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bearer_other_schemes_and_endless_texts_are_rejected_without_repeating_them() {
+    fn invalid_authorization_is_rejected_without_echoing_it() {
         assert_eq!(parse_bearer(b"bearer cbc_x").unwrap().as_str(), "cbc_x");
         for bad in [&b"Basic c2VjcmV0"[..], b"secret", &[b'x'; AUTHORIZATION_BYTES_MAX + 1], b"Bearer \xff"] {
             let error = parse_bearer(bad).unwrap_err().to_string();

@@ -1,6 +1,6 @@
-//! This module answers lookups over plain HTTP, for curl and for programs without a client library.
+//! Serves lookups over plain HTTP, for curl and for programs without a client library.
 //!
-//! | path | answer |
+//! | path | response |
 //! |---|---|
 //! | `/v1/secrets` | the names under which the caller reads secrets |
 //! | `/v1/secrets/DB` | the bytes of the value, and nothing else |
@@ -9,16 +9,15 @@
 //! | `POST /v1/secrets/DB?failure=REASON` | nothing: the caller reports that the candidate of a rollout has failed |
 //! | `POST /v1/secrets/DB?result=success` | nothing: the caller reports the result of one request with the candidate |
 //!
-//! The path says what to read. The headers and the connection say who reads. So a request needs no body. The same code
-//! as for gRPC checks the permission.
+//! The path selects the secret, and the headers and connection identify the caller, so a request needs no body.
+//! Permissions are checked by the same code as for gRPC.
 //!
 //! **Invariants**
 //! 1. A response with status 200 has the whole value. Errors have another status, and a body in JSON.
 //! 2. No cache may keep a response, and scripts of other sites cannot read one.
 //!
-//! tonic ends a request after the `request_timeout` of its connection, or after its header `grpc-timeout`, with an
-//! empty answer and status
-//! 200. A service would take that for an empty secret. So each request ends earlier here, with status 504.
+//! When the connection's `request_timeout` or the `grpc-timeout` header expires, tonic returns an empty response with
+//! status 200. A service would mistake that for an empty secret, so this module times out earlier, with status 504.
 
 use std::time::Duration;
 
@@ -39,12 +38,12 @@ use wire::{
 use super::{
     Service,
     credential::{CallId, Credential},
-    permits::{Holder, Permit, hold_until_sent},
+    permits::{Permit, PermitOwner, hold_until_sent},
 };
 
 /// The longest time that a request may wait for another value.
 const WAIT_MAX: Duration = Duration::from_secs(25);
-/// The time between two checks of a waiting caller without a new state. Its token may have expired.
+/// How often a long poll is rechecked without a new state, because its token may have expired.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The parsed path and query of a request.
@@ -53,7 +52,7 @@ pub(super) struct UrlTarget {
     /// Set if the path names an account but no consumer.
     pub(super) account: Option<AccountTarget>,
     pub(super) consumer: Option<ConsumerTarget>,
-    /// The secret to read. None asks for the list of names.
+    /// The secret to read. `None` requests the list of names.
     pub(super) wanted: Option<LookupTarget>,
     pub(super) freshness: FreshnessTarget,
     wait: Option<Duration>,
@@ -73,24 +72,29 @@ impl UrlTarget {
 }
 
 impl Service {
-    /// Answers a request. It does not read the body. `proven` is called when a known caller begins to wait for another
-    /// value.
-    pub(crate) async fn answer_http<B>(
+    /// Handles a request without reading its body. `on_long_poll` runs when an authenticated caller starts to wait for
+    /// a new value.
+    pub(crate) async fn handle_http<B>(
         &self,
         request: &http::Request<B>,
-        proven: &(dyn Fn() + Sync),
+        on_long_poll: &(dyn Fn() + Sync),
     ) -> http::Response<Body> {
         let credential = Credential::from_head(request.headers(), request.extensions());
         let call_id = CallId::from_headers(request.headers()).text();
         let limit = self.choose_time_limit(request.headers());
-        let answer = tokio::select! {
+
+        let method = request.method();
+        let uri = request.uri();
+        let outcome = tokio::select! {
             biased;
-            answer = self.try_answer(request.method(), request.uri(), request.headers(), credential, proven) => answer,
+            outcome = self.try_handle_http(method, uri, request.headers(), credential, on_long_poll) => outcome,
             () = self.lookup.serving().clock().sleep(limit) => {
-                Err(HttpError::Request(PublicError::new(ErrorKind::DeadlineExceeded, format!("the lookup timed out after {limit:?}"))))
+                let message = format!("the lookup timed out after {limit:?}");
+                Err(HttpError::Request(PublicError::new(ErrorKind::DeadlineExceeded, message)))
             }
         };
-        let response = match answer {
+
+        let response = match outcome {
             Ok(response) => response,
             Err(HttpError::Request(error)) => build_error_response(&error.with_request_id(call_id.unwrap_or_default())),
             Err(HttpError::Method) => {
@@ -113,51 +117,61 @@ impl Service {
         wire::read_grpc_timeout(headers).map_or(Duration::MAX, |timeout| timeout / 2).min(self.options.timeout_max)
     }
 
-    async fn try_answer(
+    async fn try_handle_http(
         &self,
         method: &Method,
         uri: &http::Uri,
         headers: &HeaderMap,
         credential: Credential,
-        proven: &(dyn Fn() + Sync),
+        on_long_poll: &(dyn Fn() + Sync),
     ) -> Result<http::Response<Body>, HttpError> {
-        let mut target = read_path(uri.path())?;
+        let mut target = parse_path(uri.path())?;
         let is_read = method == Method::GET || method == Method::HEAD;
         if !is_read && method != Method::POST {
             return Err(HttpError::Method);
         }
-        read_query(&mut target, uri.query().unwrap_or_default())?;
+        parse_query(&mut target, uri.query().unwrap_or_default())?;
+
+        // POST is only for reports about a candidate, and reports need POST.
         match (target.failure.as_deref().map(CandidateResult::Failure).or(target.result), is_read) {
             (None, true) => {}
             (None, false) => return Err(HttpError::Method),
             (Some(_), true) => return Err(FieldError::new("failure", "is a report: send it with POST").into()),
-            (Some(result), false) => return self.take_result(&credential, &target, result).await,
+            (Some(result), false) => return self.handle_result_report(&credential, &target, result).await,
         }
+
         let as_json = headers.get(header::ACCEPT).is_some_and(|accept| wants_json(accept.as_bytes()));
         let Some(wanted) = &target.wanted else { return self.list_names(&credential, &target).await };
         let caller = self.find_http_caller(&credential, &target).await?;
-        if let Some(wait) = target.wait.filter(|_| headers.contains_key(header::IF_NONE_MATCH)) {
+
+        // Long poll: wait while the caller already has the current value.
+        if let Some(wait) = target.wait
+            && headers.contains_key(header::IF_NONE_MATCH)
+        {
             // Leave time to wait for the position before, and to read the value after.
             let limit = self.options.timeout_max;
-            let wait = wait.min(limit - self.options.patience.min(limit / 10));
+            let wait = wait.min(limit - self.options.position_timeout.min(limit / 10));
             let deny = |error| self.lookup.deny(&caller, Some(wanted), error);
             let reader = self.lookup.identify_reader(&caller, target.freshness).map_err(deny)?;
-            // The response may take long. Until then the caller would count as a stranger, and lose its connection to
-            // others.
-            proven();
-            let _permit = self.watches.take(|| Holder::Consumer(reader), 1)?;
+
+            // Otherwise the connection would count as unauthenticated until the response, and could be evicted.
+            on_long_poll();
+            let _permit = self.watches.take(|| PermitOwner::Consumer(reader), 1)?;
+
             let query = Query { caller: &caller, wanted, freshness: target.freshness };
             let is_unchanged = || {
                 self.confirm_caller(&caller)?;
-                self.lookup.peek(&query).map(|(.., tag)| matches_etag(headers, tag)).map_err(deny)
+                self.lookup.resolve_version(&query).map(|resolved| matches_etag(headers, resolved.tag)).map_err(deny)
             };
             self.wait_while(wait, POLL_INTERVAL, is_unchanged).await?;
         }
+
         let found = self.lookup.fetch(&caller, wanted, target.freshness).await?;
         if matches_etag(headers, found.tag) {
             return Ok(build_value_response(&found, StatusCode::NOT_MODIFIED, Body::empty()));
         }
-        let permit = self.take_reply_permit(&caller, found.value.expose().len())?;
+
+        let permit = self.acquire_reply_permit(&caller, found.value.expose().len())?;
         let (kind, bytes) = if as_json {
             ("application/json", encode_json(wanted, &found))
         } else {
@@ -168,7 +182,7 @@ impl Service {
         Ok(response)
     }
 
-    async fn take_result(
+    async fn handle_result_report(
         &self,
         credential: &Credential,
         target: &UrlTarget,
@@ -180,39 +194,51 @@ impl Service {
             .ok_or_else(|| FieldError::new("failure", "needs a secret in the path, as in /v1/secrets/NAME"))?;
         let caller = self.find_http_caller(credential, target).await?;
         self.lookup.report_result(&caller, wanted, result)?;
+
         let mut response = http::Response::new(Body::empty());
         *response.status_mut() = StatusCode::NO_CONTENT;
         Ok(response)
     }
 
-    /// Finds the caller, and waits for the position that `freshness` demands. If a user may act as several consumers
-    /// and names none, the caller is the only one of them that has the binding, or any binding for a list. It must
-    /// belong to the account in the path.
+    /// Authenticates the caller, and waits for the requested position.
     async fn find_http_caller(&self, credential: &Credential, target: &UrlTarget) -> Result<Caller, HttpError> {
         let account = target.account.as_ref();
         let freshness = target.freshness;
-        let binding = target.wanted.as_ref().map(|wanted| &wanted.binding);
         let proven = match credential.verify_caller(&self.authenticator, target.consumer.clone()) {
             Err(LookupError::PeerAmbiguous { uid }) => Err(uid),
             other => Ok(other.map_err(|error| self.reject(credential, error))?),
         };
-        self.lookup.wait_for_position(freshness, credential.patience(&self.options)).await;
-        let uid = match proven {
+
+        self.lookup.wait_for_position(freshness, credential.position_timeout(&self.options)).await;
+        match proven {
             Ok(caller) if account.is_some() => {
                 let reader = self
                     .lookup
                     .identify_reader(&caller, freshness)
                     .map_err(|error| self.lookup.deny(&caller, target.wanted.as_ref(), error))?;
                 let named = ConsumerTarget { account: account.cloned(), kind: reader.kind, name: reader.name };
-                return Ok(self.verify_caller(credential, Some(named))?);
+                Ok(self.verify_caller(credential, Some(named))?)
             }
-            Ok(caller) => return Ok(self.confirm_caller(&caller).map(|()| caller)?),
-            Err(uid) => uid,
-        };
-        let may = |consumer: &ConsumerRef| self.authenticator.may_act_as(uid, consumer);
+            Ok(caller) => {
+                self.confirm_caller(&caller)?;
+                Ok(caller)
+            }
+            Err(uid) => self.infer_caller(credential, target, uid),
+        }
+    }
+
+    /// For a user who may act as several consumers and names none, selects the only one that has the
+    /// binding (or any binding, for a list). It must belong to the account in the path.
+    fn infer_caller(&self, credential: &Credential, target: &UrlTarget, uid: u32) -> Result<Caller, HttpError> {
+        let account = target.account.as_ref();
+        let freshness = target.freshness;
+        let binding = target.wanted.as_ref().map(|wanted| &wanted.binding);
+
+        let may_act_as = |consumer: &ConsumerRef| self.authenticator.may_act_as(uid, consumer);
         let readers =
-            self.lookup.list_readers(&self.authenticator.list_accounts(uid), account, binding, may, freshness);
+            self.lookup.list_readers(&self.authenticator.list_accounts(uid), account, binding, may_act_as, freshness);
         let readers = readers.map_err(|error| self.reject(credential, error))?;
+
         let Some(first) = readers.first() else {
             let what = binding.map_or_else(|| "any binding".to_owned(), |binding| format!("a binding {binding}"));
             let within = account.map(|account| format!(" in account {account}")).unwrap_or_default();
@@ -230,15 +256,17 @@ impl Service {
             );
             return Err(HttpError::Request(PublicError::new(ErrorKind::InvalidArgument, message)));
         }
+
         let account = Some(IdOrName { id: Some(first.account), name: None });
-        Ok(self
-            .verify_caller(credential, Some(ConsumerTarget { account, kind: first.kind, name: first.name.clone() }))?)
+        let named = ConsumerTarget { account, kind: first.kind, name: first.name.clone() };
+        Ok(self.verify_caller(credential, Some(named))?)
     }
 
     async fn list_names(&self, credential: &Credential, target: &UrlTarget) -> Result<http::Response<Body>, HttpError> {
         let caller = self.find_http_caller(credential, target).await?;
         let listed =
             self.lookup.list(&caller, target.freshness).map_err(|error| self.lookup.deny(&caller, None, error))?;
+
         let row = |bound: &BoundName| {
             let name = join_name(&bound.binding, bound.secret.as_ref());
             // Names have no characters that need escaping in JSON.
@@ -251,12 +279,12 @@ impl Service {
             listed.position,
             rows.join(",")
         );
-        let permit = self.take_reply_permit(&caller, text.len())?;
+
+        let permit = self.acquire_reply_permit(&caller, text.len())?;
         Ok(json_response(StatusCode::OK, held_body(text.into(), permit)))
     }
 }
 
-/// The reason why there is no value.
 pub(super) enum HttpError {
     /// The request itself is wrong.
     Request(PublicError),
@@ -277,15 +305,17 @@ impl From<LookupError> for HttpError {
     }
 }
 
-pub(super) fn read_path(path: &str) -> Result<UrlTarget, HttpError> {
+pub(super) fn parse_path(path: &str) -> Result<UrlTarget, HttpError> {
     let unknown = || {
         let message = "this path does not exist: read a secret at /v1/secrets/NAME, or list all names at /v1/secrets";
         HttpError::Request(PublicError::new(ErrorKind::NotFound, message))
     };
+
     // Some clients send `STORE%2FNAME` for a name with two parts.
     let path = percent_decode_str(path).decode_utf8().map_err(|_| unknown())?;
     let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
     let ["v1", rest @ ..] = &parts[..] else { return Err(unknown()) };
+
     let (mut account, rest) = match rest {
         ["accounts", account, rest @ ..] => (Some(IdOrName::parse("account", (*account).to_owned())?), rest),
         rest => (None, rest),
@@ -298,10 +328,10 @@ pub(super) fn read_path(path: &str) -> Result<UrlTarget, HttpError> {
         }
         rest => (None, rest),
     };
+
     let (binding, secret) = match rest {
         ["secrets"] => return Ok(UrlTarget { account, consumer, ..UrlTarget::default() }),
         ["secrets", binding] => ((*binding).to_owned(), None),
-
         ["secrets", store, secret] => {
             (types::name_store_binding(store), Some(parse::name("secret", (*secret).to_owned())?))
         }
@@ -311,7 +341,7 @@ pub(super) fn read_path(path: &str) -> Result<UrlTarget, HttpError> {
     Ok(UrlTarget { account, consumer, wanted: Some(wanted), ..UrlTarget::default() })
 }
 
-fn read_query(target: &mut UrlTarget, query: &str) -> Result<(), HttpError> {
+fn parse_query(target: &mut UrlTarget, query: &str) -> Result<(), HttpError> {
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         let duration = || {
             humantime::parse_duration(&value)
@@ -344,12 +374,12 @@ fn read_query(target: &mut UrlTarget, query: &str) -> Result<(), HttpError> {
     Ok(())
 }
 
-/// Tells if the caller accepts only JSON. Many libraries name JSON first, but accept anything.
+/// Whether the caller accepts only JSON. Many libraries list JSON first, but accept anything.
 pub(super) fn wants_json(accept: &[u8]) -> bool {
     accept.starts_with(b"application/json") && !accept.windows(3).any(|part| part == b"*/*")
 }
 
-/// Tells if the caller already has the value with this tag.
+/// Whether the caller already has the value with this tag.
 fn matches_etag(headers: &HeaderMap, tag: Tag) -> bool {
     let own = format!("\"{:016x}\"", tag.0);
     let sent =
@@ -360,11 +390,13 @@ fn matches_etag(headers: &HeaderMap, tag: Tag) -> bool {
 fn build_value_response(found: &OpenedValue, status: StatusCode, body: Body) -> http::Response<Body> {
     let mut response = http::Response::new(body);
     *response.status_mut() = status;
+
     let mut put = |name: HeaderName, text: String| {
         if let Ok(value) = HeaderValue::try_from(text) {
             response.headers_mut().insert(name, value);
         }
     };
+
     put(header::ETAG, format!("\"{:016x}\"", found.tag.0));
     put(HeaderName::from_static("cinnabar-version"), found.version.to_string());
     put(HeaderName::from_static("cinnabar-position"), found.position.to_string());
@@ -395,6 +427,7 @@ fn encode_json(wanted: &LookupTarget, found: &OpenedValue) -> Bytes {
             )),
         ),
     };
+
     let age = found.age.millis().map_or_else(|| "null".to_owned(), |age| age.to_string());
     let version = found.version;
     let position = found.position;
@@ -405,7 +438,7 @@ fn encode_json(wanted: &LookupTarget, found: &OpenedValue) -> Bytes {
     json.into()
 }
 
-/// Makes a body that keeps its permit until it has left the node.
+/// Creates a body that holds its permit until it has been sent.
 pub(super) fn held_body(bytes: Bytes, permit: Permit) -> Body {
     hold_until_sent(Body::new(Full::new(bytes)), permit.into())
 }
@@ -417,7 +450,7 @@ pub(super) fn json_response(status: StatusCode, body: Body) -> http::Response<Bo
     response
 }
 
-/// Shows an error as JSON, with the status and headers that belong to it.
+/// Encodes an error as JSON, with the matching status and headers.
 pub fn build_error_response(error: &PublicError) -> http::Response<Body> {
     let status = StatusCode::from_u16(error.kind.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     // The default advice for these kinds is for operators. Consumers have no roles or contexts.
@@ -427,6 +460,7 @@ pub fn build_error_response(error: &PublicError) -> http::Response<Body> {
         }
         kind => kind.advice(),
     };
+
     let mut json = serde_json::json!({ "kind": error.kind.name(), "message": error.message, "next": next });
     if !error.reason.is_empty() {
         json["reason"] = error.reason.as_str().into();
@@ -436,6 +470,7 @@ pub fn build_error_response(error: &PublicError) -> http::Response<Body> {
         json["request_id"] = error.request_id.as_str().into();
     }
     let json = serde_json::json!({ "error": json });
+
     let mut response = json_response(status, Body::new(Full::new(Bytes::from(format!("{json}\n")))));
     if error.kind.retryable() {
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));

@@ -1,7 +1,7 @@
 //! The pipelined stream receives lookups and sends each outcome as soon as it is ready, in any order.
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
-use lookup::{Allowed, Caller, CandidateResult, LookupError, ProvenPeer, Query, RawTarget};
+use lookup::{Authorized, Caller, CandidateResult, LookupError, ProvenPeer, Query, RawTarget};
 use tonic::{Status, Streaming};
 use types::Position;
 use wire::{
@@ -26,41 +26,48 @@ pub(super) struct StreamLookups {
     pub(super) service: Service,
     callers: CallerCache,
     /// The lookups that wait for a position or for the disk.
-    pub(super) waiting: FuturesUnordered<BoxFuture<'static, Decided>>,
+    pub(super) waiting: FuturesUnordered<BoxFuture<'static, TaggedOutcome>>,
 }
 
-/// The tag of a lookup, and its outcome before the value is opened.
-pub(super) type Decided = (u64, Result<Allowed, LookupError>);
+/// A request's tag, and the outcome of its authorization.
+pub(super) struct TaggedOutcome {
+    pub(super) tag: u64,
+    pub(super) outcome: Result<Authorized, LookupError>,
+}
 
 pub(super) fn is_lookup(request: &v1::StreamRequest) -> bool {
     request.identify.is_none() && request.failure.is_none() && request.result() == v1::UseResult::Unspecified
 }
 
 impl Pipeline {
-    /// Returns the next reply, and the stream for the one after it.
+    /// The step function for `stream::unfold`.
     pub(super) async fn step(mut self) -> Option<(Result<v1::StreamReply, Status>, Self)> {
         while !(self.ended && self.lookups.waiting.is_empty()) {
             let reading = self.lookups.has_room() && !self.ended;
-            let (tag, outcome) = tokio::select! {
-                            biased;
-                            () = self.lookups.service.stop.cancelled() => return self.end_with(LookupError::Stopping.public().into()),
-                            Some(decided) = self.lookups.waiting.next() => decided,
-                            request = self.requests.message(), if reading => match request {
-                                Ok(Some(request)) if !is_lookup(&request) => return Some((Ok(self.lookups.answer_other(request)), self)),
-            Ok(Some(request)) => match self.lookups.begin(request, None) {
-                                    Some(decided) => decided,
-                                    None => continue,
-                                },
+            let TaggedOutcome { tag, outcome } = tokio::select! {
+                biased;
+                () = self.lookups.service.stop.cancelled() => {
+                    return self.end_with(LookupError::Stopping.public().into());
+                }
+                Some(decided) = self.lookups.waiting.next() => decided,
+                request = self.requests.message(), if reading => match request {
+                    Ok(Some(request)) if !is_lookup(&request) => {
+                        return Some((Ok(self.lookups.handle_non_lookup(request)), self));
+                    }
+                    Ok(Some(request)) => match self.lookups.begin(request, None) {
+                        Some(decided) => decided,
+                        None => continue,
+                    },
+                    Ok(None) => {
+                        self.ended = true;
+                        continue;
+                    }
+                    Err(status) => return self.end_with(status),
+                },
+            };
 
-                                Ok(None) => {
-                                    self.ended = true;
-                                    continue;
-                                }
-                                Err(status) => return self.end_with(status),
-                            },
-                        };
             let service = &self.lookups.service;
-            let outcome = outcome.and_then(|allowed| service.lookup.open(&allowed));
+            let outcome = outcome.and_then(|authorized| service.lookup.decrypt(&authorized));
             let reply = v1::StreamReply { tag, outcome: Some(service.encode_outcome(outcome)), identity: None };
             return Some((Ok(reply), self));
         }
@@ -80,14 +87,14 @@ impl StreamLookups {
         Self { service, callers: CallerCache { credential, last: None }, waiting: FuturesUnordered::new() }
     }
 
-    /// Tells if one more lookup may wait.
+    /// Whether another lookup may be added to `waiting`.
     pub(super) fn has_room(&self) -> bool {
         self.waiting.len() < self.service.options.stream_waiting_max
     }
 
-    /// Answers a lookup at once if possible. Otherwise the lookup waits for its position or for the disk, and this
-    /// returns none. `consumer` is how the request had its consumer encoded, if that is known.
-    pub(super) fn begin(&mut self, request: v1::StreamRequest, consumer: Option<&[u8]>) -> Option<Decided> {
+    /// Authorizes a lookup immediately if possible. If it needs a later position or the disk, adds it to `waiting` and
+    /// returns `None`. `consumer` is the request's encoded consumer field, if available.
+    pub(super) fn begin(&mut self, request: v1::StreamRequest, consumer: Option<&[u8]>) -> Option<TaggedOutcome> {
         let tag = request.tag;
         let parsed = GetTarget::try_from(request.get.unwrap_or_default()).map_err(LookupError::from);
         let Self { service, callers, waiting } = self;
@@ -95,48 +102,54 @@ impl StreamLookups {
             parsed.and_then(|get| Ok((callers.caller(service, get.consumer, consumer)?, get.wanted, get.freshness)));
         let (caller, wanted, freshness) = match parsed {
             Ok(parsed) => parsed,
-            Err(error) => return Some((tag, Err(service.reject(&callers.credential, error)))),
+            Err(error) => return Some(TaggedOutcome { tag, outcome: Err(service.reject(&callers.credential, error)) }),
         };
+
         let lookup = &service.lookup;
-        if let Some(outcome) = lookup.allow_at_once(&Query { caller, wanted: &wanted, freshness }) {
-            return Some((tag, outcome));
+        if let Some(outcome) = lookup.try_authorize(&Query { caller, wanted: &wanted, freshness }) {
+            return Some(TaggedOutcome { tag, outcome });
         }
+
         let service = service.clone();
         let caller = caller.clone();
         let wait = async move {
-            service.wait_for_position(&caller, freshness, service.options.patience).await?;
-            service.lookup.allow(&Query { caller: &caller, wanted: &wanted, freshness }).await
+            service.wait_for_position(&caller, freshness, service.options.position_timeout).await?;
+            service.lookup.authorize(&Query { caller: &caller, wanted: &wanted, freshness }).await
         };
-        waiting.push(wait.map(move |outcome| (tag, outcome)).boxed());
+        waiting.push(wait.map(move |outcome| TaggedOutcome { tag, outcome }).boxed());
         None
     }
 
-    /// Answers a request for an identity, or takes a report about a candidate.
-    pub(super) fn answer_other(&mut self, request: v1::StreamRequest) -> v1::StreamReply {
+    /// Handles an identity request, or a report about a candidate.
+    pub(super) fn handle_non_lookup(&mut self, request: v1::StreamRequest) -> v1::StreamReply {
         let result = request.result();
         let v1::StreamRequest { tag, get, identify, failure, reader, .. } = request;
         if !reader.is_empty() {
-            (self.callers.credential.kind, self.callers.last) = (ReaderKind::from_name(reader.as_bytes()), None);
+            self.callers.credential.kind = ReaderKind::from_name(reader.as_bytes());
+            self.callers.last = None;
         }
+
         if let Some(request) = identify {
-            return self.answer_identify(tag, request, get.and_then(|get| get.freshness?.min_position).map(Into::into));
+            return self.handle_identify(tag, request, get.and_then(|get| get.freshness?.min_position).map(Into::into));
         }
+
         let result = match (result, failure.as_deref()) {
             (v1::UseResult::Suspect, reason) => CandidateResult::Suspect(reason.unwrap_or_default()),
             (_, Some(reason)) => CandidateResult::Failure(reason),
             (v1::UseResult::Success, None) => CandidateResult::Success,
             (_, None) => CandidateResult::Error,
         };
+
         let Self { service, callers, .. } = self;
         let get = GetTarget::try_from(get.unwrap_or_default()).map_err(LookupError::from);
-        let taken = get.and_then(|get| {
+        let reported = get.and_then(|get| {
             service.lookup.report_result(callers.caller(service, get.consumer, None)?, &get.wanted, result)
         });
-        v1::StreamReply { tag, outcome: taken.err().map(|error| service.encode_outcome(Err(error))), identity: None }
+        v1::StreamReply { tag, outcome: reported.err().map(|error| service.encode_outcome(Err(error))), identity: None }
     }
 
-    /// Says whose token a proxy was shown.
-    fn answer_identify(&mut self, tag: u64, request: v1::IdentifyRequest, wanted: Option<Position>) -> v1::StreamReply {
+    /// Identifies the owner of a token that a client has presented to a proxy.
+    fn handle_identify(&mut self, tag: u64, request: v1::IdentifyRequest, wanted: Option<Position>) -> v1::StreamReply {
         match self.identify(request, wanted) {
             Ok(identity) => v1::StreamReply { tag, outcome: None, identity: Some(identity) },
             Err(error) => {
@@ -146,33 +159,36 @@ impl StreamLookups {
         }
     }
 
-    /// A bad token is a response and no rejection, because it is not the fault of the proxy that asks.
+    /// An invalid token yields a normal response instead of an error, because the requesting proxy did nothing wrong.
     fn identify(
         &mut self,
         request: v1::IdentifyRequest,
         wanted: Option<Position>,
     ) -> Result<v1::Identity, LookupError> {
         let Self { service, callers, .. } = self;
-        if let Some((position, wanted)) =
-            service.lookup.serving().position().zip(wanted).filter(|(position, wanted)| position < wanted)
+        if let Some(position) = service.lookup.serving().position()
+            && let Some(wanted) = wanted
+            && position < wanted
         {
             return Err(LookupError::BehindPosition { position, wanted });
         }
+
         let named = request.consumer.map(ConsumerTarget::try_from).transpose()?;
-        let asker = service.lookup.vouch_for(callers.caller(service, named, None)?)?;
+        let requester = service.lookup.identify_if_serving(callers.caller(service, named, None)?)?;
         let owner = match request.token.as_str() {
-            "" => Ok(asker),
+            "" => Ok(requester),
             token => {
                 let bearer = service.authenticator.verify_caller(&ProvenPeer::default(), Some(token), None);
-                bearer.and_then(|bearer| service.lookup.vouch_for(&bearer))
+                bearer.and_then(|bearer| service.lookup.identify_if_serving(&bearer))
             }
         };
+
         let (consumer, rejection) = match owner {
             Ok(owner) => (Some(owner.into()), String::new()),
             Err(LookupError::UnknownSigningKey { .. }) => {
                 return Err(LookupError::UnknownSigningKey { is_callers: false });
             }
-            // The usual advice is about lookups, which the token's owner does not make.
+            // Omit the default advice, which is about lookups. The token's owner makes none.
             Err(LookupError::Revoked { what, .. }) => (None, what),
             Err(error) if matches!(error.kind(), ErrorKind::Unauthenticated | ErrorKind::Revoked) => {
                 (None, error.to_string())
@@ -182,17 +198,18 @@ impl StreamLookups {
         Ok(v1::Identity { consumer, refusal: rejection, position: service.lookup.serving().position().map(Into::into) })
     }
 
-    /// Answers a request that was answered before, without decoding it. Returns none if [`StreamLookups::begin`] has to
-    /// look at it.
-    pub(super) fn repeat(&self, request: BorrowedRequest<'_>) -> Option<Decided> {
+    /// Authorizes a repeated request from the cache, without decoding it. If this returns `None`, use
+    /// [`StreamLookups::begin`].
+    pub(super) fn authorize_cached(&self, request: BorrowedRequest<'_>) -> Option<TaggedOutcome> {
         let edition = self.service.authenticator.edition();
-        let known = self
-            .callers
-            .last
-            .as_ref()
-            .filter(|known| known.edition == edition && known.encoded.as_deref() == Some(request.consumer))?;
+        let last = self.callers.last.as_ref()?;
+        if last.edition != edition || last.encoded.as_deref() != Some(request.consumer) {
+            return None;
+        }
+
         let target = RawTarget { binding: request.binding, secret: request.secret, which: VersionChoice::Current };
-        Some((request.tag, Ok(self.service.lookup.allow_again(&known.caller, target)?)))
+        let authorized = self.service.lookup.authorize_cached(&last.caller, target)?;
+        Some(TaggedOutcome { tag: request.tag, outcome: Ok(authorized) })
     }
 }
 
@@ -205,7 +222,7 @@ struct CallerCache {
 struct LastCaller {
     /// The consumer that the request named.
     named: Option<ConsumerTarget>,
-    /// The same, as it was sent.
+    /// `named` in its wire encoding.
     encoded: Option<Box<[u8]>>,
     caller: Caller,
     /// The caller was verified under this edition of the rules.
@@ -227,6 +244,7 @@ impl CallerCache {
                 LastCaller { named, encoded: None, caller, edition }
             }
         };
+
         if encoded.is_some() && last.encoded.as_deref() != encoded {
             last.encoded = encoded.map(Into::into);
         }

@@ -1,11 +1,10 @@
-//! The short way for the most common request: a plain `GET` of one value, in HTTP/1.1. The HTTP server and its layers
-//! cost several times as much as the lookup.
+//! The fast path for the most common request: a plain HTTP/1.1 `GET` of one value. The HTTP server and its layers cost
+//! several times as much as the lookup.
 //!
-//! This module only ever answers with a value. At the first request of any other kind, and at the first that would be
-//! rejected, it hands the connection to the HTTP server for good. So all errors, waits and bodies are handled in one
-//! place, `http.rs`.
+//! This module only returns values. At the first request of any other kind, or the first that would be rejected, it
+//! permanently hands the connection to the HTTP server. So `http.rs` handles all errors, waits and request bodies.
 //!
-//! **Invariant**: a response from here has the same status, headers and body as the one from there.
+//! **Invariant**: a response has the same status, headers and body as it would from `http.rs`.
 
 use std::{
     io::Write,
@@ -15,7 +14,7 @@ use std::{
 use bytes::{Buf, BytesMut};
 use httparse::{EMPTY_HEADER, Header, Request, Status};
 use httpdate::HttpDate;
-use lookup::{Allowed, Origin, ProvenPeer, Query};
+use lookup::{Authorized, Origin, ProvenPeer, Query};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use wire::{ReaderKind, v1};
 use zeroize::Zeroize;
@@ -23,14 +22,14 @@ use zeroize::Zeroize;
 use super::{
     FrameLimits, Service,
     credential::Credential,
-    http::{UrlTarget, read_path, wants_json},
+    http::{UrlTarget, parse_path, wants_json},
 };
 
-/// A connection that begins with these bytes may take the short way.
+/// A connection that begins with these bytes may take the fast path.
 pub(crate) const GET: [u8; 4] = *b"GET ";
 const READ_BYTES: usize = 2 << 10;
 const HEADERS_MAX: usize = 24;
-/// These headers change how a request is read or answered.
+/// These headers change how a request is parsed or handled.
 const SPECIAL_HEADERS: [&str; 5] = ["content-length", "transfer-encoding", "expect", "upgrade", "if-none-match"];
 
 /// A request that needs nothing but a lookup.
@@ -44,24 +43,24 @@ struct PlainGet<'a> {
 }
 
 impl Service {
-    /// Serves a connection of which `first` was read already. `known` gets the `authorization` header of each request
-    /// that succeeds.
+    /// Serves a connection from which `first` has already been read. `on_success` gets the `authorization` header of
+    /// each successful request.
     ///
-    /// Returns the bytes that were read and not answered, if the HTTP server must go on. Returns none if the connection
-    /// has ended.
+    /// Returns the unhandled bytes if the HTTP server must take over, or `None` if the connection is closed.
     pub(crate) async fn serve_plain_gets<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         first: &[u8],
         io: &mut S,
         connection: &ProvenPeer,
         limits: FrameLimits,
-        known: impl Fn(Option<&[u8]>),
+        on_success: impl Fn(Option<&[u8]>),
     ) -> Option<BytesMut> {
         let clock = self.lookup.serving().clock();
-        // The HTTP server tells the caller of an older connection that it ends.
-        let young_until = clock.monotonic() + limits.age_max / 2;
-        let mut old = clock.sleep(limits.age_max);
+        // Older connections go to the HTTP server, which notifies the client before closing them.
+        let hand_over_at = clock.monotonic() + limits.age_max / 2;
+        let mut age_max_reached = clock.sleep(limits.age_max);
         let mut stop = std::pin::pin!(self.stop.cancelled());
+
         let mut received = BytesMut::from(first);
         let mut out = Vec::new();
         loop {
@@ -70,16 +69,17 @@ impl Service {
                 biased;
                 () = &mut stop => return Some(received),
                 read = io.read_buf(&mut received) => read.ok().filter(|count| *count > 0)?,
-                () = &mut old => return None,
+                () = &mut age_max_reached => return None,
             };
+
             while !received.is_empty() {
-                let request = PlainGet::read(&received).filter(|_| clock.monotonic() < young_until);
-                let Some(request) =
-                    request.filter(|request| self.write_response(request, connection, &mut out).is_some())
-                else {
+                let Some(request) = PlainGet::read(&received) else { return Some(received) };
+                if clock.monotonic() >= hand_over_at {
                     return Some(received);
-                };
-                known(request.authorization);
+                }
+                let Some(()) = self.write_response(&request, connection, &mut out) else { return Some(received) };
+
+                on_success(request.authorization);
                 let used = request.bytes;
                 self.flush(io, &mut out, limits.write_timeout).await.ok()?;
                 received[..used].zeroize();
@@ -88,32 +88,40 @@ impl Service {
         }
     }
 
-    /// Returns none, and counts no rejection, if the request is not allowed or its value is on the disk.
-    fn allow_plain_get(&self, request: &PlainGet<'_>, connection: &ProvenPeer) -> Option<Allowed> {
-        let UrlTarget { account: None, consumer, wanted, freshness, .. } = read_path(request.path).ok()? else {
+    /// Returns `None`, and counts no denial, if the request is not allowed or its value is on disk.
+    fn authorize_plain_get(&self, request: &PlainGet<'_>, connection: &ProvenPeer) -> Option<Authorized> {
+        let UrlTarget { account: None, consumer, wanted, freshness, .. } = parse_path(request.path).ok()? else {
             return None;
         };
-        let mut credential = Credential::in_frames(connection.clone(), request.authorization.unwrap_or_default());
+
+        let mut credential =
+            Credential::from_authorization(connection.clone(), request.authorization.unwrap_or_default());
         credential.kind = request.kind.map(ReaderKind::from_name).unwrap_or_default();
         credential.instance = request.instance.and_then(Origin::parse_instance);
         let caller = credential.verify_caller(&self.authenticator, consumer).ok()?;
+
         let wanted = wanted?;
-        self.lookup.allow_again(&caller, (&wanted).into()).or_else(|| {
-            let query = Query { caller: &caller, wanted: &wanted, freshness };
-            self.lookup.peek(&query).ok()?;
-            self.lookup.allow_at_once(&query)?.ok()
-        })
+        if let Some(authorized) = self.lookup.authorize_cached(&caller, (&wanted).into()) {
+            return Some(authorized);
+        }
+
+        // Do a dry run first. Otherwise a denial would be counted both here and in the HTTP server.
+        let query = Query { caller: &caller, wanted: &wanted, freshness };
+        self.lookup.resolve_version(&query).ok()?;
+        self.lookup.try_authorize(&query)?.ok()
     }
 
     fn write_response(&self, request: &PlainGet<'_>, connection: &ProvenPeer, out: &mut Vec<u8>) -> Option<()> {
-        let allowed = self.allow_plain_get(request, connection)?;
+        let authorized = self.authorize_plain_get(request, connection)?;
+
         let mut found = v1::Found::default();
-        allowed.describe(&mut found);
+        authorized.describe(&mut found);
         let tag = found.tag;
         let version = found.version;
         let position = found.position?;
-        let length = allowed.value_bytes();
+        let length = authorized.value_bytes();
         let date = HttpDate::from(UNIX_EPOCH + Duration::from_millis(self.lookup.serving().clock().wall().get()));
+
         write!(out, "HTTP/1.1 200 OK\r\netag: \"{tag:016x}\"\r\ncinnabar-version: {version}\r\n").ok()?;
         write!(out, "cinnabar-position: {}\r\n", types::Position::from(position)).ok()?;
         if found.fallback_version != 0 {
@@ -126,14 +134,15 @@ impl Service {
             b"content-type: application/octet-stream\r\ncache-control: no-store\r\nx-content-type-options: nosniff\r\n",
         );
         write!(out, "content-length: {length}\r\ndate: {date}\r\n\r\n").ok()?;
+
         let head = out.len();
         out.resize(head + length, 0);
-        self.lookup.open_into(&allowed, &mut out[head..]).ok()
+        self.lookup.decrypt_into(&authorized, &mut out[head..]).ok()
     }
 }
 
 impl<'a> PlainGet<'a> {
-    /// Returns none for every other request, and for one that has not arrived whole.
+    /// Returns `None` for any other kind of request, and for an incomplete one.
     fn read(received: &'a [u8]) -> Option<Self> {
         let mut headers = [EMPTY_HEADER; HEADERS_MAX];
         let mut request = Request::new(&mut headers);
@@ -142,6 +151,7 @@ impl<'a> PlainGet<'a> {
         if request.method != Some("GET") || request.version != Some(1) {
             return None;
         }
+
         let mut authorization = None;
         for &Header { name, value } in request.headers.iter() {
             let is_named = |other: &str| name.eq_ignore_ascii_case(other);
@@ -154,6 +164,7 @@ impl<'a> PlainGet<'a> {
                 return None;
             }
         }
+
         let find = |name: &str| {
             request.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name)).map(|header| header.value)
         };

@@ -56,18 +56,22 @@ impl VaultApi {
         let timeout = self.service.lookup.serving().clock().sleep(self.service.choose_time_limit(request.headers()));
         // The edge may catch up between the lookup and the response.
         let is_catching_up = self.is_catching_up();
+
         let outcome = tokio::select! {
             outcome = self.handle_request(request) => outcome,
             () = timeout => Err(Rejection::unavailable("the request timed out")),
         };
-        forbid_caching(outcome.unwrap_or_else(|mut rejection| {
-            if rejection.status == StatusCode::NOT_FOUND && !self.is_ready() {
-                rejection = Rejection::unavailable("this edge is not ready: see its /readyz");
-            } else if rejection.status == StatusCode::NOT_FOUND && is_catching_up {
-                rejection = Rejection::unavailable("this edge has just started, and may not have this path yet");
-            }
-            build_response(rejection.status, &json!({ "errors": rejection.errors }))
-        }))
+        forbid_caching(outcome.unwrap_or_else(|rejection| self.encode_rejection(rejection, is_catching_up)))
+    }
+
+    /// Replaces 404 with 503 while this edge may be missing the path (invariant 2).
+    fn encode_rejection(&self, mut rejection: Rejection, is_catching_up: bool) -> Response<Body> {
+        if rejection.status == StatusCode::NOT_FOUND && !self.is_ready() {
+            rejection = Rejection::unavailable("this edge is not ready: see its /readyz");
+        } else if rejection.status == StatusCode::NOT_FOUND && is_catching_up {
+            rejection = Rejection::unavailable("this edge has just started, and may not have this path yet");
+        }
+        build_response(rejection.status, &json!({ "errors": rejection.errors }))
     }
 
     fn is_catching_up(&self) -> bool {
@@ -84,11 +88,13 @@ impl VaultApi {
         let health = || response::encode_health(self.is_ready(), self.service.lookup.serving().now());
         let authenticate = || Ok::<_, Rejection>(self.authenticate(&head, &Login::from_headers(&head.headers))?);
         request::check_headers(&head.headers)?;
+
         // A client whose token has expired cannot learn a mount's version, and tries the wrong route. It must be told
         // to log in again.
         let route = Route::parse(&head.method, &head.uri, &self.mounts).or_else(|rejection| {
             if head.headers.contains_key("x-vault-token") { authenticate().and(Err(rejection)) } else { Err(rejection) }
         });
+
         let (caller, text) = match route? {
             Route::Health { active, sealed } => {
                 return Ok(build_response(if self.is_ready() { active } else { sealed }, &health()));
@@ -109,7 +115,8 @@ impl VaultApi {
                 (caller.clone(), self.service.lookup.with_tree(caller, move |tree| read_kv(tree, &read, &path)).await?)
             }
         };
-        let permit = self.service.take_reply_permit(&caller, text.len())?;
+
+        let permit = self.service.acquire_reply_permit(&caller, text.len())?;
         Ok(json_response(StatusCode::OK, held_body(text.into(), permit)))
     }
 
@@ -119,6 +126,7 @@ impl VaultApi {
             whose: "on this edge",
             max: BODIES_MAX,
         })?;
+
         let body = axum::body::to_bytes(body, BODY_BYTES_MAX)
             .await
             .map_err(|_| Rejection::invalid("the login is too long or incomplete"));
@@ -126,6 +134,7 @@ impl VaultApi {
         let login = body
             .and_then(|body| Login::from_body(&body))
             .inspect_err(|_| self.service.lookup.deny_unidentified(origin, wire::ErrorKind::Unauthenticated))?;
+
         self.authenticate(head, &login).map_err(Rejection::for_login)
     }
 
@@ -143,11 +152,12 @@ impl VaultApi {
     fn verify_login(&self, credential: &Credential, login: &Login) -> Result<(Caller, Lease), LookupError> {
         let Service { lookup, authenticator, .. } = &self.service;
         let mut caller = credential.verify_caller(authenticator, None)?;
-        lookup.vouch_for(&caller)?;
+        lookup.identify_if_serving(&caller)?;
         if let Some(rule) = &login.rule {
             caller = credential
                 .verify_caller(authenticator, Some(caller.find_consumer_of_rule(lookup.serving(), rule.as_str())?))?;
         }
+
         let (consumer, expires) = lookup.whoami(&caller)?;
         if login.role_id.as_ref().is_some_and(|name| name != consumer.name.as_str() && *name != consumer.to_string()) {
             return Err(LookupError::NotAToken { reason: format!("for another consumer: set role_id to {consumer}") });

@@ -25,7 +25,7 @@ struct Framed {
     token: String,
     stop: CancellationToken,
     service: Service,
-    /// The transport has proved this about the callers.
+    /// The identity that the transport reports for each connection.
     connection: ProvenPeer,
     pipe_bytes: usize,
 }
@@ -67,7 +67,7 @@ impl Framed {
     }
 
     /// Opens a connection and sends its first frame.
-    async fn greeted(&self) -> Caller {
+    async fn connect_with_token(&self) -> Caller {
         let mut caller = self.connect();
         let mut hello = Vec::new();
         frames::append_bytes(format!("Bearer {}", self.token).as_bytes(), &mut hello);
@@ -76,7 +76,7 @@ impl Framed {
     }
 }
 
-fn ask(tag: u64, get: v1::GetRequest) -> Vec<u8> {
+fn encode_request(tag: u64, get: v1::GetRequest) -> Vec<u8> {
     let mut bytes = Vec::new();
     frames::append(&v1::StreamRequest { tag, get: Some(get), ..Default::default() }, &mut bytes);
     bytes
@@ -106,26 +106,28 @@ impl Caller {
     }
 }
 
-/// A request that was answered before is not decoded again.
+/// A repeated request is served from the cache without decoding, which must not mix up consumers.
 #[tokio::test]
-async fn frames_of_a_user_with_several_consumers_are_answered_for_the_one_that_each_names() {
+async fn each_frame_is_served_as_the_consumer_it_names() {
     let mut framed = Framed::new();
     framed.fixture.consumer("worker/other");
     let secret = framed.fixture.secret("OTHER", "workers", "of the other");
     framed.fixture.bind("worker/other", "API_KEY", framed.fixture.to_secret(secret));
     framed.fixture.publish();
+
     let peers = vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }];
     let node = "edge-1".parse().unwrap();
     let options = ServiceOptions::default();
     framed.service =
         Service::new(framed.fixture.lookup.clone(), Authenticator::new(peers), node, options, framed.stop.clone());
     framed.connection.uid = Some(7);
+
     let mut caller = framed.connect();
     caller.send(&[0; 4]).await;
     let of = |name: &str, binding: &str| v1::GetRequest { consumer: Some(consumer(name).into()), ..get(binding) };
     let first = Ok(b"first".to_vec());
     let other = Ok(b"of the other".to_vec());
-    let asked = [
+    let cases = [
         (of("worker/web", "API_KEY"), first.clone()),
         (of("worker/web", "API_KEY"), first.clone()),
         (of("worker/other", "not a name"), Err(ErrorKind::InvalidArgument)),
@@ -133,26 +135,28 @@ async fn frames_of_a_user_with_several_consumers_are_answered_for_the_one_that_e
         (of("worker/other", "API_KEY"), other),
         (of("worker/web", "API_KEY"), first),
     ];
-    for (tag, (request, outcome)) in (1..).zip(asked) {
-        caller.send(&ask(tag, request)).await;
+
+    for (tag, (request, outcome)) in (1..).zip(cases) {
+        caller.send(&encode_request(tag, request)).await;
         assert_eq!(caller.reply().await, Some((tag, outcome)));
     }
 }
 
 #[tokio::test]
-async fn open_connection_in_frames_obeys_new_rules() {
+async fn rule_change_applies_to_open_framed_connection() {
     let mut framed = Framed::new();
     let rule = || vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }];
     framed.service.authenticator.replace_rules(rule());
     framed.connection.uid = Some(7);
     let mut caller = framed.connect();
     caller.send(&[0; 4]).await;
-    let request = ask(1, v1::GetRequest { consumer: Some(consumer("worker/web").into()), ..get("API_KEY") });
+    let request = encode_request(1, v1::GetRequest { consumer: Some(consumer("worker/web").into()), ..get("API_KEY") });
+
     for (rules, outcome) in
         [(rule(), Ok(b"first".to_vec())), (vec![], Err(ErrorKind::Denied)), (rule(), Ok(b"first".to_vec()))]
     {
         framed.service.authenticator.replace_rules(rules);
-        // The second request takes the short way of one that was answered before.
+        // The second request is served from the cache.
         for _ in 0..2 {
             caller.send(&request).await;
             assert_eq!(caller.reply().await, Some((1, outcome.clone())));
@@ -161,23 +165,27 @@ async fn open_connection_in_frames_obeys_new_rules() {
 }
 
 #[tokio::test]
-async fn frames_are_answered_by_tag_also_when_they_come_byte_by_byte() {
+async fn fragmented_frames_get_replies_with_matching_tags() {
     let framed = Framed::new();
-    let mut caller = framed.greeted().await;
+    let mut caller = framed.connect_with_token().await;
     let named = v1::GetRequest { consumer: Some(consumer("worker/web").into()), ..get("API_KEY") };
-    for byte in [ask(7, named), ask(u64::MAX, get("NOTHING"))].concat() {
+
+    for byte in [encode_request(7, named), encode_request(u64::MAX, get("NOTHING"))].concat() {
         caller.send(&[byte]).await;
         tokio::task::yield_now().await;
     }
+
     assert_eq!(caller.reply().await, Some((7, Ok(b"first".to_vec()))));
     assert!(caller.known.is_cancelled(), "it keeps its slot among the connections");
     assert_eq!(caller.reply().await, Some((u64::MAX, Err(ErrorKind::NotBound))));
+
     let other = v1::GetRequest { consumer: Some(consumer("worker/other").into()), ..get("API_KEY") };
-    caller.send(&[ask(1, other), ask(2, get("not a name"))].concat()).await;
+    caller.send(&[encode_request(1, other), encode_request(2, get("not a name"))].concat()).await;
     assert_eq!(caller.reply().await, Some((1, Err(ErrorKind::Denied))));
     assert_eq!(caller.reply().await, Some((2, Err(ErrorKind::InvalidArgument))));
-    // Requests are answered even if the caller has stopped sending.
-    caller.send(&ask(3, get("API_KEY"))).await;
+
+    // Requests are served even after the caller has closed its write half.
+    caller.send(&encode_request(3, get("API_KEY"))).await;
     caller.stream.shutdown().await.unwrap();
     assert_eq!(caller.reply().await, Some((3, Ok(b"first".to_vec()))));
     assert_eq!(caller.reply().await, None);
@@ -185,7 +193,7 @@ async fn frames_are_answered_by_tag_also_when_they_come_byte_by_byte() {
 }
 
 #[tokio::test]
-async fn frames_of_nobody_are_rejected_before_any_lookup() {
+async fn unauthenticated_framed_connection_is_rejected_before_any_lookup() {
     let framed = Framed::new();
     for (hello, kind) in [(&b""[..], ErrorKind::Unauthenticated), (b"Bearer cbc_nonsense", ErrorKind::Unauthenticated)]
     {
@@ -193,42 +201,51 @@ async fn frames_of_nobody_are_rejected_before_any_lookup() {
         let mut bytes = Vec::new();
         frames::append_bytes(hello, &mut bytes);
         caller.send(&bytes).await;
+
         assert_eq!(caller.reply().await, Some((frames::TAG_OF_CONNECTION, Err(kind))));
         assert_eq!(caller.reply().await, None);
-        assert!(!caller.known.is_cancelled(), "a stranger keeps no slot");
+        assert!(!caller.known.is_cancelled(), "an unauthenticated client keeps no slot");
     }
 }
 
 #[tokio::test]
-async fn frames_that_are_none_end_the_connection_with_a_reason_after_what_was_good() {
+async fn malformed_frame_closes_connection_after_earlier_replies() {
     let framed = Framed::new();
     let rejected = Some((frames::TAG_OF_CONNECTION, Err(ErrorKind::InvalidArgument)));
-    for bad in
-        [vec![0xff; 4], vec![0, 0, 0, 1, 0xff], ask(frames::TAG_OF_CONNECTION, get("API_KEY")), vec![0, 0, 0x20, 1]]
-    {
-        let mut caller = framed.greeted().await;
-        caller.send(&[ask(1, get("API_KEY")), bad.clone()].concat()).await;
+    for bad in [
+        vec![0xff; 4],
+        vec![0, 0, 0, 1, 0xff],
+        encode_request(frames::TAG_OF_CONNECTION, get("API_KEY")),
+        vec![0, 0, 0x20, 1],
+    ] {
+        let mut caller = framed.connect_with_token().await;
+        caller.send(&[encode_request(1, get("API_KEY")), bad.clone()].concat()).await;
         assert_eq!(caller.reply().await, Some((1, Ok(b"first".to_vec()))), "{bad:?}");
         assert_eq!(caller.reply().await, rejected, "{bad:?}");
         assert_eq!(caller.reply().await, None, "{bad:?}");
     }
+
     let mut caller = framed.connect();
     caller.send(&[0, 1, 0, 0]).await;
-    assert_eq!(caller.reply().await, rejected, "a first frame without end");
+    assert_eq!(caller.reply().await, rejected, "an oversized first frame");
 }
 
 #[tokio::test]
-async fn frame_that_waits_for_its_position_holds_up_no_other_and_so_many_wait_at_most() {
+async fn waiting_frames_block_others_only_at_the_limit() {
     let mut framed = Framed::with(ServiceOptions { stream_waiting_max: 2, ..ServiceOptions::default() });
-    let mut caller = framed.greeted().await;
+    let mut caller = framed.connect_with_token().await;
     let late = v1::Freshness { min_position: Some(at(3).into()), max_age_ms: None };
-    let late = |tag| ask(tag, v1::GetRequest { freshness: Some(late), ..get("API_KEY") });
-    caller.send(&[late(1), ask(2, get("API_KEY")), late(3), ask(4, get("API_KEY"))].concat()).await;
+    let late = |tag| encode_request(tag, v1::GetRequest { freshness: Some(late), ..get("API_KEY") });
+
+    caller
+        .send(&[late(1), encode_request(2, get("API_KEY")), late(3), encode_request(4, get("API_KEY"))].concat())
+        .await;
     assert_eq!(caller.reply().await, Some((2, Ok(b"first".to_vec()))));
     for _ in 0..50 {
         tokio::task::yield_now().await;
     }
     assert!(caller.received.is_empty(), "two wait, so the fourth is not read");
+
     framed.fixture.set(framed.fixture.first(), "second");
     framed.fixture.publish();
     let mut tags = Vec::new();
@@ -242,11 +259,12 @@ async fn frame_that_waits_for_its_position_holds_up_no_other_and_so_many_wait_at
 }
 
 #[tokio::test]
-async fn frames_of_a_caller_who_takes_nothing_are_read_no_further_and_its_permit_comes_back() {
+async fn stalled_reader_times_out_and_releases_stream_permit() {
     let mut framed = Framed::with(ServiceOptions { streams_max: 1, ..ServiceOptions::default() });
     framed.pipe_bytes = 4096;
-    let mut caller = framed.greeted().await;
-    let one = ask(1, get("API_KEY"));
+    let mut caller = framed.connect_with_token().await;
+
+    let one = encode_request(1, get("API_KEY"));
     let flood = async {
         loop {
             caller.stream.write_all(&one).await.unwrap();
@@ -257,21 +275,23 @@ async fn frames_of_a_caller_who_takes_nothing_are_read_no_further_and_its_permit
         () = async { for _ in 0..20_000 { tokio::task::yield_now().await } } => {}
     }
     assert!(!caller.served.is_finished());
-    let mut other = framed.greeted().await;
+
+    let mut other = framed.connect_with_token().await;
     assert_eq!(other.reply().await, Some((frames::TAG_OF_CONNECTION, Err(ErrorKind::Busy))), "it has the only permit");
+
     framed.fixture.advance(LIMITS.write_timeout);
     caller.served.await.unwrap();
-    let mut other = framed.greeted().await;
+    let mut other = framed.connect_with_token().await;
     other.send(&one).await;
     assert_eq!(other.reply().await, Some((1, Ok(b"first".to_vec()))));
 }
 
 #[tokio::test]
-async fn connection_in_frames_ends_with_the_edge_with_age_and_when_nobody_greets() {
+async fn framed_connection_closes_on_age_hello_timeout_or_shutdown() {
     let framed = Framed::new();
     let ended = Some((frames::TAG_OF_CONNECTION, Err(ErrorKind::Unavailable)));
-    let mut caller = framed.greeted().await;
-    caller.send(&ask(1, get("API_KEY"))).await;
+    let mut caller = framed.connect_with_token().await;
+    caller.send(&encode_request(1, get("API_KEY"))).await;
     assert!(caller.reply().await.is_some());
     framed.fixture.advance(LIMITS.age_max);
     assert_eq!((caller.reply().await, caller.reply().await), (ended.clone(), None));
@@ -283,8 +303,8 @@ async fn connection_in_frames_ends_with_the_edge_with_age_and_when_nobody_greets
     framed.fixture.advance(LIMITS.hello_timeout);
     assert_eq!(silent.reply().await, None);
 
-    let mut caller = framed.greeted().await;
-    caller.send(&ask(1, get("API_KEY"))).await;
+    let mut caller = framed.connect_with_token().await;
+    caller.send(&encode_request(1, get("API_KEY"))).await;
     assert!(caller.reply().await.is_some());
     framed.stop.cancel();
     assert_eq!((caller.reply().await, caller.reply().await), (ended, None));

@@ -31,12 +31,14 @@ pub(super) async fn grpc(peers: Vec<LocalUserRule>, options: ServiceOptions) -> 
     let mut fixture = Fixture::new();
     let token = fixture.token("worker/web", None).text().expose().to_owned();
     fixture.publish();
+
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("edge.sock");
     let listener = UnixListener::bind(&path).unwrap();
     let stop = CancellationToken::new();
     let node = "edge-1".parse().unwrap();
     let service = Service::new(fixture.lookup.clone(), Authenticator::new(peers), node, options, stop.clone());
+
     let with_peer = |mut request: Request<()>| {
         let uid = request.extensions().get::<UdsConnectInfo>().and_then(|info| info.peer_cred).map(|peer| peer.uid());
         request.extensions_mut().insert(ProvenPeer { identity: None, not_after: None, uid, ..Default::default() });
@@ -77,7 +79,7 @@ pub(super) fn kind(status: Status) -> ErrorKind {
 }
 
 #[tokio::test]
-async fn grpc_get_replies_with_value_version_position_age_and_edge() {
+async fn grpc_get_returns_value_and_metadata() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let request = grpc.with_token(get("API_KEY"));
     let found = grpc.client.get(request).await.unwrap().into_inner();
@@ -86,6 +88,7 @@ async fn grpc_get_replies_with_value_version_position_age_and_edge() {
         (&b"first"[..], 1, Some(0), "edge-1")
     );
     assert_eq!(found.position, Some(at(2).into()));
+
     let request = grpc.with_token(get("NOTHING"));
     assert_eq!(kind(grpc.client.get(request).await.unwrap_err()), ErrorKind::NotBound);
     let request = grpc.with_token(v1::GetRequest::default());
@@ -93,28 +96,31 @@ async fn grpc_get_replies_with_value_version_position_age_and_edge() {
 }
 
 #[tokio::test]
-async fn grpc_without_a_credential_answers_nothing() {
+async fn grpc_calls_without_valid_credential_are_rejected() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     assert_eq!(
         kind(grpc.client.get(get("API_KEY")).await.unwrap_err()),
         ErrorKind::Denied,
         "the uid of this process is mapped to nobody"
     );
+
     let mut request = Request::new(get("API_KEY"));
     request.metadata_mut().insert("authorization", "Bearer cbc_nonsense".parse().unwrap());
     request.metadata_mut().insert(wire::REQUEST_ID_METADATA, "from-the-caller".parse().unwrap());
     let rejected = PublicError::from_status(&grpc.client.get(request).await.unwrap_err());
     assert_eq!((rejected.kind, rejected.request_id.as_str()), (ErrorKind::Unauthenticated, "from-the-caller"));
+
     let many = v1::GetManyRequest { wanted: vec![want("API_KEY")], ..Default::default() };
     assert_eq!(kind(grpc.client.get_many(many).await.unwrap_err()), ErrorKind::Denied);
     assert_eq!(kind(grpc.client.watch(get("API_KEY")).await.unwrap_err()), ErrorKind::Denied);
 }
 
 #[tokio::test]
-async fn grpc_get_many_of_a_token_that_nobody_knows_is_no_good_answer() {
+async fn grpc_get_many_with_unknown_token_fails_whole_call() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     // This token is in no published state.
     let made_up = grpc.fixture.token("worker/web", None).text().expose().to_owned();
+
     for wanted in [vec![want("API_KEY")], vec![]] {
         let mut request = Request::new(v1::GetManyRequest { wanted, ..Default::default() });
         request.metadata_mut().insert("authorization", format!("Bearer {made_up}").parse().unwrap());
@@ -128,6 +134,7 @@ async fn grpc_uid_acts_as_the_consumer_that_the_request_names() {
     let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(dir.path()).unwrap());
     let rule = LocalUserRule { uid, account: ACCOUNT, pattern: PeerPattern::Any };
     let mut grpc = grpc(vec![rule], ServiceOptions::default()).await;
+
     let named = v1::GetRequest { consumer: Some(consumer("worker/web").into()), ..get("API_KEY") };
     assert_eq!(grpc.client.get(named).await.unwrap().into_inner().value, b"first");
     let other = v1::GetRequest { consumer: Some(consumer("worker/other").into()), ..get("API_KEY") };
@@ -135,16 +142,18 @@ async fn grpc_uid_acts_as_the_consumer_that_the_request_names() {
 }
 
 #[tokio::test]
-async fn grpc_get_many_keeps_the_order_and_fails_one_alone() {
+async fn grpc_get_many_keeps_order_and_isolates_errors() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let wanted = vec![want("NOTHING"), want("not a name"), want("API_KEY")];
     let request = grpc.with_token(v1::GetManyRequest { wanted, ..Default::default() });
+
     let outcomes = grpc.client.get_many(request).await.unwrap().into_inner().outcomes;
     let outcomes: Vec<_> =
         outcomes.into_iter().map(|outcome| outcome.into_result().map_err(|error| error.kind)).collect();
     assert_eq!(outcomes[0].as_ref().unwrap_err(), &ErrorKind::NotBound);
     assert_eq!(outcomes[1].as_ref().unwrap_err(), &ErrorKind::InvalidArgument);
     assert_eq!(outcomes[2].as_ref().unwrap().value, b"first");
+
     let request = grpc.with_token(v1::GetManyRequest { wanted: vec![want("A"); 257], ..Default::default() });
     assert_eq!(kind(grpc.client.get_many(request).await.unwrap_err()), ErrorKind::TooLarge);
 }
@@ -157,6 +166,7 @@ async fn grpc_get_waits_for_its_position() {
     let mut client = grpc.client.clone();
     let fixture = &mut grpc.fixture;
     let waiting = tokio::spawn(async move { client.get(request).await });
+
     fixture.set(fixture.first(), "second");
     fixture.publish();
     let found = waiting.await.unwrap().unwrap().into_inner();
@@ -175,19 +185,22 @@ async fn grpc_get_waits_for_its_position() {
 }
 
 #[tokio::test]
-async fn grpc_watch_follows_and_ends_with_the_credential() {
+async fn grpc_watch_follows_changes_until_token_is_revoked() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let request = grpc.with_token(get("API_KEY"));
     let mut watch = grpc.client.watch(request).await.unwrap().into_inner();
     let next =
         |reply: Option<v1::WatchReply>| reply.unwrap().outcome.unwrap().into_result().map_err(|error| error.kind);
     assert_eq!(next(watch.message().await.unwrap()).unwrap().value, b"first");
+
     grpc.fixture.set(grpc.fixture.first(), "second");
     grpc.fixture.publish();
     assert_eq!(next(watch.message().await.unwrap()).unwrap().version, 2);
+
     grpc.fixture.unbind("worker/web", "API_KEY");
     grpc.fixture.publish();
     assert_eq!(next(watch.message().await.unwrap()), Err(ErrorKind::NotBound));
+
     let hash = seal::ConsumerToken::parse(&grpc.token).unwrap().hash();
     grpc.fixture.remove(state::TypedKey::ConsumerToken { hash });
     grpc.fixture.publish();
@@ -196,11 +209,12 @@ async fn grpc_watch_follows_and_ends_with_the_credential() {
 }
 
 #[tokio::test]
-async fn grpc_watch_with_a_token_that_is_newer_than_the_copy_waits_for_it() {
+async fn grpc_watch_waits_for_new_token_to_replicate() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     grpc.token = grpc.fixture.token("worker/web", None).text().expose().to_owned();
     let freshness = v1::Freshness { min_position: Some(at(3).into()), max_age_ms: None };
     let request = |grpc: &Grpc| grpc.with_token(v1::GetRequest { freshness: Some(freshness), ..get("API_KEY") });
+
     let mut client = grpc.client.clone();
     let early = request(&grpc);
     let waiting = tokio::spawn(async move { client.watch(early).await.map(drop) });
@@ -209,6 +223,7 @@ async fn grpc_watch_with_a_token_that_is_newer_than_the_copy_waits_for_it() {
         tokio::task::yield_now().await;
     }
     assert_eq!(kind(waiting.await.unwrap().unwrap_err()), ErrorKind::NotSynced);
+
     grpc.fixture.publish();
     let mut watch = grpc.client.watch(request(&grpc)).await.unwrap().into_inner();
     let found = watch.message().await.unwrap().unwrap().outcome.unwrap().into_result();
@@ -216,12 +231,13 @@ async fn grpc_watch_with_a_token_that_is_newer_than_the_copy_waits_for_it() {
 }
 
 #[tokio::test]
-async fn grpc_watches_are_bounded_and_a_permit_is_free_again() {
+async fn grpc_watch_holds_its_permit_until_dropped() {
     let mut grpc = grpc(vec![], ServiceOptions { watches_max: 1, ..ServiceOptions::default() }).await;
     let request = grpc.with_token(get("API_KEY"));
     let first = grpc.client.watch(request).await.unwrap();
     let request = grpc.with_token(get("API_KEY"));
     assert_eq!(kind(grpc.client.watch(request).await.unwrap_err()), ErrorKind::Busy);
+
     drop(first);
     loop {
         let request = grpc.with_token(get("API_KEY"));
@@ -232,11 +248,12 @@ async fn grpc_watches_are_bounded_and_a_permit_is_free_again() {
 }
 
 #[tokio::test]
-async fn grpc_watches_of_one_caller_leave_permits_for_others() {
+async fn grpc_watch_limit_is_per_caller() {
     let mut grpc = grpc(vec![], ServiceOptions { watches_max: 8, ..ServiceOptions::default() }).await;
     grpc.fixture.consumer("worker/other");
     let other = grpc.fixture.token("worker/other", None).text().expose().to_owned();
     grpc.fixture.publish();
+
     let mut open = Vec::new();
     let error = loop {
         let request = grpc.with_token(get("API_KEY"));
@@ -246,6 +263,7 @@ async fn grpc_watches_of_one_caller_leave_permits_for_others() {
         }
     };
     assert_eq!((kind(error), open.len()), (ErrorKind::Busy, 2));
+
     let first = std::mem::replace(&mut grpc.token, other);
     let request = grpc.with_token(get("API_KEY"));
     open.push(grpc.client.watch(request).await.unwrap());
@@ -253,11 +271,12 @@ async fn grpc_watches_of_one_caller_leave_permits_for_others() {
 }
 
 #[tokio::test]
-async fn grpc_watches_and_streams_are_opened_for_callers_that_the_state_knows() {
+async fn grpc_watch_and_stream_reject_revoked_token() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let hash = seal::ConsumerToken::parse(&grpc.token).unwrap().hash();
     grpc.fixture.remove(state::TypedKey::ConsumerToken { hash });
     grpc.fixture.publish();
+
     let request = grpc.with_token(get("API_KEY"));
     assert_eq!(kind(grpc.client.watch(request).await.unwrap_err()), ErrorKind::Revoked);
     let request = grpc.with_token(futures::stream::empty());
@@ -265,28 +284,33 @@ async fn grpc_watches_and_streams_are_opened_for_callers_that_the_state_knows() 
 }
 
 #[tokio::test]
-async fn grpc_replies_that_nobody_reads_are_bounded_and_their_bytes_come_back() {
+async fn grpc_unread_replies_count_against_byte_limit() {
     use tonic::codegen::{Service as _, http};
     use wire::v1::lookup_server::Lookup as _;
     let grpc = grpc(vec![], ServiceOptions { reply_bytes_max: 4 * 1500, ..ServiceOptions::default() }).await;
     let node = "edge-1".parse().unwrap();
     let options = ServiceOptions { reply_bytes_max: 4 * 1500, ..ServiceOptions::default() };
     let service = Service::new(grpc.fixture.lookup.clone(), Authenticator::default(), node, options, grpc.stop.clone());
+
     let first = service.get(grpc.with_token(get("API_KEY"))).await.unwrap();
     let second = service.get(grpc.with_token(get("API_KEY"))).await.unwrap_err();
-    assert_eq!(kind(second), ErrorKind::Busy, "the first has not left");
+    assert_eq!(kind(second), ErrorKind::Busy, "the first reply is still unsent");
     drop(first);
-    // Behind the real server, the body holds the place. Dropping only the head of the reply must not free it.
+
+    // Behind the real server, the body holds the permit. Dropping only the head of the reply must not release it.
     let mut server = service.clone().into_server();
     let message = tonic::codegen::Bytes::from_static(b"\0\0\0\0\x0b\x12\x09\x0a\x07API_KEY");
     let request =
         http::Request::post("/cinnabar.v1.Lookup/Get").header("authorization", format!("Bearer {}", grpc.token));
-    let request =
-        request.header("content-type", "application/grpc").body(tonic::body::Body::new(Whole(Some(message)))).unwrap();
+    let request = request
+        .header("content-type", "application/grpc")
+        .body(tonic::body::Body::new(SingleFrameBody(Some(message))))
+        .unwrap();
     let (_, body) = server.call(request).await.unwrap().into_parts();
     assert_eq!(kind(service.get(grpc.with_token(get("API_KEY"))).await.unwrap_err()), ErrorKind::Busy);
     drop(body);
     service.get(grpc.with_token(get("API_KEY"))).await.unwrap();
+
     let list = service.list(grpc.with_token(v1::ListBoundRequest::default())).await.unwrap();
     assert_eq!(
         kind(service.get(grpc.with_token(get("API_KEY"))).await.unwrap_err()),
@@ -297,19 +321,20 @@ async fn grpc_replies_that_nobody_reads_are_bounded_and_their_bytes_come_back() 
 }
 
 #[tokio::test]
-async fn large_request_has_room_only_where_its_sender_is_known() {
+async fn large_request_is_accepted_only_from_known_sender() {
     use tonic::codegen::{Service as _, http};
     let grpc = grpc(vec![], ServiceOptions::default()).await;
     let node = "edge-1".parse().unwrap();
     let options = ServiceOptions::default();
     let service = Service::new(grpc.fixture.lookup.clone(), Authenticator::default(), node, options, grpc.stop.clone());
     let unknown = seal::ConsumerToken::generate(&seams::sim::SimEntropy::new(1)).text().expose().to_owned();
-    let no_room = tonic::Code::OutOfRange;
+    let too_large = tonic::Code::OutOfRange;
+
     for (call, token, expected) in [
-        // The message is small enough, but it breaks off.
+        // The message is within the limit, but truncated.
         ("GetMany", &grpc.token, tonic::Code::Internal),
-        ("GetMany", &unknown, no_room),
-        ("Get", &grpc.token, no_room),
+        ("GetMany", &unknown, too_large),
+        ("Get", &grpc.token, too_large),
         ("Get", &String::new(), tonic::Code::Unauthenticated),
     ] {
         // The header announces 192 KiB, and no data follows.
@@ -318,17 +343,18 @@ async fn large_request_has_room_only_where_its_sender_is_known() {
             .header("authorization", format!("Bearer {token}"));
         let request = request
             .header("content-type", "application/grpc")
-            .body(tonic::body::Body::new(Whole(Some(announced))))
+            .body(tonic::body::Body::new(SingleFrameBody(Some(announced))))
             .unwrap();
+
         let reply = service.clone().into_server().call(request).await.unwrap();
         let status = Status::from_header_map(reply.headers()).unwrap();
         assert_eq!(status.code(), expected, "{call} {token:?}: {status:?}");
     }
 }
 
-struct Whole(Option<tonic::codegen::Bytes>);
+struct SingleFrameBody(Option<tonic::codegen::Bytes>);
 
-impl http_body::Body for Whole {
+impl http_body::Body for SingleFrameBody {
     type Data = tonic::codegen::Bytes;
     type Error = Status;
 
@@ -341,7 +367,7 @@ impl http_body::Body for Whole {
 }
 
 #[tokio::test]
-async fn grpc_request_larger_than_any_is_rejected_before_it_is_read() {
+async fn grpc_oversized_request_is_rejected_before_reading() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let request = grpc.with_token(get(&"A".repeat(1 << 20)));
     let status = grpc.client.get(request).await.unwrap_err();
@@ -349,24 +375,27 @@ async fn grpc_request_larger_than_any_is_rejected_before_it_is_read() {
 }
 
 #[tokio::test]
-async fn grpc_stream_answers_every_tag_and_does_not_wait_for_one_that_waits() {
+async fn grpc_stream_is_not_blocked_by_waiting_lookup() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let (requests, sent) = tokio::sync::mpsc::channel(16);
     let request = grpc.with_token(ReceiverStream::new(sent));
     let late = v1::Freshness { min_position: Some(at(3).into()), max_age_ms: None };
-    let ask = |tag, get| v1::StreamRequest { tag, get: Some(get), ..Default::default() };
-    requests.send(ask(0, v1::GetRequest { freshness: Some(late), ..get("API_KEY") })).await.unwrap();
+    let stream_request = |tag, get| v1::StreamRequest { tag, get: Some(get), ..Default::default() };
+    requests.send(stream_request(0, v1::GetRequest { freshness: Some(late), ..get("API_KEY") })).await.unwrap();
     let mut replies = grpc.client.stream(request).await.unwrap().into_inner();
+
     for tag in 1..=500 {
-        requests.send(ask(tag, get(if tag % 2 == 0 { "API_KEY" } else { "NOTHING" }))).await.unwrap();
+        requests.send(stream_request(tag, get(if tag % 2 == 0 { "API_KEY" } else { "NOTHING" }))).await.unwrap();
         let reply = replies.message().await.unwrap().unwrap();
         let outcome = reply.outcome.unwrap().into_result().map(|found| found.value).map_err(|error| error.kind);
         let expected = if tag % 2 == 0 { Ok(b"first".to_vec()) } else { Err(ErrorKind::NotBound) };
         assert_eq!((reply.tag, outcome), (tag, expected));
     }
+
     requests.send(v1::StreamRequest { tag: 501, get: None, ..Default::default() }).await.unwrap();
     let reply = replies.message().await.unwrap().unwrap();
     assert_eq!(reply.outcome.unwrap().into_result().unwrap_err().kind, ErrorKind::InvalidArgument);
+
     drop(requests);
     grpc.fixture.publish();
     let reply = replies.message().await.unwrap().unwrap();
@@ -375,11 +404,12 @@ async fn grpc_stream_answers_every_tag_and_does_not_wait_for_one_that_waits() {
 }
 
 #[tokio::test]
-async fn grpc_stream_says_whose_token_it_is_while_the_node_may_serve() {
+async fn grpc_stream_identifies_tokens_only_while_node_can_serve() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     grpc.fixture.consumer("container/shop");
     let token = grpc.fixture.token("container/shop", None).text().expose().to_owned();
     grpc.fixture.publish();
+
     let (requests, sent) = tokio::sync::mpsc::channel(1);
     let request = grpc.with_token(ReceiverStream::new(sent));
     let mut replies = grpc.client.stream(request).await.unwrap().into_inner();
@@ -389,9 +419,11 @@ async fn grpc_stream_says_whose_token_it_is_while_the_node_may_serve() {
         let v1::StreamReply { identity, outcome, .. } = replies.message().await.unwrap().unwrap();
         identity.map(|identity| identity.consumer).ok_or_else(|| outcome.unwrap().into_result().unwrap_err().kind)
     };
+
     assert_eq!(identify("cbc_wrong").await, Ok(None));
     assert_eq!(identify(&token).await, Ok(Some(lookup::fixture::consumer("container/shop").into())));
     assert_eq!(identify("").await, Ok(Some(lookup::fixture::consumer("worker/web").into())));
+
     grpc.fixture.advance(std::time::Duration::from_secs(8 * 86_400));
     assert_eq!(identify(&token).await, Err(ErrorKind::TooStale));
     grpc.fixture.serving.revoke();
@@ -399,7 +431,7 @@ async fn grpc_stream_says_whose_token_it_is_while_the_node_may_serve() {
 }
 
 #[tokio::test]
-async fn grpc_stream_ends_after_a_lookup_that_still_waited_when_the_requests_ended() {
+async fn grpc_stream_finishes_waiting_lookup_after_half_close() {
     use tonic::codegen::{Body as _, Service as _, http};
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let node = "edge-1".parse().unwrap();
@@ -410,6 +442,7 @@ async fn grpc_stream_ends_after_a_lookup_that_still_waited_when_the_requests_end
         ServiceOptions::default(),
         grpc.stop.clone(),
     );
+
     let late = v1::Freshness { min_position: Some(at(3).into()), max_age_ms: None };
     let message = prost::Message::encode_to_vec(&v1::StreamRequest {
         tag: 1,
@@ -420,17 +453,19 @@ async fn grpc_stream_ends_after_a_lookup_that_still_waited_when_the_requests_end
     let framed = [&[0, 0, 0, 0, u8::try_from(message.len()).unwrap()], &message[..]].concat();
     let request =
         http::Request::post("/cinnabar.v1.Lookup/Stream").header("authorization", format!("Bearer {}", grpc.token));
-    let request = request.body(tonic::body::Body::new(Whole(Some(framed.into())))).unwrap();
+    let request = request.body(tonic::body::Body::new(SingleFrameBody(Some(framed.into())))).unwrap();
+
     let mut body = std::pin::pin!(service.into_server().call(request).await.unwrap().into_body());
     let mut frames = futures::stream::poll_fn(|context| body.as_mut().poll_frame(context));
     assert!(futures::poll!(frames.next()).is_pending(), "the end of the requests is read while the lookup waits");
+
     grpc.fixture.publish();
     assert!(frames.next().await.unwrap().unwrap().is_data());
     assert_eq!(frames.next().await.unwrap().unwrap().trailers_ref().unwrap()["grpc-status"], "0");
 }
 
 #[tokio::test]
-async fn grpc_streams_end_when_the_edge_stops() {
+async fn grpc_streams_close_on_shutdown() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let (_requests, sent) = tokio::sync::mpsc::channel::<v1::StreamRequest>(1);
     let request = grpc.with_token(ReceiverStream::new(sent));
@@ -438,6 +473,7 @@ async fn grpc_streams_end_when_the_edge_stops() {
     let request = grpc.with_token(get("API_KEY"));
     let mut watch = grpc.client.watch(request).await.unwrap().into_inner();
     watch.message().await.unwrap().unwrap();
+
     grpc.stop.cancel();
     assert_eq!(kind(replies.message().await.unwrap_err()), ErrorKind::Unavailable);
     let outcome = watch.next().await.unwrap().unwrap().outcome.unwrap();

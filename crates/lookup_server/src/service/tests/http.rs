@@ -1,4 +1,4 @@
-//! These tests use plain HTTP. They check the headers and errors of answers, and waiting for another value.
+//! Tests of the plain HTTP API: response headers, errors and long polls.
 
 use std::time::Duration;
 
@@ -28,18 +28,19 @@ impl Http {
         Self { grpc, service }
     }
 
-    async fn ask(&self, path: &str, headers: &[(&str, &str)]) -> (StatusCode, Response<()>, Vec<u8>) {
+    async fn send_get(&self, path: &str, headers: &[(&str, &str)]) -> (StatusCode, Response<()>, Vec<u8>) {
         let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        ask(self.service.clone(), path.to_owned(), headers).await
+        send_get(self.service.clone(), path.to_owned(), headers).await
     }
 
-    /// Sends requests on the short way. Returns the responses, and the text that is left for the HTTP server.
-    async fn ask_plainly(&self, requests: &str) -> (String, String) {
+    /// Returns the fast path's responses, and the text that it leaves for the HTTP server.
+    async fn send_to_fast_path(&self, requests: &str) -> (String, String) {
         let long = Duration::from_secs(600);
         let limits = FrameLimits { hello_timeout: long, write_timeout: long, age_min: long, age_max: long };
         let (mut caller, mut server) = tokio::io::duplex(1 << 16);
         caller.write_all(requests.as_bytes()).await.unwrap();
         caller.shutdown().await.unwrap();
+
         let left = self.service.serve_plain_gets(&[], &mut server, &ProvenPeer::default(), limits, |_| ()).await;
         drop(server);
         let mut responses = String::new();
@@ -53,13 +54,18 @@ impl Http {
     }
 }
 
-async fn ask(service: Service, path: String, headers: Vec<(String, String)>) -> (StatusCode, Response<()>, Vec<u8>) {
+async fn send_get(
+    service: Service,
+    path: String,
+    headers: Vec<(String, String)>,
+) -> (StatusCode, Response<()>, Vec<u8>) {
     let mut request = Request::get(format!("http://edge{path}"));
     for (name, value) in headers {
         request = request.header(name, value);
     }
+
     let connection = ProvenPeer { uid: Some(7), ..ProvenPeer::default() };
-    let response = service.answer_http(&request.extension(connection).body(()).unwrap(), &|| {}).await;
+    let response = service.handle_http(&request.extension(connection).body(()).unwrap(), &|| {}).await;
     let (head, body) = response.into_parts();
     let bytes = body.collect().await.unwrap().to_bytes().to_vec();
     (head.status, Response::from_parts(head, ()), bytes)
@@ -70,53 +76,55 @@ fn header<'a>(response: &'a Response<()>, name: &str) -> &'a str {
 }
 
 #[tokio::test]
-async fn value_stands_alone_in_the_body_and_its_version_position_and_tag_in_headers() {
+async fn http_get_returns_raw_value_with_metadata_in_headers() {
     let mut http = Http::new(vec![]).await;
     let token = http.token();
     let authorized = [("authorization", token.as_str())];
-    let (status, head, body) = http.ask("/v1/secrets/API_KEY", &authorized).await;
+
+    let (status, head, body) = http.send_get("/v1/secrets/API_KEY", &authorized).await;
     assert_eq!((status, &*body), (StatusCode::OK, &b"first"[..]));
     assert_eq!((header(&head, "cinnabar-version"), header(&head, "cache-control")), ("1", "no-store"));
     assert_eq!(header(&head, "cinnabar-position"), at(2).to_string());
     let tag = header(&head, "etag").to_owned();
 
-    let (.., json) = http.ask("/v1/secrets/API_KEY", &[authorized[0], ("accept", "application/json")]).await;
+    let (.., json) = http.send_get("/v1/secrets/API_KEY", &[authorized[0], ("accept", "application/json")]).await;
     let json: serde_json::Value = serde_json::from_slice(&json).unwrap();
     assert_eq!(
         (json["text"].as_str(), json["base64"].as_str(), json["version"].as_u64()),
         (Some("first"), None, Some(1))
     );
 
-    let (status, _, body) = http.ask("/v1/secrets/API_KEY", &[authorized[0], ("if-none-match", &tag)]).await;
+    let (status, _, body) = http.send_get("/v1/secrets/API_KEY", &[authorized[0], ("if-none-match", &tag)]).await;
     assert_eq!((status, body.len()), (StatusCode::NOT_MODIFIED, 0));
     for (second, expected) in
         [("*", StatusCode::NOT_MODIFIED), (&tag, StatusCode::NOT_MODIFIED), ("\"*\"", StatusCode::OK)]
     {
         let headers = [authorized[0], ("if-none-match", "\"other\""), ("if-none-match", second)];
-        assert_eq!(http.ask("/v1/secrets/API_KEY", &headers).await.0, expected, "{second}");
+        assert_eq!(http.send_get("/v1/secrets/API_KEY", &headers).await.0, expected, "{second}");
     }
 
     // A waiting caller gets the next value as soon as there is one.
     let headers = vec![("authorization".to_owned(), token.clone()), ("if-none-match".to_owned(), tag)];
-    let waits = tokio::spawn(ask(http.service.clone(), "/v1/secrets/API_KEY?wait=25s".to_owned(), headers));
+    let pending = tokio::spawn(send_get(http.service.clone(), "/v1/secrets/API_KEY?wait=25s".to_owned(), headers));
     let secret = http.grpc.fixture.first();
     http.grpc.fixture.set(secret, "second");
     http.grpc.fixture.publish();
-    let (status, _, body) = waits.await.unwrap();
+    let (status, _, body) = pending.await.unwrap();
     assert_eq!((status, &*body), (StatusCode::OK, &b"second"[..]));
-    let (.., previous) = http.ask("/v1/secrets/API_KEY?previous", &authorized).await;
+    let (.., previous) = http.send_get("/v1/secrets/API_KEY?previous", &authorized).await;
     assert_eq!(previous, b"first");
 }
 
 #[tokio::test]
-async fn short_way_answers_like_the_long_one_and_leaves_all_else_to_it() {
+async fn fast_path_matches_http_server_or_falls_back() {
     let http = Http::new(vec![]).await;
     let token = http.token();
     let get =
         |path: &str, more: &str| format!("GET /v1/secrets/{path} HTTP/1.1\r\nAuthorization: {token}\r\n{more}\r\n");
     let plain = get("API_KEY", "Connection: keep-alive\r\n");
-    let (response, left) = http.ask_plainly(&plain).await;
-    let (_, head, _) = http.ask("/v1/secrets/API_KEY", &[("authorization", &token)]).await;
+
+    let (response, left) = http.send_to_fast_path(&plain).await;
+    let (_, head, _) = http.send_get("/v1/secrets/API_KEY", &[("authorization", &token)]).await;
     let mut expected: Vec<_> =
         head.headers().iter().map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
     expected.extend(["HTTP/1.1 200 OK", "content-length: 5", "", "first"].map(String::from));
@@ -143,35 +151,36 @@ async fn short_way_answers_like_the_long_one_and_leaves_all_else_to_it() {
         plain[..30].to_owned(),
     ]);
     others.extend([plain.replace("GET", "HEAD"), plain.replace("1.1", "1.0")]);
+
     for other in others {
-        assert_eq!(http.ask_plainly(&format!("{plain}{plain}{other}")).await, (response.repeat(2), other));
+        assert_eq!(http.send_to_fast_path(&format!("{plain}{plain}{other}")).await, (response.repeat(2), other));
     }
 }
 
 #[tokio::test]
-async fn user_who_may_be_several_consumers_is_the_one_that_has_the_binding() {
+async fn ambiguous_uid_acts_as_the_consumer_with_the_binding() {
     let any = LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any };
     let mut http = Http::new(vec![any]).await;
-    assert_eq!(http.ask("/v1/secrets/API_KEY", &[]).await.2, b"first");
-    assert_eq!(http.ask("/v1/consumers/worker/web/secrets/API_KEY", &[]).await.2, b"first");
-    let (status, _, body) = http.ask("/v1/secrets/NOTHING", &[]).await;
+    assert_eq!(http.send_get("/v1/secrets/API_KEY", &[]).await.2, b"first");
+    assert_eq!(http.send_get("/v1/consumers/worker/web/secrets/API_KEY", &[]).await.2, b"first");
+    let (status, _, body) = http.send_get("/v1/secrets/NOTHING", &[]).await;
     assert!(status == StatusCode::FORBIDDEN && String::from_utf8_lossy(&body).contains("not_bound"), "{body:?}");
-    assert_eq!(http.ask("/v1/secrets", &[]).await.0, StatusCode::OK, "there is one who reads");
+    assert_eq!(http.send_get("/v1/secrets", &[]).await.0, StatusCode::OK, "only one consumer has bindings");
 
-    // The binding may be newer than this node's copy.
+    // The binding may be newer than this node's replica.
     let target = http.grpc.fixture.to_secret(http.grpc.fixture.first());
     http.grpc.fixture.bind("worker/web", "NEW", target);
-    let waits = tokio::spawn(ask(http.service.clone(), "/v1/secrets/NEW?min_position=1.3".to_owned(), vec![]));
+    let pending = tokio::spawn(send_get(http.service.clone(), "/v1/secrets/NEW?min_position=1.3".to_owned(), vec![]));
     tokio::task::yield_now().await;
     http.grpc.fixture.publish();
-    assert_eq!(waits.await.unwrap().2, b"first");
+    assert_eq!(pending.await.unwrap().2, b"first");
 
     http.grpc.fixture.consumer("worker/other");
     let target = http.grpc.fixture.to_secret(http.grpc.fixture.first());
     http.grpc.fixture.bind("worker/other", "API_KEY", target);
     http.grpc.fixture.publish();
     for path in ["/v1/secrets", "/v1/secrets/API_KEY"] {
-        let (status, _, body) = http.ask(path, &[]).await;
+        let (status, _, body) = http.send_get(path, &[]).await;
         assert!(
             status == StatusCode::BAD_REQUEST && String::from_utf8_lossy(&body).contains("/v1/consumers/"),
             "{path}: {body:?}"
@@ -180,14 +189,14 @@ async fn user_who_may_be_several_consumers_is_the_one_that_has_the_binding() {
 }
 
 #[tokio::test]
-async fn stranger_gets_no_value_and_no_word_of_what_there_is() {
+async fn unauthenticated_client_cannot_tell_which_secrets_exist() {
     let http = Http::new(vec![]).await;
     for path in
         ["/v1/secrets", "/v1/secrets/API_KEY", "/v1/secrets/NOTHING", "/v1/consumers/worker/web/secrets/API_KEY"]
     {
-        assert_eq!(http.ask(path, &[]).await.0, StatusCode::FORBIDDEN, "{path}");
+        assert_eq!(http.send_get(path, &[]).await.0, StatusCode::FORBIDDEN, "{path}");
         assert_eq!(
-            http.ask(path, &[("authorization", "Bearer cbc_nonsense")]).await.0,
+            http.send_get(path, &[("authorization", "Bearer cbc_nonsense")]).await.0,
             StatusCode::UNAUTHORIZED,
             "{path}"
         );
@@ -195,37 +204,39 @@ async fn stranger_gets_no_value_and_no_word_of_what_there_is() {
 }
 
 #[tokio::test]
-async fn waiting_caller_gets_an_error_before_its_grpc_timeout_would_bring_an_empty_answer() {
+async fn long_poll_returns_504_before_grpc_timeout() {
     let http = Http::new(vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }]).await;
     let headers = [("if-none-match", "*"), ("grpc-timeout", "2S")];
-    let mut waits = Box::pin(http.ask("/v1/secrets/API_KEY?wait=25s", &headers));
-    assert!(futures::FutureExt::now_or_never(&mut waits).is_none());
+    let mut pending = Box::pin(http.send_get("/v1/secrets/API_KEY?wait=25s", &headers));
+    assert!(futures::FutureExt::now_or_never(&mut pending).is_none());
+
     http.grpc.fixture.clock.advance(Duration::from_secs(1));
-    assert_eq!(waits.await.0, StatusCode::GATEWAY_TIMEOUT);
+    assert_eq!(pending.await.0, StatusCode::GATEWAY_TIMEOUT);
 }
 
 #[tokio::test]
-async fn waiting_caller_is_rejected_when_its_rule_goes_and_answered_when_the_node_stops() {
+async fn long_poll_returns_on_rule_removal_or_shutdown() {
     let rule = || vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }];
     let http = Http::new(rule()).await;
     let begin_wait = || {
         let headers = vec![("if-none-match".to_owned(), "*".to_owned())];
-        let mut waits = Box::pin(ask(http.service.clone(), "/v1/secrets/API_KEY?wait=25s".to_owned(), headers));
-        assert!(futures::FutureExt::now_or_never(&mut waits).is_none());
-        waits
+        let mut pending = Box::pin(send_get(http.service.clone(), "/v1/secrets/API_KEY?wait=25s".to_owned(), headers));
+        assert!(futures::FutureExt::now_or_never(&mut pending).is_none());
+        pending
     };
-    let waits = begin_wait();
+
+    let pending = begin_wait();
     http.service.authenticator.replace_rules(vec![]);
-    assert_eq!(waits.await.0, StatusCode::FORBIDDEN);
+    assert_eq!(pending.await.0, StatusCode::FORBIDDEN);
 
     http.service.authenticator.replace_rules(rule());
-    let waits = begin_wait();
+    let pending = begin_wait();
     http.service.stop.cancel();
-    assert_eq!(waits.await.0, StatusCode::NOT_MODIFIED);
+    assert_eq!(pending.await.0, StatusCode::NOT_MODIFIED);
 }
 
 #[tokio::test]
-async fn account_in_the_path_must_be_the_callers_even_without_a_consumer() {
+async fn account_in_path_must_match_caller() {
     let http = Http::new(vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }]).await;
     let token = http.token();
     for headers in [&[("authorization", token.as_str())][..], &[]] {
@@ -233,11 +244,12 @@ async fn account_in_the_path_must_be_the_callers_even_without_a_consumer() {
             [(ACCOUNT.to_string(), true), ("ef".repeat(16), false), ("production".to_owned(), false)]
         {
             for rest in ["secrets", "secrets/API_KEY"] {
-                let (status, ..) = http.ask(&format!("/v1/accounts/{account}/{rest}"), headers).await;
+                let (status, ..) = http.send_get(&format!("/v1/accounts/{account}/{rest}"), headers).await;
                 assert_eq!(status, if is_own { StatusCode::OK } else { StatusCode::FORBIDDEN }, "{account}/{rest}");
             }
         }
     }
+
     let plain = format!("GET /v1/accounts/production/secrets/API_KEY HTTP/1.1\r\nAuthorization: {token}\r\n\r\n");
-    assert_eq!(http.ask_plainly(&plain).await, (String::new(), plain));
+    assert_eq!(http.send_to_fast_path(&plain).await, (String::new(), plain));
 }

@@ -12,7 +12,7 @@ use super::grpc::{get, grpc, kind, want};
 use crate::service::{Service, ServiceOptions};
 
 #[tokio::test]
-async fn large_value_on_a_stalled_disk_is_no_empty_secret_over_http() {
+async fn stalled_disk_returns_504_instead_of_empty_value() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let (disk, _) = on_disk(&mut grpc.fixture);
     let node = "edge-1".parse().unwrap();
@@ -21,6 +21,7 @@ async fn large_value_on_a_stalled_disk_is_no_empty_secret_over_http() {
         Service::new(grpc.fixture.lookup.clone(), Authenticator::default(), node, ServiceOptions::default(), stop);
     let token = grpc.with_token(()).metadata().get("authorization").unwrap().to_str().unwrap().to_owned();
     let request = http::Request::get("http://edge/v1/secrets/LARGE").header("authorization", token).body(()).unwrap();
+
     // While this thread has the lock, nobody can read from the disk.
     let (stall, stalled) = tokio::sync::oneshot::channel();
     let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
@@ -30,12 +31,14 @@ async fn large_value_on_a_stalled_disk_is_no_empty_secret_over_http() {
         let _ = released.recv();
     });
     stalled.await.unwrap();
-    let response = tokio::spawn(async move { service.answer_http(&request, &|| {}).await });
+
+    let response = tokio::spawn(async move { service.handle_http(&request, &|| {}).await });
     while !response.is_finished() {
         grpc.fixture.advance(ServiceOptions::default().timeout_max);
         tokio::task::yield_now().await;
     }
     assert_eq!(response.await.unwrap().status(), http::StatusCode::GATEWAY_TIMEOUT);
+
     drop(release);
     stalling.join().unwrap();
 }

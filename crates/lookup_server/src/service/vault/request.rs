@@ -46,6 +46,7 @@ impl Route {
             form_urlencoded::parse(uri.query()?.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value)
         };
         let status = |name| query(name)?.parse().ok().filter(|status: &StatusCode| !status.is_informational());
+
         // These need no token. `KeepCallers` must recognize them, so they have no other spelling.
         match (method.as_str(), uri.path().trim_matches('/')) {
             ("GET" | "HEAD", "v1/sys/health") => {
@@ -59,9 +60,11 @@ impl Route {
             (_, path) if path.len() > PATH_BYTES_MAX => return Err(Rejection::invalid("the path is too long")),
             _ => {}
         }
+
         let path =
             percent_decode_str(uri.path()).decode_utf8().map_err(|_| Rejection::invalid("the path is not UTF-8"))?;
         let segments: Vec<_> = path.split('/').filter(|segment| !segment.is_empty()).collect();
+
         match (method.as_str(), &segments[..]) {
             ("PUT" | "POST", ["v1", "auth", _, .., "login"]) => Ok(Self::Login),
             ("PUT" | "POST", ["v1", "auth", "token", "renew-self"]) => Ok(Self::RenewSelf),
@@ -78,11 +81,9 @@ impl Route {
             ("GET" | "LIST", ["v1", mount, ..]) if !["sys", "auth"].contains(mount) => {
                 let lists = method == "LIST"
                     || query("list").is_some_and(|flag| ["true", "t", "1"].contains(&flag.to_lowercase().as_str()));
-                Self::parse_kv(
-                    split_mount(&segments[1..].join("/"), mounts),
-                    lists,
-                    &query("version").unwrap_or_default(),
-                )
+                let path = segments[1..].join("/");
+                let (mount, kv_version, rest) = split_mount(&path, mounts);
+                Self::parse_kv(mount, kv_version, rest, lists, &query("version").unwrap_or_default())
             }
             _ => Err(Rejection::unsupported(
                 "Cinnabar serves only Vault's KV reads, with token, AppRole, JWT and Kubernetes logins. To write, \
@@ -91,7 +92,7 @@ impl Route {
         }
     }
 
-    fn parse_kv((mount, kv_version, rest): (&str, u8, &str), lists: bool, version: &str) -> Result<Self, Rejection> {
+    fn parse_kv(mount: &str, kv_version: u8, rest: &str, lists: bool, version: &str) -> Result<Self, Rejection> {
         let (read, path) = match (kv_version, rest.split_once('/').unwrap_or((rest, "")), lists) {
             (1, _, true) => (KvRead::List, rest),
             (1, _, false) => (KvRead::Unversioned, rest),
@@ -103,14 +104,12 @@ impl Route {
                 } else {
                     version.parse().map_err(|_| Rejection::invalid("the version is not a number"))?
                 };
-                (
-                    KvRead::Data(if number > 0 {
-                        VersionChoice::Exact(Version::new(number.unsigned_abs()))
-                    } else {
-                        VersionChoice::Current
-                    }),
-                    path,
-                )
+                let which = if number > 0 {
+                    VersionChoice::Exact(Version::new(number.unsigned_abs()))
+                } else {
+                    VersionChoice::Current
+                };
+                (KvRead::Data(which), path)
             }
             _ => {
                 return Err(Rejection::unsupported(
@@ -119,6 +118,7 @@ impl Route {
                 ));
             }
         };
+
         Ok(Self::Kv(read, format!("{mount}/{path}").trim_end_matches('/').to_owned()))
     }
 }
@@ -137,6 +137,7 @@ fn split_mount<'a>(path: &'a str, mounts: &'a VaultMounts) -> (&'a str, u8, &'a 
 pub(super) fn check_headers(headers: &HeaderMap) -> Result<(), Rejection> {
     let is_other_than =
         |name, harmless: &[&str]| headers.get(name).is_some_and(|value| !harmless.iter().any(|text| value == text));
+
     if is_other_than("x-vault-wrap-ttl", &["", "0", "0s"]) {
         return Err(Rejection::invalid("response wrapping is not supported"));
     }
@@ -165,6 +166,7 @@ impl Login {
             role_id: Option<String>,
             secret_id: Option<String>,
         }
+
         match serde_json::from_slice(body) {
             Ok(Fields { jwt: Some(jwt), role, .. }) if jwt.trim().starts_with(prefixes::SIGNED_TOKEN) => {
                 let rule = role.filter(|role| !role.is_empty()).map(RuleName::new).transpose();

@@ -38,7 +38,8 @@ impl Rejection {
 
     pub(super) fn for_login(error: LookupError) -> Self {
         let invalid = Self::invalid(error.to_string());
-        Some(Self::from(error)).filter(|usual| usual.status != StatusCode::FORBIDDEN).unwrap_or(invalid)
+        let rejection = Self::from(error);
+        if rejection.status == StatusCode::FORBIDDEN { invalid } else { rejection }
     }
 }
 
@@ -46,6 +47,7 @@ impl From<LookupError> for Rejection {
     fn from(error: LookupError) -> Self {
         let message = error.to_string();
         let denied = "permission denied".to_owned();
+
         let (status, errors) = match error.kind() {
             // Vault's Go client reports a missing secret only if there is no message.
             ErrorKind::Absent => (StatusCode::NOT_FOUND, Vec::new()),
@@ -86,7 +88,8 @@ pub(super) fn encode_fields(value: &[u8]) -> String {
 
 pub(super) fn encode_data(found: &OpenedValue, history: &History) -> String {
     let mut metadata = describe_version(*history.versions.get(&found.version).unwrap_or(&history.created));
-    (metadata["version"], metadata["custom_metadata"]) = (found.version.get().into(), Value::Null);
+    metadata["version"] = found.version.get().into();
+    metadata["custom_metadata"] = Value::Null;
     format!(r#"{{"data":{},"metadata":{metadata}}}"#, encode_fields(found.value.expose()))
 }
 
@@ -95,10 +98,17 @@ pub(super) fn encode_metadata(History { current, created, versions }: &History) 
     let oldest = versions.keys().next().map(|version| version.get()).filter(|oldest| *oldest > 1).unwrap_or(0);
     let described: Map<_, _> =
         versions.iter().map(|(version, created)| (version.to_string(), describe_version(*created))).collect();
+
     json!({
-        "current_version": current.get(), "oldest_version": oldest, "max_versions": lookup::VERSIONS_MAX, "versions": described,
-        "created_time": format_time(*created), "updated_time": format_time(*versions.get(current).unwrap_or(created)),
-        "custom_metadata": null, "cas_required": false, "delete_version_after": "0s",
+        "current_version": current.get(),
+        "oldest_version": oldest,
+        "max_versions": lookup::VERSIONS_MAX,
+        "versions": described,
+        "created_time": format_time(*created),
+        "updated_time": format_time(*versions.get(current).unwrap_or(created)),
+        "custom_metadata": null,
+        "cas_required": false,
+        "delete_version_after": "0s",
     })
 }
 
@@ -113,8 +123,16 @@ fn format_time(time: UnixMillis) -> String {
 /// Has the fields of both `sys/health` and `sys/seal-status`.
 pub(super) fn encode_health(is_ready: bool, now: UnixMillis) -> Value {
     json!({
-        "initialized": true, "sealed": !is_ready, "standby": false, "performance_standby": false, "server_time_utc": now.get() / 1000,
-        "version": VERSION, "type": "cinnabar", "t": 1, "n": 1, "progress": 0,
+        "initialized": true,
+        "sealed": !is_ready,
+        "standby": false,
+        "performance_standby": false,
+        "server_time_utc": now.get() / 1000,
+        "version": VERSION,
+        "type": "cinnabar",
+        "t": 1,
+        "n": 1,
+        "progress": 0,
     })
 }
 
@@ -128,16 +146,23 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// Some clients take 0 for expired, and others for unlimited.
+    /// Never returns 0, which some clients treat as expired and others as unlimited.
     fn count_seconds(&self) -> u64 {
         self.expires.map_or(u64::MAX, |end| end.get().saturating_sub(self.now.get()) / 1000).clamp(1, LEASE_SECONDS_MAX)
     }
 
     pub(super) fn encode_login(&self) -> String {
         let auth = json!({
-            "client_token": self.token, "accessor": "", "policies": ["default"], "token_policies": ["default"], "entity_id": "",
-            "metadata": { "consumer": self.consumer.to_string() }, "lease_duration": self.count_seconds(), "renewable": true,
-            "token_type": "batch", "orphan": true,
+            "client_token": self.token,
+            "accessor": "",
+            "policies": ["default"],
+            "token_policies": ["default"],
+            "entity_id": "",
+            "metadata": { "consumer": self.consumer.to_string() },
+            "lease_duration": self.count_seconds(),
+            "renewable": true,
+            "token_type": "batch",
+            "orphan": true,
         });
         wrap(Value::Null, &auth)
     }
@@ -146,9 +171,21 @@ impl Lease {
         let ttl = self.count_seconds();
         let name = self.consumer.to_string();
         wrap_data(json!({
-            "id": self.token, "accessor": "", "policies": ["default"], "display_name": name, "meta": { "consumer": name }, "entity_id": "",
-            "type": "batch", "renewable": true, "orphan": true, "num_uses": 0, "ttl": ttl, "creation_ttl": ttl, "explicit_max_ttl": 0,
-            "creation_time": self.now.get() / 1000, "expire_time": format_time(UnixMillis::new(self.now.get() + ttl * 1000)),
+            "id": self.token,
+            "accessor": "",
+            "policies": ["default"],
+            "display_name": name,
+            "meta": { "consumer": name },
+            "entity_id": "",
+            "type": "batch",
+            "renewable": true,
+            "orphan": true,
+            "num_uses": 0,
+            "ttl": ttl,
+            "creation_ttl": ttl,
+            "explicit_max_ttl": 0,
+            "creation_time": self.now.get() / 1000,
+            "expire_time": format_time(UnixMillis::new(self.now.get() + ttl * 1000)),
         }))
     }
 }

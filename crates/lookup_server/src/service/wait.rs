@@ -1,4 +1,4 @@
-//! Lookups that wait for a later state, such as those of callers who can neither receive an error nor ask again.
+//! Lookups that wait for a later state: HTTP long polls, and systemd, which can neither receive an error nor retry.
 
 use std::time::Duration;
 
@@ -11,18 +11,18 @@ use wire::{
 
 use super::Service;
 
-/// The time between two attempts without a new state. A key may have arrived, or the clock may be right again.
-const TRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often to retry without a new state. A key may have arrived, or the clock may have been corrected.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Service {
-    /// Returns the current value for a consumer that the transport has proved. It waits at most `patience` while the
+    /// Returns the current value for a consumer that the transport has proved. It waits at most `timeout` while the
     /// error is temporary.
-    pub(crate) async fn fetch_patiently(
+    pub(crate) async fn fetch_when_ready(
         &self,
         consumer: ConsumerRef,
         unit: &str,
         wanted: &LookupTarget,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<OpenedValue, LookupError> {
         let connection = ProvenPeer { identity: Some(consumer), ..ProvenPeer::default() };
         let caller = self
@@ -30,16 +30,18 @@ impl Service {
             .verify_caller(&connection, None, None)?
             .with_mark(ReaderKind::Unmarked, Some(unit.into()));
         let query = Query { caller: &caller, wanted, freshness: FreshnessTarget::default() };
+
         let is_temporary = |error: LookupError| error.kind().retryable() && !error.is_final();
-        self.wait_while(patience, TRY_INTERVAL, || Ok(self.lookup.peek(&query).is_err_and(is_temporary))).await?;
+        self.wait_while(timeout, RETRY_INTERVAL, || Ok(self.lookup.resolve_version(&query).is_err_and(is_temporary)))
+            .await?;
         self.lookup.fetch(&caller, wanted, query.freshness).await
     }
 
-    /// Waits while `condition` holds, for at most `patience`, and no longer when the node stops. It checks with each
-    /// new state and with new rules, and after `interval` without either.
+    /// Waits while `condition` holds, until `timeout` passes or the node stops. Rechecks on each new state or rule
+    /// change, and at least once per `interval`.
     pub(super) async fn wait_while(
         &self,
-        patience: Duration,
+        timeout: Duration,
         interval: Duration,
         condition: impl Fn() -> Result<bool, LookupError>,
     ) -> Result<(), LookupError> {
@@ -47,19 +49,21 @@ impl Service {
         let clock = self.lookup.serving().clock();
         let mut positions = serving.watch_position();
         let mut rules = self.authenticator.watch_rules();
-        let end = clock.monotonic().saturating_add(patience);
+        let deadline = clock.monotonic().saturating_add(timeout);
+
         loop {
             positions.borrow_and_update();
-            let left = end.saturating_sub(clock.monotonic());
-            if !condition()? || left.is_zero() || self.stop.is_cancelled() {
+            let remaining = deadline.saturating_sub(clock.monotonic());
+            if !condition()? || remaining.is_zero() || self.stop.is_cancelled() {
                 return Ok(());
             }
+
             tokio::select! {
                 biased;
                 () = self.stop.cancelled() => {}
                 Ok(()) = rules.changed() => {}
                 changed = positions.changed() => changed.map_err(|_| LookupError::Stopping)?,
-                () = clock.sleep(left.min(interval)) => {}
+                () = clock.sleep(remaining.min(interval)) => {}
             }
         }
     }

@@ -1,0 +1,44 @@
+//! Resolves a caller to its consumer in the current state, without looking up a secret.
+
+use types::{ConsumerRef, UnixMillis};
+use wire::parse::FreshnessTarget;
+
+use crate::{
+    Caller, Lookup, LookupError,
+    prepare::{check_freshness, identify_caller},
+};
+
+impl Lookup {
+    /// Returns the caller's consumer, and when its credential expires.
+    pub fn whoami(&self, caller: &Caller) -> Result<(ConsumerRef, Option<UnixMillis>), LookupError> {
+        let view = self.serving().view();
+        let view = view.as_deref().ok_or(LookupError::NotSynced)?;
+        Ok((view.identify(self.serving(), caller)?, caller.expires(self.serving(), &view.state)?))
+    }
+
+    /// Returns the caller's consumer.
+    ///
+    /// # Errors
+    /// Fails if the credential maps to no consumer. The error is [`LookupError::NotSynced`] if the cause may be that
+    /// this node is behind the `min_position` of `freshness`.
+    pub fn identify_reader(&self, caller: &Caller, freshness: FreshnessTarget) -> Result<ConsumerRef, LookupError> {
+        let view = self.serving().view();
+        identify_caller(self.serving(), view.as_deref().ok_or(LookupError::NotSynced)?, caller, freshness)
+    }
+
+    /// Like [`Lookup::identify_reader`], for a response that others rely on. Also fails if this node may not serve
+    /// lookups, for example because it was revoked or its replica is stale.
+    pub fn identify_if_serving(&self, caller: &Caller) -> Result<ConsumerRef, LookupError> {
+        if self.serving().is_revoked() {
+            return Err(LookupError::NodeRevoked);
+        }
+        if self.serving().only_relays {
+            return Err(LookupError::OnlyRelay);
+        }
+
+        let view = self.serving().view();
+        let view = view.as_deref().ok_or(LookupError::NotSynced)?;
+        check_freshness(self.serving(), view, FreshnessTarget::default())?;
+        view.identify(self.serving(), caller)
+    }
+}
