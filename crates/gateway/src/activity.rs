@@ -1,5 +1,5 @@
-//! Remembers when something last passed on a caller's connection. Idle time has a limit and total time has none,
-//! because a stream may rightly last for hours.
+//! Tracks when data last flowed on a caller's connection. Only idle time is limited, because a stream may
+//! legitimately last for hours.
 
 use std::{
     sync::{
@@ -12,7 +12,7 @@ use std::{
 use runtime::RealClock;
 use seams::Clock;
 
-/// Clones share the moment.
+/// Clones share the timestamp.
 #[derive(Clone, Default)]
 pub(crate) struct Activity {
     clock: RealClock,
@@ -20,7 +20,7 @@ pub(crate) struct Activity {
 }
 
 impl Activity {
-    pub(crate) fn note(&self) {
+    pub(crate) fn touch(&self) {
         self.last_ms.store(types::to_millis(self.clock.monotonic()), Ordering::Relaxed);
     }
 
@@ -28,7 +28,7 @@ impl Activity {
         self.clock.monotonic().saturating_sub(Duration::from_millis(self.last_ms.load(Ordering::Relaxed)))
     }
 
-    /// Completes when nothing has passed for `limit`.
+    /// Completes once the connection has been idle for `limit`.
     pub(crate) async fn wait_until_idle(&self, limit: Duration) {
         while let Some(left) = limit.checked_sub(self.idle_for()) {
             self.clock.sleep(left).await;

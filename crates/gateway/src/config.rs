@@ -139,13 +139,13 @@ const WEEK_MS: u128 = 7 * 24 * 3_600_000;
 impl Default for GatewayConfig {
     fn default() -> Self {
         // Both ports are next to those of `worker run`.
-        let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let loopback = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         Self {
             account: AccountId::from_bytes(0x0011_2233_4455_6677_8899_aabb_ccdd_eeff_u128.to_be_bytes()),
             name: "main".into(),
             store: "default".into(),
-            listen: at(8788),
-            health: at(7602),
+            listen: loopback(8788),
+            health: loopback(7602),
             edge: "/run/cinnabar/edge.sock".into(),
             edge_ca_file: None,
             token_file: None,
@@ -162,11 +162,11 @@ impl Default for GatewayLimits {
         Self {
             open_requests_max: 256,
             requests_per_minute: 6000,
-            // Providers take images and audio of 25 to 50 MB.
+            // Providers accept images and audio of 25 to 50 MB.
             body_max: ByteSize::from_mib(64),
-            // The official SDKs wait as long for a response.
+            // Matches the response timeout of the official SDKs.
             idle_timeout: Duration::from_secs(600),
-            // Each takes two of the 65,536 file descriptors that the systemd unit allows.
+            // Each connection uses two of the 65,536 file descriptors that the systemd unit allows.
             connections_max: 16_384,
             drain_max: Duration::from_secs(60),
         }
@@ -174,7 +174,7 @@ impl Default for GatewayLimits {
 }
 
 impl GatewayConfig {
-    /// Returns none if `edge` is a socket.
+    /// Returns `None` if `edge` is a UNIX socket.
     pub fn edge_urls(&self) -> Option<&str> {
         self.edge.to_str().filter(|text| text.contains("://"))
     }
@@ -194,17 +194,18 @@ impl Checks for GatewayConfig {
     }
 
     fn doubts(&self) -> Vec<String> {
-        Vec::from_iter(
-            self.upstream
-                .is_empty()
-                .then(|| "there is no [[upstream]], so this gateway rejects every request".to_owned()),
-        )
+        if self.upstream.is_empty() {
+            vec!["there is no [[upstream]], so this gateway rejects every request".to_owned()]
+        } else {
+            Vec::new()
+        }
     }
 
     fn check(&self) -> Result<(), Fault> {
         ConsumerName::new(self.name.as_str()).map_err(|error| ("name", error.to_string()))?;
         BindingName::new(self.binding())
             .map_err(|error| ("store", format!("cannot be used as a store binding: {error}")))?;
+
         if !self.listen.ip().is_loopback() {
             return Err((
                 "listen",
@@ -215,8 +216,12 @@ impl Checks for GatewayConfig {
         if self.listen == self.health && self.listen.port() != 0 {
             return Err(("health", "conflicts with listen; use another port".into()));
         }
-        self.edge_urls().map(client::parse_edge_urls).transpose().map_err(|message| ("edge", message.into()))?;
+
+        if let Some(urls) = self.edge_urls() {
+            client::parse_edge_urls(urls).map_err(|message| ("edge", message.into()))?;
+        }
         Upstreams::new(self)?;
+
         check_range("limits.open_requests_max", self.limits.open_requests_max, 1, 1_000_000)?;
         check_range("limits.connections_max", self.limits.connections_max, 1, 1_000_000)?;
         check_range_ms("limits.idle_timeout", self.limits.idle_timeout, 100, WEEK_MS)?;
@@ -236,17 +241,20 @@ mod tests {
     }
 
     #[test]
-    fn sample_equals_the_defaults_and_its_examples_are_valid() {
+    fn sample_config_matches_defaults_and_has_valid_examples() {
         let sample = include_str!("../../../deploy/gateway.toml");
         assert_eq!(parse(sample), Ok(GatewayConfig::default()));
+
+        // Uncomment the examples.
         let lines =
             sample.lines().map(|line| line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')).unwrap_or(line));
         assert_eq!(parse(&lines.collect::<Vec<_>>().join("\n")).unwrap().upstream.len(), 1);
     }
 
     #[test]
-    fn mistake_is_rejected_with_its_key() {
+    fn invalid_config_error_names_the_key() {
         assert!(parse("listen = '0.0.0.0:8788'").unwrap_err().contains("listen: is not a loopback"));
+
         for (keys, key) in [
             ("name = 'Open_AI'", "name"),
             ("name = 'opnai'", "url"),
@@ -269,6 +277,7 @@ mod tests {
             let error = parse(&format!("[[upstream]]\ncallers = ['*']\n{keys}")).unwrap_err();
             assert!(error.contains(&format!("upstream.{key}: ")) && !error.contains("s3cret"), "{keys}: {error}");
         }
+
         assert!(parse("[[upstream]]\nname = 'openai'").unwrap_err().contains("upstream.callers: "));
     }
 }

@@ -1,5 +1,5 @@
-//! The path of a request. [`Gateway::forward`] has its steps: identify the caller, route, admit, add the keys, send,
-//! and filter the response.
+//! The request path. [`Gateway::forward`] runs its steps: authenticate the caller, route, apply limits, add the keys,
+//! send, and filter the response.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -20,7 +20,7 @@ use crate::{
     activity::Activity,
     edge::Edge,
     key::Key,
-    record::Record,
+    record::RequestRecord,
     request::{
         ALIAS, Callers, KeyHeaders, SafePath, Upload, clean_headers, find_token, has_override, has_own_key, has_token,
         split_address,
@@ -30,7 +30,7 @@ use crate::{
     upstream::{HeaderRule, Socket, Upstream, Upstreams},
 };
 
-/// Each thread answers requests with one of these. All threads share the upstreams and the limits of callers.
+/// The request handler of one serving thread. All threads share the upstreams and the per-caller limits.
 pub(crate) struct Gateway {
     /// `/v1/ACCOUNT/GATEWAY/`.
     prefix: String,
@@ -41,19 +41,19 @@ pub(crate) struct Gateway {
     client: PooledClient<Upload>,
 }
 
-/// The connection on which a request came.
+/// The connection on which a request arrived.
 pub(crate) struct Origin {
-    /// The group of this socket stands for the token. There is none on the TCP listener.
+    /// The UNIX socket, where group membership replaces the token. `None` on the TCP listener.
     pub(crate) socket: Option<Arc<Socket>>,
     pub(crate) peer: Peer,
     pub(crate) activity: Activity,
 }
 
-/// A known caller, and the upstream that admits it.
+/// An authenticated caller, and an upstream that it is allowed to call.
 struct Admitted<'a> {
     caller: Arc<str>,
     upstream: Arc<Upstream>,
-    /// The path below the upstream, not checked yet.
+    /// The path relative to the upstream. It has not been validated yet.
     path: &'a str,
 }
 
@@ -76,20 +76,22 @@ impl Gateway {
     }
 
     /// Dropping this future cancels the request at the upstream.
-    pub(crate) async fn answer(
+    pub(crate) async fn handle_request(
         &self,
         origin: &Origin,
         request: Request<Incoming>,
     ) -> Response<Either<Download, Full<Bytes>>> {
-        let mut record = Record::begin();
-        origin.activity.note();
+        let mut record = RequestRecord::begin();
+        origin.activity.touch();
+
         match self.forward(origin, request, &mut record).await {
-            Ok(answer) => {
-                Download::begin(answer, record, origin.activity.clone(), self.limits.idle_timeout).map(Either::Left)
+            Ok(response) => {
+                Download::begin(response, record, origin.activity.clone(), self.limits.idle_timeout).map(Either::Left)
             }
             Err(rejection) => {
                 let (status, code) = rejection.classify();
-                (record.status, record.outcome) = (Some(status), code);
+                record.status = Some(status);
+                record.outcome = code;
                 rejection.into_response().map(Either::Right)
             }
         }
@@ -99,68 +101,75 @@ impl Gateway {
         &self,
         origin: &Origin,
         request: Request<Incoming>,
-        record: &mut Record,
+        record: &mut RequestRecord,
     ) -> Result<Filtered, RequestError> {
         let (mut head, body) = request.into_parts();
         if head.version != Version::HTTP_11 {
             return Err(RequestError::OldProtocol);
         }
+
+        // Authenticate the caller, and check that it may use this upstream.
         let Admitted { caller, upstream, path } = match &origin.socket {
             Some(socket) => self.admit_by_socket(socket, &origin.peer, &head, record)?,
             None => self.admit_by_token(&origin.peer, &head, record).await?,
         };
-        if head
-            .headers
-            .get(header::UPGRADE)
-            .is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
-        {
+
+        // Check the request against the upstream's rules and the caller's limits.
+        if is_websocket_upgrade(&head.headers) {
             return Err(RequestError::WebSocket);
         }
         let rule = upstream.choose_headers(path);
         head.uri = route(&upstream, &head, path, record)?;
         let body = self.apply_limits(&caller, body, &origin.activity, record)?;
+
+        // Swap the caller's token for the stored keys, and send the request.
         let keys = self.replace_credentials(&upstream, rule, origin, &mut head.headers).await?;
         record.key_version = keys.first().map(|key| key.version);
-        let answer =
-            send_once(&self.client, &self.limits, Request::from_parts(head, body), &origin.activity, record).await?;
-        let mut answer = answer.map(PeekedBody::new);
-        self.report_to_rollouts(&upstream, &keys, &mut answer).await;
-        filter_response(answer, keys, record).await
+        let request = Request::from_parts(head, body);
+        let response = send_once(&self.client, &self.limits, request, &origin.activity, record).await?;
+
+        // Report the health of any rollout candidate, then remove the keys from the response.
+        let mut response = response.map(PeekedBody::new);
+        self.report_to_rollouts(&upstream, &keys, &mut response).await;
+        filter_response(response, keys, record).await
     }
 
-    async fn report_to_rollouts(&self, upstream: &Upstream, keys: &[Key], answer: &mut Response<PeekedBody>) {
+    /// Reports to the edge whether the upstream accepted a candidate key. Responses to other keys serve as a baseline.
+    async fn report_to_rollouts(&self, upstream: &Upstream, keys: &[Key], response: &mut Response<PeekedBody>) {
         let health = &upstream.key_health;
-        let status = answer.status();
+        let status = response.status();
+
         if keys.iter().any(|key| key.candidate.is_some()) {
-            let body = if health.needs_body(status) { answer.body_mut().peek().await } else { Vec::new() };
-            let Some(result) = health.judge(status, &body) else { return };
+            let body = if health.needs_body(status) { response.body_mut().peek().await } else { Vec::new() };
+            let Some(result) = health.classify_response(status, &body) else { return };
             for key in keys {
                 self.edge.report_result(key.candidate.as_deref(), result.clone()).await;
             }
         } else if !keys.is_empty() {
-            health.note_old_key(status);
+            health.record_old_key_status(status);
         }
     }
 
-    /// The token comes first, so that a stranger learns nothing about the upstreams.
+    /// Validates the token first, so that an unauthenticated client learns nothing about the upstreams.
     async fn admit_by_token<'a>(
         &self,
         peer: &Peer,
         head: &'a Parts,
-        record: &mut Record,
+        record: &mut RequestRecord,
     ) -> Result<Admitted<'a>, RequestError> {
         let consumer = self.edge.identify(find_token(&head.headers).ok_or(RequestError::NoToken)?).await?;
         let caller = record.caller.insert(consumer.to_string().into()).clone();
         peer.keep_slot_of(Some(caller.as_bytes()));
+
         let unknown = || RequestError::NoUpstream { prefix: self.prefix.clone() };
         let (name, path) = split_address(head.uri.path(), &self.prefix).ok_or_else(unknown)?;
         let upstream = self.upstreams.read().find(|upstream| &*upstream.name == name).ok_or_else(unknown)?;
         record.upstream = Some(upstream.name.clone());
-        if upstream.admits(&consumer) {
-            Ok(Admitted { caller, upstream, path })
-        } else {
-            Err(RequestError::CallerNotAllowed { caller: caller.to_string() })
+
+        if !upstream.admits(&consumer) {
+            return Err(RequestError::CallerNotAllowed { caller: caller.to_string() });
         }
+        Ok(Admitted { caller, upstream, path })
     }
 
     fn admit_by_socket<'a>(
@@ -168,13 +177,14 @@ impl Gateway {
         socket: &Socket,
         peer: &Peer,
         head: &'a Parts,
-        record: &mut Record,
+        record: &mut RequestRecord,
     ) -> Result<Admitted<'a>, RequestError> {
         let upstream = self
             .upstreams
             .read()
             .find(|upstream| upstream.socket.as_ref() == Some(socket))
             .ok_or(RequestError::SocketRemoved)?;
+
         let caller = record.caller.insert(format!("socket/{}", upstream.name).into()).clone();
         peer.keep_slot();
         record.upstream = Some(upstream.name.clone());
@@ -187,18 +197,19 @@ impl Gateway {
         caller: &Arc<str>,
         body: Incoming,
         activity: &Activity,
-        record: &mut Record,
+        record: &mut RequestRecord,
     ) -> Result<Upload, RequestError> {
         let max = self.limits.body_max;
         if body.size_hint().lower() > max.bytes() {
             return Err(RequestError::TooLarge { max });
         }
-        let place = record.place.insert(Arc::new(self.callers.admit(caller)?)).clone();
-        Ok(Upload::new(body, max.bytes(), activity.clone(), place))
+
+        let permit = record.permit.insert(Arc::new(self.callers.admit(caller)?)).clone();
+        Ok(Upload::new(body, max.bytes(), activity.clone(), permit))
     }
 
-    /// Removes what identifies the caller, and adds the stored keys as they are now. It returns them, so that they can
-    /// be masked.
+    /// Removes the headers that identify the caller, and adds the current stored keys. Returns the keys, so that they
+    /// can be masked in the response.
     async fn replace_credentials(
         &self,
         upstream: &Upstream,
@@ -210,8 +221,10 @@ impl Gateway {
             clean_headers(headers, KeyHeaders::OwnKey);
             return Ok(Vec::new());
         }
+
         let secrets = rule.list_secrets(headers.get(ALIAS)).ok_or(RequestError::UnknownAlias)?;
         let keys = self.edge.read_keys(secrets).await?;
+
         clean_headers(headers, if upstream.takes_own_keys { KeyHeaders::Removed } else { KeyHeaders::Kept });
         rule.set_headers(&keys, headers)
             .map_err(|_| RequestError::KeyUnusable { secret: format!("of {}", upstream.name) })?;
@@ -219,12 +232,17 @@ impl Gateway {
     }
 }
 
-/// Checks method and path against the upstream's rules, and returns the URI to call.
-fn route(upstream: &Upstream, head: &Parts, path: &str, record: &mut Record) -> Result<Uri, RequestError> {
-    let path = SafePath::check(upstream.shorten(path)).ok_or(RequestError::BadPath)?;
+fn is_websocket_upgrade(headers: &HeaderMap) -> bool {
+    headers.get(header::UPGRADE).is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
+}
+
+/// Checks the method and path against the upstream's rules, and returns the URI to call.
+fn route(upstream: &Upstream, head: &Parts, path: &str, record: &mut RequestRecord) -> Result<Uri, RequestError> {
+    let path = SafePath::check(upstream.strip_optional_prefix(path)).ok_or(RequestError::BadPath)?;
     let query = head.uri.query();
+
     if !upstream.allows(&head.method, &path) {
-        record.note_denied_path(head.method.as_str(), path.raw());
+        record.set_denied_path(head.method.as_str(), path.raw());
         return Err(RequestError::PathNotAllowed);
     }
     if [path.raw(), query.unwrap_or_default()].iter().any(|part| has_token(&Cow::from(percent_decode_str(part)))) {
@@ -233,5 +251,6 @@ fn route(upstream: &Upstream, head: &Parts, path: &str, record: &mut Record) -> 
     if query.is_some_and(has_override) {
         return Err(RequestError::OverrideInQuery);
     }
-    upstream.locate(&head.method, &path, query).map_err(|_| RequestError::BadPath)
+
+    upstream.build_uri(&head.method, &path, query).map_err(|_| RequestError::BadPath)
 }

@@ -1,9 +1,9 @@
-//! A key, as the gateway holds it for the time of one request.
+//! An API key, held for the duration of one request.
 
 use wire::v1;
 use zeroize::Zeroizing;
 
-/// Masking a shorter key would damage ordinary answers.
+/// Masking a shorter key would corrupt ordinary responses.
 pub(crate) const KEY_BYTES_MIN: usize = 4;
 
 /// A stored value that fits into a header.
@@ -15,16 +15,16 @@ pub(crate) struct Key {
 }
 
 impl Key {
-    /// Returns none if the value cannot be sent or cannot be masked.
+    /// Returns `None` if the value cannot be sent or cannot be masked.
     pub(crate) fn new(value: &[u8], version: u64) -> Option<Self> {
-        // Files end in a line break. An upstream would also drop spaces, and then echo something else than the masked
-        // key.
+        // Values read from files end in a newline. An upstream would also strip spaces, and then echo text that no
+        // longer matches the key being masked.
         let bytes = value.trim_ascii();
-        (bytes.len() >= KEY_BYTES_MIN && !bytes.iter().any(u8::is_ascii_control)).then(|| Self {
-            bytes: bytes.to_vec().into(),
-            version,
-            candidate: None,
-        })
+        if bytes.len() < KEY_BYTES_MIN || bytes.iter().any(u8::is_ascii_control) {
+            return None;
+        }
+
+        Some(Self { bytes: bytes.to_vec().into(), version, candidate: None })
     }
 
     pub(crate) fn expose(&self) -> &[u8] {

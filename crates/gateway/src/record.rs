@@ -1,7 +1,6 @@
-//! The log line and the metrics of one request. They are written when the request is dropped, so every way to end is
-//! counted.
+//! The log line and metrics of one request. They are written on drop, so every outcome is counted.
 //!
-//! They hold only names from the edge and from the configuration, and numbers. They hold no query or header, because a
+//! They contain only numbers, and names from the edge or the configuration. Queries and headers are omitted, because a
 //! caller may put anything there. A path is logged only if it is denied, and without segments that could be
 //! credentials.
 
@@ -14,28 +13,28 @@ use seams::Clock;
 use crate::request::OpenRequest;
 
 const SEGMENTS_LOGGED_MAX: usize = 12;
-/// Tokens and the keys of providers are longer.
+/// Longer path segments are redacted, because they could be tokens or provider keys.
 const SEGMENT_BYTES_MAX: usize = 26;
 
-pub(crate) struct Record {
-    /// `KIND/NAME` or `socket/UPSTREAM`. Unknown callers have none.
+pub(crate) struct RequestRecord {
+    /// `KIND/NAME` or `socket/UPSTREAM`. `None` for an unauthenticated caller.
     pub(crate) caller: Option<Arc<str>>,
     pub(crate) upstream: Option<Arc<str>>,
-    /// The version of the first secret. There is none if the caller brought its own key.
+    /// The version of the first secret. `None` if the caller sent its own key.
     pub(crate) key_version: Option<u64>,
     pub(crate) status: Option<StatusCode>,
     /// `answered`, `caller_left`, `upstream_broke`, `idle`, or the code of a rejection.
     pub(crate) outcome: &'static str,
-    /// Says why the upstream failed, or which request `allow` lacks.
+    /// Why the upstream failed, or the method and path that `allow` denied.
     pub(crate) cause: Option<String>,
     pub(crate) has_masked: bool,
-    /// The upload shares it, because that may go on after the response.
-    pub(crate) place: Option<Arc<OpenRequest>>,
-    /// This clock began with the request.
+    /// Shared with the upload, which may outlive the response.
+    pub(crate) permit: Option<Arc<OpenRequest>>,
+    /// Measures the time since the request began.
     clock: RealClock,
 }
 
-impl Record {
+impl RequestRecord {
     pub(crate) fn begin() -> Self {
         Self {
             caller: None,
@@ -45,12 +44,12 @@ impl Record {
             outcome: "caller_left",
             cause: None,
             has_masked: false,
-            place: None,
+            permit: None,
             clock: RealClock::new(),
         }
     }
 
-    pub(crate) fn note_denied_path(&mut self, method: &str, path: &str) {
+    pub(crate) fn set_denied_path(&mut self, method: &str, path: &str) {
         let request = format!("{method} {path}");
         let segments = request
             .split('/')
@@ -59,23 +58,24 @@ impl Record {
         self.cause = Some(segments.collect::<Vec<_>>().join("/"));
     }
 
-    /// Notes that the upstream has begun its response.
-    pub(crate) fn note_first_byte(&self) {
+    /// Records the time to the first byte of the upstream's response.
+    pub(crate) fn observe_first_byte(&self) {
         let upstream = self.upstream.clone().unwrap_or_default();
         metrics::histogram!("cinnabar_gateway_first_byte_seconds", "upstream" => upstream)
             .record(self.clock.monotonic());
     }
 }
 
-impl Drop for Record {
+impl Drop for RequestRecord {
     fn drop(&mut self) {
         let caller = self.caller.take().unwrap_or_default();
         let upstream = self.upstream.take().unwrap_or_default();
         let status = self.status.map(|status| status.as_u16());
         let ms = self.clock.monotonic().as_micros() as f64 / 1000.0;
         let Self { outcome, key_version, ref cause, has_masked, .. } = *self;
+
         if caller.is_empty() {
-            // Strangers must not be able to fill the log.
+            // Unauthenticated clients must not be able to flood the log.
             tracing::debug!(target: "gateway::request", status, outcome, "rejected an unauthenticated request");
         } else {
             tracing::info!(
@@ -90,6 +90,7 @@ impl Drop for Record {
                 "request"
             );
         }
+
         if has_masked {
             metrics::counter!("cinnabar_gateway_masked_total", "upstream" => upstream.clone()).increment(1);
         }
@@ -109,8 +110,8 @@ impl Drop for Record {
 mod tests {
     #[test]
     fn denied_path_is_logged_without_credentials() {
-        let mut record = super::Record::begin();
-        record.note_denied_path("GET", "/files/0123456789abcdef0123456789abcdef/content");
+        let mut record = super::RequestRecord::begin();
+        record.set_denied_path("GET", "/files/0123456789abcdef0123456789abcdef/content");
         assert_eq!(record.cause.as_deref(), Some("GET /files/*/content"));
     }
 }

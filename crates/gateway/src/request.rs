@@ -1,4 +1,4 @@
-//! The caller's side of a request: its path, its headers, the limits of its caller, and its body.
+//! The incoming request: its path, headers and body, and the per-caller limits.
 
 mod headers;
 mod limits;
@@ -6,7 +6,7 @@ mod path;
 mod upload;
 
 pub(crate) use headers::{
-    ALIAS, KeyHeaders, clean_headers, find_token, has_own_key, has_token, is_for_transport, read_name,
+    ALIAS, KeyHeaders, clean_headers, find_token, has_own_key, has_token, is_transport_header, normalize_name,
     remove_hop_headers,
 };
 pub(crate) use limits::{Callers, OpenRequest};

@@ -1,8 +1,8 @@
-//! The way back: decides if an upstream's answer may pass, and takes the keys out of it.
+//! Decides whether an upstream's response may be forwarded, and removes the keys from it.
 //!
-//! Upstreams echo keys. An error of authentication often has a part of the key, so it is withheld. That depends on its
-//! status alone, because its text may be the caller's guess. Only its error code passes. In all other answers, the
-//! whole key is masked.
+//! Upstreams echo keys. An authentication error often contains part of the key, so everything but its error code is
+//! withheld. Only the status decides this, because the body may echo the caller's guess at the key. In all other
+//! responses, occurrences of the whole key are masked.
 
 mod download;
 mod error_code;
@@ -17,22 +17,23 @@ use hyper::{
 
 use self::mask::Masker;
 pub(crate) use self::{download::Download, peek::PeekedBody, rejection::RequestError};
-use crate::{key::Key, record::Record, request::remove_hop_headers};
+use crate::{key::Key, record::RequestRecord, request::remove_hop_headers};
 
-/// A response whose head is clean. Its body must still go through the masker.
+/// A response with sanitised headers. Its body must still go through the masker.
 pub(crate) struct Filtered {
     pub(crate) response: Response<PeekedBody>,
     pub(crate) masker: Masker,
 }
 
 pub(crate) async fn filter_response(
-    answer: Response<PeekedBody>,
+    upstream_response: Response<PeekedBody>,
     keys: Vec<Key>,
-    record: &mut Record,
+    record: &mut RequestRecord,
 ) -> Result<Filtered, RequestError> {
-    let (head, mut body) = answer.into_parts();
+    let (head, mut body) = upstream_response.into_parts();
     let status = head.status;
     let mut headers = head.headers;
+
     if matches!(status.as_u16(), 401 | 403 | 407) && !keys.is_empty() {
         let code = error_code::read_error_code(&body.peek().await)
             .filter(|code| Masker::new(keys).mask_text(code.as_bytes()).is_none());
@@ -45,11 +46,14 @@ pub(crate) async fn filter_response(
     if status == StatusCode::PARTIAL_CONTENT || is_encoded(&headers) {
         return Err(RequestError::Encoded);
     }
+
     let masker = Masker::new(keys);
     record.has_masked = filter_headers(&mut headers, &masker);
-    // A new head leaves the upstream's reason phrase behind.
+
+    // Building a new response drops the upstream's reason phrase.
     let mut response = Response::new(body);
-    (*response.status_mut(), *response.headers_mut()) = (status, headers);
+    *response.status_mut() = status;
+    *response.headers_mut() = headers;
     Ok(Filtered { response, masker })
 }
 
@@ -60,12 +64,14 @@ fn is_encoded(headers: &HeaderMap) -> bool {
     has_other(header::CONTENT_ENCODING, "identity") || has_other(header::TRANSFER_ENCODING, "chunked")
 }
 
-/// Returns true if it has masked something.
+/// Returns true if a header value was masked.
 fn filter_headers(headers: &mut HeaderMap, masker: &Masker) -> bool {
-    // A cookie would be a credential of its own, and `alt-svc` names another way to the upstream. No range is served.
+    // A cookie would be a credential in itself, `alt-svc` advertises another route to the upstream, and range requests
+    // are not supported.
     remove_hop_headers(headers, |name, _| {
         matches!(name, "set-cookie" | "alt-svc" | "accept-ranges") || masker.mask_text(name.as_bytes()).is_some()
     });
+
     let mut has_masked = false;
     for value in headers.values_mut() {
         if let Some(masked) = masker.mask_text(value.as_bytes()) {
@@ -73,7 +79,8 @@ fn filter_headers(headers: &mut HeaderMap, masker: &Masker) -> bool {
             has_masked = true;
         }
     }
-    // Otherwise nginx in front of the gateway would collect a stream before passing it on.
+
+    // Stops an nginx in front of the gateway from buffering streams.
     headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
     has_masked
 }

@@ -1,4 +1,4 @@
-//! Puts the gateway together: its listeners and their connections, the probe behind `/readyz`, reloading and draining.
+//! Runs the gateway: listeners and connections, the readiness probe, reloading and draining.
 
 use std::{convert::Infallible, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
@@ -37,8 +37,8 @@ use crate::{
 };
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// An idle connection is cut this much later than an idle request is rejected, so that the caller gets its 504.
-const CUT_LATER: Duration = Duration::from_secs(1);
+/// An idle connection is closed this long after its request times out, so that the caller receives the 504.
+const IDLE_CLOSE_DELAY: Duration = Duration::from_secs(1);
 const LINGER: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
@@ -57,19 +57,20 @@ pub enum RunError {
     Trust(#[from] TrustError),
 }
 
-/// A gateway that answers requests.
+/// A handle to a running gateway.
 pub struct Running {
     pub http: SocketAddr,
     pub health: SocketAddr,
     upstreams: Arc<RwLock<Upstreams>>,
     _threads: Arc<ServingThreads>,
-    started: GatewayConfig,
+    startup_config: GatewayConfig,
     tasks: TokioSpawn,
 }
 
-/// Starts the gateway. It does not wait for the edge: until that answers, `/readyz` fails and requests get 503.
+/// Starts the gateway without waiting for the edge. Until the edge responds, `/readyz` fails and requests get 503.
 pub async fn run(config: GatewayConfig, metrics: Metrics) -> Result<Running, RunError> {
     let upstreams = Upstreams::new(&config).map_err(|(key, message)| RunError::Config { key, message })?;
+
     let (http, http_address) = bind_tcp("listen", config.listen).await?;
     let (health, health_address) = bind_tcp("health", config.health).await?;
     let sockets = upstreams.sockets().map(|socket| Ok((Arc::new(socket.clone()), bind_socket(socket)?)));
@@ -79,10 +80,12 @@ pub async fn run(config: GatewayConfig, metrics: Metrics) -> Result<Running, Run
     let readiness = Readiness::new();
     let upstreams = Arc::new(RwLock::new(upstreams));
     let callers = Arc::new(Callers::new(&config.limits));
+
+    // Each serving thread gets its own `Gateway`.
     let remote =
         RemoteLink::new(&config, http_address.port()).map_err(|message| RunError::Config { key: "edge", message })?;
     let make_edge = || Edge::new(&config, remote.clone());
-    let make = || {
+    let make_gateway = || {
         Ok(Gateway::new(
             &config,
             make_edge(),
@@ -91,7 +94,8 @@ pub async fn run(config: GatewayConfig, metrics: Metrics) -> Result<Running, Run
             pooled_client(config.ca_file.as_deref())?,
         ))
     };
-    let threads = Arc::new(ServingThreads::start(&tasks, make)?);
+    let threads = Arc::new(ServingThreads::start(&tasks, make_gateway)?);
+
     let limits = AcceptLimits::from(&ConnectionLimits {
         connections_max: config.limits.connections_max as usize,
         ..Default::default()
@@ -106,39 +110,53 @@ pub async fn run(config: GatewayConfig, metrics: Metrics) -> Result<Running, Run
     for (socket, bound) in sockets {
         serve_listener(&threads, Some(socket), accept_unix(bound, &limits, &tasks), UnixConnection::move_here, &tasks);
     }
+
     tokio::spawn(tasks.token().clone().run_until_cancelled_owned(probe_edge(make_edge(), readiness.check("edge"))));
     tokio::spawn(health::serve(health, readiness, metrics, tasks.token().clone()));
-    Ok(Running { http: http_address, health: health_address, upstreams, _threads: threads, started: config, tasks })
+
+    Ok(Running {
+        http: http_address,
+        health: health_address,
+        upstreams,
+        _threads: threads,
+        startup_config: config,
+        tasks,
+    })
 }
 
 impl Running {
-    /// Puts the upstreams of a checked configuration in force, from the next request on.
+    /// Applies the upstreams of a validated configuration to all subsequent requests.
     pub fn replace_upstreams(&self, config: &GatewayConfig) {
-        // The other keys need a restart. That includes the gateway's name, with which the names of its secrets begin.
-        let upstreams = match Upstreams::new(&GatewayConfig {
-            upstream: config.upstream.clone(),
-            ..self.started.clone()
-        }) {
+        // All other settings need a restart, including the gateway's name, which prefixes its secret names.
+        let merged = GatewayConfig { upstream: config.upstream.clone(), ..self.startup_config.clone() };
+        let upstreams = match Upstreams::new(&merged) {
             Ok(upstreams) => upstreams,
             Err((key, message)) => {
-                return tracing::error!(key, message, "the new upstreams need a restart; the old ones remain in effect");
+                return tracing::error!(
+                    key,
+                    message,
+                    "the new upstreams need a restart; the old ones remain in effect"
+                );
             }
         };
-        let is_bound = |socket: &&Socket| {
-            self.started
-                .upstream
-                .iter()
-                .any(|old| old.socket.as_ref() == Some(&socket.path) && old.group.as_ref() == Some(&socket.group))
-        };
-        for socket in upstreams.sockets().filter(|socket| !is_bound(socket)) {
+
+        for socket in upstreams.sockets().filter(|socket| !self.is_bound(socket)) {
             tracing::warn!(socket = %socket.path.display(), "adding a socket or changing its group requires a restart");
         }
         *self.upstreams.write() = upstreams;
     }
 
-    /// Takes no more requests, and lets the open ones end. After `limits.drain_max`, it cuts the rest.
+    /// Whether the socket was bound at startup, with the same group.
+    fn is_bound(&self, socket: &Socket) -> bool {
+        self.startup_config
+            .upstream
+            .iter()
+            .any(|old| old.socket.as_ref() == Some(&socket.path) && old.group.as_ref() == Some(&socket.group))
+    }
+
+    /// Stops accepting requests and waits for those in flight. Any that remain after `limits.drain_max` are aborted.
     pub async fn shutdown(self) {
-        if self.tasks.drain(self.started.limits.drain_max).await.is_err() {
+        if self.tasks.drain(self.startup_config.limits.drain_max).await.is_err() {
             tracing::warn!("aborted requests still open after limits.drain_max");
         }
     }
@@ -159,10 +177,11 @@ fn serve_listener<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     tasks: &TokioSpawn,
 ) {
     let threads = threads.clone();
-    let serving = async move {
+    let accept_loop = async move {
         while let Some(accepted) = incoming.next().await {
             let Ok(stream) = accepted else { continue };
             let origin = Origin { socket: socket.clone(), peer: stream.peer().clone(), activity: Activity::default() };
+
             let ServingThread { gateway, tasks } = threads.choose();
             let gateway = gateway.clone();
             let stop = tasks.token().child_token();
@@ -175,7 +194,8 @@ fn serve_listener<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
             tasks.spawn("connection", Box::pin(serving));
         }
     };
-    tasks.spawn("listener", Box::pin(serving));
+
+    tasks.spawn("listener", Box::pin(accept_loop));
 }
 
 async fn serve_connection(
@@ -184,14 +204,15 @@ async fn serve_connection(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     stop: CancellationToken,
 ) {
-    let has_ended_well = tokio::select! {
+    let closed_cleanly = tokio::select! {
         biased;
-        // An error is the caller's own, or is in the record of its request.
+        // An error here was either caused by the caller or is already in the request's record.
         served = serve_requests(&gateway, &origin, &mut stream, &stop) => served.is_ok(),
-        // Dropping the connection also ends its request at the upstream.
-        () = origin.activity.wait_until_idle(gateway.limits.idle_timeout + CUT_LATER) => false,
+        // Dropping the connection also cancels its upstream request.
+        () = origin.activity.wait_until_idle(gateway.limits.idle_timeout + IDLE_CLOSE_DELAY) => false,
     };
-    if has_ended_well {
+
+    if closed_cleanly {
         // The caller may still be sending a body that was rejected. Closing now would reset the connection, and hide
         // the rejection.
         let _ = tokio::time::timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
@@ -204,9 +225,11 @@ async fn serve_requests(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     stop: &CancellationToken,
 ) -> hyper::Result<()> {
-    let service = service_fn(move |request| async move { Ok::<_, Infallible>(gateway.answer(origin, request).await) });
+    let service =
+        service_fn(move |request| async move { Ok::<_, Infallible>(gateway.handle_request(origin, request).await) });
     let mut connection =
         pin!(http1::Builder::new().max_buf_size(BUFFER_BYTES_MAX).serve_connection(TokioIo::new(stream), service));
+
     tokio::select! {
         biased;
         served = &mut connection => return served,
@@ -223,10 +246,10 @@ impl Cause for EdgeError {
     }
 }
 
-/// Keeps `/readyz` true, and says once in the log when the edge fails and once when it works again.
+/// Keeps `/readyz` up to date. Logs once when the edge fails and once when it recovers.
 async fn probe_edge(edge: Edge, check: Check) {
     let mut follower = Follower::new(Arc::new(RealClock::new()), PROBE_INTERVAL);
-    let tell = |notice: Notice<'_, EdgeError>| match notice {
+    let on_notice = |notice: Notice<'_, EdgeError>| match notice {
         Notice::Lost(EdgeError(error)) => {
             tracing::warn!(
                 error = error.message,
@@ -236,8 +259,9 @@ async fn probe_edge(edge: Edge, check: Check) {
         }
         Notice::Regained => tracing::info!("reads from the edge resumed"),
     };
+
     loop {
-        if follower.try_next(async { edge.probe().await.map_err(EdgeError) }, &tell).await.is_some() {
+        if follower.try_next(async { edge.probe().await.map_err(EdgeError) }, &on_notice).await.is_some() {
             check.ready();
         }
     }

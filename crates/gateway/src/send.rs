@@ -1,4 +1,4 @@
-//! Sends a request to its upstream, once, and says why that failed.
+//! Sends a request to its upstream without retries, and classifies failures.
 
 use std::{error::Error, io, sync::atomic::Ordering, time::Duration};
 
@@ -14,7 +14,7 @@ use seams::Clock;
 use crate::{
     GatewayLimits,
     activity::Activity,
-    record::Record,
+    record::RequestRecord,
     request::{Upload, UploadError},
     response::RequestError,
 };
@@ -27,12 +27,13 @@ pub(crate) async fn send_once(
     limits: &GatewayLimits,
     mut request: Request<Upload>,
     activity: &Activity,
-    record: &mut Record,
+    record: &mut RequestRecord,
 ) -> Result<Response<Incoming>, RequestError> {
     if request.body().size_hint().exact().is_none() {
         // Otherwise hyper would send a GET without its body.
         request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
+
     let is_midway = request.body().is_midway.clone();
     let connection = capture_connection(&mut request);
     let sent = tokio::select! {
@@ -40,6 +41,7 @@ pub(crate) async fn send_once(
         sent = client.request(request) => sent,
         () = activity.wait_until_idle(limits.idle_timeout) => return Err(RequestError::Idle),
     };
+
     let response = sent.map_err(|error| match find_cause::<UploadError>(&error) {
         Some(UploadError::TooLarge) => RequestError::TooLarge { max: limits.body_max },
         Some(UploadError::Broken) => RequestError::BadBody,
@@ -48,13 +50,17 @@ pub(crate) async fn send_once(
             match find_cause::<rustls::Error>(&error) {
                 Some(rustls::Error::InvalidCertificate(_)) => RequestError::BadCertificate,
                 // An upstream that rejects a body may close without a response.
-                _ if is_midway.load(Ordering::Relaxed) => RequestError::UploadCut,
+                _ if is_midway.load(Ordering::Relaxed) => RequestError::UploadInterrupted,
                 _ => RequestError::Unreachable,
             }
         }
     })?;
-    record.note_first_byte();
-    if let Some(seconds) = read_keep_alive(response.headers()).filter(|seconds| *seconds <= POOL_IDLE_SECONDS) {
+    record.observe_first_byte();
+
+    // Avoid reusing a connection just as the upstream closes it.
+    if let Some(seconds) = read_keep_alive(response.headers())
+        && seconds <= POOL_IDLE_SECONDS
+    {
         retire_connection(connection, Duration::from_secs(seconds.saturating_sub(1)));
     }
     Ok(response)
@@ -68,8 +74,7 @@ fn find_cause<'a, E: Error + 'static>(error: &'a (dyn Error + 'static)) -> Optio
     }
 }
 
-/// Returns the seconds for which the upstream says that it keeps an unused connection, as in
-/// `keep-alive: timeout=5, max=100`.
+/// Returns the upstream's advertised idle timeout in seconds, as in `keep-alive: timeout=5, max=100`.
 fn read_keep_alive(headers: &HeaderMap) -> Option<u64> {
     headers
         .get("keep-alive")?
@@ -79,14 +84,15 @@ fn read_keep_alive(headers: &HeaderMap) -> Option<u64> {
         .find_map(|part| part.trim().strip_prefix("timeout=")?.parse().ok())
 }
 
-/// The pool has one idle time for all connections. So this one takes no new request after `wait`, even if it was used
-/// in between.
+/// Stops reusing the connection after `wait`, even if it was active in between. The pool has no per-connection idle
+/// timeout.
 fn retire_connection(connection: CaptureConnection, wait: Duration) {
     let retire = move || {
         if let Some(connected) = &*connection.connection_metadata() {
             connected.poison();
         }
     };
+
     if wait.is_zero() {
         return retire();
     }

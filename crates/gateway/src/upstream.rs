@@ -1,5 +1,5 @@
-//! The checked table of upstreams. A preset and a header rule are the same thing here: a fixed URL, header templates,
-//! and allowed requests.
+//! The validated table of upstreams. Presets and custom upstreams have the same form here: a fixed URL, header
+//! templates, and an allowlist of requests.
 
 mod allow;
 mod key_health;
@@ -30,8 +30,8 @@ pub(crate) struct Upstream {
     headers: HeaderRule,
     /// Replaces `headers` below [`GOOGLE_OPENAI`].
     bearer_headers: Option<HeaderRule>,
-    /// The headers are those of a preset. So they carry only the provider's key, and a caller's own key can take their
-    /// place.
+    /// True if the headers come from a preset. They then carry only the provider's key, which a caller's own key can
+    /// replace.
     pub(crate) takes_own_keys: bool,
     pub(crate) socket: Option<Socket>,
     callers: Vec<ConsumerPattern>,
@@ -40,7 +40,7 @@ pub(crate) struct Upstream {
     optional_prefixes: Vec<String>,
     scheme: Scheme,
     authority: Authority,
-    /// The path of the URL, without a slash at its end.
+    /// The URL's path, without a trailing slash.
     base: String,
 }
 
@@ -59,34 +59,40 @@ impl Socket {
 
 impl Upstreams {
     pub(crate) fn new(config: &GatewayConfig) -> Result<Self, Fault> {
-        let mut all: Vec<Arc<Upstream>> = Vec::new();
+        let mut upstreams: Vec<Arc<Upstream>> = Vec::new();
         for table in &config.upstream {
             // The names have no `_`, so that each secret `GATEWAY_UPSTREAM_ALIAS` belongs to one upstream.
             if NodeName::new(table.name.as_str()).is_err() {
                 return Err(("upstream.name", "must be 1 to 63 lowercase letters, digits and '-'".into()));
             }
-            let named = |(key, message): Fault| (key, format!("in {}, {message}", table.name));
-            let upstream = Upstream::new(&config.name, table).map_err(named)?;
-            if all.iter().any(|other| other.name == upstream.name) {
+
+            let with_context = |(key, message): Fault| (key, format!("in {}, {message}", table.name));
+            let upstream = Upstream::new(&config.name, table).map_err(with_context)?;
+
+            if upstreams.iter().any(|other| other.name == upstream.name) {
                 return Err((
                     "upstream.name",
                     format!("{} appears twice; give each upstream its own name", table.name),
                 ));
             }
-            if all
+            if upstreams
                 .iter()
                 .filter_map(|other| other.socket.as_ref())
                 .any(|other| Some(&other.path) == table.socket.as_ref())
             {
-                return Err(named(("upstream.socket", "this socket is already used by another upstream".into())));
+                return Err(with_context((
+                    "upstream.socket",
+                    "this socket is already used by another upstream".into(),
+                )));
             }
-            all.push(Arc::new(upstream));
+
+            upstreams.push(Arc::new(upstream));
         }
-        Ok(Self(all))
+        Ok(Self(upstreams))
     }
 
-    pub(crate) fn find(&self, fits: impl Fn(&Upstream) -> bool) -> Option<Arc<Upstream>> {
-        self.0.iter().find(|upstream| fits(upstream)).cloned()
+    pub(crate) fn find(&self, predicate: impl Fn(&Upstream) -> bool) -> Option<Arc<Upstream>> {
+        self.0.iter().find(|upstream| predicate(upstream)).cloned()
     }
 
     pub(crate) fn sockets(&self) -> impl Iterator<Item = &Socket> {
@@ -100,21 +106,25 @@ impl Upstream {
         let missing = |key| {
             (key, format!("this is missing, and no preset supplies it. The presets are {}", Preset::list_names()))
         };
+
         let url =
             table.url.as_deref().or(preset.and_then(|preset| preset.url)).ok_or_else(|| missing("upstream.url"))?;
         let (scheme, authority, base) = parse_url(url).map_err(|message| ("upstream.url", message.to_owned()))?;
+
         let to_map = |(name, template): (&str, &str)| BTreeMap::from([(name.to_owned(), template.to_owned())]);
         let make_rule = |headers| HeaderRule::new(&headers, &format!("{gateway}_{}", table.name), &table.aliases);
         let has_bearer_paths = table.name == "google-ai-studio" && table.headers.is_none();
-        let of_preset = preset.map(|preset| to_map(preset.header));
-        let headers = table.headers.clone().or(of_preset).ok_or_else(|| missing("upstream.headers"))?;
-        let of_preset = preset.map(Preset::list_rules);
-        let allow: Vec<String> = table.allow.clone().or(of_preset).ok_or_else(|| missing("upstream.allow"))?;
+        let preset_headers = preset.map(|preset| to_map(preset.header));
+        let headers = table.headers.clone().or(preset_headers).ok_or_else(|| missing("upstream.headers"))?;
+
+        let preset_rules = preset.map(Preset::list_rules);
+        let allow: Vec<String> = table.allow.clone().or(preset_rules).ok_or_else(|| missing("upstream.allow"))?;
         let allow = allow.iter().map(|rule| AllowRule::parse(rule).map_err(|message| ("upstream.allow", message)));
         let extra = table
             .allow_extra
             .iter()
             .map(|rule| AllowRule::parse(rule).map_err(|message| ("upstream.allow_extra", message)));
+
         let malformed = || {
             (
                 "upstream.key_errors",
@@ -127,7 +137,7 @@ impl Upstream {
             headers: make_rule(headers)?,
             bearer_headers: has_bearer_paths.then(|| make_rule(to_map(BEARER))).transpose()?,
             takes_own_keys: table.headers.is_none(),
-            socket: check_entrances(table)?,
+            socket: check_access(table)?,
             callers: table.callers.clone(),
             allow: allow.chain(extra).collect::<Result<_, _>>()?,
             optional_prefixes: preset.map(|preset| preset.list_optional_prefixes(authority.host())).unwrap_or_default(),
@@ -142,32 +152,41 @@ impl Upstream {
     }
 
     /// Returns the path as the rules and the upstream see it.
-    pub(crate) fn shorten<'a>(&self, path: &'a str) -> &'a str {
+    pub(crate) fn strip_optional_prefix<'a>(&self, path: &'a str) -> &'a str {
         let mut rests = self.optional_prefixes.iter().filter_map(|prefix| path.strip_prefix(prefix.as_str()));
         rests.find(|rest| rest.starts_with('/')).unwrap_or(path)
     }
 
-    /// Nobody knows if the upstream decodes `%2F` before it routes, so both readings of the path must be allowed.
+    /// The upstream may or may not decode `%2F` before routing, so both forms of the path must be allowed.
     pub(crate) fn allows(&self, method: &Method, path: &SafePath<'_>) -> bool {
-        path.readings().iter().all(|path| self.allow.iter().any(|rule| rule.matches(method, path)))
+        path.raw_and_decoded().iter().all(|path| self.allow.iter().any(|rule| rule.matches(method, path)))
     }
 
     pub(crate) fn choose_headers(&self, path: &str) -> &HeaderRule {
-        self.bearer_headers.as_ref().filter(|_| path.starts_with(GOOGLE_OPENAI)).unwrap_or(&self.headers)
+        match &self.bearer_headers {
+            Some(headers) if path.starts_with(GOOGLE_OPENAI) => headers,
+            _ => &self.headers,
+        }
     }
 
-    /// Azure's newer APIs are beside the deployments that `url` names. Only a rule that spells such an API out leads
-    /// there.
+    /// Azure's newer APIs are outside the deployments path in `url`. They are reachable only through a rule that names
+    /// such an API explicitly.
     fn choose_base(&self, method: &Method, path: &SafePath<'_>) -> &str {
-        let leads_there = |rule: &AllowRule| {
-            rule.is_for_azure_resource() && path.readings().iter().all(|path| rule.matches(method, path))
+        let allows_resource_api = |rule: &AllowRule| {
+            rule.is_for_azure_resource() && path.raw_and_decoded().iter().all(|path| rule.matches(method, path))
         };
-        let resource = self.base.strip_suffix(AZURE_DEPLOYMENTS);
-        resource.filter(|_| &*self.name == "azure-openai" && self.allow.iter().any(leads_there)).unwrap_or(&self.base)
+
+        if let Some(resource) = self.base.strip_suffix(AZURE_DEPLOYMENTS)
+            && &*self.name == "azure-openai"
+            && self.allow.iter().any(allows_resource_api)
+        {
+            return resource;
+        }
+        &self.base
     }
 
     /// Builds the URI from its parts, so that no text of a request can become part of the host.
-    pub(crate) fn locate(
+    pub(crate) fn build_uri(
         &self,
         method: &Method,
         path: &SafePath<'_>,
@@ -181,26 +200,32 @@ impl Upstream {
 
 /// The errors do not repeat the URL, because someone may have put a key into it.
 fn parse_url(url: &str) -> Result<(Scheme, Authority, String), &'static str> {
-    let wrong = "use https://HOST[:PORT][/PATH], without user, password, query or {secret}";
-    let uri: Uri = url.parse().ok().filter(|_| !url.contains(['@', '?', '#', '{'])).ok_or(wrong)?;
-    let (scheme, authority) =
-        uri.scheme().zip(uri.authority()).filter(|(_, authority)| !authority.host().is_empty()).ok_or(wrong)?;
-    let host = authority.host().trim_matches(['[', ']']);
-    // `Uri` takes any text after the colon, and the client would use the default port for it.
-    if authority.port().is_none() && authority.as_str() != authority.host() {
-        return Err(wrong);
+    let malformed = "use https://HOST[:PORT][/PATH], without user, password, query or {secret}";
+    if url.contains(['@', '?', '#', '{']) {
+        return Err(malformed);
     }
+
+    let uri: Uri = url.parse().map_err(|_| malformed)?;
+    let (scheme, authority) =
+        uri.scheme().zip(uri.authority()).filter(|(_, authority)| !authority.host().is_empty()).ok_or(malformed)?;
+    let host = authority.host().trim_matches(['[', ']']);
+    // `Uri` accepts any text after the colon, and the client would then use the default port.
+    if authority.port().is_none() && authority.as_str() != authority.host() {
+        return Err(malformed);
+    }
+
     match scheme.as_str() {
         "https" => {}
         "http" if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) => {}
         "http" => return Err("plain http would expose the key on the network: use https, or a loopback address"),
-        _ => return Err(wrong),
+        _ => return Err(malformed),
     }
+
     Ok((scheme.clone(), authority.clone(), uri.path().trim_end_matches('/').to_owned()))
 }
 
-/// Checks that somebody can call the upstream, and returns its socket.
-fn check_entrances(table: &UpstreamConfig) -> Result<Option<Socket>, Fault> {
+/// Checks that the upstream has allowed callers or a socket, and returns the socket.
+fn check_access(table: &UpstreamConfig) -> Result<Option<Socket>, Fault> {
     match (table.socket.clone(), table.group.clone()) {
         (Some(path), Some(group)) => {
             let socket = Socket { path, group };
@@ -224,7 +249,7 @@ mod tests {
 
     /// The paths are those of Cloudflare's gateway and of the providers' SDKs.
     #[test]
-    fn preset_leads_inference_to_its_provider_and_allows_no_key_management() {
+    fn presets_allow_inference_but_not_key_management() {
         for (name, path, url) in [
             ("openai", "/chat/completions", "https://api.openai.com/v1/chat/completions"),
             ("openai", "/v1/responses", "https://api.openai.com/v1/responses"),
@@ -260,9 +285,11 @@ mod tests {
             let text = format!("[[upstream]]\nname = '{name}'\ncallers = ['*']\n{own}");
             let config: GatewayConfig = runtime::config::parse("gateway.toml".as_ref(), &text).unwrap();
             let upstream = Upstream::new("main", &config.upstream[0]).unwrap();
-            let check = |path| SafePath::check(upstream.shorten(path)).unwrap();
+            let check = |path| SafePath::check(upstream.strip_optional_prefix(path)).unwrap();
+
             assert!(upstream.allows(&Method::POST, &check(path)), "{name}");
-            assert_eq!(upstream.locate(&Method::POST, &check(path), None).unwrap(), url);
+            assert_eq!(upstream.build_uri(&Method::POST, &check(path), None).unwrap(), url);
+
             for path in [
                 "/v1/keys",
                 "/openai/files",

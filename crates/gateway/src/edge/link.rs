@@ -1,12 +1,12 @@
-//! One connection to the edge, in frames ([`wire::frames`]), which all requests of a thread share.
+//! A framed connection to the local edge ([`wire::frames`]), shared by all requests of a thread.
 //!
-//! A task owns the connection. It writes the questions that have queued up with one system call, and hands each reply
-//! to its asker by the tag. So the busier the gateway is, the less a question costs. The edge knows the gateway by its
-//! user id, or by the token with which the connection begins. When the edge rejects that token, the connection ends,
-//! and the next one reads the file again.
+//! One task owns the connection. It writes all queued requests with a single system call, so the cost per request falls
+//! under load, and it matches replies to requests by tag. The edge authenticates the gateway by its user id, or by a
+//! token sent at the start of the connection. If the edge rejects that token, the connection closes and the next one
+//! rereads the token file.
 //!
-//! **Failure**: when the connection ends, all who wait for a reply get its error. Repeating a question does no harm, so
-//! each is asked again on a new connection. If nobody listens at the socket, the question fails at once.
+//! **Failure**: when the connection closes, every pending request gets its error. Requests are idempotent, so each is
+//! retried on a new connection. If nothing is listening on the socket, the request fails immediately.
 
 use std::{
     collections::HashMap,
@@ -24,44 +24,49 @@ use tokio::{
 use wire::{ErrorKind, PublicError, frames, v1};
 use zeroize::{Zeroize, Zeroizing};
 
-/// An edge that restarts behind a socket that systemd holds answers within this time.
+/// Long enough for a socket-activated edge to restart and respond.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-const TRIES: usize = 3;
-/// At most this many questions wait for the task, and as many for the edge.
+const ATTEMPTS_MAX: usize = 3;
+/// Limits both the requests queued for the task and those in flight at the edge.
 const WAITING_MAX: usize = 1024;
 const READ_BYTES: usize = 16 << 10;
 
 type Reply = Result<v1::StreamReply, PublicError>;
-type Question = (v1::StreamRequest, oneshot::Sender<Reply>);
 
-pub(super) struct Link(mpsc::Sender<Question>);
+struct PendingRequest {
+    request: v1::StreamRequest,
+    reply_sender: oneshot::Sender<Reply>,
+}
+
+pub(super) struct Link(mpsc::Sender<PendingRequest>);
 
 impl Link {
-    /// Each connection begins with `greeting`. The task ends when the link is dropped.
+    /// Spawns the connection task, which exits when the link is dropped. Each connection begins with `greeting`.
     pub(super) fn start(socket: &Path, token_file: Option<PathBuf>, greeting: v1::StreamRequest) -> Self {
-        let (sender, questions) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(keep_connected(socket.to_owned(), token_file, greeting, questions));
+        let (sender, requests) = mpsc::channel(WAITING_MAX);
+        tokio::spawn(keep_connected(socket.to_owned(), token_file, greeting, requests));
         Self(sender)
     }
 
-    /// An error is one of the connection. The edge's rejection of this question is in the reply.
-    pub(super) async fn ask(&self, request: v1::StreamRequest) -> Reply {
-        let asking = async {
-            for _ in 1..TRIES {
-                match self.ask_once(request.clone()).await {
+    /// Returns `Err` for connection errors. If the edge rejects the request, the rejection is in the reply.
+    pub(super) async fn call(&self, request: v1::StreamRequest) -> Reply {
+        let with_retries = async {
+            for _ in 1..ATTEMPTS_MAX {
+                match self.call_once(request.clone()).await {
                     Err(error) if error.kind == ErrorKind::Unavailable || rejects_token(&error) => {}
                     reply => return reply,
                 }
             }
-            self.ask_once(request).await
+            self.call_once(request).await
         };
-        timeout(RESPONSE_TIMEOUT, asking).await.unwrap_or_else(|_| Err(report_loss("timed out")))
+
+        timeout(RESPONSE_TIMEOUT, with_retries).await.unwrap_or_else(|_| Err(connection_error("timed out")))
     }
 
-    async fn ask_once(&self, request: v1::StreamRequest) -> Reply {
-        let (asker, reply) = oneshot::channel();
-        self.0.send((request, asker)).await.map_err(report_loss)?;
-        reply.await.map_err(report_loss)?
+    async fn call_once(&self, request: v1::StreamRequest) -> Reply {
+        let (reply_sender, reply) = oneshot::channel();
+        self.0.send(PendingRequest { request, reply_sender }).await.map_err(connection_error)?;
+        reply.await.map_err(connection_error)?
     }
 }
 
@@ -69,31 +74,34 @@ async fn keep_connected(
     socket: PathBuf,
     token_file: Option<PathBuf>,
     greeting: v1::StreamRequest,
-    mut questions: mpsc::Receiver<Question>,
+    mut requests: mpsc::Receiver<PendingRequest>,
 ) {
-    while let Some(first) = questions.recv().await {
+    while let Some(first) = requests.recv().await {
         let mut session = match token_file.as_deref().map(read_token).transpose() {
             Ok(token) => {
                 Session::new(&Zeroizing::new(token.map(|token| format!("Bearer {}", token.trim())).unwrap_or_default()))
             }
             Err(error) => {
-                let _ = first.1.send(Err(error));
+                let _ = first.reply_sender.send(Err(error));
                 continue;
             }
         };
-        session.enqueue((greeting.clone(), oneshot::channel().0));
+
+        session.enqueue(PendingRequest { request: greeting.clone(), reply_sender: oneshot::channel().0 });
         session.enqueue(first);
-        let Err(error) = session.run(&socket, &mut questions).await else { return };
-        for asker in session.waiting.into_values() {
-            let _ = asker.send(Err(error.clone()));
+
+        let Err(error) = session.run(&socket, &mut requests).await else { return };
+        for reply_sender in session.waiting.into_values() {
+            let _ = reply_sender.send(Err(error.clone()));
         }
     }
 }
 
 pub(super) fn read_token(file: &Path) -> Result<Zeroizing<String>, PublicError> {
-    let unread =
+    let read_error =
         |error| PublicError::new(ErrorKind::Unavailable, format!("cannot read token_file {}: {error}", file.display()));
-    let text = Zeroizing::new(std::fs::read_to_string(file).map_err(unread)?);
+    let text = Zeroizing::new(std::fs::read_to_string(file).map_err(read_error)?);
+
     if text.trim().starts_with(types::prefixes::OPERATOR_TOKEN) {
         return Err(PublicError::new(
             ErrorKind::Unauthenticated,
@@ -103,7 +111,7 @@ pub(super) fn read_token(file: &Path) -> Result<Zeroizing<String>, PublicError> 
     Ok(text)
 }
 
-/// The edge's rejection of a caller's token is part of an identity, so such an error is about the gateway's own.
+/// Whether the edge rejected the gateway's own token. A rejected caller token is reported in the identity instead.
 fn rejects_token(error: &PublicError) -> bool {
     matches!(error.kind, ErrorKind::Revoked | ErrorKind::Unauthenticated)
         || error.reason == wire::reason::SIGNING_KEY_UNKNOWN
@@ -122,6 +130,7 @@ impl Session {
     fn new(credential: &str) -> Self {
         let mut unsent = frames::PREFACE.to_vec();
         frames::append_bytes(credential.as_bytes(), &mut unsent);
+
         Self {
             unsent,
             received: BytesMut::new(),
@@ -131,64 +140,66 @@ impl Session {
         }
     }
 
-    /// Runs until the connection fails, or until nobody can ask any more.
-    async fn run(&mut self, socket: &Path, questions: &mut mpsc::Receiver<Question>) -> Result<(), PublicError> {
-        let (mut reader, mut writer) = UnixStream::connect(socket).await.map_err(report_loss)?.into_split();
+    /// Runs until the connection fails or the link is dropped.
+    async fn run(&mut self, socket: &Path, requests: &mut mpsc::Receiver<PendingRequest>) -> Result<(), PublicError> {
+        let (mut reader, mut writer) = UnixStream::connect(socket).await.map_err(connection_error)?.into_split();
+
         loop {
             self.received.reserve(READ_BYTES);
             tokio::select! {
                 biased;
-                question = questions.recv(), if self.waiting.len() < WAITING_MAX => {
-                    let (Some(question), is_first) = (question, self.unsent.is_empty()) else { return Ok(()) };
-                    self.enqueue(question);
+                pending = requests.recv(), if self.waiting.len() < WAITING_MAX => {
+                    let Some(pending) = pending else { return Ok(()) };
+                    let is_first = self.unsent.is_empty();
+                    self.enqueue(pending);
                     if is_first {
-                        // tokio runs this task right after its asker. Let the other requests that are ready ask too,
-                        // before the write.
+                        // tokio schedules this task right after the sender. Yield, so that other ready requests are
+                        // batched into the same write.
                         tokio::task::yield_now().await;
                     }
                 }
                 written = writer.write(&self.unsent), if !self.unsent.is_empty() => {
-                    // After a failed write, the read still brings the edge's reason for closing.
+                    // After a failed write, keep reading to get the edge's reason for closing.
                     let count = written.unwrap_or(self.unsent.len());
                     self.unsent[..count].zeroize();
                     self.unsent.drain(..count);
                 }
-                read = reader.read_buf(&mut self.received) => match read.map_err(report_loss)? {
-                    0 => return Err(report_loss("it closed the connection")),
+                read = reader.read_buf(&mut self.received) => match read.map_err(connection_error)? {
+                    0 => return Err(connection_error("it closed the connection")),
                     _ => self.deliver_replies()?,
                 },
             }
         }
     }
 
-    fn enqueue(&mut self, (request, asker): Question) {
+    fn enqueue(&mut self, PendingRequest { request, reply_sender }: PendingRequest) {
         self.last_tag += 1;
         frames::append(&v1::StreamRequest { tag: self.last_tag, ..request }, &mut self.unsent);
-        self.waiting.insert(self.last_tag, asker);
+        self.waiting.insert(self.last_tag, reply_sender);
     }
 
     fn deliver_replies(&mut self) -> Result<(), PublicError> {
-        while let Some((frame, rest)) = frames::split(&self.received, frames::REPLY_BYTES_MAX).map_err(report_loss)? {
-            let reply = frames::decode::<v1::StreamReply>(frame).map_err(report_loss)?;
+        while let Some((frame, rest)) =
+            frames::split(&self.received, frames::REPLY_BYTES_MAX).map_err(connection_error)?
+        {
+            let reply = frames::decode::<v1::StreamReply>(frame).map_err(connection_error)?;
             let used = self.received.len() - rest.len();
             self.received[..used].zeroize();
             self.received.advance(used);
+
             if self.has_token
                 && let Some(error) = find_error(&reply).filter(rejects_token)
             {
                 return Err(error);
             }
-            let Some(asker) = self.waiting.remove(&reply.tag) else {
-                // The edge says why it ends the connection.
-                return Err(reply
-                    .outcome
-                    .unwrap_or_default()
-                    .into_result()
-                    .err()
-                    .unwrap_or_else(|| report_loss("unexpected response")));
+
+            let Some(reply_sender) = self.waiting.remove(&reply.tag) else {
+                // A reply without a matching request carries the edge's reason for closing the connection.
+                let error = reply.outcome.unwrap_or_default().into_result().err();
+                return Err(error.unwrap_or_else(|| connection_error("unexpected response")));
             };
-            // The asker is gone if its caller has left.
-            let _ = asker.send(Ok(reply));
+            // The receiver is gone if the caller has disconnected.
+            let _ = reply_sender.send(Ok(reply));
         }
         Ok(())
     }
@@ -200,6 +211,6 @@ fn find_error(reply: &v1::StreamReply) -> Option<PublicError> {
     outcome.clone().into_result().err()
 }
 
-fn report_loss(reason: impl std::fmt::Display) -> PublicError {
+fn connection_error(reason: impl std::fmt::Display) -> PublicError {
     PublicError::new(ErrorKind::Unavailable, format!("cannot reach the edge: {reason}"))
 }

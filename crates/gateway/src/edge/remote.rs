@@ -19,9 +19,10 @@ pub(crate) struct RemoteLink {
 }
 
 impl RemoteLink {
-    /// Returns none if the edge is local.
+    /// Returns `None` if the edge is local.
     pub(crate) fn new(config: &GatewayConfig, port: u16) -> Result<Option<Arc<Self>>, String> {
         let Some(urls) = config.edge_urls() else { return Ok(None) };
+
         let find = |file: &Option<PathBuf>, key: &str, variable: &str| {
             file.clone()
                 .or_else(|| runtime::variable(variable).map(Into::into))
@@ -29,22 +30,26 @@ impl RemoteLink {
         };
         let ca_file = find(&config.edge_ca_file, "edge_ca_file", "CINNABAR_CA_FILE")?;
         let token_file = find(&config.token_file, "token_file", "CINNABAR_CONSUMER_TOKEN_FILE")?;
+
         let edges = Config::edges(client::parse_edge_urls(urls)?, move || fs::read_to_string(&ca_file));
         let instance = format!("{}:{port}", rustix::system::uname().nodename().to_string_lossy());
         let edges = edges
             .map_err(|error| format!("cannot read the CA certificate: {error}"))?
             .reader(ReaderKind::Requests, instance);
+
         let client = Client::new(edges.timeout(RESPONSE_TIMEOUT)).map_err(|error| types::with_causes(&error))?;
         Ok(Some(Arc::new(Self { client, token_file, calls: Semaphore::new(CALLS_MAX) })))
     }
 
-    /// Reads the token each time, which costs little next to the round trip.
-    pub(super) async fn ask(&self, request: v1::StreamRequest) -> Result<v1::StreamReply, PublicError> {
+    /// Rereads the token file on every call, which is cheap compared to the round trip.
+    pub(super) async fn call(&self, request: v1::StreamRequest) -> Result<v1::StreamReply, PublicError> {
         let busy = |_| PublicError::new(ErrorKind::Unavailable, "too many requests are waiting for the edge");
         let _permit = tokio::time::timeout(RESPONSE_TIMEOUT, self.calls.acquire()).await.map_err(busy)?;
+
         let token = Token::for_edge(&read_token(&self.token_file)?)
             .map_err(|message| PublicError::new(ErrorKind::Unauthenticated, message))?;
         let client = self.client.token(token);
+
         let result = request.result();
         let get = request.get.unwrap_or_default();
         let mut reply = v1::StreamReply::default();

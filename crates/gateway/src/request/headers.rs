@@ -1,7 +1,7 @@
-//! Finds the caller's token, and removes from a request all that must not reach an upstream.
+//! Extracts the caller's token, and removes the headers that must not reach an upstream.
 //!
-//! One list, [`KEY_HEADERS`], names the headers that are read and those that are removed. With two lists, a token would
-//! pass as soon as they differ. Any other header with a token of ours in it is removed too.
+//! A single list, [`KEY_HEADERS`], defines both the headers that are read and those that are removed. Two lists would
+//! leak a token as soon as they diverged. Any other header that contains a Cinnabar token is removed too.
 
 use std::borrow::Cow;
 
@@ -12,17 +12,16 @@ use hyper::{
 };
 use types::prefixes;
 
-/// The token is looked for here first. A caller that uses this header may send a provider's key of its own in another
-/// one.
+/// Checked for the token first. A caller that uses this header may send its own provider key in another header.
 const GATEWAY_AUTHORIZATION: &str = "cf-aig-authorization";
 /// SDKs send their API key in these headers.
 const KEY_HEADERS: [&str; 4] = ["authorization", "x-api-key", "x-goog-api-key", "api-key"];
 pub(crate) const ALIAS: &str = "cf-aig-byok-alias";
 
-/// These describe one connection, and not the message.
+/// Headers that apply to a single connection rather than to the message.
 const HOP_BY_HOP: [&str; 8] =
     ["connection", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade", "expect"];
-/// These tell who called, or make some servers act on another method or path than the one that was allowed.
+/// Headers that identify the caller, or that let some servers override the allowed method or path.
 const NEVER_SENT: [&str; 11] = [
     "cookie",
     "forwarded",
@@ -36,37 +35,37 @@ const NEVER_SENT: [&str; 11] = [
     "x-original-url",
     "x-rewrite-url",
 ];
-/// These would bring an echoed key back in parts, which are not masked.
+/// Range requests could return an echoed key in fragments, which are not masked.
 const RANGES: [&str; 3] = ["range", "if-range", "request-range"];
 const NEVER_SENT_PREFIXES: [&str; 3] = ["cf-aig-", "x-forwarded-", "proxy-"];
-/// These choose who pays, so they pass only with the caller's own key.
-const PAYER: [&str; 3] = ["openai-organization", "openai-project", "x-goog-user-project"];
+/// Headers that select the billing account. They are forwarded only with the caller's own key.
+const BILLING_HEADERS: [&str; 3] = ["openai-organization", "openai-project", "x-goog-user-project"];
 
 const TOKEN_PREFIXES: [&str; 4] =
     [prefixes::CONSUMER_TOKEN, prefixes::OPERATOR_TOKEN, prefixes::JOIN_TOKEN, prefixes::RECOVERY_KEY];
 /// A prefix counts as a token if this many letters and digits follow. Words such as `aes_cbc_mode` do not.
 const TOKEN_CHARACTERS_MIN: usize = 20;
 
-/// Says what happens to credentials in [`KEY_HEADERS`] that are not tokens of ours.
+/// How to treat credentials in [`KEY_HEADERS`] that are not Cinnabar tokens.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeyHeaders {
     /// They are the caller's own key for the provider.
     OwnKey,
     /// They are placeholders, and the provider might prefer them to the stored key.
     Removed,
-    /// They pass beside the headers of a rule, as a user's sign-in passes beside a service token.
+    /// They are forwarded along with a rule's headers, like a user's credential that accompanies a service token.
     Kept,
 }
 
-/// Returns the text that should be the caller's token. Only the edge can say if it is one.
+/// Returns the credential that appears to be the caller's token. Only the edge can validate it.
 pub(crate) fn find_token(headers: &HeaderMap) -> Option<&str> {
     if let Some(value) = headers.get(GATEWAY_AUTHORIZATION) {
         return read_credential(value);
     }
-    list_credentials(headers).find(|text| is_ours(text))
+    list_credentials(headers).find(|text| is_cinnabar_credential(text))
 }
 
-/// As at Cloudflare, any key beside `cf-aig-authorization` takes the place of the stored one.
+/// As in Cloudflare's AI Gateway, any key sent along with `cf-aig-authorization` overrides the stored key.
 pub(crate) fn has_own_key(headers: &HeaderMap) -> bool {
     headers.contains_key(GATEWAY_AUTHORIZATION) && list_credentials(headers).any(|text| !has_token(text.as_bytes()))
 }
@@ -81,12 +80,12 @@ fn read_credential(value: &HeaderValue) -> Option<&str> {
     Some(if scheme.eq_ignore_ascii_case("bearer") { rest.trim() } else { text }).filter(|text| !text.is_empty())
 }
 
-fn is_ours(credential: &str) -> bool {
+fn is_cinnabar_credential(credential: &str) -> bool {
     TOKEN_PREFIXES.iter().any(|prefix| credential.starts_with(prefix)) || has_signed_token(credential.as_bytes())
 }
 
-/// Tells if the text has the claims of a signed token for a cluster, such as a pod's. Other signed tokens may be a
-/// provider's key, or a user's sign-in.
+/// Whether the text contains a JWT whose audience is a Cinnabar cluster, such as a pod's token. Other JWTs may be
+/// provider keys or user credentials.
 fn has_signed_token(text: &[u8]) -> bool {
     let audience = prefixes::AUDIENCE.as_bytes();
     let names_cluster = |claims: Vec<u8>| claims.split(|byte| *byte == b'"').any(|value| value.starts_with(audience));
@@ -95,46 +94,48 @@ fn has_signed_token(text: &[u8]) -> bool {
     parts.any(|part| URL_SAFE_NO_PAD.decode(part).is_ok_and(names_cluster))
 }
 
-/// Tells if a token of ours is anywhere in the text.
+/// Whether the text contains a Cinnabar token anywhere.
 pub(crate) fn has_token(text: &[u8]) -> bool {
     let is_token = |at: usize| {
         let (before, after) = text.split_at(at + 1);
         TOKEN_PREFIXES.iter().any(|prefix| before.ends_with(prefix.as_bytes()))
             && after.get(..TOKEN_CHARACTERS_MIN).is_some_and(|start| start.iter().all(u8::is_ascii_alphanumeric))
     };
+
     // Each prefix ends with `_`.
     text.iter().enumerate().any(|(at, byte)| *byte == b'_' && is_token(at)) || has_signed_token(text)
 }
 
-/// Tells if only the gateway's HTTP client may set this header.
-pub(crate) fn is_for_transport(name: &HeaderName) -> bool {
+/// Whether only the gateway's HTTP client may set this header.
+pub(crate) fn is_transport_header(name: &HeaderName) -> bool {
     HOP_BY_HOP.contains(&name.as_str())
         || [header::HOST, header::CONTENT_LENGTH, header::ACCEPT_ENCODING].contains(name)
 }
 
-/// Returns the name of a header as servers in the tradition of CGI read it. They cannot tell `_` from `-`.
-pub(crate) fn read_name(name: &str) -> Cow<'_, str> {
+/// Replaces `_` with `-` in a header name, because CGI-style servers treat them as equal.
+pub(crate) fn normalize_name(name: &str) -> Cow<'_, str> {
     if name.contains('_') { name.replace('_', "-").into() } else { name.into() }
 }
 
 pub(crate) fn clean_headers(headers: &mut HeaderMap, keys: KeyHeaders) {
     remove_hop_headers(headers, |raw_name, value| {
-        let name = read_name(raw_name);
+        let name = normalize_name(raw_name);
         let name: &str = &name;
         name == "host"
             || RANGES.contains(&name)
             || NEVER_SENT.contains(&name)
             || NEVER_SENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-            || (keys != KeyHeaders::OwnKey && PAYER.contains(&name))
+            || (keys != KeyHeaders::OwnKey && BILLING_HEADERS.contains(&name))
             || (keys == KeyHeaders::Removed && KEY_HEADERS.contains(&name))
             || has_token(raw_name.as_bytes())
             || has_token(value.as_bytes())
     });
-    // A compressed answer could hide a key, and could stall a stream.
+
+    // A compressed response could hide a key, and could stall a stream.
     headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
 }
 
-/// Removes the headers that describe one connection, and also each header for which `is_unwanted` holds.
+/// Removes hop-by-hop headers, and every header that matches `is_unwanted`.
 pub(crate) fn remove_hop_headers(headers: &mut HeaderMap, is_unwanted: impl Fn(&str, &HeaderValue) -> bool) {
     let listed = headers
         .get_all(header::CONNECTION)
@@ -142,16 +143,18 @@ pub(crate) fn remove_hop_headers(headers: &mut HeaderMap, is_unwanted: impl Fn(&
         .filter_map(|value| value.to_str().ok())
         .flat_map(|text| text.split(','));
     let listed: Vec<&str> = listed.map(str::trim).collect();
-    // A length beside chunks is not the length of the body.
+
+    // `content-length` is meaningless in a chunked message.
     let is_chunked = headers.contains_key(header::TRANSFER_ENCODING);
-    let goes = |name: &str, value| {
+    let should_remove = |name: &str, value| {
         HOP_BY_HOP.contains(&name)
             || listed.iter().any(|listed| listed.eq_ignore_ascii_case(name))
             || (is_chunked && name == "content-length")
             || is_unwanted(name, value)
     };
+
     let mut kept = HeaderMap::with_capacity(headers.len() + 2);
-    for (name, value) in headers.iter().filter(|(name, value)| !goes(name.as_str(), value)) {
+    for (name, value) in headers.iter().filter(|(name, value)| !should_remove(name.as_str(), value)) {
         kept.append(name, value.clone());
     }
     *headers = kept;

@@ -1,7 +1,7 @@
-//! The limits of each caller: its open requests, and its requests in a minute.
+//! Per-caller limits on concurrent requests and on requests per minute.
 //!
-//! Only a caller that an upstream admits gets a row here. So the quota of consumers bounds the table, and no stranger
-//! can fill it.
+//! A caller gets an entry only after an upstream has admitted it. The consumer quota therefore bounds the table, and
+//! unauthenticated clients cannot fill it.
 
 use std::{collections::HashMap, num::NonZeroU32, sync::Arc, time::Duration};
 
@@ -19,21 +19,21 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::{GatewayLimits, response::RequestError};
 
 pub(crate) struct Callers {
-    rows: Mutex<HashMap<Arc<str>, Allowance>>,
+    allowances: Mutex<HashMap<Arc<str>, Allowance>>,
     open_max: u32,
     per_minute: u32,
     clock: Monotonic,
 }
 
 struct Allowance {
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     rate: Option<RateLimiter<NotKeyed, InMemoryState, Monotonic, NoOpMiddleware<Duration>>>,
     open: Gauge,
 }
 
-/// One place among a caller's open requests. Dropping it frees the place.
+/// A permit for one of a caller's concurrent requests, released on drop.
 pub(crate) struct OpenRequest {
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
     open: Gauge,
 }
 
@@ -41,7 +41,7 @@ impl Callers {
     pub(crate) fn new(limits: &GatewayLimits) -> Self {
         let clock = Monotonic(RealClock::new());
         Self {
-            rows: Mutex::default(),
+            allowances: Mutex::default(),
             open_max: limits.open_requests_max,
             per_minute: limits.requests_per_minute,
             clock,
@@ -49,23 +49,28 @@ impl Callers {
     }
 
     pub(crate) fn admit(&self, caller: &Arc<str>) -> Result<OpenRequest, RequestError> {
-        let mut rows = self.rows.lock();
-        let row = rows.entry(caller.clone()).or_insert_with(|| Allowance {
-            places: Arc::new(Semaphore::new(self.open_max as usize)),
+        let mut allowances = self.allowances.lock();
+        let allowance = allowances.entry(caller.clone()).or_insert_with(|| Allowance {
+            permits: Arc::new(Semaphore::new(self.open_max as usize)),
             rate: NonZeroU32::new(self.per_minute)
                 .map(|rate| RateLimiter::direct_with_clock(Quota::per_minute(rate), self.clock)),
             open: metrics::gauge!("cinnabar_gateway_open_requests", "caller" => caller.clone()),
         });
-        let place =
-            row.places.clone().try_acquire_owned().map_err(|_| RequestError::TooManyOpen { max: self.open_max })?;
-        if let Some(Err(until)) = row.rate.as_ref().map(|rate| rate.check()) {
+
+        let permit = allowance
+            .permits
+            .clone()
+            .try_acquire_owned()
+            .map_err(|_| RequestError::TooManyOpen { max: self.open_max })?;
+        if let Some(Err(until)) = allowance.rate.as_ref().map(|rate| rate.check()) {
             return Err(RequestError::TooFast {
                 max: self.per_minute,
                 wait: until.wait_time_from(self.clock.0.monotonic()),
             });
         }
-        row.open.increment(1);
-        Ok(OpenRequest { _place: place, open: row.open.clone() })
+
+        allowance.open.increment(1);
+        Ok(OpenRequest { _permit: permit, open: allowance.open.clone() })
     }
 }
 
@@ -75,7 +80,7 @@ impl Drop for OpenRequest {
     }
 }
 
-/// Gives the library our clock.
+/// Adapts our clock for `governor`.
 #[derive(Clone, Copy)]
 struct Monotonic(RealClock);
 

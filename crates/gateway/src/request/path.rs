@@ -1,4 +1,4 @@
-//! Reads the path of a request, and rejects one that an upstream could read as another path than the gateway does.
+//! Parses request paths, and rejects those that an upstream could interpret differently from the gateway.
 
 use std::borrow::Cow;
 
@@ -20,38 +20,42 @@ pub(crate) struct SafePath<'a> {
 impl<'a> SafePath<'a> {
     pub(crate) fn check(raw: &'a str) -> Option<Self> {
         let decoded = percent_decode_str(raw).decode_utf8().ok()?;
-        // A `%` that is left comes from `%25` or a broken escape. So decoding a second time changes nothing.
+        // A remaining `%` comes from `%25` or a malformed escape. Rejecting it makes a second decoding a no-op.
         let is_ambiguous = decoded.contains(|c: char| c.is_control() || matches!(c, '%' | '\\' | '?' | '#'));
-        (raw.starts_with('/') && !is_ambiguous && !decoded.split('/').any(is_dot_segment))
-            .then_some(Self { raw, decoded })
+        if !raw.starts_with('/') || is_ambiguous || decoded.split('/').any(is_dot_segment) {
+            return None;
+        }
+
+        Some(Self { raw, decoded })
     }
 
-    /// The upstream gets this form, because clients rely on `%2F` in the names of models.
+    /// The undecoded path. This is what is forwarded, because clients rely on `%2F` in model names.
     pub(crate) fn raw(&self) -> &str {
         self.raw
     }
 
-    pub(crate) fn readings(&self) -> [&str; 2] {
+    pub(crate) fn raw_and_decoded(&self) -> [&str; 2] {
         [self.raw, &self.decoded]
     }
 }
 
-/// Tells if a parameter makes some servers act on another method than the one that was allowed, or bill another
-/// project.
+/// Whether a query parameter would make some servers override the allowed method, or bill another project.
 pub(crate) fn has_override(query: &str) -> bool {
-    query.split(['&', ';']).any(|parameter| {
-        let name = percent_decode_str(parameter.split('=').next().unwrap_or_default())
-            .decode_utf8_lossy()
-            .to_ascii_lowercase();
-        // Frameworks mark these names with `_` or `$`, and PHP reads a `.` as `_`. A plain `method` is an ordinary
-        // parameter.
-        let is_marked = !name.starts_with(|c: char| c.is_ascii_alphanumeric());
-        match name.replace(|c: char| !c.is_ascii_alphanumeric(), "").as_str() {
-            "method" | "httpmethod" | "userproject" => is_marked,
-            "xhttpmethod" | "xhttpmethodoverride" | "xmethodoverride" => true,
-            _ => false,
-        }
-    })
+    query.split(['&', ';']).any(is_override_parameter)
+}
+
+fn is_override_parameter(parameter: &str) -> bool {
+    let encoded_name = parameter.split('=').next().unwrap_or_default();
+    let name = percent_decode_str(encoded_name).decode_utf8_lossy().to_ascii_lowercase();
+
+    // Frameworks mark these names with `_` or `$`, and PHP reads a `.` as `_`. A plain `method` is an ordinary
+    // parameter.
+    let is_marked = !name.starts_with(|c: char| c.is_ascii_alphanumeric());
+    match name.replace(|c: char| !c.is_ascii_alphanumeric(), "").as_str() {
+        "method" | "httpmethod" | "userproject" => is_marked,
+        "xhttpmethod" | "xhttpmethodoverride" | "xmethodoverride" => true,
+        _ => false,
+    }
 }
 
 /// Some servers ignore what follows a `;` in a segment, and some ignore spaces at its end.
@@ -66,8 +70,8 @@ mod tests {
 
     use super::*;
 
-    /// Resolves a path as the most lenient server would, and tells if it ever goes up.
-    fn goes_up(path: &str) -> bool {
+    /// Whether the most lenient server would find a `..` segment in the path.
+    fn has_parent_traversal(path: &str) -> bool {
         let decoded =
             (0..3).fold(path.to_owned(), |path, _| percent_decode_str(&path).decode_utf8_lossy().into_owned());
         decoded.split(['/', '\\']).any(|segment| segment.split([';', '?', '#', '\0']).next().unwrap().trim() == "..")
@@ -75,12 +79,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn accepted_path_never_goes_up(path in r"/(a|\.|\.\.|/|;|\\|%|%2[eEf05]|%5c|%3[bf]|%00|%23|2e|2f|25|%c0%ae){0,8}") {
-            prop_assert!(SafePath::check(&path).is_none() || !goes_up(&path));
+        fn accepted_path_has_no_parent_traversal(
+            path in r"/(a|\.|\.\.|/|;|\\|%|%2[eEf05]|%5c|%3[bf]|%00|%23|2e|2f|25|%c0%ae){0,8}",
+        ) {
+            prop_assert!(SafePath::check(&path).is_none() || !has_parent_traversal(&path));
         }
 
         #[test]
-        fn ordinary_path_is_accepted_as_it_is(path in r"(/[a-z0-9]([a-z.:_-]|%2F[a-z]|%20|%C3%A4){0,6}[a-z]){1,6}") {
+        fn ordinary_path_is_accepted_unchanged(path in r"(/[a-z0-9]([a-z.:_-]|%2F[a-z]|%20|%C3%A4){0,6}[a-z]){1,6}") {
             prop_assert_eq!(SafePath::check(&path).map(|safe| safe.raw), Some(path.as_str()));
         }
     }

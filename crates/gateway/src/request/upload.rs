@@ -1,4 +1,4 @@
-//! The body of a request on its way to the upstream. It passes chunk by chunk, and fails as soon as it is too long.
+//! Streams a request body to the upstream, and fails as soon as it exceeds the size limit.
 
 use std::{
     pin::Pin,
@@ -15,27 +15,27 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use super::OpenRequest;
 use crate::activity::Activity;
 
-/// Sending a shorter body again costs little.
-const LONG_BYTES: u64 = 64 << 10;
+/// Smaller bodies are cheap to resend.
+const LARGE_BODY_BYTES: u64 = 64 << 10;
 
 pub(crate) struct Upload {
     body: Incoming,
     bytes_passed: u64,
     bytes_max: u64,
     activity: Activity,
-    /// Much of the body has passed, and more is to come.
+    /// Set while more than [`LARGE_BODY_BYTES`] have been forwarded and the body is not yet complete.
     pub(crate) is_midway: Arc<AtomicBool>,
-    /// An upstream may answer early and read on. The request is open until both have ended.
-    _place: Arc<OpenRequest>,
+    /// An upstream may respond early and keep reading. The request counts as open until both bodies are finished.
+    _permit: Arc<OpenRequest>,
 }
 
 impl Upload {
-    pub(crate) fn new(body: Incoming, bytes_max: u64, activity: Activity, place: Arc<OpenRequest>) -> Self {
-        Self { body, bytes_passed: 0, bytes_max, activity, is_midway: Arc::default(), _place: place }
+    pub(crate) fn new(body: Incoming, bytes_max: u64, activity: Activity, permit: Arc<OpenRequest>) -> Self {
+        Self { body, bytes_passed: 0, bytes_max, activity, is_midway: Arc::default(), _permit: permit }
     }
 }
 
-/// After either error, the upstream sees a cut connection, and not a shorter body.
+/// After either error, the upstream sees an aborted connection rather than a shorter body.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UploadError {
     #[error("the body is too large")]
@@ -50,17 +50,19 @@ impl Body for Upload {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx)).transpose().map_err(|_| UploadError::Broken)?;
-        // Trailers are headers that nobody has cleaned, so the body ends before them.
+        // Trailers have not been sanitised, so they are dropped.
         let Some(Ok(chunk)) = frame.map(Frame::into_data) else {
             self.is_midway.store(false, Ordering::Relaxed);
             return Poll::Ready(None);
         };
+
         self.bytes_passed += chunk.len() as u64;
         if self.bytes_passed > self.bytes_max {
             return Poll::Ready(Some(Err(UploadError::TooLarge)));
         }
-        self.is_midway.store(self.bytes_passed > LONG_BYTES && !self.body.is_end_stream(), Ordering::Relaxed);
-        self.activity.note();
+
+        self.is_midway.store(self.bytes_passed > LARGE_BODY_BYTES && !self.body.is_end_stream(), Ordering::Relaxed);
+        self.activity.touch();
         Poll::Ready(Some(Ok(Frame::data(chunk))))
     }
 

@@ -1,7 +1,8 @@
-//! The body of a response on its way to the caller. It passes chunk by chunk, through the masker.
+//! Streams a response body to the caller, through the masker.
 //!
-//! When the upstream breaks, this body fails, and hyper cuts the caller's connection. The SDKs would take a clean end
-//! for a whole answer. When the caller leaves, hyper drops this body, and that closes the connection to the upstream.
+//! If the upstream fails, this body returns an error and hyper aborts the caller's connection. SDKs would mistake a
+//! clean close for a complete response. If the caller disconnects, hyper drops this body, which closes the upstream
+//! connection.
 
 use std::{
     pin::Pin,
@@ -16,40 +17,40 @@ use hyper::{
 };
 
 use super::{Filtered, PeekedBody, mask::Masker};
-use crate::{activity::Activity, record::Record};
+use crate::{activity::Activity, record::RequestRecord};
 
 pub(crate) struct Download {
     body: PeekedBody,
     masker: Masker,
-    record: Record,
+    record: RequestRecord,
     activity: Activity,
     idle_timeout: Duration,
-    stage: Stage,
+    state: DownloadState,
 }
 
-enum Stage {
-    Passing,
-    Ended,
-    /// hyper drops what it has not written when a body fails. So the error waits for one turn.
+enum DownloadState {
+    Streaming,
+    Finished,
+    /// hyper discards unwritten data when a body fails, so the error is deferred to the next poll.
     Failing(hyper::Error),
 }
 
 impl Download {
     pub(crate) fn begin(
-        answer: Filtered,
-        mut record: Record,
+        filtered: Filtered,
+        mut record: RequestRecord,
         activity: Activity,
         idle_timeout: Duration,
     ) -> Response<Self> {
-        let Filtered { response, masker } = answer;
+        let Filtered { response, masker } = filtered;
         record.status = Some(response.status());
-        activity.note();
-        response.map(|body| Self { body, masker, record, activity, idle_timeout, stage: Stage::Passing })
+        activity.touch();
+        response.map(|body| Self { body, masker, record, activity, idle_timeout, state: DownloadState::Streaming })
     }
 
-    fn pass(&mut self, chunk: Bytes, is_last: bool) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        self.stage = if is_last { Stage::Ended } else { Stage::Passing };
-        self.activity.note();
+    fn emit_chunk(&mut self, chunk: Bytes, is_last: bool) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        self.state = if is_last { DownloadState::Finished } else { DownloadState::Streaming };
+        self.activity.touch();
         Poll::Ready(Some(Ok(Frame::data(self.masker.mask_chunk(chunk, is_last)))))
     }
 }
@@ -59,21 +60,22 @@ impl Body for Download {
     type Error = hyper::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        match std::mem::replace(&mut self.stage, Stage::Ended) {
-            Stage::Passing => self.stage = Stage::Passing,
-            Stage::Ended => return Poll::Ready(None),
-            Stage::Failing(error) => return Poll::Ready(Some(Err(error))),
+        match std::mem::replace(&mut self.state, DownloadState::Finished) {
+            DownloadState::Streaming => self.state = DownloadState::Streaming,
+            DownloadState::Finished => return Poll::Ready(None),
+            DownloadState::Failing(error) => return Poll::Ready(Some(Err(error))),
         }
+
         match ready!(Pin::new(&mut self.body).poll_frame(cx)).map(|frame| frame.map(Frame::into_data)) {
             Some(Ok(Ok(chunk))) => {
                 let is_last = self.body.is_end_stream();
-                self.pass(chunk, is_last)
+                self.emit_chunk(chunk, is_last)
             }
-            // Trailers are headers that nobody has masked, so the body ends before them.
-            Some(Ok(Err(_))) | None => self.pass(Bytes::new(), true),
+            // Trailers have not been masked, so they are dropped.
+            Some(Ok(Err(_))) | None => self.emit_chunk(Bytes::new(), true),
             Some(Err(error)) => {
                 self.record.cause = Some(types::with_causes(&error));
-                self.stage = Stage::Failing(error);
+                self.state = DownloadState::Failing(error);
                 cx.waker().wake_by_ref();
                 Poll::Pending
             }
@@ -81,7 +83,7 @@ impl Body for Download {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.record.cause.is_none() && (matches!(self.stage, Stage::Ended) || self.body.is_end_stream())
+        self.record.cause.is_none() && (matches!(self.state, DownloadState::Finished) || self.body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -10,7 +10,8 @@ const CODE_BYTES_MAX: usize = 64;
 /// The most specific field comes first.
 const FIELDS: [&str; 7] =
     ["/error/code", "/error/details/0/reason", "/error/status", "/error/type", "/error", "/code", "/type"];
-const WORDS: &str = "access account address allowed api archived argument auth authentication authorization authorized available \
+const WORDS: &str = "\
+     access account address allowed api archived argument auth authentication authorization authorized available \
      balance billing blocked client consumer content country credentials credit credits deactivated denied \
      deployment disabled enabled error exceeded exhausted expired failed feature filter forbidden found grant http \
      inactive insufficient invalid ip key limit limited location mismatched missing model moderation network no \
@@ -23,6 +24,7 @@ pub(super) fn read_error_code(body: &[u8]) -> Option<String> {
     let json: Value = serde_json::from_slice(body).ok()?;
     // Some APIs wrap the error in an array.
     let json = json.get(0).unwrap_or(&json);
+
     FIELDS
         .iter()
         .filter_map(|field| json.pointer(field)?.as_str())
@@ -34,6 +36,7 @@ pub(super) fn read_error_code(body: &[u8]) -> Option<String> {
 fn has_only_known_words(code: &str) -> bool {
     let is_same_word = |left: &u8, right: &u8| !(left.is_ascii_lowercase() && right.is_ascii_uppercase());
     let is_known = |word: &[u8]| WORDS.split(' ').any(|known| known.as_bytes().eq_ignore_ascii_case(word));
+
     code.len() <= CODE_BYTES_MAX
         && code
             .split(['_', '-', '.'])

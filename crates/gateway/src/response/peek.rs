@@ -34,6 +34,7 @@ impl PeekedBody {
             }
         };
         let _ = tokio::time::timeout(PEEK_TIMEOUT, reading).await;
+
         self.list_chunks().flatten().copied().take(PEEKED_BYTES_MAX).collect()
     }
 
@@ -51,9 +52,10 @@ impl Body for PeekedBody {
     type Error = hyper::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        self.peeked
-            .pop_front()
-            .map_or_else(|| Pin::new(&mut self.rest).poll_frame(cx), |frame| Poll::Ready(Some(frame)))
+        match self.peeked.pop_front() {
+            Some(frame) => Poll::Ready(Some(frame)),
+            None => Pin::new(&mut self.rest).poll_frame(cx),
+        }
     }
 
     fn is_end_stream(&self) -> bool {
@@ -61,9 +63,9 @@ impl Body for PeekedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.rest
-            .size_hint()
-            .exact()
-            .map_or_else(SizeHint::default, |left| SizeHint::with_exact(left + self.count_bytes() as u64))
+        match self.rest.size_hint().exact() {
+            Some(remaining) => SizeHint::with_exact(remaining + self.count_bytes() as u64),
+            None => SizeHint::default(),
+        }
     }
 }

@@ -1,8 +1,8 @@
-//! The gateway's own errors, in the one form whose message all official SDKs print.
+//! The gateway's own errors, in the only JSON format whose message all official SDKs print.
 //!
-//! The SDKs repeat a request after 429 and after any 5xx. So a fault that only a person can mend has another status, or
-//! tells them not to. No message repeats a part of the request or of the upstream's response, except for a vetted error
-//! code.
+//! The SDKs retry after 429 and any 5xx. An error that needs a manual fix therefore uses another status, or sets
+//! `x-should-retry: false`. No message echoes any part of the request or of the upstream's response, except for a
+//! vetted error code.
 
 use std::time::Duration;
 
@@ -70,10 +70,13 @@ pub(crate) enum RequestError {
     #[error("the gateway may not read its store: `cinnabar bind gateway/{gateway} --store {store}`")]
     StoreNotBound { gateway: String, store: String },
     #[error("the edge denied the gateway's request: {message}")]
-    EdgeRejects { message: String },
+    EdgeDenied { message: String },
     #[error("the gateway's edge is unavailable: {message}")]
-    EdgeAway { message: String },
-    #[error("{}. The rest of the response is withheld because it may contain part of the key", describe_denial(*status, code.as_deref()))]
+    EdgeUnavailable { message: String },
+    #[error(
+        "{}. The rest of the response is withheld because it may contain part of the key",
+        describe_denial(*status, code.as_deref())
+    )]
     KeyRejected { status: StatusCode, code: Option<String> },
     #[error(
         "the upstream returned {status}, which the gateway does not follow or forward: check the request path and \
@@ -85,7 +88,7 @@ pub(crate) enum RequestError {
     #[error("the upstream did not respond: see the gateway's log")]
     Unreachable,
     #[error("the upstream closed the connection during the upload: the body may be too large")]
-    UploadCut,
+    UploadInterrupted,
     #[error(
         "the gateway does not trust the upstream's certificate: see the gateway's log. Add a private CA or \
          self-signed certificate to `ca_file`. A self-signed certificate must not be marked as a CA: create it \
@@ -99,7 +102,7 @@ pub(crate) enum RequestError {
 impl RequestError {
     pub(crate) fn from_edge(error: PublicError) -> Self {
         let message = error.message;
-        if error.kind.retryable() { Self::EdgeAway { message } } else { Self::EdgeRejects { message } }
+        if error.kind.retryable() { Self::EdgeUnavailable { message } } else { Self::EdgeDenied { message } }
     }
 
     /// Returns the status, and the code that programs, logs and metrics see.
@@ -120,32 +123,34 @@ impl RequestError {
             Self::TooFast { .. } => (StatusCode::TOO_MANY_REQUESTS, "too_fast"),
             Self::KeyMissing { .. } | Self::StoreNotBound { .. } => (StatusCode::FAILED_DEPENDENCY, "key_missing"),
             Self::KeyUnusable { .. } => (StatusCode::FAILED_DEPENDENCY, "key_unusable"),
-            Self::EdgeRejects { .. } => (StatusCode::FAILED_DEPENDENCY, "edge_refuses"),
-            Self::EdgeAway { .. } => (StatusCode::SERVICE_UNAVAILABLE, "edge_away"),
+            Self::EdgeDenied { .. } => (StatusCode::FAILED_DEPENDENCY, "edge_refuses"),
+            Self::EdgeUnavailable { .. } => (StatusCode::SERVICE_UNAVAILABLE, "edge_away"),
             Self::KeyRejected { status, .. } => (*status, "key_refused"),
             Self::Redirected { .. } => (StatusCode::BAD_GATEWAY, "redirected"),
             Self::Encoded => (StatusCode::BAD_GATEWAY, "encoded"),
             Self::Unreachable => (StatusCode::BAD_GATEWAY, "unreachable"),
             Self::BadCertificate => (StatusCode::BAD_GATEWAY, "bad_certificate"),
-            Self::UploadCut => (StatusCode::BAD_GATEWAY, "upload_cut"),
+            Self::UploadInterrupted => (StatusCode::BAD_GATEWAY, "upload_cut"),
             Self::Idle => (StatusCode::GATEWAY_TIMEOUT, "idle"),
         }
     }
 
     pub(crate) fn into_response(self) -> Response<Full<Bytes>> {
         let (status, code) = self.classify();
-        let mut error = serde_json::json!({ "type": name_type(status), "code": code, "message": self.to_string() });
+        let mut error = serde_json::json!({ "type": error_type(status), "code": code, "message": self.to_string() });
         if let Self::KeyRejected { code: Some(code), .. } = &self {
             error["upstream_code"] = code.as_str().into();
         }
+
         let mut response =
             Response::new(Full::from(format!("{}\n", serde_json::json!({ "type": "error", "error": error }))));
         *response.status_mut() = status;
+
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         match self {
             Self::TooFast { wait, .. } => headers.insert(header::RETRY_AFTER, (wait.as_secs() + 1).into()),
-            Self::TooManyOpen { .. } | Self::EdgeAway { .. } => headers.insert(header::RETRY_AFTER, 1.into()),
+            Self::TooManyOpen { .. } | Self::EdgeUnavailable { .. } => headers.insert(header::RETRY_AFTER, 1.into()),
             Self::Unreachable | Self::Idle => None,
             _ => headers.insert("x-should-retry", HeaderValue::from_static("false")),
         };
@@ -165,8 +170,8 @@ fn describe_denial(status: StatusCode, code: Option<&str>) -> String {
     }
 }
 
-/// These are the names of Anthropic's API.
-fn name_type(status: StatusCode) -> &'static str {
+/// Returns the error type that Anthropic's API uses for this status.
+fn error_type(status: StatusCode) -> &'static str {
     match status.as_u16() {
         401 => "authentication_error",
         403 => "permission_error",

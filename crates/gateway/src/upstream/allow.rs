@@ -2,7 +2,7 @@
 
 use hyper::Method;
 
-/// `*` stands for these. TRACE is missing because it echoes the key, and CONNECT because it would choose a host.
+/// The methods that `*` matches. TRACE is excluded because it echoes the key, and CONNECT because it selects a host.
 const METHODS: [Method; 7] =
     [Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::PATCH, Method::DELETE, Method::OPTIONS];
 
@@ -13,19 +13,21 @@ pub(super) struct AllowRule {
 
 impl AllowRule {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let wrong = || {
+        let malformed = || {
             format!(r#"{text:?} is not a rule: use a method and a path, such as "POST /invoices" or "* /invoices/*""#)
         };
-        let (method, path) = text.split_once(' ').ok_or_else(wrong)?;
+        let (method, path) = text.split_once(' ').ok_or_else(malformed)?;
         let methods: Vec<_> = METHODS.into_iter().filter(|known| method == "*" || known == method).collect();
+
         if methods.is_empty() || !path.starts_with('/') {
-            return Err(wrong());
+            return Err(malformed());
         }
         if path.split('/').any(|segment| segment != "*" && segment.contains(['*', '%', '?', '#', ' '])) {
             return Err(format!(
                 "{text:?} would never match: a * must be a whole segment, and a path cannot contain %, ?, # or spaces"
             ));
         }
+
         Ok(Self { methods, path: path.to_owned() })
     }
 
@@ -33,8 +35,8 @@ impl AllowRule {
         self.methods.contains(method) && (self.path == "/*" || self.matches_path(path))
     }
 
-    /// Tells if the rule names an API of a whole Azure resource, such as `/openai/responses`. The exceptions can mean a
-    /// deployment that is called `openai`.
+    /// Whether the rule names a resource-level Azure API, such as `/openai/responses`. The excluded names could refer
+    /// to a deployment called `openai`.
     pub(super) fn is_for_azure_resource(&self) -> bool {
         let api = self.path.strip_prefix("/openai/").and_then(|rest| rest.split('/').next());
         api.is_some_and(|api| !matches!(api, "*" | "chat" | "completions" | "embeddings" | "images" | "audio"))
@@ -42,10 +44,10 @@ impl AllowRule {
 
     fn matches_path(&self, path: &str) -> bool {
         let mut segments = path.split('/');
-        let fits = |wanted| {
+        let matches_next = |wanted| {
             segments.next().is_some_and(|segment| if wanted == "*" { !segment.is_empty() } else { segment == wanted })
         };
-        self.path.split('/').all(fits) && (self.path.ends_with('*') || segments.next().is_none())
+        self.path.split('/').all(matches_next) && (self.path.ends_with('*') || segments.next().is_none())
     }
 }
 
@@ -54,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn star_is_one_segment_or_at_the_end_one_or_more() {
+    fn wildcard_matches_one_segment_or_several_if_trailing() {
         for (rule, method, path, matches) in [
             ("GET /a", Method::GET, "/a", true),
             ("GET /a", Method::POST, "/a", false),

@@ -1,8 +1,8 @@
-//! Decides what an upstream's response says about a key that is being rolled out.
+//! Derives the health of a rollout's candidate key from the upstream's responses.
 //!
-//! A success is evidence, and a response that rejects the key itself fails it. Some other errors may be due to the key
-//! or to the caller, so the edge waits for a series of them. The rest says nothing, and neither does an error that the
-//! old key kept getting.
+//! A success counts in the candidate's favour, and a response that rejects the key itself fails it. Ambiguous errors
+//! may be due to the key or to the caller, so the edge waits for a series of them. All other responses are ignored, as
+//! are errors that the old key was also getting repeatedly.
 
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 
@@ -21,28 +21,40 @@ const GOOGLE: &[&str] = &[
 const AMBIGUOUS: [u16; 4] = [400, 402, 403, 429];
 const ERRORS_MIN: u8 = 3;
 
+/// A response with which the upstream rejects the key itself.
+struct KeyErrorRule {
+    status: StatusCode,
+    /// Text that the body must contain. May be empty.
+    text: String,
+}
+
+impl KeyErrorRule {
+    fn from_config(rule: &str) -> Option<Self> {
+        let (status, text) = rule.split_once(' ').unwrap_or((rule, ""));
+        let status: StatusCode = status.parse().ok()?;
+        if !(200..600).contains(&status.as_u16()) {
+            return None;
+        }
+
+        Some(Self { status, text: text.trim().to_owned() })
+    }
+}
+
 pub(crate) struct KeyHealth {
-    /// A status, and a text in the body, which may be empty.
-    key_errors: Vec<(StatusCode, String)>,
-    /// For each of [`AMBIGUOUS`]: by how much it outnumbers the other recent responses to keys that are no candidates.
+    key_errors: Vec<KeyErrorRule>,
+    /// For each [`AMBIGUOUS`] status, how far it outnumbers all other recent responses to non-candidate keys.
     old_key_errors: [AtomicU8; 4],
 }
 
 impl KeyHealth {
     pub(super) fn new(upstream: &str, configured: &[String]) -> Option<Self> {
-        let of_preset = if upstream == "google-ai-studio" { GOOGLE } else { &[] };
-        let parse = |rule: &str| {
-            let (status, text) = rule.split_once(' ').unwrap_or((rule, ""));
-            Some((
-                status.parse().ok().filter(|status: &StatusCode| (200..600).contains(&status.as_u16()))?,
-                text.trim().to_owned(),
-            ))
-        };
-        let rules = ["401"].iter().chain(of_preset).copied().chain(configured.iter().map(String::as_str));
-        Some(Self { key_errors: rules.map(parse).collect::<Option<_>>()?, old_key_errors: Default::default() })
+        let preset_rules = if upstream == "google-ai-studio" { GOOGLE } else { &[] };
+        let rules = ["401"].iter().chain(preset_rules).copied().chain(configured.iter().map(String::as_str));
+        let key_errors = rules.map(KeyErrorRule::from_config).collect::<Option<_>>()?;
+        Some(Self { key_errors, old_key_errors: Default::default() })
     }
 
-    pub(crate) fn note_old_key(&self, status: StatusCode) {
+    pub(crate) fn record_old_key_status(&self, status: StatusCode) {
         for (known, count) in AMBIGUOUS.into_iter().zip(&self.old_key_errors) {
             let next = |count: u8| {
                 if status == known { (count < 2 * ERRORS_MIN).then_some(count + 1) } else { count.checked_sub(1) }
@@ -52,15 +64,16 @@ impl KeyHealth {
     }
 
     pub(crate) fn needs_body(&self, status: StatusCode) -> bool {
-        self.key_errors.iter().any(|(known, text)| *known == status && !text.is_empty())
+        self.key_errors.iter().any(|rule| rule.status == status && !rule.text.is_empty())
     }
 
-    /// Returns the report about a candidate, if there is one: a result, or the reason for a failure.
-    pub(crate) fn judge(&self, status: StatusCode, body: &[u8]) -> Option<Result<UseResult, String>> {
+    /// Returns what to report for a candidate, if anything: a result, or the reason why it failed.
+    pub(crate) fn classify_response(&self, status: StatusCode, body: &[u8]) -> Option<Result<UseResult, String>> {
         let is_new_error = |(known, count): (u16, &AtomicU8)| status == known && count.load(Relaxed) < ERRORS_MIN;
         let body = String::from_utf8_lossy(body);
-        match self.key_errors.iter().find(|(known, text)| *known == status && body.contains(text)) {
-            Some((_, text)) => {
+
+        match self.key_errors.iter().find(|rule| rule.status == status && body.contains(&rule.text)) {
+            Some(KeyErrorRule { text, .. }) => {
                 Some(Err(format!("the upstream returned {} {text}", status.as_u16()).trim_end().to_owned()))
             }
             None if status.is_success() || status == StatusCode::NOT_MODIFIED => Some(Ok(UseResult::Success)),
@@ -74,22 +87,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_rejection_of_the_key_fails_it_at_once() {
+    fn only_key_rejection_fails_a_candidate_immediately() {
         let health = KeyHealth::new("google-ai-studio", &["200 invalid_auth".to_owned()]).unwrap();
-        let judge =
-            |status, body: &str| health.judge(StatusCode::from_u16(status).unwrap(), body.as_bytes()).map(Result::ok);
+        let classify = |status, body: &str| {
+            health.classify_response(StatusCode::from_u16(status).unwrap(), body.as_bytes()).map(Result::ok)
+        };
+
         assert_eq!(
-            [judge(401, ""), judge(400, r#"{"reason":"API_KEY_INVALID"}"#), judge(200, "invalid_auth")],
+            [classify(401, ""), classify(400, r#"{"reason":"API_KEY_INVALID"}"#), classify(200, "invalid_auth")],
             [Some(None); 3]
         );
-        assert_eq!([judge(400, "bad model"), judge(403, ""), judge(429, "")], [Some(Some(UseResult::Error)); 3]);
-        assert_eq!([judge(200, ""), judge(503, "")], [Some(Some(UseResult::Success)), None]);
-        (0..3).for_each(|_| health.note_old_key(StatusCode::TOO_MANY_REQUESTS));
         assert_eq!(
-            [judge(429, ""), judge(404, ""), judge(403, "")],
+            [classify(400, "bad model"), classify(403, ""), classify(429, "")],
+            [Some(Some(UseResult::Error)); 3]
+        );
+        assert_eq!([classify(200, ""), classify(503, "")], [Some(Some(UseResult::Success)), None]);
+
+        for _ in 0..3 {
+            health.record_old_key_status(StatusCode::TOO_MANY_REQUESTS);
+        }
+        assert_eq!(
+            [classify(429, ""), classify(404, ""), classify(403, "")],
             [None, None, Some(Some(UseResult::Error))],
             "the old key was rate limited too"
         );
+
         assert!(KeyHealth::new("custom", &["forbidden".to_owned()]).is_none());
     }
 }

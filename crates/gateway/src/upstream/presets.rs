@@ -1,12 +1,11 @@
-//! The providers that need no more than a name, which is the one that Cloudflare's AI Gateway uses.
+//! Built-in providers, selected by the same names as in Cloudflare's AI Gateway.
 //!
-//! A preset allows inference and the list of models. It leaves out the management of keys, and also files and the
-//! results of batches, which all callers of one key would share. A background result can be fetched by its id, but not
-//! listed.
+//! A preset allows inference and listing models. It excludes key management, and also files and batch results, which
+//! all callers of one key would share. A background result can be fetched by its id, but not listed.
 
 pub(super) struct Preset {
     name: &'static str,
-    /// Each customer of Azure has a host of its own, so that preset has no URL.
+    /// `None` for Azure, where each customer has its own host.
     pub(super) url: Option<&'static str>,
     pub(super) header: (&'static str, &'static str),
     /// Groups of rules, each below a path prefix.
@@ -116,11 +115,17 @@ impl Preset {
             .collect()
     }
 
-    /// Returns the beginnings of a path that clients may send although the URL has them already: each end of the URL's
-    /// path, such as `/openai/v1` and `/v1`, and the name of Azure's resource.
+    /// Returns the path prefixes that clients may send although the URL already includes them: each suffix of the URL's
+    /// path, such as `/openai/v1` and `/v1`, and the Azure resource name.
     pub(super) fn list_optional_prefixes(&self, host: &str) -> Vec<String> {
         let url = self.url.map_or(AZURE_DEPLOYMENTS, |url| url.trim_start_matches("https://"));
-        let resource = host.split('.').next().filter(|_| self.url.is_none()).map(|resource| format!("/{resource}"));
-        url.match_indices('/').map(|(at, _)| url[at..].to_owned()).chain(resource).collect()
+        let mut prefixes: Vec<String> = url.match_indices('/').map(|(at, _)| url[at..].to_owned()).collect();
+
+        if self.url.is_none()
+            && let Some(resource) = host.split('.').next()
+        {
+            prefixes.push(format!("/{resource}"));
+        }
+        prefixes
     }
 }

@@ -11,7 +11,7 @@ use types::SecretName;
 
 use crate::{
     key::Key,
-    request::{is_for_transport, read_name},
+    request::{is_transport_header, normalize_name},
 };
 
 /// This placeholder stands for the secret `GATEWAY_UPSTREAM_ALIAS`.
@@ -36,52 +36,62 @@ impl HeaderRule {
         let mut templates = Vec::new();
         let mut placeholders = Vec::new();
         for (name, template) in headers {
-            let header = name.parse().ok().filter(|header| !is_for_transport(header));
+            let header = name.parse().ok().filter(|header| !is_transport_header(header));
             let header =
                 header.ok_or_else(|| ("upstream.headers", format!("{name:?} is not a header that a rule may set")))?;
-            // The template is not repeated, because someone may have put a key into it.
-            let wrong = || {
+
+            // The error omits the template, because someone may have put a key into it.
+            let invalid = || {
                 (
                     "upstream.headers",
                     format!("{name} must be one line of text, with braces only around the name of a secret"),
                 )
             };
-            templates.push((header, parse_template(template, &mut placeholders).ok_or_else(wrong)?));
+            templates.push((header, parse_template(template, &mut placeholders).ok_or_else(invalid)?));
         }
+
         if !aliases.is_empty() && !placeholders.iter().any(|name| name.as_str() == KEY) {
             return Err(("upstream.aliases", "this has no effect, because no header has {key}".into()));
         }
+
+        // Resolve the placeholders to secret names, once per alias.
         let mut secrets = BTreeMap::new();
         for alias in [DEFAULT_ALIAS].into_iter().chain(aliases.iter().map(String::as_str)) {
             let key = format!("{prefix}_{alias}");
             let names =
                 placeholders.iter().map(|name| if name.as_str() == KEY { key.parse() } else { Ok(name.clone()) });
-            let wrong = |error| {
+            let invalid = |error| {
                 (
                     if alias == DEFAULT_ALIAS { "name" } else { "upstream.aliases" },
                     format!("{key} is not a valid name: {error}"),
                 )
             };
-            secrets.insert(alias.to_owned(), names.collect::<Result<_, _>>().map_err(wrong)?);
+            secrets.insert(alias.to_owned(), names.collect::<Result<_, _>>().map_err(invalid)?);
         }
+
         Ok(Self { templates, secrets })
     }
 
-    /// Returns none if the configuration does not list the alias.
+    /// Returns `None` if the configuration does not list the alias.
     pub(crate) fn list_secrets(&self, alias: Option<&HeaderValue>) -> Option<&[SecretName]> {
-        self.secrets.get(alias.map_or(Some(DEFAULT_ALIAS), |alias| alias.to_str().ok())?).map(Vec::as_slice)
+        let alias = match alias {
+            Some(alias) => alias.to_str().ok()?,
+            None => DEFAULT_ALIAS,
+        };
+        self.secrets.get(alias).map(Vec::as_slice)
     }
 
     /// Sets the headers, in place of any that the caller sent. `keys` are the values of [`HeaderRule::list_secrets`],
     /// in that order.
     pub(crate) fn set_headers(&self, keys: &[Key], headers: &mut HeaderMap) -> Result<(), InvalidHeaderValue> {
-        let is_ours = |sent: &&HeaderName| {
-            self.templates.iter().any(|(name, _)| read_name(name.as_str()) == read_name(sent.as_str()))
+        let is_templated = |sent: &&HeaderName| {
+            self.templates.iter().any(|(name, _)| normalize_name(name.as_str()) == normalize_name(sent.as_str()))
         };
-        let forged: Vec<HeaderName> = headers.keys().filter(is_ours).cloned().collect();
+        let forged: Vec<HeaderName> = headers.keys().filter(is_templated).cloned().collect();
         for name in forged {
             headers.remove(name);
         }
+
         for (name, parts) in &self.templates {
             let mut text = Vec::new();
             for part in parts {
@@ -90,6 +100,7 @@ impl HeaderRule {
                     Part::Secret(index) => keys[*index].expose(),
                 });
             }
+
             let mut value = HeaderValue::try_from(text)?;
             value.set_sensitive(true);
             headers.insert(name, value);
@@ -101,12 +112,13 @@ impl HeaderRule {
 /// Adds the placeholders of the template to `placeholders`.
 fn parse_template(template: &str, placeholders: &mut Vec<SecretName>) -> Option<Vec<Part>> {
     HeaderValue::from_str(template).ok()?;
-    let keep = |text: &str| (!text.contains('}')).then(|| Part::Text(text.to_owned()));
+    let literal = |text: &str| (!text.contains('}')).then(|| Part::Text(text.to_owned()));
+
     let mut pieces = template.split('{');
-    let mut parts = vec![keep(pieces.next()?)?];
+    let mut parts = vec![literal(pieces.next()?)?];
     for piece in pieces {
         let (name, text) = piece.split_once('}')?;
-        parts.extend([Part::Secret(placeholders.len()), keep(text)?]);
+        parts.extend([Part::Secret(placeholders.len()), literal(text)?]);
         placeholders.push(name.parse().ok()?);
     }
     Some(parts)

@@ -1,4 +1,4 @@
-//! The gateway, the stand-in for its edge, and both ends of a request as bytes.
+//! A gateway with a mock edge, and raw access to the caller's and the upstream's connections.
 
 use std::{collections::HashMap, path::Path, sync::Arc, time::Duration};
 
@@ -13,14 +13,14 @@ use tokio::{
 use wire::{ErrorKind, PublicError, frames, v1};
 
 pub(crate) const KEY: &str = "sk-Q7vXw2LpZ9rTn4KdH8mB";
-/// The stand-in takes the letters before the zeros for the name of a container.
+/// The mock edge treats the letters before the zeros as the name of a container.
 pub(crate) const SHOP: &str = "cbc_shop0000000000000000000000";
 pub(crate) const BLOG: &str = "cbc_blog0000000000000000000000";
 pub(crate) const CHAT: &str = "POST /openai/chat/completions";
 pub(crate) const CHUNKED: &str = "transfer-encoding: chunked\r\n";
-/// The stand-in serves this key as the candidate of a rollout, and puts [`KEY`] back when its failure is reported.
+/// The mock edge serves this key as a rollout candidate, and restores [`KEY`] when a failure is reported.
 pub(crate) const CANDIDATE: &str = "sk-candidate-Zr8mWq3T";
-/// Once the stand-in has served this value, it replaces it with [`KEY`] in all secrets, as one change.
+/// After serving this value, the mock edge replaces it with [`KEY`] in all secrets, as one change.
 pub(crate) const OUTGOING: &str = "sk-outgoing-Lm4xT9";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -35,26 +35,29 @@ pub(crate) struct Fixture {
 }
 
 impl Fixture {
-    /// The preset `openai` leads to the test's upstream. In `more`, `PORT` stands for its port, and `DIR` for a
-    /// temporary directory.
-    pub(crate) async fn start(more: &str) -> Self {
-        Self::start_with(None, more).await
+    /// Points the `openai` preset at the test's upstream. In `extra_config`, `PORT` expands to the upstream's port and
+    /// `DIR` to a temporary directory.
+    pub(crate) async fn start(extra_config: &str) -> Self {
+        Self::start_with(None, extra_config).await
     }
 
-    pub(crate) async fn start_with(ca_file: Option<&Path>, more: &str) -> Self {
+    pub(crate) async fn start_with(ca_file: Option<&Path>, extra_config: &str) -> Self {
         let dir = TempDir::new().unwrap();
         let upstream = TcpListener::bind("127.0.0.1:0").await.unwrap();
+
         let text = format!(
-            "listen = '127.0.0.1:0'\nhealth = '127.0.0.1:0'\nedge = 'FOLDER/edge'\n[[upstream]]\nname = 'openai'\n\
-             url = 'http://127.0.0.1:PORT/v1'\ncallers = ['container/*']\naliases = ['team']\n{more}"
+            "listen = '127.0.0.1:0'\nhealth = '127.0.0.1:0'\nedge = 'DIR/edge'\n[[upstream]]\nname = 'openai'\n\
+             url = 'http://127.0.0.1:PORT/v1'\ncallers = ['container/*']\naliases = ['team']\n{extra_config}"
         );
         let text = text
             .replace("PORT", &upstream.local_addr().unwrap().port().to_string())
-            .replace("FOLDER", dir.path().to_str().unwrap());
+            .replace("DIR", dir.path().to_str().unwrap());
         let mut config: GatewayConfig = runtime::config::parse("gateway.toml".as_ref(), &text).unwrap();
         config.ca_file = ca_file.map(Path::to_owned);
+
         let secrets = Secrets::new(Mutex::new([("main_openai_default".to_owned(), KEY.to_owned())].into()));
-        tokio::spawn(play_edge(UnixListener::bind(&config.edge).unwrap(), secrets.clone()));
+        tokio::spawn(run_mock_edge(UnixListener::bind(&config.edge).unwrap(), secrets.clone()));
+
         let prefix = format!("/v1/{}/main", config.account);
         let gateway = gateway::run(config, runtime::telemetry::init_metrics().unwrap()).await.unwrap();
         Self { gateway, upstream, dir, secrets, prefix }
@@ -65,38 +68,40 @@ impl Fixture {
     }
 
     /// Sends the head of a request as `container/shop`. The path in `line` begins at the name of the upstream.
-    pub(crate) async fn call(&self, line: &str, headers: &str) -> Wire {
+    pub(crate) async fn call(&self, line: &str, headers: &str) -> RawConnection {
         self.call_with(line, &format!("authorization: Bearer {SHOP}\r\n{headers}")).await
     }
 
-    pub(crate) async fn call_with(&self, line: &str, headers: &str) -> Wire {
-        let mut caller = Wire::new(TcpStream::connect(self.gateway.http).await.unwrap());
+    pub(crate) async fn call_with(&self, line: &str, headers: &str) -> RawConnection {
+        let mut caller = RawConnection::new(TcpStream::connect(self.gateway.http).await.unwrap());
         let line = line.replacen(" /", &format!(" {}/", self.prefix), 1).replace("PREFIX", &self.prefix);
         caller.send(&format!("{line} HTTP/1.1\r\nconnection: close\r\n{headers}\r\n")).await;
         caller
     }
 
     /// Returns the upstream's end of the next request, and the head of that request.
-    pub(crate) async fn accept(&self) -> (Wire, String) {
-        let mut upstream = Wire::new(timeout(TIMEOUT, self.upstream.accept()).await.expect("a request").unwrap().0);
+    pub(crate) async fn accept(&self) -> (RawConnection, String) {
+        let mut upstream =
+            RawConnection::new(timeout(TIMEOUT, self.upstream.accept()).await.expect("a request").unwrap().0);
         let head = upstream.read_through("\r\n\r\n").await;
         (upstream, head)
     }
 
-    /// Lets the upstream give this answer, and returns all that the caller gets.
+    /// Sends a request, has the upstream return this response, and returns everything that the caller receives.
     pub(crate) async fn relay(&self, status: &str, headers: &str, body: &str) -> String {
         let caller = self.call(CHAT, "").await;
         let (mut upstream, _) = self.accept().await;
-        upstream.answer(status, &format!("content-length: {}\r\n{headers}", body.len())).await;
+        upstream.respond(status, &format!("content-length: {}\r\n{headers}", body.len())).await;
         upstream.send(body).await;
         caller.read_to_end().await
     }
 
-    /// Returns the caller's and the upstream's end of a stream that has begun.
-    pub(crate) async fn open_stream(&self) -> (Wire, Wire) {
+    /// Starts a streaming response, and returns the caller's and the upstream's connections.
+    pub(crate) async fn open_stream(&self) -> (RawConnection, RawConnection) {
         let mut caller = self.call(CHAT, "").await;
         let (mut upstream, _) = self.accept().await;
-        upstream.answer("200 OK", CHUNKED).await;
+        upstream.respond("200 OK", CHUNKED).await;
+
         let head = caller.read_through("\r\n\r\n").await;
         assert!(head.contains("x-accel-buffering: no") && head.contains(CHUNKED), "{head}");
         (caller, upstream)
@@ -114,9 +119,9 @@ trait Duplex: AsyncRead + AsyncWrite + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Unpin> Duplex for T {}
 
 /// One end of a connection.
-pub(crate) struct Wire(Box<dyn Duplex>);
+pub(crate) struct RawConnection(Box<dyn Duplex>);
 
-impl Wire {
+impl RawConnection {
     pub(crate) fn new(stream: impl AsyncRead + AsyncWrite + Unpin + 'static) -> Self {
         Self(Box::new(stream))
     }
@@ -131,8 +136,8 @@ impl Wire {
         self.send(&format!("{:x}\r\n{text}\r\n", text.len())).await;
     }
 
-    /// Sends the head of a response. The connection is not used again, so that each request has one of its own.
-    pub(crate) async fn answer(&mut self, status: &str, headers: &str) {
+    /// Sends a response head with `connection: close`, so that each request uses a new connection.
+    pub(crate) async fn respond(&mut self, status: &str, headers: &str) {
         self.send(&format!("HTTP/1.1 {status}\r\nconnection: close\r\n{headers}\r\n")).await;
     }
 
@@ -153,32 +158,33 @@ impl Wire {
     }
 
     pub(crate) async fn expect_rejection(self, status: u16, code: &str) -> String {
-        let answer = self.read_to_end().await;
-        assert_rejection(&answer, status, code);
-        answer
+        let response = self.read_to_end().await;
+        assert_rejection(&response, status, code);
+        response
     }
 }
 
 /// Checks that the response is an error in the form that the SDKs print.
-pub(crate) fn assert_rejection(answer: &str, status: u16, code: &str) {
-    assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{status} {code}: {answer}");
-    let json: serde_json::Value = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
+pub(crate) fn assert_rejection(response: &str, status: u16, code: &str) {
+    assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{status} {code}: {response}");
+    let json: serde_json::Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
     let error = &json["error"];
     assert!(
         json["type"] == "error" && error["code"] == code && error["type"].is_string() && error["message"].is_string(),
-        "{answer}"
+        "{response}"
     );
 }
 
-async fn play_edge(listener: UnixListener, secrets: Secrets) {
+async fn run_mock_edge(listener: UnixListener, secrets: Secrets) {
     while let Ok((stream, _)) = listener.accept().await {
-        tokio::spawn(answer_gateway(stream, secrets.clone()));
+        tokio::spawn(serve_edge_connection(stream, secrets.clone()));
     }
 }
 
-async fn answer_gateway(mut stream: UnixStream, secrets: Secrets) {
+async fn serve_edge_connection(mut stream: UnixStream, secrets: Secrets) {
     stream.read_exact(&mut [0; 8]).await.unwrap();
     let mut position = v1::Position::default();
+
     while let Some(request) = read_frame(&mut stream).await {
         let mut reply = v1::StreamReply { tag: request.tag, ..Default::default() };
         if let Some(v1::IdentifyRequest { consumer, token }) = request.identify {
@@ -204,12 +210,16 @@ async fn answer_gateway(mut stream: UnixStream, secrets: Secrets) {
                 position: Some(position),
                 ..Default::default()
             });
+
             if found.as_ref().is_some_and(|found| found.value == OUTGOING.as_bytes()) {
-                secrets.lock().values_mut().filter(|value| *value == OUTGOING).for_each(|value| KEY.clone_into(value));
+                for value in secrets.lock().values_mut().filter(|value| *value == OUTGOING) {
+                    KEY.clone_into(value);
+                }
                 position.revision += 1;
             }
             reply.outcome = Some(found.ok_or_else(|| PublicError::new(ErrorKind::Absent, "absent")).into());
         }
+
         let mut bytes = Vec::new();
         frames::append(&reply, &mut bytes);
         let _ = stream.write_all(&bytes).await;

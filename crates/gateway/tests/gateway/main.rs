@@ -1,12 +1,7 @@
-//! A gateway in this process, between a stand-in for the edge and an upstream that each test plays byte by byte.
-//! `tests/tests/process/gateway.rs` has what needs a real edge or a process.
-#![allow(
-    clippy::expect_used,
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "this is a test: it fails where it stands, and says so"
-)]
+//! Tests an in-process gateway between a mock edge and an upstream that each test scripts byte by byte.
+//! Tests that need a real edge or a separate process are in `tests/tests/process/gateway.rs`.
+#![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
 mod callers;
 mod fixture;
-mod sharp_edges;
+mod pitfalls;

@@ -1,5 +1,5 @@
-//! Each test is a fault that another gateway has had. That no key reaches a log needs a process, so it is in the crate
-//! `tests`.
+//! Each test covers a bug that another gateway has had. Checking that no key is logged needs a separate process, so
+//! that test is in the `tests` crate.
 
 use futures::FutureExt;
 use tokio::net::TcpListener;
@@ -13,75 +13,83 @@ fn has_piece_of_key(text: &str) -> bool {
 }
 
 #[tokio::test]
-async fn key_that_an_error_echoes_is_in_no_body_header_or_reason_phrase() {
+async fn key_echoed_in_an_error_never_reaches_the_caller() {
     let fixture = Fixture::start("").await;
     let piece = &KEY[5..15];
+
     for status in [401, 403, 407] {
-        let answer =
+        let response =
             fixture.relay(&format!("{status} {piece}"), &format!("x-hint: {piece}\r\n"), "wrong key sk-Q...H8mB").await;
-        assert_rejection(&answer, status, "key_refused");
-        assert!(!has_piece_of_key(&answer) && !answer.contains("H8mB"), "{answer}");
+        assert_rejection(&response, status, "key_refused");
+        assert!(!has_piece_of_key(&response) && !response.contains("H8mB"), "{response}");
     }
+
     let headers = format!("x-echo: Bearer {KEY}\r\n{KEY}: 1\r\nset-cookie: session=1\r\nx-request-id: 7\r\n");
-    let answer = fixture.relay(&format!("402 {KEY}"), &headers, &format!("{KEY} has no credit")).await;
+    let response = fixture.relay(&format!("402 {KEY}"), &headers, &format!("{KEY} has no credit")).await;
     assert!(
-        answer.starts_with("HTTP/1.1 402 Payment Required\r\n") && answer.ends_with("**** has no credit"),
-        "{answer}"
+        response.starts_with("HTTP/1.1 402 Payment Required\r\n") && response.ends_with("**** has no credit"),
+        "{response}"
     );
     assert!(
-        !has_piece_of_key(&answer) && !answer.contains("set-cookie") && answer.contains("x-request-id: 7"),
-        "{answer}"
+        !has_piece_of_key(&response) && !response.contains("set-cookie") && response.contains("x-request-id: 7"),
+        "{response}"
     );
 }
 
 #[tokio::test]
-async fn only_a_401_for_a_candidate_is_reported_as_its_failure() {
+async fn candidate_fails_on_401_but_not_403() {
     for (key, status, next) in
         [(CANDIDATE, "401 No", KEY), (CANDIDATE, "403 No", CANDIDATE), ("sk-ordinary", "401 No", "sk-ordinary")]
     {
         let fixture = Fixture::start("").await;
         fixture.store("main_openai_default", key);
         fixture.relay(status, "", "").await;
+
         let _caller = fixture.call(CHAT, "").await;
         let (_, head) = fixture.accept().await;
         assert!(head.contains(next), "{key} {status}: {head}");
     }
 }
 
-/// The upstream repeats the caller's guess: in a header, in its text, and at the end of a chunk.
+/// The upstream echoes the caller's guess in a header, in the body, and at the end of a chunk.
 #[tokio::test]
-async fn right_guess_at_a_part_of_the_key_is_answered_like_a_wrong_one() {
+async fn response_does_not_reveal_a_correct_partial_key_guess() {
     let fixture = Fixture::start("").await;
-    let repeat = async |guess: &str| {
+    let echo = async |guess: &str| {
         let mut caller = fixture.call(CHAT, "").await;
         let (mut upstream, _) = fixture.accept().await;
-        upstream.answer("404 Not Found", &format!("{CHUNKED}date: today\r\nx-request-id: {guess}\r\n")).await;
+        upstream.respond("404 Not Found", &format!("{CHUNKED}date: today\r\nx-request-id: {guess}\r\n")).await;
         upstream.send_chunk(&format!("no model {guess}, none: {guess}")).await;
         let start = caller.read_through("none: ").await;
         upstream.send_chunk("").await;
         format!("{start}{}", caller.read_to_end().await).replace(guess, "GUESS")
     };
+
     for right in [&KEY[..4], &KEY[..12], &KEY[..KEY.len() - 1], &KEY[1..]] {
-        assert_eq!(repeat(right).await, repeat(&format!("{}z", &right[..right.len() - 1])).await);
+        assert_eq!(echo(right).await, echo(&format!("{}z", &right[..right.len() - 1])).await);
     }
 }
 
 #[tokio::test]
-async fn answer_cannot_be_fetched_in_parts() {
+async fn range_requests_are_not_forwarded() {
     let fixture = Fixture::start("").await;
     let caller = fixture.call(CHAT, "range: bytes=0-9\r\nif-range: 1\r\n").await;
     let (mut upstream, head) = fixture.accept().await;
     assert!(!head.contains("range"), "{head}");
-    upstream.answer("206 Partial Content", "").await;
+
+    upstream.respond("206 Partial Content", "").await;
     caller.expect_rejection(502, "encoded").await;
 }
 
 #[tokio::test]
-async fn key_that_a_success_echoes_is_masked_across_chunks() {
+async fn echoed_key_is_masked_across_chunks() {
     let fixture = Fixture::start("").await;
     let stars = "*".repeat(KEY.len());
-    let answer = fixture.relay("200 OK", &format!("x-echo: {KEY}\r\n"), &format!("{KEY} begins with sk-")).await;
-    assert!(!has_piece_of_key(&answer) && answer.ends_with(&format!("\r\n\r\n{stars} begins with sk-")), "{answer}");
+    let response = fixture.relay("200 OK", &format!("x-echo: {KEY}\r\n"), &format!("{KEY} begins with sk-")).await;
+    assert!(
+        !has_piece_of_key(&response) && response.ends_with(&format!("\r\n\r\n{stars} begins with sk-")),
+        "{response}"
+    );
 
     let (mut caller, mut upstream) = fixture.open_stream().await;
     upstream.send_chunk(&format!("you sent {}", &KEY[..12])).await;
@@ -92,11 +100,12 @@ async fn key_that_a_success_echoes_is_masked_across_chunks() {
 }
 
 #[tokio::test]
-async fn no_part_of_a_request_chooses_the_host() {
+async fn request_cannot_select_the_upstream_host() {
     let fixture = Fixture::start("").await;
     let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let own = fixture.upstream.local_addr().unwrap();
     let elsewhere = other.local_addr().unwrap();
+
     for (line, path) in [
         (format!("GET http://{elsewhere}PREFIX/openai/models"), "/v1/models".to_owned()),
         (format!("GET /openai/models/@{elsewhere}"), format!("/v1/models/@{elsewhere}")),
@@ -107,24 +116,27 @@ async fn no_part_of_a_request_chooses_the_host() {
         assert_eq!(first, format!("GET {path} HTTP/1.1"));
         assert!(headers.contains(&format!("host: {own}\r\n")) && !headers.contains(&elsewhere.to_string()), "{head}");
     }
+
     fixture.call(&format!("GET /openai@{elsewhere}/models"), "").await.expect_rejection(404, "no_upstream").await;
     assert!(other.accept().now_or_never().is_none());
 }
 
 #[tokio::test]
-async fn redirect_is_neither_followed_nor_passed_on() {
+async fn redirect_is_neither_followed_nor_forwarded() {
     let fixture = Fixture::start("").await;
     let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let location = format!("location: http://{}/?key={KEY}\r\n", other.local_addr().unwrap());
-    let answer = fixture.relay("307 Temporary Redirect", &location, "").await;
-    assert_rejection(&answer, 502, "redirected");
-    assert!(!answer.contains("location") && answer.contains("x-should-retry: false"), "{answer}");
+
+    let response = fixture.relay("307 Temporary Redirect", &location, "").await;
+    assert_rejection(&response, 502, "redirected");
+    assert!(!response.contains("location") && response.contains("x-should-retry: false"), "{response}");
     assert!(other.accept().now_or_never().is_none());
+
     assert!(fixture.relay("304 Not Modified", "", "").await.starts_with("HTTP/1.1 304 "));
 }
 
 #[tokio::test]
-async fn path_cannot_leave_what_is_allowed_however_it_is_encoded() {
+async fn encoded_path_cannot_bypass_the_allowlist() {
     let fixture = Fixture::start("").await;
     for escape in [
         "../keys",
@@ -140,11 +152,13 @@ async fn path_cannot_leave_what_is_allowed_however_it_is_encoded() {
     ] {
         fixture.call(&format!("GET /openai/models/{escape}"), "").await.expect_rejection(400, "bad_path").await;
     }
+
     for line in
         ["GET /openai/organization/admin_api_keys", "DELETE /openai/models/a", "POST /openai/chat%2Fcompletions"]
     {
         fixture.call(line, "").await.expect_rejection(403, "path_not_allowed").await;
     }
+
     let _caller =
         fixture.call("GET /openai/v1/models/meta%2Fllama:3?a=%2F", "x-http-method-override: DELETE\r\n").await;
     let (_, head) = fixture.accept().await;
@@ -152,7 +166,7 @@ async fn path_cannot_leave_what_is_allowed_however_it_is_encoded() {
 }
 
 #[tokio::test]
-async fn no_parameter_and_no_spelling_of_a_header_changes_the_method() {
+async fn method_overrides_never_reach_the_upstream() {
     let fixture = Fixture::start("").await;
     for query in [
         "_method=PUT",
@@ -164,6 +178,7 @@ async fn no_parameter_and_no_spelling_of_a_header_changes_the_method() {
     ] {
         fixture.call(&format!("GET /openai/models?{query}"), "").await.expect_rejection(400, "bad_path").await;
     }
+
     let headers = "x_http_method_override: PUT\r\nx_forwarded-for: PUT\r\nopenai_project: PUT\r\nsession_id: 7\r\n";
     let _caller = fixture.call("GET /openai/models?method=card&a=_method", headers).await;
     let (_, head) = fixture.accept().await;
@@ -176,7 +191,7 @@ async fn no_parameter_and_no_spelling_of_a_header_changes_the_method() {
 }
 
 #[tokio::test]
-async fn chunked_body_of_a_get_arrives() {
+async fn chunked_get_body_is_forwarded() {
     let fixture = Fixture::start("").await;
     let mut caller = fixture.call("GET /openai/models", CHUNKED).await;
     caller.send_chunk("filter").await;
@@ -184,59 +199,65 @@ async fn chunked_body_of_a_get_arrives() {
 }
 
 #[tokio::test]
-async fn long_upload_that_the_upstream_cuts_is_not_to_be_repeated() {
+async fn interrupted_large_upload_is_not_retryable() {
     let fixture = Fixture::start("").await;
     let mut caller = fixture.call(CHAT, "content-length: 8000000\r\n").await;
     let (mut upstream, _) = fixture.accept().await;
+
     let start = format!("{}end", "x".repeat(70_000));
     tokio::join!(caller.send(&start), upstream.read_through("end"));
     drop(upstream);
+
     assert!(caller.expect_rejection(502, "upload_cut").await.contains("x-should-retry: false"));
 }
 
 #[tokio::test]
-async fn rejection_of_an_upstream_arrives_although_it_closes_during_the_upload() {
+async fn upstream_rejection_is_forwarded_despite_reset_during_upload() {
     let fixture = Fixture::start("").await;
     let mut caller = fixture.call(CHAT, "content-length: 8000000\r\n").await;
     let (mut upstream, _) = fixture.accept().await;
     caller.send(&"x".repeat(30_000)).await;
     upstream.read_through("x").await;
-    upstream.answer("413 Too Large", "content-length: 0\r\n").await;
+
+    upstream.respond("413 Too Large", "content-length: 0\r\n").await;
     // Closing with unread bytes resets the connection.
     drop(upstream);
+
     assert!(caller.read_to_end().await.starts_with("HTTP/1.1 413 "));
 }
 
 #[tokio::test]
-async fn connection_is_not_used_again_near_the_time_out_that_the_upstream_announced() {
+async fn connection_is_not_reused_near_its_keep_alive_timeout() {
     let fixture = Fixture::start("").await;
     let caller = fixture.call(CHAT, "").await;
     let (mut first, _) = fixture.accept().await;
     first.send("HTTP/1.1 200 OK\r\nkeep-alive: timeout=1, max=100\r\ncontent-length: 2\r\n\r\nok").await;
     assert!(caller.read_to_end().await.ends_with("ok"));
+
     let _next = fixture.call(CHAT, "").await;
     fixture.accept().await;
 }
 
 #[tokio::test]
-async fn compression_is_not_asked_for_and_not_accepted() {
+async fn compression_is_neither_requested_nor_accepted() {
     let fixture = Fixture::start("").await;
     for encoding in ["content-encoding: gzip\r\n", "transfer-encoding: gzip, chunked\r\n"] {
         let caller = fixture.call(CHAT, "accept-encoding: gzip, br\r\n").await;
         let (mut upstream, head) = fixture.accept().await;
         assert!(head.contains("accept-encoding: identity\r\n") && !head.contains("gzip"), "{head}");
-        upstream.answer("200 OK", encoding).await;
+        upstream.respond("200 OK", encoding).await;
         caller.expect_rejection(502, "encoded").await;
     }
 }
 
-/// Each side sends its next chunk only when the other has the last one, so a buffer would stall the test.
+/// Each side sends its next chunk only after the other has received the previous one, so buffering would stall.
 #[tokio::test]
-async fn chunks_pass_one_by_one_in_both_directions() {
+async fn chunks_are_streamed_unbuffered_in_both_directions() {
     let fixture = Fixture::start("").await;
     let mut caller = fixture.call(CHAT, CHUNKED).await;
     let (mut upstream, _) = fixture.accept().await;
-    upstream.answer("200 OK", CHUNKED).await;
+    upstream.respond("200 OK", CHUNKED).await;
+
     for text in ["data: 1\n\n", "data: 2\n\n"] {
         caller.send_chunk(text).await;
         upstream.read_through(text).await;
@@ -246,22 +267,24 @@ async fn chunks_pass_one_by_one_in_both_directions() {
 }
 
 #[tokio::test]
-async fn idle_time_has_a_limit_and_total_time_has_none() {
+async fn idle_timeout_does_not_limit_total_duration() {
     let fixture = Fixture::start("[limits]\nidle_timeout = '1s'").await;
     let (mut caller, mut upstream) = fixture.open_stream().await;
-    let unanswered = fixture.call(CHAT, "").await;
+    let stalled = fixture.call(CHAT, "").await;
+
     let mut ticks = tokio::time::interval(std::time::Duration::from_millis(100));
     for _ in 0..25 {
         ticks.tick().await;
         upstream.send_chunk("more\n").await;
         caller.read_through("more\n\r\n").await;
     }
-    unanswered.expect_rejection(504, "idle").await;
-    assert_eq!(caller.read_to_end().await, "", "a stalled stream is cut, and does not end");
+
+    stalled.expect_rejection(504, "idle").await;
+    assert_eq!(caller.read_to_end().await, "", "a stalled stream is aborted without a final chunk");
 }
 
 #[tokio::test]
-async fn upstream_that_breaks_cuts_the_caller_and_the_other_way_round() {
+async fn aborted_connection_propagates_in_both_directions() {
     let fixture = Fixture::start("").await;
     let (caller, mut upstream) = fixture.open_stream().await;
     upstream.send_chunk("data: 1\n\n").await;
@@ -277,7 +300,7 @@ async fn upstream_that_breaks_cuts_the_caller_and_the_other_way_round() {
 }
 
 #[tokio::test]
-async fn caller_who_leaves_cancels_the_upstream_before_and_after_the_first_byte() {
+async fn caller_disconnect_cancels_the_upstream_request() {
     let fixture = Fixture::start("").await;
     let caller = fixture.call(CHAT, "").await;
     let (upstream, _) = fixture.accept().await;
@@ -290,15 +313,17 @@ async fn caller_who_leaves_cancels_the_upstream_before_and_after_the_first_byte(
 }
 
 #[tokio::test]
-async fn token_is_read_from_each_key_header_and_reaches_the_upstream_in_none() {
+async fn token_in_any_key_header_is_accepted_and_stripped() {
     let fixture = Fixture::start("").await;
     let others = format!(
         "x-copy: token={SHOP}\r\ncookie: a=1\r\ncf-aig-metadata: 1\r\nx-forwarded-for: 1\r\nopenai-organization: \
          1\r\nopenai-project: 1\r\nconnection: x-hop\r\nx-hop: 1\r\nx-cipher: aes_cbc_mode\r\n"
     );
+
     for name in ["cf-aig-authorization: Bearer", "authorization: Bearer", "x-api-key:", "x-goog-api-key:", "api-key:"] {
         let _caller = fixture.call_with(CHAT, &format!("{name} {SHOP}\r\n{others}")).await;
         let (_, head) = fixture.accept().await;
+
         let mut lines: Vec<_> = head.trim_end().lines().skip(1).filter(|line| !line.starts_with("host: ")).collect();
         lines.sort_unstable();
         assert_eq!(
@@ -310,59 +335,62 @@ async fn token_is_read_from_each_key_header_and_reaches_the_upstream_in_none() {
 }
 
 #[tokio::test]
-async fn token_in_the_address_is_rejected_and_no_key_is_put_there() {
+async fn token_in_the_url_is_rejected() {
     let fixture = Fixture::start("").await;
     for address in [format!("?key={SHOP}"), format!("/{}", SHOP.replace('_', "%5F"))] {
-        let answer =
+        let response =
             fixture.call(&format!("GET /openai/models{address}"), "").await.expect_rejection(400, "bad_path").await;
-        assert!(!answer.contains("shop0"), "{answer}");
+        assert!(!response.contains("shop0"), "{response}");
     }
+
     fixture.assert_upstream_untouched().await;
 }
 
 #[tokio::test]
-async fn stored_key_loses_its_line_break_and_may_have_no_other_control_byte() {
+async fn stored_key_allows_no_control_bytes_except_trailing_newline() {
     let fixture = Fixture::start("").await;
     for unusable in [format!("{KEY}\r\nx-more: 1"), format!("{KEY}\0"), "\n".to_owned()] {
         fixture.store("main_openai_default", &unusable);
-        let answer = fixture.call(CHAT, "").await.expect_rejection(424, "key_unusable").await;
-        assert!(answer.contains("default/main_openai_default") && !has_piece_of_key(&answer), "{answer}");
+        let response = fixture.call(CHAT, "").await.expect_rejection(424, "key_unusable").await;
+        assert!(response.contains("default/main_openai_default") && !has_piece_of_key(&response), "{response}");
     }
+
     fixture.store("main_openai_default", &format!("{KEY}\r\n"));
     let _caller = fixture.call(CHAT, "").await;
     assert!(fixture.accept().await.1.contains(&format!("authorization: Bearer {KEY}\r\n")));
 }
 
 #[tokio::test]
-async fn permanent_fault_has_a_status_that_clients_do_not_retry() {
+async fn permanent_errors_are_not_retryable() {
     let fixture = Fixture::start("").await;
-    let answer = fixture.call(CHAT, "cf-aig-byok-alias: team\r\n").await.expect_rejection(424, "key_missing").await;
+    let response = fixture.call(CHAT, "cf-aig-byok-alias: team\r\n").await.expect_rejection(424, "key_missing").await;
     assert!(
-        answer.contains("x-should-retry: false")
-            && answer.contains("secret create default/main_openai_team --scope ai_gateway")
+        response.contains("x-should-retry: false")
+            && response.contains("secret create default/main_openai_team --scope ai_gateway")
     );
 
     fixture.call("GET /openai/responses", "upgrade: websocket\r\n").await.expect_rejection(400, "websocket").await;
 
     let caller = fixture.call(CHAT, "").await;
     drop(fixture.accept().await);
-    assert!(!caller.expect_rejection(502, "unreachable").await.contains("x-should-retry"), "this fault may pass");
+    assert!(!caller.expect_rejection(502, "unreachable").await.contains("x-should-retry"), "may be transient");
     fixture.assert_upstream_untouched().await;
 }
 
 #[tokio::test]
-async fn secrets_that_change_between_two_lookups_are_not_mixed() {
+async fn keys_are_read_from_one_consistent_state() {
     let rule = "headers = { id = '{ID}', secret = '{SECRET}' }\nallow = ['GET /']\ncallers = ['*']";
     let fixture = Fixture::start(&format!("[[upstream]]\nname = 'pair'\nurl = 'http://127.0.0.1:PORT'\n{rule}")).await;
     fixture.store("ID", OUTGOING);
     fixture.store("SECRET", OUTGOING);
+
     let _caller = fixture.call("GET /pair/", "").await;
     let (_, head) = fixture.accept().await;
     assert_eq!(head.matches(KEY).count(), 2, "{head}");
 }
 
 #[tokio::test]
-async fn error_code_of_a_denial_passes_only_if_it_consists_of_known_words() {
+async fn upstream_error_code_is_forwarded_only_with_known_words() {
     let fixture = Fixture::start("").await;
     for (error, code) in [
         (r#""code": "model_not_found", "type": "invalid_request_error""#, "model_not_found"),
@@ -371,22 +399,24 @@ async fn error_code_of_a_denial_passes_only_if_it_consists_of_known_words() {
         (r#""code": "invalid_key_H8mB", "type": "permission_error""#, "permission_error"),
         (r#""code": "invalid_key_wxyz", "type": "permission_error""#, "permission_error"),
     ] {
-        let answer =
+        let response =
             fixture.relay("403 Forbidden", "", &format!(r#"{{"error": {{{error}, "message": "sk-...H8mB"}}}}"#)).await;
-        assert_rejection(&answer, 403, "key_refused");
+
+        assert_rejection(&response, 403, "key_refused");
         assert!(
-            answer.contains(&format!(r#""upstream_code":"{code}""#)) && answer.contains(&format!("({code})")),
-            "{answer}"
+            response.contains(&format!(r#""upstream_code":"{code}""#)) && response.contains(&format!("({code})")),
+            "{response}"
         );
-        assert!(!answer.contains("H8mB") && !answer.contains("stored key"), "{answer}");
+        assert!(!response.contains("H8mB") && !response.contains("stored key"), "{response}");
     }
 }
 
 #[tokio::test]
-async fn extended_preset_keeps_its_rules_and_sends_the_header_of_each_path() {
+async fn allow_extra_keeps_preset_rules_and_headers() {
     let table = "[[upstream]]\nname = 'google-ai-studio'\nurl = 'http://127.0.0.1:PORT'\ncallers = ['*']";
     let fixture = Fixture::start(&format!("{table}\nallow_extra = ['POST /v1beta/cachedContents']")).await;
     fixture.store("main_google-ai-studio_default", KEY);
+
     for (path, header) in [("cachedContents", "x-goog-api-key:"), ("openai/chat/completions", "authorization: Bearer")]
     {
         let _caller = fixture.call(&format!("POST /google-ai-studio/v1beta/{path}"), "").await;
