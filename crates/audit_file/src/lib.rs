@@ -7,7 +7,7 @@ use runtime::date_in_millis;
 use serde::{Deserialize, Serialize};
 use wire::v1;
 
-/// The first line of an export has this format number.
+/// The format version, written in the first line of an export.
 pub const AUDIT_EXPORT_FORMAT: u32 = 1;
 
 /// A line of an export. There is one `Begin`, then the entries, and then one `End`.
@@ -20,7 +20,7 @@ pub enum AuditLine {
     End(AuditEnd),
 }
 
-/// The first line says whose log this is, and where it begins.
+/// The header line: identifies the cluster, the node and the start of the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditBegin {
     /// [`AUDIT_EXPORT_FORMAT`].
@@ -29,25 +29,25 @@ pub struct AuditBegin {
     /// The node that exported the log.
     pub node: u64,
     pub node_name: String,
-    /// The export begins with the entry of this number, the first that the node
-    /// has. It is 0 if there is none, or if the export begins with a point in time.
+    /// The sequence number at which the export starts, which is the oldest entry that the node holds. 0 if there is
+    /// none, or if the export starts at a point in time.
     pub held_from: u64,
     /// True if the export has every entry of its time range: no other filter applied, and the caller could see
     /// everything. Only such an export can be verified.
     pub whole: bool,
-    /// The last entry that the node has deleted for its age, or for space.
+    /// The last entry that the node deleted because of its age or to free space.
     pub cut: Option<AuditCutLine>,
     /// The keys of nodes that may sign, as the exporting node knows them.
     pub signers: Vec<AuditSignerLine>,
 }
 
-/// The record of deleted entries. It describes the last one of them.
+/// Records a truncation of the log by describing the last deleted entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditCutLine {
-    /// Its number. All entries up to it are gone.
+    /// All entries up to this sequence number have been deleted.
     pub sequence: u64,
     pub hash: String,
-    /// Its index in the Raft log.
+    /// The entry's index in the Raft log.
     pub index: u64,
     pub time_ms: u64,
     /// The node that signed the record, or 0 for none.
@@ -64,10 +64,10 @@ pub struct AuditSignerLine {
     pub key: String,
 }
 
-/// The last line says where the log ends.
+/// The trailer line: identifies the end of the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditEnd {
-    /// The number of the last entry, or 0 for none.
+    /// The sequence number of the last entry, or 0 for none.
     pub sequence: u64,
     pub hash: String,
     /// The node's signature over the beginning and the end of the entries, in hex.
@@ -91,7 +91,7 @@ pub struct AuditEntryLine {
     pub reason: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub arguments: BTreeMap<String, String>,
-    /// The rejection in words. The hash covers them only if the entry has no reason.
+    /// The rejection message. The hash covers it only if the entry has no `reason`.
     pub message: Option<String>,
     pub request_id: Option<String>,
     pub peer: String,
@@ -209,7 +209,7 @@ pub struct AuditCallLine {
     pub label: String,
 }
 
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "as serde calls it")]
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde requires this signature")]
 const fn is_zero(number: &u64) -> bool {
     *number == 0
 }
@@ -299,16 +299,21 @@ impl From<v1::AuditEntry> for AuditEntryLine {
     }
 }
 
-impl From<v1::AuditBegin> for AuditBegin {
-    fn from(begin: v1::AuditBegin) -> Self {
-        let cut = |cut: v1::AuditCut| AuditCutLine {
+impl From<v1::AuditCut> for AuditCutLine {
+    fn from(cut: v1::AuditCut) -> Self {
+        Self {
             sequence: cut.sequence,
             hash: cut.hash,
             index: cut.index,
             time_ms: cut.time_ms,
             node: cut.node_id,
             signature: cut.signature,
-        };
+        }
+    }
+}
+
+impl From<v1::AuditBegin> for AuditBegin {
+    fn from(begin: v1::AuditBegin) -> Self {
         Self {
             format: AUDIT_EXPORT_FORMAT,
             cluster: begin.cluster_id,
@@ -316,11 +321,11 @@ impl From<v1::AuditBegin> for AuditBegin {
             node_name: begin.node_name,
             held_from: begin.held_from,
             whole: begin.whole,
-            cut: begin.cut.map(cut),
+            cut: begin.cut.map(Into::into),
             signers: begin
                 .signers
                 .into_iter()
-                .map(|one| AuditSignerLine { node: one.node_id, key: one.public_key })
+                .map(|signer| AuditSignerLine { node: signer.node_id, key: signer.public_key })
                 .collect(),
         }
     }

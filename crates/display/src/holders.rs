@@ -16,13 +16,17 @@ pub fn describe_holding(version: u64, current: u64, is_certain: bool, is_lost: b
         (!is_certain, "uncertain"),
     ];
     let notes: Vec<_> = notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect();
+
     if notes.is_empty() { format!("v{version}") } else { format!("v{version} ({})", notes.join(", ")) }
 }
 
 /// Returns a line for each reason why the list may be incomplete.
 pub fn describe_missing_holders(reply: &v1::ListHoldersReply) -> Vec<String> {
     let mut nodes = BTreeMap::<&str, Vec<String>>::new();
-    reply.unreported.iter().for_each(|gap| nodes.entry(&gap.reason).or_default().push(gap.node.clone()));
+    for gap in &reply.unreported {
+        nodes.entry(&gap.reason).or_default().push(gap.node.clone());
+    }
+
     let gaps =
         nodes.iter().map(|(reason, nodes)| format!("incomplete for {}: {reason}", join_first(nodes, NODES_NAMED)));
     let counts = [(reply.unreported_left_out, "incomplete nodes"), (reply.left_out, "entries")]

@@ -1,4 +1,4 @@
-//! The words for issuers and their rules.
+//! Formats issuers and their rules.
 
 use wire::v1::{self, rule::Gives};
 
@@ -7,7 +7,7 @@ use crate::{format_consumer, format_duration};
 /// A preset decides which claims identify the holder of a token.
 pub const PRESETS: [&str; 4] = ["github", "gitlab", "kubernetes", "generic"];
 
-/// Reads `NAME=VALUE`. The value may contain `=`.
+/// Parses `NAME=VALUE`. The value may contain `=`.
 pub fn read_claim(text: &str) -> Result<v1::Claim, &'static str> {
     let (name, value) = text.split_once('=').ok_or("specify the claim as NAME=VALUE, such as ref=refs/heads/main")?;
     Ok(v1::Claim { name: name.to_owned(), value: value.to_owned() })
@@ -17,21 +17,26 @@ pub fn format_claims(claims: &[v1::Claim]) -> Vec<String> {
     claims.iter().map(|claim| format!("{}={}", claim.name, claim.value)).collect()
 }
 
-/// Names a rule as commands do: `ISSUER/NAME`.
+/// Formats a rule's name as the CLI accepts it: `ISSUER/NAME`.
 pub fn name_rule(rule: &v1::Rule) -> String {
     format!("{}/{}", rule.issuer, rule.name)
 }
 
-/// Says what a matching token gets, such as `member deploy for 15m`.
+/// Describes the access that a matching token is granted, such as `member deploy for 15m`.
 pub fn describe_result(rule: &v1::Rule) -> String {
-    let of = |account: &str| if account.is_empty() { String::new() } else { format!(" of {account}") };
+    let account_suffix = |account: &str| if account.is_empty() { String::new() } else { format!(" of {account}") };
     match &rule.gives {
         Some(Gives::Login(login)) => {
             let member = login.member.clone().unwrap_or_default();
-            format!("member {}{} for {}", member.name, of(&member.account), format_duration(login.lifetime_ms))
+            format!(
+                "member {}{} for {}",
+                member.name,
+                account_suffix(&member.account),
+                format_duration(login.lifetime_ms)
+            )
         }
         Some(Gives::Consumer(consumer)) => {
-            format!("{}{}", format_consumer(consumer.kind, &consumer.name), of(&consumer.account))
+            format!("{}{}", format_consumer(consumer.kind, &consumer.name), account_suffix(&consumer.account))
         }
         Some(Gives::Admission(admission)) if admission.domains.is_empty() => "an edge".to_owned(),
         Some(Gives::Admission(admission)) => format!("an edge with {}", admission.domains.join(",")),
@@ -39,7 +44,7 @@ pub fn describe_result(rule: &v1::Rule) -> String {
     }
 }
 
-/// Says how many keys an issuer has, and how they are kept current.
+/// Describes how many keys an issuer has, and whether they are fetched or configured.
 pub fn describe_keys(issuer: &v1::Issuer) -> String {
     format!("{}, {}", issuer.key_ids.len(), if issuer.fetches_keys { "fetched" } else { "given" })
 }

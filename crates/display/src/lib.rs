@@ -14,10 +14,10 @@ use runtime::OsEntropy;
 use wire::{parse::SCOPES_NONE, v1};
 use zeroize::Zeroizing;
 
-/// Generated values have these characters, which pass through shells, URLs and files as they are.
-const GENERATED: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
+/// The characters of generated values. None needs escaping in a shell, URL or file.
+const ALPHABET: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
 
-/// Says how many secrets of a bound store a consumer cannot read, and which commands change that.
+/// Describes how many secrets of a bound store a consumer cannot read, and suggests commands to allow them.
 pub fn describe_exclusion(exclusion: &v1::ScopeExclusion) -> String {
     let v1::ScopeExclusion { store_name: store, scope, store_scopes, total, inheriting, own } = exclusion;
     let mut text = match total {
@@ -27,6 +27,7 @@ pub fn describe_exclusion(exclusion: &v1::ScopeExclusion) -> String {
             inheriting + own
         ),
     };
+
     if *inheriting > 0 || *total == 0 {
         let scopes = [store_scopes.as_slice(), std::slice::from_ref(scope)].concat().join(",");
         text +=
@@ -35,7 +36,7 @@ pub fn describe_exclusion(exclusion: &v1::ScopeExclusion) -> String {
     text + &format!(". To allow one: `cinnabar secret edit {store}/NAME --add-scope {scope}`")
 }
 
-/// Formats a time for people, in UTC.
+/// Formats a time for display, in UTC.
 pub fn format_time(millis: u64) -> String {
     if millis == 0 {
         return "-".into();
@@ -43,28 +44,28 @@ pub fn format_time(millis: u64) -> String {
     runtime::date(millis)
 }
 
-/// Formats a time for programs. 0 means that there is none.
+/// Formats a time for machine-readable output. Returns `None` for 0.
 pub fn time_or_none(millis: u64) -> Option<String> {
     (millis != 0).then(|| format_time(millis))
 }
 
-/// Formats a duration for people, such as `30d`.
+/// Formats a duration for display, such as `30d`.
 pub fn format_duration(millis: u64) -> String {
     const DAY: u64 = 86_400_000;
-    // The library would write 90 days as months and a remainder.
+    // `humantime` would format 90 days as months plus a remainder.
     if millis > 0 && millis.is_multiple_of(DAY) {
         return format!("{}d", millis / DAY);
     }
     humantime::format_duration(Duration::from_millis(millis)).to_string()
 }
 
-/// Formats scopes for people, and says if a secret takes them from its store.
-pub fn format_scopes(scopes: &[String], of_store: bool) -> String {
+/// Formats scopes for display, and marks those that a secret inherits from its store.
+pub fn format_scopes(scopes: &[String], is_inherited: bool) -> String {
     let names = if scopes.is_empty() { SCOPES_NONE.to_owned() } else { scopes.join(", ") };
-    if of_store { format!("{names} (inherited)") } else { names }
+    if is_inherited { format!("{names} (inherited)") } else { names }
 }
 
-/// Returns the consumer as people write it, such as `worker/web`.
+/// Formats a consumer as `KIND/NAME`, such as `worker/web`.
 pub fn format_consumer(kind: i32, name: &str) -> String {
     let kind = wire::parse::consumer_kind("kind", kind).map_or("unknown", types::ConsumerKind::name);
     format!("{kind}/{name}")
@@ -82,8 +83,8 @@ pub fn non_empty(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
-pub fn yes_or_no(is_so: bool) -> String {
-    if is_so { "yes" } else { "no" }.to_owned()
+pub fn yes_or_no(value: bool) -> String {
+    if value { "yes" } else { "no" }.to_owned()
 }
 
 pub fn format_position(position: Option<v1::Position>) -> String {
@@ -99,33 +100,35 @@ pub fn role_name(role: v1::NodeRole) -> &'static str {
     }
 }
 
-/// Makes a random value of letters and digits.
+/// Generates a random alphanumeric value.
 pub fn generate_value(length: usize) -> Zeroizing<Vec<u8>> {
     let mut value = Zeroizing::new(Vec::with_capacity(length));
     while value.len() < length {
         let [byte] = OsEntropy::bytes();
-        // Six bits choose one of 62 characters. Two of the 64 numbers choose none, and the loop draws again, so that
-        // all characters are equally likely.
-        value.extend(GENERATED.get(usize::from(byte >> 2)));
+        // Rejection sampling keeps the distribution uniform: six bits index the 62 characters, and the two out-of-range
+        // values are discarded.
+        value.extend(ALPHABET.get(usize::from(byte >> 2)));
     }
     value
 }
 
-/// Says which quota an import of `fresh` new secrets would exceed.
-pub fn describe_excess(quota: &v1::Quota, fresh: usize, longest: usize) -> Option<String> {
-    if fresh > 0 && quota.secrets.saturating_add(fresh as u64) > quota.secrets_max {
+/// Describes the quota that an import would exceed, if any. `longest` is the size of its largest value in bytes.
+pub fn describe_excess(quota: &v1::Quota, new_secrets: usize, longest: usize) -> Option<String> {
+    if new_secrets > 0 && quota.secrets.saturating_add(new_secrets as u64) > quota.secrets_max {
         return Some(format!(
-            "the file adds {fresh} secrets, and the account already has {} (limit {}). Delete some, or raise the \
+            "the file adds {new_secrets} secrets, and the account already has {} (limit {}). Delete some, or raise the \
              limit with `cinnabar quota set --secrets`",
             quota.secrets, quota.secrets_max
         ));
     }
+
     if longest as u64 > quota.value_bytes_max {
         return Some(format!(
             "a value is {longest} bytes long (limit {}). Raise the limit with `cinnabar quota set --value-bytes`",
             quota.value_bytes_max
         ));
     }
+
     None
 }
 

@@ -1,9 +1,9 @@
-//! The commands that mend each kind of finding.
+//! Suggested fixes for each kind of `cinnabar doctor` finding.
 
 use wire::v1::FindingKind;
 
-/// The command line makes these two findings itself if no control node gives a diagnosis. Each has a kind, causes and a
-/// remedy.
+/// The CLI reports this finding and [`UNREACHABLE`] itself when no control node returns a diagnosis. The fields are the
+/// kind, the likely causes and the remedy.
 pub const NOT_SERVING: (&str, &str, &str) = (
     "control_not_serving",
     "The node has had no quorum since startup or for longer than the lease, has a stalled disk, is lagging, or is \
@@ -20,116 +20,167 @@ pub const UNREACHABLE: (&str, &str, &str) = (
      shows the addresses that were tried.",
 );
 
-/// Returns the remedy. NODE stands for the node of a case.
+/// Returns the suggested fix. `NODE` is a placeholder for the affected node.
 #[rustfmt::skip]
 pub const fn find_remedy(kind: FindingKind) -> &'static str {
     match kind {
         FindingKind::Unspecified => "This version does not recognise the finding: upgrade `cinnabar`.",
-        FindingKind::NoMajority => "Start the missing voters with their data, or fix the network. If their disks are lost, stop a \
-             surviving node, run `cinnabar snapshot save BACKUP --from-data DIR --config FILE` and restore that \
-             backup.",
-        FindingKind::WritesStalled => "Let a large transfer finish, or fix the disks or links: `curl -s 127.0.0.1:7401/readyz` on each \
-             voter shows which. If only the leader is affected and the others have a quorum, run `systemctl kill \
-             -s KILL cinnabar-control` on it. Membership changes cannot work now.",
-        FindingKind::DiskStalled => "On the node, check `journalctl -k -n 50` and the volume's attachment and I/O limits. The node \
-             recovers when the disk does. Do not restart an edge: it would forget the revocations that it could \
-             not store.",
-        FindingKind::EdgeCloned => "Join each machine under its own name with an empty data directory, using `cinnabar node token create \
+        FindingKind::NoMajority =>
+            "Start the missing voters with their data, or fix the network. If their disks are lost, stop a surviving \
+             node, run `cinnabar snapshot save BACKUP --from-data DIR --config FILE` and restore that backup.",
+        FindingKind::WritesStalled =>
+            "Let a large transfer finish, or fix the disks or links: `curl -s 127.0.0.1:7401/readyz` on each voter \
+             shows which. If only the leader is affected and the others have a quorum, run `systemctl kill -s KILL \
+             cinnabar-control` on it. Membership changes cannot work now.",
+        FindingKind::DiskStalled =>
+            "On the node, check `journalctl -k -n 50` and the volume's attachment and I/O limits. The node recovers \
+             when the disk does. Do not restart an edge: it would forget the revocations that it could not store.",
+        FindingKind::EdgeCloned =>
+            "Join each machine under its own name with an empty data directory, using `cinnabar node token create \
              edge`, then run `cinnabar node revoke NODE`. Remove the data directory from the image.",
-        FindingKind::LeaderResigned => "On the node, check the disk with `journalctl -k -n 50`, and the path MTU to each voter with `ping -M \
-             do -s 1472 HOST`. This warning clears after ten minutes.",
-        FindingKind::NoSpareVoter => "Do not restart any healthy control node. Recover the missing voter, or add one: `cinnabar node token \
+        FindingKind::LeaderResigned =>
+            "On the node, check the disk with `journalctl -k -n 50`, and the path MTU to each voter with `ping -M do \
+             -s 1472 HOST`. This warning clears after ten minutes.",
+        FindingKind::NoSpareVoter =>
+            "Do not restart any healthy control node. Recover the missing voter, or add one: `cinnabar node token \
              create control`",
-        FindingKind::Removed => "Stop the node: `systemctl disable --now cinnabar-control`. `cinnabar context list` shows the \
-             addresses that this context uses.",
-        FindingKind::ControlSilent => "On the node, check `journalctl -u cinnabar-control -n 20` and start the service. If its disk is \
-             lost, run `cinnabar cluster remove NODE` and add a new node.",
-        FindingKind::ControlWentBack => "Keep all other voters running, and the node repairs itself. If too few are intact, see 'Recover from \
+        FindingKind::Removed =>
+            "Stop the node: `systemctl disable --now cinnabar-control`. `cinnabar context list` shows the addresses \
+             that this context uses.",
+        FindingKind::ControlSilent =>
+            "On the node, check `journalctl -u cinnabar-control -n 20` and start the service. If its disk is lost, \
+             run `cinnabar cluster remove NODE` and add a new node.",
+        FindingKind::ControlWentBack =>
+            "Keep all other voters running, and the node repairs itself. If too few are intact, see 'Recover from \
              quorum loss' in the manual. Upgrade or replace a node that runs 0.2.0 or older.",
-        FindingKind::ControlDiverged => "Keep every data directory: one may hold the only copy of a write. Start any voter that is down, and \
-             see 'Recover from corruption or divergence' in the manual.",
-        FindingKind::EdgeDiverged => "If this lasts for a minute, stop the node, move feed/, table/, values/ and keks/ out of its data \
+        FindingKind::ControlDiverged =>
+            "Keep every data directory: one may hold the only copy of a write. Start any voter that is down, and see \
+             'Recover from corruption or divergence' in the manual.",
+        FindingKind::EdgeDiverged =>
+            "If this lasts for a minute, stop the node, move feed/, table/, values/ and keks/ out of its data \
              directory, and start it. See 'Recover from corruption or divergence' in the manual first.",
-        FindingKind::CorruptionFound => "On the node, check the disk with `journalctl -k -p err`. Once doctor reports no faults, delete \
+        FindingKind::CorruptionFound =>
+            "On the node, check the disk with `journalctl -k -p err`. Once doctor reports no faults, delete \
              raft/corrupt/ in its data directory.",
-        FindingKind::ControlBehind => "On the node, check `curl -s 127.0.0.1:7401/readyz`. If it does not catch up, run `cinnabar cluster \
+        FindingKind::ControlBehind =>
+            "On the node, check `curl -s 127.0.0.1:7401/readyz`. If it does not catch up, run `cinnabar cluster \
              remove NODE` and add a new node.",
-        FindingKind::ControlLocked => "On the node, check `journalctl -u cinnabar-control -g locked`. `cinnabar key status` shows the keys.",
-        FindingKind::RelaySilent => "On the relay, check `journalctl -u 'cinnabar-*' -n 20` and start the service. `cinnabar fleet \
-             --tree` shows the nodes behind it. Add a second relay to their `control.relays`",
-        FindingKind::EdgeSilent => "On the edge, check `journalctl -u cinnabar-edge -n 20` and start the service. If it is permanently \
-             gone, run `cinnabar node remove NODE`. If it follows an earlier restore, restore again with \
-             --supersede.",
-        FindingKind::EdgeBehind => "On the node, check `curl -s 127.0.0.1:7501/readyz` and `journalctl -u cinnabar-edge -g problem`. For \
-             a relay, use port 7611 and the unit cinnabar-relay.",
-        FindingKind::EdgeNotReady => "On the edge, check `curl -s 127.0.0.1:7501/readyz` and `journalctl -u cinnabar-edge -n 20`. Restart \
-             it if its socket is missing.",
-        FindingKind::DiskFailing => "If `df -h /var/lib/cinnabar` shows a full disk, free up space, but delete nothing in that directory. \
+        FindingKind::ControlLocked =>
+            "On the node, check `journalctl -u cinnabar-control -g locked`. `cinnabar key status` shows the keys.",
+        FindingKind::RelaySilent =>
+            "On the relay, check `journalctl -u 'cinnabar-*' -n 20` and start the service. `cinnabar fleet --tree` \
+             shows the nodes behind it. Add a second relay to their `control.relays`",
+        FindingKind::EdgeSilent =>
+            "On the edge, check `journalctl -u cinnabar-edge -n 20` and start the service. If it is permanently gone, \
+             run `cinnabar node remove NODE`. If it follows an earlier restore, restore again with --supersede.",
+        FindingKind::EdgeBehind =>
+            "On the node, check `curl -s 127.0.0.1:7501/readyz` and `journalctl -u cinnabar-edge -g problem`. For a \
+             relay, use port 7611 and the unit cinnabar-relay.",
+        FindingKind::EdgeNotReady =>
+            "On the edge, check `curl -s 127.0.0.1:7501/readyz` and `journalctl -u cinnabar-edge -n 20`. Restart it \
+             if its socket is missing.",
+        FindingKind::DiskFailing =>
+            "If `df -h /var/lib/cinnabar` shows a full disk, free up space, but delete nothing in that directory. \
              Otherwise check `journalctl -k` and repair the disk. Then start the node if it has exited.",
-        FindingKind::DiskLow => "On the node, check `df -h /var/lib/cinnabar` and free up space, but delete nothing in that directory.",
+        FindingKind::DiskLow =>
+            "On the node, check `df -h /var/lib/cinnabar` and free up space, but delete nothing in that directory.",
         FindingKind::ClockWrong => "Run `chronyc makestep` on the node. No restart is needed.",
         FindingKind::TimeAhead => "Check that the clocks are correct, then run `cinnabar cluster reset-time`",
-        FindingKind::CertificateNotYetValid => "Correct the node's clock with `chronyc makestep`. The certificate renews automatically; `journalctl \
-             -u 'cinnabar-*' -g certificate` shows failures.",
-        FindingKind::KeyReplacementDue => "Below feature level 9, run `cinnabar cluster level raise`. Running nodes then rotate their keys. \
-             Check `cinnabar key status` for progress and the nodes' logs for errors.",
-        FindingKind::OldKeysHoldCa => "Run `cinnabar cluster ca rotate`, distribute the new CA to external clients, then run `cinnabar \
-             cluster ca finish`",
-        FindingKind::OldKeyUsed => "`cinnabar audit list --action note-old-node-key --action replace-node-keys` shows both callers. \
-             Unless you recognise both, run `cinnabar node revoke NODE`",
-        FindingKind::CertificateEnds => "On the node, check `journalctl -u 'cinnabar-*' -g certificate`. Renewal is retried automatically.",
-        FindingKind::KeeperFails => "Do not restart the node. Fix the keeper, then test it on the node: `cinnabar keeper test --config FILE`",
-        FindingKind::CallersRefused => "On the node, find the clients with `journalctl -u 'cinnabar-*' -g connection`. Restart them, or \
-             raise the limit.",
-        FindingKind::NodeUnregistered => "Stop the node, empty its data directory and rejoin it: `cinnabar node token create edge`",
-        FindingKind::ArchiveOverdue => "Save a backup now: `cinnabar snapshot save FILE`. For the cause, check `journalctl -u \
-             cinnabar-control -g 'no snapshot'` on the leader.",
-        FindingKind::NoRecentArchive => "Save a backup with `cinnabar snapshot save FILE`, and set snapshots.every on all control nodes.",
+        FindingKind::CertificateNotYetValid =>
+            "Correct the node's clock with `chronyc makestep`. The certificate renews automatically; `journalctl -u \
+             'cinnabar-*' -g certificate` shows failures.",
+        FindingKind::KeyReplacementDue =>
+            "Below feature level 9, run `cinnabar cluster level raise`. Running nodes then rotate their keys. Check \
+             `cinnabar key status` for progress and the nodes' logs for errors.",
+        FindingKind::OldKeysHoldCa =>
+            "Run `cinnabar cluster ca rotate`, distribute the new CA to external clients, then run `cinnabar cluster \
+             ca finish`",
+        FindingKind::OldKeyUsed =>
+            "`cinnabar audit list --action note-old-node-key --action replace-node-keys` shows both callers. Unless \
+             you recognise both, run `cinnabar node revoke NODE`",
+        FindingKind::CertificateEnds =>
+            "On the node, check `journalctl -u 'cinnabar-*' -g certificate`. Renewal is retried automatically.",
+        FindingKind::KeeperFails =>
+            "Do not restart the node. Fix the keeper, then test it on the node: `cinnabar keeper test --config FILE`",
+        FindingKind::CallersRefused =>
+            "On the node, find the clients with `journalctl -u 'cinnabar-*' -g connection`. Restart them, or raise \
+             the limit.",
+        FindingKind::NodeUnregistered =>
+            "Stop the node, empty its data directory and rejoin it: `cinnabar node token create edge`",
+        FindingKind::ArchiveOverdue =>
+            "Save a backup now: `cinnabar snapshot save FILE`. For the cause, check `journalctl -u cinnabar-control \
+             -g 'no snapshot'` on the leader.",
+        FindingKind::NoRecentArchive =>
+            "Save a backup with `cinnabar snapshot save FILE`, and set snapshots.every on all control nodes.",
         FindingKind::ArchiveOutdated => "Save a new backup: `cinnabar snapshot save FILE`",
-        FindingKind::ReloadFailed => "Do not restart the node. Find the error there with `journalctl -u 'cinnabar-*' -g reload`, fix the \
-             file, and reload again.",
-        FindingKind::IssuerFails => "The issuer must publish an RS256 or ES256 key and be reachable from NODE. To change --ca or --keys, \
-             run `cinnabar issuer create` with --replace. The node retries every minute.",
-        FindingKind::TokenExpires => "Create and deploy a replacement, then revoke the old one: `cinnabar token revoke ID`, `cinnabar \
-             consumer token revoke KIND/NAME ID` or `cinnabar node token revoke ID`",
-        FindingKind::AdminTokenExpires => "Create a new token with `cinnabar token create NAME --grant super-administrator`, and save it with \
+        FindingKind::ReloadFailed =>
+            "Do not restart the node. Find the error there with `journalctl -u 'cinnabar-*' -g reload`, fix the file, \
+             and reload again.",
+        FindingKind::IssuerFails =>
+            "The issuer must publish an RS256 or ES256 key and be reachable from NODE. To change --ca or --keys, run \
+             `cinnabar issuer create` with --replace. The node retries every minute.",
+        FindingKind::TokenExpires =>
+            "Create and deploy a replacement, then revoke the old one: `cinnabar token revoke ID`, `cinnabar consumer \
+             token revoke KIND/NAME ID` or `cinnabar node token revoke ID`",
+        FindingKind::AdminTokenExpires =>
+            "Create a new token with `cinnabar token create NAME --grant super-administrator`, and save it with \
              `cinnabar login`",
         FindingKind::AuthorityExpires => "Rotate the CA: `cinnabar cluster ca rotate`",
-        FindingKind::EdgeStale => "Fix any clock findings first. On the edge, check `curl -s 127.0.0.1:7501/readyz` and `journalctl -u \
+        FindingKind::EdgeStale =>
+            "Fix any clock findings first. On the edge, check `curl -s 127.0.0.1:7501/readyz` and `journalctl -u \
              cinnabar-edge -n 20`.",
-        FindingKind::SecretFileLeft => "Delete token files after use, and store the recovery key offline. Move the root key off the machine, \
-             and destroy it once `cinnabar key status` reports that it is not used.",
-        FindingKind::DashboardFails => "On the node, run `cinnabar config check --role control FILE`. Corrected files are reloaded within \
+        FindingKind::SecretFileLeft =>
+            "Delete token files after use, and store the recovery key offline. Move the root key off the machine, and \
+             destroy it once `cinnabar key status` reports that it is not used.",
+        FindingKind::DashboardFails =>
+            "On the node, run `cinnabar config check --role control FILE`. Corrected files are reloaded within \
              seconds. If the port was in use, free it and restart the node.",
-        FindingKind::DashboardCertificateExpires => "Renew dashboard.cert and dashboard.key on the node. No restart is needed.",
-        FindingKind::BackupFails => "Make snapshots.folder writable by the node's user, then test it on the node with `cinnabar config \
-             check --role control FILE`",
-        FindingKind::BackupUnscheduled => "Copy [snapshots] from another control node's configuration, and restart the node.",
-        FindingKind::EdgeCannotCall => "Find the edge's relays with `cinnabar fleet --tree`. On each, replace relay.tunnels_max = 0 with \
+        FindingKind::DashboardCertificateExpires =>
+            "Renew dashboard.cert and dashboard.key on the node. No restart is needed.",
+        FindingKind::BackupFails =>
+            "Make snapshots.folder writable by the node's user, then test it on the node with `cinnabar config check \
+             --role control FILE`",
+        FindingKind::BackupUnscheduled =>
+            "Copy [snapshots] from another control node's configuration, and restart the node.",
+        FindingKind::EdgeCannotCall =>
+            "Find the edge's relays with `cinnabar fleet --tree`. On each, replace relay.tunnels_max = 0 with \
              relay.nodes_only = true. Upgrade the control nodes first.",
-        FindingKind::LinkCut => "Allow traffic between these nodes in both directions. `cinnabar cluster members` shows their addresses.",
+        FindingKind::LinkCut =>
+            "Allow traffic between these nodes in both directions. `cinnabar cluster members` shows their addresses.",
         FindingKind::SingleVoter => "Add two control nodes: `cinnabar node token create control`",
-        FindingKind::NotVoting => "Run `cinnabar cluster add NODE` and `cinnabar cluster promote NODE`. To retire the node instead, run \
+        FindingKind::NotVoting =>
+            "Run `cinnabar cluster add NODE` and `cinnabar cluster promote NODE`. To retire the node instead, run \
              `cinnabar node revoke NODE` once it is no longer a member.",
-        FindingKind::JobFailing => "Fix the reported error. For details, search the node's log for \"background job failed\".",
-        FindingKind::VersionsDiffer => "Install the new version on the node and restart it. `cinnabar fleet` shows all versions.",
+        FindingKind::JobFailing =>
+            "Fix the reported error. For details, search the node's log for \"background job failed\".",
+        FindingKind::VersionsDiffer =>
+            "Install the new version on the node and restart it. `cinnabar fleet` shows all versions.",
         FindingKind::LevelNotRaised => "After a few days on the new version, run `cinnabar cluster level raise`",
-        FindingKind::KeysInTheClear => "Set up auto-unseal: add a [[keeper]] to the node's configuration, test it with `cinnabar keeper test \
+        FindingKind::KeysInTheClear =>
+            "Set up auto-unseal: add a [[keeper]] to the node's configuration, test it with `cinnabar keeper test \
              --config FILE`, and restart the node.",
         FindingKind::AuthorityExposed => "Rotate the CA: `cinnabar cluster ca rotate`",
-        FindingKind::FirstTokenValid => "Create your own token with `cinnabar token create NAME --grant super-administrator`, save it with \
+        FindingKind::FirstTokenValid =>
+            "Create your own token with `cinnabar token create NAME --grant super-administrator`, save it with \
              `cinnabar login`, then run `cinnabar token revoke first-operator`",
-        FindingKind::WorkerNotStarting => "`cinnabar worker list` shows the error. Fix the code and run `wrangler deploy`",
-        FindingKind::WorkerSecretOutdated => "Deploy the newest version, or set the value again: `wrangler secret put NAME --name WORKER`",
-        FindingKind::SecretsExposed => "List the secrets with `cinnabar node exposure NODE`, and rotate each with `cinnabar secret set \
+        FindingKind::WorkerNotStarting =>
+            "`cinnabar worker list` shows the error. Fix the code and run `wrangler deploy`",
+        FindingKind::WorkerSecretOutdated =>
+            "Deploy the newest version, or set the value again: `wrangler secret put NAME --name WORKER`",
+        FindingKind::SecretsExposed =>
+            "List the secrets with `cinnabar node exposure NODE`, and rotate each with `cinnabar secret set \
              STORE/NAME`",
         FindingKind::RolloutStuck => "See what it is waiting for: `cinnabar rollout show STORE/NAME`",
-        FindingKind::RolloutDropped => "See why with `cinnabar rollout show STORE/NAME`. Then write a new value, destroy that version, or \
-             run `cinnabar rollout retry STORE/NAME`",
-        FindingKind::RotatorFailed => "Fix the cause that `cinnabar rotator list` shows, and retry with `cinnabar secret rotate STORE/NAME`",
-        FindingKind::OldUserWaiting => "Restart its holders. If nothing uses it, as after a node's crash, run `cinnabar rotator retire \
+        FindingKind::RolloutDropped =>
+            "See why with `cinnabar rollout show STORE/NAME`. Then write a new value, destroy that version, or run \
+             `cinnabar rollout retry STORE/NAME`",
+        FindingKind::RotatorFailed =>
+            "Fix the cause that `cinnabar rotator list` shows, and retry with `cinnabar secret rotate STORE/NAME`",
+        FindingKind::OldUserWaiting =>
+            "Restart its holders. If nothing uses it, as after a node's crash, run `cinnabar rotator retire \
              STORE/NAME USER` or set a deadline",
-        FindingKind::SecretsOverdue => "Find the overdue secrets with `cinnabar secret list STORE`, and rotate each with `cinnabar secret \
-             set STORE/NAME`",
+        FindingKind::SecretsOverdue =>
+            "Find the overdue secrets with `cinnabar secret list STORE`, and rotate each with `cinnabar secret set \
+             STORE/NAME`",
     }
 }

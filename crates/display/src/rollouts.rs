@@ -20,8 +20,12 @@ pub fn name_state(state: RolloutState) -> &'static str {
 /// Describes a plan, as in `canary=true, 10%; 5m each`.
 pub fn describe_plan(plan: &v1::RolloutPlan) -> String {
     let mut parts = vec![plan.stages.join(", "), format!("{} each", format_duration(plan.soak_ms))];
-    parts.extend((plan.failures > 1).then(|| format!("rolls back when {} edges fail", plan.failures)));
-    parts.extend((plan.silent_edges > 0).then(|| format!("silent edges allowed: {}", plan.silent_edges)));
+    if plan.failures > 1 {
+        parts.push(format!("rolls back when {} edges fail", plan.failures));
+    }
+    if plan.silent_edges > 0 {
+        parts.push(format!("silent edges allowed: {}", plan.silent_edges));
+    }
     parts.join("; ")
 }
 
@@ -36,13 +40,14 @@ pub fn describe_stage(rollout: &v1::Rollout) -> String {
     format!("{} of {} ({name})", rollout.stage, stages.len())
 }
 
-/// Says how far a running rollout has spread, as in `3 of 10 edges, 1 healthy`.
+/// Describes the progress of a running rollout, as in `3 of 10 edges, 1 healthy`.
 pub fn describe_edges(rollout: &v1::Rollout) -> String {
     let add_up = |count: fn(&v1::RolloutStage) -> u32| rollout.stages.iter().map(count).sum::<u32>();
     let failed = match add_up(|stage| stage.failed) {
         0 => String::new(),
         failed => format!(", {failed} failed"),
     };
+
     format!(
         "{} of {} edges, {} healthy{failed}",
         add_up(|stage| stage.edges),
@@ -57,12 +62,17 @@ pub fn name_secrets(rollout: &v1::Rollout) -> String {
     format!("{}/{first}{}", rollout.store_name, if rollout.secrets.len() > 1 { " and others" } else { "" })
 }
 
-/// Names the secrets that lack evidence, as in `DB (worker/pay), API_KEY (no known reader)`.
+/// Lists the secrets whose candidate has no evidence of use yet, as in `DB (worker/pay), API_KEY (no known reader)`.
 pub fn describe_untried(rollout: &v1::Rollout) -> Option<String> {
-    let describe = |secret: &v1::RolloutSecret| {
+    if rollout.gathering {
+        return None;
+    }
+
+    let mut untried = Vec::new();
+    for secret in rollout.secrets.iter().filter(|secret| secret.untried) {
         let readers =
             if secret.untried_by.is_empty() { "no known reader".to_owned() } else { secret.untried_by.join(", ") };
-        (secret.untried && !rollout.gathering).then(|| format!("{} ({readers})", secret.name))
-    };
-    rollout.secrets.iter().filter_map(describe).reduce(|all, next| format!("{all}, {next}"))
+        untried.push(format!("{} ({readers})", secret.name));
+    }
+    if untried.is_empty() { None } else { Some(untried.join(", ")) }
 }

@@ -1,13 +1,13 @@
-//! Arranges the fleet as a tree: who follows whom, and how the nodes below each one are doing.
+//! Arranges the fleet as a replication tree, and summarises the status of each subtree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::v1::{FleetNode, MissingBehindRelay, NodeRole};
 
-/// Says how far an edge or relay is. The worst case comes first.
+/// The replication status of an edge or relay, ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pace {
-    /// No control node hears it. Its position and its upstream are those of its last report.
+    /// No control node receives its reports. Its position and upstream are the last known ones.
     Silent,
     Behind,
     UpToDate,
@@ -29,11 +29,11 @@ pub struct Below {
     pub nodes: u64,
     pub behind: u64,
     pub silent: u64,
-    /// The largest lag among those that are heard.
+    /// The largest lag among the nodes that are not silent.
     pub lag_revisions_max: Option<u64>,
 }
 
-/// A node at its place in the tree.
+/// A node and its location in the tree.
 #[derive(Clone, Copy, Debug)]
 pub struct Branch<'a> {
     pub node: &'a FleetNode,
@@ -45,24 +45,26 @@ pub struct Branch<'a> {
 }
 
 impl Branch<'_> {
-    /// Tells if the node is there to feed others, or does so.
+    /// Whether the node is a control node or relay, or has downstream nodes.
     pub fn feeds(&self) -> bool {
         self.node.role() != NodeRole::Edge || self.below.nodes > 0
     }
 }
 
-/// Lists every node once, each one before the nodes that follow it. Control nodes come first, and then those without a
+/// Lists every node once, in depth-first pre-order. Control nodes are the first roots, followed by nodes without a
 /// known upstream.
 pub fn arrange(nodes: &[FleetNode]) -> Vec<Branch<'_>> {
     let mut sorted: Vec<&FleetNode> = nodes.iter().collect();
     sorted.sort_by_key(|&node| {
         (node.role() != NodeRole::Control, node.role() == NodeRole::Edge, node.node_name.len(), &node.node_name)
     });
+
+    // Group the nodes by their upstream.
     let ids: BTreeMap<&str, u64> = nodes.iter().map(|node| (node.node_name.as_str(), node.node_id)).collect();
     let known: BTreeSet<u64> = nodes.iter().map(|node| node.node_id).collect();
     let find_upstream = |node: &FleetNode| match node.upstream_id {
         _ if node.role() == NodeRole::Control => None,
-        // An older control node gives only the name.
+        // Older control nodes report only the upstream's name.
         0 => ids.get(node.connected_to.as_str()).copied(),
         id => known.get(&id).copied(),
     };
@@ -70,22 +72,24 @@ pub fn arrange(nodes: &[FleetNode]) -> Vec<Branch<'_>> {
     for &node in &sorted {
         followers.entry(find_upstream(node)).or_default().push(node);
     }
+
     let mut tree = Vec::<Branch<'_>>::new();
-    let mut placed = BTreeSet::new();
-    // Reports of different ages can form a circle. It has no root, so any of its nodes becomes one.
+    let mut visited = BTreeSet::new();
+    // Reports of different ages can form a cycle. A cycle has no root, so its first unvisited node becomes one.
     for root in followers.remove(&None).unwrap_or_default().into_iter().chain(sorted) {
-        let mut waiting = vec![(root, None)];
-        while let Some((node, parent)) = waiting.pop() {
-            if placed.insert(node.node_id) {
-                let own = Some(tree.len());
-                waiting.extend(
-                    followers.get(&Some(node.node_id)).into_iter().flatten().rev().map(|&follower| (follower, own)),
+        let mut stack = vec![(root, None)];
+        while let Some((node, parent)) = stack.pop() {
+            if visited.insert(node.node_id) {
+                let index = Some(tree.len());
+                stack.extend(
+                    followers.get(&Some(node.node_id)).into_iter().flatten().rev().map(|&follower| (follower, index)),
                 );
                 let depth = parent.map_or(0, |parent: usize| tree[parent].depth + 1);
                 tree.push(Branch { node, parent, depth, below: Below::default() });
             }
         }
     }
+
     count_below(&mut tree);
     tree
 }
@@ -94,31 +98,35 @@ fn count_below(tree: &mut [Branch<'_>]) {
     for index in (0..tree.len()).rev() {
         let Branch { node, parent: Some(parent), below, .. } = tree[index] else { continue };
         let sum = &mut tree[parent].below;
-        let pace = Pace::of(node);
+        let status = Pace::of(node);
+
         sum.nodes += below.nodes + 1;
-        sum.behind += below.behind + u64::from(pace == Pace::Behind);
-        sum.silent += below.silent + u64::from(pace == Pace::Silent);
-        sum.lag_revisions_max =
-            sum.lag_revisions_max.max(below.lag_revisions_max).max(node.lag_revisions.filter(|_| pace != Pace::Silent));
+        sum.behind += below.behind + u64::from(status == Pace::Behind);
+        sum.silent += below.silent + u64::from(status == Pace::Silent);
+        sum.lag_revisions_max = sum.lag_revisions_max.max(below.lag_revisions_max);
+        if status != Pace::Silent {
+            sum.lag_revisions_max = sum.lag_revisions_max.max(node.lag_revisions);
+        }
     }
 }
 
 /// Describes the nodes below one node, such as `100 nodes, 2 behind, 1 silent`.
 pub fn describe_below(below: Below) -> String {
     let mut text = format!("{} {}", below.nodes, if below.nodes == 1 { "node" } else { "nodes" });
-    for (count, what) in
-        [(below.behind, "behind"), (below.silent, "silent")].into_iter().filter(|(count, _)| *count > 0)
-    {
-        text.push_str(&format!(", {count} {what}"));
+    for (count, status) in [(below.behind, "behind"), (below.silent, "silent")] {
+        if count > 0 {
+            text.push_str(&format!(", {count} {status}"));
+        }
     }
     text
 }
 
-/// Says behind which relays edges lack a change, such as `100 behind relay-2 (silent)`. It names at most `most` relays.
-pub fn describe_missing(relays: &[MissingBehindRelay], most: usize) -> String {
+/// Summarises by relay the edges that lack a change, such as `100 behind relay-2 (silent)`. Lists at most `limit`
+/// relays.
+pub fn describe_missing(relays: &[MissingBehindRelay], limit: usize) -> String {
     let describe = |relay: &MissingBehindRelay| {
         format!("{} behind {}{}", relay.edges, relay.relay, if relay.silent { " (silent)" } else { "" })
     };
-    let named = relays.iter().take(most).map(describe).collect::<Vec<_>>().join(", ");
-    if relays.len() > most { format!("{named}, and more behind other relays") } else { named }
+    let named = relays.iter().take(limit).map(describe).collect::<Vec<_>>().join(", ");
+    if relays.len() > limit { format!("{named}, and more behind other relays") } else { named }
 }

@@ -1,7 +1,7 @@
 //! The browser side of SSO: the OIDC authorization code flow with PKCE. A control node redeems the code.
 //!
 //! ```text
-//! make_url ──▶ provider's page ──▶ redirect with `code` and `state` ──▶ read_answer ──▶ Logins.Create
+//! make_url ──▶ provider's page ──▶ redirect with `code` and `state` ──▶ read_response ──▶ Logins.Create
 //! ```
 //!
 //! The state, nonce and verifier are all derived from one secret, which is required to complete the sign-in. The CLI
@@ -13,14 +13,15 @@ use sha2::{Digest, Sha256};
 use wire::v1;
 use zeroize::Zeroizing;
 
-/// A person has this many seconds at the provider's pages.
+/// How long a user has to complete the sign-in at the provider.
 pub const SECONDS_MAX: u64 = 600;
 /// Show at most this many characters of a provider's error.
 const ERROR_CHARS_MAX: usize = 200;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SignInError {
-    /// Anybody can send a browser to the redirect's address. Nothing else in such a request may be shown.
+    /// The `state` does not match. Anyone can send a browser to the redirect URI, so no part of the request may be
+    /// shown.
     #[error("this sign-in has expired or was started elsewhere")]
     NotOurs,
     #[error("the response came from an unexpected provider")]
@@ -37,7 +38,7 @@ impl SignIn {
         Self(Zeroizing::new(types::to_hex(&OsEntropy::bytes::<32>())))
     }
 
-    /// Continues the attempt whose secret [`SignIn::expose`] has returned.
+    /// Resumes an attempt from the secret returned by [`SignIn::expose`].
     pub fn resume(secret: &str) -> Option<Self> {
         types::from_hex::<[u8; 32]>(secret).map(|_| Self(Zeroizing::new(secret.to_owned())))
     }
@@ -46,7 +47,7 @@ impl SignIn {
         &self.0
     }
 
-    /// Returns the address of the provider's page. The provider then sends the browser to `redirect_uri`.
+    /// Returns the authorization URL. The provider then redirects the browser to `redirect_uri`.
     pub fn make_url(&self, provider: &v1::LoginProvider, redirect_uri: &str) -> String {
         let query = form_urlencoded::Serializer::new(String::new())
             .append_pair("response_type", "code")
@@ -58,16 +59,17 @@ impl SignIn {
             .append_pair("code_challenge", &hash_for_url(&self.derive("verifier")))
             .append_pair("code_challenge_method", "S256")
             .finish();
+
         let endpoint = &provider.authorization_endpoint;
         format!("{endpoint}{}{query}", if endpoint.contains('?') { '&' } else { '?' })
     }
 
-    /// The provider returns this with its response, so it tells the attempts of several tabs apart.
+    /// The OAuth `state` parameter. The provider echoes it, which distinguishes attempts in different tabs.
     pub fn state(&self) -> String {
         self.derive("state")
     }
 
-    /// Turns the query with which the browser has come back into the request for a login.
+    /// Validates the query string of the provider's redirect, and converts it into a login request.
     pub fn read_response(
         &self,
         provider: &v1::LoginProvider,
@@ -77,6 +79,7 @@ impl SignIn {
         let find = |name: &str| {
             form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
         };
+
         if find("state") != Some(self.derive("state")) {
             return Err(SignInError::NotOurs);
         }
@@ -84,11 +87,14 @@ impl SignIn {
             return Err(SignInError::OtherProvider);
         }
         let Some(code) = find("code") else {
-            let said = find("error_description")
+            let message = find("error_description")
                 .or_else(|| find("error"))
                 .unwrap_or_else(|| "no authorization code was returned".to_owned());
-            return Err(SignInError::Rejected(types::escape_invisible(&said).chars().take(ERROR_CHARS_MAX).collect()));
+            return Err(SignInError::Rejected(
+                types::escape_invisible(&message).chars().take(ERROR_CHARS_MAX).collect(),
+            ));
         };
+
         Ok(v1::LoginRequest {
             issuer: provider.issuer.clone(),
             code,
@@ -113,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answer_counts_only_for_the_attempt_and_the_provider_that_began_it() {
+    fn response_must_match_the_attempt_and_provider() {
         let provider = v1::LoginProvider { url: "https://id.example".into(), ..Default::default() };
         let ours = SignIn::begin();
         let theirs = SignIn::begin();
@@ -121,15 +127,18 @@ mod tests {
             let query = format!("state={}&{rest}", attempt.derive("state"));
             SignIn::resume(ours.expose()).unwrap().read_response(&provider, "", &query)
         };
+
         let request = read(&ours, "code=c&iss=https%3A%2F%2Fid.example").unwrap();
         assert_eq!(request.code, "c");
         assert!(!ours.make_url(&provider, "").contains(&request.code_verifier));
+
         assert_eq!(read(&theirs, "code=c"), Err(SignInError::NotOurs));
         assert_eq!(read(&theirs, "error=call+this+number"), Err(SignInError::NotOurs));
         assert_eq!(read(&ours, "code=c&iss=https%3A%2F%2Fother.example"), Err(SignInError::OtherProvider));
-        assert!(
-            matches!(read(&ours, "error=no%1B%5B2J"), Err(SignInError::Rejected(said)) if !said.contains('\u{1b}'))
-        );
+        assert!(matches!(
+            read(&ours, "error=no%1B%5B2J"),
+            Err(SignInError::Rejected(message)) if !message.contains('\u{1b}')
+        ));
         assert!(SignIn::resume("").is_none());
     }
 }
