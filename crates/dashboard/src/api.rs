@@ -10,10 +10,10 @@ use tonic::{Code, Status, Streaming, metadata::MetadataMap};
 use tower::ServiceExt;
 use wire::{ErrorKind, PublicError, v1};
 
-/// A gRPC message follows one byte for compression, and four for its length.
+/// A gRPC frame starts with a one-byte compression flag and a four-byte length.
 const PREFIX_BYTES: usize = 5;
 
-/// The request of a unary call. It knows its call and the type of the reply.
+/// The request message of a unary RPC, with its method path and reply type.
 pub(crate) trait Rpc: Message {
     const PATH: &'static str;
     type Reply: Message + Default;
@@ -21,7 +21,8 @@ pub(crate) trait Rpc: Message {
 
 macro_rules! declare_rpcs {
     ($($service:ident $_module:ident $_server:ident $_client:path {
-        $($_doc:literal $_retry:ident $_method:ident = $rpc:ident $_function:ident $_operation:ident($request:ident) -> $reply:ident;)*
+            $($_doc:literal $_retry:ident $_method:ident
+            = $rpc:ident $_function:ident $_operation:ident($request:ident) -> $reply:ident;)*
     } streams $_streams:tt)*) => {
         $($(impl Rpc for v1::$request {
             const PATH: &'static str = concat!("/cinnabar.v1.", stringify!($service), "/", stringify!($rpc));
@@ -32,7 +33,7 @@ macro_rules! declare_rpcs {
 
 wire::with_services!(declare_rpcs);
 
-/// The node's operations, as one visitor calls them.
+/// An in-process gRPC client that acts on behalf of one user.
 #[derive(Clone)]
 pub(crate) struct Api {
     operations: Router,
@@ -46,7 +47,7 @@ impl Api {
         Self { operations, peer, authorization: None }
     }
 
-    /// Calls in the name of a session or a token. The node rejects a text that is neither.
+    /// Returns a client that authenticates with a session or token. The node rejects anything else.
     pub(crate) fn with_credential(&self, credential: &str) -> Self {
         let mut bearer =
             HeaderValue::try_from(format!("Bearer {credential}")).unwrap_or(HeaderValue::from_static("Bearer -"));
@@ -57,29 +58,32 @@ impl Api {
     pub(crate) async fn call<M: Rpc>(&self, message: M) -> Result<M::Reply, PublicError> {
         let mut frame = Vec::with_capacity(PREFIX_BYTES + message.encoded_len());
         frame.push(0);
-        frame.extend(u32::try_from(message.encoded_len()).map_err(broken)?.to_be_bytes());
-        message.encode(&mut frame).map_err(broken)?;
-        M::Reply::decode(self.send(M::PATH, frame).await?).map_err(broken)
+        frame.extend(u32::try_from(message.encoded_len()).map_err(internal_error)?.to_be_bytes());
+        message.encode(&mut frame).map_err(internal_error)?;
+
+        M::Reply::decode(self.send(M::PATH, frame).await?).map_err(internal_error)
     }
 
-    /// This part is the same for all messages, so it is compiled once.
+    /// The non-generic part of [`Self::call`], split out so that it is compiled only once.
     async fn send(&self, path: &str, frame: Vec<u8>) -> Result<Bytes, PublicError> {
         let mut request = http::Request::post(path)
             .header(header::CONTENT_TYPE, "application/grpc")
             .body(Body::from(frame))
-            .map_err(broken)?;
+            .map_err(internal_error)?;
         request.headers_mut().extend(self.authorization.clone().map(|bearer| (header::AUTHORIZATION, bearer)));
         *request.extensions_mut() = self.make_extensions();
+
         let Ok(response) = self.operations.clone().oneshot(request).await;
         let (head, body) = response.into_parts();
-        let body = body.collect().await.map_err(broken)?;
+        let body = body.collect().await.map_err(internal_error)?;
+
         match Status::from_header_map(body.trailers().unwrap_or(&head.headers)) {
             Some(status) if status.code() == Code::Ok => {
                 let frame = body.to_bytes();
                 Ok(frame.slice(PREFIX_BYTES.min(frame.len())..))
             }
             Some(status) => Err(PublicError::from_status(&status)),
-            None => Err(broken(head.status)),
+            None => Err(internal_error(head.status)),
         }
     }
 
@@ -102,6 +106,6 @@ impl Api {
     }
 }
 
-fn broken(cause: impl std::fmt::Display) -> PublicError {
+fn internal_error(cause: impl std::fmt::Display) -> PublicError {
     PublicError::new(ErrorKind::Internal, format!("the dashboard cannot call its node: {cause}"))
 }

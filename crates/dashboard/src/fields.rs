@@ -13,9 +13,9 @@ use crate::problem::Problem;
 /// An import has a checkbox for each of its 1,000 names.
 const FIELDS_MAX: usize = 1064;
 /// A browser has this long to send a form.
-const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(30);
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Any field may hold a value, so all are wiped on drop.
+/// Any field may hold a secret value, so all are zeroed on drop.
 #[derive(Default)]
 pub(crate) struct Fields(Vec<(String, Zeroizing<Vec<u8>>)>);
 
@@ -30,20 +30,22 @@ impl Fields {
 
     /// Reads a form in either of the encodings that browsers use.
     pub(crate) async fn from_body(headers: &HeaderMap, body: Body, bytes_max: usize) -> Result<Self, Problem> {
-        let late = |_| Problem::new(ErrorKind::DeadlineExceeded, "The upload timed out. No changes were made.");
-        let large = |_| {
+        let timed_out = |_| Problem::new(ErrorKind::DeadlineExceeded, "The upload timed out. No changes were made.");
+        let too_large = |_| {
             Problem::new(
                 ErrorKind::TooLarge,
                 format!("The form exceeds {} KiB. No changes were made.", bytes_max >> 10),
             )
         };
-        let bytes = tokio::time::timeout(ARRIVAL_TIMEOUT, axum::body::to_bytes(body, bytes_max))
+        let bytes = tokio::time::timeout(UPLOAD_TIMEOUT, axum::body::to_bytes(body, bytes_max))
             .await
-            .map_err(late)?
-            .map_err(large)?;
-        let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
-        match multer::parse_boundary(kind) {
-            // The library's errors may quote the form.
+            .map_err(timed_out)?
+            .map_err(too_large)?;
+
+        let content_type =
+            headers.get(header::CONTENT_TYPE).and_then(|content_type| content_type.to_str().ok()).unwrap_or_default();
+        match multer::parse_boundary(content_type) {
+            // Discard multer's error, which may quote the form.
             Ok(boundary) => {
                 Self::from_parts(bytes, boundary).await.map_err(|_| Problem::invalid("", "The form data is invalid."))
             }
@@ -67,7 +69,7 @@ impl Fields {
         self.0.iter().rfind(|(key, _)| key == name).map_or(&[], |(_, value)| value)
     }
 
-    /// Returns a line of text without the blanks around it. Never read a value with this.
+    /// Returns a field as trimmed text. Never use this for a secret value.
     pub(crate) fn text(&self, name: &str) -> String {
         String::from_utf8_lossy(self.bytes(name)).trim().to_owned()
     }
@@ -75,8 +77,8 @@ impl Fields {
     /// Returns the text of a textarea as it was typed. Browsers send each of its line breaks as CRLF.
     pub(crate) fn lines(&self, name: &str) -> Vec<u8> {
         let sent = self.bytes(name);
-        let is_added = |place: usize| sent[place..].starts_with(b"\r\n");
-        sent.iter().enumerate().filter(|(place, _)| !is_added(*place)).map(|(_, byte)| *byte).collect()
+        let is_added = |index: usize| sent[index..].starts_with(b"\r\n");
+        sent.iter().enumerate().filter(|(index, _)| !is_added(*index)).map(|(_, byte)| *byte).collect()
     }
 
     pub(crate) fn words(&self, name: &str) -> Vec<String> {
@@ -117,8 +119,7 @@ impl Fields {
         self.text("request_id")
     }
 
-    /// Returns another request id for the second change of one form. It too is the same each time that the form is
-    /// sent.
+    /// Derives a request id for a form's second write. Like the first id, it is stable across resubmissions.
     pub(crate) fn second_request_id(&self) -> String {
         let first: Vec<u8> = types::from_hex(&self.request_id()).unwrap_or_default();
         types::to_hex(&first.iter().map(|byte| !byte).collect::<Vec<_>>())
@@ -130,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn textarea_loses_only_the_carriage_returns_that_the_browser_added() {
+    fn textarea_converts_only_crlf_to_lf() {
         let fields = Fields::from_query(b"value=+a%0D%0Ab%0Dc%0D%0A");
         assert_eq!(fields.lines("value"), b" a\nb\rc\n");
     }

@@ -4,33 +4,33 @@
 //! its node, authenticated by the user's session. Pages are links and forms, rendered here. One stylesheet and one
 //! script are part of the binary.
 //!
-//! | module | what happens there |
+//! | module | purpose |
 //! |---|---|
-//! | `serve` | connections are accepted, with or without TLS |
-//! | `entrance`, `site` | a request is checked for host and origin, and gets its session from a cookie |
-//! | `routes` | each URL maps to a page and the permission it requires |
+//! | `serve` | accepts connections, with or without TLS |
+//! | `router`, `site` | checks a request's host and origin, and reads its session cookie |
+//! | `routes` | maps each URL to a page and the permission it requires |
 //! | `request` | the request context: the user, their permissions and their input |
 //! | `pages` | one module for each group of pages |
-//! | `ui` | the frame of a page, and the parts that pages are made of |
+//! | `ui` | the page layout and shared components |
 //!
 //! **Invariants**
 //! 1. No response contains a secret value, even after a rejected form. The script sends forms in the background, so
 //!    what was typed stays in the browser.
-//! 2. Only a POST changes something, and only if it comes from the dashboard's own origin. The one exception is the
-//!    return from a provider, which needs the cookie of the browser that began that sign-in.
-//! 3. Each form carries a request id, so sending it twice makes one change.
+//! 2. Only a POST from the dashboard's own origin changes state. The one exception is the SSO callback, which requires
+//!    the cookie of the browser that started the sign-in.
+//! 3. Each form carries a request id, so submitting it is idempotent.
 
 mod api;
-mod entrance;
 mod fields;
 mod pages;
 mod problem;
 mod request;
+mod router;
 mod routes;
 mod serve;
 mod site;
 mod ui;
 
-pub use entrance::router;
+pub use router::router;
 pub use routes::{Route, routes};
 pub use serve::{ListenError, Listener, Server};

@@ -1,5 +1,5 @@
-//! The pages and their forms. A function that shows a page calls operations and renders their replies. One that takes a
-//! form makes a request of its fields, and sends the visitor on.
+//! Page and form handlers. A page handler calls operations and renders their replies. A form handler builds an API
+//! request from the form's fields, and then redirects.
 
 pub(crate) mod accounts;
 pub(crate) mod apps;
@@ -28,7 +28,7 @@ pub(crate) mod tokens;
 pub(crate) mod variables;
 pub(crate) mod workers;
 
-/// Asks for as many entries as one reply can have.
-fn whole_page() -> Option<wire::v1::Page> {
+/// Requests the first page, with the maximum page size.
+fn largest_page() -> Option<wire::v1::Page> {
     Some(wire::v1::Page { size: wire::PAGE_MAX as u32, token: String::new() })
 }

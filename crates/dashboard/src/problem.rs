@@ -1,4 +1,4 @@
-//! A [`Problem`] is an error as a visitor sees it.
+//! A [`Problem`] is an error as shown to the user.
 
 use http::StatusCode;
 use maud::{Markup, html};
@@ -9,16 +9,22 @@ use crate::ui;
 pub(crate) struct Problem {
     pub(crate) kind: ErrorKind,
     message: String,
-    /// The script marks the form's field of this name.
+    /// The form field that the script highlights.
     field: String,
-    request: String,
-    /// This follows the message inside the form, so it may have a checkbox that lets the next attempt pass.
+    request_id: String,
+    /// Rendered after the message and inside the form, so it can include a checkbox that overrides the error on retry.
     offer: Markup,
 }
 
 impl Problem {
     pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), field: String::new(), request: String::new(), offer: Markup::default() }
+        Self {
+            kind,
+            message: message.into(),
+            field: String::new(),
+            request_id: String::new(),
+            offer: Markup::default(),
+        }
     }
 
     pub(crate) fn invalid(field: &str, message: impl Into<String>) -> Self {
@@ -55,17 +61,20 @@ impl Problem {
     }
 
     pub(crate) fn render(&self) -> Markup {
-        // A change may have been made although no response came. The script then keeps the form's request id, so a
-        // retry is safe.
+        // A write may have been applied even though no response arrived. The script then keeps the form's request id,
+        // so a retry is safe.
         let is_undecided =
             self.kind.retryable() || matches!(self.kind, ErrorKind::DeadlineExceeded | ErrorKind::Internal);
+
         html! {
             div.callout.bad role="alert" data-field=(self.field) data-rejected[!is_undecided] {
                 (ui::icon("warning"))
                 div {
                     p { (self.message) @if is_undecided { " It is safe to try again." } }
                     (self.offer)
-                    @if is_undecided && !self.request.is_empty() { p.faint { "Request ID in the node's log: " (self.request) "." } }
+                    @if is_undecided && !self.request_id.is_empty() {
+                        p.faint { "Request ID in the node's log: " (self.request_id) "." }
+                    }
                 }
             }
         }
@@ -74,20 +83,23 @@ impl Problem {
 
 impl From<PublicError> for Problem {
     fn from(error: PublicError) -> Self {
-        // People see the fields of a form, and not those of a message such as `secrets[0].name`.
+        // Reduce a protobuf field path such as `secrets[0].name` to the form field that the user sees.
         let field = error.argument("field").and_then(|path| path.rsplit('.').next()).unwrap_or_default();
-        let message = match (error.kind, error.argument("problem").filter(|_| !field.is_empty())) {
+        let message = match (error.kind, error.argument("problem")) {
             (ErrorKind::RequestReused, _) => {
                 "This form was already submitted. Check whether the change was applied before you retry".to_owned()
             }
-            (_, Some(problem)) => format!("{}: {problem}", ui::capitalise(&field.replace('_', " "))),
-            // The message may begin with a name, whose case must stay.
-            (_, None) => match error.message.split_once(' ') {
+            (_, Some(problem)) if !field.is_empty() => {
+                format!("{}: {problem}", ui::capitalise(&field.replace('_', " ")))
+            }
+            // Capitalise only known words: the message may begin with a case-sensitive name.
+            _ => match error.message.split_once(' ') {
                 Some(("a" | "an" | "the" | "this" | "no" | "there" | "only", _)) => ui::capitalise(&error.message),
                 _ => error.message.clone(),
             },
         };
+
         let message = format!("{}.", types::escape_invisible(message.trim_end_matches('.')));
-        Self { field: field.to_owned(), request: error.request_id.clone(), ..Self::new(error.kind, message) }
+        Self { field: field.to_owned(), request_id: error.request_id.clone(), ..Self::new(error.kind, message) }
     }
 }

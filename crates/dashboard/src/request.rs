@@ -1,4 +1,4 @@
-//! A [`PageRequest`] is one request of somebody who is signed in.
+//! A [`PageRequest`] is the context of one request from a signed-in user.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ pub(crate) const ROWS: u32 = 50;
 pub(crate) struct PageRequest {
     pub(crate) site: Arc<Site>,
     pub(crate) api: Api,
-    /// Every link of this session begins with this.
+    /// The path prefix of every link in this session.
     pub(crate) base: String,
     /// The path of this page, with the base.
     pub(crate) path: String,
@@ -32,14 +32,14 @@ pub(crate) struct PageRequest {
     /// The account in the path.
     pub(crate) account: Option<v1::Account>,
     pub(crate) last_account: String,
-    /// The node allows these operations somewhere.
-    anywhere: Vec<String>,
-    /// It allows these at the account or store in the path.
-    here: v1::ListAllowedReply,
+    /// The operations that the user may perform in at least one account or store.
+    allowed_anywhere: Vec<String>,
+    /// The operations that the user may perform on the account or store in the path.
+    allowed_here: v1::ListAllowedReply,
 }
 
 impl PageRequest {
-    /// Asks the node who the visitor is. Fails if the session has ended.
+    /// Fetches the user's identity and permissions. Fails if the session is no longer valid.
     pub(crate) async fn begin(
         site: Arc<Site>,
         api: Api,
@@ -48,11 +48,12 @@ impl PageRequest {
         params: Fields,
         last_account: &str,
     ) -> Result<Self, PublicError> {
-        let (who, here) =
+        let (who, allowed_here) =
             futures::try_join!(api.call(v1::WhoAmIRequest {}), api.call(v1::ListAllowedRequest::default()))?;
+
         let path = uri.path().to_owned();
         let query = Fields::from_query(uri.query().unwrap_or_default().as_bytes());
-        let anywhere = here.within.clone();
+        let allowed_anywhere = allowed_here.within.clone();
         let last_account = last_account.to_owned();
         Ok(Self {
             site,
@@ -65,20 +66,26 @@ impl PageRequest {
             who,
             account: None,
             last_account,
-            anywhere,
-            here,
+            allowed_anywhere,
+            allowed_here,
         })
     }
 
-    /// Rejects a visitor whom the node would reject, before their form is read. The node checks each call again.
-    pub(crate) async fn admit(&mut self, needs: Option<&str>) -> Result<(), Problem> {
+    /// Checks the route's permission early, before the form is read. The node still authorizes every call.
+    pub(crate) async fn authorize(&mut self, needs: Option<&str>) -> Result<(), Problem> {
         if self.params.has("account") {
             let v1::StoreRef { account, store } = self.store();
             let shown = self.call(v1::ShowAccountRequest { account: account.clone() });
-            let (account, here) = futures::try_join!(shown, self.call(v1::ListAllowedRequest { account, store }))?;
-            (self.account, self.here) = (Some(account), here);
+            let (account, allowed_here) =
+                futures::try_join!(shown, self.call(v1::ListAllowedRequest { account, store }))?;
+            self.account = Some(account);
+            self.allowed_here = allowed_here;
         }
-        needs.map_or(Ok(()), |operation| require(operation, self.may_within(operation)))
+
+        match needs {
+            Some(operation) => require(operation, self.may_within(operation)),
+            None => Ok(()),
+        }
     }
 
     pub(crate) async fn call<M: Rpc>(&self, message: M) -> Result<M::Reply, Problem> {
@@ -86,20 +93,19 @@ impl PageRequest {
     }
 
     pub(crate) fn may(&self, operation: &str) -> bool {
-        self.here.operations.iter().any(|allowed| allowed == operation)
+        self.allowed_here.operations.iter().any(|allowed| allowed == operation)
     }
 
-    /// Is also true if the visitor may do it in only one store of the account.
+    /// Like [`Self::may`], but also true if the operation is allowed in only one store of the account.
     pub(crate) fn may_within(&self, operation: &str) -> bool {
-        self.here.within.iter().any(|allowed| allowed == operation)
+        self.allowed_here.within.iter().any(|allowed| allowed == operation)
     }
 
     pub(crate) fn may_anywhere(&self, operation: &str) -> bool {
-        self.anywhere.iter().any(|allowed| allowed == operation)
+        self.allowed_anywhere.iter().any(|allowed| allowed == operation)
     }
 
-    /// Is false if the visitor has roles only in single stores. The node then shows neither workers, consumers nor the
-    /// quota.
+    /// Returns false if the user has only store-level roles. The node then hides Workers, consumers and the quota.
     pub(crate) fn sees_whole_account(&self) -> bool {
         let covers =
             |account: &String| account.is_empty() || self.account.as_ref().is_none_or(|open| open.id == *account);
@@ -136,7 +142,7 @@ impl PageRequest {
         Some(v1::SecretRef { secret: display::non_empty(self.form.text("id")).unwrap_or(named.secret), ..named })
     }
 
-    /// Returns the secret in the path as commands name it.
+    /// Returns the secret in the path as `STORE/NAME`.
     pub(crate) fn secret_path(&self) -> String {
         format!("{}/{}", self.params.text("store"), self.params.text("secret"))
     }
@@ -145,7 +151,7 @@ impl PageRequest {
         format!("{}{rest}", self.base)
     }
 
-    /// Accounts go by their ids, because their names may have any character.
+    /// URLs identify accounts by id, because account names may contain any character.
     pub(crate) fn account_url(&self, rest: &str) -> String {
         self.url(&format!("/accounts/{}{rest}", encode(&self.account_id())))
     }
@@ -162,18 +168,18 @@ impl PageRequest {
         self.account_url(&format!("/stores/{}/secrets/{}", encode(store), encode(name)))
     }
 
-    /// Returns the address that says how far a change has come.
+    /// Returns the URL to poll for a change's propagation status.
     pub(crate) fn live_url(&self, position: types::Position, store: Option<v1::StoreRef>) -> String {
         let v1::StoreRef { account, store } = store.unwrap_or_default();
         add_query(&self.url("/live"), &[("at", &position.to_string()), ("account", &account), ("store", &store)])
     }
 
-    /// Returns the address of this page with some fields of its query changed. An empty text removes a field.
+    /// Returns this page's URL with some query parameters changed. An empty value removes a parameter.
     pub(crate) fn url_with(&self, changes: &[(&str, &str)]) -> String {
         self.other_url_with(&self.path, changes)
     }
 
-    /// Does the same for another path, which takes the query of this page over.
+    /// Like [`Self::url_with`], but carries this page's query over to another path.
     pub(crate) fn other_url_with(&self, path: &str, changes: &[(&str, &str)]) -> String {
         let is_kept =
             |name: &str| !["done", "at", "undo"].contains(&name) && changes.iter().all(|(changed, _)| *changed != name);
@@ -182,52 +188,56 @@ impl PageRequest {
         add_query(path, &kept.chain(changes.iter().copied()).collect::<Vec<_>>())
     }
 
-    /// Returns how many rows lie before this page of a numbered list.
-    pub(crate) fn count_skipped(&self) -> u64 {
+    /// Returns the row offset of this page in a list with page numbers.
+    pub(crate) fn row_offset(&self) -> u64 {
         self.query.text("page").parse::<u64>().map_or(0, |page| page.saturating_sub(1).saturating_mul(ROWS.into()))
     }
 
-    /// Selects this page of a list that goes by tokens.
+    /// Selects this page in a list with page tokens.
     pub(crate) fn select_page(&self) -> Option<v1::Page> {
         Some(v1::Page { size: ROWS, token: self.query.text("after") })
     }
 
-    /// Returns the command line for an action in this account. `words` must need no quotes.
+    /// Returns the CLI command for an action in this account. `words` must already be safe for a shell.
     pub(crate) fn command(&self, words: impl std::fmt::Display) -> String {
         format!("cinnabar {words} --account {}", quote(self.account_name()))
     }
 }
 
-/// Ends a change. The next page says what was done, and shows the change arriving at the edges.
-pub(crate) fn finish(url: &str, done: &str, receipt: Option<v1::Receipt>) -> PageResult {
+/// Redirects after a write. The next page shows the notice with this key, and the write's propagation to the edges.
+pub(crate) fn finish(url: &str, notice: &str, receipt: Option<v1::Receipt>) -> PageResult {
     let position =
         receipt.and_then(|receipt| receipt.position).map(|position| types::Position::from(position).to_string());
-    Ok(Redirect::to(&add_query(url, &[("done", done), ("at", &position.unwrap_or_default())])).into_response())
+    Ok(Redirect::to(&add_query(url, &[("done", notice), ("at", &position.unwrap_or_default())])).into_response())
 }
 
-/// Leaves out fields that are empty.
+/// Appends query parameters to a URL, omitting those with empty values.
 pub(crate) fn add_query(url: &str, fields: &[(&str, &str)]) -> String {
     let mut query = form_urlencoded::Serializer::new(String::new());
     let query = query.extend_pairs(fields.iter().filter(|(_, value)| !value.is_empty())).finish();
     if query.is_empty() { url.to_owned() } else { format!("{url}{}{query}", if url.contains('?') { '&' } else { '?' }) }
 }
 
-/// Makes a name fit for one segment of a path.
+/// Percent-encodes a name for use as one path segment.
 pub(crate) fn encode(name: &str) -> String {
     const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
     utf8_percent_encode(name, ENCODED).to_string()
 }
 
-/// Makes a text one word for a shell, since people copy the commands that pages show.
+/// Quotes text as a single shell word, because users copy the commands that pages show.
 pub(crate) fn quote(text: &str) -> String {
     let is_plain = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./@:=,".contains(c));
     if is_plain { text.to_owned() } else { format!("'{}'", types::escape_invisible(text).replace('\'', r"'\''")) }
 }
 
 pub(crate) fn require(operation: &str, is_allowed: bool) -> Result<(), Problem> {
+    if is_allowed {
+        return Ok(());
+    }
+
     let message =
-        || format!("Your token does not allow this ({operation}). Ask a Super Administrator for a role that does.");
-    if is_allowed { Ok(()) } else { Err(Problem::new(ErrorKind::Denied, message())) }
+        format!("Your token does not allow this ({operation}). Ask a Super Administrator for a role that does.");
+    Err(Problem::new(ErrorKind::Denied, message))
 }
 
 #[cfg(test)]
@@ -235,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_in_a_command_stays_one_word() {
+    fn quote_produces_a_single_shell_word() {
         assert_eq!(quote("ana@example.com"), "ana@example.com");
         assert_eq!(quote("it's $(here); x"), r"'it'\''s $(here); x'");
     }

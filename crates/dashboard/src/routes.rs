@@ -11,23 +11,23 @@ use crate::{
     request::{PageRequest, PageResult},
 };
 
-/// A form has room for the longest value twice over, since a text and a file may both be sent.
+/// Fits the largest value twice, because a form may contain both text and a file.
 const FORM_BYTES_MAX: usize = 512 << 10;
-/// One change holds 4 MiB of values.
+/// One write holds at most 4 MiB of values.
 const IMPORT_BYTES_MAX: usize = 4 << 20;
 
-/// One address of the dashboard.
+/// A page or form handler, with its URL and required permission.
 pub struct Route {
     pub method: Method,
     /// Names in braces stand for one segment each.
     pub path: &'static str,
-    /// Only visitors whom the node allows this operation get the page. `None` admits every session.
+    /// The operation that the user must be allowed to perform. `None` allows any session.
     pub needs: Option<&'static str>,
     pub(crate) bytes_max: usize,
     pub(crate) page: for<'a> fn(&'a PageRequest) -> BoxFuture<'a, PageResult>,
 }
 
-/// Lists all addresses that need a session.
+/// Lists all routes that require a session.
 pub fn routes() -> &'static [Route] {
     ROUTES
 }
@@ -42,8 +42,8 @@ macro_rules! list_routes {
             page: |request| Box::pin($page(request)),
         }),*]
     };
-    (@or $usual:expr) => { $usual };
-    (@or $usual:expr, $given:expr) => { $given };
+    (@or $default:expr) => { $default };
+    (@or $default:expr, $given:expr) => { $given };
 }
 
 static ROUTES: &[Route] = list_routes! {
@@ -52,7 +52,7 @@ static ROUTES: &[Route] = list_routes! {
     GET "/rollouts" => accounts::open_rollouts;
     GET "/quota" => accounts::open_quota;
     GET "/live" => live::show;
-    POST "/sign-out" => sign_in::end;
+    POST "/sign-out" => sign_in::sign_out;
     GET "/accounts" => accounts::list;
     POST "/accounts" needs "accounts.create" => accounts::create;
 
@@ -76,12 +76,15 @@ static ROUTES: &[Route] = list_routes! {
     GET "/accounts/{account}/stores/{store}/import" needs "secrets.set_values" => import::show;
     POST "/accounts/{account}/stores/{store}/import" needs "secrets.set_values" takes IMPORT_BYTES_MAX => import::send;
     GET "/accounts/{account}/stores/{store}/secrets/{secret}" needs "secrets.show" => secret::show;
-    GET "/accounts/{account}/stores/{store}/secrets/{secret}/value" needs "secrets.set_value" => secret_forms::show_value;
-    POST "/accounts/{account}/stores/{store}/secrets/{secret}/value" needs "secrets.set_value" => secret_forms::set_value;
+    GET "/accounts/{account}/stores/{store}/secrets/{secret}/value" needs "secrets.set_value"
+        => secret_forms::show_value;
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/value" needs "secrets.set_value"
+        => secret_forms::set_value;
     GET "/accounts/{account}/stores/{store}/secrets/{secret}/edit" needs "secrets.change" => secret_forms::show_edit;
     POST "/accounts/{account}/stores/{store}/secrets/{secret}/edit" needs "secrets.change" => secret_forms::edit;
     POST "/accounts/{account}/stores/{store}/secrets/{secret}/duplicate" needs "secrets.duplicate" => secret::duplicate;
-    POST "/accounts/{account}/stores/{store}/secrets/{secret}/rollback" needs "secrets.move_pointer" => secret::roll_back;
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/rollback" needs "secrets.move_pointer"
+        => secret::roll_back;
     GET "/accounts/{account}/stores/{store}/secrets/{secret}/delete" needs "secrets.delete" => deletion::show;
     POST "/accounts/{account}/stores/{store}/secrets/{secret}/delete" needs "secrets.delete" => deletion::delete;
     POST "/accounts/{account}/stores/{store}/secrets/{secret}/undelete" needs "secrets.undelete" => deletion::undelete;

@@ -1,7 +1,7 @@
 //! The dashboard's listener. It has a port and a certificate of its own, because browsers cannot use those of the API.
 //!
-//! It speaks HTTP/1.1, and has the limits of `[connections]`. A browser keeps its slot once an operation has succeeded
-//! for it, so strangers cannot push out people who are signed in. Each request has the connection's
+//! It serves HTTP/1.1 with the limits of `[connections]`. A connection keeps its slot once an operation has succeeded
+//! on it, so unauthenticated clients cannot evict signed-in users. Each request has the connection's
 //! [`Peer`](runtime::listen::Peer) in its extensions.
 
 use std::{io, net::SocketAddr, pin::pin, time::Duration};
@@ -24,10 +24,9 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tower::ServiceExt;
 
-/// A connection reads at most this much ahead, so the head of a request cannot be larger.
+/// The size of a connection's read buffer, which also limits the request head.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
-/// When the dashboard stops, open requests get this long. Some wait for edges much longer, and must not hold up the
-/// node.
+/// The grace period for in-flight requests at shutdown. Some wait much longer for edges, and must not delay the node.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The certificate's file is read this often.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -42,7 +41,7 @@ pub enum ListenError {
     Config { key: &'static str, problem: String },
 }
 
-/// A dashboard that has its port, but does not serve yet.
+/// A dashboard that has bound its port, but is not serving yet.
 pub struct Listener {
     socket: TcpListener,
     address: SocketAddr,
@@ -58,22 +57,21 @@ pub struct Server {
 
 impl Listener {
     pub async fn bind(config: &DashboardConfig) -> Result<Self, ListenError> {
-        let tls = config
-            .cert
-            .as_deref()
-            .zip(config.key.as_deref())
-            .map(|(cert, key)| BrowserTls::new(cert, key))
-            .transpose()?;
-        let unbound = |source| ListenError::Bind { address: config.listen, source };
+        let tls = match (config.cert.as_deref(), config.key.as_deref()) {
+            (Some(cert), Some(key)) => Some(BrowserTls::new(cert, key)?),
+            _ => None,
+        };
+
+        let bind_error = |source| ListenError::Bind { address: config.listen, source };
         let (socket, _) = runtime::listen::bind_tcp("dashboard.listen", config.listen)
             .await
-            .map_err(|error| unbound(error.source))?;
-        let address = socket.local_addr().map_err(unbound)?;
+            .map_err(|error| bind_error(error.source))?;
+        let address = socket.local_addr().map_err(bind_error)?;
         let origin = config.origin(address).map_err(|(key, problem)| ListenError::Config { key, problem })?;
         Ok(Self { socket, address, origin, tls })
     }
 
-    /// Returns the address that people see, such as `https://secrets.example.com`.
+    /// Returns the public origin, such as `https://secrets.example.com`.
     pub fn origin(&self) -> &str {
         &self.origin
     }
@@ -84,10 +82,12 @@ impl Listener {
         let tasks = TokioSpawn::new(tokio::runtime::Handle::current(), stop.clone());
         let keep_callers = KeepCallers { connection_age_max: limits.connection_age_max, stop: stop.clone() };
         let pages = crate::router(&self.origin, operations.layer(keep_callers));
+
         if let Some(tls) = self.tls.clone() {
             let is_failing = reload_certificate(&tls, false);
-            tasks.spawn("follow the certificate", Box::pin(follow_certificate(tls, is_failing, stop.clone())));
+            tasks.spawn("follow the certificate", Box::pin(watch_certificate(tls, is_failing, stop.clone())));
         }
+
         let mut connections = accept_browsers(self.socket, self.tls, AcceptLimits::from(limits), &tasks);
         let spawner = tasks.clone();
         let limits = limits.clone();
@@ -100,14 +100,15 @@ impl Listener {
             }
         };
         tasks.spawn("dashboard", Box::pin(accepting));
+
         tracing::info!(address = %self.address, url = self.origin, "the dashboard is serving");
         Server { tasks, _stop: stop.drop_guard() }
     }
 }
 
 impl Server {
-    /// Closes the port and lets open requests end. A change that was accepted goes on in the control node, even if its
-    /// request is cut.
+    /// Closes the port and drains in-flight requests. The control node completes an accepted write even if its request
+    /// is aborted.
     pub async fn shutdown(self) {
         if let Err(undrained) = self.tasks.drain(STOP_TIMEOUT).await {
             tracing::debug!(%undrained, "dashboard shutdown aborted requests in progress");
@@ -122,39 +123,41 @@ async fn serve_browser(
     stop: CancellationToken,
 ) {
     let peer = connection.peer().clone();
-    let within = limits.request_timeout;
-    let response = service_fn(move |mut request: http::Request<Incoming>| {
+    let time_limit = limits.request_timeout;
+    let service = service_fn(move |mut request: http::Request<Incoming>| {
         request.extensions_mut().insert(peer.clone());
-        pages.clone().oneshot(request.map(|body| limit_arrival(Body::new(body), within)))
+        pages.clone().oneshot(request.map(|body| with_body_timeout(Body::new(body), time_limit)))
     });
+
     let mut builder = http1::Builder::new();
-    // The time for the head also ends a connection that stays idle.
-    builder.timer(TokioTimer::new()).header_read_timeout(within).max_buf_size(BUFFER_BYTES_MAX);
-    let mut serving = pin!(builder.serve_connection(TokioIo::new(connection), response));
-    // Errors are not logged: browsers hang up all the time, and strangers must not fill the log.
+    // The header timeout also closes idle connections.
+    builder.timer(TokioTimer::new()).header_read_timeout(time_limit).max_buf_size(BUFFER_BYTES_MAX);
+    let mut serving = pin!(builder.serve_connection(TokioIo::new(connection), service));
+
+    // Errors are not logged: browsers disconnect all the time, and unauthenticated clients must not flood the log.
     if !matches!(stop.run_until_cancelled(timeout(limits.connection_age_max, &mut serving)).await, Some(Ok(_))) {
         serving.as_mut().graceful_shutdown();
-        let _ = timeout(within, serving).await;
+        let _ = timeout(time_limit, serving).await;
     }
 }
 
-/// A body that comes too slowly ends with an error, so that it is never taken for a complete one.
-fn limit_arrival(body: Body, within: Duration) -> Body {
-    let end = Instant::now() + within;
+/// Fails a body that arrives too slowly, so that it is never mistaken for a complete one.
+fn with_body_timeout(body: Body, time_limit: Duration) -> Body {
+    let deadline = Instant::now() + time_limit;
     Body::from_stream(stream::try_unfold(body.into_data_stream(), move |mut rest| async move {
-        let part = timeout_at(end, rest.next()).await?.transpose()?;
+        let part = timeout_at(deadline, rest.next()).await?.transpose()?;
         Ok::<_, BoxError>(part.map(|part| (part, rest)))
     }))
 }
 
-/// Loads the certificate when it is renewed. Its key may be written a moment later, so a failure is tried again.
-async fn follow_certificate(tls: BrowserTls, mut is_failing: bool, stop: CancellationToken) {
+/// Reloads the certificate when it is renewed. Failures are retried, because the key may be written a moment later.
+async fn watch_certificate(tls: BrowserTls, mut is_failing: bool, stop: CancellationToken) {
     while timeout(POLL_INTERVAL, stop.cancelled()).await.is_err() {
         is_failing = reload_certificate(&tls, is_failing);
     }
 }
 
-/// Returns true if it failed.
+/// Returns true if loading failed.
 fn reload_certificate(tls: &BrowserTls, was_failing: bool) -> bool {
     let loaded = tls.reload_if_renewed();
     match &loaded {

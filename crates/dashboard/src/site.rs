@@ -1,9 +1,8 @@
-//! A [`Site`] is the dashboard at its one address. It knows which requests come from there, and how its cookies are
-//! set.
+//! A [`Site`] is the dashboard's single origin. It checks the host and origin of requests, and manages cookies.
 //!
-//! Cookies ignore ports, and workers may listen on another port of the same host. So a POST must name the dashboard's
-//! exact origin, which replaces CSRF tokens. Over plain HTTP on loopback, the pages of a session also lie below a
-//! random path, and its cookie goes only there.
+//! Cookies are shared across ports, and Workers may listen on another port of the same host. A POST must therefore
+//! carry the dashboard's exact origin, which replaces CSRF tokens. Over plain HTTP on loopback, each session's pages
+//! are also served under a random path, and its cookie is scoped to that path.
 
 use axum::{Router, extract::Request, response::Response};
 use http::{HeaderMap, HeaderValue, header};
@@ -13,9 +12,9 @@ use wire::ErrorKind;
 use crate::{api::Api, problem::Problem};
 
 pub(crate) const SESSION_COOKIE: &str = "cinnabar-session";
-/// Remembers the account that the visitor was in last, so that the navigation leads back there.
+/// The user's most recent account, to which the navigation links lead.
 pub(crate) const ACCOUNT_COOKIE: &str = "cinnabar-account";
-/// Holds a sign-in while the browser is at the provider.
+/// Holds the state of an SSO sign-in while the browser is at the provider.
 pub(crate) const SIGN_IN_COOKIE: &str = "cinnabar-sign-in";
 
 pub(crate) struct Site {
@@ -29,18 +28,19 @@ impl Site {
         Self { origin: origin.to_owned(), is_secure: origin.starts_with("https://"), operations }
     }
 
-    pub(crate) fn check_sender(&self, request: &Request) -> Result<(), Problem> {
+    pub(crate) fn check_host_and_origin(&self, request: &Request) -> Result<(), Problem> {
         let read = |name| request.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok());
         let host = read(header::HOST)
             .or_else(|| request.uri().authority().map(http::uri::Authority::as_str))
             .unwrap_or_default();
         let host = host.strip_suffix(if self.is_secure { ":443" } else { ":80" }).unwrap_or(host);
-        // The usual proxy settings drop the port.
+
+        // Common proxy configurations drop the port.
         let is_own = |own: &str| {
             own.eq_ignore_ascii_case(host)
                 || self.is_secure && own.rsplit_once(':').is_some_and(|(name, _)| name.eq_ignore_ascii_case(host))
         };
-        // Another name that leads to this address may belong to somebody else's pages.
+        // Guard against DNS rebinding: another name that resolves to this address may belong to someone else.
         if !self.origin.split_once("://").is_some_and(|(_, own)| is_own(own)) {
             let message = format!(
                 "This dashboard is served only at {}, but the request has Host: {host:.100}. A proxy must forward \
@@ -49,6 +49,7 @@ impl Site {
             );
             return Err(Problem::new(ErrorKind::Denied, message));
         }
+
         if !request.method().is_safe() && read(header::ORIGIN) != Some(&self.origin) {
             return Err(Problem::new(ErrorKind::Denied, "Cross-site request rejected. No changes were made."));
         }
@@ -59,20 +60,20 @@ impl Site {
         Api::new(self.operations.clone(), extensions.get().cloned())
     }
 
-    /// Returns the path below which the pages of a new session lie.
+    /// Returns the path prefix for a new session's pages.
     pub(crate) fn choose_base(&self) -> String {
         if self.is_secure { String::new() } else { format!("/s/{}", types::to_hex(&OsEntropy::bytes::<12>())) }
     }
 
-    /// Browsers send the cookie with the longest path first, so one that another port has set for `/` cannot take its
-    /// place.
+    /// Returns the first match. Browsers send the cookie with the longest path first, so a cookie that another port set
+    /// for `/` cannot shadow ours.
     pub(crate) fn read_cookie<'a>(&self, headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
         let prefix = format!("{}{name}=", if self.is_secure { "__Host-" } else { "" });
         let lines = headers.get_all(header::COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
         lines.filter_map(|cookie| str::from_utf8(cookie).ok()).find_map(|cookie| cookie.trim().strip_prefix(&prefix))
     }
 
-    /// Without `seconds`, the cookie ends when the browser closes.
+    /// Without `seconds`, the cookie expires when the browser closes.
     pub(crate) fn set_cookie(
         &self,
         response: &mut Response,
@@ -84,10 +85,10 @@ impl Site {
         // Safari drops secure cookies on plain loopback. With `Strict`, a link from another site would arrive signed
         // out.
         let (prefix, secure) = if self.is_secure { ("__Host-", "; Secure") } else { ("", "") };
-        let end = seconds.map(|seconds| format!("; Max-Age={seconds}")).unwrap_or_default();
-        if let Ok(cookie) =
-            HeaderValue::try_from(format!("{prefix}{name}={value}; Path={base}/; HttpOnly; SameSite=Lax{secure}{end}"))
-        {
+        let max_age = seconds.map(|seconds| format!("; Max-Age={seconds}")).unwrap_or_default();
+        if let Ok(cookie) = HeaderValue::try_from(format!(
+            "{prefix}{name}={value}; Path={base}/; HttpOnly; SameSite=Lax{secure}{max_age}"
+        )) {
             response.headers_mut().append(header::SET_COOKIE, cookie);
         }
     }

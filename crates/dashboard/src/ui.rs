@@ -1,5 +1,4 @@
-//! The parts that pages are made of. `assets/style.css` gives them their looks, and `assets/script.js` acts on their
-//! `data-` attributes.
+//! Shared UI components. `assets/style.css` styles them, and `assets/script.js` acts on their `data-` attributes.
 
 pub(crate) mod command_template;
 pub(crate) mod form;
@@ -14,7 +13,7 @@ const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 pub(crate) const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// The colour of a status. A word always says the same.
+/// The colour of a status. Colour is never the only indicator: a label always accompanies it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Tone {
     Bad,
@@ -67,24 +66,30 @@ pub(crate) fn card(title: &str, actions: Markup, body: Markup) -> Markup {
     html! { section.card { header { h2 { (title) } div.actions { (actions) } } (body) } }
 }
 
-/// A heading that begins with `~` belongs to a column that narrow screens leave out, and its cells have the class
-/// `wide`. An empty one belongs to the buttons of a row.
+/// Renders a table. A leading `~` marks a column that is hidden on narrow screens; its cells need the class `wide`. An
+/// empty heading marks the column of row buttons.
 pub(crate) fn table(headings: &[&str], rows: Markup) -> Markup {
     html! {
         table {
-            thead { tr {
-                @for heading in headings {
-                    th.wide[heading.starts_with('~')] scope="col" {
-                        @if heading.is_empty() { span.unseen { "Actions" } } @else { (heading.trim_start_matches('~')) }
+            thead {
+                tr {
+                    @for heading in headings {
+                        th.wide[heading.starts_with('~')] scope="col" {
+                            @if heading.is_empty() {
+                                span.unseen { "Actions" }
+                            } @else {
+                                (heading.trim_start_matches('~'))
+                            }
+                        }
                     }
                 }
-            } }
+            }
             tbody { (rows) }
         }
     }
 }
 
-/// Stands in for a list without rows, and says what to do first.
+/// Renders the placeholder for an empty list, with a suggested first step.
 pub(crate) fn empty(title: &str, advice: impl Render, action: Markup) -> Markup {
     html! { div.empty { p.title { (title) } p { (advice) } div.actions { (action) } } }
 }
@@ -93,11 +98,13 @@ pub(crate) fn facts(rows: &[(&str, Markup)]) -> Markup {
     html! { dl.facts { @for (name, value) in rows { div { dt { (name) } dd { (value) } } } } }
 }
 
-/// Shows links to the views of one page. Each has a label, an address, and whether it is the current one.
+/// Renders a tab bar. Each view is `(label, URL, is_current)`.
 pub(crate) fn tabs(name: &str, views: &[(&str, String, bool)]) -> Markup {
     html! {
         nav.tabs aria-label=(name) {
-            @for (label, url, is_current) in views { a href=(url) aria-current=[is_current.then_some("page")] { (label) } }
+            @for (label, url, is_current) in views {
+                a href=(url) aria-current=[is_current.then_some("page")] { (label) }
+            }
         }
     }
 }
@@ -106,31 +113,41 @@ pub(crate) fn copy_button(what: &str) -> Markup {
     html! { button.small.quiet type="button" data-copy aria-label={ "Copy " (what) } { "Copy" } }
 }
 
-/// Shows the command that does the same as a page or a form.
+/// Renders the CLI equivalent of a page or form.
 pub(crate) fn command(line: &str) -> Markup {
     html! { div.command { code { (line) } (copy_button("the command")) } }
 }
 
-/// Shows a user's text. Characters that could hide or turn the text around it are spelled out.
+/// Renders user-supplied text. Characters that could hide or reorder the surrounding text are escaped.
 pub(crate) fn user_text(text: &str) -> Markup {
-    html! { bdi { @for (index, line) in text.lines().enumerate() { @if index > 0 { " " } (types::escape_invisible(line)) } } }
+    html! {
+        bdi { @for (index, line) in text.lines().enumerate() { @if index > 0 { " " } (types::escape_invisible(line)) } }
+    }
 }
 
 /// Shows a person by name. The tooltip has their subject.
 pub(crate) fn principal(name: &str) -> Markup {
-    html! { span title=(types::escape_invisible(name)) { (user_text(types::PrincipalName::split_label(name).map_or(name, |(label, _)| label))) } }
+    html! {
+        span title=(types::escape_invisible(name)) {
+            (user_text(types::PrincipalName::split_label(name).map_or(name, |(label, _)| label)))
+        }
+    }
 }
 
-/// Sets the parts between backticks as code.
+/// Renders text between backticks as `<code>`.
 pub(crate) fn with_code(text: &str) -> Markup {
-    html! { @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { code { (part) } } @else { (part) } } }
+    html! {
+        @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { code { (part) } } @else { (part) } }
+    }
 }
 
 pub(crate) fn chips(names: &[String], if_none: &str) -> Markup {
-    html! { span.chips { @for name in names { span.chip { (name) } " " } @if names.is_empty() { span.faint { (if_none) } } } }
+    html! {
+        span.chips { @for name in names { span.chip { (name) } " " } @if names.is_empty() { span.faint { (if_none) } } }
+    }
 }
 
-/// Writes a number with commas between thousands.
+/// Formats a number with thousands separators.
 pub(crate) fn number(count: u64) -> String {
     if count < 1000 { count.to_string() } else { format!("{},{:03}", number(count / 1000), count % 1000) }
 }
@@ -144,7 +161,7 @@ pub(crate) fn capitalise(text: &str) -> String {
     letters.next().map(|first| first.to_uppercase().chain(letters).collect()).unwrap_or_default()
 }
 
-pub(crate) fn span_of_time(millis: u64) -> String {
+pub(crate) fn approximate_duration(millis: u64) -> String {
     match millis {
         ..MINUTE_MS => count(millis / 1000, "second"),
         MINUTE_MS..HOUR_MS => count(millis / MINUTE_MS, "minute"),
@@ -153,15 +170,16 @@ pub(crate) fn span_of_time(millis: u64) -> String {
     }
 }
 
-/// Says how far away a time is. Its tooltip has the exact time. 0 stands for never.
+/// Renders a time relative to now, with the exact time in a tooltip. 0 means never.
 pub(crate) fn when(millis: u64) -> Markup {
     let now = RealClock::wall_millis();
     let text = match now.abs_diff(millis) {
         _ if millis == 0 => return html! { span.faint { "never" } },
         ..10_000 => "just now".to_owned(),
-        distance if millis > now => format!("in {}", span_of_time(distance)),
-        distance => format!("{} ago", span_of_time(distance)),
+        distance if millis > now => format!("in {}", approximate_duration(distance)),
+        distance => format!("{} ago", approximate_duration(distance)),
     };
+
     let exact = runtime::date(millis);
     html! { time datetime=(exact) title=(exact) { (text) } }
 }
@@ -178,12 +196,12 @@ pub(crate) fn day_of_read(millis: u64) -> Markup {
     }
 }
 
-/// People tell ids apart by their beginnings.
+/// Returns a prefix that is long enough for users to distinguish ids.
 pub(crate) fn short_id(id: &str) -> &str {
     id.get(..8).unwrap_or(id)
 }
 
-/// A row has room for one line.
+/// Truncates text to fit one line of a table row.
 pub(crate) fn shorten(text: &str) -> String {
     match text.char_indices().nth(80) {
         Some((end, _)) => format!("{}…", &text[..end]),

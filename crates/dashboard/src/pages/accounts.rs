@@ -1,4 +1,4 @@
-//! The list of accounts, and the addresses that lead into the account that the visitor was in last.
+//! The account list, and redirects into the user's most recent account.
 
 use axum::response::{IntoResponse, Redirect};
 use maud::html;
@@ -15,42 +15,45 @@ use crate::{
 };
 
 pub(crate) async fn open_secrets(request: &PageRequest) -> PageResult {
-    open(request, "").await
+    redirect_to_account(request, "").await
 }
 
 pub(crate) async fn open_services(request: &PageRequest) -> PageResult {
-    open(request, "/services").await
+    redirect_to_account(request, "/services").await
 }
 
 pub(crate) async fn open_rollouts(request: &PageRequest) -> PageResult {
-    open(request, "/rollouts").await
+    redirect_to_account(request, "/rollouts").await
 }
 
 pub(crate) async fn open_quota(request: &PageRequest) -> PageResult {
-    open(request, "/quota").await
+    redirect_to_account(request, "/quota").await
 }
 
-async fn open(request: &PageRequest, rest: &str) -> PageResult {
+async fn redirect_to_account(request: &PageRequest, rest: &str) -> PageResult {
     let accounts = match fetch_all(request).await {
-        // Without a quorum, only the fleet can be shown, and it says why.
+        // Without a quorum, only the fleet page works, and it shows the cause.
         Err(problem) if problem.kind.retryable() && rest.is_empty() && request.may("fleet.list") => {
             return Ok(Redirect::to(&request.url("/fleet")).into_response());
         }
         accounts => accounts?,
     };
+
     let chosen = accounts.iter().find(|account| account.id == request.last_account).or(accounts.first());
-    let path = chosen
-        .filter(|_| request.may("stores.list"))
-        .map_or("/accounts".to_owned(), |account| format!("/accounts/{}{rest}", account.id));
+    let path = match chosen {
+        Some(account) if request.may("stores.list") => format!("/accounts/{}{rest}", account.id),
+        _ => "/accounts".to_owned(),
+    };
     Ok(Redirect::to(&request.url(&path)).into_response())
 }
 
-/// Returns the accounts that a picker offers, by name.
+/// Returns the accounts to offer in a picker, sorted by name.
 pub(crate) async fn fetch_all(request: &PageRequest) -> Result<Vec<v1::Account>, Problem> {
     if !request.may_anywhere("stores.list") {
         return Ok(Vec::new());
     }
-    let mut accounts = request.call(v1::ListAccountsRequest { page: super::whole_page() }).await?.accounts;
+
+    let mut accounts = request.call(v1::ListAccountsRequest { page: super::largest_page() }).await?.accounts;
     accounts.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(accounts)
 }
@@ -61,30 +64,41 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     } else {
         Default::default()
     };
+
     let create = html! {
         @if request.may("accounts.create") {
-            @let name = html! { (input("Name", "name").required().first()) };
+            @let name = html! { (input("Name", "name").required().autofocus()) };
             @let form = Form::from_template(request.url("/accounts"), "cinnabar account create {name}");
-            (form.dialog(("Create account", "primary"), "Create account", name, submit("Create")))
+            (form.dialog("Create account", "primary", "Create account", name, submit("Create")))
         }
     };
+
     let rows = html! {
         @for account in &reply.accounts {
             tr {
-                td { a.name href=(request.url(&format!("/accounts/{}", account.id))) { (ui::user_text(&account.name)) } }
+                td {
+                    a.name href=(request.url(&format!("/accounts/{}", account.id))) { (ui::user_text(&account.name)) }
+                }
                 td.wide { code { (account.id) } (ui::copy_button("the id")) }
                 td { (ui::when(account.created_ms)) }
             }
         }
     };
+
     let advice = if request.may("accounts.create") {
         "An account owns stores and services. Create one first."
     } else {
         "Your token has no role in an account. Ask a Super Administrator for one."
     };
-    Page::new(request, Section::None, "Accounts").actions(create).command("cinnabar account list".to_owned()).show(html! {
+
+    let page = Page::new(request, Section::None, "Accounts").actions(create);
+    page.command("cinnabar account list".to_owned()).show(html! {
         div.card {
-            @if reply.accounts.is_empty() { (ui::empty("No accounts", advice, html! {})) } @else { (ui::table(&["Name", "~Id", "Created"], rows)) }
+            @if reply.accounts.is_empty() {
+                (ui::empty("No accounts", advice, html! {}))
+            } @else {
+                (ui::table(&["Name", "~Id", "Created"], rows))
+            }
             (ui::pager::by_token(request, &reply.next_page))
         }
     })

@@ -22,10 +22,10 @@ use crate::{
 
 /// The fields of the filter. The command line has an option of the same name for each.
 const FILTERS: [&str; 8] = ["account", "store", "secret", "action", "principal", "outcome", "since", "before"];
-/// Each call looks at a limited part of the log. A page makes at most this many to get full.
+/// Each call scans a limited part of the log. At most this many calls are made to fill a page.
 const CALLS_MAX: usize = 8;
 
-/// The actions whose buttons have another name.
+/// Actions that the dashboard labels differently from the audit log.
 const LABELS: [(&str, &str); 9] = [
     ("move-pointer", "Roll back"),
     ("set-value", "New value"),
@@ -39,17 +39,17 @@ const LABELS: [(&str, &str); 9] = [
 ];
 
 fn label_action(action: &str) -> String {
-    LABELS
-        .iter()
-        .find(|(known, _)| *known == action)
-        .map_or_else(|| ui::capitalise(&action.replace('-', " ")), |(_, label)| (*label).to_owned())
+    match LABELS.iter().find(|(known, _)| *known == action) {
+        Some((_, label)) => (*label).to_owned(),
+        None => ui::capitalise(&action.replace('-', " ")),
+    }
 }
 
 fn find_action(label: String) -> String {
-    LABELS
-        .iter()
-        .find(|(_, known)| known.eq_ignore_ascii_case(&label))
-        .map_or_else(|| label.to_lowercase().replace(' ', "-"), |(action, _)| (*action).to_owned())
+    match LABELS.iter().find(|(_, known)| known.eq_ignore_ascii_case(&label)) {
+        Some((action, _)) => (*action).to_owned(),
+        None => label.to_lowercase().replace(' ', "-"),
+    }
 }
 
 fn read_filter(request: &PageRequest) -> Result<v1::AuditFilter, Problem> {
@@ -58,15 +58,17 @@ fn read_filter(request: &PageRequest) -> Result<v1::AuditFilter, Problem> {
         let parsed = display::non_empty(text(name)).map_or(Ok(0), |text| parse_past_time(&text));
         parsed.map_err(|problem| Problem::invalid(name, format!("{} {problem}.", ui::capitalise(name))))
     };
-    let (store, secret) = text("secret")
-        .split_once('/')
-        .map_or_else(|| (text("store"), text("secret")), |(store, name)| (store.into(), name.into()));
+    let (store, secret) = match text("secret").split_once('/') {
+        Some((store, name)) => (store.to_owned(), name.to_owned()),
+        None => (text("store"), text("secret")),
+    };
+
     Ok(v1::AuditFilter {
         since_ms: time("since")?,
         before_ms: time("before")?,
         actions: display::non_empty(text("action")).map(find_action).into_iter().collect(),
         principal: text("principal"),
-        // The name of a store has a meaning only within an account.
+        // Store names are unique only within an account.
         account: display::non_empty(text("account"))
             .unwrap_or_else(|| if store.is_empty() { String::new() } else { request.last_account.clone() }),
         store,
@@ -79,17 +81,23 @@ fn read_filter(request: &PageRequest) -> Result<v1::AuditFilter, Problem> {
 async fn fetch_page(request: &PageRequest) -> Result<v1::ListAuditReply, Problem> {
     let filter = Some(read_filter(request)?);
     let mut page = v1::ListAuditReply { next_cursor: request.query.text("after"), ..Default::default() };
+
     for _ in 0..CALLS_MAX {
         let cursor = std::mem::take(&mut page.next_cursor);
         let limit = ROWS - page.entries.len() as u32;
         let reply =
             request.call(v1::ListAuditRequest { filter: filter.clone(), oldest_first: false, cursor, limit }).await?;
-        // Nodes note each read, also those of these pages. Such notes would bury the changes.
-        let is_news =
+
+        // Every read is audited, including the dashboard's own. By default, hide those notes: they would bury the
+        // changes.
+        let is_notable =
             |entry: &v1::AuditEntry| entry.calls.is_empty() || entry.calls.iter().any(|call| !call.refusal.is_empty());
-        page.entries.extend(reply.entries.into_iter().filter(|entry| request.query.has("outcome") || is_news(entry)));
+        page.entries
+            .extend(reply.entries.into_iter().filter(|entry| request.query.has("outcome") || is_notable(entry)));
         page.missing.extend(reply.missing);
-        (page.next_cursor, page.held_from) = (reply.next_cursor, reply.held_from);
+        page.next_cursor = reply.next_cursor;
+        page.held_from = reply.held_from;
+
         if page.next_cursor.is_empty() || page.entries.len() >= ROWS as usize {
             break;
         }
@@ -100,49 +108,57 @@ async fn fetch_page(request: &PageRequest) -> Result<v1::ListAuditReply, Problem
 pub(crate) async fn list(request: &PageRequest) -> PageResult {
     let (found, accounts) = futures::join!(fetch_page(request), accounts::fetch_all(request));
     let accounts = accounts.unwrap_or_default();
-    let field = |label, name, example| input(label, name).value(request.query.text(name)).example(example);
-    let places =
+
+    let field = |label, name, example| input(label, name).value(request.query.text(name)).placeholder(example);
+    let account_options =
         std::iter::once(("", "All")).chain(accounts.iter().map(|account| (account.id.as_str(), account.name.as_str())));
     let outcomes = [("", "All except reads"), ("done", "Done"), ("refused", "Refused"), ("noted", "Reads only")];
     let filters = html! {
         form.filters action=(request.path) autocomplete="off" {
-            (select("Account", "account", places, &request.query.text("account")))
-            (field("Store", "store", "production")) (field("Secret", "secret", "STORE/NAME")) (field("Action", "action", "set-value"))
+            (select("Account", "account", account_options, &request.query.text("account")))
+            (field("Store", "store", "production"))
+            (field("Secret", "secret", "STORE/NAME"))
+            (field("Action", "action", "set-value"))
             (field("Who", "principal", "token name"))
             (select("Outcome", "outcome", outcomes, &request.query.text("outcome")))
             (field("Since", "since", "2h or 2030-01-31")) (field("Before", "before", "2h or 2030-01-31"))
             div.actions { button { "Filter" } a.button.quiet href=(request.path) { "Clear" } }
         }
     };
-    let given = FILTERS.iter().filter(|name| request.query.has(name));
-    let options: String = given
-        .map(|name| {
-            format!(
-                " --{name} {}",
-                quote(&if *name == "action" {
-                    find_action(request.query.text(name))
-                } else {
-                    request.query.text(name)
-                })
-            )
-        })
-        .collect();
+
     let export =
         html! { a.button href=(request.other_url_with(&request.url("/audit/export"), &[("after", "")])) { "Export" } };
     let lead = html! { "All changes and rejected requests, newest first. Entries never contain secret values." };
-    Page::new(request, Section::Audit, "Audit").lead(lead).actions(export).command(format!("cinnabar audit list{options}")).show(html! {
+    let page = Page::new(request, Section::Audit, "Audit").lead(lead).actions(export);
+    page.command(describe_command(request)).show(html! {
         div.card {
             (filters)
-            // A rejected filter stays in its fields.
-            @match found { Ok(page) => (render_entries(request, page)), Err(problem) => div.fields { (problem.render()) } }
+            // Show errors inline, so that the filter fields keep their values.
+            @match found {
+                Ok(page) => (render_entries(request, page)),
+                Err(problem) => div.fields { (problem.render()) }
+            }
         }
     })
+}
+
+fn describe_command(request: &PageRequest) -> String {
+    let mut command = "cinnabar audit list".to_owned();
+    for name in FILTERS {
+        if request.query.has(name) {
+            let text = request.query.text(name);
+            let value = if name == "action" { find_action(text) } else { text };
+            command.push_str(&format!(" --{name} {}", quote(&value)));
+        }
+    }
+    command
 }
 
 fn render_entries(request: &PageRequest, page: v1::ListAuditReply) -> Markup {
     let times: Vec<_> = page.entries.iter().map(|entry| entry.time_ms).collect();
     let entries: Vec<_> = page.entries.into_iter().map(AuditEntryLine::from).collect();
     let shared = find_shared_names(&entries);
+
     let rows = html! {
         @for (entry, time) in entries.iter().zip(times) {
             tr {
@@ -158,6 +174,7 @@ fn render_entries(request: &PageRequest, page: v1::ListAuditReply) -> Markup {
             }
         }
     };
+
     let is_at_end = page.next_cursor.is_empty();
     html! {
         @if !entries.is_empty() {
@@ -165,9 +182,17 @@ fn render_entries(request: &PageRequest, page: v1::ListAuditReply) -> Markup {
         } @else if is_at_end {
             (ui::empty("No entries", "Nothing matches these filters. Clear one of them.", html! {}))
         } @else {
-            (ui::empty("No entries so far", "Nothing in this part of the log matches. Next searches the older entries.", html! {}))
+            (ui::empty(
+                "No entries so far",
+                "Nothing in this part of the log matches. Next searches the older entries.",
+                html! {},
+            ))
         }
-        @for gap in &page.missing { p.pager { "This node is missing entries " (gap.first) " to " (gap.last) ". Another control node may have them." } }
+        @for gap in &page.missing {
+            p.pager {
+                "This node is missing entries " (gap.first) " to " (gap.last) ". Another control node may have them."
+            }
+        }
         @if is_at_end && page.held_from > 1 { p.pager { "This node has no entries before " (page.held_from) "." } }
         (ui::pager::by_token(request, &page.next_cursor))
     }
@@ -184,7 +209,7 @@ pub(crate) async fn export(request: &PageRequest) -> PageResult {
 
 type Parts = Option<Streaming<v1::ExportAuditReply>>;
 
-/// An export that stops before its last line fails, so that the browser does not take it for a whole file.
+/// Fails if the export stops before its last line, so that the browser does not treat the download as complete.
 async fn write_next_line(parts: Parts) -> Result<Option<(String, Parts)>, BoxError> {
     let Some(mut parts) = parts else { return Ok(None) };
     let (line, rest) = match parts.message().await?.and_then(|reply| reply.part).ok_or("the export was truncated")? {

@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// The picker shows this many secrets. A search finds the others.
+/// The number of secrets in the picker. Others can be found by searching.
 const CHOICES: u32 = 8;
 
 fn is_worker(request: &PageRequest) -> bool {
@@ -39,15 +39,17 @@ fn find_scope(request: &PageRequest) -> &'static str {
 
 pub(super) fn render_add_button(request: &PageRequest, is_allowed: bool) -> Markup {
     html! {
-        @if is_allowed { a.button.small.primary href=(make_url(request, "/bind")) { "Add" } }
-        @else { span.faint { "Adding a binding requires the Deployer role, with write access" } }
+        @if is_allowed {
+            a.button.small.primary href=(make_url(request, "/bind")) { "Add" }
+        } @else {
+            span.faint { "Adding a binding requires the Deployer role, with write access" }
+        }
     }
 }
 
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let (service, back, command, buttons, note) = if is_worker(request) {
         let (worker, versions) = workers::fetch(request).await?;
-
         let note = workers::warn_if_undeployed(&worker, &versions);
         (worker.name, make_url(request, "/settings"), "worker bind", workers::render_deploy_buttons(), note)
     } else {
@@ -59,6 +61,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
             html! {},
         )
     };
+
     let scope = find_scope(request);
     let create = format!(
         "[secret create {{store}}/{{name|NAME}}]{VALUE}{COMMENT}[{{target=new}} --scope {scope}{ACCOUNT} && cinnabar ]"
@@ -68,8 +71,9 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let command = format!("{create}{command} {{service}} {target}");
     let form = Form::in_account(request, make_url(request, "/bind"), &command).with("service", &service);
     let page = begin_page(request, "Add binding")
-        .below(service, back.clone())
+        .breadcrumb(service, back.clone())
         .lead(html! { "Bind a secret from the Secrets Store." });
+
     let stores = stores::fetch_all(request).await?;
     let Some(first) = stores.iter().find(|store| store.name == request.query.text("store")).or(stores.first()) else {
         let action = html! { a.button href=(request.account_url("/stores")) { "Go to Stores" } };
@@ -77,27 +81,48 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
             html! { div.card { (ui::empty("No stores yet", "Secrets live in stores. Create one first.", action)) } },
         );
     };
+
     let choices = render_choices(request, &first.name, &request.query.text("search"), find_scope(request)).await?;
     let existing = html! {
-        input type="search" name="search" value=(request.query.text("search")) placeholder="Search, then press Enter" aria-label="Search secrets";
-        div data-choices=(add_query(&request.account_url("/choices"), &[("scope", find_scope(request))])) aria-live="polite" { (choices) }
+        input type="search" name="search" value=(request.query.text("search")) placeholder="Search, then press Enter"
+            aria-label="Search secrets";
+        div data-choices=(add_query(&request.account_url("/choices"), &[("scope", find_scope(request))]))
+            aria-live="polite"
+        {
+            (choices)
+        }
     };
     let new = html! {
-        (input("Name", "name").example("STRIPE_KEY"))
+        (input("Name", "name").placeholder("STRIPE_KEY"))
         (value_fields(false))
         (input("Comment", "comment").hint(&format!("The secret gets the permission scope {}.", find_scope(request))))
     };
-    let mut ways = vec![("existing", "Existing secret", existing)];
-    ways.extend(request.may_within("secrets.create").then_some(("new", "Create secret", new)));
-    let whole = html! { p.hint { "The service reads every secret in the store that has the scope " (scope) ", under its own name. No variable name is needed." } };
-    ways.extend((!is_worker(request)).then_some(("store", "Whole store", whole)));
+
+    let mut tabs = vec![("existing", "Existing secret", existing)];
+    if request.may_within("secrets.create") {
+        tabs.push(("new", "Create secret", new));
+    }
+    if !is_worker(request) {
+        let whole = html! {
+            p.hint {
+                "The service reads every secret in the store that has the scope " (scope)
+                ", under its own name. No variable name is needed."
+            }
+        };
+        tabs.push(("store", "Whole store", whole));
+    }
+
     let fields = html! {
         (note)
         div.pair {
-            (input("Variable name", "variable").value(request.query.text("variable")).example("API_KEY").hint("The program reads the secret by this name.").first())
+            (input("Variable name", "variable")
+                .value(request.query.text("variable"))
+                .placeholder("API_KEY")
+                .hint("The program reads the secret by this name.")
+                .autofocus())
             (select("Store", "store", stores.iter().map(|store| (&store.name, &store.name)), &first.name))
         }
-        (switch("Secret name", "target", "existing", &ways))
+        (switch("Secret name", "target", "existing", &tabs))
     };
     page.show(form.card(fields, buttons, &back))
 }
@@ -112,26 +137,34 @@ async fn render_choices(request: &PageRequest, store: &str, search: &str, scope:
     let filter = Some(v1::SecretFilter { search: search.to_owned(), unused_for_ms: None });
     let (found, exact) = futures::try_join!(
         request.call(v1::BrowseSecretsRequest { store: store.clone(), take: CHOICES, filter, ..Default::default() }),
-        // The secret with exactly this name must be offered, however many others contain it.
+        // Always offer an exact match, however many other names contain the search text.
         request.call(v1::BrowseSecretsRequest { store, take: 1, names: vec![search.to_owned()], ..Default::default() }),
     )?;
     let is_other = |secret: &&v1::Secret| exact.secrets.iter().all(|exact| exact.id != secret.id);
     let secrets: Vec<_> = exact.secrets.iter().chain(found.secrets.iter().filter(is_other)).collect();
+
     Ok(html! {
         @if secrets.is_empty() {
-            p.hint { @if search.is_empty() { "This store has no secrets yet." } @else { "No secret of this store matches." } }
+            p.hint {
+                @if search.is_empty() { "This store has no secrets yet." } @else { "No secret of this store matches." }
+            }
         } @else {
             div.choices role="radiogroup" aria-label="Secrets" {
                 @for secret in &secrets {
                     label {
-                        input type="radio" name="secret" value=(secret.name) checked[secrets.len() == 1 || secret.name == search];
+                        input type="radio" name="secret" value=(secret.name)
+                            checked[secrets.len() == 1 || secret.name == search];
                         span.name.mono { (secret.name) }
-                        @if secret.scopes.iter().all(|name| name != scope) { (ui::badge(Tone::Warn, format!("Missing scope {scope}"))) }
+                        @if secret.scopes.iter().all(|name| name != scope) {
+                            (ui::badge(Tone::Warn, format!("Missing scope {scope}")))
+                        }
                     }
                 }
             }
         }
-        @if found.total > secrets.len() as u64 { p.hint { (ui::number(found.total - secrets.len() as u64)) " more. Search to find them." } }
+        @if found.total > secrets.len() as u64 {
+            p.hint { (ui::number(found.total - secrets.len() as u64)) " more. Search to find them." }
+        }
     })
 }
 
@@ -140,48 +173,53 @@ pub(crate) async fn add(request: &PageRequest) -> PageResult {
     let store = form.text("store");
     let creates = form.text("target") == "new";
     let secret = form.text(if creates { "name" } else { "secret" });
-    // Creating and binding are two changes. If only the first one succeeds, the form remembers that, and its next
-    // attempt only binds.
+
+    // Creating and binding are separate writes. If only the first succeeds, a hidden field records that, and
+    // resubmitting the form only binds.
     let path = format!("{store}/{secret}");
     let mut is_created = creates && form.text("created") == path;
     let steps = async {
         let variable = check_binding(request).await?;
         if creates && !is_created {
-            let place = v1::StoreRef { account: request.account_id(), store: store.clone() };
-            secret_forms::create_in(request, place, vec![find_scope(request).to_owned()]).await?;
+            let store_ref = v1::StoreRef { account: request.account_id(), store: store.clone() };
+            secret_forms::create_in(request, store_ref, vec![find_scope(request).to_owned()]).await?;
             is_created = true;
         } else if secret.is_empty() && form.text("target") != "store" {
             return Err(Problem::invalid("secret", "Choose a secret."));
         }
-        let taken =
+
+        let name_conflict =
             Problem::new(ErrorKind::AlreadyExists, format!("The service already has a binding named {variable}."))
                 .at_field("variable");
         match bind(request, variable, v1::SecretRef { account: request.account_id(), store, secret }).await {
-            Err(problem) if problem.kind == taken.kind => {
-                Err(taken.with_offer(checkbox("Replace that binding", "replace", "yes", false)))
+            Err(problem) if problem.kind == name_conflict.kind => {
+                Err(name_conflict.with_offer(checkbox("Replace that binding", "replace", "yes", false)))
             }
             bound => bound,
         }
     };
+
     match steps.await {
         Err(problem) if is_created => {
-            let memory =
+            let retry_hint =
                 html! { p { "Submit the form again to bind it." } input type="hidden" name="created" value=(path); };
-            Err(problem.after("The secret was created, but binding it failed.").with_offer(memory))
+            Err(problem.after("The secret was created, but binding it failed.").with_offer(retry_hint))
         }
         response => response,
     }
 }
 
-/// Finds the usual mistakes before a secret is created, and returns the variable's name.
+/// Checks for common mistakes before a secret is created, and returns the variable's name.
 async fn check_binding(request: &PageRequest) -> Result<String, Problem> {
     let reject = |error| Problem::invalid("variable", ui::capitalise(&format!("{error}.")));
-    let of_store =
+    let store_binding =
         (request.form.text("target") == "store").then(|| types::name_store_binding(&request.form.text("store")));
-    let variable = BindingName::new(display::non_empty(request.form.text("variable")).or(of_store).unwrap_or_default())
-        .map_err(reject)?
-        .as_str()
-        .to_owned();
+    let variable =
+        BindingName::new(display::non_empty(request.form.text("variable")).or(store_binding).unwrap_or_default())
+            .map_err(reject)?
+            .as_str()
+            .to_owned();
+
     if is_worker(request) && request.form.text("target") == "new" && !request.form.has("save_version") {
         let (worker, versions) = workers::fetch(request).await?;
         if !workers::is_newest_deployed(&worker, &versions) {
@@ -194,31 +232,26 @@ async fn check_binding(request: &PageRequest) -> Result<String, Problem> {
 async fn bind(request: &PageRequest, name: String, secret: v1::SecretRef) -> PageResult {
     let request_id = request.form.second_request_id();
     if is_worker(request) && !request.form.has("replace") {
-        let worker = workers::refer(request);
+        let worker = workers::worker_ref(request);
         let deploy = !request.form.has("save_version");
-        return workers::finish_upload(
-            request,
-            request
-                .api
-                .call(v1::AddWorkerBindingRequest { worker, name, secret: Some(secret), deploy, request_id })
-                .await,
-        );
+        let message = v1::AddWorkerBindingRequest { worker, name, secret: Some(secret), deploy, request_id };
+        return workers::finish_upload(request, request.api.call(message).await);
     }
+
     if is_worker(request) {
         let binding = v1::WorkerBinding { name, target: Some(worker_binding::Target::Secret(secret)) };
         return workers::patch(request, vec![binding], Vec::new(), request_id).await;
     }
+
     let target = if request.form.text("target") == "store" {
         bind_request::Target::Store(request.store_named(&secret.store))
     } else {
         bind_request::Target::Secret(secret)
     };
-    let consumer = consumers::refer(request)?;
+    let consumer = consumers::consumer_ref(request)?;
     let target = Some(target);
     let replace = request.form.has("replace");
-    finish(
-        &make_url(request, ""),
-        "bound",
-        request.call(v1::BindRequest { consumer, name, target, request_id, replace }).await?.receipt,
-    )
+
+    let reply = request.call(v1::BindRequest { consumer, name, target, request_id, replace }).await?;
+    finish(&make_url(request, ""), "bound", reply.receipt)
 }

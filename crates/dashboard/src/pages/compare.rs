@@ -1,5 +1,5 @@
-//! Shows environments side by side. For a secret it shows only that it is set, because even equality would reveal
-//! something.
+//! Compares stores side by side. For a secret, only its presence is shown, because even equality would leak
+//! information.
 
 use maud::{Markup, html};
 use wire::v1;
@@ -16,25 +16,32 @@ use crate::{
     },
 };
 
-const SHOWN_AT_FIRST: usize = 3;
+const DEFAULT_STORE_COUNT: usize = 3;
 
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let all: Vec<_> = stores::fetch_all(request).await?.into_iter().map(|store| store.name).collect();
-    let page = Page::new(request, Section::Secrets, "Compare stores").below("Stores", request.account_url("/stores"));
+    let page =
+        Page::new(request, Section::Secrets, "Compare stores").breadcrumb("Stores", request.account_url("/stores"));
     if all.len() < 2 {
         return page
             .show(html! { div.card { (ui::empty("Nothing to compare", "Create a second store first.", html! {})) } });
     }
+
     let mut chosen = ["left", "right", "stores"].map(|name| request.query.all(name)).concat();
     let only_missing = request.query.has("missing");
     if chosen.is_empty() {
-        chosen.extend(all.iter().take(SHOWN_AT_FIRST).cloned());
+        chosen.extend(all.iter().take(DEFAULT_STORE_COUNT).cloned());
     }
+
     let body = render_names(request, &chosen, only_missing)
         .await
         .unwrap_or_else(|problem| html! { div.fields { (problem.render()) } });
-    let words: Vec<_> =
-        chosen.iter().map(|store| quote(store)).chain(only_missing.then(|| "--missing".to_owned())).collect();
+
+    let mut words: Vec<_> = chosen.iter().map(|store| quote(store)).collect();
+    if only_missing {
+        words.push("--missing".to_owned());
+    }
+
     let page = page.lead(html! { "Secrets of the same name may have different values." });
     page.command(request.command(format!("store compare {}", words.join(" ")))).show(html! {
         div.card {
@@ -52,17 +59,18 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
 
 async fn render_names(request: &PageRequest, stores: &[String], only_missing: bool) -> Result<Markup, Problem> {
     let account = request.account_id();
-    let skip = request.count_skipped();
-    let reply = request
-        .call(v1::CompareManyStoresRequest { account, stores: stores.to_vec(), only_missing, skip, take: ROWS })
-        .await?;
+    let skip = request.row_offset();
+    let message = v1::CompareManyStoresRequest { account, stores: stores.to_vec(), only_missing, skip, take: ROWS };
+    let reply = request.call(message).await?;
     if reply.total == 0 {
         return Ok(ui::empty("Nothing is missing", "These stores have the same names.", html! {}));
     }
+
     let names = || reply.names.iter().map(|row| row.name.clone()).collect();
     let values =
         futures::future::try_join_all(stores.iter().map(|store| variables::fetch(request, store, names()))).await?;
     let offers_copy = selection::may_copy(request) && reply.names.iter().any(|row| row.versions.contains(&0));
+
     let rows = html! {
         @for v1::NameInStores { name, versions } in &reply.names {
             tr {
@@ -71,35 +79,49 @@ async fn render_names(request: &PageRequest, stores: &[String], only_missing: bo
                     span.name.mono { (name) }
                 }
                 @for ((store, version), values) in stores.iter().zip(versions).zip(&values) {
-                    td { span.narrow.faint { (store) " " } (render_cell(request, store, name, *version > 0, values.get(name))) }
+                    td {
+                        span.narrow.faint { (store) " " }
+                        (render_cell(request, store, name, *version > 0, values.get(name)))
+                    }
                 }
             }
         }
     };
     let headings: Vec<_> = ["Name"].into_iter().chain(stores.iter().map(String::as_str)).collect();
     let table = html! { div.scrolls { (ui::table(&headings, rows)) } (ui::pager::by_number(request, reply.total)) };
+
     let choose = |label, name, store: Option<&String>| {
         select(label, name, stores.iter().map(|store| (store, store)), store.map_or("", |store| store))
     };
     let bar = html! {
         div.filters {
-            (selection::render_select_all()) (choose("From", "source", stores.first())) (choose("To", "target", stores.get(1)))
+            (selection::render_select_all())
+            (choose("From", "source", stores.first()))
+            (choose("To", "target", stores.get(1)))
             div.actions { button { "Copy selected" } }
         }
         div.outcome.fields {}
     };
+
     let form = Form::new(request.other_url_with(&request.account_url("/copy"), &[]), "").with("back", "compare");
     Ok(if offers_copy { form.wrap(&html! { (bar) (table) }) } else { table })
 }
 
 fn render_cell(request: &PageRequest, store: &str, name: &str, is_set: bool, value: Option<&Vec<u8>>) -> Markup {
-    let create = request
-        .may_within("secrets.create")
-        .then(|| request.account_url(&format!("/stores/{}/new?name={name}", encode(store))));
+    let create = if request.may_within("secrets.create") {
+        Some(request.account_url(&format!("/stores/{}/new?name={name}", encode(store))))
+    } else {
+        None
+    };
+
     html! {
         @if is_set {
             a.name href=(request.url_of_secret(store, name)) title={ (name) " in " (store) } {
-                @if let Some(value) = value { (variables::render_short(value)) } @else { (ui::badge(Tone::Good, "Secret")) }
+                @if let Some(value) = value {
+                    (variables::render_short(value))
+                } @else {
+                    (ui::badge(Tone::Good, "Secret"))
+                }
             }
         } @else {
             a.name href=[create] { (ui::badge(Tone::Warn, "Missing")) }

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Returns the consumer in the path.
-pub(crate) fn refer(request: &PageRequest) -> Result<Option<v1::ConsumerRef>, Problem> {
+pub(crate) fn consumer_ref(request: &PageRequest) -> Result<Option<v1::ConsumerRef>, Problem> {
     refer_to_consumer(request, &request.params.text("kind"), request.params.text("name")).map(Some)
 }
 
@@ -25,42 +25,50 @@ pub(crate) fn name(request: &PageRequest) -> String {
 }
 
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
-    let consumer = refer(request)?;
+    let consumer = consumer_ref(request)?;
     let name = name(request);
-    let bindings = request
-        .call(v1::ListBindingsRequest {
-            account: request.account_id(),
-            consumer: consumer.clone(),
-            page: request.select_page(),
-        })
-        .await?;
-    // A role for one store lets its holder see bindings, but not tokens.
+    let message = v1::ListBindingsRequest {
+        account: request.account_id(),
+        consumer: consumer.clone(),
+        page: request.select_page(),
+    };
+    let bindings = request.call(message).await?;
+    // A store-level role can see bindings, but not tokens.
     let tokens = if request.may("consumers.list_tokens") {
         Some(request.call(v1::ListConsumerTokensRequest { consumer }).await?.tokens)
     } else {
         None
     };
+
     let add = super::binding::render_add_button(request, request.may_within("bindings.bind"));
     let delete = html! {
         @if request.may("consumers.delete") {
             @let form = Form::new(make_url(request, "/delete"), request.command(format!("consumer delete {name}")));
-            @let text = html! { p { "This also deletes its bindings, tokens and issuer rules, so it loses access to all secrets. This \
-                 cannot be undone." } };
-            (form.dialog(("Delete", ""), &format!("Delete {name}?"), text, html! { button.danger { "Delete" } }))
+            @let text = html! {
+                p {
+                    "This also deletes its bindings, tokens and issuer rules, so it loses access to all secrets. \
+                     This cannot be undone."
+                }
+            };
+            (form.dialog("Delete", "", &format!("Delete {name}?"), text, html! { button.danger { "Delete" } }))
         }
     };
+
     begin_page(request, &name).actions(delete).command(request.command(format!("binding list {name}"))).show(html! {
         (ui::card("Bindings", add, render_bindings(request, &bindings)))
         @if !bindings.bindings.is_empty() { (ui::card("Run it", html! {}, render_commands(request, &name))) }
-        @if let Some(tokens) = tokens { (ui::card("Tokens", render_new_token(request), render_tokens(request, &tokens))) }
+        @if let Some(tokens) = tokens {
+            (ui::card("Tokens", render_new_token(request), render_tokens(request, &tokens)))
+        }
     })
 }
 
 fn render_commands(request: &PageRequest, name: &str) -> Markup {
     html! {
         div.fields {
-            p { "On each machine with an edge, allow the service's user once, and then start the program as that \
-                 user." }
+            p {
+                "On each machine with an edge, allow the service's user once, and then start the program as that user."
+            }
             (ui::command(&format!("sudo {}", request.command(format!("app allow {name} --user USER")))))
             (ui::command(&format!("cinnabar exec {name} -- PROGRAM")))
         }
@@ -71,6 +79,7 @@ fn render_bindings(request: &PageRequest, reply: &v1::ListBindingsReply) -> Mark
     if reply.bindings.is_empty() {
         return ui::empty("No bindings yet", "Add one to give this service a secret under a variable name.", html! {});
     }
+
     let rows = html! {
         @for binding in &reply.bindings {
             tr {
@@ -79,25 +88,37 @@ fn render_bindings(request: &PageRequest, reply: &v1::ListBindingsReply) -> Mark
                     @if binding.target_deleted {
                         (binding.store_name) "/" (binding.secret_name) " " (ui::badge(Tone::Bad, "Deleted"))
                     } @else if binding.secret_id.is_empty() {
-                        a href=(request.account_url(&format!("/stores/{}", binding.store_name))) { (binding.store_name) } span.faint { " (whole store)" }
+                        a href=(request.account_url(&format!("/stores/{}", binding.store_name))) {
+                            (binding.store_name)
+                        }
+                        span.faint { " (whole store)" }
                         @if let Some(exclusion) = &binding.exclusion {
-                            (ui::callout(Tone::Warn, html! { p { (ui::with_code(&ui::capitalise(&display::describe_exclusion(exclusion)))) } }))
+                            @let text = ui::capitalise(&display::describe_exclusion(exclusion));
+                            (ui::callout(Tone::Warn, html! { p { (ui::with_code(&text)) } }))
                         }
                     } @else {
-                        a href=(request.url_of_secret(&binding.store_name, &binding.secret_name)) { (binding.store_name) "/" (binding.secret_name) }
+                        a href=(request.url_of_secret(&binding.store_name, &binding.secret_name)) {
+                            (binding.store_name) "/" (binding.secret_name)
+                        }
                     }
                 }
                 td.wide { (ui::when(binding.created_ms)) }
                 td.buttons {
                     @if request.may_within("bindings.unbind") {
-                        @let form = Form::new(make_url(request, "/unbind"), request.command(format!("unbind {} {}", name(request), quote(&binding.name))));
-                        (form.with("variable", &binding.name).confirm("Remove", &format!("Remove {}?", binding.name), "The service can no longer read it."))
+                        @let command = request.command(format!("unbind {} {}", name(request), quote(&binding.name)));
+                        @let form = Form::new(make_url(request, "/unbind"), command).with("variable", &binding.name);
+                        @let title = format!("Remove {}?", binding.name);
+                        (form.confirm("Remove", &title, "The service can no longer read it."))
                     }
                 }
             }
         }
     };
-    html! { (ui::table(&["Variable name", "Secret name", "~Added", ""], rows)) (ui::pager::by_token(request, &reply.next_page)) }
+
+    html! {
+        (ui::table(&["Variable name", "Secret name", "~Added", ""], rows))
+        (ui::pager::by_token(request, &reply.next_page))
+    }
 }
 
 fn render_new_token(request: &PageRequest) -> Markup {
@@ -106,8 +127,18 @@ fn render_new_token(request: &PageRequest) -> Markup {
         make_url(request, "/tokens"),
         &format!("consumer token create {}[ --expires-in {{lifetime}}]", name(request)),
     );
-    let lifetime = html! { (input("Expires in", "lifetime").example("90d").hint("Leave this empty for a token that never expires.").first()) };
-    html! { @if request.may("consumers.create_token") { (form.dialog(("Create token", "small"), "Create token", lifetime, submit("Create"))) } }
+    let lifetime = html! {
+        (input("Expires in", "lifetime")
+            .placeholder("90d")
+            .hint("Leave this empty for a token that never expires.")
+            .autofocus())
+    };
+
+    html! {
+        @if request.may("consumers.create_token") {
+            (form.dialog("Create token", "small", "Create token", lifetime, submit("Create")))
+        }
+    }
 }
 
 fn render_tokens(request: &PageRequest, tokens: &[v1::ConsumerToken]) -> Markup {
@@ -118,6 +149,7 @@ fn render_tokens(request: &PageRequest, tokens: &[v1::ConsumerToken]) -> Markup 
             html! {},
         );
     }
+
     let rows = html! {
         @for v1::ConsumerToken { token_id, created_ms, expires_ms } in tokens {
             tr {
@@ -126,8 +158,9 @@ fn render_tokens(request: &PageRequest, tokens: &[v1::ConsumerToken]) -> Markup 
                 td { (ui::when(*expires_ms)) }
                 td.buttons {
                     @if request.may("consumers.revoke_token") {
-                        @let form = Form::new(make_url(request, "/revoke"), request.command(format!("consumer token revoke {} {token_id}", name(request))));
-                        (form.with("token", token_id).confirm("Revoke", "Revoke this token?", "All edges will reject it."))
+                        @let command = request.command(format!("consumer token revoke {} {token_id}", name(request)));
+                        @let form = Form::new(make_url(request, "/revoke"), command).with("token", token_id);
+                        (form.confirm("Revoke", "Revoke this token?", "All edges will reject it."))
                     }
                 }
             }
@@ -138,7 +171,7 @@ fn render_tokens(request: &PageRequest, tokens: &[v1::ConsumerToken]) -> Markup 
 
 pub(crate) async fn unbind(request: &PageRequest) -> PageResult {
     let message = v1::UnbindRequest {
-        consumer: refer(request)?,
+        consumer: consumer_ref(request)?,
         name: request.form.text("variable"),
         request_id: request.form.request_id(),
     };
@@ -148,8 +181,8 @@ pub(crate) async fn unbind(request: &PageRequest) -> PageResult {
 pub(crate) async fn create_token(request: &PageRequest) -> PageResult {
     let lifetime_ms = request.form.duration("lifetime")?;
     let request_id = request.form.request_id();
-    let reply =
-        request.call(v1::CreateConsumerTokenRequest { consumer: refer(request)?, lifetime_ms, request_id }).await?;
+    let message = v1::CreateConsumerTokenRequest { consumer: consumer_ref(request)?, lifetime_ms, request_id };
+    let reply = request.call(message).await?;
     show_outcome(request, "New token", show_token(&reply.token))
 }
 
@@ -157,13 +190,12 @@ pub(crate) async fn revoke_token(request: &PageRequest) -> PageResult {
     let token_id = request.form.text("token");
     let request_id = request.form.request_id();
     let reply =
-        request.call(v1::RevokeConsumerTokenRequest { consumer: refer(request)?, token_id, request_id }).await?;
+        request.call(v1::RevokeConsumerTokenRequest { consumer: consumer_ref(request)?, token_id, request_id }).await?;
     finish(&make_url(request, ""), "revoked", reply.receipt)
 }
 
 pub(crate) async fn delete(request: &PageRequest) -> PageResult {
-    let reply = request
-        .call(v1::DeleteConsumerRequest { consumer: refer(request)?, request_id: request.form.request_id() })
-        .await?;
+    let message = v1::DeleteConsumerRequest { consumer: consumer_ref(request)?, request_id: request.form.request_id() };
+    let reply = request.call(message).await?;
     finish(&request.account_url("/services"), "service-deleted", reply.receipt)
 }

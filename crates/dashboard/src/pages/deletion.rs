@@ -1,4 +1,4 @@
-//! Deleting a secret, bringing it back, and destroying it or one of its versions.
+//! Deleting and restoring a secret, and destroying it or one of its versions.
 
 use maud::{Markup, html};
 use wire::v1;
@@ -21,6 +21,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         request.call(v1::PreviewDeleteRequest { store: Some(request.store()), secrets: vec![request.secret().secret] }),
         request.call(v1::ListUsageRequest { secret: Some(request.secret()), page: request.select_page() }),
     )?;
+
     let dependents = preview.dependents.clone().unwrap_or_default();
     let force = if dependents.bound { " --force" } else { "" };
     let form = Form::new(
@@ -31,6 +32,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         .with("id", &secret.id)
         .with("seen", dependents.tag)
         .with("undo", if preview.kept > 0 { "yes" } else { "" });
+
     let fields = html! {
         @if dependents.count == 0 {
             (ui::callout(Tone::Good, html! { p { "No service can read this secret, so none will lose access." } }))
@@ -39,17 +41,25 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
             div.inset { (render_usage(request, &usage, &[])) }
         }
         (describe_retention(&preview))
-        (input(&format!("Type {} to confirm", secret.name), "name").required().first())
+        (input(&format!("Type {} to confirm", secret.name), "name").required().autofocus())
     };
-    let page = Page::in_store(request, format!("Delete {}", secret.name)).below(&secret.name, request.secret_url(""));
+
+    let page =
+        Page::in_store(request, format!("Delete {}", secret.name)).breadcrumb(&secret.name, request.secret_url(""));
     page.show(form.card(fields, html! { button.danger { "Delete" } }, &request.secret_url("")))
 }
 
 pub(super) fn describe_retention(preview: &v1::PreviewDeleteReply) -> Markup {
     html! {
         p {
-            @if preview.kept == preview.secrets { "You can undo this within the account's retention period." } @else { strong { "This cannot be undone, because the account does not retain all of these deleted secrets." } }
-            @if preview.displaced > 0 { " To make room, it destroys " (ui::count(preview.displaced, "secret")) " that you deleted earlier." }
+            @if preview.kept == preview.secrets {
+                "You can undo this within the account's retention period."
+            } @else {
+                strong { "This cannot be undone, because the account does not retain all of these deleted secrets." }
+            }
+            @if preview.displaced > 0 {
+                " To make room, it destroys " (ui::count(preview.displaced, "secret")) " that you deleted earlier."
+            }
         }
     }
 }
@@ -60,6 +70,7 @@ pub(crate) async fn delete(request: &PageRequest) -> PageResult {
     if form.text("name") != name {
         return Err(Problem::invalid("name", "That is not the name of this secret. Nothing was deleted."));
     }
+
     let id = display::non_empty(form.text("id")).unwrap_or(name);
     let reply = delete_as_previewed(request, vec![id.clone()]).await?;
     finish(
@@ -77,6 +88,7 @@ pub(super) async fn delete_as_previewed(
     let request_id = request.form.request_id();
     let deleted =
         request.api.call(v1::DeleteAsPreviewedRequest { store: Some(request.store()), secrets, tag, request_id }).await;
+
     deleted.map_err(|error| match error.reason.as_str() {
         "lost_access_not_expected" => Problem::invalid(
             "",
@@ -87,9 +99,8 @@ pub(super) async fn delete_as_previewed(
 }
 
 pub(crate) async fn undelete(request: &PageRequest) -> PageResult {
-    let reply = request
-        .call(v1::UndeleteSecretRequest { secret: Some(request.secret()), request_id: request.form.request_id() })
-        .await?;
+    let message = v1::UndeleteSecretRequest { secret: Some(request.secret()), request_id: request.form.request_id() };
+    let reply = request.call(message).await?;
     finish(&request.url_of_secret(&request.store().store, &reply.secret.unwrap_or_default().name), "restored", None)
 }
 
@@ -98,14 +109,14 @@ pub(crate) async fn destroy(request: &PageRequest) -> PageResult {
     let version = form.number("version")?.unwrap_or(0);
     let force = form.has("force");
     let request_id = form.request_id();
-    let destroyed = request
-        .api
-        .call(v1::DestroySecretRequest { secret: request.secret_in_form(), version, request_id, force })
-        .await;
+
+    let message = v1::DestroySecretRequest { secret: request.secret_in_form(), version, request_id, force };
+    let destroyed = request.api.call(message).await;
     let reply = destroyed.map_err(|error| match error.reason.as_str() {
         "secret_in_use" => Problem::from(error).with_offer(checkbox("Destroy it anyway", "force", "yes", false)),
         _ => error.into(),
     })?;
+
     let next = if version == 0 { request.store_url("?view=deleted") } else { request.secret_url("") };
     finish(&next, "destroyed", reply.receipt)
 }

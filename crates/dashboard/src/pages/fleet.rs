@@ -1,5 +1,5 @@
-//! The fleet: who follows whom, how far each node is, what the doctor finds, and the state of the keys. The page renews
-//! itself while it is visible.
+//! The fleet pages: replication topology, node lag, doctor findings and key status. The node page refreshes itself
+//! while it is visible.
 
 use std::collections::BTreeMap;
 
@@ -20,34 +20,27 @@ use crate::{
     },
 };
 
-/// The wall has a tile for at most this many edges. Those with trouble come first.
+/// The maximum number of edge tiles. Unhealthy edges come first.
 const TILES_MAX: usize = 1000;
 /// Up to this many edges, the tiles have room for their names.
 const NAMED_MAX: usize = 30;
-/// The tree has a row for at most this many nodes that feed others, and indents at most this far.
+/// Limits on the rows and the indentation depth of the replication tree.
 const FEEDERS_MAX: usize = 200;
 const INDENT_MAX: usize = 8;
 const CASES_SHOWN: usize = 5;
-/// Control nodes hear each other several times a second.
-const SILENT_AFTER_MS: u64 = 10_000;
+/// Control nodes exchange heartbeats several times a second.
+const SILENCE_TIMEOUT_MS: u64 = 10_000;
 
-fn frame(request: &PageRequest, is_keys: bool) -> (Page<'_>, Markup) {
-    let tabs =
-        ui::tabs("Fleet", &[("Nodes", request.url("/fleet"), !is_keys), ("Keys", request.url("/fleet/keys"), is_keys)]);
-    (
-        Page::new(request, Section::Fleet, "Fleet"),
-        if request.may("keys.status") {
-            tabs
-        } else {
-            html! {}
-        },
-    )
+fn tabbed_page(request: &PageRequest, is_keys: bool) -> (Page<'_>, Markup) {
+    let views = [("Nodes", request.url("/fleet"), !is_keys), ("Keys", request.url("/fleet/keys"), is_keys)];
+    let tabs = if request.may("keys.status") { ui::tabs("Fleet", &views) } else { Markup::default() };
+    (Page::new(request, Section::Fleet, "Fleet"), tabs)
 }
 
 async fn fetch_nodes(request: &PageRequest) -> Result<(Vec<v1::FleetNode>, Option<v1::Position>), Problem> {
     let mut nodes = Vec::new();
     let mut newest = None;
-    let mut page = super::whole_page();
+    let mut page = super::largest_page();
     while let Some(v1::Page { size, .. }) = page {
         let reply = request.call(v1::ListFleetRequest { page }).await?;
         nodes.extend(reply.nodes);
@@ -57,11 +50,12 @@ async fn fetch_nodes(request: &PageRequest) -> Result<(Vec<v1::FleetNode>, Optio
     Ok((nodes, newest))
 }
 
-fn judge(node: &v1::FleetNode) -> (Tone, &'static str) {
+fn node_status(node: &v1::FleetNode) -> (Tone, &'static str) {
     let is_silent = match node.role() {
-        NodeRole::Control => RealClock::wall_millis().saturating_sub(node.seen_ms) > SILENT_AFTER_MS,
+        NodeRole::Control => RealClock::wall_millis().saturating_sub(node.seen_ms) > SILENCE_TIMEOUT_MS,
         _ => node.connected_to.is_empty(),
     };
+
     match node.lag_revisions {
         _ if is_silent => (Tone::Bad, "Silent"),
         Some(0) => (Tone::Good, "Up to date"),
@@ -74,26 +68,38 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         if request.may("doctor.diagnose") { request.call(v1::DiagnoseRequest {}).await.map(Some) } else { Ok(None) }
     };
     let ((mut nodes, newest), diagnosis) = futures::try_join!(fetch_nodes(request), diagnosis)?;
+
     let search = request.query.text("search").to_lowercase();
     nodes.sort_by_cached_key(|node| {
-        (node.role() != NodeRole::Control, judge(node).0 != Tone::Bad, node.node_name.len(), node.node_name.clone())
+        (
+            node.role() != NodeRole::Control,
+            node_status(node).0 != Tone::Bad,
+            node.node_name.len(),
+            node.node_name.clone(),
+        )
     });
     let branches = tree::arrange(&nodes);
     let upstreams: BTreeMap<u64, &str> = branches
         .iter()
         .filter_map(|branch| Some((branch.node.node_id, branches[branch.parent?].node.node_name.as_str())))
         .collect();
+
+    // Filter by name and by upstream.
     let follows = Some(request.query.text("follows"))
         .filter(|name| nodes.iter().any(|node| node.node_name == *name))
         .unwrap_or_default();
     let is_below = |node: &v1::FleetNode| follows.is_empty() || upstreams.get(&node.node_id) == Some(&follows.as_str());
     let matching: Vec<_> = nodes.iter().filter(|node| node.node_name.contains(&search) && is_below(node)).collect();
+
     let rows = html! {
-        @for node in matching.iter().skip(request.count_skipped() as usize).take(ROWS as usize) {
-            @let (tone, state) = judge(node);
+        @for node in matching.iter().skip(request.row_offset() as usize).take(ROWS as usize) {
+            @let (tone, state) = node_status(node);
             tr {
                 td { span.name { (node.node_name) } }
-                td.wide { (display::role_name(node.role())) @if node.role() == NodeRole::Control && !node.connected_to.is_empty() { ", leads" } }
+                td.wide {
+                    (display::role_name(node.role()))
+                    @if node.role() == NodeRole::Control && !node.connected_to.is_empty() { ", leads" }
+                }
                 td.wide {
                     @match upstreams.get(&node.node_id) {
                         Some(last) if node.connected_to.is_empty() => { span.faint { "last: " (last) } }
@@ -108,12 +114,16 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
             }
         }
     };
-    let (page, tabs) = frame(request, false);
+
+    let (page, tabs) = tabbed_page(request, false);
     let title = if follows.is_empty() { "Nodes".to_owned() } else { format!("Nodes downstream of {follows}") };
     let find = html! {
         @if !follows.is_empty() { a href=(request.url_with(&[("follows", ""), ("page", "")])) { "Show all nodes" } }
-        form.search role="search" action=(request.path) { input type="search" name="search" value=(search) placeholder="Search nodes" aria-label="Search nodes"; }
+        form.search role="search" action=(request.path) {
+            input type="search" name="search" value=(search) placeholder="Search nodes" aria-label="Search nodes";
+        }
     };
+
     let list = html! {
         div #nodes data-renewed {
             @if matching.is_empty() {
@@ -124,11 +134,13 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
             (ui::pager::by_number(request, matching.len() as u64))
         }
     };
+
     page.command("cinnabar fleet".to_owned()).show(html! {
         (tabs)
         div #summary data-renewed {
             @if !nodes.iter().any(|node| node.role() == NodeRole::Control && !node.connected_to.is_empty()) {
-                (ui::callout(Tone::Bad, html! { p { "This control node cannot reach a leader. It rejects writes, and its data may be stale." } }))
+                @let text = "This control node cannot reach a leader. It rejects writes, and its data may be stale.";
+                (ui::callout(Tone::Bad, html! { p { (text) } }))
             }
             @if let Some(diagnosis) = &diagnosis { (render_summary(diagnosis)) }
             (render_wall(&nodes, newest))
@@ -143,18 +155,44 @@ fn render_summary(diagnosis: &v1::DiagnoseReply) -> Markup {
     let summary = diagnosis.summary.clone().unwrap_or_default();
     let faults = diagnosis.findings.iter().filter(|finding| finding.fault).count() as u64;
     let warnings = ui::count(diagnosis.findings.len() as u64 - faults, "warning");
-    let tile = |name, figure: String, tone: Tone, note: String| html! { div.card.(tone.class()) { p.faint { (name) } p.figure { (figure) } p.faint { (note) } } };
+
+    let tile = |name, figure: String, tone: Tone, note: String| {
+        html! {
+            div.card.(tone.class()) { p.faint { (name) } p.figure { (figure) } p.faint { (note) } }
+        }
+    };
     let short_of = |have, want| if have < want { Tone::Bad } else { Tone::Plain };
     let leader = if summary.leader.is_empty() { "No leader".to_owned() } else { format!("Leader: {}", summary.leader) };
     let v1::ClusterSummary { voters, voters_up_to_date, voters_to_spare, feature_level, .. } = summary;
-    let backup =
-        summary.archive_age_ms.map_or_else(|| "None".to_owned(), |age| format!("{} ago", ui::span_of_time(age)));
+    let backup = summary
+        .archive_age_ms
+        .map_or_else(|| "None".to_owned(), |age| format!("{} ago", ui::approximate_duration(age)));
+
     html! {
         div.tiles {
-            @if faults == 0 { (tile("Health", "No faults".to_owned(), Tone::Good, warnings)) } @else { (tile("Health", ui::count(faults, "fault"), Tone::Bad, warnings)) }
-            (tile("Voters", format!("{voters_up_to_date} of {voters}"), short_of(voters_up_to_date, voters), format!("{leader}; can lose {voters_to_spare}")))
-            (tile("Versions in use", summary.versions.len().to_string(), Tone::Plain, format!("Feature level {feature_level}")))
-            (tile("Last backup", backup, Tone::Plain, format!("Keepers on {}", ui::count(summary.nodes_with_keeper.into(), "node"))))
+            @if faults == 0 {
+                (tile("Health", "No faults".to_owned(), Tone::Good, warnings))
+            } @else {
+                (tile("Health", ui::count(faults, "fault"), Tone::Bad, warnings))
+            }
+            (tile(
+                "Voters",
+                format!("{voters_up_to_date} of {voters}"),
+                short_of(voters_up_to_date, voters),
+                format!("{leader}; can lose {voters_to_spare}"),
+            ))
+            (tile(
+                "Versions in use",
+                summary.versions.len().to_string(),
+                Tone::Plain,
+                format!("Feature level {feature_level}"),
+            ))
+            (tile(
+                "Last backup",
+                backup,
+                Tone::Plain,
+                format!("Keepers on {}", ui::count(summary.nodes_with_keeper.into(), "node")),
+            ))
         }
     }
 }
@@ -168,11 +206,13 @@ fn render_wall(nodes: &[v1::FleetNode], newest: Option<v1::Position>) -> Markup 
         );
         return html! { div.card { (ui::empty("No edges yet", advice, html! {})) } };
     }
-    let live = edges.iter().filter(|edge| judge(edge).0 == Tone::Good).count() as u64;
+
+    let live = edges.iter().filter(|edge| node_status(edge).0 == Tone::Good).count() as u64;
     let all = edges.len() as u64;
     let relays: Vec<_> = nodes.iter().filter(|node| node.role() == NodeRole::Relay).collect();
-    let live_relays = relays.iter().filter(|relay| judge(relay).0 == Tone::Good).count() as u64;
-    let silent = edges.iter().filter(|edge| judge(edge).0 == Tone::Bad).count() as u64;
+    let live_relays = relays.iter().filter(|relay| node_status(relay).0 == Tone::Good).count() as u64;
+    let silent = edges.iter().filter(|edge| node_status(edge).0 == Tone::Bad).count() as u64;
+
     html! {
         div.card {
             div.hero {
@@ -182,34 +222,46 @@ fn render_wall(nodes: &[v1::FleetNode], newest: Option<v1::Position>) -> Markup 
                     span {
                         (ui::number(live)) " of " (ui::count(all, "edge")) " up to date"
                         @if silent > 0 { "; " strong { (ui::number(silent)) " silent" } }
-                        @if !relays.is_empty() { "; " (ui::number(live_relays)) " of " (ui::count(relays.len() as u64, "relay")) " up to date" }
+                        @if !relays.is_empty() {
+                            "; " (ui::number(live_relays)) " of " (ui::count(relays.len() as u64, "relay"))
+                            " up to date"
+                        }
                     }
                 }
             }
             div.wall aria-hidden="true" {
                 @for edge in edges.iter().take(TILES_MAX) {
-                    @let tone = judge(edge).0;
-                    @if edges.len() <= NAMED_MAX { (ui::badge(tone, &edge.node_name)) } @else { i class=(tone.class()) title=(edge.node_name) {} }
+                    @let tone = node_status(edge).0;
+                    @if edges.len() <= NAMED_MAX {
+                        (ui::badge(tone, &edge.node_name))
+                    } @else {
+                        i class=(tone.class()) title=(edge.node_name) {}
+                    }
                 }
             }
         }
     }
 }
 
-/// Shows the nodes that feed others. Each links to the list of those that follow it. A fleet without relays needs no
-/// tree.
+/// Renders the upstream nodes as a tree, each linked to the list of its downstream nodes. Renders nothing if the fleet
+/// has no relays.
 fn render_tree(request: &PageRequest, branches: &[Branch<'_>]) -> Markup {
     let feeders: Vec<_> = branches.iter().filter(|branch| branch.feeds()).collect();
     if feeders.iter().all(|branch| branch.node.role() == NodeRole::Control) {
         return html! {};
     }
+
     let rows = html! {
         @for Branch { node, depth, below, .. } in feeders.iter().take(FEEDERS_MAX).copied() {
-            @let (tone, state) = judge(node);
+            @let (tone, state) = node_status(node);
             tr {
                 td {
-                    @if *depth > 0 { span.indent aria-hidden="true" { ("   ".repeat((*depth - 1).min(INDENT_MAX))) "└─ " } }
-                    a.name href=(request.url_with(&[("follows", &node.node_name), ("search", ""), ("page", "")])) { (node.node_name) }
+                    @if *depth > 0 {
+                        span.indent aria-hidden="true" { ("   ".repeat((*depth - 1).min(INDENT_MAX))) "└─ " }
+                    }
+                    a.name href=(request.url_with(&[("follows", &node.node_name), ("search", ""), ("page", "")])) {
+                        (node.node_name)
+                    }
                 }
                 td.wide { (display::role_name(node.role())) }
                 td.wide { (display::some_or_dash(node.lag_revisions.map(ui::number))) }
@@ -219,6 +271,7 @@ fn render_tree(request: &PageRequest, branches: &[Branch<'_>]) -> Markup {
             }
         }
     };
+
     let rest = feeders.len().saturating_sub(FEEDERS_MAX) as u64;
     let table = html! {
         (ui::table(&["Node", "~Role", "~Lag", "Downstream", "~Largest downstream lag", "Status"], rows))
@@ -231,15 +284,21 @@ fn render_findings(diagnosis: &v1::DiagnoseReply) -> Markup {
     let list = html! {
         @for finding in &diagnosis.findings {
             @let only_node = if let [case] = &finding.cases[..] { case.node.as_str() } else { "NODE" };
+            @let nodes: Vec<_> =
+                finding.cases.iter().filter_map(|case| display::non_empty(case.node.clone())).collect();
             details.finding id=(finding.name) open[finding.fault] {
                 summary {
                     @if finding.fault { (ui::badge(Tone::Bad, "Fault")) } @else { (ui::badge(Tone::Warn, "Warning")) }
                     span.name { (ui::capitalise(&finding.name.replace('_', " "))) }
-                    span.faint { (types::join_first(&finding.cases.iter().filter_map(|case| display::non_empty(case.node.clone())).collect::<Vec<_>>(), 3)) }
+                    span.faint { (types::join_first(&nodes, 3)) }
                 }
                 ul {
-                    @for case in finding.cases.iter().take(CASES_SHOWN) { li { strong { (case.node) } " " (ui::user_text(&case.seen)) } }
-                    @if finding.count as usize > CASES_SHOWN { li { "and " (ui::number(u64::from(finding.count) - CASES_SHOWN as u64)) " more" } }
+                    @for case in finding.cases.iter().take(CASES_SHOWN) {
+                        li { strong { (case.node) } " " (ui::user_text(&case.seen)) }
+                    }
+                    @if finding.count as usize > CASES_SHOWN {
+                        li { "and " (ui::number(u64::from(finding.count) - CASES_SHOWN as u64)) " more" }
+                    }
                 }
                 p.faint { (ui::with_code(&finding.causes)) }
                 p { (ui::with_code(&find_remedy(finding.kind()).replace("NODE", only_node))) }
@@ -255,6 +314,7 @@ pub(crate) async fn show_keys(request: &PageRequest) -> PageResult {
     let rotation = status.rotation.unwrap_or_default();
     let root = status.root.unwrap_or_default();
     let keepers = status.keepers.unwrap_or_default();
+
     let epochs = html! {
         @for domain in &status.domains {
             @for epoch in &domain.epochs {
@@ -275,6 +335,7 @@ pub(crate) async fn show_keys(request: &PageRequest) -> PageResult {
             }
         }
     };
+
     let facts = ui::facts(&[
         ("Next KEK rotation", ui::when(rotation.next_rotation_ms)),
         ("Last root rotation", ui::when(root.rotation_ms)),
@@ -285,17 +346,34 @@ pub(crate) async fn show_keys(request: &PageRequest) -> PageResult {
         ("Failing keepers", html! { (keepers.failing) }),
     ]);
     let progress = |what: &str, done: u64, all: u64, noun| {
-        html! { div.hero { p.name { (what) } div.live.warn { progress value=(done) max=(all.max(1)) aria-label=(what) {} span { (ui::number(done)) " of " (ui::count(all, noun)) } } } }
+        html! {
+            div.hero {
+                p.name { (what) }
+                div.live.warn {
+                    progress value=(done) max=(all.max(1)) aria-label=(what) {}
+                    span { (ui::number(done)) " of " (ui::count(all, noun)) }
+                }
+            }
+        }
     };
-    let (page, tabs) = frame(request, true);
+
+    let (page, tabs) = tabbed_page(request, true);
     page.command("cinnabar key status".to_owned()).show(html! {
         (tabs)
         div.card {
-            @if let Some(running) = &rotation.in_progress { (progress("KEK rotation", running.data_keys_done, running.data_keys, "data key")) }
-            @for reseal in rotation.reseals.iter().filter(|reseal| reseal.ended_ms == 0) { (progress("Reseal", reseal.secrets_done, reseal.secrets, "secret")) }
+            @if let Some(running) = &rotation.in_progress {
+                (progress("KEK rotation", running.data_keys_done, running.data_keys, "data key"))
+            }
+            @for reseal in rotation.reseals.iter().filter(|reseal| reseal.ended_ms == 0) {
+                (progress("Reseal", reseal.secrets_done, reseal.secrets, "secret"))
+            }
             (facts)
         }
-        (ui::card("Key epochs", html! {}, ui::table(&["Domain", "Epoch", "~Created", "~Data keys", "~Nodes", "State"], epochs)))
+        (ui::card(
+            "Key epochs",
+            html! {},
+            ui::table(&["Domain", "Epoch", "~Created", "~Data keys", "~Nodes", "State"], epochs),
+        ))
         (ui::card("Keepers", html! {}, render_keepers(&keepers)))
     })
 }
@@ -304,20 +382,33 @@ fn render_keepers(keepers: &v1::KeeperOverview) -> Markup {
     let rows = html! {
         @for node in &keepers.nodes {
             tr {
-                td.main { span.name { (node.node_name) } @if !node.problem.is_empty() { small { (ui::user_text(&node.problem)) } } }
-                td.wide { (ui::chips(&node.keepers, "none")) }
-                td {
-                    @match () {
-                        () if !node.reported => (ui::badge(Tone::Plain, "No report")),
-                        () if !node.problem.is_empty() => (ui::badge(Tone::Bad, "Fails")),
-                        () if node.keepers.is_empty() => (ui::badge(Tone::Warn, "Keys unencrypted")),
-                        () if node.lags => (ui::badge(Tone::Warn, "On the old root")),
-                        () => (ui::badge(Tone::Good, "Locked")),
-                    }
+                td.main {
+                    span.name { (node.node_name) }
+                    @if !node.problem.is_empty() { small { (ui::user_text(&node.problem)) } }
                 }
+                td.wide { (ui::chips(&node.keepers, "none")) }
+                td { (render_keeper_status(node)) }
             }
         }
     };
+
     let rest = u64::from(keepers.total).saturating_sub(keepers.nodes.len() as u64);
-    html! { (ui::table(&["Node", "~Keepers", "Status"], rows)) @if rest > 0 { p.pager { "and " (ui::count(rest, "more edge")) } } }
+    html! {
+        (ui::table(&["Node", "~Keepers", "Status"], rows))
+        @if rest > 0 { p.pager { "and " (ui::count(rest, "more edge")) } }
+    }
+}
+
+fn render_keeper_status(node: &v1::NodeKeepers) -> Markup {
+    if !node.reported {
+        ui::badge(Tone::Plain, "No report")
+    } else if !node.problem.is_empty() {
+        ui::badge(Tone::Bad, "Fails")
+    } else if node.keepers.is_empty() {
+        ui::badge(Tone::Warn, "Keys unencrypted")
+    } else if node.lags {
+        ui::badge(Tone::Warn, "On the old root")
+    } else {
+        ui::badge(Tone::Good, "Locked")
+    }
 }

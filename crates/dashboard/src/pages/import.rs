@@ -1,5 +1,5 @@
-//! Imports a `.env` or JSON file in two steps. The first one shows names only. For the second, the browser sends the
-//! text again, so the node keeps no value in between.
+//! Imports a `.env` or JSON file in two steps. The preview shows only names. To confirm, the browser sends the file
+//! again, so the node holds no values in between.
 
 use std::collections::BTreeMap;
 
@@ -19,9 +19,9 @@ use crate::{
     },
 };
 
-/// One change holds this many secrets.
+/// The maximum number of secrets in one write.
 const SECRETS_MAX: usize = 1000;
-const FAULTS_SHOWN: usize = 50;
+const ERRORS_SHOWN: usize = 50;
 
 const FORMATS: [(&str, &str, Option<FileForm>); 5] = [
     ("", "Detect: .env or JSON", None),
@@ -35,12 +35,12 @@ pub(super) const OPTIONS: &str =
     "[ --as {format}][{update=yes} --update][{skip_empty=yes} --skip-empty][ --plain {plain}]";
 
 pub(super) fn render_fields(offers_update: bool) -> Markup {
-    let ways = [
+    let tabs = [
         ("text", "Paste", masked_text("Lines to import", "NAME=value", false)),
         ("file", "File", file("File to import", "A .env, .dev.vars or JSON file.")),
     ];
     html! {
-        (switch("Secrets", "source", "text", &ways))
+        (switch("Secrets", "source", "text", &tabs))
         (select("Format", "format", FORMATS.map(|(key, label, _)| (key, label)), ""))
         div.checks {
             @if offers_update { (checkbox("Overwrite existing secrets", "update", "yes", false)) }
@@ -57,12 +57,10 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         request.store_url("/import"),
         &format!("secret import {} {{file}}{OPTIONS}", store.name),
     );
+
     let lead = html! { "You can preview the names first. The import is atomic." };
-    Page::in_store(request, "Import").lead(lead).show(form.card(
-        fields,
-        html! { button { "Preview" } },
-        &request.store_url(""),
-    ))
+    let card = form.card(fields, html! { button { "Preview" } }, &request.store_url(""));
+    Page::in_store(request, "Import").lead(lead).show(card)
 }
 
 pub(crate) async fn send(request: &PageRequest) -> PageResult {
@@ -75,11 +73,12 @@ pub(crate) async fn send(request: &PageRequest) -> PageResult {
             reply.receipt,
         );
     }
-    let ending = |written| match written {
+
+    let footer = |written| match written {
         0 => html! { p { "All of these exist. Tick \"Overwrite existing secrets\" to replace them." } },
         _ => render_confirm(&format!("Import {}", ui::count(written as u64, "secret"))),
     };
-    preview(request, Some(request.store()), &entries, ending).await
+    preview(request, Some(request.store()), &entries, footer).await
 }
 
 pub(super) fn render_confirm(label: &str) -> Markup {
@@ -90,13 +89,14 @@ pub(super) fn parse(request: &PageRequest) -> Result<Vec<Entry>, Problem> {
     let text = read_text_or_file(&request.form)?;
     let format = request.form.text("format");
     let form = FORMATS.iter().find(|(key, ..)| *key == format).and_then(|(.., form)| *form);
-    let entries = import_file::parse(&text, ReadOptions { form, skip_empty: request.form.has("skip_empty") }).map_err(
-        |faults| {
-            let message = locked::explain_locked_file(&text)
-                .unwrap_or_else(|| "The input is invalid. Nothing was imported.".to_owned());
-            Problem::invalid("value", message).with_offer(render_faults(&faults))
-        },
-    )?;
+    let options = ReadOptions { form, skip_empty: request.form.has("skip_empty") };
+
+    let entries = import_file::parse(&text, options).map_err(|errors| {
+        let message = locked::explain_locked_file(&text)
+            .unwrap_or_else(|| "The input is invalid. Nothing was imported.".to_owned());
+        Problem::invalid("value", message).with_offer(render_errors(&errors))
+    })?;
+
     if entries.len() > SECRETS_MAX {
         return Err(Problem::invalid(
             "value",
@@ -106,29 +106,31 @@ pub(super) fn parse(request: &PageRequest) -> Result<Vec<Entry>, Problem> {
     Ok(entries)
 }
 
-fn render_faults(faults: &[Fault]) -> Markup {
+fn render_errors(errors: &[Fault]) -> Markup {
     html! {
         ul {
-            @for Fault { line, what } in faults.iter().take(FAULTS_SHOWN) {
+            @for Fault { line, what } in errors.iter().take(ERRORS_SHOWN) {
                 @let what = what.replace("add --skip-empty to leave it out", "tick \"Skip empty values\"");
                 li { @if *line > 0 { "Line " (line) ": " } (ui::with_code(&types::escape_invisible(&what))) }
             }
-            @if faults.len() > FAULTS_SHOWN { li { "and " (faults.len() - FAULTS_SHOWN) " more" } }
+            @if errors.len() > ERRORS_SHOWN { li { "and " (errors.len() - ERRORS_SHOWN) " more" } }
         }
     }
 }
 
-/// `store` is none if it does not exist yet. `ending` gets the number of values to write.
+/// `store` is `None` if it does not exist yet. `footer` is called with the number of values to write.
 pub(super) async fn preview(
     request: &PageRequest,
     store: Option<v1::StoreRef>,
     entries: &[Entry],
-    ending: impl FnOnce(usize) -> Markup,
+    footer: impl FnOnce(usize) -> Markup,
 ) -> PageResult {
     let names = entries.iter().map(|entry| entry.name.clone()).collect();
     let message = v1::BrowseSecretsRequest { store, take: SECRETS_MAX as u32, names, ..Default::default() };
     let found = if message.store.is_some() { request.call(message).await?.secrets } else { Vec::new() };
     let existing: BTreeMap<_, _> = found.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
+
+    // Work out what the import would change, and whether it fits the quota.
     let updates = request.form.has("update");
     let written = entries.len() - if updates { 0 } else { existing.len() };
     let longest = entries
@@ -137,34 +139,45 @@ pub(super) async fn preview(
         .map(|entry| entry.value.len())
         .max();
     let excess = find_excess(request, entries.len() - existing.len(), longest.unwrap_or(0)).await?;
+
     let plain = request.form.all("plain");
     let mut lost = BTreeMap::new();
     for entry in entries.iter().filter(|entry| updates && existing.contains_key(&entry.name)) {
         lost.insert(&entry.name, count_lost_bindings(request, entry).await?);
     }
+
     let rows = html! {
         @for Entry { name, line, scopes, .. } in entries {
             tr {
                 td.faint.wide { (line) }
-                td.main { span.name.mono { (name) } @if let Some(scopes) = scopes { small { "Scopes: " (display::format_scopes(scopes, false)) } } }
+                td.main {
+                    span.name.mono { (name) }
+                    @if let Some(scopes) = scopes { small { "Scopes: " (display::format_scopes(scopes, false)) } }
+                }
                 td {
-                    // Even an existing variable starts unticked: the person must say that the new value is not secret.
+                    // Even an existing variable starts unticked: the user must confirm that the new value is not
+                    // secret.
                     @if existing.get(name).is_none_or(|secret| secret.plain && updates) {
-                        input type="checkbox" name="plain" value=(name) aria-label={ (name) " is plain" } checked[plain.contains(name)];
+                        input type="checkbox" name="plain" value=(name) aria-label={ (name) " is plain" }
+                            checked[plain.contains(name)];
                         @if existing.contains_key(name) { " " small { "required" } }
                     }
                 }
                 td {
                     @match existing.get(name) {
                         None => (ui::badge(Tone::Good, "New")),
-                        Some(secret) if updates => (ui::badge(Tone::Warn, format!("Replaces v{}", secret.version_to_replace()))),
+                        Some(secret) if updates =>
+                            (ui::badge(Tone::Warn, format!("Replaces v{}", secret.version_to_replace()))),
                         Some(_) => (ui::badge(Tone::Plain, "Exists, skipped")),
                     }
-                    @if let Some(&lost) = lost.get(name).filter(|lost| **lost > 0) { " " (ui::badge(Tone::Bad, format!("Removes access for {}", ui::count(lost, "binding")))) }
+                    @if let Some(&lost) = lost.get(name).filter(|lost| **lost > 0) {
+                        " " (ui::badge(Tone::Bad, format!("Removes access for {}", ui::count(lost, "binding"))))
+                    }
                 }
             }
         }
     };
+
     let one_credential =
         "This looks like one credential that a service reads as a whole. If so, use Create secret with the file.";
     let warning = locked::explain_locked_values(entries)
@@ -173,36 +186,39 @@ pub(super) async fn preview(
         entries.iter().filter_map(|entry| Some(format!("{}: {}.", entry.name, locked::describe_mask(&entry.value)?)));
     let seen: Vec<_> =
         existing.iter().map(|(name, secret)| format!("{name}={}={}", secret.id, secret.version_to_replace())).collect();
+
     let outcome = html! {
         div.preview data-preview {
-            @for warning in warning.into_iter().chain(masked) { (ui::callout(Tone::Warn, html! { p { (ui::with_code(&warning)) } })) }
-            p.hint { "Tick Plain for settings such as a port. Anyone with a role in the store can read those, and this \
-                 cannot be changed later." }
+            @for warning in warning.into_iter().chain(masked) {
+                (ui::callout(Tone::Warn, html! { p { (ui::with_code(&warning)) } }))
+            }
+            p.hint {
+                "Tick Plain for settings such as a port. Anyone with a role in the store can read those, and this \
+                 cannot be changed later."
+            }
             div.inset { (ui::table(&["~Line", "Name", "Plain", "Result"], rows)) }
             input type="hidden" name="seen" value=(seen.join(" "));
             @match excess {
                 Some(excess) => (Problem::new(ErrorKind::QuotaExceeded, excess).render()),
-                None => (ending(written)),
+                None => (footer(written)),
             }
         }
     };
     show_outcome(request, "Import", outcome)
 }
 
-/// A role in one store does not show the quota. The import itself then reports it.
+/// Checks the quota. A store-level role cannot read it, so such users get the error from the import itself.
 async fn find_excess(request: &PageRequest, new: usize, longest: usize) -> Result<Option<String>, Problem> {
     if !request.sees_whole_account() {
         return Ok(None);
     }
-    let excess = display::describe_excess(
-        &request.call(v1::ShowQuotaRequest { account: request.account_id() }).await?,
-        new,
-        longest,
-    );
+
+    let quota = request.call(v1::ShowQuotaRequest { account: request.account_id() }).await?;
+    let excess = display::describe_excess(&quota, new, longest);
     Ok(excess.map(|excess| format!("{}, or under Access.", ui::capitalise(&excess.replace('`', "")))))
 }
 
-/// A JSON file may give an existing secret other scopes.
+/// Counts the bindings that would lose access because a JSON file changes an existing secret's scopes.
 async fn count_lost_bindings(request: &PageRequest, entry: &Entry) -> Result<u64, Problem> {
     let Some(scopes) = entry.scopes.clone() else { return Ok(0) };
     let secret = Some(v1::SecretRef { secret: entry.name.clone(), ..request.secret() });
@@ -210,25 +226,32 @@ async fn count_lost_bindings(request: &PageRequest, entry: &Entry) -> Result<u64
     Ok(request.call(v1::PreviewSecretChangeRequest { secret, edits }).await?.count)
 }
 
-/// Reads `NAME=ID=VERSION`.
-fn read_seen(text: &str) -> Option<(&str, (&str, u64))> {
-    let (name, rest) = text.split_once('=')?;
-    let (id, version) = rest.split_once('=')?;
-    Some((name, (id, version.parse().ok()?)))
+/// An existing secret as it was at the time of the preview.
+struct PreviewedSecret<'a> {
+    id: &'a str,
+    version: u64,
 }
 
-/// Does exactly what the preview showed. The node rejects it all if a secret was created or changed since.
+/// Parses `NAME=ID=VERSION`.
+fn read_previewed(text: &str) -> Option<(&str, PreviewedSecret<'_>)> {
+    let (name, rest) = text.split_once('=')?;
+    let (id, version) = rest.split_once('=')?;
+    Some((name, PreviewedSecret { id, version: version.parse().ok()? }))
+}
+
+/// Applies exactly what the preview showed. The node rejects the whole write if a secret was created or changed since.
 pub(super) async fn write(
     request: &PageRequest,
     store: v1::StoreRef,
     entries: Vec<Entry>,
 ) -> Result<v1::SetValuesReply, Problem> {
     let seen = request.form.text("seen");
-    let seen: BTreeMap<_, _> = seen.split(' ').filter_map(read_seen).collect();
+    let seen: BTreeMap<_, _> = seen.split(' ').filter_map(read_previewed).collect();
+
     let mut message =
         v1::SetValuesRequest { store: Some(store), request_id: request.form.request_id(), ..Default::default() };
     for Entry { name, value, scopes, comment, .. } in entries {
-        // In a request for a new secret, no scopes at all would mean those of the store.
+        // For a new secret, an empty list would mean "inherit the store's scopes".
         let scopes =
             scopes.map(|scopes| if scopes.is_empty() { vec![wire::parse::SCOPES_NONE.to_owned()] } else { scopes });
         match seen.get(name.as_str()) {
@@ -237,7 +260,7 @@ pub(super) async fn write(
                 let comment = comment.unwrap_or_default();
                 message.create.push(v1::NewSecret { name, value: value.to_vec(), scopes, comment });
             }
-            Some(&(id, version)) if request.form.has("update") => {
+            Some(&PreviewedSecret { id, version }) if request.form.has("update") => {
                 let scopes = scopes.map(|scopes| v1::ScopeList { scopes });
                 message.values.push(v1::NewValue {
                     secret: id.to_owned(),
@@ -250,6 +273,7 @@ pub(super) async fn write(
             Some(_) => {}
         }
     }
+
     match request.form.all("plain") {
         _ if message.create.is_empty() && message.values.is_empty() => Ok(v1::SetValuesReply::default()),
         plain if plain.is_empty() => request.call(message).await,

@@ -6,7 +6,7 @@ use wire::{v1, v1::rule::Gives};
 
 use super::{
     accounts,
-    members::{frame, select_account},
+    members::{select_account, tabbed_page},
 };
 use crate::{
     fields::Fields,
@@ -31,13 +31,15 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     let rules = request.call(v1::ListRulesRequest { issuer: String::new(), page: request.select_page() });
     let (listed, rules, accounts) =
         futures::try_join!(request.call(v1::ListIssuersRequest {}), rules, accounts::fetch_all(request))?;
+
     let copyable = |text: &str| html! { code { (text) } (ui::copy_button("the audience")) };
     let audiences = [
         ("Pipelines log in with", copyable(&listed.login_audience)),
         ("Pods read with", copyable(&listed.lookup_audience)),
         ("Edges join with", copyable(&listed.admission_audience)),
     ];
-    let (page, tabs) = frame(request, "Issuers");
+
+    let (page, tabs) = tabbed_page(request, "Issuers");
     page.command("cinnabar issuer list".to_owned()).show(html! {
         (tabs)
         (ui::card("Issuers", render_new_issuer(request), render_issuers(request, &listed.issuers)))
@@ -57,6 +59,7 @@ fn render_issuers(request: &PageRequest, issuers: &[v1::Issuer]) -> Markup {
             html! {},
         );
     }
+
     let rows = html! {
         @for issuer in issuers {
             tr {
@@ -66,9 +69,11 @@ fn render_issuers(request: &PageRequest, issuers: &[v1::Issuer]) -> Markup {
                 td.buttons {
                     @if request.may("issuers.edit") && !issuer.client_id.is_empty() { (render_edit(request, issuer)) }
                     @if request.may("issuers.delete") {
-                        @let form = Form::new(request.url("/issuers/delete"), format!("cinnabar issuer delete {}", issuer.name));
-                        @let consequence = format!("This also deletes {} and revokes their logins.", ui::count(issuer.rules.into(), "rule"));
-                        (form.with("issuer", &issuer.name).confirm("Delete", &format!("Delete {}?", issuer.name), consequence))
+                        @let command = format!("cinnabar issuer delete {}", issuer.name);
+                        @let form = Form::new(request.url("/issuers/delete"), command).with("issuer", &issuer.name);
+                        @let rules = ui::count(issuer.rules.into(), "rule");
+                        @let consequence = format!("This also deletes {rules} and revokes their logins.");
+                        (form.confirm("Delete", &format!("Delete {}?", issuer.name), consequence))
                     }
                 }
             }
@@ -81,19 +86,28 @@ fn render_rules(request: &PageRequest, reply: &v1::ListRulesReply) -> Markup {
     if reply.rules.is_empty() {
         return ui::empty("No rules yet", "A JWT has no access until a rule matches it.", html! {});
     }
+
     let rows = html! {
         @for rule in &reply.rules {
             @let name = name_rule(rule);
             tr {
-                td.main { span.name { (name) } @for claim in format_claims(&rule.claims) { small { (ui::user_text(&claim)) } } }
+                td.main {
+                    span.name { (name) }
+                    @for claim in format_claims(&rule.claims) { small { (ui::user_text(&claim)) } }
+                }
                 td.top { (ui::user_text(&describe_result(rule))) }
                 td.wide { @if matches!(rule.gives, Some(Gives::Login(_))) { (ui::number(rule.logins.into())) } }
                 td.buttons {
                     @if request.may("issuers.delete_rule") {
-                        @let form = Form::new(request.url("/issuers/rules/delete"), format!("cinnabar issuer rule delete {name}"));
+                        @let command = format!("cinnabar issuer rule delete {name}");
+                        @let form = Form::new(request.url("/issuers/rules/delete"), command);
                         @let form = form.with("issuer", &rule.issuer).with("name", &rule.name);
-                        (form.confirm("Delete", &format!("Delete {name}?"), "Its logins are revoked and its pods lose access. Edges that joined through it are \
-                             not affected."))
+                        (form.confirm(
+                            "Delete",
+                            &format!("Delete {name}?"),
+                            "Its logins are revoked and its pods lose access. Edges that joined through it are not \
+                             affected.",
+                        ))
                     }
                 }
             }
@@ -104,29 +118,40 @@ fn render_rules(request: &PageRequest, reply: &v1::ListRulesReply) -> Markup {
 
 fn render_new_issuer(request: &PageRequest) -> Markup {
     let fetched = html! {
-        div.pair { (input("Client id", "client_id").hint("Enables SSO.")) (input("Scopes", "scopes").example("groups")) }
+        div.pair {
+            (input("Client id", "client_id").hint("Enables SSO."))
+            (input("Scopes", "scopes").placeholder("groups"))
+        }
         (render_client_fields(""))
         (text_area("Certificate authorities", "ca_pem", "Leave this empty to use the system's trusted CAs."))
     };
     let given = text_area("Key set", "keys_json", "For Kubernetes: kubectl get --raw /openid/v1/jwks");
+
     let fields = html! {
-        div.pair { (input("Name", "name").required().first()) (select("Preset", "preset", PRESETS, "github")) }
+        div.pair { (input("Name", "name").required().autofocus()) (select("Preset", "preset", PRESETS, "github")) }
         (input("URL", "url").hint("The iss claim of its JWTs. Leave this empty for github.com and gitlab.com."))
         (switch("Keys", "keys", "fetched", &[("fetched", "Fetch them", fetched), ("given", "Paste them", given)]))
         (checkbox("Replace an existing issuer with this name, keeping its rules", "replace", "yes", false))
     };
-    let command = "cinnabar issuer create {name}[{client_id=} --preset {preset}][ --url {url}][ --client-id {client_id}][ \
-         --scope {scopes:words}][ --client-secret-file {client_secret:file}][ --redirect-uri {redirect_uri}][ --ca \
-         {ca_pem:file}][{keys=given} --keys FILE][{replace=yes} --replace]";
+
+    let command = "cinnabar issuer create {name}[{client_id=} --preset {preset}][ --url {url}]\
+        [ --client-id {client_id}][ --scope {scopes:words}][ --client-secret-file {client_secret:file}]\
+        [ --redirect-uri {redirect_uri}][ --ca {ca_pem:file}][{keys=given} --keys FILE][{replace=yes} --replace]";
     let form = Form::from_template(request.url("/issuers"), command);
-    html! { @if request.may("issuers.create") { (form.dialog(("Add issuer", "small primary"), "Add issuer", fields, submit("Add"))) } }
+    html! {
+        @if request.may("issuers.create") {
+            (form.dialog("Add issuer", "small primary", "Add issuer", fields, submit("Add")))
+        }
+    }
 }
 
 fn render_client_fields(redirect_uri: &str) -> Markup {
     html! {
         div.pair {
             (input("Client secret", "client_secret").kind("password").hint("If empty, a stored secret is kept."))
-            (input("Redirect URI of the CLI", "redirect_uri").value(redirect_uri).example("http://localhost:8250/callback"))
+            (input("Redirect URI of the CLI", "redirect_uri")
+                .value(redirect_uri)
+                .placeholder("http://localhost:8250/callback"))
         }
     }
 }
@@ -137,16 +162,27 @@ fn render_edit(request: &PageRequest, issuer: &v1::Issuer) -> Markup {
     let fields = html! {
         (render_client_fields(&issuer.redirect_uri))
         div.pair {
-            (select("People get the roles of", "match", [("all", "All matching rules"), ("first", "The first matching rule")], matching))
-            (select("Claims come from", "userinfo", [("on", "ID token and userinfo"), ("off", "ID token only")], userinfo))
+            (select(
+                "People get the roles of",
+                "match",
+                [("all", "All matching rules"), ("first", "The first matching rule")],
+                matching,
+            ))
+            (select(
+                "Claims come from",
+                "userinfo",
+                [("on", "ID token and userinfo"), ("off", "ID token only")],
+                userinfo,
+            ))
         }
     };
-    let command = "cinnabar issuer edit {issuer}[ --client-secret-file {client_secret:file}][ --redirect-uri \
-         {redirect_uri|}][ --match {match}][ --userinfo {userinfo}]";
+
+    let command = "cinnabar issuer edit {issuer}[ --client-secret-file {client_secret:file}]\
+        [ --redirect-uri {redirect_uri|}][ --match {match}][ --userinfo {userinfo}]";
     let form = Form::from_template(request.url("/issuers/edit"), command).with("issuer", &issuer.name);
     let form =
         form.with("old_redirect_uri", &issuer.redirect_uri).with("old_match", matching).with("old_userinfo", userinfo);
-    form.dialog(("Edit", "small quiet"), &format!("Edit {}", issuer.name), fields, submit("Save"))
+    form.dialog("Edit", "small quiet", &format!("Edit {}", issuer.name), fields, submit("Save"))
 }
 
 fn read_options(form: &Fields, name: String) -> v1::EditIssuerRequest {
@@ -174,26 +210,51 @@ fn render_new_rule(request: &PageRequest, issuers: &[v1::Issuer], accounts: &[v1
     };
     let account_options = accounts.iter().map(|account| (account.id.as_str(), account.name.as_str()));
     let lookup = html! {
-        div.pair { (input("Service", "consumer").example("container/shop")) (select("Account", "account", account_options, &request.last_account)) }
+        div.pair {
+            (input("Service", "consumer").placeholder("container/shop"))
+            (select("Account", "account", account_options, &request.last_account))
+        }
     };
-    let admission = html! { (input("Key domains", "domains").example("global")) };
+    let admission = html! { (input("Key domains", "domains").placeholder("global")) };
+
     let issuer_options = issuers.iter().map(|issuer| (issuer.name.as_str(), issuer.name.as_str()));
     let fields = html! {
-        div.pair { (select("Issuer", "issuer", issuer_options, "")) (input("Name", "name").required().first()) }
+        div.pair { (select("Issuer", "issuer", issuer_options, "")) (input("Name", "name").required().autofocus()) }
         (text_area("Claims", "claims", "One NAME=VALUE on each line. One of them must be an id, a subject or a group."))
-        (switch("A matching token", "gives", "login", &[("login", "Logs in", login), ("lookup", "Reads", lookup), ("admission", "Admits an edge", admission)]))
+        (switch(
+            "A matching token",
+            "gives",
+            "login",
+            &[("login", "Logs in", login), ("lookup", "Reads", lookup), ("admission", "Admits an edge", admission)],
+        ))
     };
-    let command = "cinnabar issuer rule create {issuer}/{name}[ --claim {claims:lines}][ --member {member|MEMBER}][ \
-         --account {home}][ --expires-in {lifetime}][ --consumer {consumer|KIND/NAME} --account \
-         {account}][{gives=admission} --edge][ --domain {domains:words}]";
+
+    let command = "cinnabar issuer rule create {issuer}/{name}[ --claim {claims:lines}]\
+        [ --member {member|MEMBER}][ --account {home}][ --expires-in {lifetime}]\
+        [ --consumer {consumer|KIND/NAME} --account {account}][{gives=admission} --edge][ --domain {domains:words}]";
     let form = Form::from_template(request.url("/issuers/rules"), command);
-    html! { @if request.may("issuers.create_rule") { (form.dialog(("Add rule", "small primary"), "Add rule", fields, submit("Add"))) } }
+    html! {
+        @if request.may("issuers.create_rule") {
+            (form.dialog("Add rule", "small primary", "Add rule", fields, submit("Add")))
+        }
+    }
 }
 
 fn render_test(request: &PageRequest) -> Markup {
-    let token = html! { (input("Token", "token").kind("password").hint("The test grants no access and does not consume the token.").required().first()) };
+    let token = html! {
+        (input("Token", "token")
+            .kind("password")
+            .hint("The test grants no access and does not consume the token.")
+            .required()
+            .autofocus())
+    };
     let form = Form::new(request.url("/issuers/test"), "cinnabar issuer test FILE");
-    html! { @if request.may("issuers.test") { (form.dialog(("Test a token", "small"), "Test a token", token, submit("Test"))) } }
+
+    html! {
+        @if request.may("issuers.test") {
+            (form.dialog("Test a token", "small", "Test a token", token, submit("Test")))
+        }
+    }
 }
 
 pub(crate) async fn create(request: &PageRequest) -> PageResult {
@@ -206,6 +267,7 @@ pub(crate) async fn create(request: &PageRequest) -> PageResult {
         request_id: form.request_id(),
         ..Default::default()
     };
+
     if form.text("keys") == "given" {
         message.keys_json = display::non_empty(form.text("keys_json"))
             .ok_or_else(|| Problem::invalid("keys_json", "Paste the key set."))?;
@@ -213,11 +275,12 @@ pub(crate) async fn create(request: &PageRequest) -> PageResult {
         message.ca_pem = form.text("ca_pem");
         message.client_id = form.text("client_id");
         message.scopes = form.words("scopes");
-        // An issuer for people has only one preset, so nobody needs to choose it.
+        // SSO issuers have only one preset, so ignore the selected one.
         if !message.client_id.is_empty() {
             message.preset.clear();
         }
     }
+
     let reply = match read_options(form, message.name.clone()) {
         edit if edit.has_options() => request.call(v1::EditIssuerRequest { create: Some(message), ..edit }).await?,
         _ => request.call(message).await?,
@@ -230,9 +293,8 @@ pub(crate) async fn create(request: &PageRequest) -> PageResult {
 }
 
 pub(crate) async fn delete(request: &PageRequest) -> PageResult {
-    let reply = request
-        .call(v1::DeleteIssuerRequest { name: request.form.text("issuer"), request_id: request.form.request_id() })
-        .await?;
+    let message = v1::DeleteIssuerRequest { name: request.form.text("issuer"), request_id: request.form.request_id() };
+    let reply = request.call(message).await?;
     finish(&request.url("/issuers"), "issuer-deleted", reply.receipt)
 }
 
@@ -242,6 +304,7 @@ pub(crate) async fn create_rule(request: &PageRequest) -> PageResult {
     let claims: Result<Vec<_>, _> =
         lines.lines().map(str::trim).filter(|line| !line.is_empty()).map(read_claim).collect();
     let claims = claims.map_err(|advice| Problem::invalid("claims", format!("{}.", ui::capitalise(advice))))?;
+
     let gives = Some(read_result(form)?);
     let rule =
         Some(v1::Rule { issuer: form.text("issuer"), name: form.text("name"), claims, gives, ..Default::default() });
@@ -283,13 +346,18 @@ pub(crate) async fn test(request: &PageRequest) -> PageResult {
         "" => (Tone::Warn, "The token is valid, but no rule matches it.".to_owned()),
         rejection => (Tone::Bad, format!("The token was rejected: {rejection}.")),
     };
+
     let outcome = html! {
         p role="status" { (ui::user_text(&summary)) }
         @for verdict in &reply.rules {
             @if let Some(rule) = &verdict.rule {
                 p {
                     code { (name_rule(rule)) } ": "
-                    @if verdict.mismatch.is_empty() { "matches and grants " (ui::user_text(&describe_result(rule))) } @else { (ui::user_text(&verdict.mismatch)) }
+                    @if verdict.mismatch.is_empty() {
+                        "matches and grants " (ui::user_text(&describe_result(rule)))
+                    } @else {
+                        (ui::user_text(&verdict.mismatch))
+                    }
                 }
             }
         }

@@ -1,5 +1,5 @@
-//! Shows a change arriving at the edges. The script asks again until it is everywhere. It polls, because a browser has
-//! only six connections for streams of events, and the seventh tab would hang.
+//! Shows a change propagating to the edges. The script polls until every edge has it. Server-sent events would not
+//! work: browsers allow only six connections per host, so the seventh tab would hang.
 
 use maud::{Markup, html};
 use types::{Position, join_first};
@@ -11,7 +11,7 @@ use crate::{
     ui::{self, Tone, frame::show_part},
 };
 
-/// The node answers a poll as soon as the change is everywhere, or after this time.
+/// The node responds to a poll as soon as every edge has the change, or after this time.
 const WAIT_MS: u64 = 400;
 const NAMES_SHOWN: usize = 3;
 
@@ -30,11 +30,11 @@ pub(crate) async fn describe(
     store: Option<v1::StoreRef>,
     deadline_ms: u64,
 ) -> Result<Markup, Problem> {
-    let reply = request
-        .call(v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store: store.clone() })
-        .await?;
+    let message = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store: store.clone() };
+    let reply = request.call(message).await?;
     let v1::WaitLiveReply { edges_live, edges_known, controls_unheard, .. } = reply;
     let is_done = reply.is_everywhere() && edges_known > 0;
+
     let lagging = edges_known.saturating_sub(edges_live) as usize;
     let names = match reply.behind.len() {
         0 => String::new(),
@@ -47,17 +47,29 @@ pub(crate) async fn describe(
         }
         _ => join_first(&reply.behind, NAMES_SHOWN),
     };
+
+    let tone = if is_done { Tone::Good } else { Tone::Warn };
+    let poll_url = if is_done { None } else { Some(request.live_url(position, store)) };
     Ok(html! {
-        div.live.(if is_done { Tone::Good } else { Tone::Warn }.class()) data-poll=[(!is_done).then(|| request.live_url(position, store))] {
-            @if edges_known > 0 { progress value=(edges_live) max=(edges_known) aria-label="Edges that have the change" {} }
+        div.live.(tone.class()) data-poll=[poll_url] {
+            @if edges_known > 0 {
+                progress value=(edges_live) max=(edges_known) aria-label="Edges that have the change" {}
+            }
             span title="Edges that have been unreachable for 10 minutes are not counted." {
                 @if edges_known == 0 {
                     "No edge has reported in the last 10 minutes."
                 } @else {
                     "Live on " (ui::number(edges_live.into())) " of " (ui::count(edges_known.into(), "edge"))
-                    @if !names.is_empty() { "; " strong { (names) } @if lagging == 1 { " is behind" } @else { " are behind" } }
-                    @if !reply.behind_relays.is_empty() { ": " (display::tree::describe_missing(&reply.behind_relays, NAMES_SHOWN)) }
-                    @if controls_unheard > 0 { "; edges connected to " (ui::count(controls_unheard.into(), "control node")) " are not counted" }
+                    @if !names.is_empty() {
+                        "; " strong { (names) }
+                        @if lagging == 1 { " is behind" } @else { " are behind" }
+                    }
+                    @if !reply.behind_relays.is_empty() {
+                        ": " (display::tree::describe_missing(&reply.behind_relays, NAMES_SHOWN))
+                    }
+                    @if controls_unheard > 0 {
+                        "; edges connected to " (ui::count(controls_unheard.into(), "control node")) " are not counted"
+                    }
                 }
             }
         }

@@ -24,8 +24,8 @@ const ROLES: [(&str, &str); 6] = [
     ("super-administrator", "Super Administrator: everything"),
 ];
 
-/// Begins one of the pages below Access.
-pub(crate) fn frame<'a>(request: &'a PageRequest, current: &str) -> (Page<'a>, Markup) {
+/// Returns the page and tab bar shared by the Access section.
+pub(crate) fn tabbed_page<'a>(request: &'a PageRequest, current: &str) -> (Page<'a>, Markup) {
     let quota = if request.account.is_some() { request.account_url("/quota") } else { request.url("/quota") };
     let views = [
         ("Members", request.url("/members"), "members.list"),
@@ -38,30 +38,24 @@ pub(crate) fn frame<'a>(request: &'a PageRequest, current: &str) -> (Page<'a>, M
         .filter(|(label, _, needs)| request.may_anywhere(needs) && (*label != "Quota" || request.sees_whole_account()))
         .map(|(label, url, _)| (label, url, label == current))
         .collect();
+
     (Page::new(request, Section::Access, "Access"), ui::tabs("Access", &views))
 }
 
-/// Writes a role as the command line does: `ROLE[@ACCOUNT[/STORE]]`.
+/// Formats a role as the CLI does: `ROLE[@ACCOUNT[/STORE]]`.
 pub(crate) fn describe_grant(grant: &v1::TokenGrant) -> String {
-    format!(
-        "{}{}",
-        grant.role,
-        describe_place("@", [(&grant.account_name, &grant.account), (&grant.store_name, &grant.store)])
-    )
+    let account = describe_segment("@", &grant.account_name, &grant.account);
+    let store = describe_segment("/", &grant.store_name, &grant.store);
+    format!("{}{account}{store}", grant.role)
 }
 
-/// `parts` has the name and the id of an account and of a store.
-pub(crate) fn describe_place(prefix: &str, parts: [(&String, &String); 2]) -> String {
-    let shown = parts.map(|(name, id)| types::escape_invisible(if name.is_empty() { id } else { name }).into_owned());
-    shown
-        .iter()
-        .zip([prefix, "/"])
-        .filter(|(part, _)| !part.is_empty())
-        .map(|(part, before)| format!("{before}{part}"))
-        .collect()
+/// Returns `prefix` followed by the name of an account or store, or else its id. Returns nothing if both are empty.
+pub(crate) fn describe_segment(prefix: &str, name: &str, id: &str) -> String {
+    let label = types::escape_invisible(if name.is_empty() { id } else { name });
+    if label.is_empty() { String::new() } else { format!("{prefix}{label}") }
 }
 
-/// Offers the whole cluster last, and only to those who may give it away.
+/// Renders an account picker. The last option is the whole cluster, if the user may grant cluster-wide roles.
 pub(crate) fn select_account(
     request: &PageRequest,
     label: &str,
@@ -79,14 +73,18 @@ pub(crate) fn select_account(
 }
 
 pub(crate) fn role_fields(request: &PageRequest, accounts: &[v1::Account]) -> Markup {
-    let usual = accounts
+    let default_account = accounts
         .iter()
         .find(|account| account.id == request.last_account)
         .or(accounts.first())
         .map_or("", |account| &account.id);
+
     html! {
         (select("Role", "role", ROLES, "reporter"))
-        div.pair { (select_account(request, "Applies to", "account", accounts, usual)) (input("Limit to store", "store").example("all stores")) }
+        div.pair {
+            (select_account(request, "Applies to", "account", accounts, default_account))
+            (input("Limit to store", "store").placeholder("all stores"))
+        }
     }
 }
 
@@ -99,11 +97,11 @@ pub(crate) fn read_role(form: &Fields) -> v1::TokenGrant {
     }
 }
 
-fn refer(form: &Fields) -> Option<v1::MemberRef> {
+fn member_ref(form: &Fields) -> Option<v1::MemberRef> {
     Some(v1::MemberRef { account: form.text("home"), name: form.text("member") })
 }
 
-/// The command line takes a member's home from `--account`.
+/// The CLI takes a member's home account from `--account`.
 fn describe_command(member: &v1::RoleMember, verb: &str, role: &str) -> String {
     let home = if member.account_id.is_empty() { String::new() } else { format!(" --account {}", member.account_id) };
     format!("cinnabar role {verb} {}{role}{home}", quote(&member.name))
@@ -112,6 +110,7 @@ fn describe_command(member: &v1::RoleMember, verb: &str, role: &str) -> String {
 pub(crate) async fn list(request: &PageRequest) -> PageResult {
     let message = v1::ListMembersRequest { account: String::new(), page: request.select_page() };
     let (reply, accounts) = futures::try_join!(request.call(message), accounts::fetch_all(request))?;
+
     let form = |member: &v1::RoleMember, action: &str, role: &str| {
         Form::new(request.url(action), describe_command(member, "revoke", role))
             .with("home", &member.account_id)
@@ -120,7 +119,10 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     let rows = html! {
         @for member in &reply.members {
             tr {
-                td.main.top { span.name { (ui::user_text(&member.name)) } @if !member.account_id.is_empty() { small { "of " (ui::user_text(&member.account_name)) } } }
+                td.main.top {
+                    span.name { (ui::user_text(&member.name)) }
+                    @if !member.account_id.is_empty() { small { "of " (ui::user_text(&member.account_name)) } }
+                }
                 td {
                     div.chips {
                         @for grant in &member.roles {
@@ -129,8 +131,15 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
                                 (role)
                                 @if request.may("members.revoke") {
                                     @let form = form(member, "/members/revoke", &format!(" {}", quote(&role)));
-                                    @let form = form.with("role", &grant.role).with("account", &grant.account).with("store", &grant.store);
-                                    (form.confirm("Remove", &format!("Remove {role}?"), "The member's tokens lose this role immediately."))
+                                    @let form = form
+                                        .with("role", &grant.role)
+                                        .with("account", &grant.account)
+                                        .with("store", &grant.store);
+                                    (form.confirm(
+                                        "Remove",
+                                        &format!("Remove {role}?"),
+                                        "The member's tokens lose this role immediately.",
+                                    ))
                                 }
                             }
                         }
@@ -140,30 +149,49 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
                 td.wide { (member.token_ids.len()) }
                 td.buttons {
                     @if request.may("members.delete") {
-                        @let consequence = format!("This also revokes {} and deletes the member's issuer rules.", ui::count(member.token_ids.len() as u64, "token"));
-                        (form(member, "/members/delete", " --all").confirm("Delete", &format!("Delete {}?", types::escape_invisible(&member.name)), consequence))
+                        @let tokens = ui::count(member.token_ids.len() as u64, "token");
+                        @let consequence = format!("This also revokes {tokens} and deletes the member's issuer rules.");
+                        @let title = format!("Delete {}?", types::escape_invisible(&member.name));
+                        (form(member, "/members/delete", " --all").confirm("Delete", &title, consequence))
                     }
                 }
             }
         }
     };
+
     let grant = html! {
         @if request.may("members.grant") && request.sees_whole_account() {
             @let fields = html! {
-                (input("Member", "member").example("ana@example.com").hint("A person or a pipeline. A new name creates a member.").required().first())
+                (input("Member", "member")
+                    .placeholder("ana@example.com")
+                    .hint("A person or a pipeline. A new name creates a member.")
+                    .required()
+                    .autofocus())
                 (role_fields(request, &accounts))
             };
-            @let home = if request.who.all_accounts { "[  # if the member belongs to the account, add --account {account}]" } else { " --account {account}" };
-            @let form = Form::from_template(request.url("/members/grant"), format!("cinnabar role grant {{member}} {{role}}{ROLE_TARGET}{home}"));
-            (form.dialog(("Grant role", "primary"), "Grant role", fields, submit("Grant")))
+            @let home = if request.who.all_accounts {
+                "[  # if the member belongs to the account, add --account {account}]"
+            } else {
+                " --account {account}"
+            };
+            @let form = Form::from_template(
+                request.url("/members/grant"),
+                format!("cinnabar role grant {{member}} {{role}}{ROLE_TARGET}{home}"),
+            );
+            (form.dialog("Grant role", "primary", "Grant role", fields, submit("Grant")))
         }
     };
-    let (page, tabs) = frame(request, "Members");
+
+    let (page, tabs) = tabbed_page(request, "Members");
     page.actions(grant).command("cinnabar role list".to_owned()).show(html! {
         (tabs)
         div.card {
             @if reply.members.is_empty() {
-                (ui::empty("No members yet", "Grant a role to a person or a pipeline, and then create a token for them.", html! {}))
+                (ui::empty(
+                    "No members yet",
+                    "Grant a role to a person or a pipeline, and then create a token for them.",
+                    html! {},
+                ))
             } @else {
                 (ui::table(&["Member", "Roles", "~Tokens", ""], rows))
             }
@@ -173,13 +201,14 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
 }
 
 /// Finds the member among those of the role's account, and then among those of the cluster. A new member's home is the
-/// cluster, or the role's account if the visitor administers only accounts.
+/// cluster, or the role's account if the user administers only accounts.
 pub(crate) async fn grant(request: &PageRequest) -> PageResult {
     let form = &request.form;
     let role = read_role(&request.form);
-    let at = |home: &str| Some(v1::MemberRef { account: home.to_owned(), name: form.text("member") });
-    let usual_home = if request.who.all_accounts { "" } else { &role.account };
-    for member in [at(&role.account), at(usual_home)] {
+    let member_in = |home: &str| Some(v1::MemberRef { account: home.to_owned(), name: form.text("member") });
+    let default_home = if request.who.all_accounts { "" } else { &role.account };
+
+    for member in [member_in(&role.account), member_in(default_home)] {
         match request.call(v1::ShowMemberRequest { member: member.clone() }).await {
             Err(problem) if problem.kind == ErrorKind::NotFound => continue,
             found => found?,
@@ -187,27 +216,26 @@ pub(crate) async fn grant(request: &PageRequest) -> PageResult {
         request.call(v1::GrantRoleRequest { member, role: Some(role), request_id: form.request_id() }).await?;
         return finish(&request.url("/members"), "granted", None);
     }
-    request
-        .call(v1::CreateMemberRequest {
-            member: at(usual_home),
-            roles: vec![role],
-            request_id: form.second_request_id(),
-        })
-        .await?;
+
+    let message = v1::CreateMemberRequest {
+        member: member_in(default_home),
+        roles: vec![role],
+        request_id: form.second_request_id(),
+    };
+    request.call(message).await?;
     finish(&request.url("/members"), "member-created", None)
 }
 
 pub(crate) async fn revoke(request: &PageRequest) -> PageResult {
     let form = &request.form;
-    request
-        .call(v1::RevokeRoleRequest { member: refer(form), role: Some(read_role(form)), request_id: form.request_id() })
-        .await?;
+    let message =
+        v1::RevokeRoleRequest { member: member_ref(form), role: Some(read_role(form)), request_id: form.request_id() };
+    request.call(message).await?;
     finish(&request.url("/members"), "role-revoked", None)
 }
 
 pub(crate) async fn delete(request: &PageRequest) -> PageResult {
-    request
-        .call(v1::DeleteMemberRequest { member: refer(&request.form), request_id: request.form.request_id() })
-        .await?;
+    let message = v1::DeleteMemberRequest { member: member_ref(&request.form), request_id: request.form.request_id() };
+    request.call(message).await?;
     finish(&request.url("/members"), "member-deleted", None)
 }

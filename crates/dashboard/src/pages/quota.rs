@@ -3,7 +3,7 @@
 use maud::html;
 use wire::v1;
 
-use super::members::frame;
+use super::members::tabbed_page;
 use crate::{
     request::{PageRequest, PageResult, finish},
     ui::{
@@ -26,32 +26,48 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         ("Tokens", "tokens_max", quota.tokens_max),
         ("Value size in bytes", "value_bytes_max", quota.value_bytes_max),
     ];
-    let command = "quota set[ --secrets {secrets_max}][ --stores {stores_max}][ --tokens {tokens_max}][ --value-bytes \
-         {value_bytes_max}]";
+
+    let command = "quota set[ --secrets {secrets_max}][ --stores {stores_max}][ --tokens {tokens_max}]\
+        [ --value-bytes {value_bytes_max}]";
     let change = html! {
         @if request.may("accounts.set_quota") {
-            // The fields begin empty, so that a limit that the visitor leaves alone is not written.
-            @let fields = html! { div.pair { @for (label, name, now) in limits { (input(label, name).kind("number").example(&now.to_string())) } } };
+            // The fields start empty, so that only the limits that the user fills in are written.
+            @let fields = html! {
+                div.pair {
+                    @for (label, name, current) in limits {
+                        (input(label, name).kind("number").placeholder(&current.to_string()))
+                    }
+                }
+            };
             @let form = Form::in_account(request, request.account_url("/quota"), command);
-            (form.dialog(("Change quota", "primary"), "Change quota", html! { p { "Empty fields keep their current limit." } (fields) }, submit("Save")))
+            (form.dialog(
+                "Change quota",
+                "primary",
+                "Change quota",
+                html! { p { "Empty fields keep their current limit." } (fields) },
+                submit("Save"),
+            ))
         }
     };
+
     let body = html! {
-        @for (label, used, most) in uses {
+        @for (label, used, limit) in uses {
+            @let is_nearly_full = used.saturating_mul(10) >= limit.saturating_mul(9);
             div.hero {
                 p.name { (label) }
-                div.live.(if used.saturating_mul(10) >= most.saturating_mul(9) { Tone::Warn } else { Tone::Plain }.class()) {
-                    progress value=(used) max=(most.max(1)) aria-label=(label) {}
-                    span { (ui::number(used)) " of " (ui::number(most)) }
+                div.live.(if is_nearly_full { Tone::Warn } else { Tone::Plain }.class()) {
+                    progress value=(used) max=(limit.max(1)) aria-label=(label) {}
+                    span { (ui::number(used)) " of " (ui::number(limit)) }
                 }
             }
         }
         (ui::facts(&[
             ("Maximum value size", html! { (ui::count(quota.value_bytes_max, "byte")) }),
-            ("Deleted secrets are kept for", html! { (ui::span_of_time(quota.undelete_window_ms)) }),
+            ("Deleted secrets are kept for", html! { (ui::approximate_duration(quota.undelete_window_ms)) }),
         ]))
     };
-    let (page, tabs) = frame(request, "Quota");
+
+    let (page, tabs) = tabbed_page(request, "Quota");
     page.actions(change)
         .command(request.command("quota show"))
         .show(html! { (tabs) (ui::card(&format!("Quota of {}", request.account_name()), html! {}, body)) })
@@ -68,6 +84,7 @@ pub(crate) async fn change(request: &PageRequest) -> PageResult {
         request_id: form.request_id(),
         ..Default::default()
     };
+
     request.call(message).await?;
     finish(&request.account_url("/quota"), "saved", None)
 }

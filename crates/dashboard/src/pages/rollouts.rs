@@ -1,4 +1,4 @@
-//! The list of an account's rollouts, and the card that shows and steers one on the page of its secret.
+//! The list of an account's rollouts, and the rollout card with its controls on a secret's page.
 
 use display::rollouts::{describe_edges, describe_plan, describe_stage, describe_untried, name_secrets, name_state};
 use maud::{Markup, html};
@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// Each action has its word on the command line, and says what it does.
+/// Each action with its CLI subcommand and a description of its effect.
 const ACTIONS: [(RolloutAction, &str, &str); 4] = [
     (RolloutAction::Pause, "pause", "The rollout stays at its current stage. A failure still rolls it back."),
     (RolloutAction::Resume, "resume", "The rollout advances when its stage is healthy."),
@@ -28,6 +28,7 @@ const ACTIONS: [(RolloutAction, &str, &str); 4] = [
 pub(crate) async fn list(request: &PageRequest) -> PageResult {
     let message = v1::ListRolloutsRequest { account: request.account_id(), only_running: false };
     let v1::ListRolloutsReply { rollouts, left_out } = request.call(message).await?;
+
     let rows = html! {
         @for rollout in &rollouts {
             @let first = rollout.secrets.first().map_or("", |secret| secret.name.as_str());
@@ -40,10 +41,14 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
             }
         }
     };
+
     let advice =
         ui::with_code("`cinnabar secret set STORE/NAME --stages 10%,50%` tests a new value on a few edges first.");
     Page::new(request, Section::Rollouts, "Rollouts").command(request.command("rollout list")).show(html! {
-        @if left_out > 0 { (ui::callout(Tone::Plain, html! { p { (left_out) " older rollouts are not shown. See each secret's page." } })) }
+        @if left_out > 0 {
+            @let text = html! { p { (left_out) " older rollouts are not shown. See each secret's page." } };
+            (ui::callout(Tone::Plain, text))
+        }
         div.card #rollouts data-renewed[rollouts.iter().any(|rollout| rollout.ended_ms == 0)] {
             @if rollouts.is_empty() {
                 (ui::empty("No rollouts yet", advice, html! {}))
@@ -58,25 +63,33 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
 pub(crate) async fn render_card(request: &PageRequest, secret_id: &str) -> Result<Markup, Problem> {
     let rollout = match request.api.call(v1::ShowRolloutRequest { secret: Some(request.secret()), id: None }).await {
         Ok(rollout) => rollout,
-        // A node that is older than rollouts may answer.
+        // The responding node may predate rollouts.
         Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Unsupported) => {
             return Ok(Markup::default());
         }
         Err(error) => return Err(error.into()),
     };
+
     let is_running = rollout.ended_ms == 0;
-    let needless = if rollout.state() == RolloutState::Paused { RolloutAction::Pause } else { RolloutAction::Resume };
+    let hidden_action =
+        if rollout.state() == RolloutState::Paused { RolloutAction::Pause } else { RolloutAction::Resume };
     let actions = html! {
         @if is_running && request.may("rollouts.steer") {
-            @for (_, word, effect) in ACTIONS.iter().filter(|(action, ..)| *action != needless) {
+            @for (_, word, effect) in ACTIONS.iter().filter(|(action, ..)| *action != hidden_action) {
                 @let label = ui::capitalise(word);
                 @let command = format!("rollout {word} {}[ --reason={{reason}}]", request.secret_path());
                 @let form = Form::in_account(request, request.secret_url("/rollout"), &command);
-                @let fields = html! { p { (effect) } (input("Reason", "reason").hint("Optional. Recorded in the audit log.")) };
-                (form.with("id", secret_id).with("rollout", display::format_position(rollout.id)).with("step", word).dialog((label.as_str(), "small"), &format!("{label} the rollout"), fields, submit(&label)))
+                @let fields = html! {
+                    p { (effect) }
+                    (input("Reason", "reason").hint("Optional. Recorded in the audit log."))
+                };
+                @let form =
+                    form.with("id", secret_id).with("rollout", display::format_position(rollout.id)).with("step", word);
+                (form.dialog(&label, "small", &format!("{label} the rollout"), fields, submit(&label)))
             }
         }
     };
+
     let versions: Vec<_> =
         rollout.secrets.iter().map(|secret| format!("{} v{}", secret.name, secret.version)).collect();
     let mut facts = vec![
@@ -86,8 +99,13 @@ pub(crate) async fn render_card(request: &PageRequest, secret_id: &str) -> Resul
         ("Stage", ui::user_text(&describe_stage(&rollout))),
         if is_running { ("Began", ui::when(rollout.began_ms)) } else { ("Ended", ui::when(rollout.ended_ms)) },
     ];
-    facts.extend(describe_untried(&rollout).map(|untried| ("Untried", ui::user_text(&untried))));
-    facts.extend((!rollout.reason.contains(&rollout.warning)).then(|| ("Warning", ui::user_text(&rollout.warning))));
+    if let Some(untried) = describe_untried(&rollout) {
+        facts.push(("Untried", ui::user_text(&untried)));
+    }
+    if !rollout.reason.contains(&rollout.warning) {
+        facts.push(("Warning", ui::user_text(&rollout.warning)));
+    }
+
     let reached: u32 = rollout.stages.iter().map(|stage| stage.edges).sum();
     let body = html! {
         @if is_running {
@@ -113,7 +131,8 @@ pub(crate) async fn steer(request: &PageRequest) -> PageResult {
     let secret = request.secret_in_form();
     let reason = form.text("reason");
     let request_id = form.request_id();
-    // The visitor has judged the rollout on the page, and must not promote a value that was written since.
+
+    // Pin the rollout that the user saw, so that a value written since cannot be promoted by mistake.
     let id = form.text("rollout").parse::<types::Position>().ok().map(v1::Position::from);
     let reply = request.call(v1::SteerRolloutRequest { secret, action: action.into(), reason, request_id, id }).await?;
     finish(&request.secret_url(""), "saved", reply.receipt)

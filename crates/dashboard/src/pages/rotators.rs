@@ -12,9 +12,10 @@ use crate::{
 pub(super) async fn render_card(request: &PageRequest) -> Result<Option<Markup>, Problem> {
     let message = v1::ListRotatorsRequest { secret: Some(request.secret()), ..Default::default() };
     let Some(group) = request.call(message).await?.rotators.pop() else { return Ok(None) };
+
     let facts = [
         ("Secrets", ui::chips(&group.secrets, "")),
-        ("Every", html! { (ui::span_of_time(group.schedule.unwrap_or_default().every_ms)) }),
+        ("Every", html! { (ui::approximate_duration(group.schedule.unwrap_or_default().every_ms)) }),
         ("Next due", ui::when(group.due_ms)),
     ];
     let body = html! {

@@ -1,4 +1,4 @@
-//! Searches all stores of an account that the visitor can see.
+//! Searches all stores of an account that the user can see.
 
 use maud::{Markup, html};
 use wire::v1;
@@ -13,15 +13,10 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let search = request.query.text("search");
     let store = Some(request.store_named(""));
     let filter = Some(v1::SecretFilter { search: search.clone(), unused_for_ms: None });
-    let found = request
-        .call(v1::BrowseSecretsRequest {
-            store,
-            skip: request.count_skipped(),
-            take: ROWS,
-            filter,
-            ..Default::default()
-        })
-        .await?;
+    let message =
+        v1::BrowseSecretsRequest { store, skip: request.row_offset(), take: ROWS, filter, ..Default::default() };
+    let found = request.call(message).await?;
+
     let rows = html! {
         @for secret in &found.secrets {
             tr {
@@ -35,13 +30,17 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
             }
         }
     };
+
     let page = Page::new(request, Section::Secrets, "Search")
-        .below("Stores", request.account_url("/stores"))
+        .breadcrumb("Stores", request.account_url("/stores"))
         .actions(render_form(request));
     page.command(request.command(format!("secret list --search {}", quote(&search)))).show(html! {
         div.card {
-            @if found.total == 0 { (ui::empty("Nothing matches", "Try a shorter part of a name or a comment.", html! {})) }
-            @else { (ui::table(&["Name", "Store", "~Type", "~Changed"], rows)) }
+            @if found.total == 0 {
+                (ui::empty("Nothing matches", "Try a shorter part of a name or a comment.", html! {}))
+            } @else {
+                (ui::table(&["Name", "Store", "~Type", "~Changed"], rows))
+            }
             (ui::pager::by_number(request, found.total))
         }
     })
@@ -50,7 +49,8 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
 pub(super) fn render_form(request: &PageRequest) -> Markup {
     html! {
         form.search role="search" action=(request.account_url("/search")) autocomplete="off" {
-            input type="search" name="search" value=(request.query.text("search")) placeholder="Search all stores" aria-label="Search all stores";
+            input type="search" name="search" value=(request.query.text("search")) placeholder="Search all stores"
+                aria-label="Search all stores";
         }
     }
 }

@@ -18,19 +18,21 @@ use crate::{
 };
 
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
-    let named = || Some(request.secret());
+    let secret_ref = || Some(request.secret());
     let (secret, store, versions, usage, readers) = futures::try_join!(
-        request.call(v1::ShowSecretRequest { secret: named() }),
+        request.call(v1::ShowSecretRequest { secret: secret_ref() }),
         request.call(v1::ShowStoreRequest { store: Some(request.store()) }),
-        request.call(v1::ListVersionsRequest { secret: named() }),
-        request.call(v1::ListUsageRequest { secret: named(), page: request.select_page() }),
-        request.call(v1::ListReadersRequest { secret: named() }),
+        request.call(v1::ListVersionsRequest { secret: secret_ref() }),
+        request.call(v1::ListUsageRequest { secret: secret_ref(), page: request.select_page() }),
+        request.call(v1::ListReadersRequest { secret: secret_ref() }),
     )?;
+
     let live = live::describe(request, secret.changed.unwrap_or_default().into(), Some(request.store()), 0).await?;
     let rollout = rollouts::render_card(request, &secret.id).await?;
     let holders = render_holders(request).await?;
     let value = variables::fetch_one(request, &secret).await?;
     let rotation = super::rotators::render_card(request).await?;
+
     let may_write = |operation| rotation.is_none() && request.may(operation);
     let has_candidate = secret.candidate_version != 0;
     let actions = html! {
@@ -39,32 +41,44 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         @if request.may("secrets.change") { a.button href=(request.secret_url("/edit")) { "Edit" } }
         @if may_write("secrets.set_value") { a.button.primary href=(request.secret_url("/value")) { "New value" } }
     };
+
     let mut facts = vec![
         (
             "Permission scope",
-            html! { (ui::chips(&secret.scopes, "none")) @if secret.scopes_of_store { span.faint { " inherited from the store" } } },
+            html! {
+                (ui::chips(&secret.scopes, "none"))
+                @if secret.scopes_of_store { span.faint { " inherited from the store" } }
+            },
         ),
         ("Changed", ui::when(secret.modified_ms)),
         ("Last read", ui::day_of_read(secret.last_read_ms)),
     ];
-    facts.extend((secret.expires_ms != 0).then(|| ("Expires", ui::when(secret.expires_ms))));
-    facts.extend(
-        (secret.rotate_every_ms != 0).then(|| ("Rotate every", html! { (ui::span_of_time(secret.rotate_every_ms)) })),
-    );
+    if secret.expires_ms != 0 {
+        facts.push(("Expires", ui::when(secret.expires_ms)));
+    }
+    if secret.rotate_every_ms != 0 {
+        facts.push(("Rotate every", html! { (ui::approximate_duration(secret.rotate_every_ms)) }));
+    }
     facts.push(("Status", render_status(&secret)));
+
     let lead = html! { @if !secret.comment.is_empty() { (ui::user_text(&secret.comment)) } };
     let history = html! {
         @if request.may("audit.list") {
-            a.button.small.quiet href=(request.url(&format!("/audit?account={}&secret={}", store.account_id, secret.id))) { "Audit log" }
+            @let url = request.url(&format!("/audit?account={}&secret={}", store.account_id, secret.id));
+            a.button.small.quiet href=(url) { "Audit log" }
         }
     };
+
     Page::in_store(request, &secret.name)
         .lead(lead)
         .actions(actions)
         .command(request.command(format!("secret show {}", request.secret_path())))
         .show(html! {
             div.card {
-                div.hero { p.figure #version data-renewed[has_candidate] { "Version " (secret.current_version) } (live) }
+                div.hero {
+                    p.figure #version data-renewed[has_candidate] { "Version " (secret.current_version) }
+                    (live)
+                }
                 (ui::facts(&facts))
             }
             @if let Some(value) = &value { (variables::render_card(value)) }
@@ -72,20 +86,24 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
             (rollout)
             (ui::card("Used by", html! {}, render_usage(request, &usage, &readers.readers)))
             (holders)
-            div #versions data-renewed[has_candidate] { (ui::card("Versions", history, render_versions(request, &secret.id, &versions.versions))) }
+            div #versions data-renewed[has_candidate] {
+                (ui::card("Versions", history, render_versions(request, &secret.id, &versions.versions)))
+            }
         })
 }
 
 async fn render_holders(request: &PageRequest) -> Result<Markup, Problem> {
-    let reply =
-        match request.api.call(v1::ListHoldersRequest { secret: Some(request.secret()), ..Default::default() }).await {
-            // A node of an earlier release may respond.
-            Err(error) if error.kind == wire::ErrorKind::Unsupported => return Ok(Markup::default()),
-            reply => reply?,
-        };
+    let message = v1::ListHoldersRequest { secret: Some(request.secret()), ..Default::default() };
+    let reply = match request.api.call(message).await {
+        // A node of an earlier release may respond.
+        Err(error) if error.kind == wire::ErrorKind::Unsupported => return Ok(Markup::default()),
+        reply => reply?,
+    };
+
     let rows = html! {
         @for holder in &reply.holders {
-            @let holds = display::holders::describe_holding(holder.version, reply.current_version, holder.certain, holder.lost);
+            @let holds =
+                display::holders::describe_holding(holder.version, reply.current_version, holder.certain, holder.lost);
             @let tone = if holder.version == reply.current_version && !holder.lost { Tone::Plain } else { Tone::Warn };
             tr {
                 td.top { (ui::user_text(&holder.consumer)) }
@@ -96,13 +114,20 @@ async fn render_holders(request: &PageRequest) -> Result<Markup, Problem> {
             }
         }
     };
+
     let body = html! {
-        @if reply.holders.is_empty() { (ui::empty("No known holders", "Services appear here shortly after they read the secret.", html! {})) }
-        @else { (ui::table(&["Service", "Holds", "Node", "~Last seen", "~Instance"], rows)) }
+        @if reply.holders.is_empty() {
+            (ui::empty("No known holders", "Services appear here shortly after they read the secret.", html! {}))
+        } @else {
+            (ui::table(&["Service", "Holds", "Node", "~Last seen", "~Instance"], rows))
+        }
     };
+
     Ok(html! {
         (ui::card("Held by", html! {}, body))
-        @for gap in display::holders::describe_missing_holders(&reply) { (ui::callout(Tone::Warn, html! { p { "Holders: " (gap) "." } })) }
+        @for gap in display::holders::describe_missing_holders(&reply) {
+            (ui::callout(Tone::Warn, html! { p { "Holders: " (gap) "." } }))
+        }
     })
 }
 
@@ -113,22 +138,19 @@ fn render_duplicate(request: &PageRequest, secret: &v1::Secret, store: &v1::Stor
         request.secret_path()
     );
     let fields = html! {
-        (input("Name", "name").hint("The copy gets the current value, in the same store.").required().first())
+        (input("Name", "name").hint("The copy gets the current value, in the same store.").required().autofocus())
         (scope_fields(&store.scopes, (!secret.scopes_of_store).then_some(&secret.scopes)))
         (input("Comment", "comment"))
     };
-    Form::in_account(request, request.secret_url("/duplicate"), &command).with("id", &secret.id).dialog(
-        ("Duplicate", ""),
-        &format!("Duplicate {}", secret.name),
-        fields,
-        submit("Save"),
-    )
+
+    let form = Form::in_account(request, request.secret_url("/duplicate"), &command).with("id", &secret.id);
+    form.dialog("Duplicate", "", &format!("Duplicate {}", secret.name), fields, submit("Save"))
 }
 
 fn render_versions(request: &PageRequest, id: &str, versions: &[v1::SecretVersion]) -> Markup {
-    let path = request.secret_path();
     let rows = html! {
-        @for v1::SecretVersion { version, created_ms, current, previous, candidate, dropped_until_ms, author, .. } in versions {
+        @for entry in versions {
+            @let v1::SecretVersion { version, current, previous, candidate, dropped_until_ms, .. } = entry;
             tr {
                 td {
                     span.name { "v" (version) } " "
@@ -137,17 +159,14 @@ fn render_versions(request: &PageRequest, id: &str, versions: &[v1::SecretVersio
                     @if *candidate { (ui::badge(Tone::Warn, "Candidate")) }
                     @if *dropped_until_ms > 0 { (ui::badge(Tone::Bad, "Dropped")) }
                 }
-                td.wide { (ui::principal(author)) }
-                td.wide { (ui::when(*created_ms)) }
+                td.wide { (ui::principal(&entry.author)) }
+                td.wide { (ui::when(entry.created_ms)) }
                 td.buttons {
                     @if !current && !candidate && *dropped_until_ms == 0 && request.may("secrets.move_pointer") {
-                        @let form = Form::new(request.secret_url("/rollback"), request.command(format!("secret rollback {path} {version}")));
-                        @let text = html! { p { "Every edge will serve the value of this version. The current one is kept." } };
-                        (form.with("id", id).with("version", version).dialog(("Roll back", "small"), &format!("Roll back to version {version}?"), text, submit("Roll back")))
+                        (render_rollback(request, id, *version))
                     }
                     @if !current && request.may("secrets.destroy") {
-                        @let form = Form::new(request.secret_url("/destroy"), request.command(format!("secret destroy {path} --exact {version}")));
-                        (form.with("id", id).with("version", version).confirm("Destroy", &format!("Destroy version {version}?"), "You will not be able to roll back to it."))
+                        (render_destroy(request, id, *version))
                     }
                 }
             }
@@ -156,16 +175,30 @@ fn render_versions(request: &PageRequest, id: &str, versions: &[v1::SecretVersio
     ui::table(&["Version", "~By", "~Written", ""], rows)
 }
 
-/// Lists the bindings, and then those who have read the secret and have no binding any more.
+fn render_rollback(request: &PageRequest, id: &str, version: u64) -> Markup {
+    let command = request.command(format!("secret rollback {} {version}", request.secret_path()));
+    let form = Form::new(request.secret_url("/rollback"), command).with("id", id).with("version", version);
+    let text = html! { p { "Every edge will serve the value of this version. The current one is kept." } };
+    form.dialog("Roll back", "small", &format!("Roll back to version {version}?"), text, submit("Roll back"))
+}
+
+fn render_destroy(request: &PageRequest, id: &str, version: u64) -> Markup {
+    let command = request.command(format!("secret destroy {} --exact {version}", request.secret_path()));
+    let form = Form::new(request.secret_url("/destroy"), command).with("id", id).with("version", version);
+    form.confirm("Destroy", &format!("Destroy version {version}?"), "You will not be able to roll back to it.")
+}
+
+/// Lists the bindings, followed by past readers that are no longer bound.
 pub(crate) fn render_usage(request: &PageRequest, usage: &v1::ListUsageReply, readers: &[v1::SecretReader]) -> Markup {
-    let is_whole = usage.next_page.is_empty() && !request.query.has("after");
+    let is_only_page = usage.next_page.is_empty() && !request.query.has("after");
     let is_bound = |reader: &v1::SecretReader| {
         usage
             .uses
             .iter()
             .any(|used| (used.consumer_kind, &used.consumer_name) == (reader.consumer_kind, &reader.consumer_name))
     };
-    let former: Vec<_> = readers.iter().filter(|reader| is_whole && !is_bound(reader)).collect();
+    let former: Vec<_> = readers.iter().filter(|reader| is_only_page && !is_bound(reader)).collect();
+
     if usage.uses.is_empty() && former.is_empty() {
         let services = html! { a.button href=(request.account_url("/services")) { "Go to Services" } };
         return ui::empty(
@@ -174,6 +207,7 @@ pub(crate) fn render_usage(request: &PageRequest, usage: &v1::ListUsageReply, re
             services,
         );
     }
+
     let rows = html! {
         @for used in &usage.uses {
             tr {
@@ -195,7 +229,11 @@ pub(crate) fn render_usage(request: &PageRequest, usage: &v1::ListUsageReply, re
             }
         }
     };
-    html! { (ui::table(&["Service", "Variable name", "Last read", "~At"], rows)) (ui::pager::by_token(request, &usage.next_page)) }
+
+    html! {
+        (ui::table(&["Service", "Variable name", "Last read", "~At"], rows))
+        (ui::pager::by_token(request, &usage.next_page))
+    }
 }
 
 pub(crate) async fn duplicate(request: &PageRequest) -> PageResult {
@@ -204,22 +242,21 @@ pub(crate) async fn duplicate(request: &PageRequest) -> PageResult {
     let scopes = read_scopes(form);
     let comment = form.text("comment");
     let request_id = form.request_id();
-    let reply = request
-        .call(v1::DuplicateSecretRequest { source: request.secret_in_form(), name, scopes, comment, request_id })
-        .await?;
+
+    let message = v1::DuplicateSecretRequest { source: request.secret_in_form(), name, scopes, comment, request_id };
+    let reply = request.call(message).await?;
     finish(&request.url_of_secret(&request.store().store, &reply.secret.unwrap_or_default().name), "duplicated", None)
 }
 
 pub(crate) async fn roll_back(request: &PageRequest) -> PageResult {
     let version = request.form.required_number("version")?;
     let request_id = request.form.request_id();
-    request
-        .call(v1::MovePointerRequest {
-            secret: request.secret_in_form(),
-            r#move: v1::PointerMove::Rollback.into(),
-            version,
-            request_id,
-        })
-        .await?;
+    let message = v1::MovePointerRequest {
+        secret: request.secret_in_form(),
+        r#move: v1::PointerMove::Rollback.into(),
+        version,
+        request_id,
+    };
+    request.call(message).await?;
     finish(&request.secret_url(""), "rolled-back", None)
 }

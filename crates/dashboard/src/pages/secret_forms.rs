@@ -20,17 +20,28 @@ use crate::{
 
 pub(crate) async fn show_create(request: &PageRequest) -> PageResult {
     let store = request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?;
-    let name = input("Name", "name").value(request.query.text("name")).example("STRIPE_KEY").required().first();
+
+    let name = input("Name", "name").value(request.query.text("name")).placeholder("STRIPE_KEY").required().autofocus();
     let fields = html! {
         div data-name {
             (name.hint("Letters, digits, - and _. It cannot be changed later."))
-            p.hint data-pasted hidden { "This looks like a line of a .env file. " a href=(request.store_url("/import")) { "Import" } " reads those." }
+            p.hint data-pasted hidden {
+                "This looks like a line of a .env file. " a href=(request.store_url("/import")) { "Import" }
+                " reads those."
+            }
         }
         (value_fields(false))
-        (checkbox("Plain variable: anyone with a role in this store can read it. This cannot be changed later.", "plain", "yes", false))
+        (checkbox(
+            "Plain variable: anyone with a role in this store can read it. This cannot be changed later.",
+            "plain",
+            "yes",
+            false,
+        ))
         (scope_fields(&store.scopes, None))
-        (input("Comment", "comment").hint("Optional. Stored unencrypted, and visible to anyone with a role in this store."))
+        (input("Comment", "comment")
+            .hint("Optional. Stored unencrypted, and visible to anyone with a role in this store."))
     };
+
     let buttons = html! { (submit("Save")) button name="again" value="yes" { "Save and add another" } };
     let form = Form::in_account(
         request,
@@ -52,70 +63,72 @@ pub(crate) async fn create_in(
     let store = Some(store);
     let names = vec![secret.name.clone()];
     let request_id = form.request_id();
+
     let created = if form.has("plain") {
-        request
-            .call(
-                v1::SetValuesRequest { store, create: vec![secret], request_id, ..Default::default() }
-                    .with_plain(names),
-            )
-            .await
-            .map(|reply| reply.receipt)
+        let message = v1::SetValuesRequest { store, create: vec![secret], request_id, ..Default::default() };
+        request.call(message.with_plain(names)).await.map(|reply| reply.receipt)
     } else {
-        request
-            .call(v1::CreateSecretsRequest { store, secrets: vec![secret], request_id, reminder: None })
-            .await
-            .map(|reply| reply.receipt)
+        let message = v1::CreateSecretsRequest { store, secrets: vec![secret], request_id, reminder: None };
+        request.call(message).await.map(|reply| reply.receipt)
     };
     created.map_err(|problem| if problem.kind == ErrorKind::AlreadyExists { problem.at_field("name") } else { problem })
 }
 
 pub(crate) async fn create(request: &PageRequest) -> PageResult {
-    let done = if request.form.has("plain") { "variable" } else { "created" };
+    let notice = if request.form.has("plain") { "variable" } else { "created" };
     let receipt = create_in(request, request.store(), read_scopes(&request.form)).await?;
     if request.form.has("again") {
-        return finish(&request.store_url("/new"), done, receipt);
+        return finish(&request.store_url("/new"), notice, receipt);
     }
-    finish(&request.url_of_secret(&request.store().store, &request.form.text("name")), done, None)
+    finish(&request.url_of_secret(&request.store().store, &request.form.text("name")), notice, None)
 }
 
 pub(crate) async fn show_value(request: &PageRequest) -> PageResult {
     let secret = request.call(v1::ShowSecretRequest { secret: Some(request.secret()) }).await?;
     let replaced = secret.version_to_replace();
     let current = variables::fetch_one(request, &secret).await?;
+
     let options = "[{plain=yes} --plain][{rollout=now} --now][ --stages {stages:words}][ --soak {soak}]";
     let command = format!("secret set {} --cas {replaced}{VALUE}{options}", request.secret_path());
     let form = Form::in_account(request, request.secret_url("/value"), &command)
         .with("id", secret.id)
         .with("expect_version", replaced);
+
     let plan = request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?.default_plan;
     let stages = html! {
         div.pair {
-            (input("Stages", "stages").example("canary=true, 10%, 50%"))
-            (input("Soak time", "soak").example("5m").hint("The least duration of each stage."))
+            (input("Stages", "stages").placeholder("canary=true, 10%, 50%"))
+            (input("Soak time", "soak").placeholder("5m").hint("The least duration of each stage."))
         }
     };
-    let mut ways = match plan.filter(|_| !secret.plan_exempt) {
-        Some(plan) => vec![
+    let mut tabs = match plan {
+        Some(plan) if !secret.plan_exempt => vec![
             ("default", "Store's plan", html! { p.hint { (display::rollouts::describe_plan(&plan)) } }),
             ("now", "All edges", html! {}),
         ],
-        None => vec![("default", "All edges", html! {})],
+        _ => vec![("default", "All edges", html! {})],
     };
-    ways.push(("stages", "In stages", stages));
+    tabs.push(("stages", "In stages", stages));
+
     let fields = html! {
         @if let Some(current) = &current {
-            (ui::callout(Tone::Warn, html! { p { "This is a plain variable. Anyone with a role in this store can read what you save." } }))
+            (ui::callout(
+                Tone::Warn,
+                html! { p { "This is a plain variable. Anyone with a role in this store can read what you save." } },
+            ))
             input type="hidden" name="plain" value="yes";
             p { "Current value: " (variables::render_short(current)) }
         }
         (value_fields(secret.plain))
-        (switch("Rollout", "rollout", "default", &ways))
+        (switch("Rollout", "rollout", "default", &tabs))
     };
+
     let lead = html! {
         "It replaces version " (secret.current_version) ". You can roll back afterwards."
         @if secret.staged_version != 0 { " It also aborts the rollout of version " (secret.staged_version) "." }
     };
-    let page = Page::in_store(request, "New value").below(request.secret().secret, request.secret_url("")).lead(lead);
+    let page =
+        Page::in_store(request, "New value").breadcrumb(request.secret().secret, request.secret_url("")).lead(lead);
     page.show(form.card(fields, submit(if secret.plain { "Save as plain" } else { "Save" }), &request.secret_url("")))
 }
 
@@ -135,13 +148,17 @@ pub(crate) async fn set_value(request: &PageRequest) -> PageResult {
         stage: stage.into(),
         ..Default::default()
     };
+
     let written = if form.has("plain") {
         request.api.call(message.with_plain(request.secret().secret)).await.map(|reply| (reply.rollout, "variable"))
     } else {
         request.api.call(message).await.map(|reply| (reply.rollout, "value"))
     };
+
     match written {
-        Ok((rollout, done)) => finish(&request.secret_url(""), if rollout.is_some() { "staged" } else { done }, None),
+        Ok((rollout, notice)) => {
+            finish(&request.secret_url(""), if rollout.is_some() { "staged" } else { notice }, None)
+        }
         Err(error) if ["version_not_expected", "staged_version_not_expected"].contains(&error.reason.as_str()) => {
             let secret = request.call(v1::ShowSecretRequest { secret }).await?;
             let version = secret.version_to_replace();
@@ -170,17 +187,19 @@ fn read_plan(form: &Fields) -> Result<(Option<v1::RolloutPlan>, v1::Stage), Prob
             Some(v1::RolloutPlan { stages, soak_ms: form.duration("soak")?, ..Default::default() }),
             v1::Stage::Planned,
         )),
-        (way, _) => Ok(((way == "now").then(v1::RolloutPlan::default), v1::Stage::Unspecified)),
+        ("now", _) => Ok((Some(v1::RolloutPlan::default()), v1::Stage::Unspecified)),
+        _ => Ok((None, v1::Stage::Unspecified)),
     }
 }
 
-/// The form also sends what it showed at first. Only fields that differ from that become edits, so two people who edit
-/// different things at once both succeed.
+/// The form also submits its initial values. Only fields that differ from those become edits, so concurrent edits of
+/// different fields both succeed.
 pub(crate) async fn show_edit(request: &PageRequest) -> PageResult {
     let (secret, store) = futures::try_join!(
         request.call(v1::ShowSecretRequest { secret: Some(request.secret()) }),
         request.call(v1::ShowStoreRequest { store: Some(request.store()) })
     )?;
+
     let comment = secret.comment.replace(['\r', '\n'], " ");
     let expires = display::time_or_none(secret.expires_ms)
         .and_then(|time| Some(time.split_once('T')?.0.to_owned()))
@@ -188,16 +207,24 @@ pub(crate) async fn show_edit(request: &PageRequest) -> PageResult {
     let rotate =
         if secret.rotate_every_ms == 0 { String::new() } else { display::format_duration(secret.rotate_every_ms) };
     let scopes = if secret.scopes_of_store { SCOPES_OF_STORE.to_owned() } else { secret.scopes.join(",") };
+
     let fields = html! {
         (scope_fields(&store.scopes, (!secret.scopes_of_store).then_some(&secret.scopes)))
         (input("Comment", "comment").value(&comment))
         div.pair {
-            (input("Expires", "expires").kind("date").value(&expires).hint("A reminder only. The secret stays readable."))
-            (input("Rotate every", "rotate").value(&rotate).example("90d").hint("A reminder only. Rotation is not automatic."))
+            (input("Expires", "expires")
+                .kind("date")
+                .value(&expires)
+                .hint("A reminder only. The secret stays readable."))
+            (input("Rotate every", "rotate")
+                .value(&rotate)
+                .placeholder("90d")
+                .hint("A reminder only. Rotation is not automatic."))
         }
     };
-    let options = "[{scoping=store} --scope store][ --comment {comment|}][ --expires {expires|never}][ --rotate-every \
-         {rotate|never}]";
+
+    let options = "[{scoping=store} --scope store][ --comment {comment|}][ --expires {expires|never}]\
+        [ --rotate-every {rotate|never}]";
     let form = Form::in_account(
         request,
         request.secret_url("/edit"),
@@ -210,11 +237,9 @@ pub(crate) async fn show_edit(request: &PageRequest) -> PageResult {
         .with("old_comment", comment)
         .with("old_expires", expires)
         .with("old_rotate", rotate);
-    Page::in_store(request, "Edit").below(secret.name, request.secret_url("")).show(form.card(
-        fields,
-        submit("Save"),
-        &request.secret_url(""),
-    ))
+
+    let page = Page::in_store(request, "Edit").breadcrumb(secret.name, request.secret_url(""));
+    page.show(form.card(fields, submit("Save"), &request.secret_url("")))
 }
 
 pub(crate) async fn edit(request: &PageRequest) -> PageResult {
@@ -224,13 +249,11 @@ pub(crate) async fn edit(request: &PageRequest) -> PageResult {
     if edits.is_empty() {
         return finish(&request.secret_url(""), "", None);
     }
+
     let tag = request.form.number("cut_off")?.unwrap_or(0);
     let request_id = request.form.request_id();
-    match request
-        .api
-        .call(v1::ChangeAsPreviewedRequest { secret: secret.clone(), edits: edits.clone(), tag, request_id })
-        .await
-    {
+    let change = v1::ChangeAsPreviewedRequest { secret: secret.clone(), edits: edits.clone(), tag, request_id };
+    match request.api.call(change).await {
         Err(error) if error.reason == "lost_access_not_expected" => {
             let lost = request.call(v1::PreviewSecretChangeRequest { secret, edits }).await?;
             let message = format!(
@@ -246,7 +269,11 @@ pub(crate) async fn edit(request: &PageRequest) -> PageResult {
 
 fn render_lost(request: &PageRequest, lost: &v1::LostAccess) -> Markup {
     html! {
-        ul { @for used in &lost.first { li { (link_consumer(request, used.consumer_kind, &used.consumer_name)) " as " code { (used.binding) } } } }
+        ul {
+            @for used in &lost.first {
+                li { (link_consumer(request, used.consumer_kind, &used.consumer_name)) " as " code { (used.binding) } }
+            }
+        }
         (checkbox("Remove their access", "cut_off", lost.tag, false))
     }
 }
@@ -254,6 +281,7 @@ fn render_lost(request: &PageRequest, lost: &v1::LostAccess) -> Markup {
 fn list_edits(form: &Fields) -> Result<Vec<Edit>, Problem> {
     let is_changed = |name: &str| form.text(name) != form.text(&format!("old_{name}"));
     let mut edits = list_scope_edits(form);
+
     if is_changed("comment") {
         edits.push(Edit::Comment(form.text("comment")));
     }
@@ -270,14 +298,15 @@ fn list_edits(form: &Fields) -> Result<Vec<Edit>, Problem> {
 
 fn list_scope_edits(form: &Fields) -> Vec<Edit> {
     let old: Vec<_> = form.text("old_scopes").split_terminator(',').map(str::to_owned).collect();
-    let followed = old == [SCOPES_OF_STORE];
-    let follows = form.text("scoping") != "own";
-    if followed || follows {
-        return (followed != follows)
-            .then(|| Edit::Scopes(v1::ScopeList { scopes: read_scopes(form) }))
-            .into_iter()
-            .collect();
+    let inherited_before = old == [SCOPES_OF_STORE];
+    let inherits_now = form.text("scoping") != "own";
+    if inherited_before != inherits_now {
+        return vec![Edit::Scopes(v1::ScopeList { scopes: read_scopes(form) })];
     }
+    if inherits_now {
+        return Vec::new();
+    }
+
     let new = form.all("scopes");
     let only_in = |these: &[String], those: &[String]| {
         let scopes: Vec<_> = these.iter().filter(|scope| !those.contains(scope)).cloned().collect();

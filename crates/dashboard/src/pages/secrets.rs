@@ -18,9 +18,9 @@ use crate::{
     },
 };
 
-/// A secret counts as due from this many days before its time.
+/// A secret is listed as due from this many days before its due date.
 const DUE_SOON_DAYS: u64 = 14;
-/// The visitor chooses after how many days a secret counts as unused.
+/// The selectable thresholds after which a secret counts as unused.
 const UNUSED_DAYS: [u64; 4] = [1, 7, 30, 90];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -57,22 +57,25 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     let unused_for_ms = if let View::Unused { days } = view { Some(days * DAY_MS) } else { None };
     let message = v1::BrowseSecretsRequest {
         store: Some(request.store()),
-        skip: request.count_skipped(),
+        skip: request.row_offset(),
         take: ROWS,
         filter: Some(v1::SecretFilter { search: search.clone(), unused_for_ms }),
         due_within_ms: (view == View::Due).then_some(DUE_SOON_DAYS * DAY_MS),
         deleted: view == View::Deleted,
         names: Vec::new(),
     };
+
     let (store, found, quota) = futures::join!(
         request.call(v1::ShowStoreRequest { store: Some(request.store()) }),
         request.call(message),
-        // The audit log would note a rejection at each visit of somebody who has a role in this store only.
+        // Skip this call for users with only a store-level role, or every page view would add a denial to the audit
+        // log.
         OptionFuture::from(
             request.sees_whole_account().then(|| request.call(v1::ShowQuotaRequest { account: request.account_id() }))
         )
     );
     let store = store?;
+
     let body = match found {
         Ok(found) if found.total == 0 => render_empty(request, view, &search),
         Ok(found) if view == View::Deleted => {
@@ -84,7 +87,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
                 render_present(request, view, &found.secrets, &variables::fetch(request, &store.id, plain).await?);
             html! { (selection::add_actions(request, table)) (ui::pager::by_number(request, found.total)) }
         }
-        // The filter is rejected, for example because reads have not been recorded for that long. The visitor can
+        // The filter is rejected, for example because reads have not been recorded for that long. The user can
         // choose another.
         Err(problem)
             if matches!(problem.kind, ErrorKind::InvalidArgument | ErrorKind::Precondition | ErrorKind::Level) =>
@@ -93,17 +96,21 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         }
         Err(problem) => return Err(problem),
     };
+
     let lead = html! {
         span { "Store id " code { (store.id) } (ui::copy_button("the store's id")) }
-        @if let Some(Ok(quota)) = quota { span { "The account has " (ui::number(quota.secrets)) " of " (ui::count(quota.secrets_max, "secret")) } }
+        @if let Some(Ok(quota)) = quota {
+            span { "The account has " (ui::number(quota.secrets)) " of " (ui::count(quota.secrets_max, "secret")) }
+        }
     };
     let actions = html! {
         @if request.may("stores.edit") { a.button href=(request.store_url("/scopes")) { "Scopes" } }
         @if request.may("secrets.set_values") { a.button href=(request.store_url("/import")) { "Import" } }
         @if request.may("secrets.create") { a.button.primary href=(request.store_url("/new")) { "Create secret" } }
     };
+
     let page = Page::new(request, Section::Secrets, &store.name)
-        .below("Stores", request.account_url("/stores"))
+        .breadcrumb("Stores", request.account_url("/stores"))
         .lead(lead)
         .actions(actions);
     page.command(describe_command(request, &store.name, view, &search))
@@ -127,15 +134,21 @@ fn render_toolbar(request: &PageRequest, view: View, search: &str) -> Markup {
     let tab = |label, key| (label, request.url_with(&[("view", key), ("page", ""), ("days", "")]), view.key() == key);
     html! {
         div.toolbar {
-            (ui::tabs("Views", &[tab("All", ""), tab("Due", "due"), tab("Unused", "unused"), tab("Deleted", "deleted")]))
+            (ui::tabs(
+                "Views",
+                &[tab("All", ""), tab("Due", "due"), tab("Unused", "unused"), tab("Deleted", "deleted")],
+            ))
             form.search role="search" action=(request.path) {
                 @if view != View::All { input type="hidden" name="view" value=(view.key()); }
                 @if let View::Unused { days } = view {
                     select name="days" aria-label="Unused for" data-submit {
-                        @for choice in UNUSED_DAYS { option value=(choice) selected[choice == days] { "for " (ui::count(choice, "day")) } }
+                        @for choice in UNUSED_DAYS {
+                            option value=(choice) selected[choice == days] { "for " (ui::count(choice, "day")) }
+                        }
                     }
                 }
-                input type="search" name="search" value=(search) placeholder="Search names and comments" aria-label="Search" autocomplete="off";
+                input type="search" name="search" value=(search) placeholder="Search names and comments"
+                    aria-label="Search" autocomplete="off";
             }
         }
     }
@@ -164,6 +177,7 @@ fn render_present(
             }
         }
     };
+
     ui::table(
         &["Name", "~Version", "~Scopes", if view == View::Due { "~Due" } else { "~Changed" }, "~Last read", "Status"],
         rows,
@@ -182,11 +196,12 @@ pub(crate) fn render_status(secret: &v1::Secret) -> Markup {
 }
 
 fn render_deleted(request: &PageRequest, secrets: &[v1::Secret]) -> Markup {
-    // Several deleted secrets may have had one name, so these forms go by the id.
+    // Several deleted secrets may share a name, so these forms use the id.
     let form = |secret: &v1::Secret, action: &str| {
         let command = request.command(format!("secret {action} {}/{}", secret.store_name, secret.id));
         Form::new(request.store_url(&format!("/secrets/{}/{action}", secret.id)), command)
     };
+
     let rows = html! {
         @for secret in secrets {
             tr {
@@ -196,10 +211,13 @@ fn render_deleted(request: &PageRequest, secrets: &[v1::Secret]) -> Markup {
                 td.buttons {
                     @if request.may("secrets.undelete") {
                         @let text = html! { p { "This restores its versions and bindings." } };
-                        (form(secret, "undelete").dialog(("Restore", "small"), &format!("Restore {}?", secret.name), text, ui::form::submit("Restore")))
+                        @let title = format!("Restore {}?", secret.name);
+                        @let button = ui::form::submit("Restore");
+                        (form(secret, "undelete").dialog("Restore", "small", &title, text, button))
                     }
                     @if request.may("secrets.destroy") {
-                        (form(secret, "destroy").confirm("Destroy", &format!("Destroy {}?", secret.name), "This cannot be undone."))
+                        @let title = format!("Destroy {}?", secret.name);
+                        (form(secret, "destroy").confirm("Destroy", &title, "This cannot be undone."))
                     }
                 }
             }
@@ -224,6 +242,7 @@ fn render_empty(request: &PageRequest, view: View, search: &str) -> Markup {
         }
         View::All => ("No secrets yet", "Ask an Admin of this store to create one."),
     };
+
     let store = request.store().store;
     let action = html! {
         @if view == View::All && search.is_empty() && request.may("secrets.create") {
@@ -231,8 +250,10 @@ fn render_empty(request: &PageRequest, view: View, search: &str) -> Markup {
         }
         @if view == View::All && search.is_empty() && request.may("stores.delete") {
             @let form = Form::new(request.store_url("/delete"), request.command(format!("store delete {store}")));
-            (form.confirm("Delete the store", &format!("Delete {store}?"), ui::with_code("Its roles and bindings stop working, and its deleted secrets are removed with it. `cinnabar \
-                 store undelete` restores it during the retention period.")))
+            @let consequence =
+                "Its roles and bindings stop working, and its deleted secrets are removed with it. `cinnabar store \
+                 undelete` restores it during the retention period.";
+            (form.confirm("Delete the store", &format!("Delete {store}?"), ui::with_code(consequence)))
         }
     };
     ui::empty(title, advice, action)

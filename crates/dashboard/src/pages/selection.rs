@@ -38,8 +38,12 @@ pub(super) fn add_actions(request: &PageRequest, table: Markup) -> Markup {
                 div.toolbar.selection {
                     (render_select_all())
                     div.actions {
-                        @if may_copy(request) { button.small formaction=(request.store_url("/copy-selected")) { "Copy selected" } }
-                        @if request.may("secrets.delete") { button.small formaction=(request.store_url("/delete-selected")) { "Delete selected" } }
+                        @if may_copy(request) {
+                            button.small formaction=(request.store_url("/copy-selected")) { "Copy selected" }
+                        }
+                        @if request.may("secrets.delete") {
+                            button.small formaction=(request.store_url("/delete-selected")) { "Delete selected" }
+                        }
                     }
                 }
             }
@@ -48,8 +52,13 @@ pub(super) fn add_actions(request: &PageRequest, table: Markup) -> Markup {
     }
 }
 
-/// Returns the ids and names. Forms go by the ids, so that they cannot change a later secret of the same name.
-async fn fetch_selected(request: &PageRequest) -> Result<(Vec<String>, Vec<String>), Problem> {
+struct SelectedSecrets {
+    /// Forms submit ids, so that they cannot affect a later secret of the same name.
+    ids: Vec<String>,
+    names: Vec<String>,
+}
+
+async fn fetch_selected(request: &PageRequest) -> Result<SelectedSecrets, Problem> {
     let names = request.query.all("secrets");
     let message = v1::BrowseSecretsRequest {
         store: Some(request.store()),
@@ -57,21 +66,19 @@ async fn fetch_selected(request: &PageRequest) -> Result<(Vec<String>, Vec<Strin
         names,
         ..Default::default()
     };
-    Ok(request.call(message).await?.secrets.into_iter().map(|secret| (secret.id, secret.name)).unzip())
+
+    let (ids, names) = request.call(message).await?.secrets.into_iter().map(|secret| (secret.id, secret.name)).unzip();
+    Ok(SelectedSecrets { ids, names })
 }
 
-fn show_form(
-    request: &PageRequest,
-    verb: &str,
-    form: Form,
-    (ids, names): (Vec<String>, Vec<String>),
-    fields: Markup,
-) -> PageResult {
+fn show_form(request: &PageRequest, verb: &str, form: Form, selected: SelectedSecrets, fields: Markup) -> PageResult {
+    let SelectedSecrets { ids, names } = selected;
     let page = Page::in_store(request, format!("{verb} {}", ui::count(ids.len() as u64, "secret")));
     if ids.is_empty() {
         return page
             .show(html! { div.card { (ui::empty("Nothing is selected", "Go back, and tick some rows.", html! {})) } });
     }
+
     let form = ids.iter().fold(form, |form, id| form.with("secrets", id));
     let button = html! { button.(if verb == "Delete" { "danger" } else { "primary" }) { (verb) } };
     page.show(form.card(html! { (ui::chips(&names, "")) (fields) }, button, &request.store_url("")))
@@ -81,9 +88,17 @@ pub(crate) async fn show_copy(request: &PageRequest) -> PageResult {
     require("secrets.copy_across", may_copy(request))?;
     let source = request.store().store;
     let stores = stores::fetch_all(request).await?;
+
     let fields = html! {
-        (select("To", "target", stores.iter().filter(|store| store.name != source).map(|store| (&store.name, &store.name)), ""))
-        p.hint { "Services that are bound to that store can then read the values. Names that it already has are skipped." }
+        (select(
+            "To",
+            "target",
+            stores.iter().filter(|store| store.name != source).map(|store| (&store.name, &store.name)),
+            "",
+        ))
+        p.hint {
+            "Services that are bound to that store can then read the values. Names that it already has are skipped."
+        }
     };
     let form = Form::in_account(request, request.account_url("/copy"), "secret copy {source}/NAME {target}/NAME")
         .with("source", &source);
@@ -98,29 +113,36 @@ pub(crate) async fn copy(request: &PageRequest) -> PageResult {
     } else {
         request.account_url(&format!("/stores/{}", encode(&target)))
     };
+
     let source = Some(request.store_named(&form.text("source")));
     let secrets = form.all("secrets");
     let request_id = form.request_id();
-    let reply = request
-        .call(v1::CopySecretsRequest { source, target, secrets, only_missing: true, request_id, ..Default::default() })
-        .await?;
-    finish(&next, if reply.secrets.len() < form.all("secrets").len() { "copied-some" } else { "copied" }, reply.receipt)
+    let message =
+        v1::CopySecretsRequest { source, target, secrets, only_missing: true, request_id, ..Default::default() };
+    let reply = request.call(message).await?;
+
+    let notice = if reply.secrets.len() < form.all("secrets").len() { "copied-some" } else { "copied" };
+    finish(&next, notice, reply.receipt)
 }
 
 pub(crate) async fn show_delete(request: &PageRequest) -> PageResult {
     let selected = fetch_selected(request).await?;
-    let message = v1::PreviewDeleteRequest { store: Some(request.store()), secrets: selected.0.clone() };
+    let message = v1::PreviewDeleteRequest { store: Some(request.store()), secrets: selected.ids.clone() };
     let mut preview = if message.secrets.is_empty() { Default::default() } else { request.call(message).await? };
     let v1::Dependents { count, first, tag, .. } = preview.dependents.take().unwrap_or_default();
+
     let services = html! {
         p { (ui::count(count, "service")) " will lose access." }
-        @if count > 0 { ul { @for consumer in &first { li { (link_consumer(request, consumer.kind, &consumer.name)) } } } }
+        @if count > 0 {
+            ul { @for consumer in &first { li { (link_consumer(request, consumer.kind, &consumer.name)) } } }
+        }
     };
     let fields = html! {
         (ui::callout(if count == 0 { Tone::Good } else { Tone::Warn }, services))
         (deletion::describe_retention(&preview))
-        (input(&format!("Type {} to confirm", request.store().store), "name").required().first())
+        (input(&format!("Type {} to confirm", request.store().store), "name").required().autofocus())
     };
+
     let form = Form::new(
         request.store_url("/delete-selected"),
         request.command(format!("secret delete {}/NAME", request.store().store)),
@@ -132,9 +154,7 @@ pub(crate) async fn delete(request: &PageRequest) -> PageResult {
     if request.form.text("name") != request.store().store {
         return Err(Problem::invalid("name", "That is not the name of this store. Nothing was deleted."));
     }
-    finish(
-        &request.store_url(""),
-        "deleted-several",
-        deletion::delete_as_previewed(request, request.form.all("secrets")).await?.receipt,
-    )
+
+    let reply = deletion::delete_as_previewed(request, request.form.all("secrets")).await?;
+    finish(&request.store_url(""), "deleted-several", reply.receipt)
 }

@@ -19,27 +19,35 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     if !request.may("consumers.list") {
         return list_bound(request).await;
     }
+
     let (deployed, listed) = futures::try_join!(
         request.call(v1::ListWorkersRequest { account: request.account_id() }),
         request.call(v1::ListConsumersRequest { account: request.account_id(), page: request.select_page() })
     )?;
+
     let worker_rows = html! {
         @for worker in &deployed.workers {
             tr {
                 td.main {
                     a.name href=(request.account_url(&format!("/workers/{}", worker.name))) { (worker.name) }
-                    @if let Some(route) = worker.routes.first() { small { (route) @if worker.routes.len() > 1 { " and " (worker.routes.len() - 1) " more" } } }
+                    @if let Some(route) = worker.routes.first() {
+                        small { (route) @if worker.routes.len() > 1 { " and " (worker.routes.len() - 1) " more" } }
+                    }
                 }
                 td.wide { (ui::when(worker.deployments.first().map_or(0, |deployment| deployment.created_ms))) }
                 td { (render_state(worker)) }
             }
         }
     };
+
     let consumers: Vec<_> =
         listed.consumers.iter().filter(|consumer| split_version(consumer.kind, &consumer.name).is_none()).collect();
     let consumer_rows = html! {
-        @for consumer in &consumers { tr { td { (link_consumer(request, consumer.kind, &consumer.name)) } td { (ui::when(consumer.created_ms)) } } }
+        @for consumer in &consumers {
+            tr { td { (link_consumer(request, consumer.kind, &consumer.name)) } td { (ui::when(consumer.created_ms)) } }
+        }
     };
+
     let create = html! {
         @if request.may("bindings.create_app") && request.may("secrets.set_values") {
             a.button href=(request.account_url("/new-app")) { "Create app" }
@@ -47,15 +55,23 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         @if request.may("consumers.create") {
             @let fields = html! {
                 (select("Kind", "kind", ConsumerKind::all().map(|kind| (kind.name(), kind.name())), "worker"))
-                (input("Name", "name").hint("It can read only secrets whose scopes include its kind.").required().first())
+                (input("Name", "name")
+                    .hint("It can read only secrets whose scopes include its kind.")
+                    .required()
+                    .autofocus())
             };
             @let form = Form::in_account(request, request.account_url("/services"), "consumer create {kind}/{name}");
-            (form.dialog(("Create service", "primary"), "Create service", fields, submit("Create")))
+            (form.dialog("Create service", "primary", "Create service", fields, submit("Create")))
         }
     };
+
     let consumer_list = html! {
         @if consumers.is_empty() {
-            (ui::empty("No consumers yet", "Create a service for each program that reads secrets at an edge.", html! {}))
+            (ui::empty(
+                "No consumers yet",
+                "Create a service for each program that reads secrets at an edge.",
+                html! {},
+            ))
         } @else {
             (ui::table(&["Name", "Created"], consumer_rows))
         }
@@ -70,6 +86,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     } else {
         ui::table(&["Name", "~Deployed", "Status"], worker_rows)
     };
+
     let lead = html! { "A service reads only the secrets that are bound to it." };
     Page::new(request, Section::Services, "Services")
         .lead(lead)
@@ -81,21 +98,31 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         })
 }
 
-/// A role for single stores shows only the services that are bound to these.
+/// Users with only store-level roles see just the services that are bound to their stores.
 async fn list_bound(request: &PageRequest) -> PageResult {
-    let listed = request
-        .call(v1::ListBindingsRequest { account: request.account_id(), consumer: None, page: request.select_page() })
-        .await?;
+    let message =
+        v1::ListBindingsRequest { account: request.account_id(), consumer: None, page: request.select_page() };
+    let listed = request.call(message).await?;
+
     let rows = html! {
         @for binding in &listed.bindings {
-            tr { td { (link_consumer(request, binding.consumer_kind, &binding.consumer_name)) } td { code { (binding.name) } } td { (binding.store_name) } }
+            tr {
+                td { (link_consumer(request, binding.consumer_kind, &binding.consumer_name)) }
+                td { code { (binding.name) } }
+                td { (binding.store_name) }
+            }
         }
     };
+
     let lead = html! { "Your roles cover specific stores, so only services bound to those stores are shown." };
     Page::new(request, Section::Services, "Services").lead(lead).command(request.command("binding list")).show(html! {
         div.card {
             @if listed.bindings.is_empty() {
-                (ui::empty("No bindings yet", "Ask a Deployer of the account to bind a service to your store.", html! {}))
+                (ui::empty(
+                    "No bindings yet",
+                    "Ask a Deployer of the account to bind a service to your store.",
+                    html! {},
+                ))
             } @else {
                 (ui::table(&["Service", "Variable name", "Store"], rows))
             }
@@ -117,18 +144,19 @@ pub(crate) fn refer_to_consumer(request: &PageRequest, kind: &str, name: String)
     Ok(v1::ConsumerRef { account: request.account_id(), kind: v1::ConsumerKind::from(kind).into(), name })
 }
 
-/// Each version of a deployed worker reads as a consumer of its own. Returns the worker and the version's id for such a
-/// one.
+/// Each version of a deployed Worker is a separate consumer. For such a consumer, returns the Worker's name and the
+/// version id.
 fn split_version(kind: i32, name: &str) -> Option<(&str, &str)> {
-    name.split_once('.').filter(|(_, version)| {
-        kind == i32::from(v1::ConsumerKind::Worker) && version.parse::<WorkerVersionId>().is_ok()
-    })
+    let (worker, version) = name.split_once('.')?;
+    let is_worker_version = kind == i32::from(v1::ConsumerKind::Worker) && version.parse::<WorkerVersionId>().is_ok();
+    is_worker_version.then_some((worker, version))
 }
 
 pub(crate) fn link_consumer(request: &PageRequest, kind: i32, name: &str) -> Markup {
     html! {
         @if let Some((worker, version)) = split_version(kind, name) {
-            a.name href=[request.sees_whole_account().then(|| request.account_url(&format!("/workers/{worker}/settings")))] { (worker) }
+            @let settings_url = request.account_url(&format!("/workers/{worker}/settings"));
+            a.name href=[request.sees_whole_account().then_some(settings_url)] { (worker) }
             span.faint { " version " (ui::short_id(version)) }
         } @else {
             @let consumer = display::format_consumer(kind, name);
@@ -139,10 +167,10 @@ pub(crate) fn link_consumer(request: &PageRequest, kind: i32, name: &str) -> Mar
 
 /// Begins a page about one service.
 pub(crate) fn begin_page(request: &PageRequest, title: impl Into<String>) -> Page<'_> {
-    Page::new(request, Section::Services, title).below("Services", request.account_url("/services"))
+    Page::new(request, Section::Services, title).breadcrumb("Services", request.account_url("/services"))
 }
 
-/// Returns the address of the worker or consumer in the path.
+/// Returns the URL of the Worker or consumer in the path, with `rest` appended.
 pub(crate) fn make_url(request: &PageRequest, rest: &str) -> String {
     let part = |name| encode(&request.params.text(name));
     let path = if request.params.has("worker") {

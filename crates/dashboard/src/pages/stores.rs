@@ -17,20 +17,21 @@ use crate::{
     },
 };
 
-/// Returns the stores that the visitor may see, by name.
+/// Returns the stores that the user may see, sorted by name.
 pub(crate) async fn fetch_all(request: &PageRequest) -> Result<Vec<v1::Store>, Problem> {
     let mut stores = Vec::new();
-    let mut page = super::whole_page();
+    let mut page = super::largest_page();
     while let Some(v1::Page { size, .. }) = page {
         let reply = request.call(v1::ListStoresRequest { account: request.account_id(), page }).await?;
         stores.extend(reply.stores);
         page = display::non_empty(reply.next_page).map(|token| v1::Page { size, token });
     }
+
     stores.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(stores)
 }
 
-/// Leads into the store if there is only one.
+/// Redirects to the account's only store, or else to the list of stores.
 pub(crate) async fn open(request: &PageRequest) -> PageResult {
     let path = match &fetch_all(request).await?[..] {
         [only] => format!("/stores/{}", only.name),
@@ -41,12 +42,13 @@ pub(crate) async fn open(request: &PageRequest) -> PageResult {
 
 pub(crate) async fn list(request: &PageRequest) -> PageResult {
     let stores = fetch_all(request).await?;
-    let shown: Vec<_> = stores.iter().skip(request.count_skipped() as usize).take(ROWS as usize).collect();
+    let shown: Vec<_> = stores.iter().skip(request.row_offset() as usize).take(ROWS as usize).collect();
     let counts = futures::future::try_join_all(shown.iter().map(|store| {
         let store = Some(v1::StoreRef { account: request.account_id(), store: store.id.clone() });
         request.call(v1::BrowseSecretsRequest { store, ..Default::default() })
     }));
     let counts = counts.await?;
+
     let rows = html! {
         @for (store, counted) in shown.iter().zip(counts) {
             tr {
@@ -58,14 +60,19 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
             }
         }
     };
+
     let actions = html! {
-        @if stores.len() > 1 { (super::search::render_form(request)) a.button href=(request.account_url("/compare")) { "Compare stores" } }
+        @if stores.len() > 1 {
+            (super::search::render_form(request))
+            a.button href=(request.account_url("/compare")) { "Compare stores" }
+        }
         @if request.may("stores.create") {
-            @let name = html! { (input("Name", "name").example("production").required().first()) };
+            @let name = html! { (input("Name", "name").placeholder("production").required().autofocus()) };
             @let form = Form::in_account(request, request.account_url("/stores"), "store create {name}");
-            (form.dialog(("Create store", "primary"), "Create store", name, submit("Create")))
+            (form.dialog("Create store", "primary", "Create store", name, submit("Create")))
         }
     };
+
     let advice = if request.may("stores.create") {
         "Create one first, such as production."
     } else {
@@ -92,28 +99,23 @@ pub(crate) async fn create(request: &PageRequest) -> PageResult {
     let account = request.account_id();
     let name = request.form.text("name");
     let request_id = request.form.request_id();
-    let store = request
-        .call(v1::CreateStoreRequest { account, name, request_id, ..Default::default() })
-        .await?
-        .store
-        .unwrap_or_default();
+
+    let reply = request.call(v1::CreateStoreRequest { account, name, request_id, ..Default::default() }).await?;
+    let store = reply.store.unwrap_or_default();
     finish(&request.account_url(&format!("/stores/{}", store.name)), "store-created", None)
 }
 
 /// The node rejects this if the store has secrets.
 pub(crate) async fn delete(request: &PageRequest) -> PageResult {
-    request
-        .call(v1::DeleteStoreRequest {
-            store: Some(request.store()),
-            force: false,
-            request_id: request.form.request_id(),
-        })
-        .await?;
+    let message =
+        v1::DeleteStoreRequest { store: Some(request.store()), force: false, request_id: request.form.request_id() };
+    request.call(message).await?;
     finish(&request.account_url("/stores"), "store-deleted", None)
 }
 
 pub(crate) async fn show_scopes(request: &PageRequest) -> PageResult {
     let store = request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?;
+
     let mut boxes = Vec::new();
     for scope in Scope::all() {
         let scopes: Vec<_> = store.scopes.iter().filter(|other| *other != scope.name()).cloned().collect();
@@ -123,13 +125,17 @@ pub(crate) async fn show_scopes(request: &PageRequest) -> PageResult {
         } else {
             0
         };
-        let label = html! { (ui::value::label_scope(scope)) @if lost > 0 { " " (ui::badge(Tone::Warn, "Bound services need this")) } };
+        let label = html! {
+            (ui::value::label_scope(scope))
+            @if lost > 0 { " " (ui::badge(Tone::Warn, "Bound services need this")) }
+        };
         boxes.push(checkbox(label, "scopes", scope.name(), is_set));
     }
+
     let form = Form::in_account(request, request.store_url("/scopes"), &format!("store edit {}{SCOPES}", store.name));
     let page = Page::in_store(request, "Default scopes")
         .lead(html! { "These kinds of service can read secrets that have no scopes of their own." });
-    page.show(form.card(html! { div { @for one in boxes { (one) } } }, submit("Save"), &request.store_url("")))
+    page.show(form.card(html! { div { @for item in boxes { (item) } } }, submit("Save"), &request.store_url("")))
 }
 
 pub(crate) async fn set_scopes(request: &PageRequest) -> PageResult {

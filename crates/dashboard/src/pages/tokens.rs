@@ -6,7 +6,7 @@ use wire::v1;
 
 use super::{
     accounts,
-    members::{describe_grant, describe_place, frame, read_role, role_fields},
+    members::{describe_grant, describe_segment, read_role, role_fields, tabbed_page},
 };
 use crate::{
     problem::Problem,
@@ -26,6 +26,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     } else {
         html! {}
     };
+
     let rows = html! {
         @for token in &reply.tokens {
             tr {
@@ -34,17 +35,23 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
                     small {
                         code { (ui::short_id(&token.token_id)) } @if token.member.is_some() { ", member token" }
                         @if token.permission == "read" { ", read only" }
-                        @for place in &token.reach { (describe_place(", within ", [(&place.account_name, &place.account), (&place.store_name, &place.store)])) }
+                        @for reach in &token.reach {
+                            (describe_segment(", within ", &reach.account_name, &reach.account))
+                            (describe_segment("/", &reach.store_name, &reach.store))
+                        }
                     }
                 }
                 td.wide { (ui::chips(&token.grants.iter().map(describe_grant).collect::<Vec<_>>(), "none")) }
                 td.wide { (ui::when(token.created_ms)) }
-                td.wide { @if is_expired(token) { (ui::badge(Tone::Bad, "Expired")) } @else { (ui::when(token.expires_ms)) } }
+                td.wide {
+                    @if is_expired(token) { (ui::badge(Tone::Bad, "Expired")) } @else { (ui::when(token.expires_ms)) }
+                }
                 td.buttons { (render_buttons(request, token)) }
             }
         }
     };
-    let (page, tabs) = frame(request, "Tokens");
+
+    let (page, tabs) = tabbed_page(request, "Tokens");
     page.actions(create).command("cinnabar token list".to_owned()).show(html! {
         (tabs)
         div.card {
@@ -76,44 +83,50 @@ fn render_buttons(request: &PageRequest, token: &v1::OperatorToken) -> Markup {
         .value("1h")
         .hint("How long the old token stays valid. If empty, it and its sessions expire immediately.");
     let own = if token.name == request.who.name { " If you signed in with it, you will be signed out." } else { "" };
+
     html! {
         @if request.may("tokens.roll") && !is_expired(token) {
-            (form("roll").dialog(("Roll", "small quiet"), &format!("Replace the token of {name}"), html! { (grace) }, submit("Roll")))
+            @let title = format!("Replace the token of {name}");
+            (form("roll").dialog("Roll", "small quiet", &title, html! { (grace) }, submit("Roll")))
         }
         @if request.may("tokens.revoke") {
-            (form("revoke").confirm("Revoke", &format!("Revoke the token of {name}?"), format!("It stops working immediately.{own}")))
+            @let title = format!("Revoke the token of {name}?");
+            (form("revoke").confirm("Revoke", &title, format!("It stops working immediately.{own}")))
         }
     }
 }
 
 async fn render_create(request: &PageRequest) -> Result<Markup, Problem> {
-    let message = v1::ListMembersRequest { account: String::new(), page: super::whole_page() };
+    let message = v1::ListMembersRequest { account: String::new(), page: super::largest_page() };
     let (members, accounts) = futures::try_join!(request.call(message), accounts::fetch_all(request))?;
-    // An account's id has no slash, so the first one ends it.
+
+    // Option values are `ACCOUNT_ID/NAME`. This is unambiguous, because account ids contain no slash.
     let options = members.members.iter().map(|member| {
         let home = if member.account_id.is_empty() { String::new() } else { format!(" of {}", member.account_name) };
         (format!("{}/{}", member.account_id, member.name), format!("{}{home}", member.name))
     });
-    let mut ways = vec![(
+    let mut tabs = vec![(
         "own",
         "A specific role",
-        html! { (input("Name", "name").example("deploy-pipeline")) (role_fields(request, &accounts)) },
+        html! { (input("Name", "name").placeholder("deploy-pipeline")) (role_fields(request, &accounts)) },
     )];
     if !members.members.is_empty() {
-        ways.insert(0, ("member", "A member's roles", select("Member", "member", options, "")));
+        tabs.insert(0, ("member", "A member's roles", select("Member", "member", options, "")));
     }
+
     let fields = html! {
-        (switch("Permissions", "holder", ways[0].0, &ways))
+        (switch("Permissions", "holder", tabs[0].0, &tabs))
         (input("Expires in", "lifetime").value("90d").hint("Leave this empty for a token that never expires."))
         (checkbox("Read-only", "read_only", "yes", false))
     };
-    let options = "[ --member {member:tail}][ --account {member:head}][ --expires-in {lifetime}][{read_only=yes} \
-         --permission read]";
+
+    let options = "[ --member {member:tail}][ --account {member:head}][ --expires-in {lifetime}]\
+        [{read_only=yes} --permission read]";
     let form = Form::from_template(
         request.url("/tokens"),
         format!("cinnabar token create[ {{name|NAME}} --grant {{role}}]{ROLE_TARGET}{options}"),
     );
-    Ok(form.dialog(("Create token", "primary"), "Create token", fields, submit("Create")))
+    Ok(form.dialog("Create token", "primary", "Create token", fields, submit("Create")))
 }
 
 pub(crate) async fn create(request: &PageRequest) -> PageResult {
@@ -125,10 +138,16 @@ pub(crate) async fn create(request: &PageRequest) -> PageResult {
         permission,
         ..Default::default()
     };
-    match form.text("member").split_once('/').filter(|_| form.text("holder") == "member") {
-        Some((home, name)) => message.member = Some(v1::MemberRef { account: home.to_owned(), name: name.to_owned() }),
-        None => (message.name, message.grants) = (form.text("name"), vec![read_role(form)]),
+
+    if form.text("holder") == "member"
+        && let Some((home, name)) = form.text("member").split_once('/')
+    {
+        message.member = Some(v1::MemberRef { account: home.to_owned(), name: name.to_owned() });
+    } else {
+        message.name = form.text("name");
+        message.grants = vec![read_role(form)];
     }
+
     show_outcome(request, "New token", show_token(&request.call(message).await?.token))
 }
 
@@ -141,8 +160,8 @@ pub(crate) async fn roll(request: &PageRequest) -> PageResult {
 }
 
 pub(crate) async fn revoke(request: &PageRequest) -> PageResult {
-    request
-        .call(v1::RevokeTokenRequest { token_id: request.form.text("token"), request_id: request.form.request_id() })
-        .await?;
+    let message =
+        v1::RevokeTokenRequest { token_id: request.form.text("token"), request_id: request.form.request_id() };
+    request.call(message).await?;
     finish(&request.url("/tokens"), "revoked", None)
 }

@@ -7,7 +7,7 @@ use wire::v1;
 
 use crate::{problem::Problem, request::PageRequest, ui};
 
-/// Returns the variables among these ids or names, by name.
+/// Returns the values of the plain variables among these ids or names, keyed by name.
 pub(super) async fn fetch(
     request: &PageRequest,
     store: &str,
@@ -16,14 +16,18 @@ pub(super) async fn fetch(
     if variables.is_empty() {
         return Ok(BTreeMap::new());
     }
+
     let reply = request.call(v1::ReadVariablesRequest { store: Some(request.store_named(store)), variables }).await?;
     Ok(reply.variables.into_iter().map(|variable| (variable.name, variable.value)).collect())
 }
 
 pub(super) async fn fetch_one(request: &PageRequest, secret: &v1::Secret) -> Result<Option<Vec<u8>>, Problem> {
-    Ok(fetch(request, &secret.store_id, Vec::from_iter(secret.plain.then(|| secret.id.clone())))
-        .await?
-        .remove(&secret.name))
+    if !secret.plain {
+        return Ok(None);
+    }
+
+    let mut values = fetch(request, &secret.store_id, vec![secret.id.clone()]).await?;
+    Ok(values.remove(&secret.name))
 }
 
 pub(super) fn render_short(value: &[u8]) -> Markup {

@@ -15,19 +15,19 @@ use crate::{
     },
 };
 
-/// The shares of a deployment add up to this many hundredths of a percent.
+/// 100% in basis points. The shares of a deployment add up to this.
 const ALL_REQUESTS: u32 = 10_000;
 
 type Versions = v1::ListWorkerVersionsReply;
 
-pub(super) fn refer(request: &PageRequest) -> Option<v1::WorkerRef> {
+pub(super) fn worker_ref(request: &PageRequest) -> Option<v1::WorkerRef> {
     Some(v1::WorkerRef { account: request.account_id(), name: request.params.text("worker") })
 }
 
 pub(crate) async fn fetch(request: &PageRequest) -> Result<(v1::Worker, Versions), Problem> {
     futures::try_join!(
-        request.call(v1::ShowWorkerRequest { worker: refer(request) }),
-        request.call(v1::ListWorkerVersionsRequest { worker: refer(request) })
+        request.call(v1::ShowWorkerRequest { worker: worker_ref(request) }),
+        request.call(v1::ListWorkerVersionsRequest { worker: worker_ref(request) })
     )
 }
 
@@ -58,7 +58,7 @@ fn format_share(basis_points: u32) -> String {
     format!("{}%", f64::from(basis_points) / 100.0)
 }
 
-fn frame<'a>(request: &'a PageRequest, worker: &v1::Worker, is_settings: bool) -> (Page<'a>, Markup) {
+fn tabbed_page<'a>(request: &'a PageRequest, worker: &v1::Worker, is_settings: bool) -> (Page<'a>, Markup) {
     let lead = html! { (render_state(worker)) @for route in &worker.routes { span { (route) } } };
     let tabs = ui::tabs(
         "Worker",
@@ -67,17 +67,15 @@ fn frame<'a>(request: &'a PageRequest, worker: &v1::Worker, is_settings: bool) -
             ("Settings", make_url(request, "/settings"), is_settings),
         ],
     );
-    (
-        begin_page(request, &worker.name)
-            .lead(lead)
-            .command(request.command(format!("worker versions {}", worker.name))),
-        tabs,
-    )
+
+    let command = request.command(format!("worker versions {}", worker.name));
+    (begin_page(request, &worker.name).lead(lead).command(command), tabs)
 }
 
 pub(crate) async fn show_deployments(request: &PageRequest) -> PageResult {
     let (worker, versions) = fetch(request).await?;
-    let (page, tabs) = frame(request, &worker, false);
+    let (page, tabs) = tabbed_page(request, &worker, false);
+
     let active = html! {
         @for share in list_shares(&worker) {
             div.hero {
@@ -89,16 +87,26 @@ pub(crate) async fn show_deployments(request: &PageRequest) -> PageResult {
             }
         }
         @for run in worker.runs.iter().filter(|run| run.failed > 0) {
-            @let text = html! { p { (name_version(&versions, &run.version_id)) " failed to start on " (run.failed_at) ": " (ui::user_text(&run.reason)) } };
+            @let text = html! {
+                p {
+                    (name_version(&versions, &run.version_id)) " failed to start on " (run.failed_at) ": "
+                    (ui::user_text(&run.reason))
+                }
+            };
             div.fields { (ui::callout(Tone::Bad, text)) }
         }
-        @if worker.deployments.is_empty() { (ui::empty("Nothing is deployed", "Deploy one of the versions below.", html! {})) }
+        @if worker.deployments.is_empty() {
+            (ui::empty("Nothing is deployed", "Deploy one of the versions below.", html! {}))
+        }
     };
+
     let history = html! {
         @for deployment in &worker.deployments {
             tr {
                 td.main {
-                    @let describe = |share: &v1::WorkerShare| format!("{} ({})", name_version(&versions, &share.version_id), format_share(share.basis_points));
+                    @let describe = |share: &v1::WorkerShare| {
+                        format!("{} ({})", name_version(&versions, &share.version_id), format_share(share.basis_points))
+                    };
                     (deployment.shares.iter().map(describe).collect::<Vec<_>>().join(", "))
                     @if !deployment.message.is_empty() { small { (ui::user_text(&deployment.message)) } }
                 }
@@ -107,33 +115,45 @@ pub(crate) async fn show_deployments(request: &PageRequest) -> PageResult {
             }
         }
     };
+
     page.show(html! {
         (tabs)
         (ui::card("Active deployment", render_split(request, &worker, &versions), active))
         (ui::card("Versions", html! {}, render_versions(request, &worker, &versions)))
-        @if !worker.deployments.is_empty() { (ui::card("History", html! {}, ui::table(&["Deployment", "~By", "Made"], history))) }
+        @if !worker.deployments.is_empty() {
+            (ui::card("History", html! {}, ui::table(&["Deployment", "~By", "Made"], history)))
+        }
     })
 }
 
 fn render_split(request: &PageRequest, worker: &v1::Worker, versions: &Versions) -> Markup {
-    let ([newest, older, ..], true) = (&versions.versions[..], request.may("workers.deploy")) else { return html! {} };
+    let [newest, older, ..] = &versions.versions[..] else { return html! {} };
+    if !request.may("workers.deploy") {
+        return html! {};
+    }
+
     let (first, second, share) = match list_shares(worker) {
         [first, second] => (&first.version_id, &second.version_id, first.basis_points),
         [only] if only.version_id != newest.id => (&newest.id, &only.version_id, ALL_REQUESTS / 10),
         _ => (&newest.id, &older.id, ALL_REQUESTS / 10),
     };
+
     let options = || versions.versions.iter().map(|version| (&version.id, format!("Version {}", version.number)));
     let fields = html! {
-        div.pair { (select("Version", "version", options(), first)) (input("Share in percent", "share").value(f64::from(share) / 100.0).required()) }
+        div.pair {
+            (select("Version", "version", options(), first))
+            (input("Share in percent", "share").value(f64::from(share) / 100.0).required())
+        }
         (select("The rest goes to", "rest", options(), second))
         (input("Message", "message"))
     };
+
     let command = format!(
         "worker deploy {} {{version}}={{share}} {{rest}}={{share:remainder}}[ --message={{message}}]",
         worker.name
     );
     let form = Form::in_account(request, make_url(request, "/deploy"), &command);
-    form.dialog(("Split traffic", "small"), "Split traffic", fields, submit("Deploy"))
+    form.dialog("Split traffic", "small", "Split traffic", fields, submit("Deploy"))
 }
 
 fn render_versions(request: &PageRequest, worker: &v1::Worker, versions: &Versions) -> Markup {
@@ -144,23 +164,24 @@ fn render_versions(request: &PageRequest, worker: &v1::Worker, versions: &Versio
         .map(|version| version.number)
         .max()
         .unwrap_or(0);
+
     let rows = html! {
         @for version in &versions.versions {
-            @let share = shares.iter().find(|share| share.version_id == version.id).map_or(0, |share| share.basis_points);
+            @let share =
+                shares.iter().find(|share| share.version_id == version.id).map_or(0, |share| share.basis_points);
             tr {
                 td.main {
-                    span.name { "Version " (version.number) } " " @if share > 0 { (ui::badge(Tone::Good, format_share(share))) }
-                    @if let Some(message) = version.script.as_ref().and_then(|script| script.annotations.get("workers/message")) { small { (ui::user_text(message)) } }
+                    span.name { "Version " (version.number) } " "
+                    @if share > 0 { (ui::badge(Tone::Good, format_share(share))) }
+                    @let message = version.script.as_ref().and_then(|script| script.annotations.get("workers/message"));
+                    @if let Some(message) = message { small { (ui::user_text(message)) } }
                 }
                 td.wide { code { (ui::short_id(&version.id)) } }
                 td.wide { (ui::user_text(&version.author)) }
                 td.wide { (ui::when(version.created_ms)) }
                 td.buttons {
                     @if share < ALL_REQUESTS && request.may("workers.deploy") {
-                        @let (label, title) = if version.number < deployed { ("Roll back", "Roll back to") } else { ("Deploy", "Deploy") };
-                        @let form = Form::new(make_url(request, "/deploy"), request.command(format!("worker deploy {} {}", worker.name, version.number)));
-                        @let fields = html! { p { "This version will serve all requests, with its own code and bindings." } (input("Message", "message")) };
-                        (form.with("version", &version.id).dialog((label, "small"), &format!("{title} version {}?", version.number), fields, submit(label)))
+                        (render_deploy(request, worker, version, version.number < deployed))
                     }
                 }
             }
@@ -169,28 +190,48 @@ fn render_versions(request: &PageRequest, worker: &v1::Worker, versions: &Versio
     ui::table(&["Version", "~Id", "~By", "~Saved", ""], rows)
 }
 
+fn render_deploy(request: &PageRequest, worker: &v1::Worker, version: &v1::WorkerVersion, is_rollback: bool) -> Markup {
+    let (label, title) = if is_rollback { ("Roll back", "Roll back to") } else { ("Deploy", "Deploy") };
+    let command = request.command(format!("worker deploy {} {}", worker.name, version.number));
+    let form = Form::new(make_url(request, "/deploy"), command).with("version", &version.id);
+
+    let fields = html! {
+        p { "This version will serve all requests, with its own code and bindings." }
+        (input("Message", "message"))
+    };
+    form.dialog(label, "small", &format!("{title} version {}?", version.number), fields, submit(label))
+}
+
+/// Converts a percentage to basis points. Empty text means 100%.
+fn read_share(text: &str) -> Result<u32, Problem> {
+    if text.is_empty() {
+        return Ok(ALL_REQUESTS);
+    }
+
+    match text.trim_end_matches('%').replace(',', ".").parse::<f64>() {
+        Ok(percent) if (0.0..=100.0).contains(&percent) => Ok((percent * 100.0).round() as u32),
+        _ => Err(Problem::invalid("share", "Enter a share from 0 to 100.")),
+    }
+}
+
 pub(crate) async fn deploy(request: &PageRequest) -> PageResult {
     let form = &request.form;
-    let percent = display::non_empty(form.text("share"))
-        .map_or(Ok(100.0), |text| text.trim_end_matches('%').replace(',', ".").parse::<f64>());
-    let percent = percent.ok().filter(|percent| (0.0..=100.0).contains(percent));
-    let share =
-        (percent.ok_or_else(|| Problem::invalid("share", "Enter a share from 0 to 100."))? * 100.0).round() as u32;
+    let share = read_share(&form.text("share"))?;
     let shares = [(form.text("version"), share), (form.text("rest"), ALL_REQUESTS - share)]
         .into_iter()
         .filter(|(_, share)| *share > 0);
     let shares = shares.map(|(version_id, basis_points)| v1::WorkerShare { version_id, basis_points }).collect();
+
     let message = form.text("message");
     let request_id = form.request_id();
     let force = form.has("force");
-    match request.api.call(v1::DeployWorkerRequest { worker: refer(request), shares, message, request_id, force }).await
-    {
-        Err(error) if error.reason == "secrets_changed" => Err(Problem::from(error).with_offer(checkbox(
-            "Also roll back these secrets to their old values",
-            "force",
-            "yes",
-            false,
-        ))),
+    let deployment = v1::DeployWorkerRequest { worker: worker_ref(request), shares, message, request_id, force };
+
+    match request.api.call(deployment).await {
+        Err(error) if error.reason == "secrets_changed" => {
+            let offer = checkbox("Also roll back these secrets to their old values", "force", "yes", false);
+            Err(Problem::from(error).with_offer(offer))
+        }
         reply => finish(&make_url(request, ""), "deployed", reply?.receipt),
     }
 }
@@ -199,7 +240,9 @@ pub(crate) async fn show_settings(request: &PageRequest) -> PageResult {
     let (worker, versions) = fetch(request).await?;
     let stores = super::stores::fetch_all(request).await?;
     let bindings = list_newest_bindings(&versions);
-    let (page, tabs) = frame(request, &worker, true);
+    let (page, tabs) = tabbed_page(request, &worker, true);
+
+    // Build a table row for each binding, and `wrangler.toml` lines for each Secrets Store binding.
     let mut rows = Vec::new();
     let mut lines = Vec::new();
     for v1::WorkerBinding { name, target } in bindings {
@@ -229,11 +272,18 @@ pub(crate) async fn show_settings(request: &PageRequest) -> PageResult {
             ),
             _ => ("Version metadata", html! {}),
         };
+
         let is_removable = matches!(target, Some(Target::Secret(_))) && request.may("workers.upload");
         rows.push(html! {
-            tr { td.top { span.name.mono { (name) } } td.wide { (kind) } td.main { (shown) } td.buttons { @if is_removable { (render_unbind(request, &worker, name)) } } }
+            tr {
+                td.top { span.name.mono { (name) } }
+                td.wide { (kind) }
+                td.main { (shown) }
+                td.buttons { @if is_removable { (render_unbind(request, &worker, name)) } }
+            }
         });
     }
+
     let add = super::binding::render_add_button(request, request.may("workers.upload"));
     let list = if rows.is_empty() {
         ui::empty(
@@ -246,10 +296,16 @@ pub(crate) async fn show_settings(request: &PageRequest) -> PageResult {
     };
     let for_wrangler = html! {
         div.fields {
-            p { (ui::with_code("`wrangler deploy` keeps only the bindings in its configuration. Add these lines to `wrangler.toml`.")) }
+            p {
+                (ui::with_code(
+                    "`wrangler deploy` keeps only the bindings in its configuration. Add these lines to \
+                     `wrangler.toml`.",
+                ))
+            }
             div.command.lines { code { (lines.join("\n\n")) } (ui::copy_button("the lines")) }
         }
     };
+
     page.show(html! {
         (tabs)
         (warn_if_undeployed(&worker, &versions))
@@ -277,7 +333,8 @@ fn render_unbind(request: &PageRequest, worker: &v1::Worker, variable: &str) -> 
     );
     let text = html! { p { "This creates a new Worker version without access to the secret." } };
     form.with("variable", variable).dialog(
-        ("Remove", "small quiet"),
+        "Remove",
+        "small quiet",
         &format!("Remove {variable}?"),
         text,
         render_deploy_buttons(),
@@ -291,7 +348,8 @@ pub(crate) fn render_deploy_buttons() -> Markup {
 pub(crate) fn warn_if_undeployed(worker: &v1::Worker, versions: &Versions) -> Markup {
     let text = html! {
         p {
-            (name_version(versions, &versions.newest_id)) " is the newest but is not fully deployed. Binding changes are based on it, so use "
+            (name_version(versions, &versions.newest_id))
+            " is the newest but is not fully deployed. Binding changes are based on it, so use "
             strong { "Save version" } " and deploy the result yourself."
         }
     };
@@ -308,8 +366,8 @@ pub(crate) async fn unbind(request: &PageRequest) -> PageResult {
     patch(request, Vec::new(), vec![request.form.text("variable")], request.form.request_id()).await
 }
 
-/// Sends only the difference. The cluster applies it to the version that is the newest then, so two people at once lose
-/// nothing.
+/// Sends only the changed bindings. The cluster applies them to the newest version at that moment, so concurrent
+/// changes are not lost.
 pub(crate) async fn patch(
     request: &PageRequest,
     bindings: Vec<v1::WorkerBinding>,
@@ -319,7 +377,7 @@ pub(crate) async fn patch(
     let script = Some(v1::WorkerScript { bindings, ..Default::default() });
     let deploy = !request.form.has("save_version");
     let message = v1::UploadWorkerRequest {
-        worker: refer(request),
+        worker: worker_ref(request),
         script,
         request_id,
         patch: true,
@@ -336,6 +394,7 @@ pub(super) fn finish_upload(request: &PageRequest, reply: Result<v1::UploadWorke
         Err(error) if error.reason == "newest_not_deployed" => return Err(reject_deploy()),
         reply => reply?.receipt,
     };
+
     if deploy {
         finish(&make_url(request, "/settings"), "deployed", receipt)
     } else {

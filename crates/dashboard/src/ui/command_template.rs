@@ -4,10 +4,12 @@
 //! | syntax | expands to |
 //! |---|---|
 //! | `{name}` | the field's value, quoted for a shell, or `NAME` if it is empty |
-//! | `[ --scope {scopes}]` | the group, once per value; nothing if the field is empty, on another tab, or equal to the field `old_scopes` |
+//! | `[ --scope {scopes}]` | the group, once per value |
 //! | `{expires\|never}` | a default for an empty field |
 //! | `{source=file}` | nothing, but its group appears only if the field has this value |
 //! | `{claims:lines}` | the result of one of the script's `FILTERS` |
+//!
+//! A group is omitted if its field is empty, on another tab, or unchanged (`scopes` equals the field `old_scopes`).
 //!
 //! Free text never goes into a template, only into a field. The script never expands a secret's value.
 
@@ -29,6 +31,7 @@ pub(crate) fn expand_required(template: &str, hidden: &[(&str, String)]) -> Stri
         let name = placeholder.split([':', '|']).next().unwrap_or_default();
         hidden.iter().find(|(known, _)| *known == name).map_or_else(|| name.to_uppercase(), |(_, value)| quote(value))
     };
+
     required
         .split(['{', '}'])
         .enumerate()
@@ -41,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn required_part_has_placeholders_and_quoted_hidden_fields() {
+    fn expand_required_drops_groups_and_quotes_hidden_fields() {
         let template = format!("create web/{{name}}{VALUE}{ACCOUNT}");
         assert_eq!(
             expand_required(&template, &[("account_name", "a [{b}]".into())]),

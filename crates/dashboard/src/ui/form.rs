@@ -10,11 +10,11 @@ use crate::request::PageRequest;
 
 /// Returns an id that no other element of the page has.
 pub(crate) fn make_id() -> String {
-    static MADE: AtomicU32 = AtomicU32::new(0);
-    format!("e{}", MADE.fetch_add(1, Ordering::Relaxed))
+    static NEXT_ID: AtomicU32 = AtomicU32::new(0);
+    format!("e{}", NEXT_ID.fetch_add(1, Ordering::Relaxed))
 }
 
-/// A form that changes something.
+/// A POST form, with an idempotency key and its equivalent CLI command.
 pub(crate) struct Form {
     action: String,
     command: String,
@@ -23,7 +23,7 @@ pub(crate) struct Form {
 }
 
 impl Form {
-    /// `command` does the same as the form.
+    /// `command` is the form's CLI equivalent.
     pub(crate) fn new(action: String, command: impl Into<String>) -> Self {
         Self {
             action,
@@ -33,12 +33,12 @@ impl Form {
         }
     }
 
-    /// The command follows the form's fields: see [`super::command_template`].
+    /// Creates a form whose command updates as its fields change. See [`super::command_template`].
     pub(crate) fn from_template(action: String, template: impl Into<String>) -> Self {
         Self { is_template: true, ..Self::new(action, template) }
     }
 
-    /// Like [`Self::from_template`], for a command in the visit's account. `arguments` follow `cinnabar`.
+    /// Like [`Self::from_template`], for a command in the current account. `arguments` follow `cinnabar`.
     pub(crate) fn in_account(request: &PageRequest, action: String, arguments: &str) -> Self {
         Self::from_template(action, format!("cinnabar {arguments}{ACCOUNT}"))
             .with("account_name", request.account_name())
@@ -53,7 +53,8 @@ impl Form {
         // Without `autocomplete="off"`, Chromium writes what was typed into its session files.
         html! {
             form method="post" action=(self.action) enctype="multipart/form-data" autocomplete="off"
-                data-command=[self.is_template.then_some(&self.command)] {
+                data-command=[self.is_template.then_some(&self.command)]
+            {
                 @for (name, value) in &self.hidden { input type="hidden" name=(name) value=(value); }
                 (body)
             }
@@ -76,11 +77,12 @@ impl Form {
 
     /// Renders a form that fills its page. Enter presses the first of `buttons`.
     pub(crate) fn card(&self, fields: Markup, buttons: Markup, cancel: &str) -> Markup {
-        html! { div.card.sheet { (self.render(fields, html! { (buttons) a.button.quiet href=(cancel) { "Cancel" } })) } }
+        let buttons = html! { (buttons) a.button.quiet href=(cancel) { "Cancel" } };
+        html! { div.card.sheet { (self.render(fields, buttons)) } }
     }
 
     /// Renders a button with this label and these classes, which opens the form in a dialog.
-    pub(crate) fn dialog(&self, (label, class): (&str, &str), title: &str, fields: Markup, buttons: Markup) -> Markup {
+    pub(crate) fn dialog(&self, label: &str, class: &str, title: &str, fields: Markup, buttons: Markup) -> Markup {
         let id = make_id();
         let buttons = html! { (buttons) button.quiet type="button" commandfor=(id) command="close" { "Close" } };
         html! {
@@ -89,14 +91,9 @@ impl Form {
         }
     }
 
-    /// Renders the button of a row, which asks before it takes something away.
-    pub(crate) fn confirm(&self, label: &str, question: &str, consequence: impl Render) -> Markup {
-        self.dialog(
-            (label, "small quiet"),
-            question,
-            html! { p { (consequence) } },
-            html! { button.danger { (label) } },
-        )
+    /// Renders a row button that opens a confirmation dialog for a destructive action.
+    pub(crate) fn confirm(&self, label: &str, title: &str, consequence: impl Render) -> Markup {
+        self.dialog(label, "small quiet", title, html! { p { (consequence) } }, html! { button.danger { (label) } })
     }
 }
 
@@ -104,16 +101,16 @@ pub(crate) fn submit(label: &str) -> Markup {
     html! { button.primary { (label) } }
 }
 
-/// A labelled field with one line.
+/// A labelled single-line field.
 pub(crate) struct Input<'a> {
     label: &'a str,
     name: &'a str,
     kind: &'a str,
     value: String,
     hint: &'a str,
-    example: Option<&'a str>,
+    placeholder: Option<&'a str>,
     is_required: bool,
-    is_first: bool,
+    has_autofocus: bool,
 }
 
 pub(crate) const fn input<'a>(label: &'a str, name: &'a str) -> Input<'a> {
@@ -123,9 +120,9 @@ pub(crate) const fn input<'a>(label: &'a str, name: &'a str) -> Input<'a> {
         kind: "text",
         value: String::new(),
         hint: "",
-        example: None,
+        placeholder: None,
         is_required: false,
-        is_first: false,
+        has_autofocus: false,
     }
 }
 
@@ -142,17 +139,16 @@ impl<'a> Input<'a> {
         Self { hint, ..self }
     }
 
-    pub(crate) fn example(self, example: &'a str) -> Self {
-        Self { example: Some(example), ..self }
+    pub(crate) fn placeholder(self, placeholder: &'a str) -> Self {
+        Self { placeholder: Some(placeholder), ..self }
     }
 
     pub(crate) fn required(self) -> Self {
         Self { is_required: true, ..self }
     }
 
-    /// The field has the focus when its page or dialog opens.
-    pub(crate) fn first(self) -> Self {
-        Self { is_first: true, ..self }
+    pub(crate) fn autofocus(self) -> Self {
+        Self { has_autofocus: true, ..self }
     }
 }
 
@@ -163,21 +159,23 @@ impl Render for Input<'_> {
         html! {
             div.field {
                 label for=(id) { (self.label) }
-                input id=(id) type=(self.kind) name=(self.name) value=(self.value) placeholder=[self.example] aria-describedby=[&hint]
-                    required[self.is_required] autofocus[self.is_first] spellcheck="false" autocapitalize="off" data-1p-ignore;
+                input id=(id) type=(self.kind) name=(self.name) value=(self.value) placeholder=[self.placeholder]
+                    aria-describedby=[&hint] required[self.is_required] autofocus[self.has_autofocus]
+                    spellcheck="false" autocapitalize="off" data-1p-ignore;
                 @if let Some(id) = &hint { p.hint id=(id) { (self.hint) } }
             }
         }
     }
 }
 
-/// A field for several lines that are no secret.
+/// A multi-line field for text that is not secret.
 pub(crate) fn text_area(label: &str, name: &str, hint: &str) -> Markup {
     let id = make_id();
     html! {
         div.field {
             label for=(id) { (label) }
-            textarea id=(id) name=(name) rows="3" aria-describedby={ (id) "-hint" } spellcheck="false" autocapitalize="off" {}
+            textarea id=(id) name=(name) rows="3" aria-describedby={ (id) "-hint" } spellcheck="false"
+                autocapitalize="off" {}
             p.hint id={ (id) "-hint" } { (hint) }
         }
     }
@@ -195,7 +193,9 @@ pub(crate) fn select<V: AsRef<str>, L: Render>(
         div.field {
             label for=(id) { (label) }
             select id=(id) name=(name) {
-                @for (value, label) in options { option value=(value.as_ref()) selected[value.as_ref() == chosen] { (label) } }
+                @for (value, label) in options {
+                    option value=(value.as_ref()) selected[value.as_ref() == chosen] { (label) }
+                }
             }
         }
     }
@@ -205,27 +205,29 @@ pub(crate) fn checkbox(label: impl Render, name: &str, value: impl Render, is_ch
     html! { label.check { input type="checkbox" name=(name) value=(value) checked[is_checked]; span { (label) } } }
 }
 
-/// Lets the visitor choose one of several ways, and shows only the fields of the chosen one. Each way has a value, a
-/// label and its fields.
-pub(crate) fn switch(legend: &str, name: &str, chosen: &str, ways: &[(&str, &str, Markup)]) -> Markup {
+/// Renders radio buttons as tabs, and shows only the selected tab's fields. Each tab is `(value, label, fields)`.
+pub(crate) fn switch(legend: &str, name: &str, chosen: &str, tabs: &[(&str, &str, Markup)]) -> Markup {
     html! {
         fieldset.switch {
             legend { (legend) }
             div.ways {
-                @for (value, label, _) in ways { label { input type="radio" name=(name) value=(value) checked[*value == chosen]; (label) } }
+                @for (value, label, _) in tabs {
+                    label { input type="radio" name=(name) value=(value) checked[*value == chosen]; (label) }
+                }
             }
-            @for (.., fields) in ways { div.way { (fields) } }
+            @for (.., fields) in tabs { div.way { (fields) } }
         }
     }
 }
 
-/// Shows a new token. The script removes it when the visitor leaves.
+/// Shows a new token. The script removes it when the user leaves.
 pub(crate) fn show_token(token: &str) -> Markup {
     if token.is_empty() {
         let text = "This form was already submitted, and a token is shown only once. If you do not have it, revoke it \
              and create another.";
         return html! { div data-once { (super::callout(super::Tone::Warn, html! { p { (text) } })) } };
     }
+
     html! {
         div data-once role="status" {
             (super::callout(super::Tone::Good, html! { p { "Copy the token now. It will not be shown again." } }))

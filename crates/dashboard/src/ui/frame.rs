@@ -9,7 +9,7 @@ use crate::{
     request::{PageRequest, PageResult, encode},
 };
 
-/// The address names a notice by its key, so a link cannot make the dashboard say anything else.
+/// The URL selects a notice by key, so a crafted link cannot display arbitrary text.
 const NOTICES: &[(&str, &str)] = &[
     ("account-created", "Account created."),
     ("store-created", "Store created."),
@@ -63,12 +63,16 @@ pub(crate) enum Section {
     None,
 }
 
+struct Breadcrumb {
+    label: String,
+    url: String,
+}
+
 pub(crate) struct Page<'a> {
     request: &'a PageRequest,
     section: Section,
     title: String,
-    /// The labels and addresses of the pages above this one.
-    trail: Vec<(String, String)>,
+    breadcrumbs: Vec<Breadcrumb>,
     lead: Markup,
     actions: Markup,
     command: String,
@@ -76,19 +80,26 @@ pub(crate) struct Page<'a> {
 
 impl<'a> Page<'a> {
     pub(crate) fn new(request: &'a PageRequest, section: Section, title: impl Into<String>) -> Self {
-        let (trail, lead, actions, command) = Default::default();
-        Self { request, section, title: title.into(), trail, lead, actions, command }
+        Self {
+            request,
+            section,
+            title: title.into(),
+            breadcrumbs: Vec::new(),
+            lead: Markup::default(),
+            actions: Markup::default(),
+            command: String::new(),
+        }
     }
 
     /// Begins a page about the store in the path, or about something in it.
     pub(crate) fn in_store(request: &'a PageRequest, title: impl Into<String>) -> Self {
         Self::new(request, Section::Secrets, title)
-            .below("Stores", request.account_url("/stores"))
-            .below(request.store().store, request.store_url(""))
+            .breadcrumb("Stores", request.account_url("/stores"))
+            .breadcrumb(request.store().store, request.store_url(""))
     }
 
-    pub(crate) fn below(mut self, label: impl Into<String>, url: String) -> Self {
-        self.trail.push((label.into(), url));
+    pub(crate) fn breadcrumb(mut self, label: impl Into<String>, url: String) -> Self {
+        self.breadcrumbs.push(Breadcrumb { label: label.into(), url });
         self
     }
 
@@ -101,7 +112,7 @@ impl<'a> Page<'a> {
         Self { actions, ..self }
     }
 
-    /// Sets the command that shows the same as this page.
+    /// Sets the page's CLI equivalent.
     pub(crate) fn command(self, command: String) -> Self {
         Self { command, ..self }
     }
@@ -115,8 +126,10 @@ impl<'a> Page<'a> {
             a.skip href="#main" { "Skip to the content" }
             (self.render_sidebar())
             main #main {
-                @if !self.trail.is_empty() {
-                    nav.trail aria-label="Breadcrumb" { @for (label, url) in &self.trail { a href=(url) { (label) } } }
+                @if !self.breadcrumbs.is_empty() {
+                    nav.trail aria-label="Breadcrumb" {
+                        @for crumb in &self.breadcrumbs { a href=(crumb.url) { (crumb.label) } }
+                    }
                 }
                 div.heading {
                     div { h1 { (self.title) } @if !self.lead.0.is_empty() { div.lead { (self.lead) } } }
@@ -141,29 +154,40 @@ impl<'a> Page<'a> {
             (Section::Audit, "Audit", "/audit", "audit.list"),
             (Section::Access, "Access", access, "accounts.show_quota"),
         ];
+
         let is_offered =
             |path: &str, needs: &str| request.may_anywhere(needs) && (path != "/quota" || request.sees_whole_account());
-        // Another tab may be in another account, so a page that has one does not rely on the cookie.
+        // Prefer the page's own account to the cookie, which another tab may have changed.
         let find_url = |path: &str| match path {
             "/" | "/services" | "/rollouts" | "/quota" if request.account.is_some() => {
                 request.account_url(path.trim_end_matches('/'))
             }
             _ => request.url(path),
         };
+
         html! {
             header.sidebar {
                 a.brand href=(request.url("/")) { (brand()) }
                 a.account href=(request.url("/accounts")) {
-                    span { small { "Account" } " " (user_text(request.account.as_ref().map_or("All accounts", |account| &account.name))) }
+                    span {
+                        small { "Account" } " "
+                        (user_text(request.account.as_ref().map_or("All accounts", |account| &account.name)))
+                    }
                     (icon("switch"))
                 }
                 nav aria-label="Sections" {
                     @for (section, label, path, _) in links.iter().filter(|(.., path, needs)| is_offered(path, needs)) {
-                        a href=(find_url(path)) aria-current=[(*section == self.section).then_some("page")] { (icon(label)) (label) }
+                        a href=(find_url(path)) aria-current=[(*section == self.section).then_some("page")] {
+                            (icon(label))
+                            (label)
+                        }
                     }
                 }
                 div.visitor {
-                    span { (super::principal(&request.who.name)) " " small { (request.who.roles.join(", ")) @if request.who.permission == "read" { ", read only" } } }
+                    span {
+                        (super::principal(&request.who.name)) " "
+                        small { (request.who.roles.join(", ")) @if request.who.permission == "read" { ", read only" } }
+                    }
                     (Form::new(request.url("/sign-out"), "").bare(html! { button.small.quiet { "Sign out" } }))
                 }
             }
@@ -174,10 +198,13 @@ impl<'a> Page<'a> {
 fn render_notice(request: &PageRequest) -> Markup {
     let done = request.query.text("done");
     let Some((_, text)) = NOTICES.iter().find(|(key, _)| *key == done) else { return Markup::default() };
+
     let body = html! {
         div.notice role="status" {
             p { (text) }
-            @if let Ok(position) = request.query.text("at").parse::<types::Position>() { div.live data-poll=(request.live_url(position, Some(request.store()))) {} }
+            @if let Ok(position) = request.query.text("at").parse::<types::Position>() {
+                div.live data-poll=(request.live_url(position, Some(request.store()))) {}
+            }
             @if request.query.has("undo") && request.may("secrets.undelete") {
                 @let action = request.store_url(&format!("/secrets/{}/undelete", encode(&request.query.text("undo"))));
                 (Form::new(action, "").bare(html! { button.small { "Undo" } }))
@@ -209,17 +236,17 @@ fn document(title: &str, class: &str, body: &Markup) -> Html<String> {
     Html(page.into_string())
 }
 
-/// Renders a page without navigation, for somebody who is not signed in.
-pub(crate) fn show_to_stranger(title: &str, body: &Markup) -> Html<String> {
+/// Renders a page without navigation, for a user who is not signed in.
+pub(crate) fn render_public_page(title: &str, body: &Markup) -> Html<String> {
     document(title, "gate", &html! { main { p.brand { (brand()) } div.card { h1 { (title) } (body) } } })
 }
 
-/// Answers a form with something to read. The script lifts it out of the page, and puts it into the form.
+/// Responds to a form with a result to display. The script extracts it from the page and inserts it into the form.
 pub(crate) fn show_outcome(request: &PageRequest, title: &str, outcome: Markup) -> PageResult {
     Page::new(request, Section::None, title).show(html! { div #part { (outcome) } })
 }
 
-/// Answers the script with a part of a page.
+/// Responds to the script with an HTML fragment.
 pub(crate) fn show_part(part: Markup) -> PageResult {
     Ok(Html(html! { div #part { (part) } }.into_string()).into_response())
 }
@@ -230,7 +257,7 @@ pub(crate) fn reject(request: &PageRequest, problem: &Problem) -> Response {
     (problem.status(), Page::new(request, Section::None, problem.title()).render(&body)).into_response()
 }
 
-pub(crate) fn reject_stranger(problem: &Problem) -> Response {
+pub(crate) fn reject_unauthenticated(problem: &Problem) -> Response {
     let body = html! { div #part { (problem.render()) } p { a.button href="/" { "Go to the home page" } } };
-    (problem.status(), show_to_stranger(problem.title(), &body)).into_response()
+    (problem.status(), render_public_page(problem.title(), &body)).into_response()
 }

@@ -1,4 +1,4 @@
-//! The links below a list that lead to its other pages.
+//! Pagination links.
 
 use maud::{Markup, html};
 
@@ -7,12 +7,13 @@ use crate::request::{PageRequest, ROWS};
 
 /// Links to the pages before and after this one, in a list with `total` rows.
 pub(crate) fn by_number(request: &PageRequest, total: u64) -> Markup {
-    let skipped = request.count_skipped();
+    let skipped = request.row_offset();
     let rows = u64::from(ROWS);
     let page = skipped / rows + 1;
     let last = total.div_ceil(rows).max(1);
     let link =
         |label, page: u64| html! { a.button.small href=(request.url_with(&[("page", &page.to_string())])) { (label) } };
+
     html! {
         @if last > 1 || page > 1 {
             nav.pager aria-label="Pages" {
@@ -24,13 +25,15 @@ pub(crate) fn by_number(request: &PageRequest, total: u64) -> Markup {
     }
 }
 
-/// Links to the first and the next page of a list that goes by tokens.
+/// Links to the first and the next page of a list with page tokens.
 pub(crate) fn by_token(request: &PageRequest, next: &str) -> Markup {
     html! {
         @if !next.is_empty() || request.query.has("after") {
             nav.pager aria-label="Pages" {
                 span {}
-                @if request.query.has("after") { a.button.small href=(request.url_with(&[("after", "")])) { "First page" } }
+                @if request.query.has("after") {
+                    a.button.small href=(request.url_with(&[("after", "")])) { "First page" }
+                }
                 @if !next.is_empty() { a.button.small href=(request.url_with(&[("after", next)])) { "Next" } }
             }
         }

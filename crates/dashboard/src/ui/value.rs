@@ -11,15 +11,16 @@ use crate::{fields::Fields, problem::Problem};
 /// A generated value may have these lengths, as on the command line.
 const LENGTHS: std::ops::RangeInclusive<usize> = 16..=4096;
 
-/// A password field would destroy line breaks, so this is a textarea that the stylesheet masks. Its attributes keep
-/// spell checkers and password managers away.
+/// A password field would strip line breaks, so this is a textarea that the stylesheet masks. Its attributes disable
+/// spell checkers and password managers.
 pub(crate) fn masked_text(label: &str, example: &str, is_shown: bool) -> Markup {
     let id = make_id();
     html! {
         div.field.masked {
             label.unseen for=(id) { (label) }
-            textarea id=(id) name="value" rows="4" placeholder=(example) data-value autocomplete="off" spellcheck="false" autocapitalize="off"
-                data-1p-ignore data-lpignore="true" data-bwignore data-gramm="false" aria-describedby={ (id) "-size" } {}
+            textarea id=(id) name="value" rows="4" placeholder=(example) data-value autocomplete="off"
+                spellcheck="false" autocapitalize="off" data-1p-ignore data-lpignore="true" data-bwignore
+                data-gramm="false" aria-describedby={ (id) "-size" } {}
             div.hint {
                 span id={ (id) "-size" } data-size {}
                 button.small.quiet type="button" data-trim hidden { "Remove it" }
@@ -38,14 +39,15 @@ pub(crate) fn value_fields(is_plain: bool) -> Markup {
         .kind("number")
         .value(40)
         .hint("Random letters and digits. Only services see a secret's value.");
-    let ways = [
+    let tabs = [
         ("text", "Text", masked_text("Value as text", "", is_plain)),
         ("file", "File", file("Value from a file", "Stored unchanged, up to 65,536 bytes.")),
         ("generate", "Generate", html! { (generator) }),
     ];
+
     html! {
-        (switch("Value", "source", "text", &ways))
-        // This is no part of the error message, so that it stays ticked when another error replaces that.
+        (switch("Value", "source", "text", &tabs))
+        // Kept outside the error message, so that it stays ticked when another error replaces the message.
         div data-override hidden { (checkbox("Save this value anyway", "verbatim", "yes", false)) }
     }
 }
@@ -90,16 +92,20 @@ pub(crate) fn label_scope(scope: Scope) -> String {
     }
 }
 
-/// `own` has the secret's own scopes, or is `None` if it follows its store.
-pub(crate) fn scope_fields(of_store: &[String], own: Option<&[String]>) -> Markup {
-    let is_checked = |scope: Scope| own.unwrap_or(of_store).iter().any(|name| name == scope.name());
+/// `own` is the secret's own scopes, or `None` if it inherits the store's.
+pub(crate) fn scope_fields(store_scopes: &[String], own: Option<&[String]>) -> Markup {
+    let is_checked = |scope: Scope| own.unwrap_or(store_scopes).iter().any(|name| name == scope.name());
     let boxes = html! {
-        div.checks { @for scope in Scope::all() { (checkbox(label_scope(scope), "scopes", scope.name(), is_checked(scope))) } }
+        div.checks {
+            @for scope in Scope::all() { (checkbox(label_scope(scope), "scopes", scope.name(), is_checked(scope))) }
+        }
         p.hint { "Only services of these kinds can be bound to the secret." }
     };
-    let follows = html! { p.hint { "The secret inherits the store's scopes: " (super::chips(of_store, "none")) } };
-    let ways = [("store", "Inherit from store", follows), ("own", "Choose", boxes)];
-    switch("Permission scope", "scoping", if own.is_some() { "own" } else { "store" }, &ways)
+    let inherited =
+        html! { p.hint { "The secret inherits the store's scopes: " (super::chips(store_scopes, "none")) } };
+
+    let tabs = [("store", "Inherit from store", inherited), ("own", "Choose", boxes)];
+    switch("Permission scope", "scoping", if own.is_some() { "own" } else { "store" }, &tabs)
 }
 
 pub(crate) fn read_scopes(form: &Fields) -> Vec<String> {

@@ -1,5 +1,5 @@
-//! Lets requests in: it checks where they come from, finds their session, and gives every answer its protective
-//! headers.
+//! The HTTP router. It checks each request's host and origin, looks up its session, and adds security headers to
+//! every response.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
     routing::{MethodFilter, get, on},
 };
-use http::{HeaderName, HeaderValue, Method, StatusCode, header};
+use http::{HeaderName, HeaderValue, Method, StatusCode, header, request::Parts};
 use wire::ErrorKind;
 
 use crate::{
@@ -24,12 +24,13 @@ use crate::{
     ui::frame,
 };
 
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action \
-     'self'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+    connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'; \
+    require-trusted-types-for 'script'";
 
-const HEADERS: [(&str, &str); 6] = [
+const SECURITY_HEADERS: [(&str, &str); 6] = [
     ("cache-control", "no-store"),
-    ("content-security-policy", POLICY),
+    ("content-security-policy", CONTENT_SECURITY_POLICY),
     ("cross-origin-opener-policy", "same-origin"),
     ("cross-origin-resource-policy", "same-origin"),
     // With `no-referrer`, browsers would send the origin `null`.
@@ -43,13 +44,16 @@ const ASSETS: [(&str, &str, &str); 3] = [
     ("/assets/icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
 ];
 
-/// The script sends this header. It wants to learn where a form leads, without loading that page twice.
+/// Marks requests from `script.js`. They get 204 instead of 303, so that the script can read the redirect target
+/// without loading that page twice.
 const FROM_SCRIPT: &str = "x-cinnabar-script";
 
 /// Serves the dashboard at `origin`, such as `https://secrets.example.com`. `operations` has the gRPC services of a
 /// control node.
 pub fn router(origin: &str, operations: Router) -> Router {
     let site = Arc::new(Site::new(origin, operations));
+
+    // Public routes.
     let mut router = Router::new()
         .route("/sign-in", get(sign_in::show).post(sign_in::start))
         .route("/sign-in/provider", get(sign_in::leave_for_provider))
@@ -57,6 +61,8 @@ pub fn router(origin: &str, operations: Router) -> Router {
     for (path, kind, content) in ASSETS {
         router = router.route(path, get(move || async move { ([(header::CONTENT_TYPE, kind)], content) }));
     }
+
+    // Routes that require a session.
     let base = if site.is_secure { "" } else { "/s/{scope}" };
     for route in routes() {
         let method = if route.method == Method::POST { MethodFilter::POST } else { MethodFilter::GET };
@@ -66,23 +72,26 @@ pub fn router(origin: &str, operations: Router) -> Router {
     if !site.is_secure {
         router = router.route("/", get(|| async { Redirect::to("/sign-in") }));
     }
-    let unknown =
-        || async { frame::reject_stranger(&Problem::new(ErrorKind::NotFound, "There is no page at this address.")) };
+
+    let unknown = || async {
+        frame::reject_unauthenticated(&Problem::new(ErrorKind::NotFound, "There is no page at this address."))
+    };
     router.fallback(unknown).layer(middleware::from_fn_with_state(site.clone(), guard)).with_state(site)
 }
 
 async fn guard(State(site): State<Arc<Site>>, http_request: Request, next: Next) -> Response {
     let is_from_script = http_request.headers().contains_key(FROM_SCRIPT);
-    let mut response = match site.check_sender(&http_request) {
+    let mut response = match site.check_host_and_origin(&http_request) {
         Ok(()) => next.run(http_request).await,
-        Err(problem) => frame::reject_stranger(&problem),
+        Err(problem) => frame::reject_unauthenticated(&problem),
     };
+
     if is_from_script && response.status() == StatusCode::SEE_OTHER {
         *response.status_mut() = StatusCode::NO_CONTENT;
     }
     response
         .headers_mut()
-        .extend(HEADERS.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))));
+        .extend(SECURITY_HEADERS.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))));
     response
 }
 
@@ -91,41 +100,51 @@ async fn serve_page(site: Arc<Site>, route: &'static Route, params: RawPathParam
     let params = Fields::from_pairs(params.iter());
     let base =
         if site.is_secure { String::new() } else { format!("/s/{}", crate::request::encode(&params.text("scope"))) };
-    let send_to_sign_in = || {
-        // A form stays where it is, so that nothing typed is lost.
-        if head.method == Method::POST || head.headers.contains_key(FROM_SCRIPT) {
-            // On loopback, the next session has another path.
-            let then = if site.is_secure { "send this form again" } else { "copy what you typed into the form there" };
-            let offer =
-                maud::html! { p { a href="/sign-in" target="_blank" { "Sign in in a new tab" } ", and " (then) "." } };
-            return frame::reject_stranger(
-                &Problem::new(ErrorKind::Unauthenticated, "Your session is no longer valid.").with_offer(offer),
-            );
-        }
-        let next =
-            head.uri.path_and_query().and_then(|asked| asked.as_str().strip_prefix(&base)).filter(|next| *next != "/");
-        Redirect::to(&add_query("/sign-in", &[("next", next.unwrap_or_default())])).into_response()
+
+    // Authenticate the session.
+    let Some(session) = site.read_cookie(&head.headers, SESSION_COOKIE) else {
+        return require_sign_in(&site, &head, &base);
     };
-    let Some(session) = site.read_cookie(&head.headers, SESSION_COOKIE) else { return send_to_sign_in() };
     let api = site.open_api(&head.extensions).with_credential(session);
     let last_account = site.read_cookie(&head.headers, ACCOUNT_COOKIE).unwrap_or_default();
     let mut request = match PageRequest::begin(site.clone(), api, base.clone(), &head.uri, params, last_account).await {
         Ok(request) => request,
         Err(error) if matches!(error.kind, ErrorKind::Unauthenticated | ErrorKind::Revoked) => {
-            return send_to_sign_in();
+            return require_sign_in(&site, &head, &base);
         }
-        Err(error) => return frame::reject_stranger(&error.into()),
+        Err(error) => return frame::reject_unauthenticated(&error.into()),
     };
-    let answer = async {
-        request.admit(route.needs).await?;
+
+    // Authorize the request before reading its form, then run the page's handler.
+    let handling = async {
+        request.authorize(route.needs).await?;
         if head.method == Method::POST {
             request.form = Fields::from_body(&head.headers, body, route.bytes_max).await?;
         }
         (route.page)(&request).await
     };
-    let mut response = answer.await.unwrap_or_else(|problem| frame::reject(&request, &problem));
-    if let Some(account) = request.account.as_ref().filter(|account| account.id != last_account) {
+    let mut response = handling.await.unwrap_or_else(|problem| frame::reject(&request, &problem));
+
+    if let Some(account) = &request.account
+        && account.id != last_account
+    {
         site.set_cookie(&mut response, &request.base, ACCOUNT_COOKIE, &account.id, None);
     }
     response
+}
+
+/// Responds to a request that has no valid session.
+fn require_sign_in(site: &Site, head: &Parts, base: &str) -> Response {
+    // Do not navigate away from a form, which would lose the user's input.
+    if head.method == Method::POST || head.headers.contains_key(FROM_SCRIPT) {
+        // On loopback, the new session will have a different base path.
+        let then = if site.is_secure { "send this form again" } else { "copy what you typed into the form there" };
+        let offer =
+            maud::html! { p { a href="/sign-in" target="_blank" { "Sign in in a new tab" } ", and " (then) "." } };
+        let problem = Problem::new(ErrorKind::Unauthenticated, "Your session is no longer valid.").with_offer(offer);
+        return frame::reject_unauthenticated(&problem);
+    }
+
+    let next = head.uri.path_and_query().and_then(|path| path.as_str().strip_prefix(base)).filter(|next| *next != "/");
+    Redirect::to(&add_query("/sign-in", &[("next", next.unwrap_or_default())])).into_response()
 }
