@@ -1,22 +1,20 @@
-//! The positions that edges have reported as durable. Receipts are answered from this table.
+//! The acknowledgement table: the positions that edges have reported as durable. Receipts are computed from it.
 //!
-//! There is one row per node. It tells which position the node has on its disk, when the node was last seen, and which
-//! of its streams counts. A receipt such as "version 7 is live on 2 of 2 edges" is a count over the rows. A caller that
-//! waits for a receipt is woken by each acknowledgement. Control nodes tell each other about their own subscribers
-//! ([`Acks::own_reports`], [`Acks::merge`]), so each of them comes to the same count. A node behind a relay fills its
-//! row by signed reports (`relayed.rs`). Nodes report each change only while they are asked to (`demand.rs`).
+//! There is one row per node. It records the node's durable position, when the node was last seen, and which of its
+//! streams is current. A receipt such as "version 7 is live on 2 of 2 edges" is a count over the rows. Each
+//! acknowledgement wakes the callers that wait for a receipt. Control nodes exchange reports about their own
+//! subscribers ([`Acks::own_reports`], [`Acks::merge`]), so they all reach the same count. A node behind a relay
+//! updates its row with signed reports (`relayed.rs`). Nodes report every change only on demand (`demand.rs`).
 //!
 //! **Invariants**
-//! 1. A row has the position that the node's newest stream reported, at whichever control node that stream is. So an
-//!    edge that lost its disk counts as behind as soon as it says so, and an edge that changes to another control node
-//!    is counted once.
+//! 1. A row has the position reported by the node's newest stream, on any control node. So an edge that lost its disk
+//!    counts as behind as soon as it reports that, and an edge that switches control nodes is counted once.
 //! 2. The table has at most `nodes_max` rows, unless more nodes than that have an open stream. If it is full, a new
-//!    node replaces the one that was not seen for the longest time and has no stream. A row has at most one report from
-//!    each control node.
-//! 3. A report from another control node stays valid when that node is lost, and ages from then on.
-//! 4. A process that has just started counts every node as just seen ([`Acks::expect_nodes`]). That ends when the node
-//!    connects, when an older process tells when the node was last seen ([`Acks::record_last_seen`]), or when the node
-//!    has stayed away for `active_for`. So no receipt leaves out an edge only because this process has no memory of it.
+//!    node evicts the least recently seen node without a stream. A row has at most one report from each control node.
+//! 3. A report from another control node stays valid when that node disconnects, and ages from then on.
+//! 4. A process that has just started treats every node as just seen ([`Acks::expect_nodes`]), until the node connects,
+//!    an older process reports when it was last seen ([`Acks::record_last_seen`]), or it has been absent for
+//!    `active_for`. So a receipt never omits an edge only because this process has not seen it yet.
 //!
 //! **Concurrency**: one short lock, never held across an await.
 
@@ -47,14 +45,14 @@ use self::{
 };
 use crate::{
     changes::{Changes, Changing},
-    reports::{Collector, EARLIER_STREAMS_MAX, ReportRole, VerifyReport, shorten_condition, shorten_keepers},
+    reports::{Collector, EARLIER_STREAMS_MAX, ReportRole, VerifyReport, truncate_condition, truncate_keepers},
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AcksOptions {
-    /// The most rows. A new node then replaces one without a stream.
+    /// The maximum number of rows. Beyond it, a new node evicts one without a stream.
     pub nodes_max: usize,
-    /// A node without a stream still counts for this long after it was last seen. Receipts wait for it.
+    /// How long a node without a stream stays active after it was last seen. Receipts wait for active nodes.
     pub active_for: Duration,
 }
 
@@ -65,17 +63,17 @@ impl Default for AcksOptions {
     }
 }
 
-/// The response of a receipt: the change is live on `live` of `of` edges.
+/// The result of a receipt: the change is live on `live` of `of` edges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Liveness {
-    /// The nodes that count and have the position on their disk.
+    /// The active nodes on which the position is durable.
     pub live: usize,
-    /// The nodes that count: they have a stream, or were seen a short while ago.
+    /// The active nodes: those that have a stream or were seen recently.
     pub of: usize,
 }
 
 impl Liveness {
-    /// Tells if at least one node counts, and all that count have the position.
+    /// Whether there is at least one active node, and all active nodes have the position.
     pub const fn is_complete(self) -> bool {
         self.of > 0 && self.live == self.of
     }
@@ -96,23 +94,22 @@ pub enum Via {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AckRow {
     pub node: NodeId,
-    /// The position that the node has on its disk, or none if it holds nothing yet.
+    /// `None` if the node holds no state yet.
     pub durable: Option<Position>,
     /// True if the node may hold another history: it has presented one, or has last followed a diverged control node.
     pub is_diverged: bool,
     /// True if several machines use this identity. `durable` is then `None`.
     pub is_cloned: bool,
     pub via: Via,
-    /// The relay that the node follows, or followed when it was last heard. Its position is then as old as its last
-    /// report.
+    /// The relay that the node follows, or followed when last seen. If set, `durable` is as old as the last report.
     pub relay: Option<NodeId>,
-    /// This is true if the node has an open stream anywhere.
+    /// Whether the node has an open stream anywhere.
     pub connected: bool,
-    /// This is true if receipts wait for this node, provided that the registry lists it as an edge that is not revoked.
+    /// Whether receipts wait for this node, provided that the registry lists it as an edge that is not revoked.
     pub active: bool,
-    /// The time since the node was last seen: zero while it has a stream, none if nobody has seen it.
+    /// The time since the node was last seen: zero while it has a stream, `None` if it was never seen.
     pub unseen_for: Option<Duration>,
-    /// The highest feature level that the node knows.
+    /// The highest feature level that the node supports.
     pub level: FeatureLevel,
 }
 
@@ -120,21 +117,21 @@ pub struct AckRow {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     pub node: NodeId,
-    /// The position that the newest stream there has acknowledged, or none if it has said nothing yet.
+    /// The position last acknowledged on the subscriber's newest stream, if any.
     pub durable: Option<Position>,
     /// See [`AckRow::is_diverged`].
     pub is_diverged: bool,
     /// The age of the last proof that several machines use this identity, while it is valid.
     pub cloned_ago: Option<Duration>,
-    /// This is true if that stream is open.
+    /// Whether that stream is open.
     pub connected: bool,
-    /// The time since the subscriber was last heard.
+    /// The time since the subscriber's last message.
     pub heard_ago: Duration,
     /// The time since that stream began.
     pub claimed_ago: Duration,
     /// None if the subscriber follows the control node itself.
     pub behind_relay: Option<BehindRelay>,
-    /// The highest feature level that the subscriber knows.
+    /// The highest feature level that the subscriber supports.
     pub level: FeatureLevel,
     /// The subscriber's last report about its keepers on that stream.
     pub keepers: Option<Arc<KeeperReport>>,
@@ -144,9 +141,9 @@ pub struct Report {
 /// The time since a node was last seen, as one process knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastSeen {
-    /// The time, or none if this process never saw the node.
+    /// `None` if this process never saw the node.
     pub ago: Option<Duration>,
-    /// This is true if the node may have been seen more recently, before this process started.
+    /// Whether the node may have been seen more recently, before this process started.
     pub unsure: bool,
 }
 
@@ -176,6 +173,7 @@ impl Inner {
                 self.remove(oldest);
             }
         }
+
         self.rows.entry(node).or_default()
     }
 
@@ -191,7 +189,7 @@ impl Inner {
         Some(row)
     }
 
-    /// Gives a node a new version after its own part has changed, so that other control nodes are told.
+    /// Bumps a row's version after a local change, so that the row is sent to the other control nodes.
     fn touch(&mut self, node: NodeId) {
         self.version += 1;
         if let Some(row) = self.rows.get_mut(&node) {
@@ -208,13 +206,13 @@ pub struct Acks {
     clock: Arc<dyn Clock>,
     inner: Mutex<Inner>,
     changed: Changing<u64>,
-    /// Changes only with this process's own subscribers, so that reports from other control nodes are not sent on.
+    /// Changes only with this process's own subscribers, so that reports from other control nodes are not forwarded.
     own_changed: Changing<u64>,
     demand_changed: Changing<()>,
     report_role: OnceLock<ReportRole>,
 }
 
-/// The claim of a stream to speak for its node. Dropping it marks the node as not connected here.
+/// A stream's exclusive right to update its node's row. Dropping it marks the node as not connected here.
 pub struct StreamClaim {
     acks: Arc<Acks>,
     pub(crate) node: NodeId,
@@ -235,14 +233,14 @@ impl Acks {
         })
     }
 
-    /// Makes this the table of a control node: it asks the nodes behind its relays for signed reports, and records
-    /// them. Call it once, before the first stream.
+    /// Configures the table for a control node, which requests and records signed reports from the nodes behind its
+    /// relays. Call it once, before the first stream.
     pub fn accept_reports(&self, entropy: Arc<dyn Entropy>, verify: VerifyReport) {
         metrics::counter!("cinnabar_feed_reports_refused_total").increment(0);
         self.report_role.get_or_init(|| ReportRole::Control { entropy, verify });
     }
 
-    /// Makes this the table of a relay: it gathers the signed reports of its subscribers for
+    /// Configures the table for a relay, which collects its subscribers' signed reports for
     /// [`Reporter::passing`](crate::Reporter::passing). Call it once, before the first stream.
     pub fn pass_reports(&self, verify: VerifyReport) {
         metrics::counter!("cinnabar_feed_reports_refused_total").increment(0);
@@ -257,32 +255,34 @@ impl Acks {
         &*self.clock
     }
 
-    /// Counts the nodes that have `position` on their disk. `counts` picks the nodes that matter, such as edges that
-    /// are not revoked.
-    pub fn count_live(&self, position: Position, counts: impl Fn(NodeId) -> bool) -> Liveness {
+    /// Counts the nodes on which `position` is durable. `include` selects the relevant nodes, such as edges that are
+    /// not revoked.
+    pub fn count_live(&self, position: Position, include: impl Fn(NodeId) -> bool) -> Liveness {
         let now = self.now();
         let inner = self.lock();
-        let active = inner.rows.iter().filter(|(node, row)| self.is_active(row, now) && counts(**node));
+
+        let active = inner.rows.iter().filter(|(node, row)| self.is_active(row, now) && include(**node));
         active.fold(Liveness::default(), |sum, (_, row)| Liveness {
             live: sum.live + usize::from(row.confirmed_position(now) >= Some(position)),
             of: sum.of + 1,
         })
     }
 
-    /// Counts nodes as just seen if they have not connected since this process started. Nobody knows yet what they
-    /// hold. So no change is live everywhere until they have connected or have stayed away for `active_for`.
+    /// Treats nodes that have not connected since this process started as just seen. Their positions are unknown, so no
+    /// change is live everywhere until they have connected or have been absent for `active_for`.
     pub fn expect_nodes(&self, nodes: impl IntoIterator<Item = NodeId>) {
         let now = self.now();
         let mut inner = self.lock();
+
         for node in nodes {
             let row = inner.row(node, self.options.nodes_max);
-            if row.last_heard().is_none() {
+            if row.last_message_at().is_none() {
                 row.expected = Some(now);
             }
         }
     }
 
-    /// Returns the nodes that count only because they may have been seen shortly before this process started.
+    /// Returns the nodes that are active only because they may have been seen shortly before this process started.
     pub fn expected(&self) -> Vec<NodeId> {
         let now = self.now();
         let inner = self.lock();
@@ -290,10 +290,11 @@ impl Acks {
         expected.map(|(node, _)| *node).collect()
     }
 
-    /// Tells another process that has just started when each of these nodes was last seen.
+    /// Returns when each node was last seen, for another process that has just started.
     pub fn list_last_seen(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<LastSeen> {
         let now = self.now();
         let inner = self.lock();
+
         let last_seen = |node: NodeId| {
             let row = inner.rows.get(&node);
             let unsure = row.is_some_and(|row| row.is_expected(now, self.options.active_for));
@@ -302,8 +303,7 @@ impl Acks {
         nodes.into_iter().map(last_seen).collect()
     }
 
-    /// Records when a node was last seen, as a process knows it that has run for longer; none means never. From now on
-    /// the node counts only by that time.
+    /// Records when an older process last saw a node; `None` means never. This overrides [`Acks::expect_nodes`].
     pub fn record_last_seen(&self, node: NodeId, unseen_for: Option<Duration>) {
         let now = self.now();
         if let Some(row) = self.lock().rows.get_mut(&node) {
@@ -313,31 +313,33 @@ impl Acks {
         self.wake_waiters();
     }
 
-    /// Waits until at least one node counts and all that count have `position`. It asks the nodes for that. The caller
-    /// sets the deadline. Safe to cancel.
-    pub async fn wait_live(&self, position: Position, counts: impl Fn(NodeId) -> bool) -> Liveness {
+    /// Requests acknowledgements, and waits until there is an active node and all active nodes have `position`. The
+    /// caller sets the deadline. Safe to cancel.
+    pub async fn wait_live(&self, position: Position, include: impl Fn(NodeId) -> bool) -> Liveness {
         let mut changed = self.changed.changes();
         loop {
             changed.read_latest();
-            let live = self.count_live(position, &counts);
+            let live = self.count_live(position, &include);
             if live.is_complete() {
                 return live;
             }
+
             self.want(position);
             if live.of == 0 {
                 changed.changed().await;
             }
-            self.wait_for_rows(|node, row, now| self.is_behind(row, position, now) && counts(node)).await;
+            self.wait_for_rows(|node, row, now| self.is_behind(row, position, now) && include(node)).await;
         }
     }
 
-    /// Goes through the table once, and waits at each row for as long as it is `awaited`. So a thousand
-    /// acknowledgements cost a thousand steps, in whatever order they come.
-    async fn wait_for_rows(&self, awaited: impl Fn(NodeId, &NodeReports, Moment) -> bool) {
+    /// Scans the table once, and waits at each row while `is_pending` holds. So a thousand acknowledgements cost a
+    /// thousand steps, in whatever order they arrive.
+    async fn wait_for_rows(&self, is_pending: impl Fn(NodeId, &NodeReports, Moment) -> bool) {
         let find_from = |first: NodeId| {
             let now = self.now();
-            self.lock().rows.range(first..).find(|(node, row)| awaited(**node, row, now)).map(|(node, _)| *node)
+            self.lock().rows.range(first..).find(|(node, row)| is_pending(**node, row, now)).map(|(node, _)| *node)
         };
+
         let mut changed = self.changed.changes();
         let mut first = NodeId::new(0);
         while let Some(node) = find_from(first) {
@@ -346,14 +348,15 @@ impl Acks {
         }
     }
 
-    /// Returns a node that counts and does not have `position` on its disk. It begins at the node that it found last,
-    /// so right after a change it looks at a single row.
-    pub fn find_behind(&self, position: Position, counts: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    /// Returns an active node on which `position` is not durable. The search starts at the previous result, so right
+    /// after a change it checks a single row.
+    pub fn find_behind(&self, position: Position, include: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let now = self.now();
         let mut inner = self.lock();
+
         let mut rows = inner.rows.range(inner.last_behind..).chain(inner.rows.range(..inner.last_behind));
         let node =
-            rows.find(|(node, row)| self.is_behind(row, position, now) && counts(**node)).map(|(node, _)| *node)?;
+            rows.find(|(node, row)| self.is_behind(row, position, now) && include(**node)).map(|(node, _)| *node)?;
         inner.last_behind = node;
         Some(node)
     }
@@ -374,12 +377,12 @@ impl Acks {
         self.lock().rows.get(&node).map(|row| self.describe_row(node, row, now))
     }
 
-    /// Returns what a node last said about its keepers, on the stream that counts.
+    /// Returns the last keeper report on a node's current stream.
     pub fn keepers(&self, node: NodeId) -> Option<Arc<KeeperReport>> {
         self.lock().rows.get(&node)?.newest()?.1.keepers.clone()
     }
 
-    /// Returns what a node last said about its machine, on the stream that counts.
+    /// Returns the last machine condition reported on a node's current stream.
     pub fn condition(&self, node: NodeId) -> Option<NodeCondition> {
         let now = self.now();
         self.lock().rows.get(&node)?.newest()?.1.condition_at(now)
@@ -401,7 +404,7 @@ impl Acks {
         }
     }
 
-    /// Removes the row of a node that has left the registry, and ends the node's stream here.
+    /// Removes the row of a node that has left the registry, and closes its local stream.
     pub fn forget(&self, node: NodeId) {
         if let Some(row) = self.lock().remove(node) {
             row.supersede();
@@ -409,12 +412,13 @@ impl Acks {
         self.wake_waiters();
     }
 
-    /// Returns what this process's own subscribers have reported since version `after`, with the oldest change first. 0
-    /// asks for everything. The result has at most `most` reports, and the version to pass in the next call.
-    pub fn own_reports(&self, after: u64, most: usize) -> (Vec<Report>, u64) {
+    /// Returns up to `limit` reports about this process's own subscribers that changed since version `after` (0 for
+    /// all), oldest first, and the version to pass in the next call.
+    pub fn own_reports(&self, after: u64, limit: usize) -> (Vec<Report>, u64) {
         let now = self.now();
         let inner = self.lock();
-        let changed = inner.changes.range(after.saturating_add(1)..).take(most);
+        let changed = inner.changes.range(after.saturating_add(1)..).take(limit);
+
         let mut reports = Vec::new();
         let mut version = after;
         for (changed, node) in changed {
@@ -429,52 +433,55 @@ impl Acks {
         self.own_changed.changes()
     }
 
-    /// Takes the reports of another control node about its subscribers. If a node has one live stream here and another
-    /// there, two machines use the same identity, and this raises an alarm.
+    /// Merges another control node's reports about its subscribers. Raises an alert if a node has live streams on both
+    /// control nodes, since two machines then share an identity.
     pub fn merge(&self, reporter: NodeId, reports: &[Report]) {
         let now = self.now();
         let mut inner = self.lock();
-        let mut doubled = Vec::new();
+
+        let mut duplicates = Vec::new();
         let is_distrusted = inner.distrusted.contains(&reporter);
         for report in reports {
             let row = inner.row(report.node, self.options.nodes_max);
             if row.merge(reporter, report, now) {
-                doubled.push(report.node);
+                duplicates.push(report.node);
             }
             if is_distrusted {
                 row.discard_position_from(reporter);
             }
         }
         drop(inner);
-        doubled.into_iter().for_each(raise_duplicate_alarm);
+
+        for node in duplicates {
+            raise_duplicate_alert(node);
+        }
         if !reports.is_empty() {
             self.wake_waiters();
         }
     }
 
-    /// Marks another control node as lost. Its reports stay, but its subscribers no longer count as connected.
+    /// Marks another control node as disconnected. Its reports stay, but its subscribers no longer count as connected.
     pub fn disconnect_reporter(&self, reporter: NodeId) {
         let now = self.now();
-        let changed = self
-            .lock()
-            .rows
-            .values_mut()
-            .filter_map(|row| row.disconnect_reporter(reporter, now).then_some(()))
-            .count();
-        if changed > 0 {
+        let mut changed = false;
+        for row in self.lock().rows.values_mut() {
+            changed |= row.disconnect_reporter(reporter, now);
+        }
+
+        if changed {
             self.wake_waiters();
         }
     }
 
-    /// Registers a new stream of a node. Its position counts only after `StreamClaim::present`, once the node's history
-    /// was compared with ours. Returns true if the node had another stream here. That one is cut, and the caller raises
-    /// an alarm.
+    /// Registers a node's new stream. Its position counts only after `StreamClaim::present`, once the node's history
+    /// has been compared with ours. Returns true if this evicted another local stream of the node, in which case the
+    /// caller raises an alert.
     pub fn claim(self: &Arc<Self>, node: NodeId, level: FeatureLevel) -> (StreamClaim, bool) {
         self.claim_with_ids(node, level, None)
     }
 
-    /// Does the same as [`Acks::claim`], but a stream that the node names as one of its earlier ones is no reason for
-    /// an alarm. The node has left it, and this process has not noticed that yet.
+    /// Like [`Acks::claim`], but a stream that `ids` lists as an earlier one is not a duplicate: the node has closed
+    /// it, and this process has not noticed yet.
     pub(crate) fn claim_with_ids(
         self: &Arc<Self>,
         node: NodeId,
@@ -486,15 +493,19 @@ impl Acks {
         inner.streams += 1;
         let stream = inner.streams;
         let superseded = Arc::new(Notify::new());
-        let last = StreamReport { connected: true, heard: now, claimed: now, level, ..StreamReport::default() };
+        let last =
+            StreamReport { connected: true, last_message_at: now, claimed_at: now, level, ..StreamReport::default() };
+
+        // Evict the node's previous stream, if any.
         let row = inner.row(node, self.options.nodes_max);
         row.supersede();
-        let was_left =
+        let was_abandoned =
             |own: &LocalStream| own.ids.as_ref().zip(ids).is_some_and(|(own, ids)| ids.earlier.contains(&own.id));
-        let duplicate = row.own.as_ref().is_some_and(|own| own.last.connected && !was_left(own));
+        let duplicate = row.own.as_ref().is_some_and(|own| own.last.connected && !was_abandoned(own));
         if duplicate {
             row.clones.record_eviction(now);
         }
+
         let ids = ids.map(|ids| StreamIds {
             id: ids.id,
             earlier: ids.earlier.iter().copied().take(EARLIER_STREAMS_MAX).collect(),
@@ -502,12 +513,13 @@ impl Acks {
         row.own = Some(LocalStream { last, number: stream, ids, superseded: superseded.clone() });
         inner.touch(node);
         drop(inner);
+
         self.wake_reporters();
         (StreamClaim { acks: self.clone(), node, stream, superseded }, duplicate)
     }
 
-    /// Tells whether the node has already replaced this stream. Its hello was delayed then, and must not evict the
-    /// newer one.
+    /// Whether the node has already replaced this stream. If so, its hello was delayed, and must not evict the newer
+    /// stream.
     pub(crate) fn is_abandoned(&self, node: NodeId, stream: &StreamIds) -> bool {
         let inner = self.lock();
         let current = inner.rows.get(&node).and_then(|row| row.own.as_ref()).filter(|own| own.last.connected);
@@ -515,8 +527,8 @@ impl Acks {
     }
 
     #[cfg(test)]
-    pub(crate) fn has_raised_alarm(&self, node: NodeId) -> bool {
-        self.lock().rows.get(&node).is_some_and(|row| row.alarmed.is_some())
+    pub(crate) fn has_raised_alert(&self, node: NodeId) -> bool {
+        self.lock().rows.get(&node).is_some_and(|row| row.alerted_at.is_some())
     }
 
     fn is_active(&self, row: &NodeReports, now: Moment) -> bool {
@@ -542,53 +554,59 @@ impl Acks {
 }
 
 impl StreamClaim {
-    /// Records the position that the node holds. It counts as durable only if readers see it (`shown`). If the node has
-    /// acknowledged a higher position before, that position is returned: the node's disk was lost or restored from a
-    /// copy, or the node lied. The caller raises an alarm, but the node may go on and catch up.
-    pub(crate) fn present(&self, held: Option<Position>, shown: bool) -> Option<Position> {
+    /// Records the position that the node holds. It counts as durable only if it is published to readers.
+    ///
+    /// If the node previously acknowledged a higher position, returns that: the node's disk was lost or restored from a
+    /// copy, or the node lied. The caller raises an alert, but the node may still catch up.
+    pub(crate) fn present(&self, held: Option<Position>, is_published: bool) -> Option<Position> {
         let mut inner = self.acks.lock();
         let Some(NodeReports { own: Some(own), highest, is_diverged, .. }) = inner.claimed_row(self) else {
             return None;
         };
+
         let went_back_from = highest.filter(|highest| held < Some(*highest));
-        if shown {
+        if is_published {
             *is_diverged = false;
             *highest = held.max(*highest);
             own.last.durable = own.last.durable.max(held);
             inner.touch(self.node);
         }
         drop(inner);
+
         self.acks.wake_reporters();
         went_back_from
     }
 
-    /// Records a position as durable. Returns false if the node has a newer stream; this one must then end.
+    /// Records a position as durable. Returns false if the node has a newer stream; this one must then close.
     pub fn acknowledge(&self, durable: Position, level: FeatureLevel) -> bool {
         let now = self.acks.now();
         let mut inner = self.acks.lock();
         let Some(NodeReports { own: Some(own), highest, is_diverged, .. }) = inner.claimed_row(self) else {
             return false;
         };
+
         own.last.durable = own.last.durable.max(Some(durable));
-        (own.last.heard, own.last.level) = (now, level);
+        own.last.last_message_at = now;
+        own.last.level = level;
         *is_diverged = false;
         *highest = Some(durable).max(*highest);
         inner.touch(self.node);
         drop(inner);
+
         self.acks.wake_reporters();
         true
     }
 
-    /// Records the node's report about its keepers. It is cut short, because other control nodes get it with each
+    /// Records the node's keeper report. It is truncated, because it is sent to the other control nodes with each
     /// acknowledgement.
     pub fn report_keepers(&self, report: KeeperReport) {
-        self.change_report(|last| last.keepers = Some(Arc::new(shorten_keepers(report))));
+        self.change_report(|last| last.keepers = Some(Arc::new(truncate_keepers(report))));
     }
 
     /// Records the condition of the node's machine.
     pub fn report_condition(&self, condition: NodeCondition) {
         let now = self.acks.now();
-        self.change_report(|last| last.condition = Some((shorten_condition(condition), now)));
+        self.change_report(|last| last.condition = Some((truncate_condition(condition), now)));
     }
 
     fn change_report(&self, change: impl FnOnce(&mut StreamReport)) {
@@ -597,10 +615,11 @@ impl StreamClaim {
         change(&mut own.last);
         inner.touch(self.node);
         drop(inner);
+
         self.acks.wake_reporters();
     }
 
-    /// Tells if this is still the node's newest stream.
+    /// Whether this is still the node's newest stream.
     pub(crate) fn is_newest(&self) -> bool {
         self.acks.lock().claimed_row(self).is_some()
     }
@@ -618,15 +637,17 @@ impl Drop for StreamClaim {
         let now = self.acks.now();
         let mut inner = self.acks.lock();
         if let Some(NodeReports { own: Some(own), .. }) = inner.claimed_row(self) {
-            (own.last.connected, own.last.heard) = (false, now);
+            own.last.connected = false;
+            own.last.last_message_at = now;
             inner.touch(self.node);
         }
         drop(inner);
+
         self.acks.wake_reporters();
     }
 }
 
-fn raise_duplicate_alarm(node: NodeId) {
+fn raise_duplicate_alert(node: NodeId) {
     metrics::counter!("cinnabar_feed_duplicate_streams_total").increment(1);
     tracing::error!(
         %node,
@@ -635,7 +656,7 @@ fn raise_duplicate_alarm(node: NodeId) {
     );
 }
 
-pub(crate) fn raise_went_back_alarm(node: NodeId, acknowledged: Position, held: Option<Position>) {
+pub(crate) fn raise_went_back_alert(node: NodeId, acknowledged: Position, held: Option<Position>) {
     metrics::counter!("cinnabar_feed_went_back_total").increment(1);
     tracing::error!(%node, %acknowledged, presents = ?held.map(|position| position.to_string()),
         "an edge presents less data than it previously acknowledged: its disk was lost or restored from an old copy");

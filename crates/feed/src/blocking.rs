@@ -1,5 +1,5 @@
-//! Crosses between async and blocking code. Streams are async and hand disk work to [`Offload`]. That work waits for
-//! the store's async writers with [`block_on`].
+//! Bridges async and blocking code. Streams are async and pass disk work to [`Offload`]. That work waits for the
+//! store's async writers with [`block_on`].
 
 use std::{
     pin::pin,
@@ -57,7 +57,8 @@ impl Wake for Unpark {
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut context = Context::from_waker(&waker);
-    // Once a task of tokio has used up its budget, tokio's channels refuse to work until the task yields. This thread
+
+    // Once a tokio task has exhausted its budget, tokio's channels stay pending until the task yields. This thread
     // would never yield.
     let mut future = pin!(unconstrained(future));
     loop {
@@ -77,10 +78,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn blocking_goes_on_in_a_task_that_has_used_up_its_budget() {
+    async fn block_on_ignores_exhausted_task_budget() {
         while has_budget_remaining() {
             consume_budget().await;
         }
+
         let mut response = run_blocking(&Inline, || 7);
         assert_eq!(block_on(poll_fn(|context| Poll::Ready(Pin::new(&mut response).poll(context)))), Poll::Ready(Ok(7)));
     }

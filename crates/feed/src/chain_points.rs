@@ -2,7 +2,7 @@
 //! point is a position and the chain hash there.
 //!
 //! [`Publisher::chain_points`](crate::Publisher::chain_points) returns them, and
-//! [`Publisher::restore_chain_points`](crate::Publisher::restore_chain_points) takes them back.
+//! [`Publisher::restore_chain_points`](crate::Publisher::restore_chain_points) restores them.
 //!
 //! ```text
 //! offset    bytes  content; numbers are little-endian
@@ -12,8 +12,8 @@
 //! 12+44n    4      CRC-32C of all before
 //! ```
 //!
-//! Chain points prove nothing; they only help to notice a fork earlier. If a file does not decode, log that and go on
-//! without it.
+//! Chain points prove nothing; they only help to detect a fork earlier. If the file does not decode, the caller should
+//! log that and continue without it.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::{Hash, Position};
@@ -32,7 +32,7 @@ pub enum ChainPointsError {
     /// It is another kind of file, or a newer Cinnabar wrote it.
     #[error("not a chain marks file: it does not begin with CINMARK1")]
     Format,
-    /// It is cut off or too long.
+    /// The file is truncated or too long.
     #[error("the chain marks file has {got} bytes instead of {want}; it will be replaced within a minute")]
     Length {
         got: usize,
@@ -44,13 +44,15 @@ pub enum ChainPointsError {
     Corrupt,
 }
 
-/// Encodes chain points, whose positions must rise. If there are too many, it keeps the newest.
+/// Encodes chain points, which must be in ascending order. If there are too many, keeps the newest.
 pub fn encode_chain_points(chain_points: &[(Position, Hash)]) -> Bytes {
     let chain_points = &chain_points[chain_points.len().saturating_sub(CHAIN_POINTS_MAX)..];
+
     let mut bytes = BytesMut::with_capacity(HEAD_BYTES + CHAIN_POINT_BYTES * chain_points.len() + CRC_BYTES);
     bytes.put_slice(MAGIC);
     bytes.put_u32_le(chain_points.len() as u32);
     put_chain_points(&mut bytes, chain_points);
+
     let crc = crc32c::crc32c(&bytes);
     bytes.put_u32_le(crc);
     bytes.freeze()
@@ -65,12 +67,16 @@ pub fn decode_chain_points(bytes: &[u8]) -> Result<Vec<(Position, Hash)>, ChainP
     if count > CHAIN_POINTS_MAX {
         return Err(ChainPointsError::Corrupt);
     }
+
     let want = HEAD_BYTES + CHAIN_POINT_BYTES * count + CRC_BYTES;
-    let (chain_points, crc) =
-        rest.split_last_chunk::<CRC_BYTES>().filter(|_| got == want).ok_or(ChainPointsError::Length { got, want })?;
+    let (chain_points, crc) = match rest.split_last_chunk::<CRC_BYTES>() {
+        Some(parts) if got == want => parts,
+        _ => return Err(ChainPointsError::Length { got, want }),
+    };
     if u32::from_le_bytes(*crc) != crc32c::crc32c(&bytes[..want - CRC_BYTES]) {
         return Err(ChainPointsError::Corrupt);
     }
+
     let chain_points = read_chain_points(chain_points);
     if chain_points.is_sorted_by(|(one, _), (next, _)| one < next) {
         Ok(chain_points)
@@ -111,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn chain_points_corrupt_anywhere_are_rejected() {
+    fn corrupt_chain_points_are_rejected() {
         let good = encode_chain_points(&chain_points());
         for offset in 0..good.len() {
             let mut bad = good.to_vec();
@@ -119,7 +125,8 @@ mod tests {
             assert!(decode_chain_points(&bad).is_err(), "byte {offset}");
             assert!(decode_chain_points(&good[..offset]).is_err(), "cut off at {offset}");
         }
-        let turned: Vec<_> = chain_points().into_iter().rev().collect();
-        assert_eq!(decode_chain_points(&encode_chain_points(&turned)), Err(ChainPointsError::Corrupt));
+
+        let reversed: Vec<_> = chain_points().into_iter().rev().collect();
+        assert_eq!(decode_chain_points(&encode_chain_points(&reversed)), Err(ChainPointsError::Corrupt));
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-/// The value, for those who change it. Clones share it.
+/// The writing side of the value.
 pub struct Changing<T>(Arc<Shared<T>>);
 
 /// A receiver of changes. It remembers the last version that it saw.
@@ -18,34 +18,39 @@ pub struct Changes<T> {
 }
 
 struct Shared<T> {
-    current: Mutex<(u64, T)>,
+    current: Mutex<Versioned<T>>,
     changed: Notify,
 }
 
+struct Versioned<T> {
+    version: u64,
+    value: T,
+}
+
 impl<T> Shared<T> {
-    fn lock(&self) -> MutexGuard<'_, (u64, T)> {
+    fn lock(&self) -> MutexGuard<'_, Versioned<T>> {
         self.current.lock()
     }
 }
 
 impl<T: Copy> Changing<T> {
     pub fn new(value: T) -> Self {
-        Self(Arc::new(Shared { current: Mutex::new((0, value)), changed: Notify::new() }))
+        Self(Arc::new(Shared { current: Mutex::new(Versioned { version: 0, value }), changed: Notify::new() }))
     }
 
     /// Changes the value and wakes all waiters.
     pub fn change(&self, change: impl FnOnce(&mut T)) {
         {
             let mut current = self.0.lock();
-            current.0 += 1;
-            change(&mut current.1);
+            current.version += 1;
+            change(&mut current.value);
         }
         self.0.changed.notify_waiters();
     }
 
     /// Returns a receiver for the changes that follow this call.
     pub fn changes(&self) -> Changes<T> {
-        Changes { seen: self.0.lock().0, shared: self.0.clone() }
+        Changes { seen: self.0.lock().version, shared: self.0.clone() }
     }
 }
 
@@ -53,8 +58,8 @@ impl<T: Copy> Changes<T> {
     /// Returns the current value and marks it as seen, so that only a later change completes [`Changes::changed`].
     pub fn read_latest(&mut self) -> T {
         let current = self.shared.lock();
-        self.seen = current.0;
-        current.1
+        self.seen = current.version;
+        current.value
     }
 
     /// Completes when the value has changed since the last call of this function or of [`Changes::read_latest`]. Safe
@@ -63,9 +68,9 @@ impl<T: Copy> Changes<T> {
         loop {
             // Create this before reading the version, so that a change in between is not missed.
             let notified = self.shared.changed.notified();
-            let now = self.shared.lock().0;
-            if now != self.seen {
-                self.seen = now;
+            let version = self.shared.lock().version;
+            if version != self.seen {
+                self.seen = version;
                 return;
             }
             notified.await;
@@ -75,7 +80,7 @@ impl<T: Copy> Changes<T> {
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt;
+    use futures::{FutureExt, StreamExt};
 
     use super::*;
 
@@ -84,13 +89,16 @@ mod tests {
         let changing = Changing::new(1);
         let mut changes = changing.changes();
         assert_eq!(changes.changed().now_or_never(), None);
+
         changing.change(|value| *value = 2);
         changing.change(|value| *value = 3);
         assert_eq!(changes.changed().now_or_never(), Some(()));
         assert_eq!(changes.changed().now_or_never(), None);
+
         changing.change(|value| *value = 4);
         assert_eq!(changes.read_latest(), 4);
         assert_eq!(changes.changed().now_or_never(), None);
+
         let mut waiting = Box::pin(changes.changed());
         assert_eq!(waiting.as_mut().now_or_never(), None);
         changing.change(|value| *value = 5);
@@ -98,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_wake_in_the_order_of_waiting() {
+    fn waiters_wake_in_fifo_order() {
         let changing = Changing::new(());
         let order = Arc::new(Mutex::new(Vec::new()));
         let mut waiting = futures::stream::FuturesUnordered::new();
@@ -110,8 +118,8 @@ mod tests {
                 order.lock().push(number);
             });
         }
-        use futures::StreamExt;
         assert!(waiting.next().now_or_never().is_none());
+
         changing.change(|()| ());
         while waiting.next().now_or_never().flatten().is_some() {}
         assert_eq!(*order.lock(), (0..20).collect::<Vec<_>>());

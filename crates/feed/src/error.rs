@@ -1,4 +1,4 @@
-//! The errors of this crate: [`Fault`] for input that a follower rejects, [`FeedError`] for all that stops an
+//! This crate's errors: [`Fault`] for input that a follower rejects, [`FeedError`] for anything that aborts an
 //! operation.
 
 use std::{error::Error, fmt::Display, io};
@@ -7,11 +7,11 @@ use seams::TableError;
 use types::{ChainId, ClusterId, Generation, NodeId, Position, UnixMillis};
 
 /// A reason to reject input from a stream or a disk. The follower always reacts in the same way: it keeps the last good
-/// state, drops the stream or sets the file aside, and syncs again. Each fault has its own name, so that an alarm tells
-/// what happened.
+/// state, closes the stream or moves the file aside, and resyncs. Each variant has its own name, so that an alert
+/// identifies the failed check.
 ///
 /// In the fields, `got` and `at` describe the rejected input, and `have` and `want` describe this edge. `what` is the
-/// kind of data, such as "batch". The follower does not call the peer again for `retry_after_ms`.
+/// kind of data, such as "batch". The follower does not reconnect to the peer for `retry_after_ms`.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Fault {
@@ -49,13 +49,13 @@ pub enum Fault {
          keeps its state"
     )]
     OtherGeneration { at: Position, detail: String, retry_after_ms: u64 },
-    /// At least one change set is missing between the last one here and the one that came.
+    /// At least one change set is missing between the last local one and the received one.
     #[error("gap: expected revision after {have}, got {got}")]
     Gap { have: Position, got: Position },
-    /// A change set came again that the chain here already contains.
+    /// The local chain already contains the received change set.
     #[error("repeat: {got} arrived again, but the chain is already at {have}")]
     Repeat { have: Position, got: Position },
-    /// The change set names another predecessor than the last change set here.
+    /// The change set's predecessor is not the last local change set.
     #[error("wrong previous hash at {at}: the change set does not follow the last one on this edge")]
     WrongPrevious { at: Position },
     /// The change set's bytes do not have the hash that it states, or its changes do not have the stated Merkle root.
@@ -64,7 +64,7 @@ pub enum Fault {
     /// The change set breaks another rule of the chain.
     #[error("change set rejected at {at}: {detail}")]
     BadChangeSet { at: Position, detail: String },
-    /// Change sets came, and then a message of another kind instead of their signature.
+    /// Change sets were followed by another kind of message instead of their signature.
     #[error("unsigned: change sets after {have} have no signature")]
     Unsigned { have: Position },
     /// The signer is not in the signer set in force.
@@ -161,9 +161,9 @@ impl Fault {
         }
     }
 
-    /// Tells if a person should look into this fault, even if the next stream works. The other faults concern only the
-    /// order of messages, and a new stream puts that right.
-    pub const fn alarms(&self) -> bool {
+    /// Whether an operator should investigate, even if the next stream works. The other variants concern only the order
+    /// of messages, which a new stream fixes.
+    pub const fn needs_alert(&self) -> bool {
         !matches!(
             self,
             Self::Gap { .. }
@@ -195,7 +195,7 @@ pub enum FeedError {
         /// The kind of rejection, as the protocol names it.
         kind: &'static str,
         message: String,
-        /// The time for which the peer asks this node to stay away.
+        /// The backoff that the peer requests.
         retry_after_ms: u64,
     },
     /// The peer has proved with a signature that a node was revoked.
@@ -203,15 +203,14 @@ pub enum FeedError {
     Revoked { peer: String, node: NodeId, retry_after_ms: u64 },
     #[error("cannot reach the control plane")]
     Dial(#[source] seams::DialError),
-    /// The edge log failed. Nobody knows which entries are durable, so the core must be opened again.
+    /// The edge log failed. It is unknown which entries are durable, so the core must be reopened.
     #[error("the edge log failed while it {operation}")]
     Log {
         operation: &'static str,
         #[source]
         source: Box<dyn Error + Send + Sync>,
     },
-    /// The table failed, and large values were lost with it or cannot be read. The core must be opened again: that
-    /// finds the values.
+    /// The table failed, and its large values are lost or unreadable. Reopening the core recovers them.
     #[error("the table failed while it {operation}")]
     Table {
         operation: &'static str,
@@ -219,7 +218,7 @@ pub enum FeedError {
         source: TableError,
     },
     /// A snapshot file could not be written or read. If it was being received, all of it must be sent again. So this
-    /// core ends, and its owner opens another one after a pause.
+    /// core stops, and its owner opens a new one after a delay.
     #[error("snapshot file: {operation} failed")]
     Snapshot {
         operation: &'static str,
@@ -251,16 +250,16 @@ impl FeedError {
         move |source| Self::Disk { operation, source }
     }
 
-    /// Tells if the follower can continue with the same core after it has dropped the stream.
+    /// Whether the follower can continue with the same core after closing the stream.
     pub const fn retryable(&self) -> bool {
-        !self.is_of_disk() && !matches!(self, Self::Lost)
+        !self.is_disk_failure() && !matches!(self, Self::Lost)
     }
 
-    pub(crate) const fn is_of_disk(&self) -> bool {
+    pub(crate) const fn is_disk_failure(&self) -> bool {
         matches!(self, Self::Log { .. } | Self::Disk { .. } | Self::Snapshot { .. } | Self::Table { .. })
     }
 
-    /// The time for which the other side asks this node to stay away, or 0.
+    /// The backoff that the peer requests, or 0.
     pub const fn retry_after_ms(&self) -> u64 {
         match self {
             Self::Rejected { retry_after_ms, .. }

@@ -1,17 +1,17 @@
-//! The part that a control node and a relay have in common: the chain as they offer it to all their streams.
+//! Distributes the chain to all subscriber streams. Control nodes and relays both use it.
 //!
-//! A fanout has the newest state, a window of recent change sets, the last checkpoints, and some snapshots. At a
-//! control node it has a key too. The first stream that needs a signature makes it, and the others reuse it. So a node
-//! without edges signs nothing, and a node with a thousand edges signs once. At a relay, the signatures come with the
-//! data. Encoded messages are shared in both cases.
+//! A fanout holds the newest state, a window of recent change sets, the last checkpoints, and a few snapshots. On a
+//! control node it also holds the signing keys. The first stream that needs a signature computes it, and the others
+//! reuse it. So a node without edges signs nothing, and a node with a thousand edges signs once. On a relay, the
+//! signatures arrive with the data. In both cases, streams share the encoded messages.
 //!
 //! **Invariants**
 //! 1. The tip of the window is the position of the state.
-//! 2. A stream learns of a change of nodes or keys no later than of the change set that made it: one lock covers both.
-//! 3. The owner never waits for a stream. It takes one short lock, and never the lock for signing.
+//! 2. A stream sees a change to nodes or keys no later than the change set that caused it: one lock covers both.
+//! 3. The owner never waits for a stream. It takes one short lock, and never waits for the signing lock.
 
 mod cuts;
-mod news;
+mod events;
 mod queue;
 
 use std::{
@@ -29,9 +29,9 @@ use state::{BatchStatement, ChangeSet, CheckpointStatement, Propagated, Signed};
 use types::{Hash, NodeId, Position, UnixMillis};
 use wire::internal::{self as proto, subscribe_down::Message};
 
-use self::{cuts::Cuts, news::News, queue::Queue};
+use self::{cuts::Cuts, events::EventLog, queue::Queue};
 pub(crate) use self::{
-    news::{Round, Touched},
+    events::{EventCounters, Touched},
     queue::Ticket,
 };
 use crate::{
@@ -42,12 +42,12 @@ use crate::{
     window::{After, SigningPoint, Tail, Window},
 };
 
-/// The fanout keeps this many signatures and messages of each kind. Streams that are up to date need the newest ones,
-/// and those that catch up need older ones.
-const KEPT: usize = 32;
+/// How many signatures and messages of each kind are cached. Up-to-date streams need the newest, and streams that are
+/// catching up need older ones.
+const CACHE_ENTRIES_MAX: usize = 32;
 
-/// A snapshot begins with 128 KiB of hashes. From this size of the window on, it is cheaper for an empty edge than all
-/// change sets.
+/// An empty edge gets a snapshot instead of all change sets if the window is larger than this. A snapshot begins with
+/// 128 KiB of hashes, so it is not cheaper before that.
 const REPLAYED_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) struct Fanout {
@@ -55,10 +55,10 @@ pub(crate) struct Fanout {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) offload: Arc<dyn Offload>,
     pub(crate) acks: Arc<Acks>,
-    /// A relay has none.
-    key: Option<Arc<Signers>>,
+    /// `None` on a relay.
+    signers: Option<Arc<Signers>>,
     inner: Mutex<Inner>,
-    /// This lock is held while signing. A stream that needs the same signature waits 21 us instead of making it again.
+    /// Held while signing. A stream that needs the same signature waits 21 us instead of computing it again.
     signed: Mutex<SignedCache>,
     cuts: Cuts,
     /// Streams wait here for their turn to send a snapshot.
@@ -76,13 +76,13 @@ struct Inner {
     window: Window,
     state: Propagated,
     /// The signed statement for `state` that a relay has received.
-    seal: Option<Bytes>,
-    /// This is true if subscribers would accept the signatures that this node can send.
+    signature: Option<Bytes>,
+    /// Whether subscribers would accept the signatures that this node can send.
     may_serve: bool,
-    /// The last ticks, newest at the end. A subscriber that is always a little behind gets the checkpoint of an older
-    /// one. Each has a rising number, because times start over after a reset.
+    /// The last ticks, newest at the end. A subscriber that always lags slightly gets the checkpoint of an older tick.
+    /// Each has a sequence number, because times start over after a time reset.
     ticks: VecDeque<(u64, Arc<Tick>)>,
-    news: News,
+    events: EventLog,
     /// The key epochs have not changed after this position.
     epochs_changed: Position,
 }
@@ -99,14 +99,18 @@ struct Tick {
 #[derive(Default)]
 struct SignedCache {
     statements: VecDeque<(SigningPoint, Bytes)>,
-    batches: VecDeque<(Run, Arc<[Frame]>)>,
+    batches: VecDeque<(BatchRange, Arc<[Frame]>)>,
 }
 
-/// The position before the first change set of a run, and the position of the last.
-type Run = (Position, Position);
+#[derive(PartialEq)]
+struct BatchRange {
+    /// The position before the first change set.
+    after: Position,
+    last: Position,
+}
 
-/// The way in which the tip of the chain gets its signature.
-pub(crate) enum Sealing {
+/// Where the signature for the tip of the chain comes from.
+pub(crate) enum SignatureSource {
     /// This node signs when a stream needs it.
     Own,
     /// No batch will end here, so the state root need not be computed.
@@ -117,8 +121,8 @@ pub(crate) enum Sealing {
 /// The next step of a stream.
 pub(crate) struct Next {
     pub(crate) after: After,
-    /// The stream must handle this round before it sends `after`.
-    pub(crate) round: Round,
+    /// The stream must handle these events before it sends `after`.
+    pub(crate) counters: EventCounters,
     pub(crate) head: Position,
 }
 
@@ -128,29 +132,38 @@ pub(crate) enum CannotServe {
     #[error("this control node may not sign changes yet, or it was revoked: use another control node")]
     NoSigner,
     #[error("this relay has not synced yet, or it was revoked: use another upstream")]
-    NoCopy,
+    NotSynced,
 }
 
 impl Fanout {
-    /// Makes a fanout that serves nothing until [`Fanout::replace`] gives it a state.
+    /// Creates a fanout that serves nothing until [`Fanout::replace`] gives it a state.
     pub(crate) fn new(
         options: PublisherOptions,
-        key: Option<Arc<Signers>>,
+        signers: Option<Arc<Signers>>,
         clock: Arc<dyn Clock>,
         offload: Arc<dyn Offload>,
         acks: Arc<Acks>,
     ) -> Arc<Self> {
         let state = Propagated::empty();
-        let window = Window::new(options.window, signing_point(&state, &Sealing::Skipped));
-        let (ticks, news, epochs_changed) = Default::default();
+        let window = Window::new(options.window, signing_point(&state, &SignatureSource::Skipped));
+        let inner = Inner {
+            window,
+            state,
+            signature: None,
+            may_serve: false,
+            ticks: VecDeque::new(),
+            events: EventLog::default(),
+            epochs_changed: Position::default(),
+        };
+
         Arc::new(Self {
             queue: Queue::new(options.turns_max),
             options,
             clock,
             offload,
             acks,
-            key,
-            inner: Mutex::new(Inner { window, state, seal: None, may_serve: false, ticks, news, epochs_changed }),
+            signers,
+            inner: Mutex::new(inner),
             signed: Mutex::default(),
             cuts: Cuts::default(),
             streams: AtomicUsize::new(0),
@@ -160,23 +173,28 @@ impl Fanout {
         })
     }
 
-    /// Starts anew at `state`, to which no change sets lead.
-    pub(crate) fn replace(&self, state: &Propagated, sealing: Sealing) {
+    /// Restarts at `state`, without change sets that lead to it.
+    pub(crate) fn replace(&self, state: &Propagated, signing: SignatureSource) {
         self.lock().ticks.clear();
-        // The window keeps its chain points. A subscriber with another history must still be noticed after a
-        // replacement.
-        self.advance(&[], state, sealing, &Touched::everything());
+
+        // The window keeps its chain points, so that a subscriber with another history is still detected.
+        self.advance(&[], state, signing, &Touched::everything());
         self.restore_chain_points(generation_chain_point(state));
     }
 
-    /// Takes the change sets that lead to `state`, and wakes the streams.
-    pub(crate) fn advance(&self, sets: &[Arc<ChangeSet>], state: &Propagated, sealing: Sealing, touched: &Touched) {
-        let point = signing_point(state, &sealing);
-        let is_sealed = !matches!(sealing, Sealing::Skipped);
-        let may_serve = touched.has_registry().then(|| match &self.key {
-            Some(key) => key.select(state, self.options.node).is_some(),
-            None => is_sealed && !is_revoked(state, self.options.node),
-        });
+    /// Appends the change sets that lead to `state`, and wakes the streams.
+    pub(crate) fn advance(
+        &self,
+        sets: &[Arc<ChangeSet>],
+        state: &Propagated,
+        signing: SignatureSource,
+        touched: &Touched,
+    ) {
+        let point = signing_point(state, &signing);
+        let is_signed = !matches!(signing, SignatureSource::Skipped);
+        let may_serve = touched.has_registry().then(|| self.may_serve_state(state, is_signed));
+
+        // Swap the state. A registry change may invalidate this node's signatures and earlier ticks.
         let mut inner = self.lock();
         let before = std::mem::replace(&mut inner.state, state.clone());
         if let Some(may_serve) = may_serve {
@@ -184,54 +202,71 @@ impl Fanout {
             let base = state.time_base();
             inner.ticks.retain(|(_, tick)| tick.point.position >= base && !is_revoked(state, tick.signer));
         }
-        let may_end_here = is_sealed && inner.may_serve;
+
+        // Extend the window.
+        let may_end_here = is_signed && inner.may_serve;
         inner.window.push(sets, point, may_end_here);
-        inner.seal = None;
-        if let Sealing::Received(seal) = sealing {
-            inner.window.keep_seal(seal.clone());
-            inner.seal = Some(seal);
+        inner.signature = None;
+        if let SignatureSource::Received(signature) = signing {
+            inner.window.set_signature(signature.clone());
+            inner.signature = Some(signature);
         }
-        inner.news.record(touched);
+
+        // Record what streams must handle before they send these change sets.
+        inner.events.record(touched);
         if touched.has_epochs() {
             inner.epochs_changed = point.position;
         }
+
         self.trim(&mut inner, sets.last().map(|set| set.header.time).unwrap_or_default());
-        drop((inner, before));
+        drop(inner);
+        // Free the old state outside the lock.
+        drop(before);
+
         if touched.has_registry() {
             self.registry.change(|()| ());
         }
         self.wake_streams();
     }
 
-    /// Takes a tick that this control node has applied at `state`.
+    fn may_serve_state(&self, state: &Propagated, is_signed: bool) -> bool {
+        match &self.signers {
+            Some(signers) => signers.select(state, self.options.node).is_some(),
+            None => is_signed && !is_revoked(state, self.options.node),
+        }
+    }
+
+    /// Records a tick that this control node has applied at `state`.
     pub(crate) fn add_own_tick(&self, state: &Propagated, time: UnixMillis) {
         self.add_tick(Tick {
-            point: signing_point(state, &Sealing::Own),
+            point: signing_point(state, &SignatureSource::Own),
             time,
             signer: self.options.node,
             checkpoint: OnceLock::new(),
         });
     }
 
-    /// Takes a checkpoint that this relay has verified.
+    /// Records a checkpoint that this relay has verified.
     pub(crate) fn add_checkpoint(&self, signed: &Signed<CheckpointStatement>) {
         let CheckpointStatement { position, chain_hash, state_root, time, .. } = signed.statement;
         let point = SigningPoint { position, chain_hash, state_root, signer_set: signed.signer_set };
         let frame = Frame::from(Message::Checkpoint(proto::Checkpoint { checkpoint_encoded: signed.encode() }));
+
         self.add_tick(Tick { point, time, signer: signed.signer, checkpoint: frame.into() });
         self.drop_old(time);
     }
 
     fn add_tick(&self, tick: Tick) {
         let mut inner = self.lock();
-        inner.news.round.ticks += 1;
+        inner.events.counters.ticks += 1;
         if tick.point.position >= inner.state.time_base()
             && inner.ticks.back().is_none_or(|(_, before)| before.time < tick.time)
         {
-            let number = inner.news.round.ticks;
+            let number = inner.events.counters.ticks;
             push_bounded(&mut inner.ticks, (number, Arc::new(tick)));
         }
         drop(inner);
+
         self.wake_streams();
     }
 
@@ -251,15 +286,15 @@ impl Fanout {
         metrics::gauge!("cinnabar_feed_window_bytes").set(inner.window.bytes() as f64);
     }
 
-    /// Makes the streams look again for the keys of these nodes.
+    /// Notifies the streams that the keys of these nodes may have changed.
     pub(crate) fn announce_keys(&self, nodes: impl IntoIterator<Item = NodeId>) {
-        self.lock().news.record_nodes(nodes);
+        self.lock().events.record_nodes(nodes);
         self.wake_streams();
     }
 
-    /// Makes the streams look again at the path above this relay.
+    /// Notifies the streams that the path above this relay has changed.
     pub(crate) fn announce_path(&self) {
-        self.lock().news.round.path += 1;
+        self.lock().events.counters.path += 1;
         self.wake_streams();
     }
 
@@ -275,13 +310,13 @@ impl Fanout {
         self.lock().state.clone()
     }
 
-    pub(crate) fn round(&self) -> Round {
-        self.lock().news.round
+    pub(crate) fn counters(&self) -> EventCounters {
+        self.lock().events.counters
     }
 
-    /// Returns the nodes whose records or keys have changed since a round, or none if that may be all of them.
-    pub(crate) fn nodes_changed_since(&self, seen: Round) -> Option<Vec<NodeId>> {
-        self.lock().news.nodes_since(seen)
+    /// Returns the nodes whose records or keys have changed since `seen`, or `None` if any node may have changed.
+    pub(crate) fn nodes_changed_since(&self, seen: EventCounters) -> Option<Vec<NodeId>> {
+        self.lock().events.nodes_since(seen)
     }
 
     pub(crate) fn have_epochs_changed_after(&self, position: Position) -> bool {
@@ -305,10 +340,10 @@ impl Fanout {
         self.streams.load(Ordering::Relaxed)
     }
 
-    /// Takes a place for one more stream, or returns none if all are taken.
-    pub(crate) fn take_permit(&self) -> Option<StreamPermit<'_>> {
-        let room = |open: usize| (open < self.options.subscribers_max).then_some(open + 1);
-        self.streams.fetch_update(Ordering::Relaxed, Ordering::Relaxed, room).ok()?;
+    /// Acquires a permit for one more stream. Returns `None` at the subscriber limit.
+    pub(crate) fn acquire_permit(&self) -> Option<StreamPermit<'_>> {
+        let increment = |open: usize| (open < self.options.subscribers_max).then_some(open + 1);
+        self.streams.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).ok()?;
         metrics::gauge!("cinnabar_feed_subscribers").set(self.subscribers() as f64);
         Some(StreamPermit(self))
     }
@@ -320,20 +355,21 @@ impl Fanout {
         WindowHold(self)
     }
 
-    /// Tells what follows for a subscriber that holds this point of the chain, or nothing.
+    /// Returns the next step for a subscriber at the chain point `held`, which is `None` if it has no state.
     pub(crate) fn find_next(&self, held: Option<ChainPoint>) -> Result<Next, CannotServe> {
         // A subscriber that holds nothing starts before the first change set, where the chain hash is zero.
         let (position, hash) = held.unwrap_or((Position::default(), Hash::ZERO));
+
         let inner = self.lock();
         let after = match inner.window.after(position, hash, self.options.batch_bytes_max) {
             After::Tail(_) | After::Current | After::Behind if !inner.may_serve => return Err(self.cannot_serve()),
             After::Tail(_) if held.is_none() && inner.window.bytes() > REPLAYED_BYTES_MAX => After::Behind,
             after => after,
         };
-        Ok(Next { after, round: inner.news.round, head: inner.window.tip().position })
+        Ok(Next { after, counters: inner.events.counters, head: inner.window.tip().position })
     }
 
-    /// Tells if this node has another hash than `hash` for a position.
+    /// Whether this node has a different chain hash at `position`.
     pub(crate) fn contradicts(&self, position: Position, hash: Hash) -> bool {
         self.lock().window.contradicts(position, hash)
     }
@@ -343,16 +379,16 @@ impl Fanout {
     }
 
     const fn cannot_serve(&self) -> CannotServe {
-        if self.key.is_some() { CannotServe::NoSigner } else { CannotServe::NoCopy }
+        if self.signers.is_some() { CannotServe::NoSigner } else { CannotServe::NotSynced }
     }
 
-    /// Tells if this is a control node that has applied a current tick since it started or since its state was
-    /// replaced. Only then does it surely know the generation that its cluster is in.
+    /// Whether this is a control node that has applied a current tick since it started or since its state was replaced.
+    /// Only then is it certain of its cluster's generation.
     pub(crate) fn knows_generation(&self) -> bool {
-        self.key.is_some() && !self.lock().ticks.is_empty()
+        self.signers.is_some() && !self.lock().ticks.is_empty()
     }
 
-    /// Returns the newest checkpoint that does not go beyond `position`, with its number, if that is above `after`.
+    /// Returns the newest checkpoint at or before `position` and its sequence number, if that is greater than `after`.
     pub(crate) fn find_checkpoint(&self, position: Position, after: u64) -> Option<(u64, Frame)> {
         let inner = self.lock();
         // After a change of the signer set, wait for the next tick: edges reject a signature under the old set.
@@ -361,39 +397,47 @@ impl Fanout {
         let (number, tick) =
             newer.find(|(_, tick)| tick.point.position <= position && tick.point.signer_set == in_force)?.clone();
         drop(inner);
-        let checkpoint = tick.checkpoint.get_or_init(|| {
-            let BatchStatement { cluster, chain, position, chain_hash, state_root } = self.statement(tick.point);
-            let statement = CheckpointStatement { cluster, chain, position, chain_hash, state_root, time: tick.time };
-            metrics::counter!("cinnabar_feed_checkpoints_signed_total").increment(1);
-            Message::Checkpoint(proto::Checkpoint { checkpoint_encoded: self.sign(statement, tick.point) }).into()
-        });
+
+        let checkpoint = tick.checkpoint.get_or_init(|| self.sign_checkpoint(&tick));
         Some((number, checkpoint.clone()))
+    }
+
+    fn sign_checkpoint(&self, tick: &Tick) -> Frame {
+        let BatchStatement { cluster, chain, position, chain_hash, state_root } = self.statement(tick.point);
+        let statement = CheckpointStatement { cluster, chain, position, chain_hash, state_root, time: tick.time };
+
+        metrics::counter!("cinnabar_feed_checkpoints_signed_total").increment(1);
+        Message::Checkpoint(proto::Checkpoint { checkpoint_encoded: self.sign(statement, tick.point) }).into()
     }
 
     /// Returns the messages for a run of change sets, each with about [`PublisherOptions::batch_bytes_max`] bytes. The
     /// last one has the signed statement. All streams share them.
     pub(crate) fn batch_frames(&self, from: Position, tail: Tail) -> Arc<[Frame]> {
         let signed = &mut *self.signed.lock();
-        get_or_make(&mut signed.batches, (from, tail.end.position), || {
-            let mut batches = Vec::new();
-            let mut batch = proto::Batch::default();
-            let mut bytes = 0;
-            for set in tail.sets {
-                if bytes > 0 && bytes + set.len() > self.options.batch_bytes_max {
-                    batches.push(std::mem::take(&mut batch));
-                    bytes = 0;
-                }
-                bytes += set.len();
-                batch.change_sets_encoded.push(set);
+        let range = BatchRange { after: from, last: tail.end.position };
+        get_or_insert_with(&mut signed.batches, range, || self.encode_batches(tail, &mut signed.statements))
+    }
+
+    fn encode_batches(&self, tail: Tail, statements: &mut VecDeque<(SigningPoint, Bytes)>) -> Arc<[Frame]> {
+        let mut batches = Vec::new();
+        let mut batch = proto::Batch::default();
+        let mut bytes = 0;
+        for set in tail.sets {
+            if bytes > 0 && bytes + set.len() > self.options.batch_bytes_max {
+                batches.push(std::mem::take(&mut batch));
+                bytes = 0;
             }
-            batch.seal_encoded = tail.seal.unwrap_or_else(|| self.sign_statement(&mut signed.statements, tail.end));
-            batches.push(batch);
-            batches.into_iter().map(|batch| Frame::from(Message::Batch(batch))).collect()
-        })
+            bytes += set.len();
+            batch.change_sets_encoded.push(set);
+        }
+
+        batch.seal_encoded = tail.signature.unwrap_or_else(|| self.sign_statement(statements, tail.end));
+        batches.push(batch);
+        batches.into_iter().map(|batch| Frame::from(Message::Batch(batch))).collect()
     }
 
     fn sign_statement(&self, statements: &mut VecDeque<(SigningPoint, Bytes)>, point: SigningPoint) -> Bytes {
-        get_or_make(statements, point, || {
+        get_or_insert_with(statements, point, || {
             metrics::counter!("cinnabar_feed_seals_signed_total").increment(1);
             self.sign(self.statement(point), point)
         })
@@ -402,10 +446,8 @@ impl Fanout {
     /// Signs as this control node. A relay never gets here, because it has received a signature for each point that it
     /// offers.
     fn sign<T: state::Statement>(&self, statement: T, point: SigningPoint) -> Bytes {
-        self.key
-            .as_ref()
-            .map(|key| key.for_set(point.signer_set).sign(statement, self.options.node, point.signer_set).encode())
-            .unwrap_or_default()
+        let Some(signers) = &self.signers else { return Bytes::new() };
+        signers.for_set(point.signer_set).sign(statement, self.options.node, point.signer_set).encode()
     }
 
     fn statement(&self, point: SigningPoint) -> BatchStatement {
@@ -436,8 +478,8 @@ impl Drop for WindowHold<'_> {
     }
 }
 
-fn signing_point(state: &Propagated, sealing: &Sealing) -> SigningPoint {
-    let state_root = if matches!(sealing, Sealing::Skipped) { Hash::ZERO } else { state.state_root() };
+fn signing_point(state: &Propagated, signing: &SignatureSource) -> SigningPoint {
+    let state_root = if matches!(signing, SignatureSource::Skipped) { Hash::ZERO } else { state.state_root() };
     SigningPoint {
         position: state.position(),
         chain_hash: state.chain_hash(),
@@ -454,16 +496,17 @@ fn generation_chain_point(state: &Propagated) -> Option<ChainPoint> {
 }
 
 fn push_bounded<T>(kept: &mut VecDeque<T>, new: T) {
-    if kept.len() >= KEPT {
+    if kept.len() >= CACHE_ENTRIES_MAX {
         kept.pop_front();
     }
     kept.push_back(new);
 }
 
-fn get_or_make<K: PartialEq, V: Clone>(cache: &mut VecDeque<(K, V)>, key: K, make: impl FnOnce() -> V) -> V {
+fn get_or_insert_with<K: PartialEq, V: Clone>(cache: &mut VecDeque<(K, V)>, key: K, make: impl FnOnce() -> V) -> V {
     if let Some((_, value)) = cache.iter().rev().find(|(cached, _)| *cached == key) {
         return value.clone();
     }
+
     let value = make();
     push_bounded(cache, (key, value.clone()));
     value

@@ -1,9 +1,8 @@
 //! The edge half: follow the chain, verify everything, and publish only what is durable.
 //!
 //! A change passes through `stream.rs` (the async loop of a [`Follower`]), `core.rs` (the synchronous [`FollowerCore`])
-//! and `verify.rs`. `run.rs` chooses the upstream, and `failover.rs` decides when to leave it. `recovery.rs` has the
-//! steps at start, and `snapshots.rs` handles whole copies of the state. This file defines what they need from the
-//! edge.
+//! and `verify.rs`. `run.rs` chooses the upstream, and `failover.rs` decides when to leave it. `recovery.rs` runs at
+//! startup, and `snapshots.rs` handles snapshots. This file defines what they need from the edge.
 
 mod core;
 mod failover;
@@ -55,7 +54,7 @@ use crate::{Anchor, window::CHAIN_POINT_INTERVAL_REVISIONS};
 #[derive(Clone, Debug)]
 pub struct CoreOptions {
     pub cluster: ClusterId,
-    /// The edge believes signatures from this signer set on.
+    /// The root of trust: the edge accepts signatures from this signer set and its successors.
     pub anchor: Anchor,
     /// The directory for the log, the snapshot files and the mark.
     pub dir: PathBuf,
@@ -64,9 +63,9 @@ pub struct CoreOptions {
     pub segment_bytes: u64,
     /// A snapshot file is due after this many bytes of log.
     pub snapshot_every_bytes: u64,
-    /// The most bytes of change sets that wait for their signature.
+    /// The maximum size of the change sets that are buffered until their signature arrives.
     pub unsigned_bytes_max: usize,
-    /// The most bytes of records in memory ([`state::Propagated::bytes`]). A batch or snapshot that needs more is
+    /// The maximum size of the records in memory ([`state::Propagated::bytes`]). A batch or snapshot that needs more is
     /// rejected.
     pub index_bytes_max: u64,
     /// The highest feature level that this node accepts, at most that of the build. A batch or snapshot with a higher
@@ -97,7 +96,7 @@ impl CoreOptions {
     }
 }
 
-/// The clock, the disks and the receivers that a core works with.
+/// The dependencies of a [`FollowerCore`].
 pub struct CoreParts {
     pub clock: Arc<dyn Clock>,
     /// The disk for the log, the snapshot files and the mark.
@@ -109,16 +108,16 @@ pub struct CoreParts {
 
 /// Receives states that are verified and durable. Readers see the last one.
 pub trait Publish: Send + Sync + 'static {
-    /// Takes a state to serve from now on. Its position is never lower than that of the state before.
+    /// Called with the state to serve from now on. Positions never decrease.
     fn publish(&self, served: Arc<ServedState>);
 
-    /// Takes a checkpoint, from which the age of the copy counts.
+    /// Called with each checkpoint, from which the replica's age is measured.
     fn checkpoint(&self, seen: VerifiedCheckpoint);
 
-    /// Takes a verified state that cannot be stored. Until it is published, readers may get only what it allows too.
+    /// Called with a verified state that cannot be stored. Until it is published, it must also allow each lookup.
     fn restrict(&self, _newer: &Propagated) {}
 
-    /// Takes a position that was verified in memory, for measuring. It is not durable yet, and readers do not see it.
+    /// Called with a position that was verified in memory, for measurements. It is not durable or published yet.
     fn verified(&self, _position: Position) {}
 }
 
@@ -129,16 +128,16 @@ pub struct VerifiedCheckpoint {
     pub position: Position,
     /// The time on the control plane's clock.
     pub time: UnixMillis,
-    /// None for a checkpoint that has just come. After a restart, this is the latest wall time that the mark had
-    /// recorded. If the wall clock is behind it, the clock was set back, and the age of the copy is unknown.
+    /// `None` for a checkpoint that has just arrived. After a restart, the latest wall time recorded in the mark. If
+    /// the wall clock is behind it, the clock was set back, and the replica's age is unknown.
     pub restored_wall: Option<UnixMillis>,
-    /// This time has surely passed, even if the wall clock was ahead before the restart.
+    /// A lower bound for the real time, even if the wall clock was ahead before the restart.
     pub passed: UnixMillis,
 }
 
 /// Receives key envelopes. This crate cannot open them.
 pub trait KeyReceiver: Send + Sync + 'static {
-    /// Takes envelopes for this node. It must not block for long.
+    /// Called with envelopes for this node. Must not block for long.
     fn received(&self, envelopes: Vec<proto::Envelope>);
 
     /// Returns the epochs whose keys the node already has.
@@ -151,7 +150,7 @@ pub trait KeyReceiver: Send + Sync + 'static {
     }
 }
 
-/// Takes no keys, for tests.
+/// Ignores all keys, for tests.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoKeys;
 
@@ -163,18 +162,18 @@ impl KeyReceiver for NoKeys {
     }
 }
 
-/// The table, and the damage that was found when it was opened.
+/// The result of [`Tables::open`].
 pub struct OpenTable {
     pub table: Box<dyn Table>,
-    /// The reason why the old table was set aside and this one is empty. The caller must then drop all that `visit` has
-    /// seen. None if the table is intact.
+    /// Why the old table was moved aside and this one is empty, or `None` if the table is intact. If set, the caller
+    /// must discard everything that `visit` has seen.
     pub corruption: Option<TableError>,
 }
 
 /// Opens the table on disk.
 pub trait Tables: Send + Sync + 'static {
-    /// Opens the table, or makes an empty one, and shows every entry to `visit` in the order of keys. If the table is
-    /// corrupt or `visit` rejects an entry, it is moved aside, and an empty one takes its place.
+    /// Opens or creates the table, and passes every entry to `visit` in key order. If the table is corrupt or `visit`
+    /// rejects an entry, the table is moved aside and replaced with an empty one.
     ///
     /// # Errors
     /// [`TableError`] if not even an empty table can be opened. The follower then works with its log and snapshot files

@@ -1,17 +1,17 @@
-//! The feed's cheap transport: the messages of `Feed.Subscribe` as frames on a byte stream, without HTTP/2.
+//! The feed's lightweight transport: the messages of `Feed.Subscribe` as frames on a byte stream, without HTTP/2.
 //!
 //! | bytes | content |
 //! |---|---|
 //! | 4 | the length of the body, big-endian |
 //! | that many | one encoded `SubscribeUp` or `SubscribeDown` |
 //!
-//! A frame without a body is a heartbeat. A subscriber sends one every few seconds, so that the server notices when it
-//! is frozen or cut off. In the other direction, checkpoints show that.
+//! A frame without a body is a heartbeat. A subscriber sends one every few seconds, so that the server notices if the
+//! subscriber is frozen or partitioned. In the other direction, checkpoints serve as heartbeats.
 //!
 //! **Invariants**
 //! 1. A send writes straight to the stream, and does not copy the body. So all streams share the bytes of a batch.
-//! 2. No buffer stays between two messages. A received message has an allocation of its own size, so keeping its bytes
-//!    pins nothing else.
+//! 2. No buffer is retained between messages. A received message has an allocation of its own size, so keeping its
+//!    bytes pins nothing else.
 //! 3. Cancelling a send or a receive never tears a frame. The next call finishes it.
 //!
 //! **Concurrency**: no task is spawned. One task must drive both halves of a link, because heartbeats are sent and
@@ -40,7 +40,7 @@ use wire::{
 use crate::Frame;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
-/// The server ends a stream after this many periods in a row without a byte from the subscriber.
+/// The server closes a stream after this many consecutive heartbeat intervals without a byte from the subscriber.
 const SILENT_PERIODS_MAX: u32 = 3;
 /// The largest message from a subscriber. A relay's hello lists the nodes below it.
 const UP_BYTES_MAX: usize = 2 << 20;
@@ -74,15 +74,15 @@ impl<S: ByteStream> FrameServer<S> {
         Self { socket: Socket::share(stream), clock }
     }
 
-    /// Returns the link to the subscriber, whom `peer` names. Call this only once, and [close](Self::close) the
-    /// connection afterwards.
+    /// Returns the link to the subscriber named `peer`. Call this only once, and [close](Self::close) the connection
+    /// afterwards.
     pub fn link(&self, peer: String) -> Link<Frame, SubscribeUp> {
         let receiver =
             FrameReader::new(self.socket.clone(), UP_BYTES_MAX, Heartbeats::Expect { silent: 0 }, self.clock.clone());
         Link { sender: Box::new(FrameWriter(self.socket.clone())), receiver: Box::new(receiver), peer }
     }
 
-    /// Turns away a client that may not subscribe.
+    /// Sends a rejection and closes the connection.
     pub async fn reject(self, kind: RefusedKind, message: String) {
         metrics::counter!("cinnabar_feed_subscribers_refused_total", "kind" => kind.as_str_name()).increment(1);
         let rejected = subscribe_down::Message::Refused(Refused { kind: kind.into(), message, ..Refused::default() });
@@ -90,8 +90,8 @@ impl<S: ByteStream> FrameServer<S> {
         self.close().await;
     }
 
-    /// Waits a moment for the subscriber to hang up. Closing a socket with unread bytes resets the connection, and the
-    /// subscriber could then lose the last message, which says why the stream has ended.
+    /// Waits briefly for the subscriber to disconnect. Closing a socket with unread bytes resets the connection, and
+    /// the subscriber could then lose the last message, which explains why the stream was closed.
     pub async fn close(self) {
         let closing = async {
             poll_fn(|cx| self.socket.lock().poll_close(cx)).await?;
@@ -104,14 +104,14 @@ impl<S: ByteStream> FrameServer<S> {
     }
 }
 
-/// Both halves of a link use the socket. They are in one task, so the lock is always free.
+/// Both halves of a link use the socket. They run in one task, so the lock is never contended.
 type Shared<S> = Arc<Mutex<Socket<S>>>;
 
 /// The byte stream, and the rest of the frame that is being written to it.
 struct Socket<S> {
     stream: S,
     length: [u8; LENGTH_BYTES],
-    /// This many bytes of `length` are written.
+    /// How many bytes of `length` have been written.
     length_written: usize,
     body: Bytes,
 }
@@ -130,10 +130,11 @@ impl<S: ByteStream> Socket<S> {
         self.length_written < LENGTH_BYTES || !self.body.is_empty()
     }
 
-    /// The frame before must be written.
+    /// The previous frame must be completely written.
     fn begin_frame(&mut self, body: Bytes) {
         // A body of 4 GiB cannot exist, and the other side would reject this length.
-        (self.length, self.length_written) = (u32::try_from(body.len()).unwrap_or(u32::MAX).to_be_bytes(), 0);
+        self.length = u32::try_from(body.len()).unwrap_or(u32::MAX).to_be_bytes();
+        self.length_written = 0;
         self.body = body;
     }
 
@@ -147,15 +148,17 @@ impl<S: ByteStream> Socket<S> {
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            let of_length = written.min(length.len());
-            self.length_written += of_length;
-            // An empty slice lets go of the body.
-            self.body = self.body.slice(written - of_length..);
+
+            let prefix_bytes = written.min(length.len());
+            self.length_written += prefix_bytes;
+            // An empty slice releases the body's allocation.
+            self.body = self.body.slice(written - prefix_bytes..);
         }
+
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
-    /// Tells the other side that nothing more will come. Reading goes on.
+    /// Shuts down the write half. Reading is still possible.
     fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.is_writing() {
             ready!(self.poll_finish_frame(cx))?;
@@ -184,12 +187,13 @@ impl<S: ByteStream> FrameWriter<S> {
             let mut socket = self.0.lock();
             // A heartbeat, or a send that was cancelled, may have left a part of its frame.
             if body.is_some() && socket.is_writing() {
-                ready!(socket.poll_finish_frame(cx)).map_err(describe_end)?;
+                ready!(socket.poll_finish_frame(cx)).map_err(to_link_closed)?;
             }
+
             if let Some(body) = body.take() {
                 socket.begin_frame(body);
             }
-            socket.poll_finish_frame(cx).map_err(describe_end)
+            socket.poll_finish_frame(cx).map_err(to_link_closed)
         }))
     }
 }
@@ -208,8 +212,8 @@ impl<S: ByteStream> SendHalf<Frame> for FrameWriter<S> {
 
 impl<S: ByteStream> Drop for FrameWriter<S> {
     fn drop(&mut self) {
-        // This works at once, unless the other side has stopped reading. It then learns of the end when the socket is
-        // closed.
+        // This completes immediately, unless the peer has stopped reading. The peer then notices when the socket
+        // closes.
         let _ = self.0.lock().poll_close(&mut Context::from_waker(Waker::noop()));
     }
 }
@@ -218,7 +222,7 @@ enum Heartbeats {
     Send {
         is_due: bool,
     },
-    /// `silent` counts the periods that have ended since the last byte came.
+    /// `silent` counts the heartbeat intervals that have ended since the last byte arrived.
     Expect {
         silent: u32,
     },
@@ -228,20 +232,20 @@ struct FrameReader<S> {
     socket: Shared<S>,
     bytes_max: usize,
     length: [u8; LENGTH_BYTES],
-    /// This has the size of the whole body, once the length is read.
+    /// Allocated at its full size once the length is read.
     body: Vec<u8>,
-    /// This many bytes of the frame are read, counting its length.
+    /// How many bytes of the current frame have been read, including the length prefix.
     read: usize,
-    /// The bytes of all bodies so far.
+    /// The total number of body bytes received.
     received: u64,
     heartbeats: Heartbeats,
-    period: BoxFuture<'static, ()>,
+    heartbeat_timer: BoxFuture<'static, ()>,
     clock: Arc<dyn Clock>,
 }
 
 impl<S: ByteStream> FrameReader<S> {
     fn new(socket: Shared<S>, bytes_max: usize, heartbeats: Heartbeats, clock: Arc<dyn Clock>) -> Self {
-        let period = clock.sleep(HEARTBEAT_INTERVAL);
+        let heartbeat_timer = clock.sleep(HEARTBEAT_INTERVAL);
         Self {
             socket,
             bytes_max,
@@ -250,19 +254,21 @@ impl<S: ByteStream> FrameReader<S> {
             read: 0,
             received: 0,
             heartbeats,
-            period,
+            heartbeat_timer,
             clock,
         }
     }
 
     /// Returns the next body that is not empty.
     fn poll_body(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
-        self.keep_time(cx);
+        self.poll_heartbeats(cx);
+
         let mut socket = self.socket.lock();
         loop {
+            // Read into the length prefix first, then into the body.
             let rest = match self.read.checked_sub(LENGTH_BYTES) {
                 None => &mut self.length[self.read..],
-                Some(of_body) => &mut self.body[of_body..],
+                Some(body_offset) => &mut self.body[body_offset..],
             };
             let Poll::Ready(read) = socket.poll_read(cx, rest)? else {
                 return match self.heartbeats {
@@ -272,6 +278,7 @@ impl<S: ByteStream> FrameReader<S> {
                     _ => Poll::Pending,
                 };
             };
+
             if self.read >= LENGTH_BYTES {
                 self.received += read as u64;
             }
@@ -279,6 +286,8 @@ impl<S: ByteStream> FrameReader<S> {
             if let Heartbeats::Expect { silent } = &mut self.heartbeats {
                 *silent = 0;
             }
+
+            // Once the prefix is complete, allocate the body.
             if self.read == LENGTH_BYTES {
                 let bytes = usize::try_from(u32::from_be_bytes(self.length)).unwrap_or(usize::MAX);
                 if bytes > self.bytes_max {
@@ -286,6 +295,8 @@ impl<S: ByteStream> FrameReader<S> {
                 }
                 self.body = vec![0; bytes];
             }
+
+            // Once the frame is complete, return it, unless it is a heartbeat.
             if self.read == LENGTH_BYTES + self.body.len() {
                 self.read = 0;
                 if !self.body.is_empty() {
@@ -295,10 +306,10 @@ impl<S: ByteStream> FrameReader<S> {
         }
     }
 
-    /// Counts the end of a period, and sends a heartbeat that is due.
-    fn keep_time(&mut self, cx: &mut Context<'_>) {
-        while self.period.as_mut().poll(cx).is_ready() {
-            self.period = self.clock.sleep(HEARTBEAT_INTERVAL);
+    /// Counts elapsed heartbeat intervals on a server, and sends due heartbeats on a subscriber.
+    fn poll_heartbeats(&mut self, cx: &mut Context<'_>) {
+        while self.heartbeat_timer.as_mut().poll(cx).is_ready() {
+            self.heartbeat_timer = self.clock.sleep(HEARTBEAT_INTERVAL);
             match &mut self.heartbeats {
                 Heartbeats::Expect { silent } => *silent += 1,
                 Heartbeats::Send { is_due } => {
@@ -310,6 +321,7 @@ impl<S: ByteStream> FrameReader<S> {
                 }
             }
         }
+
         // If writing fails, reading will too, but only after the messages that have arrived.
         if let Heartbeats::Send { is_due: is_due @ true } = &mut self.heartbeats {
             *is_due = self.socket.lock().poll_finish_frame(cx).is_pending();
@@ -320,7 +332,7 @@ impl<S: ByteStream> FrameReader<S> {
 impl<S: ByteStream, M: Message + Default + 'static> RecvHalf<M> for FrameReader<S> {
     fn recv(&mut self) -> BoxFuture<'_, Result<M, LinkClosed>> {
         Box::pin(poll_fn(move |cx| {
-            let body = ready!(self.poll_body(cx)).map_err(describe_end)?;
+            let body = ready!(self.poll_body(cx)).map_err(to_link_closed)?;
             Poll::Ready(decode_shared(body).map_err(|error| LinkClosed { reason: error.to_string() }))
         }))
     }
@@ -330,7 +342,7 @@ impl<S: ByteStream, M: Message + Default + 'static> RecvHalf<M> for FrameReader<
     }
 }
 
-fn describe_end(error: io::Error) -> LinkClosed {
+fn to_link_closed(error: io::Error) -> LinkClosed {
     let is_closed = error.kind() == io::ErrorKind::UnexpectedEof;
     LinkClosed { reason: if is_closed { "the other side closed the connection".to_owned() } else { error.to_string() } }
 }

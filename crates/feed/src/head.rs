@@ -1,5 +1,5 @@
-//! The head of the chain as bytes. A snapshot on the wire begins with it, and so do a snapshot file's meta and the
-//! table's head record.
+//! The encoding of the chain head. It is the prefix of a snapshot on the wire, of a snapshot file's metadata, and of
+//! the table's head record.
 //!
 //! ```text
 //! 0       1      format: 1
@@ -28,6 +28,7 @@ pub(crate) fn encode<'a>(head: &ChainHead, rest: impl IntoIterator<Item = &'a [u
     bytes.put_u64_le(head.position.revision.get());
     bytes.put_slice(head.hash.as_bytes());
     bytes.put_u64_le(head.time.get());
+
     for part in rest {
         bytes.put_slice(part);
     }
@@ -40,6 +41,7 @@ pub(crate) fn decode(what: &'static str, mut bytes: Bytes) -> Result<(ChainHead,
         let format = bytes.first().copied();
         return Err(Fault::Malformed { what, detail: format!("a head of {} bytes, format {format:?}", bytes.len()) });
     }
+
     bytes.advance(1);
     let head = ChainHead {
         chain: ChainId::new(bytes.get_u32_le()),
@@ -50,14 +52,14 @@ pub(crate) fn decode(what: &'static str, mut bytes: Bytes) -> Result<(ChainHead,
     Ok((head, bytes))
 }
 
-/// Takes the next 32 bytes. It panics if there are fewer, so the caller checks the length first.
+/// Reads the next 32 bytes. Panics if there are fewer, so the caller must check the length first.
 pub(crate) fn next_hash(rest: &mut impl Buf) -> Hash {
     let mut bytes = [0; 32];
     rest.copy_to_slice(&mut bytes);
     Hash::from_bytes(bytes)
 }
 
-/// Takes the next 12 bytes, and panics like [`next_hash`].
+/// Reads the next 12 bytes, and panics like [`next_hash`].
 pub(crate) fn next_position(rest: &mut impl Buf) -> Position {
     Position::new(Generation::new(rest.get_u32_le()), Revision::new(rest.get_u64_le()))
 }

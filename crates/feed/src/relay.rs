@@ -1,9 +1,9 @@
-//! A relay: a follower that feeds others.
+//! A relay: a follower that forwards the replication stream to other nodes.
 //!
-//! The follower's core hands each batch and checkpoint to the [`Relay`] as soon as it has verified them, before its own
-//! sync. The signed bytes go on unchanged, and every node below checks them again. So a relay needs no trust: it can
-//! only withhold. A node below may be ahead of the relay's disk. That is safe, because a signed batch is committed. If
-//! the relay then restarts, it catches up first.
+//! The follower's core passes each batch and checkpoint to the [`Relay`] as soon as it has verified them, before its
+//! own sync. The signed bytes are forwarded unchanged, and every node below verifies them again. So a relay need not be
+//! trusted: it can only withhold data. A node below may be ahead of the relay's disk. That is safe, because a signed
+//! batch is committed. If the relay then restarts, it catches up first.
 //!
 //! Each relay knows its *path*, the nodes from the control plane down to itself:
 //!
@@ -13,12 +13,12 @@
 //!
 //! **Invariants**
 //! 1. A relay offers only states that it has verified.
-//! 2. No node is both in a relay's path and one of its subscribers. One lock decides both, so of two relays that call
-//!    each other at the same moment, at most one gets a stream.
-//! 3. Three or more relays can close a ring at the same moment, because each knows an old path. No subscriber is ahead
-//!    of its upstream, so all of them then hold the same position, and the ring carries neither changes nor snapshots.
-//! 4. A change of the path goes down to all relays below, and in a ring it waits behind nothing. So within one round of
-//!    messages, a relay finds its own subscriber in one, and ends its stream.
+//! 2. No node is both in a relay's path and one of its subscribers. One lock covers both, so if two relays dial each
+//!    other at the same moment, at most one gets a stream.
+//! 3. Three or more relays can form a loop at the same moment, because each has a stale path. No subscriber is ahead of
+//!    its upstream, so all of them then hold the same position, and the loop carries neither changes nor snapshots.
+//! 4. A path change is sent to all relays below, and in a loop no data is queued ahead of it. So within one round of
+//!    messages, a relay finds its own subscriber in its path, and closes the stream.
 
 mod below;
 mod stream_hook;
@@ -45,10 +45,10 @@ use self::below::KeysBelow;
 pub(crate) use self::below::NODES_BELOW_MAX;
 use crate::{
     Acks, AcksOptions, Offload, PublisherOptions, StreamHook,
-    fanout::{Fanout, Sealing, Touched},
+    fanout::{Fanout, SignatureSource, Touched},
 };
 
-/// No honest tree is deeper. The limit keeps a made-up path small.
+/// No legitimate tree is deeper. The limit keeps a forged path small.
 const PATH_NODES_MAX: usize = 256;
 
 #[derive(Clone, Debug)]
@@ -77,8 +77,8 @@ pub struct Relay {
     pub(crate) fanout: Arc<Fanout>,
     neighbours: Mutex<Neighbours>,
     below: KeysBelow,
-    /// This is true after an upstream has proved that this relay was revoked.
-    is_shut: AtomicBool,
+    /// Whether an upstream has proved that this relay was revoked.
+    is_revoked: AtomicBool,
 }
 
 #[derive(Default)]
@@ -97,7 +97,7 @@ impl Relay {
         let below = KeysBelow::open(disk, &options.dir, clock.monotonic());
         let acks = Acks::new(AcksOptions::default(), clock.clone());
         let fanout = Fanout::new(options.stream, None, clock, offload, acks);
-        Arc::new(Self { fanout, neighbours: Mutex::default(), below, is_shut: AtomicBool::new(false) })
+        Arc::new(Self { fanout, neighbours: Mutex::default(), below, is_revoked: AtomicBool::new(false) })
     }
 
     /// Returns the part that talks to the upstream. Give it to [`Follower::with_hook`](crate::Follower::with_hook).
@@ -119,7 +119,7 @@ impl Relay {
         &self.fanout.acks
     }
 
-    /// Returns the nodes through which the chain comes, as the upstream tells them. This relay is the last.
+    /// Returns the nodes from the control plane down to this relay, as reported by the upstream.
     pub fn path(&self) -> Vec<NodeId> {
         self.neighbours.lock().above.iter().copied().chain([self.fanout.options.node]).collect()
     }
@@ -128,54 +128,57 @@ impl Relay {
         !self.neighbours.lock().above.is_empty()
     }
 
-    /// Starts anew at a verified state, to which no change sets lead.
-    pub(crate) fn replace(&self, state: &Propagated, seal: Bytes) {
-        if !self.is_shut.load(Ordering::Relaxed) {
-            self.fanout.replace(state, Sealing::Received(seal));
+    /// Restarts at a verified state, without change sets that lead to it.
+    pub(crate) fn replace(&self, state: &Propagated, signature: Bytes) {
+        if !self.is_revoked.load(Ordering::Relaxed) {
+            self.fanout.replace(state, SignatureSource::Received(signature));
         }
     }
 
-    /// Passes on verified change sets. `seal` is the signed statement for `state`, the state after them.
-    pub(crate) fn pass_on(&self, sets: &[Arc<ChangeSet>], state: &Propagated, seal: Bytes) {
-        if !self.is_shut.load(Ordering::Relaxed) {
-            self.fanout.advance(sets, state, Sealing::Received(seal), &Touched::by(sets));
+    /// Forwards verified change sets. `signature` is the signed statement for `state`, the state after them.
+    pub(crate) fn forward(&self, sets: &[Arc<ChangeSet>], state: &Propagated, signature: Bytes) {
+        if !self.is_revoked.load(Ordering::Relaxed) {
+            self.fanout.advance(sets, state, SignatureSource::Received(signature), &Touched::by(sets));
         }
     }
 
-    /// Ends all streams and serves no more, if the proof of a revocation names this relay.
-    pub(crate) fn shut_if_named(&self, revoked: NodeId) {
+    /// Closes all streams and stops serving if `revoked` is this relay.
+    pub(crate) fn handle_revocation(&self, revoked: NodeId) {
         if revoked == self.fanout.options.node {
-            self.is_shut.store(true, Ordering::Relaxed);
-            self.fanout.replace(&self.fanout.state(), Sealing::Skipped);
+            self.is_revoked.store(true, Ordering::Relaxed);
+            self.fanout.replace(&self.fanout.state(), SignatureSource::Skipped);
         }
     }
 
-    /// Notes a subscriber, unless this relay follows it.
+    /// Registers a subscriber. Returns `None` if that node is upstream of this relay.
     pub(crate) fn admit_child(&self, node: NodeId) -> Option<Child<'_>> {
         let mut neighbours = self.neighbours.lock();
         if neighbours.above.contains(&node) && !mutation::is_on(Mutation::LoopUnnoticed) {
             return None;
         }
+
         *neighbours.children.entry(node).or_default() += 1;
         Some(Child { relay: self, node })
     }
 
-    /// Tells if this relay may follow an upstream with this path.
+    /// Whether this relay may follow an upstream with this path.
     fn may_follow(&self, neighbours: &Neighbours, path: &[u64]) -> bool {
         let is_below = |node: NodeId| node == self.fanout.options.node || neighbours.children.contains_key(&node);
         path.len() < PATH_NODES_MAX && !path.iter().copied().map(NodeId::new).any(is_below)
             || mutation::is_on(Mutation::LoopUnnoticed)
     }
 
-    /// Takes the path of the upstream, or an empty one when its stream has ended. Returns false if that would close a
+    /// Sets the upstream's path, which is empty after its stream has closed. Returns false if the path would form a
     /// loop.
     fn follow_path(&self, path: &[u64]) -> bool {
         let mut neighbours = self.neighbours.lock();
         if !self.may_follow(&neighbours, path) {
             return false;
         }
+
         neighbours.above = path.iter().take(PATH_NODES_MAX).copied().map(NodeId::new).collect();
         drop(neighbours);
+
         self.fanout.announce_path();
         true
     }

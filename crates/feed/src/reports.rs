@@ -1,30 +1,31 @@
 //! Signed reports: how a control node learns what the nodes behind relays hold, without trusting the relays.
 //!
-//! A node that follows a control node acknowledges over its own TLS connection: at each checkpoint, and when it is
-//! asked. A node behind a relay acknowledges nothing. It answers questions instead, and signs each answer with its
+//! A node that follows a control node acknowledges over its own TLS connection: at each checkpoint, and on request. A
+//! node behind a relay sends no acknowledgements. Instead, it responds to requests with reports that it signs with its
 //! registered key:
 //!
 //! ```text
-//! control node                      relay                             edge
-//!   AckWanted(challenge, 1.42) ->     passes it on             ->       waits until readers see 1.42
-//!   verifies, updates the row  <-     verifies, joins a batch  <-       signs (1.42, hash, upstream, level, keepers, challenge ...)
+//! control node                    relay                       edge
+//! AckWanted(challenge, 1.42)  ->  forwards it             ->  waits until readers see 1.42
+//! verifies, updates the row   <-  verifies, batches it    <-  signs (1.42, hash, upstream, level,
+//!                                                                    keepers, challenge ...)
 //! ```
 //!
-//! A control node asks when a receipt is needed ([`Acks::want`](crate::Acks::want)), and calls the roll twice a minute.
-//! A node also reports when it connects, and when its keepers or its condition change. So a change without a receipt
-//! costs the control plane nothing for nodes behind relays. [`Reporter`] is the node's side, `collector.rs` the
-//! relay's, and `intake.rs` the control node's.
+//! A control node sends a request when a receipt is needed ([`Acks::want`](crate::Acks::want)). Twice a minute it also
+//! sends a *roll call*, to which all nodes respond at once. A node also reports when it connects, and when its keepers
+//! or its condition change. So a change without a receipt costs the control plane nothing for nodes behind relays.
+//! [`Reporter`] is the node's side, `collector.rs` the relay's, and `intake.rs` the control node's.
 //!
 //! **Invariants**
 //! 1. A relay cannot alter a report, because the signature covers all of it.
-//! 2. A relay cannot repeat a report. The challenge is random, and counts on one stream of one control node for
-//!    [`CHALLENGE_VALID`]. Within that time, the node's sequence number must rise.
-//! 3. A relay can withhold reports, or say that a stream has ended. The node then counts as cut off from that moment,
-//!    and receipts wait for it as long as after a network fault.
-//! 4. Relays verify what they pass on, and a report that does not verify ends the stream that brought it. So a bad node
-//!    cannot get an honest relay cut off, and a connection costs at most one failed verification.
+//! 2. A relay cannot replay a report. The challenge is random, and is valid on one stream of one control node for
+//!    [`CHALLENGE_TTL`]. Within that time, the node's sequence number must increase.
+//! 3. A relay can withhold reports, or claim that a stream has closed. The node then counts as disconnected from that
+//!    moment, and receipts wait for it as long as after a network failure.
+//! 4. Relays verify what they forward, and an invalid report closes the stream that delivered it. So a malicious node
+//!    cannot get an honest relay disconnected, and a connection costs at most one failed verification.
 //!
-//! **Left out**: a control node does not know of a node that a relay has hidden from its first connection on.
+//! **Limitation**: a control node does not know of a node that a relay has hidden since its first connection.
 
 mod collector;
 mod inbox;
@@ -47,12 +48,13 @@ pub(crate) use self::reporter::{EARLIER_STREAMS_MAX, StreamHistory};
 pub(crate) use self::{collector::Collector, inbox::Inbox, role::ReportRole};
 use crate::{is_valid_signature, messages::hash_from_bytes};
 
-/// A control node asks all nodes behind its relays for a report this often.
+/// How often a control node requests a report from all nodes behind its relays.
 pub const ROLL_CALL_INTERVAL: Duration = Duration::from_secs(30);
-/// A response to an older challenge is ignored, and a node whose last answer is older counts as cut off.
-const CHALLENGE_VALID: Duration = Duration::from_secs(45);
+/// A response to an older challenge is ignored, and a node whose last response is older counts as disconnected.
+const CHALLENGE_TTL: Duration = Duration::from_secs(45);
 
-/// The node's key also signs TLS handshakes and requests for certificates. Neither can begin with these bytes.
+/// For domain separation: the node's key also signs TLS handshakes and certificate requests, which cannot begin with
+/// these bytes.
 const LABEL: &[u8] = b"cinnabar node report 1\0";
 
 /// With these bounds, a message stays below 1 MiB.
@@ -70,26 +72,27 @@ const VERSION_BYTES_MAX: usize = 32;
 const UNREADY_BYTES_MAX: usize = 128;
 const FAILING_JOBS_BYTES_MAX: usize = 256;
 
-/// Other tasks get a turn after this many verifications, which take about a millisecond.
-const VERIFIED_IN_ONE_TURN: usize = 16;
+/// The task yields after this many verifications, which take about a millisecond.
+const VERIFICATIONS_PER_YIELD: usize = 16;
 
 /// Signs bytes with the node's key. It returns the report's `key_id` and the signature, or none on failure.
 pub type SignReport = Arc<dyn Fn(&[u8]) -> Option<(u64, Vec<u8>)> + Send + Sync>;
 
-/// Takes a public key as the registry has it, the signed bytes and a signature, and tells if they belong together.
+/// Takes a public key in the registry's format, the signed bytes and a signature. Returns true if the signature is
+/// valid.
 pub type VerifyReport = fn(&[u8], &[u8], &[u8]) -> bool;
 
-/// Verifies reports where the registry holds bare Ed25519 keys. Their signatures need no randomness, so a simulation
-/// can repeat.
+/// Verifies reports if the registry holds raw Ed25519 keys. Their signatures need no randomness, which keeps a
+/// simulation deterministic.
 pub fn is_signed_by_ed25519(public_key: &[u8], bytes: &[u8], signature: &[u8]) -> bool {
     public_key.try_into().is_ok_and(|key| is_valid_signature(key, bytes, signature))
 }
 
-/// No honest relay sends this, so it ends the stream.
+/// Input that no honest relay sends. It closes the stream.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadReports {
     #[error("this node does not accept signed reports")]
-    NotTaken,
+    NotAccepted,
     #[error("a message has more than {REPORTS_MAX} reports or {ENDED_MAX} closed streams")]
     TooMany,
     #[error("a signed report is malformed or too long")]
@@ -98,20 +101,21 @@ pub(crate) enum BadReports {
     Forged(NodeId),
 }
 
-/// The facts by which a server judges reports.
-pub(crate) struct Known<'a> {
+/// What a server needs to verify reports.
+pub(crate) struct VerifyContext<'a> {
     pub(crate) cluster: ClusterId,
     /// The server's newest state, which has the registry.
     pub(crate) state: &'a Propagated,
-    /// Tells if the server has another chain hash at a position.
+    /// Whether the server has a different chain hash at a position.
     pub(crate) contradicts: &'a (dyn Fn(Position, Hash) -> bool + Sync),
 }
 
-/// Reads a report, and believes nothing of it yet.
+/// Decodes a report without verifying it.
 fn read_report(signed: &proto::SignedReport) -> Result<proto::NodeReport, BadReports> {
     if signed.report_encoded.len() > REPORT_BYTES_MAX || signed.signature.len() > SIGNATURE_BYTES_MAX {
         return Err(BadReports::Malformed);
     }
+
     let report = proto::NodeReport::decode(signed.report_encoded.clone()).map_err(|_| BadReports::Malformed)?;
     let lacks_hash = report.position.is_some() && hash_from_bytes(&report.chain_hash).is_err();
     if lacks_hash || report.upstream == 0 || report.upstream == report.node {
@@ -121,25 +125,27 @@ fn read_report(signed: &proto::SignedReport) -> Result<proto::NodeReport, BadRep
     }
 }
 
-/// Verifies the signature of a report. Returns false if the registry does not list its node as an edge or relay in good
-/// standing. That is no fault of the relay, which may not have heard of a revocation yet.
+/// Verifies a report's signature. Returns false if its node is not a registered edge or relay, or is revoked. That is
+/// not an error, because the relay may not have received the revocation yet.
 fn verify_report(
     signed: &proto::SignedReport,
     report: &proto::NodeReport,
-    known: &Known<'_>,
+    context: &VerifyContext<'_>,
     verify: VerifyReport,
 ) -> Result<bool, BadReports> {
     let node = NodeId::new(report.node);
-    let record = known.state.node(node).ok().flatten();
+    let record = context.state.node(node).ok().flatten();
     let Some(record) = record.filter(|record| record.revoked.is_none() && record.role != NodeRole::Control) else {
         return Ok(false);
     };
+
     // Around a key replacement, honest nodes disagree about the current key.
     if ![0, types::abbreviate_key(&record.public_key)].contains(&signed.key_id) {
         return Ok(false);
     }
+
     metrics::counter!("cinnabar_feed_reports_verified_total").increment(1);
-    let is_genuine = report.cluster[..] == known.cluster.as_bytes()[..]
+    let is_genuine = report.cluster[..] == context.cluster.as_bytes()[..]
         && verify(&record.public_key, &add_label(&signed.report_encoded), &signed.signature);
     if is_genuine || mutation::is_on(Mutation::ReportUnchecked) { Ok(true) } else { Err(BadReports::Forged(node)) }
 }
@@ -148,22 +154,24 @@ fn add_label(report_encoded: &[u8]) -> Vec<u8> {
     [LABEL, report_encoded].concat()
 }
 
-pub(crate) fn shorten_keepers(mut report: KeeperReport) -> KeeperReport {
-    shorten(&mut report.problem, KEEPER_PROBLEM_BYTES_MAX);
+pub(crate) fn truncate_keepers(mut report: KeeperReport) -> KeeperReport {
+    truncate_text(&mut report.problem, KEEPER_PROBLEM_BYTES_MAX);
     report.keepers.truncate(KEEPERS_MAX);
     report.keepers.shrink_to_fit();
-    report.keepers.iter_mut().for_each(|name| shorten(name, KEEPER_NAME_BYTES_MAX));
+    for name in &mut report.keepers {
+        truncate_text(name, KEEPER_NAME_BYTES_MAX);
+    }
     report
 }
 
-pub(crate) fn shorten_condition(mut condition: NodeCondition) -> NodeCondition {
-    shorten(&mut condition.version, VERSION_BYTES_MAX);
-    shorten(&mut condition.unready, UNREADY_BYTES_MAX);
-    shorten(&mut condition.failing_jobs, FAILING_JOBS_BYTES_MAX);
+pub(crate) fn truncate_condition(mut condition: NodeCondition) -> NodeCondition {
+    truncate_text(&mut condition.version, VERSION_BYTES_MAX);
+    truncate_text(&mut condition.unready, UNREADY_BYTES_MAX);
+    truncate_text(&mut condition.failing_jobs, FAILING_JOBS_BYTES_MAX);
     condition
 }
 
-fn shorten(text: &mut String, bytes_max: usize) {
+fn truncate_text(text: &mut String, bytes_max: usize) {
     text.truncate(text.floor_char_boundary(bytes_max));
     text.shrink_to_fit();
 }

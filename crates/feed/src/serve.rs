@@ -1,9 +1,9 @@
 //! The stream to one subscriber, seen from a control node or a relay.
 //!
-//! After the handshake (`admit.rs`), two loops share the stream and end together. *Down* sends what follows the
+//! After the handshake (`admit.rs`), two loops share the stream and stop together. *Down* sends everything after the
 //! subscriber's position, and sleeps until there is more. *Up* receives its acknowledgements. The transport's
-//! back-pressure limits the flow: while a send waits, the subscriber's position stays and the window moves on. Once the
-//! window has moved past that position, the subscriber gets a snapshot.
+//! back-pressure limits the flow: while a send is blocked, the subscriber's position stays and the window advances.
+//! Once the window has moved past that position, the subscriber gets a snapshot.
 //!
 //! **Concurrency**: each stream is one task and spawns no others. Dropping the future closes the stream.
 
@@ -18,13 +18,13 @@ mod up;
 use std::{convert::Infallible, time::Duration};
 
 use seams::{Link, RecvHalf, SendHalf};
-
+use types::NodeId;
 use wire::internal::{self as proto, RefusedKind, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
 
 use self::{
     admit::Greeting,
     down::Downward,
-    keys::Wanted,
+    keys::WantedKeys,
     sender::Sender,
     session::{reject, retry_after},
     up::Upward,
@@ -38,8 +38,8 @@ use crate::{Frame, messages::LAST_POSITION};
 /// A rejection may wait this long for a subscriber that does not read.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Serves one subscriber until it leaves, is rejected or is cut. To stop earlier, drop the future: the subscriber sees
-/// that the stream has ended, and dials again. A link that takes [`Frame`]s can send the bytes that all streams share.
+/// Serves one subscriber until it disconnects or is rejected. To stop earlier, drop the future: the subscriber sees the
+/// stream close, and reconnects. A link that takes [`Frame`]s can send the bytes that all streams share.
 pub async fn serve_subscriber<M: From<Frame> + 'static>(
     link: Link<M, SubscribeUp>,
     source: impl Into<Source>,
@@ -53,57 +53,66 @@ pub async fn serve_subscriber<M: From<Frame> + 'static>(
 async fn serve_link(link: Link<Frame, SubscribeUp>, source: Source, session: Session) -> ServeEnd {
     let Link { sender, mut receiver, peer } = link;
     let mut sender = Sender::new(sender, source.fanout().clock.clone(), session.send_timeout);
-    let wanted = Wanted::new(&source, session.node);
+    let wanted = WantedKeys::new(&source, session.node);
+
     let end = match serve(&mut sender, &mut *receiver, &source, &session, &wanted).await {
         Ok(()) => return ServeEnd::Probed,
         Err(end) => end,
     };
     if let ServeEnd::Rejected { kind, message } = &end {
-        if *kind == RefusedKind::Fork {
-            source.fanout().acks.record_fork(session.node);
-        }
-        let proof = if *kind == RefusedKind::Revoked { source.prove_revocation(session.node).await } else { None };
-        let retry_after_ms = match kind {
-            // A node that gets no proof should soon ask again.
-            RefusedKind::Revoked if proof.is_none() => 10_000,
-            // If the evicted process is alive, its return proves that it has a clone.
-            RefusedKind::Duplicate if !source.fanout().acks.row(session.node).is_some_and(|row| row.is_cloned) => 0,
-            _ => retry_after(*kind),
-        };
-        let rejected = proto::Refused {
-            kind: (*kind).into(),
-            message: message.clone(),
-            retry_after_ms,
-            ..proof.unwrap_or_default()
-        };
-        // The stream's place is free already, so do not wait long. If the subscriber is gone or does not read, only
-        // this node's log shows the rejection.
-        sender.send_last(Message::Refused(rejected), REJECTION_TIMEOUT).await;
-        metrics::counter!("cinnabar_feed_subscribers_refused_total", "kind" => kind.as_str_name()).increment(1);
+        send_rejection(&mut sender, &source, session.node, *kind, message).await;
     }
+
     tracing::info!(node = %session.node, %peer, end = %end, "replication stream closed");
     end
 }
 
-/// Serves a stream. Only a probe ends without an error.
+async fn send_rejection(sender: &mut Sender, source: &Source, node: NodeId, kind: RefusedKind, message: &str) {
+    if kind == RefusedKind::Fork {
+        source.fanout().acks.record_fork(node);
+    }
+
+    let proof = if kind == RefusedKind::Revoked { source.prove_revocation(node).await } else { None };
+    let retry_after_ms = match kind {
+        // A node that gets no proof should retry soon.
+        RefusedKind::Revoked if proof.is_none() => 10_000,
+        // If the evicted process is alive, its reconnection proves that it has a clone.
+        RefusedKind::Duplicate if !source.fanout().acks.row(node).is_some_and(|row| row.is_cloned) => 0,
+        _ => retry_after(kind),
+    };
+    let rejected =
+        proto::Refused { kind: kind.into(), message: message.to_owned(), retry_after_ms, ..proof.unwrap_or_default() };
+
+    // The stream's permit is already released, so do not wait long. If the subscriber is gone or does not read,
+    // only this node's log shows the rejection.
+    sender.send_last(Message::Refused(rejected), REJECTION_TIMEOUT).await;
+    metrics::counter!("cinnabar_feed_subscribers_refused_total", "kind" => kind.as_str_name()).increment(1);
+}
+
+/// Serves a stream. Only a probe finishes without an error.
 async fn serve(
     sender: &mut Sender,
     receiver: &mut dyn RecvHalf<SubscribeUp>,
     source: &Source,
     session: &Session,
-    wanted: &Wanted<'_>,
+    wanted: &WantedKeys<'_>,
 ) -> Result<(), ServeEnd> {
     let fanout = source.fanout();
     let node = session.node;
-    let _permit = fanout.take_permit().ok_or_else(|| reject(RefusedKind::Busy, "replication stream limit reached"))?;
+    let _permit =
+        fanout.acquire_permit().ok_or_else(|| reject(RefusedKind::Busy, "replication stream limit reached"))?;
+
     let hello = admit::receive_hello(receiver, fanout, session).await?;
     let greeting = Greeting::read(&hello)?;
-    // Subscribe before the checks, so that no revocation is missed in between.
+
+    // Admit the subscriber. Watch the registry from before the checks, so that no revocation is missed in between.
     let registry = fanout.registry.changes();
     admit::check_subscriber(sender, source, session, &greeting).await?;
     if greeting.is_probe {
-        return answer_probe(sender, source).await;
+        return respond_to_probe(sender, source).await;
     }
+
+    // Register this as the node's current stream.
     if hello.streams.as_ref().is_some_and(|stream| fanout.acks.is_abandoned(node, stream)) {
         return Err(reject(RefusedKind::Unavailable, "the node has already replaced this stream"));
     }
@@ -113,6 +122,8 @@ async fn serve(
         wanted.update(below);
     }
     drop(hello);
+
+    // Run both directions until one fails, or the stream is superseded or no longer allowed.
     let level = greeting.level;
     let is_relay = greeting.is_relay;
     let downward = Downward::new(sender, source, node, wanted, &upward, greeting);
@@ -127,8 +138,8 @@ async fn serve(
     Err(end)
 }
 
-/// Shows how recent this node's copy is, to a node that compares its upstreams.
-async fn answer_probe(sender: &mut Sender, source: &Source) -> Result<(), ServeEnd> {
+/// Sends this node's head and newest checkpoint to a node that is comparing its upstreams.
+async fn respond_to_probe(sender: &mut Sender, source: &Source) -> Result<(), ServeEnd> {
     sender.send(Message::Welcome(source.make_welcome())).await?;
     match source.fanout().find_checkpoint(LAST_POSITION, 0) {
         Some((_, checkpoint)) => sender.send(checkpoint).await,
@@ -136,15 +147,15 @@ async fn answer_probe(sender: &mut Sender, source: &Source) -> Result<(), ServeE
     }
 }
 
-/// Receives messages until the stream ends. Only a relay has `wanted`.
+/// Receives messages until the stream closes. `wanted` is set only if the subscriber is a relay.
 async fn receive_up(
     receiver: &mut dyn RecvHalf<SubscribeUp>,
     upward: &Upward,
-    wanted: Option<&Wanted<'_>>,
+    wanted: Option<&WantedKeys<'_>>,
 ) -> Result<Infallible, ServeEnd> {
     loop {
         match (receiver.recv().await.map_err(ServeEnd::Closed)?.message, wanted) {
-            (Some(Up::KeysWanted(request)), Some(wanted)) => wanted.update_slowly(&request).await,
+            (Some(Up::KeysWanted(request)), Some(wanted)) => wanted.update_rate_limited(&request).await,
             (Some(message), _) => upward.receive(message).await?,
             (None, _) => return Err(reject(RefusedKind::Protocol, "an empty or unknown message")),
         }

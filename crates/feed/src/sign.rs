@@ -1,4 +1,4 @@
-//! Signatures of control nodes over the chain, and the rules that tell which signers an edge believes.
+//! Control nodes' signatures over the chain, and the rules for which signers an edge trusts.
 //!
 //! Each control node has its own Ed25519 key. The key does not depend on the encryption keys, so a locked node can sign
 //! too.
@@ -9,7 +9,7 @@
 //! ([`Trust`]). The first set of a new generation descends from no other set. Instead, the offline recovery key has
 //! signed a statement that names it.
 //!
-//! **Not built**: threshold signatures over batches and checkpoints. One signer of the set is enough for them.
+//! **Not implemented**: threshold signatures over batches and checkpoints. One member of the set is enough for them.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -35,7 +35,7 @@ use crate::{Fault, messages::CHAIN};
 /// offset  bytes  content of the file
 /// 0       8      "CINSIGN1"
 /// 8       32     Ed25519 secret seed (RFC 8032)
-/// 40      4      first bytes of the public key, so that damage is found
+/// 40      4      first bytes of the public key, to detect corruption
 /// ```
 pub struct SigningKey(ed25519_dalek::SigningKey);
 
@@ -45,7 +45,7 @@ pub enum SigningKeyError {
     /// It is another kind of file, or a newer Cinnabar wrote it.
     #[error("not a signing key file: it does not begin with CINSIGN1")]
     Format,
-    /// It is cut off or too long.
+    /// The file is truncated or too long.
     #[error("the signing key file has {got} bytes instead of {}: restore the file", FILE_BYTES)]
     Length { got: usize },
     /// The public key does not belong to the secret seed.
@@ -74,6 +74,7 @@ impl SigningKey {
         if check.len() != FILE_BYTES - 40 {
             return Err(length);
         }
+
         let key = Self(ed25519_dalek::SigningKey::from_bytes(seed));
         if key.public()[..4] == *check { Ok(key) } else { Err(SigningKeyError::Corrupt) }
     }
@@ -81,10 +82,12 @@ impl SigningKey {
     /// Reads a file that may have several keys after a key replacement. Returns the newest one and the previous ones.
     pub fn read_with_previous(bytes: &[u8]) -> Result<(Self, Vec<Self>), SigningKeyError> {
         let mut keys = bytes.chunks(FILE_BYTES).map(Self::from_file_bytes);
-        Ok((keys.next().ok_or(SigningKeyError::Format)??, keys.collect::<Result<_, _>>()?))
+        let newest = keys.next().ok_or(SigningKeyError::Format)??;
+        let previous = keys.collect::<Result<_, _>>()?;
+        Ok((newest, previous))
     }
 
-    /// Returns the bytes for the key's file. Only the owner may be able to read that file.
+    /// Returns the bytes for the key's file, which must be readable only by its owner.
     pub fn to_file_bytes(&self) -> Zeroizing<Vec<u8>> {
         let mut bytes = Zeroizing::new(Vec::with_capacity(FILE_BYTES));
         bytes.extend_from_slice(MAGIC);
@@ -98,7 +101,7 @@ impl SigningKey {
         self.0.verifying_key().to_bytes()
     }
 
-    /// Signs bytes that already say what they are for, such as those that [`state::begin_generation`] returns for the
+    /// Signs bytes that are already domain separated, such as those that [`state::begin_generation`] returns for the
     /// recovery key.
     pub fn sign_bytes(&self, bytes: &[u8]) -> [u8; 64] {
         self.0.sign(bytes).to_bytes()
@@ -126,6 +129,7 @@ pub fn verify_successor(cluster: ClusterId, set: &SignerSetRecord, next: &Signer
     if next.threshold == 0 || next.threshold as usize > next.keys.len() {
         return Err(reject(format!("a threshold of {} with {} members", next.threshold, next.keys.len())));
     }
+
     let bytes = next.signing_bytes(cluster);
     let is_valid = |signed: &&SetSignature| {
         set.key_of(signed.signer).is_some_and(|key| is_valid_signature(key, &bytes, &signed.signature))
@@ -142,7 +146,7 @@ pub fn verify_successor(cluster: ClusterId, set: &SignerSetRecord, next: &Signer
     Ok(())
 }
 
-/// Tells if `signature` is a valid Ed25519 signature of `bytes` by `key`.
+/// Whether `signature` is a valid Ed25519 signature of `bytes` by `key`.
 pub fn is_valid_signature(key: &[u8; 32], bytes: &[u8], signature: &[u8]) -> bool {
     VerifyingKey::from_bytes(key).is_ok_and(|key| is_signed_by(&key, bytes, signature))
 }
@@ -151,7 +155,7 @@ fn is_signed_by(key: &VerifyingKey, bytes: &[u8], signature: &[u8]) -> bool {
     Signature::from_slice(signature).is_ok_and(|signature| key.verify_strict(bytes, &signature).is_ok())
 }
 
-/// The facts that an edge believes from the start: the hash of a signer set, and the recovery key if the edge knows it.
+/// An edge's trust anchor: the hash of a signer set, and the recovery key if the edge knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Anchor {
     /// The SHA-256 of [`SignerSetRecord::signing_bytes`], which include the cluster's id. It is the first signer set of
@@ -200,6 +204,7 @@ pub(crate) fn read_generation_start(
     let Some(record) = state.generation_record(generation).map_err(|error| malformed(error.to_string()))? else {
         return Ok(None);
     };
+
     let signed = SignedGeneration::decode(&record.signed).map_err(|error| malformed(error.to_string()))?;
     if signed.statement.generation() != generation {
         return Err(malformed("its stored statement is for another generation".into()));
@@ -207,7 +212,7 @@ pub(crate) fn read_generation_start(
     Ok(Some(signed))
 }
 
-/// The signers that a follower believes at one point of the chain.
+/// The signers that a follower trusts at one point of the chain.
 #[derive(Clone)]
 pub(crate) struct Trust {
     pub(crate) cluster: ClusterId,
@@ -216,12 +221,12 @@ pub(crate) struct Trust {
     /// in it: they may have signed the next set while they were trusted, and an edge that joins later must be able to
     /// check that.
     set: Option<Arc<SignerSetRecord>>,
-    /// The keys of `set`, ready for use. Parsing one costs a tenth of a verification.
+    /// The parsed keys of `set`. Parsing one costs a tenth of a verification.
     keys: Arc<[VerifyingKey]>,
     /// The generation of `set`.
     generation: Generation,
-    /// The verified statement of a newer generation, if the current stream brought one. It allows the follower to take
-    /// a snapshot of that generation.
+    /// The verified statement of a newer generation, if the current stream delivered one. It allows the follower to
+    /// accept a snapshot of that generation.
     announced: Option<SignedGeneration>,
     /// The newest generation that this edge ever followed. It rejects older ones.
     floor: Generation,
@@ -250,9 +255,9 @@ impl Trust {
         self.floor = self.floor.max(followed);
     }
 
-    /// Verifies the statement that begins a new generation, for a follower that stands at `have`. The statement only
-    /// allows a snapshot of that generation, and the snapshot must contain the same statement. Statements of the
-    /// current or an older generation are ignored.
+    /// Verifies the statement that begins a new generation, for a follower at `have`. The statement only allows a
+    /// snapshot of that generation, and the snapshot must contain the same statement. Statements of the current or an
+    /// older generation are ignored.
     pub(crate) fn announce(&mut self, have: Position, signed: SignedGeneration) -> Result<(), Fault> {
         let statement = &signed.statement;
         let generation = statement.generation();
@@ -261,6 +266,7 @@ impl Trust {
             return reject("this node has no recovery key to verify it with; enrol this node again".into());
         };
         verify_generation(self.cluster, recovery, &signed)?;
+
         if generation <= have.generation
             || self.announced.as_ref().is_some_and(|other| other.statement.generation() >= generation)
         {
@@ -272,6 +278,7 @@ impl Trust {
                 statement.begins
             ));
         }
+
         self.announced = Some(signed);
         Ok(())
     }
@@ -281,7 +288,7 @@ impl Trust {
         self.announced = None;
     }
 
-    /// Tells if a snapshot at `at` may replace the state held at `have`. It must have the same generation, or one whose
+    /// Whether a snapshot at `at` may replace the state held at `have`. It must have the same generation, or one whose
     /// statement was announced and verified.
     pub(crate) fn may_move(&self, have: Position, at: Position) -> bool {
         let announced = self.announced.as_ref().map(|signed| signed.statement);
@@ -290,14 +297,15 @@ impl Trust {
             || announced.is_some_and(|next| next.generation() == at.generation && at >= next.begins)
     }
 
-    /// Returns the trust that applies at `state`. It starts at the newest trusted set and checks each following set up
-    /// to the one in force in `state`. It also notes which members the registry of `state` has revoked. If `state` has
-    /// a newer generation, the check starts at that generation's first set, which the recovery key must have signed
-    /// for.
+    /// Returns the trust that applies at `state`, by verifying each signer set from the newest trusted one to the one
+    /// in force. If `state` has a newer generation, verification starts at that generation's first set, which the
+    /// recovery key must have signed for.
     pub(crate) fn follow(&self, state: &Propagated) -> Result<Self, Fault> {
         let version = set_in_force(state);
         let generation = state.generation();
-        let known = self.set.as_ref().filter(|_| generation == self.generation);
+
+        // The signer set must not go backwards.
+        let known = if generation == self.generation { self.set.as_ref() } else { None };
         let trusted = known.map_or(0, |set| set.version);
         if version == 0 || version < trusted {
             let detail = if version == 0 {
@@ -307,6 +315,8 @@ impl Trust {
             };
             return Err(Fault::UntrustedSignerSet { version, detail });
         }
+
+        // Start at the newest trusted set.
         let mut set = match known {
             Some(set) => Arc::clone(set),
             None => Arc::new(self.find_starting_set(state)?),
@@ -317,6 +327,8 @@ impl Trust {
                 detail: format!("set {} was already active", set.version),
             });
         }
+
+        // Verify each successor up to the set in force.
         for next in set.version + 1..=version {
             let record = signer_set_at(state, next).ok_or_else(|| Fault::UntrustedSignerSet {
                 version: next,
@@ -325,12 +337,15 @@ impl Trust {
             verify_successor(self.cluster, &set, &record)?;
             set = Arc::new(record);
         }
+
+        // Record the revoked members, and parse the keys unless the set is unchanged.
         let revoked = set.keys.iter().map(|member| member.node).filter(|node| is_revoked(state, *node)).collect();
         let floor = self.floor.max(generation);
         let keys = match known {
             Some(known) if known.version == version => self.keys.clone(),
             _ => set.keys.iter().filter_map(|member| VerifyingKey::from_bytes(&member.key).ok()).collect(),
         };
+
         Ok(Self {
             cluster: self.cluster,
             anchor: self.anchor,
@@ -351,12 +366,14 @@ impl Trust {
         if generation < self.generation.max(self.floor) {
             return Err(untrusted("this node has already accepted a newer one"));
         }
+
         let Some(signed) = read_generation_start(state, generation)? else {
             return match self.set {
                 Some(_) => Err(untrusted("the state contains no recovery key statement for it")),
                 None => self.find_pinned_set(state, 1),
             };
         };
+
         let statement = &signed.statement;
         match &self.anchor.recovery {
             Some(recovery) => verify_generation(self.cluster, recovery, &signed)?,
@@ -364,6 +381,7 @@ impl Trust {
             None if self.set.is_none() => return self.find_pinned_set(state, statement.signer_set),
             None => return Err(untrusted("this node has no recovery key to verify it with; enrol this node again")),
         }
+
         signer_set_at(state, statement.signer_set)
             .filter(|set| set.hash(self.cluster) == statement.signer_set_hash)
             .ok_or_else(|| untrusted("its initial signer set does not match the set signed by the recovery key"))
@@ -376,6 +394,7 @@ impl Trust {
         if sets.peek().is_none() {
             return Err(reject("its record is missing or corrupt"));
         }
+
         let pinned = sets.find(|set| set.hash(self.cluster) == self.anchor.first_signer_set);
         pinned.ok_or_else(|| {
             reject(if first == 1 {
@@ -386,7 +405,7 @@ impl Trust {
         })
     }
 
-    /// Tells if `verify` already has the right set for a signature made at `at` under this version.
+    /// Whether `verify` already has the right set for a signature made at `at` under this version.
     pub(crate) fn knows(&self, at: Position, signer_set: u32) -> bool {
         at.generation == self.generation && self.set.as_ref().is_some_and(|set| set.version == signer_set)
     }
@@ -401,11 +420,16 @@ impl Trust {
         let signer = signed.signer;
         let got = signed.signer_set;
         let want = self.set.as_ref().map_or(0, |set| set.version);
-        let set = self.set.as_ref().filter(|_| got == want).ok_or(Fault::WrongSignerSet { what, at, got, want })?;
+        let set = match &self.set {
+            Some(set) if got == want => set,
+            _ => return Err(Fault::WrongSignerSet { what, at, got, want }),
+        };
+
         let key = set.key_of(signer).ok_or(Fault::UnknownSigner { what, at, signer, set: want })?;
         if self.revoked.contains(&signer) {
             return Err(Fault::RevokedSigner { what, at, signer });
         }
+
         let key = self.keys.iter().find(|parsed| parsed.as_bytes() == key);
         if key.is_some_and(|key| is_signed_by(key, &signed.statement.signing_bytes(), &signed.signature))
             || mutation::is_on(Mutation::SignatureUnchecked)
@@ -416,9 +440,9 @@ impl Trust {
         }
     }
 
-    /// Returns the node whose revocation a rejection proves, or none if it proves nothing. A member of a trusted signer
-    /// set must have signed the revocation. The set must descend from the one believed here, or from the first set of
-    /// an announced generation.
+    /// Returns the node whose revocation a rejection proves, if any. A member of a trusted signer set must have signed
+    /// the revocation. The set must descend from the currently trusted one, or from the first set of an announced
+    /// generation.
     pub(crate) fn verify_revocation(&self, rejected: &proto::Refused) -> Option<NodeId> {
         let signed = Signed::<RevocationStatement>::decode(&rejected.revocation_encoded).ok()?;
         let sets = rejected
@@ -426,6 +450,8 @@ impl Trust {
             .iter()
             .map(|set| SignerSetRecord::decode(set).ok())
             .collect::<Option<Vec<_>>>()?;
+
+        // Follow the attached signer sets, starting at a trusted one.
         let mut set = match &self.announced {
             Some(begun) => sets.iter().find(|set| set.hash(self.cluster) == begun.statement.signer_set_hash)?,
             None => self.set.as_deref()?,
@@ -436,29 +462,31 @@ impl Trust {
                 set = next;
             }
         }
-        let good = signed.statement.cluster == self.cluster
+
+        let is_valid = signed.statement.cluster == self.cluster
             && signed.signer_set == set.version
             && !self.revoked.contains(&signed.signer)
             && is_valid_signature(set.key_of(signed.signer)?, &signed.statement.signing_bytes(), &signed.signature);
-        good.then_some(signed.statement.node)
+        is_valid.then_some(signed.statement.node)
     }
 }
 
-/// Returns the anchor for somebody who has only the recovery key. The key must have signed the beginning of the state's
-/// generation. In the first generation it must have signed the first signer set, which happens when a cluster is
-/// bootstrapped.
+/// Returns the anchor for a caller that has only the recovery key. The key must have signed the beginning of the
+/// state's generation. In the first generation it must have signed the first signer set, which happens at bootstrap.
 ///
 /// # Errors
-/// [`Fault::UntrustedGeneration`] or [`Fault::UntrustedSignerSet`] if the key has signed neither. Anybody could have
-/// made up such a state.
+/// [`Fault::UntrustedGeneration`] or [`Fault::UntrustedSignerSet`] if the key has signed neither. Such a state could be
+/// forged.
 pub fn anchor_by_recovery_key(state: &Propagated, cluster: ClusterId, recovery: [u8; 32]) -> Result<Anchor, Fault> {
     let reject = |detail: &str| Fault::UntrustedSignerSet { version: 1, detail: detail.into() };
     let first = first_set(state)?;
     let anchor = Anchor { recovery: Some(recovery), ..Anchor::from_signer_set(cluster, &first) };
+
     if let Some(signed) = read_generation_start(state, state.generation())? {
         // This does not compare the first set with the statement. Each later check with the anchor does that.
         return verify_generation(cluster, &recovery, &signed).map(|()| anchor);
     }
+
     let signature = state.recovery().ok().flatten().map(|record| record.first_set).unwrap_or_default();
     if is_valid_signature(&recovery, &first.signing_bytes(cluster), &signature) {
         Ok(anchor)
@@ -498,13 +526,13 @@ pub(crate) fn set_in_force(state: &Propagated) -> u32 {
     state.settings().ok().flatten().map_or(0, |settings| settings.signer_set)
 }
 
-/// Tells if `node` may sign with `key` at `state`: the set in force lists both, and the node is not revoked.
+/// Whether `node` may sign with `key` at `state`: the set in force lists both, and the node is not revoked.
 pub(crate) fn may_sign(state: &Propagated, node: NodeId, key: &[u8; 32]) -> bool {
     let set = signer_set_at(state, set_in_force(state));
     set.is_some_and(|set| set.key_of(node) == Some(key)) && !is_revoked(state, node)
 }
 
-/// Tells if the registry has revoked a node. A node whose record does not decode counts as revoked.
+/// Whether the registry has revoked a node. A node whose record does not decode counts as revoked.
 pub(crate) fn is_revoked(state: &Propagated, node: NodeId) -> bool {
     state.node(node).map_or(true, |record| record.is_some_and(|record| record.revoked.is_some()))
 }
@@ -538,18 +566,19 @@ mod tests {
     }
 
     #[test]
-    fn signing_key_file_round_trips_and_corruption_is_found() {
+    fn signing_key_file_round_trips_and_detects_corruption() {
         let bytes = key(1).to_file_bytes();
         assert_eq!(SigningKey::from_file_bytes(&bytes).map(|key| key.public()), Ok(key(1).public()));
         assert_eq!(SigningKey::from_file_bytes(&bytes[..43]).err(), Some(SigningKeyError::Length { got: 43 }));
         assert_eq!(SigningKey::from_file_bytes(b"something").err(), Some(SigningKeyError::Format));
+
         let mut corrupt = bytes.to_vec();
         corrupt[20] ^= 1;
         assert_eq!(SigningKey::from_file_bytes(&corrupt).err(), Some(SigningKeyError::Corrupt));
     }
 
     #[test]
-    fn revocation_is_believed_by_the_signature_of_a_set_that_descends_from_the_one_known() {
+    fn revocation_requires_signature_from_trusted_signer_set() {
         let first = set(1, 1, &[1, 2]);
         let second = signed_by(set(2, 1, &[2, 3]), &[1]);
         let mut trust = Trust::new(CLUSTER, Anchor::from_signer_set(CLUSTER, &first));
@@ -561,21 +590,23 @@ mod tests {
             signer_sets_encoded: sets.iter().map(|set| set.encode()).collect(),
             ..Default::default()
         };
-        let strangers = set(2, 1, &[4]);
+
+        let unrelated = set(2, 1, &[4]);
         let cases = [
-            ("of the set known", rejected(CLUSTER, 1, 1, &[]), true),
-            ("of the next set", rejected(CLUSTER, 3, 2, &[&first, &second]), true),
-            ("of one that left", rejected(CLUSTER, 1, 2, &[&first, &second]), false),
-            ("of a set that does not follow", rejected(CLUSTER, 4, 2, &[&first, &strangers]), false),
-            ("of a stranger", rejected(CLUSTER, 4, 1, &[]), false),
-            ("of another cluster", rejected(ClusterId::from_bytes([8; 16]), 1, 1, &[]), false),
-            ("nobody's", proto::Refused::default(), false),
+            ("member of the trusted set", rejected(CLUSTER, 1, 1, &[]), true),
+            ("member of the next set", rejected(CLUSTER, 3, 2, &[&first, &second]), true),
+            ("former member", rejected(CLUSTER, 1, 2, &[&first, &second]), false),
+            ("member of an unrelated set", rejected(CLUSTER, 4, 2, &[&first, &unrelated]), false),
+            ("unknown signer", rejected(CLUSTER, 4, 1, &[]), false),
+            ("another cluster", rejected(ClusterId::from_bytes([8; 16]), 1, 1, &[]), false),
+            ("unsigned", proto::Refused::default(), false),
         ];
-        for (case, rejected, good) in &cases {
-            assert_eq!(trust.verify_revocation(rejected), good.then(|| NodeId::new(9)), "{case}");
+        for (case, rejected, is_valid) in &cases {
+            assert_eq!(trust.verify_revocation(rejected), is_valid.then(|| NodeId::new(9)), "{case}");
         }
+
         trust.revoked = [NodeId::new(1)].into();
-        assert_eq!(trust.verify_revocation(&cases[0].1), None, "of a member that was revoked itself");
+        assert_eq!(trust.verify_revocation(&cases[0].1), None, "revoked member");
         assert_eq!(
             Trust::new(CLUSTER, Anchor::from_signer_set(CLUSTER, &first)).verify_revocation(&cases[0].1),
             None,
@@ -584,23 +615,25 @@ mod tests {
     }
 
     #[test]
-    fn successor_needs_the_threshold_of_distinct_members_of_the_set_before() {
+    fn successor_requires_threshold_of_distinct_previous_members() {
         let first = set(1, 2, &[1, 2, 3]);
         let cases: [(&str, SignerSetRecord, bool); 7] = [
             ("two members", signed_by(set(2, 1, &[4]), &[1, 3]), true),
             ("one member", signed_by(set(2, 1, &[4]), &[1]), false),
             ("one member twice", signed_by(set(2, 1, &[4]), &[1, 1]), false),
-            ("strangers", signed_by(set(2, 1, &[4]), &[4, 5]), false),
+            ("unknown signers", signed_by(set(2, 1, &[4]), &[4, 5]), false),
             ("nobody", set(2, 1, &[4]), false),
             ("a version left out", signed_by(set(3, 1, &[4]), &[1, 2]), false),
             ("a threshold nobody reaches", signed_by(set(2, 2, &[4]), &[1, 2]), false),
         ];
-        for (case, next, good) in cases {
-            assert_eq!(verify_successor(CLUSTER, &first, &next).is_ok(), good, "{case}");
+        for (case, next, is_valid) in cases {
+            assert_eq!(verify_successor(CLUSTER, &first, &next).is_ok(), is_valid, "{case}");
         }
+
         let mut changed = signed_by(set(2, 1, &[4]), &[1, 2]);
         changed.keys = set(2, 1, &[5]).keys;
         assert!(verify_successor(CLUSTER, &first, &changed).is_err(), "keys put in after signing");
+
         let elsewhere = signed_by(set(2, 1, &[4]), &[1, 2]);
         assert!(
             verify_successor(ClusterId::from_bytes([8; 16]), &first, &elsewhere).is_err(),

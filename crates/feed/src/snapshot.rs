@@ -10,7 +10,7 @@
 //! since the first.
 //!
 //! ```text
-//! meta of the beginning: the head of the chain (57 bytes, see `head.rs`), then 4096 hashes of 32 bytes, the buckets' in order
+//! meta of the first message: the chain head (57 bytes, see `head.rs`), then the 4096 bucket hashes, 32 bytes each
 //!
 //! records of a chunk, one after another, in the order of buckets and then of keys; numbers are little-endian
 //! 0       2      key length k
@@ -18,7 +18,7 @@
 //! 2+k     4      value length v
 //! 6+k     v      value
 //!
-//! proof of a chunk: the numbers of the buckets it holds whole, 2 bytes each, rising
+//! proof of a chunk: the numbers of the complete buckets that it holds, 2 bytes each, ascending
 //! ```
 
 use std::collections::BTreeMap;
@@ -55,6 +55,8 @@ impl Cut {
     pub fn new(state: Propagated, signed: Bytes, base: Option<(Position, &Propagated)>, chunk_bytes: usize) -> Self {
         let hashes = state.bucket_hashes();
         let held = base.map_or_else(|| Propagated::empty().bucket_hashes(), |(_, base)| base.bucket_hashes());
+
+        // Pack the buckets that differ into chunks.
         let mut chunks = Vec::new();
         let mut chunk = Vec::new();
         let mut bytes = 0;
@@ -66,6 +68,7 @@ impl Cut {
                 size += key.as_bytes().len() + content.len() + 6;
                 memory_bytes += record_weight(key, content.len(), LARGE_VALUE_BYTES);
             }
+
             if !chunk.is_empty() && bytes + size > chunk_bytes {
                 chunks.push(std::mem::take(&mut chunk));
                 bytes = 0;
@@ -77,6 +80,7 @@ impl Cut {
         if !chunk.is_empty() {
             chunks.push(chunk);
         }
+
         let meta = head::encode(&state.head(), hashes.iter().map(|hash| &hash.as_bytes()[..]));
         Self { state, signed, base: base.map(|(position, _)| position), meta, chunks, records_bytes, memory_bytes }
     }
@@ -106,7 +110,7 @@ impl Cut {
         u32::try_from(self.chunks.len()).unwrap_or(u32::MAX)
     }
 
-    /// Tells if this is the snapshot that a subscriber has received in part.
+    /// Whether this is the snapshot that a subscriber has partly received.
     pub(crate) fn continues(&self, begun: &PartialSnapshot) -> bool {
         (self.position(), self.state_root()) == (begun.position, begun.state_root)
             && [0, self.chunks()].contains(&begun.chunks)
@@ -126,21 +130,16 @@ impl Cut {
         }
     }
 
-    /// Makes one chunk. Returns none after the last chunk, or if a value cannot be read.
+    /// Builds one chunk. Returns `None` after the last chunk, or if a value cannot be read.
     pub fn make_chunk(&self, index: u32) -> Option<proto::SnapshotChunk> {
         let buckets = self.chunks.get(index as usize)?;
         let mut records = BytesMut::new();
         let mut proof = BytesMut::with_capacity(2 * buckets.len());
+
         for bucket in buckets {
             proof.put_u16_le(*bucket);
             for (key, content) in self.state.bucket_records(*bucket..bucket + 1) {
-                let unreadable = |error: &state::Unreadable| {
-                    tracing::error!(
-                        %error,
-                        "cannot send a snapshot: a large value is unreadable"
-                    )
-                };
-                let value = content.bytes(key).inspect_err(unreadable).ok()?;
+                let value = content.bytes(key).inspect_err(log_unreadable).ok()?;
                 let key = key.as_bytes();
                 records.put_u16_le(u16::try_from(key.len()).ok()?);
                 records.put_slice(key);
@@ -148,18 +147,23 @@ impl Cut {
                 records.put_slice(&value);
             }
         }
+
         Some(proto::SnapshotChunk { index, records: records.freeze(), proof: proof.freeze() })
     }
 }
 
-/// A snapshot that a subscriber has received in part.
+fn log_unreadable(error: &state::Unreadable) {
+    tracing::error!(%error, "cannot send a snapshot: a large value is unreadable");
+}
+
+/// A snapshot that a subscriber has partly received.
 #[derive(Clone, Copy)]
 pub(crate) struct PartialSnapshot {
     pub(crate) position: Position,
     pub(crate) state_root: Hash,
     /// The first chunk that is missing.
     pub(crate) next_chunk: u32,
-    /// The number of all its chunks, or 0 if the subscriber does not tell.
+    /// The total number of chunks, or 0 if the subscriber did not send it.
     pub(crate) chunks: u32,
 }
 
@@ -174,19 +178,19 @@ fn decode_meta(meta: &Bytes) -> Result<(ChainHead, Vec<Hash>), Fault> {
     Ok((head, (0..BUCKETS).map(|_| head::next_hash(&mut rest)).collect()))
 }
 
-/// A snapshot that an edge is receiving. The edge goes on serving its old state meanwhile.
+/// A snapshot that an edge is receiving. The edge keeps serving its old state meanwhile.
 pub struct SnapshotBuilder {
     head: ChainHead,
     signed: Bytes,
     hashes: Vec<Hash>,
     /// The state that the edge held at the beginning. Buckets that have the right hash already are taken from it.
     base: Propagated,
-    /// The records of the buckets that have passed the check.
+    /// The records of the verified buckets.
     proven: BTreeMap<u16, Vec<Content>>,
     state_root: Hash,
     chunks: u32,
     next: u32,
-    /// The memory for the records so far, and the most that is allowed.
+    /// The memory used by the records so far.
     bytes: u64,
     bytes_max: u64,
     /// The chain points that the sender added.
@@ -210,6 +214,7 @@ impl SnapshotBuilder {
         let statement = signed.statement;
         let (head, hashes) = decode_meta(&begin.meta)?;
         let at = statement.position;
+
         if statement.cluster != trust.cluster {
             return Err(Fault::WrongCluster { got: statement.cluster, want: trust.cluster });
         }
@@ -219,13 +224,15 @@ impl SnapshotBuilder {
         if head.position != at || begin.position.map(Position::from) != Some(at) || head.hash != statement.chain_hash {
             return Err(Fault::SnapshotWhole { at, detail: "its head does not match the signed head".into() });
         }
+
         if !trust.may_move(held.position(), at) {
             return Err(Fault::WrongGeneration { got: at, have: held.position() });
         }
         if trust.knows(at, signed.signer_set) {
             trust.verify("batch", at, &signed)?;
         }
-        // If the sender names too small a size here, `chunk` notices.
+
+        // If the sender understates the size here, `add_chunk` catches it.
         if begin.memory_bytes > bytes_max {
             return Err(Fault::IndexFull { at, got: begin.memory_bytes, max: bytes_max });
         }
@@ -235,6 +242,7 @@ impl SnapshotBuilder {
                 detail: "its bucket hashes do not match the signed state root".into(),
             });
         }
+
         match before {
             Some(before)
                 if (before.head.position, before.state_root, before.next, before.chunks)
@@ -260,7 +268,7 @@ impl SnapshotBuilder {
     }
 
     /// Begins as an edge that holds nothing and trusts no signer yet. Callers can then check chunks without a stream,
-    /// but nothing proves who made them.
+    /// but their origin is not verified.
     ///
     /// # Errors
     /// [`Fault`] if the first message contradicts itself or belongs to another cluster.
@@ -273,7 +281,7 @@ impl SnapshotBuilder {
         self.head.position
     }
 
-    /// Returns the chain points that the sender added. Nobody has signed them, so they only help to notice a fork.
+    /// Returns the chain points that the sender added. They are not signed, so they only help to detect a fork.
     pub(crate) fn chain_points(&self) -> Vec<ChainPoint> {
         self.chain_points.clone()
     }
@@ -291,22 +299,26 @@ impl SnapshotBuilder {
     /// Checks one chunk and keeps its records, or rejects it as a whole.
     ///
     /// # Errors
-    /// [`Fault::SnapshotChunk`] if it is not the next chunk, is cut off, or has a bucket with a wrong hash.
-    /// [`Fault::IndexFull`].
+    /// [`Fault::SnapshotChunk`] if it is not the next chunk, is truncated, or has a bucket with a wrong hash.
+    /// [`Fault::IndexFull`] if its records exceed the memory limit.
     pub fn add_chunk(&mut self, chunk: &proto::SnapshotChunk) -> Result<(), Fault> {
         let reject = |detail: String| Fault::SnapshotChunk { at: self.head.position, chunk: chunk.index, detail };
         if chunk.index != self.next || chunk.index >= self.chunks {
             return Err(reject(format!("expected chunk {} of {}", self.next, self.chunks)));
         }
+
+        // Decode the list of buckets.
         if !chunk.proof.len().is_multiple_of(2) {
             return Err(reject("its bucket list is truncated".into()));
         }
         let listed = chunk.proof.chunks_exact(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]]));
         let mut buckets: BTreeMap<u16, Vec<Content>> = listed.map(|bucket| (bucket, Vec::new())).collect();
-        // Each chunk must bring the snapshot nearer to its end. Otherwise a sender could look alive for ever.
+        // Each chunk must make progress. Otherwise a sender could appear alive forever.
         if buckets.is_empty() || buckets.keys().any(|bucket| self.proven.contains_key(bucket)) {
             return Err(reject("its bucket list is empty or repeats an earlier bucket".into()));
         }
+
+        // Sort the records into their buckets.
         let mut rest = &chunk.records[..];
         let mut bytes = self.bytes;
         while !rest.is_empty() {
@@ -315,6 +327,7 @@ impl SnapshotBuilder {
             if bytes > self.bytes_max {
                 return Err(Fault::IndexFull { at: self.head.position, got: bytes, max: self.bytes_max });
             }
+
             let content = Content::copied(key, value);
             let bucket = content.bucket();
             let records = buckets
@@ -322,6 +335,8 @@ impl SnapshotBuilder {
                 .ok_or_else(|| reject(format!("a record of bucket {bucket}, which is not listed")))?;
             records.push(content);
         }
+
+        // Verify every bucket before keeping any of them.
         for (bucket, records) in &mut buckets {
             records.sort_by(|one, other| one.key().cmp(other.key()));
             let hash = bucket_hash(records.iter());
@@ -329,6 +344,7 @@ impl SnapshotBuilder {
                 return Err(reject(format!("bucket {bucket} has a wrong hash: a record is missing, changed or added")));
             }
         }
+
         for (bucket, records) in buckets {
             self.proven.insert(bucket, records.into_iter().map(|content| self.base.hold(content)).collect());
         }
@@ -338,33 +354,40 @@ impl SnapshotBuilder {
     }
 
     /// Returns the whole state and its signed statement, once every bucket was received or taken from the old state.
-    /// The caller must still check the signature. Nobody signs the time in a snapshot's head, so the result has no
-    /// later time than `proven`. With a time far in the future, the edge would show nothing for that long after the
-    /// next damage.
-    pub(crate) fn finish(mut self, proven: UnixMillis) -> Result<(Propagated, Bytes), Fault> {
-        self.head.time = self.head.time.min(proven);
+    /// The caller must still check the signature.
+    ///
+    /// The time in a snapshot's head is not signed, so it is capped at `proven_time`. Otherwise, after the next
+    /// corruption, a time far in the future would keep the edge from publishing until then.
+    pub(crate) fn finish(mut self, proven_time: UnixMillis) -> Result<(Propagated, Bytes), Fault> {
+        self.head.time = self.head.time.min(proven_time);
         let at = self.head.position;
         let missing = |detail: String| Fault::SnapshotWhole { at, detail };
         if self.next != self.chunks {
             return Err(missing(format!("only {} of {} chunks arrived", self.next, self.chunks)));
         }
+
         let mut proven = self.proven;
         let held = self.base.bucket_hashes();
         let empty = bucket_hash(std::iter::empty());
         let mut loading = self.base.emptied().load();
-        let mut put = |content| loading.put(content);
         for bucket in 0..BUCKETS {
             match proven.remove(&bucket) {
-                Some(bucket) => bucket.into_iter().for_each(&mut put),
+                Some(records) => {
+                    for content in records {
+                        loading.put(content);
+                    }
+                }
                 // The sender leaves out buckets that are empty in the snapshot. They must become empty here too.
                 None if self.hashes[usize::from(bucket)] == empty => {}
                 None if held[usize::from(bucket)] == self.hashes[usize::from(bucket)] => {
-                    let records = self.base.bucket_records(bucket..bucket + 1);
-                    records.map(|(_, content)| content.clone()).for_each(&mut put);
+                    for (_, content) in self.base.bucket_records(bucket..bucket + 1) {
+                        loading.put(content.clone());
+                    }
                 }
                 None => return Err(missing(format!("bucket {bucket} is missing"))),
             }
         }
+
         let state = loading.finish(self.head);
         if state.state_root() == self.state_root || mutation::is_on(Mutation::SnapshotUnproven) {
             Ok((state, self.signed))

@@ -5,10 +5,10 @@
 //! that followed them. A signed statement needs it, so a batch can end only there. A relay cannot sign, so its window
 //! keeps the signed statement that came with those change sets.
 //!
-//! The window also keeps *chain points*, which are pairs of revision and chain hash. They show if an edge has another
-//! history, however far behind it is. There is one chain point for every 1,024th revision, and they are kept for ever.
-//! From the point where a window begins up to the next such chain point, every revision has one. If a control node was
-//! restored from a copy of its disk, its history parts from that of the edges right there.
+//! The window also keeps *chain points*, which are pairs of revision and chain hash. They reveal an edge with a
+//! different history, however far behind it is. Every 1,024th revision has a chain point, which is kept forever. From
+//! the start of a window up to the next such chain point, every revision has one, because that is where the history of
+//! a control node that was restored from a disk copy diverges from the edges'.
 //!
 //! **Invariants**
 //! 1. The change sets form one chain: each names the hash of the one before, and the last one's hash is that of the
@@ -27,11 +27,11 @@ use types::{Hash, Position, Revision, UnixMillis};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WindowLimits {
-    /// The most bytes of encoded change sets.
+    /// The maximum size of the encoded change sets.
     pub bytes_max: usize,
     pub sets_max: usize,
-    /// The newest change sets stay up to this many bytes, however old they are. They spare a snapshot to an edge that
-    /// was away.
+    /// This many bytes of the newest change sets are kept regardless of age, so that an edge that was offline needs no
+    /// snapshot.
     pub bytes_kept: usize,
     /// Other change sets are dropped at this age, unless a subscriber is catching up.
     pub age_max: Duration,
@@ -62,7 +62,7 @@ impl Default for WindowLimits {
     }
 }
 
-/// The response to a subscriber that stands at some position.
+/// What follows a subscriber's position.
 pub(crate) enum After {
     /// The change sets that follow. They end at the newest point where a batch can be signed and that the byte limit
     /// allows.
@@ -71,7 +71,7 @@ pub(crate) enum After {
     Current,
     /// The window no longer has the next change set, so the subscriber needs a snapshot.
     Behind,
-    /// The position is newer than the tip. That is no fault of the subscriber: this node is behind.
+    /// The position is newer than the tip, so this node is the one that lags.
     Ahead,
     /// This node has another hash for the position, so two histories exist.
     Fork,
@@ -85,7 +85,7 @@ pub(crate) struct Tail {
     /// The point that the signed statement covers.
     pub(crate) end: SigningPoint,
     /// The signed statement, if this node has received one.
-    pub(crate) seal: Option<Bytes>,
+    pub(crate) signature: Option<Bytes>,
 }
 
 /// A point of the chain at which a batch can be signed, with the values that the signed statement covers.
@@ -98,6 +98,13 @@ pub(crate) struct SigningPoint {
     pub(crate) signer_set: u32,
 }
 
+/// The parts of a [`SigningPoint`] that come from the state after a change set.
+#[derive(Clone, Copy)]
+struct Signable {
+    state_root: Hash,
+    signer_set: u32,
+}
+
 /// A change set as bytes, with the header fields that the window needs.
 struct Entry {
     position: Position,
@@ -105,15 +112,14 @@ struct Entry {
     previous: Hash,
     hash: Hash,
     encoded: Bytes,
-    /// The state root and the signer set version after this change set. Only the last change set of an applied run has
-    /// them, and only if this node may sign.
-    signable: Option<(Hash, u32)>,
+    /// Set only for the last change set of an applied run, and only if this node may sign.
+    signable: Option<Signable>,
     /// The signed statement that a relay has received for this point.
-    seal: Option<Bytes>,
+    signature: Option<Bytes>,
     time: UnixMillis,
 }
 
-/// The window. It has no lock of its own; its owner holds one around it.
+/// Not synchronised: the owner must hold a lock around it.
 pub(crate) struct Window {
     limits: WindowLimits,
     entries: VecDeque<Entry>,
@@ -134,57 +140,68 @@ impl Window {
     }
 
     /// Adds applied change sets. `tip` describes the state after the last of them. If they do not continue the window,
-    /// it starts anew with them. That happens after a snapshot was installed, or when consensus replays its log.
+    /// it restarts with them. That happens after a snapshot was installed, or when consensus replays its log.
     ///
-    /// If this node may not sign, no batch will end at the end of this run.
+    /// A batch can end at `tip` only if `may_sign` is true.
     pub(crate) fn push(&mut self, sets: &[Arc<ChangeSet>], tip: SigningPoint, may_sign: bool) {
         if tip.position.generation != self.tip.position.generation {
             // The chain points belong to the old generation, and its revisions name other change sets.
             self.chain_points.clear();
         }
+
         // A replay may repeat change sets that the window has already.
         let old_tip = self.tip.position;
         for set in sets.iter().skip_while(|set| set.header.position <= old_tip) {
-            let position = set.header.position;
-            let previous = set.header.previous;
-            if previous != self.tip.chain_hash {
-                self.entries.clear();
-                self.bytes = 0;
-            }
-            self.bytes += set.encoded().len();
-            self.add_chain_point_if_due(position, set.hash);
-            self.tip.position = position;
-            self.tip.chain_hash = set.hash;
-            let encoded = set.encoded().clone();
-            let time = set.header.time;
-            self.entries.push_back(Entry {
-                position,
-                previous,
-                hash: set.hash,
-                encoded,
-                signable: None,
-                seal: None,
-                time,
-            });
+            self.append(set);
         }
+
         if tip.chain_hash != self.tip.chain_hash {
             // No change set leads to `tip`: the whole state was replaced.
-            self.entries.clear();
-            self.bytes = 0;
+            self.clear_entries();
             self.tip = tip;
             self.begin_at_tip();
         }
         self.tip = tip;
-        if let Some(last) = self.entries.back_mut().filter(|_| may_sign) {
-            last.signable = Some((tip.state_root, tip.signer_set));
+
+        if may_sign && let Some(last) = self.entries.back_mut() {
+            last.signable = Some(Signable { state_root: tip.state_root, signer_set: tip.signer_set });
         }
         self.trim(sets.len());
     }
 
-    /// Keeps the signed statement for the tip.
-    pub(crate) fn keep_seal(&mut self, seal: Bytes) {
+    /// Appends one change set. If it does not follow the tip, all earlier entries are dropped.
+    fn append(&mut self, set: &ChangeSet) {
+        let position = set.header.position;
+        let previous = set.header.previous;
+        if previous != self.tip.chain_hash {
+            self.clear_entries();
+        }
+
+        self.bytes += set.encoded().len();
+        self.add_chain_point_if_due(position, set.hash);
+        self.tip.position = position;
+        self.tip.chain_hash = set.hash;
+
+        self.entries.push_back(Entry {
+            position,
+            previous,
+            hash: set.hash,
+            encoded: set.encoded().clone(),
+            signable: None,
+            signature: None,
+            time: set.header.time,
+        });
+    }
+
+    fn clear_entries(&mut self) {
+        self.entries.clear();
+        self.bytes = 0;
+    }
+
+    /// Stores the signed statement for the tip.
+    pub(crate) fn set_signature(&mut self, signature: Bytes) {
         if let Some(last) = self.entries.back_mut() {
-            last.seal = Some(seal);
+            last.signature = Some(signature);
         }
     }
 
@@ -195,6 +212,7 @@ impl Window {
         {
             self.drop_first();
         }
+
         if self.entries.capacity() > 4 * self.entries.len().max(1024) {
             self.entries.shrink_to(2 * self.entries.len());
         }
@@ -206,10 +224,12 @@ impl Window {
         if generation != self.tip.position.generation {
             return Vec::new();
         }
+
         let every = self.limits.chain_point_every.max(1);
         let until = self.chain_points.range(..=position.revision).rev();
-        // All control nodes keep these chain points. The dense ones exist only here.
+        // All control nodes have the regular chain points. The dense ones exist only on this node.
         let sparse = until.filter(|(revision, _)| revision.get().is_multiple_of(every)).take(2);
+
         let mut chain_points: Vec<_> =
             sparse.map(|(revision, hash)| (Position::new(generation, *revision), *hash)).collect();
         chain_points.reverse();
@@ -246,8 +266,9 @@ impl Window {
     /// at most, but always reach at least the first point where a batch can be signed.
     pub(crate) fn after(&self, position: Position, hash: Hash, bytes_max: usize) -> After {
         // A subscriber that holds nothing may start in any generation.
-        let nothing = position.revision == Revision::new(0) && hash == Hash::ZERO;
-        let position = if nothing { Position::new(self.tip.position.generation, Revision::new(0)) } else { position };
+        let is_empty = position.revision == Revision::new(0) && hash == Hash::ZERO;
+        let position = if is_empty { Position::new(self.tip.position.generation, Revision::new(0)) } else { position };
+
         if position.generation != self.tip.position.generation {
             return After::OtherGeneration;
         }
@@ -260,20 +281,20 @@ impl Window {
         if position == self.tip.position {
             return After::Current;
         }
-        let skip = self
-            .entries
-            .front()
-            .and_then(|first| (position.revision.get() + 1).checked_sub(first.position.revision.get()));
-        skip.and_then(|skip| self.collect_tail(skip as usize, bytes_max)).map_or(After::Behind, After::Tail)
+
+        let Some(first) = self.entries.front() else { return After::Behind };
+        let next_revision = position.revision.get() + 1;
+        let Some(skip) = next_revision.checked_sub(first.position.revision.get()) else { return After::Behind };
+        self.collect_tail(skip as usize, bytes_max).map_or(After::Behind, After::Tail)
     }
 
-    /// Tells if this node has another hash than `hash` for a position.
+    /// Whether this node has a different chain hash at `position`.
     pub(crate) fn contradicts(&self, position: Position, hash: Hash) -> bool {
         let is_known = position.generation == self.tip.position.generation && position <= self.tip.position;
         is_known && self.hash_at(position.revision).is_some_and(|ours| ours != hash)
     }
 
-    /// Tells if the window still has everything that follows `position`.
+    /// Whether the window still has everything that follows `position`.
     pub(crate) fn reaches(&self, position: Position, hash: Hash) -> bool {
         matches!(self.after(position, hash, 0), After::Tail(_) | After::Current)
     }
@@ -284,17 +305,21 @@ impl Window {
         let mut end = None;
         for (index, entry) in (skip..).zip(self.entries.range(skip.min(self.entries.len())..)) {
             bytes += entry.encoded.len();
-            if bytes > if end.is_some() { bytes_max } else { UNSIGNED_BYTES_MAX } {
+            // The tail may exceed `bytes_max` to reach its first signing point.
+            let limit = if end.is_some() { bytes_max } else { UNSIGNED_BYTES_MAX };
+            if bytes > limit {
                 break;
             }
-            if let Some((state_root, signer_set)) = entry.signable {
+
+            if let Some(Signable { state_root, signer_set }) = entry.signable {
                 take = index + 1;
                 end = Some(SigningPoint { position: entry.position, chain_hash: entry.hash, state_root, signer_set });
             }
         }
+
         let end = end?;
         let sets = self.entries.range(skip..take).map(|entry| entry.encoded.clone()).collect();
-        Some(Tail { sets, end, seal: self.entries[take - 1].seal.clone() })
+        Some(Tail { sets, end, signature: self.entries[take - 1].signature.clone() })
     }
 
     /// Returns the chain hash at a revision, if the window or a chain point has it.
@@ -302,15 +327,17 @@ impl Window {
         if revision == self.tip.position.revision {
             return Some(self.tip.chain_hash);
         }
-        let in_window = self.entries.front().and_then(|front| {
-            let first = front.position.revision.get();
-            match revision.get().checked_sub(first) {
-                Some(index) => self.entries.get(usize::try_from(index).ok()?).map(|entry| entry.hash),
-                None if revision.get() + 1 == first => Some(front.previous),
-                None => None,
-            }
-        });
-        in_window.or_else(|| self.chain_points.get(&revision).copied())
+        self.hash_in_entries(revision).or_else(|| self.chain_points.get(&revision).copied())
+    }
+
+    fn hash_in_entries(&self, revision: Revision) -> Option<Hash> {
+        let front = self.entries.front()?;
+        let first = front.position.revision.get();
+        match revision.get().checked_sub(first) {
+            Some(index) => self.entries.get(usize::try_from(index).ok()?).map(|entry| entry.hash),
+            None if revision.get() + 1 == first => Some(front.previous),
+            None => None,
+        }
     }
 
     fn add_chain_point_if_due(&mut self, position: Position, hash: Hash) {
@@ -328,9 +355,10 @@ impl Window {
         let every = self.limits.chain_point_every.max(1);
         let tip = self.tip.position.revision.get();
         if tip == 0 {
-            // No other history can part from this one before the first change set.
+            // No history can diverge from this one before the first change set.
             return;
         }
+
         let mut runs: Vec<u64> = self
             .chain_points
             .keys()
@@ -338,10 +366,11 @@ impl Window {
             .map(|revision| revision.get() / every)
             .collect();
         runs.dedup();
-        if let Some(oldest) = runs.len().checked_sub(DENSE_RUNS_KEPT).and_then(|gone| runs.get(gone)) {
+        if let Some(oldest) = runs.len().checked_sub(DENSE_RUNS_KEPT).and_then(|excess| runs.get(excess)) {
             self.chain_points
                 .retain(|revision, _| revision.get().is_multiple_of(every) || revision.get() / every >= *oldest);
         }
+
         self.dense_until = (tip / every).saturating_add(1).saturating_mul(every);
         self.add_chain_point_if_due(self.tip.position, self.tip.chain_hash);
     }

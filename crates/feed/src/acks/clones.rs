@@ -1,5 +1,5 @@
-//! Detects machines that share one identity, such as VMs from a template of a joined edge. One of them says nothing
-//! about the others, so the node confirms no write.
+//! Detects machines that share one identity, such as VMs from a template of a joined edge. An acknowledgement from one
+//! clone proves nothing about the others, so the node confirms no write.
 //!
 //! | the clones follow | evidence |
 //! |---|---|
@@ -13,7 +13,7 @@ use super::moment::{Moment, since};
 
 /// Longer than the interval of roll calls, which renew the evidence for nodes behind relays.
 const EVIDENCE_LIFETIME: Duration = Duration::from_secs(45);
-/// An evicted clone is told to stay away for 10 s.
+/// Must exceed the 10 s for which an evicted clone backs off.
 const EVICTION_INTERVAL_MAX: Duration = Duration::from_secs(20);
 const OVERLAP_MIN: Duration = Duration::from_secs(2);
 
@@ -41,6 +41,7 @@ impl CloneEvidence {
             self.overlap_began_at = None;
             return;
         };
+
         if since(at, *self.overlap_began_at.get_or_insert(at)) >= OVERLAP_MIN {
             self.record_proof(at);
         }

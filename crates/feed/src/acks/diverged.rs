@@ -19,7 +19,9 @@ impl Acks {
         }
 
         for row in inner.rows.values_mut() {
-            reporters.iter().for_each(|reporter| row.discard_position_from(*reporter));
+            for reporter in &reporters {
+                row.discard_position_from(*reporter);
+            }
         }
         inner.distrusted = reporters;
         drop(inner);

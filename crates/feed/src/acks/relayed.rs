@@ -1,8 +1,7 @@
-//! Puts the verified reports of nodes behind relays into the table, and ends their streams.
+//! Records the verified reports of nodes behind relays, and marks their streams as closed.
 //!
-//! A relay may delay a report, so the time at which it arrives proves little. A report was signed after its challenge
-//! was made, and before it arrived. Each rule here uses the one of these two bounds that a delay cannot turn against
-//! the node.
+//! A relay may delay a report, so its arrival time proves little. A report was signed after its challenge was issued,
+//! and before it arrived. Each rule here uses whichever of these two bounds a delay cannot turn against the node.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -13,12 +12,12 @@ use wire::internal::{EndedStream, NodeReport};
 use super::{
     Acks,
     moment::{Moment, ago, to_moment},
-    raise_duplicate_alarm, raise_went_back_alarm,
+    raise_duplicate_alert, raise_went_back_alert,
     row::{NodeReports, SignedAt, StreamReport},
 };
-use crate::reports::{shorten_condition, shorten_keepers};
+use crate::reports::{truncate_condition, truncate_keepers};
 
-/// Names the stream of a relay at this process. A relay can end only the streams whose reports it has carried.
+/// Identifies a relay's stream to this process. A relay can close only the streams whose reports it has carried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Carrier(u64);
 
@@ -27,7 +26,7 @@ pub(crate) struct RelayedReport {
     pub(crate) report: NodeReport,
     /// The position that counts for receipts.
     pub(crate) durable: Option<Position>,
-    /// The time at which its challenge was made.
+    /// When the report's challenge was issued.
     pub(crate) signed_after: Duration,
 }
 
@@ -47,17 +46,18 @@ impl RelayedStream {
         let last = StreamReport {
             durable: relayed.durable,
             connected: true,
-            heard: now,
-            claimed: ago(now, Duration::from_millis(report.stream_age_ms)),
+            last_message_at: now,
+            claimed_at: ago(now, Duration::from_millis(report.stream_age_ms)),
             signed: Some(SignedAt { relay: NodeId::new(report.upstream), stream: report.stream, after }),
             level: FeatureLevel::new(report.feature_level),
-            keepers: report.keepers.map(|keepers| Arc::new(shorten_keepers(keepers))),
-            condition: report.condition.map(|condition| (shorten_condition(condition), now)),
+            keepers: report.keepers.map(|keepers| Arc::new(truncate_keepers(keepers))),
+            condition: report.condition.map(|condition| (truncate_condition(condition), now)),
         };
+
         Self { last, carrier, sequence: report.sequence, arrived: now }
     }
 
-    /// Tells if this report was signed after `other`. The second test helps a node whose clock was set back across a
+    /// Whether this report was signed after `other`. The second test covers a node whose clock was set back across a
     /// restart.
     fn follows(&self, other: &Self) -> bool {
         self.sequence > other.sequence
@@ -87,7 +87,7 @@ impl Acks {
             .is_some_and(|known| known.carrier == carrier && known.last.connected)
     }
 
-    /// Tells if this report, or a later one of the same stream, is in the table.
+    /// Whether the table has this report, or a later one of the same stream.
     pub(crate) fn has_report(&self, node: NodeId, stream: u64, sequence: u64) -> bool {
         let inner = self.lock();
         let known = inner.rows.get(&node).and_then(|row| row.relayed.as_ref());
@@ -101,32 +101,37 @@ impl Acks {
         if reports.is_empty() {
             return;
         }
+
         let now = self.now();
         for relayed in reports {
             let node = NodeId::new(relayed.report.node);
             let held = relayed.report.position.map(Position::from);
+
             let mut inner = self.lock();
             let row = inner.row(node, self.options.nodes_max);
             let was_open = row.is_relayed_here();
             if relayed.report.evicted {
                 row.clones.record_proof(to_moment(relayed.signed_after));
             }
-            let (is_doubled, went_back_from) = row.take_relayed(RelayedStream::new(carrier, relayed, now), held, now);
+            let (is_duplicate, went_back_from) =
+                row.merge_relayed(RelayedStream::new(carrier, relayed, now), held, now);
             let has_opened = !was_open && row.is_relayed_here();
             inner.relayed_here += usize::from(has_opened);
             inner.touch(node);
             drop(inner);
-            if is_doubled {
-                raise_duplicate_alarm(node);
+
+            if is_duplicate {
+                raise_duplicate_alert(node);
             }
             if let Some(from) = went_back_from {
-                raise_went_back_alarm(node, from, held);
+                raise_went_back_alert(node, from, held);
             }
         }
+
         self.wake_reporters();
     }
 
-    /// Ends the streams that a relay has reported as ended, and returns their nodes.
+    /// Closes the streams that a relay has reported as ended, and returns their nodes.
     pub(crate) fn end_named(&self, carrier: Carrier, ended: &[EndedStream]) -> BTreeSet<NodeId> {
         let named: BTreeSet<(NodeId, u64)> =
             ended.iter().map(|ended| (NodeId::new(ended.node), ended.stream)).collect();
@@ -135,7 +140,7 @@ impl Acks {
         })
     }
 
-    /// Ends the streams of those `nodes` that follow one of `relays`, and returns these nodes.
+    /// Closes the streams of those `nodes` that follow one of `relays`, and returns these nodes.
     pub(crate) fn end_behind(
         &self,
         carrier: Carrier,
@@ -145,8 +150,8 @@ impl Acks {
         self.end_relayed(carrier, nodes, |_, signed| relays.contains(&signed.relay))
     }
 
-    /// Ends the streams of those `nodes` that have answered no challenge of the last `within`.
-    pub(crate) fn end_unanswered(&self, carrier: Carrier, nodes: impl Iterator<Item = NodeId>, within: Duration) {
+    /// Closes the streams of those `nodes` that have responded to no challenge issued in the last `within`.
+    pub(crate) fn end_unresponsive(&self, carrier: Carrier, nodes: impl Iterator<Item = NodeId>, within: Duration) {
         let oldest = ago(self.now(), within);
         self.end_relayed(carrier, nodes, |_, signed| signed.after < oldest);
     }
@@ -163,22 +168,24 @@ impl Acks {
     ) -> BTreeSet<NodeId> {
         let now = self.now();
         let mut ended = BTreeSet::new();
+
         let mut inner = self.lock();
         for node in nodes {
-            let stream = inner.rows.get_mut(&node).and_then(|row| row.relayed.as_mut());
-            let stream = stream.filter(|stream| stream.carrier == carrier && stream.last.connected);
-            if let Some(stream) =
-                stream.filter(|stream| stream.last.signed.is_some_and(|signed| has_ended(node, signed)))
+            if let Some(stream) = inner.rows.get_mut(&node).and_then(|row| row.relayed.as_mut())
+                && stream.carrier == carrier
+                && stream.last.connected
+                && stream.last.signed.is_some_and(|signed| has_ended(node, signed))
             {
-                // The node counts as seen until now, so that a relay cannot shorten the time for which receipts wait
-                // for it.
-                (stream.last.connected, stream.last.heard) = (false, now);
+                stream.last.connected = false;
+                // The node counts as seen until now, so that a relay cannot shorten how long receipts wait for it.
+                stream.last.last_message_at = now;
                 inner.relayed_here -= 1;
                 inner.touch(node);
                 ended.insert(node);
             }
         }
         drop(inner);
+
         if !ended.is_empty() {
             self.wake_reporters();
         }
@@ -191,9 +198,9 @@ impl NodeReports {
         self.relayed.as_ref().is_some_and(|relayed| relayed.last.connected)
     }
 
-    /// Takes a report unless it is older than the last one. Returns true if the alarm for a duplicated identity is due,
-    /// and the position that the node once acknowledged, if a new stream presents less.
-    fn take_relayed(
+    /// Stores a report unless it is older than the last one. Returns whether the duplicate identity alert is due and,
+    /// if a new stream presents less than the node once acknowledged, that acknowledged position.
+    fn merge_relayed(
         &mut self,
         mut new: RelayedStream,
         held: Option<Position>,
@@ -202,18 +209,20 @@ impl NodeReports {
         let before = self.relayed.as_ref();
         let overlaps = before.is_some_and(|before| new.last.overlaps(&before.last));
         let mut went_back_from = None;
+
         if before.is_none_or(|before| new.follows(before)) {
             if let Some(before) = before.filter(|before| before.last.is_same_relayed_stream(&new.last)) {
                 new.last.durable = new.last.durable.max(before.last.durable);
-                new.last.claimed = new.last.claimed.min(before.last.claimed);
+                new.last.claimed_at = new.last.claimed_at.min(before.last.claimed_at);
             } else {
-                // A report may have been delayed until the node had moved on. It then rightly holds less.
+                // A report may be delayed until the node has moved on, and then legitimately has a lower position.
                 let is_earlier = |last: &StreamReport| {
                     last.newest_at() <= new.last.newest_at() && !last.is_same_relayed_stream(&new.last)
                 };
                 let is_latest = !overlaps && self.newest().is_none_or(|(_, last)| is_earlier(last));
                 went_back_from = self.highest.filter(|highest| is_latest && held < Some(*highest));
             }
+
             self.highest = self.highest.max(new.last.durable);
             self.is_diverged &= new.last.durable.is_none();
             self.relayed = Some(new);
@@ -224,6 +233,7 @@ impl NodeReports {
             self.clones.record_proof(now);
         }
         self.clones.record_overlap(self.find_overlap());
-        ((overlaps || self.has_two_live_streams()) && self.is_duplicate_news(now), went_back_from)
+
+        ((overlaps || self.has_two_live_streams()) && self.take_duplicate_alert(now), went_back_from)
     }
 }

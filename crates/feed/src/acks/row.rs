@@ -1,9 +1,9 @@
-//! The row of one node. It combines the reports of the node's streams here, direct or behind a relay, with those from
-//! other control nodes, and picks the one that counts.
+//! One node's row. It combines the reports of the node's local streams, direct or behind a relay, with those from other
+//! control nodes, and picks the current one.
 //!
-//! An open stream counts before a closed one, and a newer one before an older one. Times are milliseconds on this
-//! process's monotonic clock, and negative before the process started. A report says how long ago something happened,
-//! so no two clocks are ever compared.
+//! An open stream takes precedence over a closed one, and a newer one over an older one. Times are milliseconds on this
+//! process's monotonic clock, and negative before the process started. Reports carry ages instead of timestamps, so no
+//! two clocks are ever compared.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,20 +18,20 @@ use super::{
     relayed::RelayedStream,
 };
 
-/// Two streams of a node are both alive if the older one was heard this much later than the newer one began. The margin
-/// covers the time that a report takes.
+/// Two streams of a node are both alive if the older one sent a message this long after the newer one began. The margin
+/// covers a report's transit time.
 const BOTH_LIVE_MS: i64 = 1000;
-/// The alarm for two live streams of a node is repeated after this time.
-const ALARM_INTERVAL: Duration = Duration::from_secs(600);
+/// How often the alert for two live streams of a node is repeated.
+const ALERT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The last report of one stream of the node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StreamReport {
     pub(super) durable: Option<Position>,
     pub(super) connected: bool,
-    pub(super) heard: Moment,
-    pub(super) claimed: Moment,
-    /// This is set if the node follows a relay.
+    pub(super) last_message_at: Moment,
+    pub(super) claimed_at: Moment,
+    /// Set if the node follows a relay.
     pub(super) signed: Option<SignedAt>,
     pub(super) level: FeatureLevel,
     pub(super) keepers: Option<Arc<KeeperReport>>,
@@ -39,11 +39,11 @@ pub(super) struct StreamReport {
     pub(super) condition: Option<(NodeCondition, Moment)>,
 }
 
-/// The place and the time at which a node behind a relay signed its last report.
+/// Where and when a node behind a relay signed its last report.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SignedAt {
     pub(super) relay: NodeId,
-    /// The number that the node gave its stream. The stream outlasts a relay's change to another control node.
+    /// The id that the node gave its stream. The stream survives when the relay switches control nodes.
     pub(super) stream: u64,
     /// The time of the report's challenge. A relay that delays the report cannot make this later.
     pub(super) after: Moment,
@@ -52,7 +52,7 @@ pub(super) struct SignedAt {
 impl StreamReport {
     /// Returns a time at which this was surely the node's newest stream.
     pub(super) fn newest_at(&self) -> Moment {
-        self.signed.map_or(self.claimed, |signed| signed.after)
+        self.signed.map_or(self.claimed_at, |signed| signed.after)
     }
 
     fn rank(&self) -> (bool, Moment, Option<Position>) {
@@ -63,20 +63,22 @@ impl StreamReport {
         self.signed.zip(other.signed).is_some_and(|(one, other)| one.stream == other.stream)
     }
 
-    /// Tells if two streams were alive at once: the older one was heard after the newer one began. A relay can make a
-    /// stream seem to begin later, so with a relay this must hold both ways.
+    /// Whether two streams were alive at once: the older one sent a message after the newer one began. A relay can make
+    /// a stream seem to begin later, so with a relay this must hold both ways.
     pub(super) fn overlaps(&self, other: &Self) -> bool {
         let outlives_start = |one: &Self, other: &Self| {
-            one.signed.map_or(one.heard, |signed| signed.after) > other.claimed.saturating_add(BOTH_LIVE_MS)
+            one.signed.map_or(one.last_message_at, |signed| signed.after)
+                > other.claimed_at.saturating_add(BOTH_LIVE_MS)
         };
-        let (older, newer) = if other.claimed < self.claimed { (other, self) } else { (self, other) };
+
+        let (older, newer) = if other.claimed_at < self.claimed_at { (other, self) } else { (self, other) };
         let is_direct = older.signed.is_none() && newer.signed.is_none();
         outlives_start(older, newer)
             && (is_direct || outlives_start(newer, older))
             && !self.is_same_relayed_stream(other)
     }
 
-    /// Returns the condition, with the time that the node's wall clock shows by now.
+    /// Returns the condition, with the node's wall clock extrapolated to `now`.
     pub(super) fn condition_at(&self, now: Moment) -> Option<NodeCondition> {
         let (mut condition, arrived) = self.condition.clone()?;
         if condition.wall_ms != 0 {
@@ -90,7 +92,7 @@ impl StreamReport {
 pub(super) struct LocalStream {
     pub(super) last: StreamReport,
     pub(super) number: u64,
-    /// The numbers that the node gave this stream and the ones before. Older nodes give none.
+    /// The ids that the node gave this stream and earlier ones. Older versions send none.
     pub(super) ids: Option<StreamIds>,
     /// Each stream has its own `Notify`, so that an acknowledgement from one node does not wake the streams of others.
     pub(super) superseded: Arc<Notify>,
@@ -100,7 +102,7 @@ pub(super) struct LocalStream {
 pub(super) struct NodeReports {
     pub(super) own: Option<LocalStream>,
     pub(super) relayed: Option<RelayedStream>,
-    /// The table's version at the last change of these two, so that other control nodes can ask for what is new.
+    /// The table's version when `own` or `relayed` last changed, so that only changes are sent to other control nodes.
     pub(super) version: u64,
     /// At most one report from each control node.
     remote: Vec<(NodeId, StreamReport)>,
@@ -108,17 +110,17 @@ pub(super) struct NodeReports {
     pub(super) highest: Option<Position>,
     /// The time at which this process began to expect the node, without having seen it.
     pub(super) expected: Option<Moment>,
-    /// The time at which the node was last seen, as older processes have told.
+    /// When the node was last seen, according to older processes.
     pub(super) recalled: Option<Moment>,
-    /// The time of the last alarm for two live streams.
-    pub(super) alarmed: Option<Moment>,
+    /// When the alert for two live streams was last raised.
+    pub(super) alerted_at: Option<Moment>,
     /// See [`AckRow::is_diverged`](super::AckRow::is_diverged).
     pub(super) is_diverged: bool,
     pub(super) clones: CloneEvidence,
 }
 
 impl NodeReports {
-    /// Returns the position that counts for receipts. A suspicion is enough to withhold it.
+    /// Returns the position that counts for receipts. It is withheld if a clone is even suspected.
     pub(super) fn confirmed_position(&self, now: Moment) -> Option<Position> {
         if self.clones.find_proof_age(now).is_some() || self.find_overlap().is_some() {
             return None;
@@ -126,8 +128,8 @@ impl NodeReports {
         self.durable()
     }
 
-    /// Tells the stream at this process that it no longer counts. `notify_one` keeps the signal if the stream does not
-    /// listen yet.
+    /// Notifies the local stream that it was superseded. `notify_one` stores the signal if the stream is not waiting
+    /// yet.
     pub(super) fn supersede(&self) {
         if let Some(own) = &self.own {
             own.superseded.notify_one();
@@ -143,28 +145,33 @@ impl NodeReports {
         self.reports_here().map(|last| (Via::Here, last)).chain(remote)
     }
 
-    /// Returns the report of the stream that counts, and the place of that stream.
+    /// Returns the location and the last report of the current stream.
     pub(super) fn newest(&self) -> Option<(Via, &StreamReport)> {
         self.reports().max_by_key(|(_, last)| last.rank())
     }
 
-    /// Returns what other control nodes are told about the node's streams at this process.
+    /// Builds the report about the node's local streams for other control nodes.
     pub(super) fn report_own(&self, node: NodeId, now: Moment) -> Option<Report> {
         let last = self.reports_here().max_by_key(|last| last.rank())?;
-        let heard = if last.connected { last.heard } else { self.reports_here().map(|last| last.heard).max()? };
+        let last_message_at = if last.connected {
+            last.last_message_at
+        } else {
+            self.reports_here().map(|last| last.last_message_at).max()?
+        };
         let describe = |signed: SignedAt| BehindRelay {
             relay: signed.relay.get(),
             stream: signed.stream,
             signed_ms_ago: to_millis(since(now, signed.after)),
         };
+
         Some(Report {
             node,
             durable: last.durable,
             is_diverged: self.is_diverged,
             cloned_ago: self.clones.find_proof_age(now),
             connected: last.connected,
-            heard_ago: since(now, heard),
-            claimed_ago: since(now, last.claimed),
+            heard_ago: since(now, last_message_at),
+            claimed_ago: since(now, last.claimed_at),
             behind_relay: last.signed.map(describe),
             level: last.level,
             keepers: last.keepers.clone(),
@@ -190,14 +197,14 @@ impl NodeReports {
         self.newest().filter(|(_, last)| last.connected).map_or(Via::Nowhere, |(via, _)| via)
     }
 
-    /// Returns the time at which any control node last heard the node, or none.
-    pub(super) fn last_heard(&self) -> Option<Moment> {
-        self.reports().map(|(_, last)| last.heard).max()
+    /// Returns when any control node last received a message from the node.
+    pub(super) fn last_message_at(&self) -> Option<Moment> {
+        self.reports().map(|(_, last)| last.last_message_at).max()
     }
 
     /// Returns the time at which the node was last seen, even if that was before this process started.
     pub(super) fn last_seen(&self) -> Option<Moment> {
-        self.last_heard().max(self.recalled)
+        self.last_message_at().max(self.recalled)
     }
 
     /// Returns the last time at which the node was seen or expected.
@@ -205,7 +212,7 @@ impl NodeReports {
         self.last_seen().max(self.expected).unwrap_or(Moment::MIN)
     }
 
-    /// Tells if the node counts only because it may have been seen shortly before this process started.
+    /// Whether the node is active only because it may have been seen shortly before this process started.
     pub(super) fn is_expected(&self, now: Moment, active_for: Duration) -> bool {
         self.via() == Via::Nowhere && self.expected > self.last_seen() && self.is_active(now, active_for)
     }
@@ -214,14 +221,13 @@ impl NodeReports {
         self.via() != Via::Nowhere || self.last_seen_or_expected() >= ago(now, active_for)
     }
 
-    /// Replaces the last report of `reporter`. Returns true if two streams of the node turn out to be alive at once,
-    /// and this was not yet known.
+    /// Replaces the last report from `reporter`. Returns true if the node has two live streams and the alert is due.
     pub(super) fn merge(&mut self, reporter: NodeId, report: &Report, now: Moment) -> bool {
         let mut last = StreamReport {
             durable: report.durable,
             connected: report.connected,
-            heard: ago(now, report.heard_ago),
-            claimed: ago(now, report.claimed_ago),
+            last_message_at: ago(now, report.heard_ago),
+            claimed_at: ago(now, report.claimed_ago),
             signed: report.behind_relay.map(|behind| SignedAt {
                 relay: NodeId::new(behind.relay),
                 stream: behind.stream,
@@ -231,29 +237,33 @@ impl NodeReports {
             keepers: report.keepers.clone(),
             condition: report.condition.clone().map(|condition| (condition, now)),
         };
+
         self.highest = self.highest.max(report.durable);
         if report.connected && report.durable.is_some() {
             self.is_diverged = false;
         }
+
         match self.remote.iter_mut().find(|(node, _)| *node == reporter) {
             Some((_, before)) => {
-                last.heard = last.heard.max(before.heard);
+                last.last_message_at = last.last_message_at.max(before.last_message_at);
                 *before = last;
             }
             None => self.remote.push((reporter, last)),
         }
         self.is_diverged |= report.is_diverged && self.durable().is_none();
-        // Drop reports of closed streams, except the one that counts and the one that was heard last.
-        let counts = self.newest().map(|(via, _)| via);
-        let heard = self.last_heard();
-        self.remote
-            .retain(|(node, last)| last.connected || Some(last.heard) == heard || counts == Some(Via::Node(*node)));
+
+        // Drop reports of closed streams, except the current one and the one with the latest message.
+        let current = self.newest().map(|(via, _)| via);
+        let last_message_at = self.last_message_at();
+        self.remote.retain(|(node, last)| {
+            last.connected || Some(last.last_message_at) == last_message_at || current == Some(Via::Node(*node))
+        });
 
         if let Some(age) = report.cloned_ago {
             self.clones.record_proof(ago(now, age));
         }
         self.clones.record_overlap(self.find_overlap());
-        self.has_two_live_streams() && self.is_duplicate_news(now)
+        self.has_two_live_streams() && self.take_duplicate_alert(now)
     }
 
     /// Discards the position that `reporter` has reported. The node is suspect unless it has moved to another control
@@ -273,12 +283,12 @@ impl NodeReports {
             report.durable = None;
         }
 
-        // The node must discard its replica, which is then no reason for an alert.
+        // The node must discard its replica, so a lower position must not raise an alert.
         self.highest = None;
         self.is_diverged = true;
     }
 
-    /// Tells if a stream here and another one are both alive.
+    /// Whether a local stream and any other stream are both alive.
     pub(super) fn has_two_live_streams(&self) -> bool {
         let is_rival = |here: &StreamReport, other: &StreamReport| {
             other.connected && !std::ptr::eq(here, other) && here.overlaps(other)
@@ -290,25 +300,29 @@ impl NodeReports {
     pub(super) fn find_overlap(&self) -> Option<Moment> {
         let open = || self.reports().map(|(_, report)| report).filter(|report| report.connected);
         let pairs = open().enumerate().flat_map(|(index, one)| open().skip(index + 1).map(move |other| (one, other)));
-        pairs.filter(|(one, other)| one.overlaps(other)).map(|(one, other)| one.heard.min(other.heard)).max()
+        pairs
+            .filter(|(one, other)| one.overlaps(other))
+            .map(|(one, other)| one.last_message_at.min(other.last_message_at))
+            .max()
     }
 
-    /// Returns true if the alarm for two live streams is due, and notes that it was raised.
-    pub(super) fn is_duplicate_news(&mut self, now: Moment) -> bool {
-        let is_news = self.alarmed.is_none_or(|alarmed| since(now, alarmed) >= ALARM_INTERVAL);
-        if is_news {
-            self.alarmed = Some(now);
+    /// Returns true if the alert for two live streams is due, and records it as raised.
+    pub(super) fn take_duplicate_alert(&mut self, now: Moment) -> bool {
+        let is_due = self.alerted_at.is_none_or(|alerted_at| since(now, alerted_at) >= ALERT_INTERVAL);
+        if is_due {
+            self.alerted_at = Some(now);
         }
-        is_news
+        is_due
     }
 
-    /// Marks the stream at `reporter` as closed, because that control node is lost. The rest of its report stays.
+    /// Marks the stream at the disconnected control node `reporter` as closed, and keeps the rest of its report.
     /// Returns true if this changed anything.
     pub(super) fn disconnect_reporter(&mut self, reporter: NodeId, now: Moment) -> bool {
         let last = self.remote.iter_mut().find(|(node, last)| *node == reporter && last.connected);
         let Some((_, last)) = last else { return false };
+
         last.connected = false;
-        last.heard = now;
+        last.last_message_at = now;
         true
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of the table: the nodes that count, and the report that counts for each of them.
+//! Tests of the acknowledgement table: which nodes are active, and which report is current for each.
 
 use futures::FutureExt;
 use seams::sim::ManualClock;
@@ -24,42 +24,49 @@ fn table() -> (Arc<ManualClock>, Arc<Acks>) {
 }
 
 #[test]
-fn acks_count_connected_and_recent_nodes() {
+fn liveness_counts_connected_and_recently_seen_nodes() {
     let (clock, acks) = table();
     let (one, _) = acks.claim(NodeId::new(1), LEVEL);
     let (two, _) = acks.claim(NodeId::new(2), LEVEL);
+
     two.present(Some(at(5)), true);
     assert_eq!(acks.count_live(at(5), |_| true), Liveness { live: 1, of: 2 });
+
     assert!(one.acknowledge(at(5), LEVEL));
     assert_eq!(acks.count_live(at(5), |_| true), Liveness { live: 2, of: 2 });
     assert_eq!(acks.count_live(at(6), |node| node == NodeId::new(1)), Liveness { live: 0, of: 1 });
+
     drop(two);
     clock.advance(Duration::from_secs(601));
     assert_eq!(
         acks.count_live(at(5), |_| true),
         Liveness { live: 1, of: 1 },
-        "a connected node counts however quiet, a gone one for ten minutes"
+        "a connected node always counts, a disconnected one for ten minutes"
     );
 }
 
 #[test]
-fn acks_wait_ends_with_the_last_acknowledgement() {
+fn wait_live_completes_on_last_acknowledgement() {
     let (_, acks) = table();
     let (one, _) = acks.claim(NodeId::new(1), LEVEL);
     let (two, _) = acks.claim(NodeId::new(2), LEVEL);
+
     let mut wait = Box::pin(acks.wait_live(at(3), |_| true));
     assert!(wait.as_mut().now_or_never().is_none());
+
     one.acknowledge(at(3), LEVEL);
     assert!(wait.as_mut().now_or_never().is_none());
+
     two.acknowledge(at(4), LEVEL);
     assert_eq!(wait.as_mut().now_or_never(), Some(Liveness { live: 2, of: 2 }));
 }
 
 #[test]
-fn acks_wait_ends_whichever_comes_last_and_when_the_last_one_behind_counts_no_more() {
+fn wait_live_completes_when_last_lagging_node_acknowledges_or_expires() {
     let (clock, acks) = table();
     let (one, _) = acks.claim(NodeId::new(1), LEVEL);
     let (two, _) = acks.claim(NodeId::new(2), LEVEL);
+
     let mut wait = Box::pin(acks.wait_live(at(3), |_| true));
     assert!(wait.as_mut().now_or_never().is_none());
     two.acknowledge(at(3), LEVEL);
@@ -78,24 +85,27 @@ fn acks_wait_ends_whichever_comes_last_and_when_the_last_one_behind_counts_no_mo
 }
 
 #[test]
-fn acks_wait_ends_when_the_last_one_behind_is_revoked() {
+fn wait_live_completes_when_last_lagging_node_is_revoked() {
     let (_, acks) = table();
     let (one, _) = acks.claim(NodeId::new(1), LEVEL);
     let (two, _) = acks.claim(NodeId::new(2), LEVEL);
     two.acknowledge(at(3), LEVEL);
     let revoked = std::cell::Cell::new(None);
+
     let mut wait = Box::pin(acks.wait_live(at(3), |node| revoked.get() != Some(node)));
     assert!(wait.as_mut().now_or_never().is_none());
+
     revoked.set(Some(NodeId::new(1)));
     drop(one);
     assert_eq!(wait.as_mut().now_or_never(), Some(Liveness { live: 1, of: 1 }));
 }
 
 #[test]
-fn acks_presenting_less_or_twice_is_told_and_the_newest_stream_counts() {
+fn newer_stream_supersedes_older_and_reports_regression() {
     let (_, acks) = table();
     let (old, duplicate) = acks.claim(NodeId::new(1), LEVEL);
     assert_eq!((duplicate, old.present(Some(at(9)), true)), (false, None));
+
     let (new, duplicate) = acks.claim(NodeId::new(1), LEVEL);
     assert_eq!((duplicate, new.present(None, true)), (true, Some(at(9))));
     assert_eq!(old.present(Some(at(9)), true), None);
@@ -103,29 +113,33 @@ fn acks_presenting_less_or_twice_is_told_and_the_newest_stream_counts() {
     assert!(old.superseded().now_or_never().is_some());
     assert_eq!(acks.count_live(at(1), |_| true), Liveness { live: 0, of: 1 }, "the lost disk counts as lost");
     drop(old);
+
     assert!(new.is_newest(), "the old stream's end does not end the new one's claim");
     assert_eq!(highest(&acks), Some(at(9)));
 }
 
 #[test]
-fn acks_count_only_what_is_presented_and_shown() {
+fn position_counts_only_once_presented_and_published() {
     let (_, acks) = table();
     let (one, _) = acks.claim(NodeId::new(1), LEVEL);
     assert_eq!(acks.count_live(at(1), |_| true), Liveness { live: 0, of: 1 }, "its history was not compared yet");
+
     assert_eq!(one.present(Some(at(5)), false), None);
     assert_eq!(acks.count_live(at(1), |_| true), Liveness { live: 0, of: 1 }, "its readers do not see it");
+
     assert_eq!(one.present(Some(at(5)), true), None);
     assert_eq!(acks.count_live(at(5), |_| true), Liveness { live: 1, of: 1 });
 }
 
 #[test]
-fn acks_of_one_node_wake_no_other_nodes_stream() {
+fn acknowledgement_does_not_wake_other_streams() {
     struct Woken(std::sync::atomic::AtomicBool);
     impl std::task::Wake for Woken {
         fn wake(self: Arc<Self>) {
             self.0.store(true, std::sync::atomic::Ordering::Relaxed);
         }
     }
+
     let (_, acks) = table();
     let (one, _) = acks.claim(NodeId::new(1), LEVEL);
     let (two, _) = acks.claim(NodeId::new(2), LEVEL);
@@ -134,34 +148,37 @@ fn acks_of_one_node_wake_no_other_nodes_stream() {
     let mut context = std::task::Context::from_waker(&waker);
     let mut waiting = Box::pin(one.superseded());
     assert!(waiting.as_mut().poll(&mut context).is_pending());
+
     two.acknowledge(at(1), LEVEL);
     one.acknowledge(at(1), LEVEL);
     assert!(!woken.0.load(std::sync::atomic::Ordering::Relaxed));
+
     acks.forget(NodeId::new(1));
     assert!(woken.0.load(std::sync::atomic::Ordering::Relaxed));
-    assert!(waiting.as_mut().poll(&mut context).is_ready(), "who is forgotten is superseded too");
+    assert!(waiting.as_mut().poll(&mut context).is_ready(), "a forgotten node's stream is superseded too");
 }
 
 #[test]
-fn acks_full_table_drops_the_row_longest_unseen() {
+fn full_table_evicts_least_recently_seen_row() {
     let (clock, acks) = table();
     for node in 1..=3 {
         drop(acks.claim(NodeId::new(node), LEVEL));
         clock.advance(Duration::from_secs(1));
     }
+
     let _four = acks.claim(NodeId::new(4), LEVEL);
     assert_eq!(acks.rows().iter().map(|row| row.node.get()).collect::<Vec<_>>(), [2, 3, 4]);
 }
 
-/// Returns all that `from` would tell another control node now.
-fn told(from: &Acks) -> Vec<Report> {
+/// Returns all reports that `from` would send to another control node now.
+fn all_reports(from: &Acks) -> Vec<Report> {
     from.own_reports(0, usize::MAX).0
 }
 
 const A: NodeId = NodeId::new(11);
 const B: NodeId = NodeId::new(12);
 
-/// Makes the tables of two control nodes.
+/// Creates the tables of two control nodes.
 fn two_tables() -> (Arc<ManualClock>, Arc<Acks>, Arc<Acks>) {
     let (clock, a) = table();
     let b = Acks::new(AcksOptions::default(), clock.clone());
@@ -169,30 +186,33 @@ fn two_tables() -> (Arc<ManualClock>, Arc<Acks>, Arc<Acks>) {
 }
 
 #[test]
-fn acks_of_other_control_nodes_count_and_name_where_the_edge_is() {
+fn merged_reports_count_and_identify_their_control_node() {
     let (_, a, b) = two_tables();
     let (one, _) = a.claim(NodeId::new(1), LEVEL);
     let (two, _) = b.claim(NodeId::new(2), LEVEL);
     one.acknowledge(at(5), LEVEL);
-    b.merge(A, &told(&a));
+    b.merge(A, &all_reports(&a));
+
     let mut wait = Box::pin(b.wait_live(at(5), |_| true));
     assert!(wait.as_mut().now_or_never().is_none(), "the one here is behind");
     two.acknowledge(at(5), LEVEL);
     assert_eq!(wait.as_mut().now_or_never(), Some(Liveness { live: 2, of: 2 }));
     assert_eq!(b.rows().iter().map(|row| row.via).collect::<Vec<_>>(), [Via::Node(A), Via::Here]);
-    assert_eq!(a.count_live(at(5), |_| true), Liveness { live: 1, of: 1 }, "it has heard nothing of the other");
-    a.merge(B, &told(&b));
+    assert_eq!(a.count_live(at(5), |_| true), Liveness { live: 1, of: 1 }, "no report from B yet");
+
+    a.merge(B, &all_reports(&b));
     assert_eq!(a.count_live(at(5), |_| true), b.count_live(at(5), |_| true));
-    assert_eq!(told(&a).len(), 1, "what others said is not told on");
+    assert_eq!(all_reports(&a).len(), 1, "merged reports are not forwarded");
 }
 
 #[test]
-fn acks_of_an_edge_that_changed_its_upstream_count_once_by_the_newest_stream() {
+fn edge_that_switches_upstream_is_counted_once() {
     let (clock, a, b) = two_tables();
     let (at_a, _) = a.claim(NodeId::new(1), LEVEL);
     at_a.acknowledge(at(9), LEVEL);
-    b.merge(A, &told(&a));
+    b.merge(A, &all_reports(&a));
     assert_eq!(b.count_live(at(9), |_| true), Liveness { live: 1, of: 1 });
+
     clock.advance(Duration::from_secs(1));
     let (at_b, duplicate) = b.claim(NodeId::new(1), LEVEL);
     assert!(!duplicate, "the stream there may have ended a moment ago");
@@ -200,14 +220,16 @@ fn acks_of_an_edge_that_changed_its_upstream_count_once_by_the_newest_stream() {
     assert_eq!(
         b.count_live(at(9), |_| true),
         Liveness { live: 0, of: 1 },
-        "what it says now counts: its disk was lost"
+        "the newest report counts: its disk was lost"
     );
-    a.merge(B, &told(&b));
+
+    a.merge(B, &all_reports(&b));
     assert_eq!((a.count_live(at(9), |_| true), a.rows()[0].via), (Liveness { live: 0, of: 1 }, Via::Node(B)));
+
     drop(at_a);
     at_b.acknowledge(at(9), LEVEL);
-    a.merge(B, &told(&b));
-    b.merge(A, &told(&a));
+    a.merge(B, &all_reports(&b));
+    b.merge(A, &all_reports(&a));
     assert_eq!(
         (a.count_live(at(9), |_| true), b.count_live(at(9), |_| true)),
         (Liveness { live: 1, of: 1 }, Liveness { live: 1, of: 1 })
@@ -216,122 +238,143 @@ fn acks_of_an_edge_that_changed_its_upstream_count_once_by_the_newest_stream() {
 }
 
 #[test]
-fn acks_of_a_control_node_that_is_gone_stand_and_age_out() {
+fn reports_of_disconnected_control_node_remain_until_they_expire() {
     let (clock, a, b) = two_tables();
     let (one, _) = a.claim(NodeId::new(1), LEVEL);
     one.acknowledge(at(5), LEVEL);
-    b.merge(A, &told(&a));
+    b.merge(A, &all_reports(&a));
+
     clock.advance(Duration::from_secs(3600));
     assert_eq!(b.count_live(at(5), |_| true), Liveness { live: 1, of: 1 }, "connected there, however quiet");
+
     b.disconnect_reporter(A);
     clock.advance(Duration::from_secs(600));
     assert_eq!(
         b.count_live(at(6), |_| true),
         Liveness { live: 0, of: 1 },
-        "it may still be there, and has not said that it has it"
+        "the edge may still be running, and has not acknowledged"
     );
     assert_eq!(b.rows()[0].unseen_for, Some(Duration::from_secs(600)));
+
     clock.advance(Duration::from_secs(1));
     assert_eq!(b.count_live(at(6), |_| true), Liveness { live: 0, of: 0 });
-    b.merge(A, &told(&a));
-    assert_eq!(b.count_live(at(5), |_| true), Liveness { live: 1, of: 1 }, "the other came back, and tells all");
+
+    b.merge(A, &all_reports(&a));
+    assert_eq!(b.count_live(at(5), |_| true), Liveness { live: 1, of: 1 }, "A reconnected and resent its reports");
 }
 
 #[test]
-fn acks_reports_tell_what_changed_since_in_portions() {
+fn own_reports_returns_changes_in_pages() {
     let (_, acks) = table();
     let claims: Vec<_> = (1..=3).map(|node| acks.claim(NodeId::new(node), LEVEL).0).collect();
     let nodes = |reports: &[Report]| reports.iter().map(|report| report.node.get()).collect::<Vec<_>>();
+
     let (first, version) = acks.own_reports(0, 2);
     let (second, version) = acks.own_reports(version, 2);
     assert_eq!((nodes(&first), nodes(&second)), (vec![1, 2], vec![3]));
+
     claims[1].acknowledge(at(4), LEVEL);
     let (changed, version) = acks.own_reports(version, 2);
     assert_eq!((nodes(&changed), changed[0].durable), (vec![2], Some(at(4))));
+
     acks.merge(B, &changed);
-    assert_eq!(acks.own_reports(version, 2), (vec![], version), "what came from others is not told on");
-    let mut moves = acks.subscribe_own();
+    assert_eq!(acks.own_reports(version, 2), (vec![], version), "merged reports are not forwarded");
+
+    let mut changes = acks.subscribe_own();
     acks.merge(B, &changed);
-    assert!(moves.changed().now_or_never().is_none());
+    assert!(changes.changed().now_or_never().is_none());
     drop(claims);
-    assert!(moves.changed().now_or_never().is_some());
+    assert!(changes.changed().now_or_never().is_some());
     assert!(acks.own_reports(version, 9).0.iter().all(|report| !report.connected));
 }
 
 #[test]
-fn acks_of_one_id_on_two_living_streams_alarm_once_and_a_quick_change_does_not() {
+fn duplicate_alert_fires_once_and_only_for_two_live_streams() {
     let (clock, a, b) = two_tables();
-    let doubled = |acks: &Acks, from: NodeId, reports: &[Report]| {
+    let count_alerts = |acks: &Acks, from: NodeId, reports: &[Report]| {
         let now = acks.now();
         reports.iter().filter(|report| acks.lock().row(report.node, 3).merge(from, report, now)).count()
     };
+
     let (at_a, _) = a.claim(NodeId::new(1), LEVEL);
     clock.advance(Duration::from_secs(5));
     let (at_b, _) = b.claim(NodeId::new(1), LEVEL);
-    assert_eq!(doubled(&b, A, &told(&a)), 0, "the stream at the other may be dead, and not yet known to be");
+    assert_eq!(
+        count_alerts(&b, A, &all_reports(&a)),
+        0,
+        "the stream at the other may be dead, and not yet known to be"
+    );
+
     clock.advance(Duration::from_secs(2));
     at_b.acknowledge(at(1), LEVEL);
-    assert_eq!(doubled(&a, B, &told(&b)), 0, "only the newer was heard");
+    assert_eq!(count_alerts(&a, B, &all_reports(&b)), 0, "only the newer was heard");
+
     at_a.acknowledge(at(1), LEVEL);
-    assert_eq!((doubled(&b, A, &told(&a)), doubled(&a, B, &told(&b))), (1, 1));
-    assert_eq!((doubled(&b, A, &told(&a)), doubled(&a, B, &told(&b))), (0, 0), "told once");
+    assert_eq!((count_alerts(&b, A, &all_reports(&a)), count_alerts(&a, B, &all_reports(&b))), (1, 1));
+    assert_eq!((count_alerts(&b, A, &all_reports(&a)), count_alerts(&a, B, &all_reports(&b))), (0, 0), "only once");
     assert_eq!(b.count_live(at(1), |_| true), Liveness { live: 0, of: 1 }, "counted once, and not as confirmed");
 }
 
 #[test]
-fn acks_expected_nodes_count_for_a_while_and_were_never_seen() {
+fn expected_node_is_active_until_timeout() {
     let (clock, acks) = table();
     acks.expect_nodes([NodeId::new(1)]);
     assert_eq!(acks.count_live(at(1), |_| true), Liveness { live: 0, of: 1 });
     assert_eq!((acks.rows()[0].unseen_for, acks.rows()[0].active), (None, true));
+
     clock.advance(Duration::from_secs(601));
     assert_eq!((acks.rows()[0].unseen_for, acks.rows()[0].active), (None, false));
 }
 
 #[test]
-fn acks_expected_nodes_count_as_those_who_were_there_remember_them() {
-    let (_, before, now) = two_tables();
+fn expected_nodes_use_last_seen_time_from_older_process() {
+    let (_, older, newer) = two_tables();
     let minutes = |minutes: u64| Duration::from_secs(60 * minutes);
     let ids = [1, 2, 3].map(NodeId::new);
-    before.expect_nodes(ids);
-    assert!(
-        before.list_last_seen(ids).iter().all(|last_seen| *last_seen == LastSeen { ago: None, unsure: true }),
-        "it has just begun itself"
-    );
-    before.record_last_seen(ids[0], Some(minutes(3000)));
-    before.record_last_seen(ids[1], Some(minutes(9)));
-    let (_here, _) = before.claim(ids[2], LEVEL);
-    let sure = |ago| LastSeen { ago: Some(ago), unsure: false };
-    assert_eq!(before.list_last_seen(ids), [sure(minutes(3000)), sure(minutes(9)), sure(minutes(0))]);
 
-    now.expect_nodes(ids);
-    assert_eq!((now.expected(), now.count_live(at(1), |_| true)), (ids.to_vec(), Liveness { live: 0, of: 3 }));
-    let mut wait = Box::pin(now.wait_live(at(1), |node| node != ids[1]));
-    let (third, _) = now.claim(ids[2], LEVEL);
+    older.expect_nodes(ids);
+    assert!(
+        older.list_last_seen(ids).iter().all(|last_seen| *last_seen == LastSeen { ago: None, unsure: true }),
+        "the older process has only just started too"
+    );
+
+    older.record_last_seen(ids[0], Some(minutes(3000)));
+    older.record_last_seen(ids[1], Some(minutes(9)));
+    let (_here, _) = older.claim(ids[2], LEVEL);
+    let sure = |ago| LastSeen { ago: Some(ago), unsure: false };
+    assert_eq!(older.list_last_seen(ids), [sure(minutes(3000)), sure(minutes(9)), sure(minutes(0))]);
+
+    newer.expect_nodes(ids);
+    assert_eq!((newer.expected(), newer.count_live(at(1), |_| true)), (ids.to_vec(), Liveness { live: 0, of: 3 }));
+
+    let mut wait = Box::pin(newer.wait_live(at(1), |node| node != ids[1]));
+    let (third, _) = newer.claim(ids[2], LEVEL);
     third.acknowledge(at(1), LEVEL);
     assert!(wait.as_mut().now_or_never().is_none(), "the first may have been there a moment ago");
-    for (node, last_seen) in ids.into_iter().zip(before.list_last_seen(ids)) {
-        now.record_last_seen(node, last_seen.ago);
+
+    for (node, last_seen) in ids.into_iter().zip(older.list_last_seen(ids)) {
+        newer.record_last_seen(node, last_seen.ago);
     }
     assert_eq!(wait.as_mut().now_or_never(), Some(Liveness { live: 1, of: 1 }));
     assert_eq!(
-        (now.expected(), now.count_live(at(1), |_| true)),
+        (newer.expected(), newer.count_live(at(1), |_| true)),
         (vec![], Liveness { live: 1, of: 2 }),
-        "nine minutes ago is lately"
+        "a node seen nine minutes ago is still active"
     );
     assert_eq!(
-        now.rows().iter().map(|row| row.unseen_for.unwrap()).collect::<Vec<_>>(),
+        newer.rows().iter().map(|row| row.unseen_for.unwrap()).collect::<Vec<_>>(),
         [minutes(3000), minutes(9), minutes(0)]
     );
 }
 
 #[test]
-fn report_about_keepers_is_cut_short_and_ends_with_a_stream_that_sends_none() {
+fn keeper_report_is_truncated_and_cleared_by_new_stream() {
     let clock = Arc::new(ManualClock::default());
     let here = Acks::new(AcksOptions::default(), clock.clone());
     let there = Acks::new(AcksOptions::default(), clock);
     let edge = NodeId::new(101);
     let reporter = NodeId::new(1);
+
     let (stream, _) = here.claim(edge, LEVEL);
     stream.report_keepers(KeeperReport {
         keepers: vec!["k".repeat(999); 99],
@@ -339,19 +382,20 @@ fn report_about_keepers_is_cut_short_and_ends_with_a_stream_that_sends_none() {
         ..Default::default()
     });
     drop(stream);
-    there.merge(reporter, &told(&here));
+    there.merge(reporter, &all_reports(&here));
+
     let report = there.keepers(edge).unwrap();
     assert_eq!(
         (report.keepers.concat().len(), report.problem.len()),
         (KEEPERS_MAX * KEEPER_NAME_BYTES_MAX, KEEPER_PROBLEM_BYTES_MAX)
     );
 
-    let _older_program = there.claim(edge, LEVEL);
+    let _older_version = there.claim(edge, LEVEL);
     assert_eq!(there.keepers(edge), None);
 }
 
 #[test]
-fn edge_of_a_diverged_control_node_confirms_nothing_until_it_is_accepted_elsewhere() {
+fn edge_of_diverged_control_node_is_unconfirmed_until_accepted_elsewhere() {
     let (clock, acks) = table();
     let (_, diverged) = table();
     let edge = NodeId::new(7);
@@ -375,7 +419,7 @@ fn edge_of_a_diverged_control_node_confirms_nothing_until_it_is_accepted_elsewhe
 }
 
 #[test]
-fn repeated_eviction_withholds_receipts_at_all_control_nodes_for_a_while() {
+fn repeated_eviction_temporarily_withholds_receipts_on_all_control_nodes() {
     let (clock, here) = table();
     let (_, there) = table();
     let edge = NodeId::new(7);
@@ -389,19 +433,22 @@ fn repeated_eviction_withholds_receipts_at_all_control_nodes_for_a_while() {
 
     let _across_a_power_cut = [connect(), connect()];
     assert_eq!(count_live(), [1, 1]);
+
     let _clone = connect();
     assert_eq!(count_live(), [0, 0]);
+
     clock.advance(Duration::from_secs(45));
     assert_eq!(here.count_live(at(5), |_| true).live, 1);
 }
 
 #[test]
-fn overlap_withholds_receipts_at_once_and_proves_a_clone_only_if_it_lasts() {
+fn overlap_withholds_receipts_but_proves_clone_only_if_sustained() {
     for (seconds, is_cloned) in [(2, false), (4, true)] {
         let (clock, here) = table();
         let there = Acks::new(AcksOptions::default(), clock.clone());
         let edge = NodeId::new(7);
         let [first, second] = [&here, &there].map(|acks| acks.claim(edge, LEVEL).0);
+
         for _ in 0..seconds {
             clock.advance(Duration::from_secs(1));
             first.acknowledge(at(5), LEVEL);

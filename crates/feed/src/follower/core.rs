@@ -1,22 +1,22 @@
 //! The synchronous part of an edge's follower: verify, append and fdatasync, swap the state, acknowledge.
 //!
-//! [`FollowerCore::handle`] takes all messages that wait on the stream. It first verifies the batches in memory against
-//! their signed statements. A relay passes them on at this point. Everything that passed then costs one append with one
-//! fdatasync, one swap of the state, and one acknowledgement. The table on disk is updated later.
+//! [`FollowerCore::handle`] takes all messages that are buffered on the stream. It first verifies the batches in memory
+//! against their signed statements. A relay forwards them at this point. All verified batches together then cost one
+//! append with one fdatasync, one state swap, and one acknowledgement. The table on disk is updated later.
 //!
 //! **Invariants**
 //! 1. `held` is verified and durable, in the log or in a snapshot file. In a standby it is only verified
 //!    (`standby.rs`).
 //! 2. Only `held` is published, and only if it contains everything that readers have ever seen (see [`HighWaterMark`]).
-//! 3. If `handle` fails, `held` is the last good state. Everything that was half verified is gone, except the proven
-//!    chunks of a snapshot.
+//! 3. If `handle` fails, `held` is the last good state. Partly verified data is discarded, except the verified chunks
+//!    of a snapshot.
 //!
-//! **Concurrency**: the core has one owner at a time. Each method may block for the disk.
+//! **Concurrency**: the core has one owner at a time. Any method may block on the disk.
 //!
-//! **Failure**: after [`FeedError::Fault`] or a rejection, the stream must end. After [`FeedError::Log`],
-//! [`FeedError::Disk`] or [`FeedError::Snapshot`], nobody knows what is durable, so this core must be dropped and
-//! opened again. A table that fails is replaced at once. If large values were lost with it, the error is
-//! [`FeedError::Table`], and the core must be opened again too.
+//! **Failure**: after [`FeedError::Fault`] or a rejection, the stream must be closed. After [`FeedError::Log`],
+//! [`FeedError::Disk`] or [`FeedError::Snapshot`], it is unknown what is durable, so the core must be dropped and
+//! reopened. A failed table is replaced at once. If large values were lost with it, the error is [`FeedError::Table`],
+//! and the core must be reopened too.
 
 use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
 
@@ -44,11 +44,11 @@ use super::{
 };
 use crate::{Fault, FeedError, Relay, SnapshotBuilder, blocking::block_on, sign::level_in_force};
 
-/// Each change set counts for this much memory on top of its bytes, so that empty ones count too.
+/// The bytes added to the size of each change set, so that empty ones count towards limits too.
 pub(super) const SET_OVERHEAD: usize = 64;
 
-/// The mark is written at least this often, even without a control plane. It records the wall time. If a clock starts
-/// too early after a power cut, the next start notices.
+/// The mark is written at least this often, even without a control plane. It records the wall time, so that the next
+/// startup detects a clock that was set back by a power cut.
 const MARK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// This node's clock may be this far behind the control plane's and still count as correct.
@@ -65,11 +65,11 @@ pub struct DurablePosition {
 pub struct HandleOutcome {
     /// The position to acknowledge: it is now durable, and readers see it.
     pub acknowledge: Option<DurablePosition>,
-    /// This is true if something new was verified, which shows that the stream is alive.
+    /// Whether something new was verified, which shows that the stream is alive.
     pub fresh: bool,
-    /// This is true if the upstream has said that this edge waits in its queue.
+    /// Whether the upstream reported that this edge is in its snapshot queue.
     pub queued: bool,
-    /// Faults that did not end the stream: checkpoints that are not newer than the last one.
+    /// Errors that did not close the stream: checkpoints that are not newer than the last one.
     pub passed_over: Vec<Fault>,
 }
 
@@ -85,18 +85,18 @@ pub struct FollowerCore {
     pub(super) mark: HighWaterMark,
     pub(super) past: Past,
     pub(super) table: TableBehind,
-    /// The large values of `held` and of all states that came from it.
+    /// The large values of `held` and of all states derived from it.
     pub(super) values: Arc<Values>,
+    /// The *held state*: the newest state that is verified and durable.
     pub(super) held: VerifiedState,
-    /// The latest log time that `held` surely contains. It comes from a change set that was verified here, or from a
-    /// checkpoint for `held`.
+    /// The latest log time up to which `held` is proven complete, by a verified change set or checkpoint.
     pub(super) proven_time: UnixMillis,
     /// The [time base](Propagated::time_base) of `held`.
     pub(super) time_base: Position,
-    /// The position that readers see. It never goes back.
+    /// The position that readers see. It never decreases.
     pub(super) published: Option<Position>,
     pub(super) checkpoint: Option<Signed<CheckpointStatement>>,
-    /// The change sets of a batch whose signature has not come yet.
+    /// The change sets of a batch whose signature has not arrived yet.
     pub(super) unsigned: Vec<Bytes>,
     pub(super) builder: Option<SnapshotBuilder>,
     pub(super) sender: Sender,
@@ -104,14 +104,31 @@ pub struct FollowerCore {
     pub(super) handoff: Option<Arc<Handoff>>,
     pub(super) log_bytes: u64,
     pub(super) base: Base,
-    /// A lower bound for the real time, and the monotonic time at which it was set. It holds even if the wall clock is
-    /// set back.
-    pub(super) wall_floor: (UnixMillis, Duration),
-    /// The same, but without what only the wall clock here has shown. That clock may have been ahead.
-    pub(super) passed_floor: (UnixMillis, Duration),
+    /// A lower bound for the real time that holds even if the wall clock is set back.
+    pub(super) wall_floor: TimeFloor,
+    /// Like `wall_floor`, but independent of the local wall clock, which may have been ahead.
+    pub(super) passed_floor: TimeFloor,
     /// The monotonic time at which the mark was last written.
-    pub(super) marked: Duration,
-    pub(super) meters: ChangeMeters,
+    pub(super) mark_written_at: Duration,
+    pub(super) meters: ChangeMetrics,
+}
+
+/// A lower bound for the real time, which advances with the monotonic clock.
+#[derive(Clone, Copy)]
+pub(super) struct TimeFloor {
+    pub(super) time: UnixMillis,
+    /// The monotonic time to which `time` refers.
+    set_at: Duration,
+}
+
+impl TimeFloor {
+    pub(super) fn zero(now: Duration) -> Self {
+        Self { time: UnixMillis::default(), set_at: now }
+    }
+
+    fn at(self, now: Duration) -> UnixMillis {
+        self.time.plus(now.saturating_sub(self.set_at))
+    }
 }
 
 pub(super) struct MetadataFiles {
@@ -119,8 +136,8 @@ pub(super) struct MetadataFiles {
     pub(super) past: PastFile,
 }
 
-/// The metrics that each change sets. Looking one up by its name costs more than setting it.
-pub(super) struct ChangeMeters {
+/// Cached handles of the metrics that every change updates. A lookup by name costs more than the update.
+pub(super) struct ChangeMetrics {
     index_bytes: Gauge,
     verify_seconds: Histogram,
     append_seconds: Histogram,
@@ -128,7 +145,7 @@ pub(super) struct ChangeMeters {
     values_waiting_bytes: Gauge,
 }
 
-impl ChangeMeters {
+impl ChangeMetrics {
     pub(super) fn register() -> Self {
         Self {
             index_bytes: metrics::gauge!("cinnabar_feed_index_bytes"),
@@ -140,46 +157,51 @@ impl ChangeMeters {
     }
 }
 
-/// The copy from which a start went on, before it replayed the log.
+/// The state loaded at startup, before the log was replayed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Base {
-    /// There was no copy: the log has the whole chain, or it is empty.
+    /// No stored state: the log has the whole chain, or is empty.
     #[default]
     Nothing,
-    /// The table at this position. Its records had the state root of its signed statement.
+    /// The table, at this position. Its records matched the signed state root.
     Table(Position),
     /// The newest valid snapshot file, at this position. The table was missing, corrupt, or did not connect to the log.
     Snapshot(Position),
 }
 
 impl FollowerCore {
-    /// Handles the waiting messages in order. If one of them fails, all that was good before it is still made durable
-    /// and published.
+    /// Handles messages in order. If one fails, the valid ones before it are still made durable and published.
     ///
     /// # Errors
-    /// [`FeedError`]. The head of this module says what to do after each kind.
+    /// [`FeedError`]. The module documentation says what to do after each kind.
     pub fn handle(&mut self, messages: Vec<SubscribeDown>) -> Result<HandleOutcome, FeedError> {
         self.check_large_values()?;
         let began = self.parts.clock.monotonic();
         let before = (self.held.state.position(), self.checkpoint_time());
-        let mut handled = HandleOutcome::default();
+
+        // Verify the messages in memory.
+        let mut outcome = HandleOutcome::default();
         let mut staged = StagedChanges::new(self.held.clone());
-        let result = self.handle_messages(messages.into(), &mut staged, &mut handled);
+        let result = self.handle_messages(messages.into(), &mut staged, &mut outcome);
         if result.is_err() {
             self.unsigned.clear();
         }
-        self.make_durable(staged, &mut handled, began)?;
+
+        // Store and publish everything that was verified, even if a later message failed.
+        self.make_durable(staged, &mut outcome, began)?;
         self.check_large_values()?;
-        self.discount_if_keys_withheld(before != (self.held.state.position(), self.checkpoint_time()), &mut handled);
+
+        let has_advanced = before != (self.held.state.position(), self.checkpoint_time());
+        self.discount_if_keys_withheld(has_advanced, &mut outcome);
         self.log_progress();
-        result.map(|()| handled)
+        result.map(|()| outcome)
     }
 
     fn handle_messages(
         &mut self,
         mut messages: VecDeque<SubscribeDown>,
         staged: &mut StagedChanges,
-        handled: &mut HandleOutcome,
+        outcome: &mut HandleOutcome,
     ) -> Result<(), FeedError> {
         let mut may_join = true;
         loop {
@@ -187,13 +209,17 @@ impl FollowerCore {
                 && self.unsigned.is_empty()
                 && let Some((count, joined)) = join_batches(&messages)
             {
-                // If this fails, take the batches one by one, so that the good ones before the fault still count.
-                may_join = self.stage_batch(joined, staged, handled).is_ok();
-                messages.drain(..if may_join { count } else { 0 });
+                if self.stage_batch(joined, staged, outcome).is_ok() {
+                    messages.drain(..count);
+                } else {
+                    // Retry the batches one by one, so that those before the invalid one still count.
+                    may_join = false;
+                }
                 continue;
             }
+
             let Some(message) = messages.pop_front() else { return Ok(()) };
-            self.handle_message(message, staged, handled)?;
+            self.handle_message(message, staged, outcome)?;
         }
     }
 
@@ -201,25 +227,26 @@ impl FollowerCore {
         &mut self,
         message: SubscribeDown,
         staged: &mut StagedChanges,
-        handled: &mut HandleOutcome,
+        outcome: &mut HandleOutcome,
     ) -> Result<(), FeedError> {
         let message = message.message.ok_or(Fault::Protocol("an empty message"))?;
-        if !self.unsigned.is_empty() && !may_divide_a_batch(&message) {
+        if !self.unsigned.is_empty() && !may_interrupt_batch(&message) {
             return Err(Fault::Unsigned { have: staged.held.state.position() }.into());
         }
+
         match message {
             Message::Welcome(welcome) if welcome.cluster[..] == self.options.cluster.as_bytes()[..] => Ok(()),
             Message::Welcome(_) => Err(Fault::Protocol("the server belongs to another cluster").into()),
-            Message::Batch(batch) => self.stage_batch(batch, staged, handled),
-            Message::Checkpoint(checkpoint) => self.stage_checkpoint(&checkpoint.checkpoint_encoded, staged, handled),
+            Message::Batch(batch) => self.stage_batch(batch, staged, outcome),
+            Message::Checkpoint(checkpoint) => self.stage_checkpoint(&checkpoint.checkpoint_encoded, staged, outcome),
             Message::SnapshotBegin(begin) => {
-                self.flush_staged(staged, handled)?;
+                self.flush_staged(staged, outcome)?;
                 self.begin_receiving(&begin)
             }
-            Message::SnapshotChunk(chunk) => self.receive_chunk(&chunk, handled),
+            Message::SnapshotChunk(chunk) => self.receive_chunk(&chunk, outcome),
             Message::SnapshotEnd(_) => {
-                self.flush_staged(staged, handled)?;
-                self.install_snapshot(handled)?;
+                self.flush_staged(staged, outcome)?;
+                self.install_snapshot(outcome)?;
                 staged.held = self.held.clone();
                 Ok(())
             }
@@ -229,76 +256,102 @@ impl FollowerCore {
                 Ok(())
             }
             Message::Queued(queued) => {
-                (self.sender.place, handled.queued) = (Some(queued.place), true);
+                self.sender.queue_position = Some(queued.place);
+                outcome.queued = true;
                 Ok(())
             }
             // These are for the follower's hooks.
             Message::AckWanted(_) | Message::KeysBelow(_) | Message::Path(_) => Ok(()),
             Message::Generation(begun) => {
-                self.flush_staged(staged, handled)?;
+                self.flush_staged(staged, outcome)?;
                 self.accept_generation(&begun)?;
                 staged.held = self.held.clone();
                 Ok(())
             }
-            Message::Refused(rejected) => Err(match self.held.trust.verify_revocation(&rejected) {
-                Some(node) => {
-                    self.relay.iter().for_each(|relay| relay.shut_if_named(node));
-                    FeedError::Revoked { peer: String::new(), node, retry_after_ms: rejected.retry_after_ms }
-                }
-                None => rejection_to_error(&rejected, self.held.state.position()),
-            }),
+            Message::Refused(rejected) => Err(self.handle_rejection(&rejected)),
         }
     }
 
-    /// Takes a batch or a part of one. The batch is verified when its signed statement comes.
+    /// Converts a rejection into an error. A proven revocation is also passed to the relay.
+    fn handle_rejection(&self, rejected: &proto::Refused) -> FeedError {
+        let Some(node) = self.held.trust.verify_revocation(rejected) else {
+            return rejection_to_error(rejected, self.held.state.position());
+        };
+
+        if let Some(relay) = &self.relay {
+            relay.handle_revocation(node);
+        }
+        FeedError::Revoked { peer: String::new(), node, retry_after_ms: rejected.retry_after_ms }
+    }
+
+    /// Stages a batch or a part of one. The batch is verified when its signed statement arrives.
     fn stage_batch(
         &mut self,
         batch: proto::Batch,
         staged: &mut StagedChanges,
-        handled: &mut HandleOutcome,
+        outcome: &mut HandleOutcome,
     ) -> Result<(), FeedError> {
         let have = staged.held.state.position();
-        // Change sets continue the held state. An unfinished snapshot might now lead back behind them.
-        (self.builder, self.sender.place) = (None, None);
-        if batch.change_sets_encoded.is_empty() {
-            return Err(Fault::Protocol("a batch without change sets").into());
-        }
-        let bytes: usize =
-            self.unsigned.iter().chain(&batch.change_sets_encoded).map(|set| set.len() + SET_OVERHEAD).sum();
-        if bytes > self.options.unsigned_bytes_max {
-            let max = self.options.unsigned_bytes_max as u64;
-            return Err(Fault::TooLarge { what: "change sets without a signature", got: bytes as u64, max }.into());
-        }
-        // Copy the change sets, because a slice of one small record would keep the large receive buffer in memory.
-        self.unsigned.extend(batch.change_sets_encoded.iter().map(|set| Bytes::copy_from_slice(set)));
+        // Change sets advance the held state, possibly beyond an unfinished snapshot.
+        self.abandon_snapshot();
+
+        // Buffer the change sets until their signature arrives.
+        self.buffer_unsigned(&batch.change_sets_encoded)?;
         if mutation::is_on(Mutation::StatementUnchecked) {
-            handled.fresh = true;
+            outcome.fresh = true;
             return Ok(mutated::stage_unverified(mem::take(&mut self.unsigned), &batch.seal_encoded, staged)?);
         }
         if batch.seal_encoded.is_empty() {
             return Ok(());
         }
+
+        // Verify the whole batch. A relay forwards it without waiting for the disk.
         let sets = mem::take(&mut self.unsigned).into_iter().map(read_change_set).collect::<Result<Vec<_>, _>>()?;
         let verified = verify_batch(&staged.held, &sets, &batch.seal_encoded)?;
         self.check_limits(&staged.held.state, &verified.state)?;
         if let Some(relay) = &self.relay {
-            relay.pass_on(&sets, &verified.state, Bytes::copy_from_slice(&batch.seal_encoded));
+            relay.forward(&sets, &verified.state, Bytes::copy_from_slice(&batch.seal_encoded));
         }
+
+        // Stage one log entry per change set. The last one carries the signature.
         for (index, set) in sets.iter().enumerate() {
             let signed = (index + 1 == sets.len()).then_some(&batch.seal_encoded[..]);
             staged.entries.push(record::encode(set.encoded(), signed));
         }
         staged.sets.extend(sets);
+
         self.hand_off(&verified);
         staged.held = verified;
-        handled.fresh = true;
+        outcome.fresh = true;
         self.parts.publish.verified(staged.held.state.position());
         tracing::trace!(from = %have, to = %staged.held.state.position(), "batch verified");
         Ok(())
     }
 
-    /// Rejects a state whose feature level this node does not know, and one that needs too much memory. A state that is
-    /// smaller than the one before passes in any case, so that a delete can free memory.
+    fn buffer_unsigned(&mut self, sets: &[Bytes]) -> Result<(), Fault> {
+        if sets.is_empty() {
+            return Err(Fault::Protocol("a batch without change sets"));
+        }
+
+        let bytes: usize = self.unsigned.iter().chain(sets).map(|set| set.len() + SET_OVERHEAD).sum();
+        if bytes > self.options.unsigned_bytes_max {
+            let max = self.options.unsigned_bytes_max as u64;
+            return Err(Fault::TooLarge { what: "change sets without a signature", got: bytes as u64, max });
+        }
+
+        // Copy the change sets, because a slice of one small record would keep the large receive buffer in memory.
+        self.unsigned.extend(sets.iter().map(|set| Bytes::copy_from_slice(set)));
+        Ok(())
+    }
+
+    /// Forgets a snapshot that is queued or partly received.
+    fn abandon_snapshot(&mut self) {
+        self.builder = None;
+        self.sender.queue_position = None;
+    }
+
+    /// Rejects a state that has an unsupported feature level or needs too much memory. A state that is smaller than the
+    /// previous one is exempt from the memory limit, so that a delete can free memory.
     pub(super) fn check_limits(&self, before: &Propagated, after: &Propagated) -> Result<(), Fault> {
         let level = level_in_force(after);
         let known = self.options.level_max;
@@ -307,6 +360,7 @@ impl FollowerCore {
                 format!("it needs feature level {level}, but this node supports only up to {known}: upgrade this node");
             return Err(Fault::BadChangeSet { at: after.position(), detail });
         }
+
         // Without a table, large values stay in memory too.
         let large = if self.table.is_gone() { self.values.memory_bytes() } else { 0 };
         let got = after.bytes() + large;
@@ -322,27 +376,31 @@ impl FollowerCore {
         &mut self,
         encoded: &Bytes,
         staged: &mut StagedChanges,
-        handled: &mut HandleOutcome,
+        outcome: &mut HandleOutcome,
     ) -> Result<(), FeedError> {
-        // The control node confirms the held state, so it is not sending a snapshot. Drop an unfinished one.
-        (self.builder, self.sender.place) = (None, None);
+        // The upstream confirms the held state, so it is not sending a snapshot.
+        self.abandon_snapshot();
         if staged.held.signed.is_none() {
             return Err(Fault::Protocol("a checkpoint arrived before any state").into());
         }
+
         let base = staged.held.state.time_base();
         let newest =
             staged.checkpoint.as_ref().or(self.checkpoint.as_ref()).filter(|newest| newest.statement.position >= base);
         let last = newest.map(|checkpoint| checkpoint.statement.time).unwrap_or_default();
+
         match verify_checkpoint(&staged.held, last, encoded) {
             Ok(checkpoint) => {
-                self.relay.iter().for_each(|relay| relay.fanout.add_checkpoint(&checkpoint));
+                if let Some(relay) = &self.relay {
+                    relay.fanout.add_checkpoint(&checkpoint);
+                }
                 staged.checkpoint = Some(checkpoint);
-                handled.fresh = true;
+                outcome.fresh = true;
             }
-            // The control node may be a tick behind the last one. Its checkpoint is then old, but not wrong.
+            // This upstream may be a tick behind the previous one. Its checkpoint is then old, but not wrong.
             Err(fault @ Fault::OldCheckpoint { .. }) => {
                 fault.count_rejection();
-                handled.passed_over.push(fault);
+                outcome.passed_over.push(fault);
             }
             Err(fault) => return Err(fault.into()),
         }
@@ -350,9 +408,9 @@ impl FollowerCore {
     }
 
     /// Makes staged changes durable and publishes them before the next message is handled.
-    fn flush_staged(&mut self, staged: &mut StagedChanges, handled: &mut HandleOutcome) -> Result<(), FeedError> {
+    fn flush_staged(&mut self, staged: &mut StagedChanges, outcome: &mut HandleOutcome) -> Result<(), FeedError> {
         let so_far = mem::replace(staged, StagedChanges::new(staged.held.clone()));
-        self.make_durable(so_far, handled, self.parts.clock.monotonic())
+        self.make_durable(so_far, outcome, self.parts.clock.monotonic())
     }
 
     /// Makes staged changes durable and publishes them. The order matters for a crash: append and fdatasync, write the
@@ -360,7 +418,7 @@ impl FollowerCore {
     fn make_durable(
         &mut self,
         staged: StagedChanges,
-        handled: &mut HandleOutcome,
+        outcome: &mut HandleOutcome,
         began: Duration,
     ) -> Result<(), FeedError> {
         if self.is_standby() {
@@ -368,10 +426,12 @@ impl FollowerCore {
             return Ok(());
         }
 
-        let moved = !staged.sets.is_empty();
+        let has_changes = !staged.sets.is_empty();
         let before = self.held.state.clone();
-        let _timed = if moved { self.time_disk_work() } else { None };
-        if moved {
+        let _timed = if has_changes { self.time_disk_work() } else { None };
+
+        // Append the change sets to the log, and sync it.
+        if has_changes {
             if mutation::is_on(Mutation::PublishedBeforeDurable) {
                 self.swap_state(&staged.held);
             }
@@ -380,30 +440,32 @@ impl FollowerCore {
             {
                 self.swap_state(&torn);
             }
+
             let verified = self.parts.clock.monotonic();
             self.meters.verify_seconds.record(verified.saturating_sub(began).as_secs_f64());
             self.append_to_log(staged.entries)?;
             let durable = self.parts.clock.monotonic();
             self.meters.append_seconds.record(durable.saturating_sub(verified).as_secs_f64());
+
             self.advance_held(staged.held, &staged.sets);
             self.save_past()?;
         }
+
+        // Accept the checkpoint, unless it predates a restore or a time reset.
         let checkpoint = staged.checkpoint.filter(|checkpoint| checkpoint.statement.position >= self.time_base);
         let checkpointed = checkpoint.is_some();
         if let Some(checkpoint) = checkpoint {
-            self.proven_time = self.proven_time.max(checkpoint.statement.time);
-            // The control plane has signed this time, so it has surely passed, even if the wall clock here shows less.
-            let signed = subtract_skew(checkpoint.statement.time);
-            let now = self.parts.clock.monotonic();
-            self.wall_floor = (self.parts.clock.wall().max(signed), now);
-            self.passed_floor = (self.surely_passed_time().max(signed), now);
-            self.checkpoint = Some(checkpoint);
+            self.accept_checkpoint(checkpoint);
         }
-        if !moved && !checkpointed {
+        if !has_changes && !checkpointed {
             return Ok(());
         }
-        handled.acknowledge = self.publish_held(checkpointed)?.or(handled.acknowledge);
-        if moved {
+
+        // Write the mark and swap the state.
+        outcome.acknowledge = self.publish_held(checkpointed)?.or(outcome.acknowledge);
+
+        // Update the table in the background.
+        if has_changes {
             self.table.push(before, &staged.sets, &self.held, &mut *self.parts.tables);
         } else {
             self.table.remove_values();
@@ -412,20 +474,33 @@ impl FollowerCore {
         Ok(())
     }
 
+    fn accept_checkpoint(&mut self, checkpoint: Signed<CheckpointStatement>) {
+        self.proven_time = self.proven_time.max(checkpoint.statement.time);
+
+        // The control plane has signed this time, so it has passed even if the local wall clock is behind.
+        let signed = subtract_skew(checkpoint.statement.time);
+        let now = self.parts.clock.monotonic();
+        self.wall_floor = TimeFloor { time: self.parts.clock.wall().max(signed), set_at: now };
+        self.passed_floor = TimeFloor { time: self.surely_passed_time().max(signed), set_at: now };
+
+        self.checkpoint = Some(checkpoint);
+    }
+
     fn append_to_log(&mut self, entries: Vec<Bytes>) -> Result<(), FeedError> {
         if mutation::is_on(Mutation::AcknowledgedBeforeDurable) {
             return Ok(());
         }
+
         self.log_bytes += entries.iter().map(|entry| entry.len() as u64).sum::<u64>();
         wait_for_log("appended change sets", |done| self.log.append_here(self.reader.next_index(), entries, done))
     }
 
-    /// Holds `next` from now on. The change sets that led to it must be verified and durable.
+    /// Sets the held state to `next`. The change sets that led to it must be verified and durable.
     pub(super) fn advance_held(&mut self, next: VerifiedState, sets: &[Arc<ChangeSet>]) {
         self.held = next;
         self.follow_time_base();
-        // The signed statement covers these change sets through their chain of hashes, so their times are those of the
-        // control plane.
+
+        // The signature covers these change sets through the hash chain, so their times are authentic.
         self.proven_time = sets.last().map_or(self.proven_time, |set| set.header.time.max(self.proven_time));
         self.past.add_chain_points_of(sets, self.options.chain_point_every);
     }
@@ -437,22 +512,28 @@ impl FollowerCore {
         if mem::replace(&mut self.time_base, base) == base {
             return;
         }
+
         let zero = UnixMillis::default();
         let wall = self.parts.clock.wall();
-        let floor = (zero, self.parts.clock.monotonic());
-        (self.proven_time, self.checkpoint, self.wall_floor, self.passed_floor) = (zero, None, floor, floor);
+        let floor = TimeFloor::zero(self.parts.clock.monotonic());
+        self.proven_time = zero;
+        self.checkpoint = None;
+        self.wall_floor = floor;
+        self.passed_floor = floor;
+
         if self.mark.position < base {
             let hold = self.mark.hold.map(|until| until.min(wall));
             self.mark = HighWaterMark { time: zero, wall, passed: None, checkpoint: None, hold, ..self.mark };
         }
     }
 
-    /// Publishes the held state. It does not do so while something may be missing that readers saw before the disk was
-    /// corrupt.
+    /// Publishes the held state, unless it may lack data that readers saw before a disk corruption.
     pub(super) fn publish_held(&mut self, checkpointed: bool) -> Result<Option<DurablePosition>, FeedError> {
         if self.held.signed.is_none() {
             return Ok(None);
         }
+
+        // After corruption, wait until the state has caught up with the mark.
         let released = match self.mark.hold {
             Some(until) if self.proven_time <= until || self.held.state.position() < self.mark.position => {
                 tracing::warn!(
@@ -465,20 +546,23 @@ impl FollowerCore {
             hold => hold.is_some(),
         };
         self.mark.hold = None;
-        // Write the first checkpoint at once. Without one, an edge that restarts alone does not know the age of its
-        // copy, and may not serve.
+
+        // Persist the first checkpoint at once. Without one, an edge that restarts offline does not know its replica's
+        // age, and may not serve.
         let first_checkpoint = checkpointed && self.mark.checkpoint.is_none();
-        // Write the mark first: nothing may be published that is later than the mark plus the stride.
+        // Write the mark first: nothing later than the mark plus the stride may be published.
         if released || first_checkpoint || self.published.is_none() || self.newest_time() > self.mark.time.plus(STRIDE)
         {
             self.write_mark()?;
         }
+
         let position = self.held.state.position();
         if self.published < Some(position) {
             self.swap_state(&self.held);
             self.published = Some(position);
             self.meters.revision.set(position.revision.get() as f64);
         }
+
         if checkpointed && let Some(checkpoint) = &self.checkpoint {
             let position = checkpoint.statement.position;
             let time = checkpoint.statement.time;
@@ -498,35 +582,35 @@ impl FollowerCore {
         self.held.state.head().time.max(self.proven_time)
     }
 
-    /// Returns the latest time that has surely passed, whatever the wall clock here has shown.
+    /// Returns a lower bound for the real time that does not depend on the local wall clock.
     pub(super) fn surely_passed_time(&self) -> UnixMillis {
-        let (floor, since) = self.passed_floor;
-        floor.plus(self.parts.clock.monotonic().saturating_sub(since))
+        self.passed_floor.at(self.parts.clock.monotonic())
     }
 
     pub(super) fn write_mark(&mut self) -> Result<(), FeedError> {
         let now = self.parts.clock.monotonic();
-        let (floor, since) = self.wall_floor;
-        // After damage, the mark keeps its higher position until the edge holds that again.
+
+        // After corruption, the mark keeps its higher position until the edge has caught up.
         if self.mark.hold.is_none() || self.mark.position <= self.held.state.position() {
             self.mark.position = self.held.state.position();
             self.mark.chain_hash = Some(self.held.state.chain_hash());
         }
+
         self.mark.time = self.newest_time().max(self.mark.time);
-        self.mark.wall = self.parts.clock.wall().max(floor.plus(now.saturating_sub(since)));
+        self.mark.wall = self.parts.clock.wall().max(self.wall_floor.at(now));
         self.mark.passed = Some(self.surely_passed_time());
         self.mark.checkpoint = self.checkpoint.as_ref().map(Signed::encode);
-        self.marked = now;
+        self.mark_written_at = now;
 
         let _timed = self.time_disk_work();
         let Some(files) = &mut self.files else { return Ok(()) };
         files.mark.write(&self.mark).map_err(FeedError::disk("writing the high-water mark"))
     }
 
-    /// Checks that all large values can still be read. If not, opening the core again finds them in the snapshot file
-    /// and the log, or gets them from the control plane.
+    /// Checks that all large values are still readable. If not, reopening the core recovers them from the snapshot file
+    /// and the log, or from the control plane.
     fn check_large_values(&self) -> Result<(), FeedError> {
-        let detail = match self.values.trouble() {
+        let detail = match self.values.read_error() {
             _ if self.is_standby() => return Ok(()),
             Some(detail) => detail,
             None if self.table.has_lost() => "it failed, and its large values were lost".to_owned(),
@@ -565,8 +649,8 @@ impl FollowerCore {
         self.proven_time
     }
 
-    /// Returns the time of a checkpoint if a trusted signer has signed it. Its position may be any, so it says nothing
-    /// about this copy.
+    /// Returns a checkpoint's time if a trusted signer signed it. The checkpoint may be for any position, so it proves
+    /// nothing about this replica.
     pub(super) fn read_checkpoint_time(&self, encoded: &Bytes) -> Option<UnixMillis> {
         let signed = Signed::<CheckpointStatement>::decode(encoded).ok()?;
         let CheckpointStatement { cluster, position, time, .. } = signed.statement;
@@ -581,18 +665,18 @@ impl FollowerCore {
         self.builder.as_ref().map(SnapshotBuilder::resume)
     }
 
-    /// Forgets change sets whose signature has not come, because the stream has ended. The proven chunks of a snapshot
-    /// are kept.
+    /// Discards unsigned change sets after the stream has closed. The verified chunks of a snapshot are kept.
     pub fn forget_stream(&mut self) {
         self.unsigned.clear();
         self.held.trust.forget_announced();
         self.sender = Sender::default();
     }
 
-    /// Tells if the mark is a minute old, or if [`FollowerCore::write_mark_if_due`] has a failure to report.
+    /// Whether the mark is a minute old, or [`FollowerCore::write_mark_if_due`] has a failure to report.
     pub fn mark_due(&self) -> bool {
         self.check_large_values().is_err()
-            || self.held.signed.is_some() && self.parts.clock.monotonic().saturating_sub(self.marked) >= MARK_INTERVAL
+            || self.held.signed.is_some()
+                && self.parts.clock.monotonic().saturating_sub(self.mark_written_at) >= MARK_INTERVAL
     }
 
     /// Writes the mark if it is due. The mark must record the wall time even if the edge is without a control plane for
@@ -605,8 +689,8 @@ impl FollowerCore {
         if self.mark_due() { self.write_mark() } else { Ok(()) }
     }
 
-    /// Makes the mark durable, writes what waits for the table, and closes all files. Afterwards the directory can be
-    /// opened again with [`FollowerCore::open`].
+    /// Makes the mark durable, flushes the table, and closes all files. The directory can then be reopened with
+    /// [`FollowerCore::open`].
     pub fn close(mut self) -> Result<(), FeedError> {
         if self.held.signed.is_some() {
             self.write_mark()?;
@@ -625,14 +709,14 @@ where
     block_on(start(done)).and_then(|()| block_on(durable)).map_err(FeedError::log(operation))
 }
 
-/// Subtracts from a time of the control plane what a correct clock here may be behind.
+/// Subtracts the tolerated clock skew from a control plane time.
 pub(super) fn subtract_skew(time: UnixMillis) -> UnixMillis {
     UnixMillis::new(time.get().saturating_sub(SKEW.as_millis() as u64))
 }
 
-/// Tells if this message may come between the parts of a batch. Any other one shows that the sender has left the batch
-/// without a signature.
-const fn may_divide_a_batch(message: &Message) -> bool {
+/// Whether this message may arrive between the parts of a batch. Any other message means that the sender left the batch
+/// unsigned.
+const fn may_interrupt_batch(message: &Message) -> bool {
     matches!(message, Message::Batch(_) | Message::Envelopes(_) | Message::AckWanted(_) | Message::Refused(_))
 }
 
@@ -640,6 +724,7 @@ fn rejection_to_error(rejected: &proto::Refused, at: Position) -> FeedError {
     let kind = rejected.kind();
     let detail = rejected.message.chars().take(200).collect();
     let retry_after_ms = rejected.retry_after_ms;
+
     match kind {
         RefusedKind::Fork => Fault::Fork { at, detail, retry_after_ms }.into(),
         RefusedKind::Generation => Fault::OtherGeneration { at, detail, retry_after_ms }.into(),

@@ -1,18 +1,18 @@
-//! Watches one stream, and decides when the follower changes to another upstream.
+//! Monitors one stream, and decides when the follower switches to another upstream.
 //!
-//! From one stream alone, nobody can tell a bad upstream from a control plane that is down or elects a leader. So the
-//! follower keeps a stream that is in doubt (`pace.rs`), and asks the other upstreams for their newest checkpoint
+//! From one stream alone, a bad upstream is indistinguishable from a control plane that is down or electing a leader.
+//! So the follower keeps a suspect stream (`pace.rs`) open, and probes the other upstreams for their newest checkpoint
 //! (`probe.rs`):
 //!
-//! | answer | decision |
+//! | response | decision |
 //! |---|---|
-//! | a checkpoint that verifies, and is newer than all that the stream has brought | change to that upstream |
-//! | a later position without such a proof, as after a change of signers | change only if the stream is silent too |
-//! | nothing newer | stay however long the silence lasts, and ask again after a growing pause |
-//! | none | drop the stream after [`FollowerOptions::silence_max`], since the connection may be dead |
+//! | a valid checkpoint that is newer than anything from the stream | switch to that upstream |
+//! | a later position without such a proof, as after a change of signers | switch only if the stream is silent too |
+//! | nothing newer | stay however long the silence lasts, and probe again with backoff |
+//! | none | close the stream after [`FollowerOptions::silence_max`], since the connection may be dead |
 //!
-//! While the stream is good, the follower probes the relays that it prefers. It returns to one that has proved twice to
-//! be up to date.
+//! While the stream is healthy, the follower probes the relays that it prefers. It switches back to one that has proved
+//! twice to be up to date.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -30,22 +30,23 @@ use super::{
 
 /// The time between two probes of relays in a round.
 const RELAY_STEP: Duration = Duration::from_millis(150);
-/// The same for control nodes. It is longer, because one answer from them is enough.
+/// The same for control nodes. It is longer, because one response from them is enough.
 const CONTROL_STEP: Duration = Duration::from_millis(400);
-/// An edge behind a relay waits this long, at random, before it asks a control node. Another relay or a new leader may
-/// make that needless.
-const CONTROL_DELAY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_millis(900));
+/// An edge behind a relay waits for a random time in this range before it probes a control node. Another relay or a new
+/// leader may make the probe unnecessary.
+const CONTROL_DELAY_MIN: Duration = Duration::from_millis(500);
+const CONTROL_DELAY_MAX: Duration = Duration::from_millis(900);
 /// The first pause between two rounds of probes.
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 
-/// A reason to end a stream that has not failed by itself.
+/// A reason to close a stream that has not failed by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Leave {
-    /// Nothing has come for this long, and no other upstream explains it.
+    /// Nothing has arrived for this long, and no other upstream confirms that the control plane is silent.
     Silent(Duration),
     /// This upstream has newer data.
     Overtaken(usize),
-    /// This relay is preferred, and is good again.
+    /// This preferred relay is healthy again.
     Return(usize),
 }
 
@@ -59,51 +60,56 @@ pub(super) struct FailoverContext<'a> {
     pub(super) offset: &'a mut Offset,
 }
 
-/// The question that open probes are to answer.
+/// What the probes in flight are meant to find out.
 #[derive(Clone, Copy)]
-enum Question {
-    /// Has anybody newer data? It holds the best denial so far.
-    Newer(Option<Denial>),
-    /// Has a preferred relay got as far as this checkpoint?
+enum ProbeGoal {
+    /// Whether any upstream has newer data. Holds the most authoritative negative result so far.
+    Newer(Option<NothingNewer>),
+    /// Whether a preferred relay has reached this checkpoint.
     Reached(UnixMillis),
 }
 
 /// An upstream had nothing newer than the stream.
 #[derive(Clone, Copy)]
-struct Denial {
-    /// The newest signed time that it or the stream had, and when that was.
+struct NothingNewer {
+    /// The newest signed time of that upstream or the stream, as of the monotonic time `seen`.
     newest: UnixMillis,
     seen: Duration,
     by_control: bool,
 }
 
+/// An upstream's unproven claim to be at a later position.
+#[derive(Clone, Copy)]
+struct AheadClaim {
+    peer: usize,
+    head: Position,
+}
+
 pub(super) struct Failover {
     pub(super) pace: Pace,
     /// The stream may be behind for this long if another upstream is not.
-    pub(super) patience: Duration,
-    own: usize,
-    question: Option<Question>,
-    open: FuturesUnordered<BoxFuture<'static, ProbeResponse>>,
-    /// The probes of this round that have not begun, by their time.
+    pub(super) lag_timeout: Duration,
+    current_peer: usize,
+    goal: Option<ProbeGoal>,
+    in_flight: FuturesUnordered<BoxFuture<'static, ProbeResponse>>,
+    /// The start times and peers of this round's remaining probes.
     planned: VecDeque<(Duration, usize)>,
     rounds: u32,
     next_round: Duration,
-    /// True if another upstream had nothing newer in the last round. The silence is then the control plane's.
+    /// Whether another upstream had nothing newer in the last round, so that the control plane itself is silent.
     is_explained: bool,
-    /// An upstream that claims to be at a later position.
-    claim: Option<(usize, Position)>,
+    claim: Option<AheadClaim>,
 }
 
 impl Failover {
-    pub(super) fn new(own: usize, pace: Pace, patience: Duration) -> Self {
-        let (open, planned) = Default::default();
+    pub(super) fn new(current_peer: usize, pace: Pace, lag_timeout: Duration) -> Self {
         Self {
             pace,
-            patience,
-            own,
-            question: None,
-            open,
-            planned,
+            lag_timeout,
+            current_peer,
+            goal: None,
+            in_flight: FuturesUnordered::new(),
+            planned: VecDeque::new(),
             rounds: 0,
             next_round: Duration::ZERO,
             is_explained: false,
@@ -111,82 +117,95 @@ impl Failover {
         }
     }
 
-    /// Waits for the response to a probe. Cancelling this loses nothing.
+    /// Waits for the response to a probe. Safe to cancel.
     pub(super) async fn next_response(&mut self) -> ProbeResponse {
-        match self.open.next().await {
+        match self.in_flight.next().await {
             Some(response) => response,
             None => std::future::pending().await,
         }
     }
 
-    /// Begins the probes that are due. Returns the time at which it must be called again at the latest.
-    pub(super) fn look(&mut self, context: &mut FailoverContext<'_>, now: Duration) -> Result<Duration, Leave> {
+    /// Starts the probes that are due. Returns the deadline for the next call.
+    pub(super) fn poll(&mut self, context: &mut FailoverContext<'_>, now: Duration) -> Result<Duration, Leave> {
         context.offset.review_if_due(now, || context.parts.clock.wall());
+
+        // Leave a stream that has been silent for too long.
         let held = context.core.synced().map(|synced| synced.position);
-        self.claim.take_if(|(_, head)| Some(*head) <= held);
+        self.claim.take_if(|claim| Some(claim.head) <= held);
         let give_up_at = match self.claim {
-            Some(_) => self.pace.heard + self.patience,
+            Some(_) => self.pace.last_alive_at + self.lag_timeout,
             None if self.is_explained => Duration::MAX,
-            None => self.pace.heard + context.options.silence_max,
+            None => self.pace.last_alive_at + context.options.silence_max,
         };
         if now >= give_up_at {
-            return Err(self
-                .claim
-                .map_or(Leave::Silent(now.saturating_sub(self.pace.heard)), |(peer, _)| Leave::Overtaken(peer)));
+            return Err(match self.claim {
+                Some(claim) => Leave::Overtaken(claim.peer),
+                None => Leave::Silent(now.saturating_sub(self.pace.last_alive_at)),
+            });
         }
+
+        // If the stream is suspect, search for a better upstream.
         context.upstreams.grow(context.parts.dial.peers());
         if !context.upstreams.has_others() {
             return Ok(give_up_at);
         }
-        if now >= self.pace.doubt_at(context.offset) {
-            return Ok(self.ask_others(context, now).min(give_up_at));
+        if now >= self.pace.suspect_at(context.offset) {
+            return Ok(self.probe_others(context, now).min(give_up_at));
         }
-        if self.question.take_if(|question| matches!(question, Question::Newer(_))).is_some() {
+
+        // The stream is healthy: cancel the search, and probe preferred relays instead.
+        if self.goal.take_if(|goal| matches!(goal, ProbeGoal::Newer(_))).is_some() {
             self.planned.clear();
-            self.open.clear();
+            self.in_flight.clear();
             self.next_round = now + ROUND_PAUSE / 2;
         }
-        (self.rounds, self.is_explained, self.claim) = (0, false, None);
+        self.rounds = 0;
+        self.is_explained = false;
+        self.claim = None;
         self.next_round = self.next_round.min(now + ROUND_PAUSE);
-        Ok(self.ask_preferred(context, now).min(self.pace.doubt_at(context.offset)).min(give_up_at))
+        Ok(self.probe_preferred(context, now).min(self.pace.suspect_at(context.offset)).min(give_up_at))
     }
 
-    /// Goes on with the round of probes, or begins one. Returns the time of the next step.
-    fn ask_others(&mut self, context: &mut FailoverContext<'_>, now: Duration) -> Duration {
-        self.end_round_if_answered(context, now);
-        if !matches!(self.question, Some(Question::Newer(_))) {
-            // The round that has just ended may have settled the doubt.
-            let due = self.next_round.max(self.pace.doubt_at(context.offset));
+    /// Starts or continues a round of probes. Returns the time of the next step.
+    fn probe_others(&mut self, context: &mut FailoverContext<'_>, now: Duration) -> Duration {
+        self.finish_round_if_complete(context, now);
+        if !matches!(self.goal, Some(ProbeGoal::Newer(_))) {
+            // The round that has just finished may have cleared the suspicion.
+            let due = self.next_round.max(self.pace.suspect_at(context.offset));
             if now < due {
                 return due;
             }
             self.plan_round(context, now);
         }
+
         while let Some((_, peer)) = self.planned.front().copied().filter(|(at, _)| *at <= now) {
             self.planned.pop_front();
             self.begin_probe(context, peer);
         }
-        // The round may be empty, because all the others have asked the follower to stay away.
-        self.end_round_if_answered(context, now);
-        let after_plan = if self.question.is_some() { Duration::MAX } else { self.next_round };
+
+        // The round is empty if all other upstreams have requested a backoff.
+        self.finish_round_if_complete(context, now);
+        let after_plan = if self.goal.is_some() { Duration::MAX } else { self.next_round };
         self.planned.front().map_or(after_plan, |(at, _)| *at)
     }
 
     fn plan_round(&mut self, context: &mut FailoverContext<'_>, now: Duration) {
-        self.open.clear();
-        self.question = Some(Question::Newer(None));
-        let is_behind_relay = context.upstreams.is_relay(self.own);
+        self.in_flight.clear();
+        self.goal = Some(ProbeGoal::Newer(None));
+
+        let is_behind_relay = context.upstreams.is_relay(self.current_peer);
         let mut control_at = now;
         if is_behind_relay {
-            control_at += jitter_between(CONTROL_DELAY.0, CONTROL_DELAY.1, context.parts.entropy.number());
+            control_at += jitter_between(CONTROL_DELAY_MIN, CONTROL_DELAY_MAX, context.parts.entropy.number());
         }
+
         let mut at = now;
-        for peer in context.upstreams.list_others(self.own, now) {
+        for peer in context.upstreams.list_others(self.current_peer, now) {
             if context.upstreams.is_relay(peer) {
                 self.planned.push_back((at, peer));
                 at += RELAY_STEP;
-            } else if !(is_behind_relay && self.pace.is_filling(now)) {
-                // Empty edges come in crowds, and a relay is then slow. They must not all turn to the control plane.
+            } else if !(is_behind_relay && self.pace.is_in_initial_sync(now)) {
+                // Empty edges often start together and slow a relay down. They must not all fail over to control nodes.
                 at = at.max(control_at);
                 self.planned.push_back((at, peer));
                 at += CONTROL_STEP;
@@ -194,78 +213,87 @@ impl Failover {
         }
     }
 
-    fn end_round_if_answered(&mut self, context: &mut FailoverContext<'_>, now: Duration) {
-        let Some(Question::Newer(denial)) = self.question else { return };
-        if !self.open.is_empty() || !self.planned.is_empty() {
+    fn finish_round_if_complete(&mut self, context: &mut FailoverContext<'_>, now: Duration) {
+        let Some(ProbeGoal::Newer(negative)) = self.goal else { return };
+        if !self.in_flight.is_empty() || !self.planned.is_empty() {
             return;
         }
-        if let Some(Denial { newest, seen, by_control }) = denial {
+
+        if let Some(NothingNewer { newest, seen, by_control }) = negative {
             self.pace.correct_offset(context.offset, newest, seen, by_control);
         }
+
         let pause = Backoff::new(ROUND_PAUSE, context.options.backoff_max.max(ROUND_PAUSE)).pause_after(self.rounds);
         self.next_round = now + jitter_between(pause / 2, pause, context.parts.entropy.number());
-        (self.question, self.is_explained, self.rounds) = (None, denial.is_some(), self.rounds.saturating_add(1));
+        self.goal = None;
+        self.is_explained = negative.is_some();
+        self.rounds = self.rounds.saturating_add(1);
     }
 
     /// Probes a preferred relay if one is due. Returns the time of the next such probe.
-    fn ask_preferred(&mut self, context: &mut FailoverContext<'_>, now: Duration) -> Duration {
-        let may_ask = self.question.is_none() && self.pace.was_current;
-        let (Some((due, peer)), Some(checkpoint), true) =
-            (context.upstreams.next_return(self.own), context.core.checkpoint_time(), may_ask)
-        else {
+    fn probe_preferred(&mut self, context: &mut FailoverContext<'_>, now: Duration) -> Duration {
+        if self.goal.is_some() || !self.pace.was_current {
             return Duration::MAX;
-        };
+        }
+        let Some((due, peer)) = context.upstreams.next_return(self.current_peer) else { return Duration::MAX };
+        let Some(checkpoint) = context.core.checkpoint_time() else { return Duration::MAX };
         if now < due {
             return due;
         }
-        self.question = Some(Question::Reached(checkpoint));
+
+        self.goal = Some(ProbeGoal::Reached(checkpoint));
         self.begin_probe(context, peer);
         Duration::MAX
     }
 
     fn begin_probe(&mut self, context: &FailoverContext<'_>, peer: usize) {
-        self.open.push(probe(context.parts, peer, context.upward.make_probe(context.core), self.patience));
+        self.in_flight.push(probe(context.parts, peer, context.upward.make_probe(context.core), self.lag_timeout));
     }
 
-    /// Judges the response to a probe.
-    pub(super) fn judge(
+    /// Handles the response to a probe. Returns an error if the follower should leave its stream.
+    pub(super) fn handle_response(
         &mut self,
         context: &mut FailoverContext<'_>,
         response: ProbeResponse,
         now: Duration,
     ) -> Result<(), Leave> {
         let ProbeResponse { peer, welcome, checkpoint } = response;
-        let proven =
-            checkpoint.filter(|_| welcome.is_some()).and_then(|encoded| context.core.read_checkpoint_time(&encoded));
-        match &mut self.question {
-            Some(Question::Reached(time)) => {
+        let proven = match checkpoint {
+            Some(encoded) if welcome.is_some() => context.core.read_checkpoint_time(&encoded),
+            _ => None,
+        };
+
+        match &mut self.goal {
+            Some(ProbeGoal::Reached(time)) => {
                 let passed = proven >= Some(*time);
-                self.question = None;
+                self.goal = None;
                 if context.upstreams.record_probe(peer, passed, now, context.parts.entropy.number()) {
                     return Err(Leave::Return(peer));
                 }
             }
-            Some(Question::Newer(denial)) => {
+            Some(ProbeGoal::Newer(negative)) => {
                 let Some(head) = welcome.and_then(|welcome| welcome.head).map(Position::from) else { return Ok(()) };
                 if proven > Some(self.pace.signed_time()) {
-                    return if now >= self.pace.doubt_at(context.offset) {
+                    return if now >= self.pace.suspect_at(context.offset) {
                         Err(Leave::Overtaken(peer))
                     } else {
                         Ok(())
                     };
                 }
+
                 let is_ahead = Some(head) > context.core.synced().map(|synced| synced.position);
-                if is_ahead && self.claim.is_none_or(|(other, _)| context.upstreams.is_shunned(other, now)) {
-                    self.claim = Some((peer, head));
+                if is_ahead && self.claim.is_none_or(|claim| context.upstreams.is_penalised(claim.peer, now)) {
+                    self.claim = Some(AheadClaim { peer, head });
                 }
+
                 // An upstream without a checkpoint explains nothing, unless this edge has none either.
                 if proven.is_some() || !is_ahead && context.core.checkpoint_time().is_none() {
                     let by_control = !context.upstreams.is_relay(peer) && proven >= context.core.checkpoint_time();
                     if by_control {
                         self.planned.retain(|(_, other)| context.upstreams.is_relay(*other));
                     }
-                    if denial.is_none_or(|before| !before.by_control) {
-                        *denial = Some(Denial {
+                    if negative.is_none_or(|before| !before.by_control) {
+                        *negative = Some(NothingNewer {
                             newest: self.pace.signed_time(),
                             seen: now.saturating_sub(GRACE),
                             by_control,

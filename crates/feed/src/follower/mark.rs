@@ -7,19 +7,19 @@
 //!
 //! - **While running**: if a change set is more than [`STRIDE`] later than the mark, the edge makes a new mark durable
 //!   before it publishes that change set. So nothing that readers saw is later than `mark.time + STRIDE`.
-//! - **After damage**: the edge publishes nothing until its state, or a verified checkpoint for its state, is later
+//! - **After corruption**: the edge publishes nothing until its state, or a verified checkpoint for its state, is later
 //!   than `mark.time + STRIDE`. Then the state has everything that readers ever saw.
 //!
-//! Nobody signs the log time of a snapshot, so a snapshot does not move the mark's time. After damage, the edge must
+//! A snapshot's log time is not signed, so a snapshot does not advance the mark's time. After corruption, the edge must
 //! therefore also reach the mark's position again.
 //!
-//! The mark also keeps the last checkpoint, from which the age of the copy counts after a restart. And it keeps the
-//! latest wall time that has surely passed. Without that, a clock that was set back would make an old state look young.
-//! An edge without a control plane writes the mark once a minute.
+//! The mark also stores the last checkpoint, from which the replica's age is measured after a restart, and the latest
+//! known wall time. Without the latter, a clock that was set back would make an old state look fresh. An edge without a
+//! control plane writes the mark once a minute.
 //!
-//! The wall clock may have been ahead. So a third time in the mark leaves it out: it is the last checkpoint's time plus
-//! the monotonic time since, also over restarts. Only this time proves an age. Programs that do not know this time
-//! ignore the end of the block.
+//! The wall clock may have been ahead, so the mark has a third time that does not depend on it: the last checkpoint's
+//! time plus the monotonic time since, accumulated across restarts. Only this time proves an age. Older versions ignore
+//! it, at the end of the block.
 //!
 //! ```text
 //! file `mark`: two blocks of 4096 bytes, written in turn, so that a torn write leaves the other
@@ -48,7 +48,7 @@ use types::{Hash, Position, UnixMillis};
 use crate::head::{next_hash, next_position};
 
 /// Published state may be this much later than the durable mark, in log time. This costs one small fdatasync per five
-/// seconds of log time, and after damage the edge waits at most that much longer.
+/// seconds of log time, and after corruption the edge waits at most that much longer.
 pub(crate) const STRIDE: Duration = Duration::from_secs(5);
 
 const BLOCK: usize = 4096;
@@ -66,19 +66,19 @@ pub struct HighWaterMark {
     pub chain_hash: Option<Hash>,
     /// In log time: nothing was published that is later than this plus the stride of five seconds.
     pub time: UnixMillis,
-    /// The latest wall time that has surely passed. It is what the wall clock showed, or the last checkpoint's time
-    /// plus the monotonic time since.
+    /// The latest known wall time: the wall clock's reading, or the last checkpoint's time plus the monotonic time
+    /// since.
     pub wall: UnixMillis,
-    /// The latest time that has passed even if the wall clock was ahead. It is none in a mark of a program that did not
-    /// know it.
+    /// A lower bound for the real time, even if the wall clock was ahead. `None` in a mark from an older version.
     pub passed: Option<UnixMillis>,
-    /// Set after damage: nothing may be published until the state, or a checkpoint for it, is later than this log time.
+    /// Set after corruption: nothing may be published until the state, or a checkpoint for it, is later than this log
+    /// time.
     pub hold: Option<UnixMillis>,
     /// The last verified checkpoint, encoded.
     pub checkpoint: Option<Bytes>,
 }
 
-/// The mark that a start found.
+/// The mark found at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum StoredMark {
     /// There is no mark, so nothing was ever published from this directory.
@@ -110,12 +110,14 @@ impl MarkFile {
             }
             Err(error) => return Err(error),
         };
+
         // The last process may have died before it synced the mark that is read here. Sync it now, because later
         // decisions rely on it.
         file.sync_data()?;
         disk.sync_dir(dir)?;
+
         let blocks = [read_block(&*file, 0)?, read_block(&*file, 1)?];
-        // A crash came after the file was created and before the first mark was written.
+        // The file is all zeros after a crash between its creation and the first mark.
         let untouched = blocks.iter().all(|block| block.iter().all(|byte| *byte == 0));
         let newest = blocks.iter().filter_map(|block| decode(block)).max_by_key(|(sequence, _)| *sequence);
         let (sequence, found) = match newest {
@@ -123,6 +125,7 @@ impl MarkFile {
             None if untouched => (0, StoredMark::Nothing),
             None => (0, StoredMark::Corrupt),
         };
+
         Ok((Self { file, sequence }, found))
     }
 
@@ -139,13 +142,14 @@ fn read_block(file: &dyn DiskFile, number: u64) -> io::Result<Vec<u8>> {
     let len = file.len()?;
     let start = number * BLOCK as u64;
     let mut block = vec![0; BLOCK];
-    let there = len.saturating_sub(start).min(BLOCK as u64) as usize;
-    file.read_exact_at(&mut block[..there], start)?;
+    let available = len.saturating_sub(start).min(BLOCK as u64) as usize;
+    file.read_exact_at(&mut block[..available], start)?;
     Ok(block)
 }
 
 pub(super) fn encode(sequence: u64, mark: &HighWaterMark) -> Vec<u8> {
     let checkpoint = mark.checkpoint.as_deref().filter(|bytes| bytes.len() <= CHECKPOINT_MAX).unwrap_or_default();
+
     let mut block = Vec::with_capacity(BLOCK);
     block.extend_from_slice(MAGIC);
     block.extend_from_slice(&sequence.to_le_bytes());
@@ -159,11 +163,13 @@ pub(super) fn encode(sequence: u64, mark: &HighWaterMark) -> Vec<u8> {
     block.extend_from_slice(checkpoint);
     let crc = crc32c::crc32c(&block);
     block.extend_from_slice(&crc.to_le_bytes());
+
     if let Some(passed) = mark.passed {
         block.extend_from_slice(&passed.get().to_le_bytes());
         let crc = crc32c::crc32c(&block);
         block.extend_from_slice(&crc.to_le_bytes());
     }
+
     block.resize(BLOCK, 0);
     block
 }
@@ -174,8 +180,10 @@ pub(super) fn decode(block: &[u8]) -> Option<(u64, HighWaterMark)> {
         let (body, mut rest) = block.split_at_checked(end)?;
         (rest.try_get_u32_le() == Ok(crc32c::crc32c(body))).then_some(body)
     };
+
     let end = HEAD + usize::from(block.get(HEAD - 2..)?.try_get_u16_le().ok()?);
     let (head, checkpoint) = checked_until(end)?.split_at(HEAD);
+
     let mut fields = head.strip_prefix(MAGIC)?;
     let sequence = fields.get_u64_le();
     let mark = HighWaterMark {
@@ -217,10 +225,11 @@ mod tests {
     }
 
     #[test]
-    fn mark_of_a_new_directory_is_nothing_and_then_the_last_written() {
+    fn open_returns_last_written_mark() {
         let disk = SimDisk::new();
         assert_eq!(open(&disk).1, StoredMark::Nothing);
         assert_eq!(open(&disk).1, StoredMark::Nothing);
+
         for revision in 1..5 {
             open(&disk).0.write(&mark(revision)).unwrap();
             assert_eq!(open(&disk).1, StoredMark::Mark(mark(revision)));
@@ -238,15 +247,17 @@ mod tests {
     }
 
     #[test]
-    fn mark_torn_write_leaves_the_one_before() {
+    fn torn_write_preserves_previous_mark() {
         for seed in 0..200 {
             let disk = SimDisk::new();
             let (mut file, _) = open(&disk);
             file.write(&mark(1)).unwrap();
             file.write(&mark(2)).unwrap();
+
             // This write is not synced, so a crash may keep any part of it.
             file.file.write_all_at(&encode(3, &mark(3)), BLOCK as u64).unwrap();
             disk.crash(&SimEntropy::new(seed));
+
             let found = open(&disk).1;
             assert!(found == StoredMark::Mark(mark(2)) || found == StoredMark::Mark(mark(3)), "{found:?}");
         }
@@ -255,13 +266,15 @@ mod tests {
     /// If a process dies between writing a mark and syncing it, the next process still relies on the mark that it
     /// reads.
     #[test]
-    fn mark_that_is_found_is_durable() {
+    fn open_syncs_the_mark_it_reads() {
         let disk = SimDisk::new();
         let (mut file, _) = open(&disk);
         file.write(&mark(1)).unwrap();
         file.write(&mark(2)).unwrap();
+
         file.file.write_all_at(&encode(3, &mark(3)), BLOCK as u64).unwrap();
         assert_eq!(open(&disk).1, StoredMark::Mark(mark(3)));
+
         for seed in 0..20 {
             disk.crash_losing(&SimEntropy::new(seed), Loss::Suffix);
             assert_eq!(open(&disk).1, StoredMark::Mark(mark(3)));
@@ -269,13 +282,15 @@ mod tests {
     }
 
     #[test]
-    fn mark_corrupt_in_both_blocks_is_told_from_none() {
+    fn mark_is_corrupt_only_if_both_blocks_are() {
         let disk = SimDisk::new();
         let (mut file, _) = open(&disk);
         file.write(&mark(1)).unwrap();
         file.write(&mark(2)).unwrap();
+
         disk.corrupt(Path::new("edge/mark"), 20, 1).unwrap();
         assert_eq!(open(&disk).1, StoredMark::Mark(mark(1)));
+
         disk.corrupt(Path::new("edge/mark"), BLOCK as u64 + 20, 1).unwrap();
         assert_eq!(open(&disk).1, StoredMark::Corrupt);
     }

@@ -20,6 +20,7 @@ pub(super) fn stage_unverified(sets: Vec<Bytes>, signed: &Bytes, staged: &mut St
         staged.entries.push(record::encode(set.encoded(), Some(signed)));
         staged.sets.push(set);
     }
+
     staged.held.signed = state::Signed::decode(signed).ok().or(staged.held.signed);
     Ok(())
 }
@@ -30,9 +31,11 @@ pub(super) fn apply_half(held: &VerifiedState, sets: &[Arc<ChangeSet>]) -> Optio
     let mut torn = held.clone();
     let before = &sets[..index];
     let whole = &sets[index];
+
     let header = &whole.header;
     let changes = whole.changes[..whole.changes.len() / 2].to_vec();
     let half = ChangeSet::new(header.chain, header.position, header.time, header.previous, changes);
+
     before.iter().map(|set| &**set).chain([&half]).all(|set| torn.state.accept(set).is_ok()).then_some(torn)
 }
 
@@ -40,6 +43,8 @@ pub(super) fn apply_half(held: &VerifiedState, sets: &[Arc<ChangeSet>]) -> Optio
 pub(super) fn merge_snapshot(before: &Propagated, snapshot: &Propagated) -> Propagated {
     let mut loading = before.emptied().load();
     let gone = before.records().filter(|(key, _)| snapshot.get(key).is_none());
-    gone.chain(snapshot.records()).for_each(|(_, content)| loading.put(content.clone()));
+    for (_, content) in gone.chain(snapshot.records()) {
+        loading.put(content.clone());
+    }
     loading.finish(snapshot.head())
 }

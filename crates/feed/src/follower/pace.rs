@@ -1,29 +1,29 @@
-//! Decides from when on a stream is in doubt. A stream in doubt is not dropped: the follower asks the other upstreams
+//! Decides when a stream becomes *suspect*. A suspect stream stays open while the follower probes the other upstreams
 //! (`failover.rs`).
 //!
-//! The control plane signs a time into each change set and checkpoint. The smallest difference between the monotonic
-//! clock here and such a time, the *offset*, belongs to the quickest delivery so far. With it the follower knows how
-//! old its newest signed time is, whatever the skew between the clocks. Silence, a steady delay and a trickle of old
-//! checkpoints all make that age grow.
+//! The control plane signs a time into each change set and checkpoint. The smallest difference between the local
+//! monotonic clock and such a time, the *offset*, corresponds to the fastest delivery so far. With it, the follower can
+//! compute the age of its newest signed time regardless of clock skew. Silence, a steady delay and a trickle of old
+//! checkpoints all increase that age.
 //!
-//! Old data is excused while the stream catches up, sends a snapshot or a large change, or waits in a queue, and while
-//! this edge is too slow itself. An upstream can cause most of these, so each excuse has a limit.
+//! A stream gets a grace period while it catches up, sends a snapshot or a large change, or waits in a queue, and while
+//! this edge is too slow itself. An upstream can cause most of these, so each grace period is limited.
 
 use std::time::Duration;
 
 use types::{Position, UnixMillis, to_millis};
 
-/// A healthy stream brings a checkpoint each second, so its age reaches a second all the time.
-const DOUBT_MIN: Duration = Duration::from_millis(1250);
-/// The doubt begins this long before the follower must have left. That leaves time for the probes.
-const PROBING: Duration = Duration::from_millis(1500);
+/// A healthy stream delivers a checkpoint each second, so its age regularly reaches a second.
+const SUSPECT_AGE_MIN: Duration = Duration::from_millis(1250);
+/// A stream becomes suspect this long before the failover deadline, which leaves time for the probes.
+const PROBING_TIME: Duration = Duration::from_millis(1500);
 /// The control plane signs a checkpoint this often.
 const TICK_MS: i64 = 1000;
-/// A stream that is steadily a little late may get this much older before it is in doubt.
+/// A stream that is steadily a little late may get this much older before it is suspect.
 const LAG_TOLERATED: Duration = Duration::from_millis(500);
-/// A queue, a snapshot, a long run of old changes and this edge's own slowness excuse a stream for this long.
-const ALLOWANCE: Duration = Duration::from_secs(120);
-/// A stream that delivers bulk data earns a second for this many bytes.
+/// The limit on the grace period for a queue, a snapshot, a long run of old changes or this edge's own slowness.
+const GRACE_MAX: Duration = Duration::from_secs(120);
+/// A stream that delivers bulk data earns one second of grace for this many bytes.
 const BULK_BYTES: u64 = 64 << 10;
 /// A long snapshot counts as silence if it is this many times slower than that.
 const SLOWEST_FACTOR: u32 = 8;
@@ -37,30 +37,29 @@ const DRIFT_MS: i64 = 30;
 /// Relates signed times to the monotonic clock. It outlives the streams.
 #[derive(Debug)]
 pub(super) struct Offset {
-    least_ms: i64,
+    min_ms: i64,
     /// This much lag is normal until the next review, because no other upstream has less.
     slack_ms: i64,
     reviewed: Duration,
 }
 
 impl Offset {
-    /// Begins with the wall clock, so that an upstream which is late from the start is in doubt too. A wrong clock
-    /// costs only probes.
+    /// Starts from the wall clock, so that an upstream that lags from the start is suspect too. A wrong clock only
+    /// costs probes.
     pub(super) fn new(now: Duration, wall: UnixMillis) -> Self {
-        Self { least_ms: difference_ms(now, wall), slack_ms: 0, reviewed: now }
+        Self { min_ms: difference_ms(now, wall), slack_ms: 0, reviewed: now }
     }
 
     pub(super) fn review_if_due(&mut self, now: Duration, wall: impl FnOnce() -> UnixMillis) {
         if now >= self.reviewed + REVIEW_INTERVAL {
-            *self =
-                Self { least_ms: difference_ms(now, wall()).min(self.least_ms + DRIFT_MS), slack_ms: 0, reviewed: now };
+            *self = Self { min_ms: difference_ms(now, wall()).min(self.min_ms + DRIFT_MS), slack_ms: 0, reviewed: now };
         }
     }
 
     /// Returns the monotonic time at which the signed `time` is `age` old.
     fn when_aged(&self, time: UnixMillis, age: Duration) -> Duration {
         let signed = i64::try_from(time.get()).unwrap_or(i64::MAX);
-        let arrival = signed.saturating_add(self.least_ms).saturating_add(self.slack_ms);
+        let arrival = signed.saturating_add(self.min_ms).saturating_add(self.slack_ms);
         Duration::from_millis(u64::try_from(arrival.saturating_add_unsigned(to_millis(age))).unwrap_or(0))
     }
 }
@@ -76,49 +75,58 @@ pub(super) struct Progress {
     pub(super) signed: UnixMillis,
     pub(super) checkpoint: Option<UnixMillis>,
     pub(super) position: Option<Position>,
-    /// The number of proven chunks of an unfinished snapshot.
+    /// The number of verified chunks of an unfinished snapshot.
     pub(super) chunks: u32,
+}
+
+/// An arrival that clearly reduced the stream's lag.
+#[derive(Clone, Copy, Debug)]
+struct Gain {
+    /// The difference between the monotonic clock and the signed time.
+    difference_ms: i64,
+    at: Duration,
 }
 
 /// The progress of one stream.
 #[derive(Debug)]
 pub(super) struct Pace {
-    /// The stream is in doubt at this age.
-    doubt: Duration,
-    /// A factor for the excuses. It grows if every upstream seems too slow, since the cause is then here.
+    /// The stream is suspect at this age.
+    suspect_age: Duration,
+    /// A multiplier for grace periods. It grows if every upstream seems too slow, since the cause is then local.
     lenience: u32,
     best: Progress,
-    /// The newest signed time came at this time.
-    came: Option<Duration>,
-    /// The last arrival that had clearly gained on the clock: its difference to the clock, and when it came.
-    gained: Option<(i64, Duration)>,
-    excused_until: Duration,
-    allowed_until: Duration,
+    /// When the newest signed time arrived.
+    arrived_at: Option<Duration>,
+    last_gain: Option<Gain>,
+    /// The stream is not suspect before this time.
+    grace_until: Duration,
+    /// After this time, only catching up extends the grace period.
+    grace_limit: Duration,
     /// The time of the last sign of life.
-    pub(super) heard: Duration,
-    /// True once the stream has brought something new.
+    pub(super) last_alive_at: Duration,
+    /// True once the stream has delivered new data.
     pub(super) was_fresh: bool,
-    /// True once the stream has brought something that was not old.
+    /// True once the stream has delivered up-to-date data.
     pub(super) was_current: bool,
     began_empty: bool,
     has_checkpoint: bool,
-    /// The bytes that have arrived since the stream last brought something new.
+    /// The bytes received since the stream last delivered new, verified data.
     unverified_bytes: u64,
 }
 
 impl Pace {
-    /// Begins a stream that must be left within `patience` if it falls behind.
-    pub(super) fn new(held: Progress, patience: Duration, lenience: u32, now: Duration) -> Self {
-        let doubt = patience.saturating_sub(PROBING).max(DOUBT_MIN);
+    /// Starts tracking a stream that must be left within `lag_timeout` if it falls behind.
+    pub(super) fn new(held: Progress, lag_timeout: Duration, lenience: u32, now: Duration) -> Self {
+        let suspect_age = lag_timeout.saturating_sub(PROBING_TIME).max(SUSPECT_AGE_MIN);
         Self {
-            doubt,
+            suspect_age,
             lenience,
             best: Progress { chunks: 0, ..held },
-            came: None,
-            gained: None,
-            excused_until: now + doubt,
-            allowed_until: now + ALLOWANCE * lenience,
-            heard: now,
+            arrived_at: None,
+            last_gain: None,
+            grace_until: now + suspect_age,
+            grace_limit: now + GRACE_MAX * lenience,
+            last_alive_at: now,
             was_fresh: false,
             was_current: false,
             began_empty: held.position.is_none(),
@@ -127,16 +135,22 @@ impl Pace {
         }
     }
 
-    /// Returns the time from which the stream is in doubt, if nothing more comes.
-    pub(super) fn doubt_at(&self, offset: &Offset) -> Duration {
+    /// Returns when the stream becomes suspect if nothing more arrives.
+    pub(super) fn suspect_at(&self, offset: &Offset) -> Duration {
         let signed = self.best.signed;
-        let Some(came) = self.came else { return offset.when_aged(signed, self.doubt).max(self.excused_until) };
-        // A stream this late would be in doubt before each of its checkpoints. Keep it in doubt, so that a round of
-        // probes can finish.
-        let is_late = came > offset.when_aged(signed, self.doubt - LAG_TOLERATED);
-        let due =
-            if is_late { came } else { (came + self.doubt).min(offset.when_aged(signed, self.doubt + LAG_TOLERATED)) };
-        due.max(self.excused_until)
+        let Some(arrived_at) = self.arrived_at else {
+            return offset.when_aged(signed, self.suspect_age).max(self.grace_until);
+        };
+
+        // A stream this late would become suspect before each checkpoint. Keep it suspect, so that a round of probes
+        // can finish.
+        let is_late = arrived_at > offset.when_aged(signed, self.suspect_age - LAG_TOLERATED);
+        let due = if is_late {
+            arrived_at
+        } else {
+            (arrived_at + self.suspect_age).min(offset.when_aged(signed, self.suspect_age + LAG_TOLERATED))
+        };
+        due.max(self.grace_until)
     }
 
     /// Returns the newest signed time that counts for this stream.
@@ -144,16 +158,16 @@ impl Pace {
         self.best.signed
     }
 
-    /// Tells if an empty edge is still getting its first copy.
-    pub(super) fn is_filling(&self, now: Duration) -> bool {
-        self.began_empty && !self.has_checkpoint && now < self.allowed_until
+    /// Whether an empty edge is still in its initial sync.
+    pub(super) fn is_in_initial_sync(&self, now: Duration) -> bool {
+        self.began_empty && !self.has_checkpoint && now < self.grace_limit
     }
 
-    /// Records that the upstream has put this edge into its queue. Nobody signs that.
+    /// Records that the upstream has queued this edge. That message is not signed.
     pub(super) fn record_queued(&mut self, now: Duration) {
-        if now < self.allowed_until {
-            self.heard = now;
-            self.excused_until = self.excused_until.max(now + 2 * self.doubt);
+        if now < self.grace_limit {
+            self.last_alive_at = now;
+            self.grace_until = self.grace_until.max(now + 2 * self.suspect_age);
         }
     }
 
@@ -166,20 +180,20 @@ impl Pace {
         }
 
         let bulk = Duration::from_millis(bytes * 1000 / BULK_BYTES) * self.lenience;
-        self.heard = now.min(self.heard + bulk * SLOWEST_FACTOR);
-        if now < self.allowed_until {
-            self.excused_until = self.excused_until.max(now + (2 * bulk).min(2 * self.doubt));
+        self.last_alive_at = now.min(self.last_alive_at + bulk * SLOWEST_FACTOR);
+        if now < self.grace_limit {
+            self.grace_until = self.grace_until.max(now + (2 * bulk).min(2 * self.suspect_age));
         }
     }
 
-    /// Records messages with `bytes` of records that brought something new. The core has worked on them for `worked`,
-    /// until `now`.
-    pub(super) fn record_news(
+    /// Records messages that delivered new data, with `bytes` of records. The core spent `work_time` on them, until
+    /// `now`.
+    pub(super) fn record_progress(
         &mut self,
         offset: &mut Offset,
         next: Progress,
         bytes: usize,
-        worked: Duration,
+        work_time: Duration,
         now: Duration,
     ) {
         let before = self.best;
@@ -188,20 +202,27 @@ impl Pace {
         if !has_chunks && next.position == before.position && next.checkpoint == before.checkpoint {
             return;
         }
-        (self.best, self.was_fresh) = (next, true);
+
+        self.best = next;
+        self.was_fresh = true;
         self.unverified_bytes = 0;
         self.has_checkpoint |= next.checkpoint != before.checkpoint;
-        let is_allowed = now < self.allowed_until;
+
+        let may_extend_grace = now < self.grace_limit;
         let bulk = Duration::from_millis(bytes as u64 * 1000 / BULK_BYTES) * self.lenience;
-        // A chunk may be empty. So in the end, chunks are a sign of life only by their size. That also limits an empty
-        // edge's wait.
-        self.heard = if has_chunks && !is_allowed { now.min(self.heard + bulk * SLOWEST_FACTOR) } else { now };
-        let mut earned = if is_allowed { 2 * worked } else { Duration::ZERO };
-        if is_allowed && (has_chunks || !self.has_checkpoint) {
+        // A chunk may be empty, so past the grace limit, chunks show liveness only in proportion to their size. That
+        // also bounds an empty edge's wait.
+        self.last_alive_at =
+            if has_chunks && !may_extend_grace { now.min(self.last_alive_at + bulk * SLOWEST_FACTOR) } else { now };
+
+        // Extend the grace period for local work and for bulk data.
+        let mut earned = if may_extend_grace { 2 * work_time } else { Duration::ZERO };
+        if may_extend_grace && (has_chunks || !self.has_checkpoint) {
             earned += bulk;
         }
-        let from = self.excused_until.max(now.saturating_sub(worked));
-        self.excused_until = self.excused_until.max((from + earned).min(now + 2 * self.doubt));
+        let from = self.grace_until.max(now.saturating_sub(work_time));
+        self.grace_until = self.grace_until.max((from + earned).min(now + 2 * self.suspect_age));
+
         if next.signed > before.signed {
             self.record_signed_time(offset, now);
         }
@@ -209,36 +230,39 @@ impl Pace {
 
     fn record_signed_time(&mut self, offset: &mut Offset, now: Duration) {
         let difference = difference_ms(now, self.best.signed);
-        // Take back slack that is no longer needed.
-        offset.least_ms = offset.least_ms.min(difference);
-        offset.slack_ms = offset.slack_ms.min(difference.saturating_sub(offset.least_ms));
-        self.came = Some(now);
-        // A stream catches up if signed times pass at least a quarter faster than the clock.
-        let gains = |(before, then): (i64, Duration)| {
-            difference.saturating_add_unsigned(to_millis(now.saturating_sub(then)) / 4) < before
-        };
-        if self.gained.is_none_or(gains) {
-            self.gained = Some((difference, now));
-            self.excused_until = self.excused_until.max(now + self.doubt);
+        // Remove slack that is no longer needed.
+        offset.min_ms = offset.min_ms.min(difference);
+        offset.slack_ms = offset.slack_ms.min(difference.saturating_sub(offset.min_ms));
+        self.arrived_at = Some(now);
+
+        // A stream is catching up if its signed times advance at least a quarter faster than the clock.
+        let is_catching_up = self.last_gain.is_none_or(|last| {
+            difference.saturating_add_unsigned(to_millis(now.saturating_sub(last.at)) / 4) < last.difference_ms
+        });
+        if is_catching_up {
+            self.last_gain = Some(Gain { difference_ms: difference, at: now });
+            self.grace_until = self.grace_until.max(now + self.suspect_age);
         }
-        if now < offset.when_aged(self.best.signed, self.doubt) {
+
+        if now < offset.when_aged(self.best.signed, self.suspect_age) {
             self.was_current = true;
-            self.allowed_until = now + ALLOWANCE * self.lenience;
+            self.grace_limit = now + GRACE_MAX * self.lenience;
         }
     }
 
-    /// Learns that nobody had more than `newest` at the time `seen`, so that this was at most a tick old. If a control
-    /// node says so, the offset was wrong. Relays are believed only until the next review. While the stream is silent,
-    /// there may be no ticks at all.
+    /// Corrects the offset after probes found nothing later than `newest` at the time `seen`, which means that `newest`
+    /// was at most a tick old. A control node's response corrects it permanently, a relay's only until the next review.
+    /// Does nothing while the stream is silent, since there may be no ticks at all.
     pub(super) fn correct_offset(&self, offset: &mut Offset, newest: UnixMillis, seen: Duration, by_control: bool) {
-        if self.came.is_none_or(|came| came + DOUBT_MIN < seen) {
+        if self.arrived_at.is_none_or(|arrived_at| arrived_at + SUSPECT_AGE_MIN < seen) {
             return;
         }
+
         let at_least = difference_ms(seen, newest).saturating_sub(TICK_MS);
         if by_control {
-            offset.least_ms = offset.least_ms.max(at_least);
+            offset.min_ms = offset.min_ms.max(at_least);
         }
-        offset.slack_ms = at_least.saturating_sub(offset.least_ms).max(0);
+        offset.slack_ms = at_least.saturating_sub(offset.min_ms).max(0);
     }
 }
 
@@ -250,8 +274,8 @@ mod tests {
     const WALL: UnixMillis = UnixMillis::new(1_000_000_000);
 
     /// Calls `step` once a second on the stream of an edge that is an hour behind. Returns the second in which the
-    /// doubt begins.
-    fn doubted_after(step: impl Fn(&mut Pace, &mut Offset, Progress, u32)) -> Option<u32> {
+    /// stream becomes suspect.
+    fn suspect_after(step: impl Fn(&mut Pace, &mut Offset, Progress, u32)) -> Option<u32> {
         let held = Progress {
             signed: UnixMillis::new(WALL.get() - 3_600_000),
             position: Some(Position::default()),
@@ -259,18 +283,19 @@ mod tests {
         };
         let mut pace = Pace::new(held, 3 * SECOND, 1, Duration::ZERO);
         let mut offset = Offset::new(Duration::ZERO, WALL);
+
         (1..600).find(|second| {
-            let is_doubted = pace.doubt_at(&offset) <= SECOND * *second;
+            let is_suspect = pace.suspect_at(&offset) <= SECOND * *second;
             step(&mut pace, &mut offset, held, *second);
-            is_doubted
+            is_suspect
         })
     }
 
     #[test]
-    fn old_data_is_excused_by_catching_up_and_for_a_while_by_a_snapshot_or_a_queue() {
+    fn grace_period_is_limited_unless_stream_catches_up() {
         let snapshot = |bytes, chunks: fn(u32) -> u32| {
-            doubted_after(|pace, offset, held, second| {
-                pace.record_news(
+            suspect_after(|pace, offset, held, second| {
+                pace.record_progress(
                     offset,
                     Progress { chunks: chunks(second), ..held },
                     bytes,
@@ -282,10 +307,11 @@ mod tests {
         assert_eq!(snapshot(256 << 10, |second| second), Some(122));
         assert_eq!(snapshot(1 << 10, |second| second), Some(2), "a trickle");
         assert_eq!(snapshot(256 << 10, |second| second % 5), Some(7), "the same chunks again and again");
+
         let checkpoints = |speed: u32| {
-            doubted_after(|pace, offset, held, second| {
+            suspect_after(|pace, offset, held, second| {
                 let signed = held.signed.plus(SECOND * second * speed);
-                pace.record_news(
+                pace.record_progress(
                     offset,
                     Progress { signed, checkpoint: Some(signed), ..held },
                     256,
@@ -295,6 +321,7 @@ mod tests {
             })
         };
         assert_eq!((checkpoints(1), checkpoints(2)), (Some(3), None), "it must gain on the clock");
-        assert_eq!(doubted_after(|pace, _, _, second| pace.record_queued(SECOND * second)), Some(122));
+
+        assert_eq!(suspect_after(|pace, _, _, second| pace.record_queued(SECOND * second)), Some(122));
     }
 }

@@ -8,9 +8,9 @@
 //!   state names another key, the edge ignores that.
 //! - **The statement** that began the current generation. The edge accepts nothing from an earlier one.
 //!
-//! The edge keeps two copies, so that damage to one file costs nothing. Without both, it learns the chain points again
-//! from what it verifies next. It can learn the recovery key again only while it is in the generation in which it was
-//! enrolled. After that, the node must be enrolled anew.
+//! The edge keeps two copies, so that one corrupt file costs nothing. If it loses both, it relearns the chain points
+//! from what it verifies next. It can relearn the recovery key only in the generation in which it was enrolled. After
+//! that, the node must be enrolled again.
 //!
 //! ```text
 //! files `past` and `past.copy`, each replaced as a whole; numbers are little-endian
@@ -43,7 +43,7 @@ use crate::{
     messages::ChainPoint,
 };
 
-/// The edge keeps this many chain points. The newest one is enough, unless the control node has not come that far yet.
+/// How many chain points the edge keeps. The newest is enough, unless the control node has not reached it yet.
 pub(crate) const CHAIN_POINTS_KEPT: usize = 4;
 
 const MAGIC: &[u8; 8] = b"CINPAST1";
@@ -62,6 +62,7 @@ impl FollowerCore {
     pub(super) fn accept_generation(&mut self, begun: &proto::GenerationBegun) -> Result<(), FeedError> {
         let signed =
             SignedGeneration::decode(&begun.signed_encoded).map_err(|error| Fault::malformed("generation", error))?;
+
         if self.held.signed.is_some() {
             self.held.trust.announce(self.held.state.position(), signed)?;
             tracing::warn!(begins = %signed.statement.begins, restored = %signed.statement.restored,
@@ -74,6 +75,7 @@ impl FollowerCore {
     pub(super) fn save_past(&mut self) -> Result<(), FeedError> {
         self.past.pin_recovery_key(&self.held.state);
         self.held.trust.pin(self.past.recovery, self.past.followed_generation());
+
         let Some(files) = &mut self.files else { return Ok(()) };
         files.past.save(&self.past).map_err(FeedError::disk("writing the files `past` and `past.copy`"))
     }
@@ -106,6 +108,7 @@ impl Past {
         self.chain_points.extend(chain_points);
         self.chain_points.sort_by_key(|(position, _)| *position);
         self.chain_points.dedup_by_key(|(position, _)| *position);
+
         let newest = self.chain_points.last().map(|(position, _)| position.generation);
         self.chain_points.retain(|(position, _)| Some(position.generation) == newest);
         let extra = self.chain_points.len().saturating_sub(CHAIN_POINTS_KEPT);
@@ -134,6 +137,7 @@ impl Past {
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let generation = self.generation.as_ref().map(SignedGeneration::encode).unwrap_or_default();
+
         let mut bytes = Vec::with_capacity(512);
         bytes.extend_from_slice(MAGIC);
         bytes.push(u8::from(self.recovery.is_some()));
@@ -142,6 +146,7 @@ impl Past {
         bytes.extend_from_slice(&generation);
         bytes.push(self.chain_points.len() as u8);
         put_chain_points(&mut bytes, &self.chain_points);
+
         let crc = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
         bytes
@@ -152,6 +157,7 @@ impl Past {
         if u32::from_le_bytes(*crc) != crc32c::crc32c(body) {
             return None;
         }
+
         let (known, rest) = body.strip_prefix(MAGIC)?.split_first()?;
         let (recovery, rest) = rest.split_first_chunk::<32>()?;
         let (length, rest) = rest.split_first_chunk::<2>()?;
@@ -160,6 +166,7 @@ impl Past {
         if rest.len() != CHAIN_POINT_BYTES * usize::from(*count) {
             return None;
         }
+
         let generation = match generation {
             [] => None,
             bytes => Some(SignedGeneration::decode(bytes).ok()?),
@@ -179,7 +186,7 @@ impl PastFile {
     /// Opens the files in a directory. A corrupt file is logged and counts as missing.
     pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<(Self, Past)> {
         let mut found = None;
-        let mut whole = true;
+        let mut both_intact = true;
         for name in NAMES {
             let past = read(disk, &dir.join(name))?.map(|bytes| Past::decode(&bytes));
             if past == Some(None) {
@@ -190,12 +197,13 @@ impl PastFile {
                      recovered through replication"
                 );
             }
-            whole &= past.as_ref().is_some_and(Option::is_some);
+            both_intact &= past.as_ref().is_some_and(Option::is_some);
             found = found.or(past.flatten());
         }
+
         let past = found.unwrap_or_default();
         // If a file is missing or corrupt, both are written again at the end of recovery.
-        let written = if whole { past.clone() } else { Past::default() };
+        let written = if both_intact { past.clone() } else { Past::default() };
         Ok((Self { disk: disk.clone(), dir: dir.to_owned(), written }, past))
     }
 
@@ -207,8 +215,11 @@ impl PastFile {
         if self.written == *past {
             return Ok(());
         }
+
         let bytes = past.encode();
-        NAMES.into_iter().try_for_each(|name| self.disk.replace(&self.dir.join(name), &bytes))?;
+        for name in NAMES {
+            self.disk.replace(&self.dir.join(name), &bytes)?;
+        }
         self.written = past.clone();
         Ok(())
     }
@@ -220,6 +231,7 @@ fn read(disk: &Arc<dyn Disk>, path: &Path) -> io::Result<Option<Vec<u8>>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
+
     let mut bytes = vec![0; file.len()?.min(BYTES_MAX) as usize];
     file.read_exact_at(&mut bytes, 0)?;
     Ok(Some(bytes))
@@ -252,11 +264,12 @@ mod tests {
     }
 
     #[test]
-    fn past_round_trips_over_a_restart_and_a_crash_keeps_one_or_the_other() {
+    fn saved_past_survives_restart_and_crash() {
         let mut full = Past { recovery: Some([7; 32]), ..Past::default() };
         full.add_chain_points((1..4).map(|n| (at(1, n * 1024), Hash::from_bytes([n as u8; 32]))));
         let mut later = full.clone();
         later.begin_generation(signed());
+
         for seed in 0..50 {
             let sim = SimDisk::new();
             let disk: Arc<dyn Disk> = Arc::new(sim.clone());
@@ -264,8 +277,10 @@ mod tests {
             disk.create_dir_all(dir).unwrap();
             let (mut file, none) = PastFile::open(&disk, dir).unwrap();
             assert_eq!(none, Past::default());
+
             file.save(&full).unwrap();
             assert_eq!(PastFile::open(&disk, dir).unwrap().1, full);
+
             file.save(&later).unwrap();
             sim.crash(&SimEntropy::new(seed));
             assert_eq!(PastFile::open(&disk, dir).unwrap().1, later);
@@ -273,35 +288,39 @@ mod tests {
     }
 
     #[test]
-    fn past_corrupt_in_one_file_is_read_from_the_other_and_written_anew() {
+    fn corrupt_past_file_is_restored_from_its_copy() {
         let mut past = Past { recovery: Some([7; 32]), ..Past::default() };
         past.begin_generation(signed());
+
         for name in NAMES {
             let sim = SimDisk::new();
             let disk: Arc<dyn Disk> = Arc::new(sim.clone());
             let dir = Path::new("edge");
             disk.create_dir_all(dir).unwrap();
             PastFile::open(&disk, dir).unwrap().0.save(&past).unwrap();
+
             sim.corrupt(&dir.join(name), 20, 1).unwrap();
             let (mut file, found) = PastFile::open(&disk, dir).unwrap();
             assert_eq!(found, past, "{name}");
+
             file.save(&found).unwrap();
             for other in NAMES {
                 assert_eq!(
                     Past::decode(&sim.read(&dir.join(other)).unwrap()),
                     Some(past.clone()),
-                    "{name} was damaged"
+                    "{name} was corrupt"
                 );
             }
         }
     }
 
     #[test]
-    fn past_corrupt_anywhere_counts_as_none() {
+    fn corrupt_past_fails_to_decode() {
         let mut past = Past { recovery: Some([7; 32]), ..Past::default() };
         past.begin_generation(signed());
         let good = past.encode();
         assert_eq!(Past::decode(&good), Some(past));
+
         for offset in 0..good.len() {
             let mut bad = good.clone();
             bad[offset] ^= 1;
@@ -318,6 +337,7 @@ mod tests {
             past.chain_points.iter().map(|(position, _)| position.revision.get()).collect::<Vec<_>>(),
             [20, 24, 28, 32]
         );
+
         past.begin_generation(signed());
         assert_eq!(past.chain_points, [(at(2, 5000), Hash::from_bytes([3; 32]))]);
     }

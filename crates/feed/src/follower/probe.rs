@@ -1,4 +1,4 @@
-//! Asks an upstream for its newest checkpoint, without subscribing.
+//! Requests an upstream's newest checkpoint without subscribing.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,18 +8,18 @@ use wire::internal::{self as proto, SubscribeDown, SubscribeUp, subscribe_down::
 
 use super::FollowerParts;
 
-/// The response waits this long before it is judged. The follower's own stream may bring the same checkpoint just after
-/// the probe.
+/// A response is delayed this long, because the follower's own stream may deliver the same checkpoint just after the
+/// probe.
 pub(super) const GRACE: Duration = Duration::from_millis(250);
-/// An older control node takes a probe for a subscription, and sends changes before the checkpoint. The probe skips
-/// this many messages.
+/// An older control node treats a probe as a subscription, and sends changes before the checkpoint. The probe reads at
+/// most this many messages.
 const MESSAGES_MAX: usize = 32;
 
 /// The response to a probe. Nothing in it is verified.
 #[derive(Debug, Default)]
 pub(super) struct ProbeResponse {
     pub(super) peer: usize,
-    /// None if the upstream could not be reached, or has rejected.
+    /// `None` if the upstream was unreachable or rejected the probe.
     pub(super) welcome: Option<proto::Welcome>,
     pub(super) checkpoint: Option<Bytes>,
 }
@@ -33,9 +33,10 @@ pub(super) fn probe(
     let dial = Arc::clone(&parts.dial);
     let clock = Arc::clone(&parts.clock);
     metrics::counter!("cinnabar_feed_probes_total").increment(1);
+
     Box::pin(async move {
         let mut response = ProbeResponse { peer, ..ProbeResponse::default() };
-        timeout(&*clock, within, ask(&*dial, hello, &mut response)).await;
+        timeout(&*clock, within, request_checkpoint(&*dial, hello, &mut response)).await;
         if response.checkpoint.is_some() {
             clock.sleep(GRACE).await;
         }
@@ -43,15 +44,16 @@ pub(super) fn probe(
     })
 }
 
-/// Fills in `response` as far as the upstream gets. A failure is no news: the follower reports the upstreams that it
-/// really needs.
-async fn ask(
+/// Fills in as much of `response` as the upstream sends. Failures are not logged: the follower only reports errors of
+/// upstreams that it subscribes to.
+async fn request_checkpoint(
     dial: &dyn Dial<SubscribeUp, SubscribeDown>,
     hello: proto::Hello,
     response: &mut ProbeResponse,
 ) -> Option<()> {
     let mut link = dial.dial(response.peer).await.ok()?;
     link.sender.send(SubscribeUp { message: Some(Up::Hello(hello)) }).await.ok()?;
+
     for _ in 0..MESSAGES_MAX {
         match link.receiver.recv().await.ok()?.message? {
             Message::Welcome(welcome) => response.welcome = Some(welcome),

@@ -4,7 +4,7 @@
 //! ```text
 //! offset  bytes  content
 //! 0       1      format: 1
-//! 1       2      length s of the signed statement, little-endian; 0 when the batch goes on in the next entry
+//! 1       2      length s of the signed statement, little-endian; 0 if the batch continues in the next entry
 //! 3       s      an encoded signed statement
 //! 3+s     n      an encoded change set
 //! ```
@@ -36,10 +36,12 @@ pub(crate) fn decode(entry: &Bytes) -> Result<(Bytes, Option<Bytes>), Fault> {
     if format != FORMAT {
         return Err(malformed(format!("format {format}, but this version reads only up to {FORMAT}")));
     }
+
     let end = HEADER + usize::from(u16::from_le_bytes([low, high]));
     if end > entry.len() {
         return Err(malformed("its signature is truncated".into()));
     }
+
     let signed = (end > HEADER).then(|| entry.slice(HEADER..end));
     Ok((entry.slice(end..), signed))
 }
@@ -57,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn log_entry_of_unknown_format_or_cut_off_is_rejected() {
+    fn truncated_or_unknown_log_entry_is_rejected() {
         for bytes in [&b""[..], b"\x01\x00", b"\x02\x00\x00set", b"\x01\x09\x00set"] {
             assert_eq!(decode(&Bytes::from_static(bytes)).unwrap_err().name(), "malformed");
         }

@@ -1,12 +1,12 @@
-//! The start of an edge, which needs no control plane: find the newest state that the disk can prove.
+//! Edge startup: finds the newest verifiable state on disk, without the control plane.
 //!
-//! The start uses the table if its records have the state root of its signed statement, and otherwise the newest
-//! snapshot file that passes the same check. Then it replays the log. Each batch from the log is verified like one from
-//! the network, because a disk is trusted no more than a stream.
+//! Startup uses the table if its records match the signed state root, and otherwise the newest snapshot file that
+//! passes the same check. Then it replays the log. Each batch from the log is verified like one from the network,
+//! because a disk is trusted no more than a stream.
 //!
-//! Corrupt files are set aside and never repaired in place. The [`HighWaterMark`] tells if something that readers
-//! have seen may be missing. In that case the edge publishes nothing until the control plane has proved that all of it
-//! is back.
+//! Corrupt files are moved aside and never repaired in place. The [`HighWaterMark`] shows whether data that readers
+//! have seen may be missing. In that case, the edge publishes nothing until the control plane has proved that the state
+//! is complete again.
 
 use std::{path::Path, sync::Arc};
 
@@ -21,7 +21,7 @@ use types::{Position, UnixMillis};
 
 use super::{
     CoreOptions, CoreParts, VerifiedCheckpoint,
-    core::{Base, ChangeMeters, FollowerCore, MetadataFiles, subtract_skew, wait_for_log},
+    core::{Base, ChangeMetrics, FollowerCore, MetadataFiles, TimeFloor, subtract_skew, wait_for_log},
     mark::{HighWaterMark, MarkFile, STRIDE, StoredMark},
     past::PastFile,
     record,
@@ -33,13 +33,12 @@ use super::{
 use crate::{Fault, FeedError, sign::Trust};
 
 const LOG_DIR: &str = "log";
-/// This many corrupt logs are kept for a person to look at.
-const ASIDE_KEPT: usize = 2;
+/// How many corrupt logs are kept for inspection.
+const CORRUPT_LOGS_KEPT: usize = 2;
 /// The replay reads this many bytes at once.
 const REPLAY_BYTES: usize = 4 << 20;
 
-/// Shows counters that alarms watch before their first event. Prometheus sees an increase only if it knows the number
-/// from before.
+/// Exports the counters used by alerts as zero. Prometheus detects an increase only if it has an earlier sample.
 fn register_counters() {
     for what in ["log", "past", "table", "value", "snapshot"] {
         metrics::counter!("cinnabar_feed_damaged_total", "what" => what).increment(0);
@@ -49,34 +48,38 @@ fn register_counters() {
 }
 
 impl FollowerCore {
-    /// Opens the directory, recovers, and publishes the state that can be proved. It reads everything once, and blocks
-    /// until then.
+    /// Opens the directory, recovers, and publishes the state that can be verified. Blocks while it reads all data
+    /// once.
     ///
     /// # Errors
     /// [`FeedError`] if the disk fails, or if a newer Cinnabar wrote the log or the snapshot file that is needed.
-    /// Damage is no error: the corrupt part is set aside, and the control plane sends the lost data again.
+    /// Corruption is not an error: the corrupt part is moved aside, and the control plane resends the lost data.
     pub fn open(mut options: CoreOptions, mut parts: CoreParts) -> Result<Self, FeedError> {
         register_counters();
+
+        // Open the files.
         let dir = &options.dir;
         parts.disk.create_dir_all(dir).map_err(FeedError::disk("creating the directory"))?;
-        let (mark_file, found) =
+        let (mark_file, stored_mark) =
             MarkFile::open(&parts.disk, dir).map_err(FeedError::disk("opening the high-water mark"))?;
         let (past_file, past) =
             PastFile::open(&parts.disk, dir).map_err(FeedError::disk("opening the files `past` and `past.copy`"))?;
         options.anchor.recovery = options.anchor.recovery.or(past.recovery);
-        let (log, reader, log_whole) = open_log(&options, &parts.disk)?;
+
+        let (log, reader, log_intact) = open_log(&options, &parts.disk)?;
         let snapshots = SnapshotDir::open(parts.disk.clone(), dir.join("snapshots"))
             .map_err(FeedError::snapshot("opening the directory"))?;
         let values = Values::new(options.inline_bytes_max);
         let trust = Trust::new(options.cluster, options.anchor);
         let (table, in_table) = open_table(&mut parts, &values, &trust);
+
         let mut core = Self {
             held: VerifiedState { state: Propagated::empty_with(values.clone()), trust, signed: None },
             log,
             reader,
             snapshots,
             files: Some(MetadataFiles { mark: mark_file, past: past_file }),
-            mark: match &found {
+            mark: match &stored_mark {
                 StoredMark::Mark(mark) => mark.clone(),
                 StoredMark::Nothing | StoredMark::Corrupt => HighWaterMark::default(),
             },
@@ -94,32 +97,36 @@ impl FollowerCore {
             handoff: None,
             log_bytes: 0,
             base: Base::Nothing,
-            wall_floor: (UnixMillis::default(), parts.clock.monotonic()),
-            passed_floor: (UnixMillis::default(), parts.clock.monotonic()),
-            marked: parts.clock.monotonic(),
-            meters: ChangeMeters::register(),
+            wall_floor: TimeFloor::zero(parts.clock.monotonic()),
+            passed_floor: TimeFloor::zero(parts.clock.monotonic()),
+            mark_written_at: parts.clock.monotonic(),
+            meters: ChangeMetrics::register(),
             options,
             parts,
         };
+
+        // Load a base state, replay the log on top of it, and bring the table up to date.
         let in_table = core.choose_base(in_table)?;
         core.follow_time_base();
-        let whole = core.recover(log_whole, found == StoredMark::Corrupt)?;
+        let is_complete = core.recover(log_intact, stored_mark == StoredMark::Corrupt)?;
         core.save_past()?;
-        core.decide_hold(&found, whole)?;
+        core.decide_hold(&stored_mark, is_complete)?;
         if core.held.signed.is_some() && in_table.position() != core.held.state.position() {
             core.table.replace(&in_table, &core.held, &mut *core.parts.tables);
         }
-        core.wall_floor.0 = core.mark.wall.max(core.parts.clock.wall());
-        core.passed_floor.0 = core.mark.passed.unwrap_or_default();
+
+        // Restore what is known about the replica's age.
+        core.wall_floor.time = core.mark.wall.max(core.parts.clock.wall());
+        core.passed_floor.time = core.mark.passed.unwrap_or_default();
         core.restore_checkpoint();
+
         let wall_before = core.mark.wall;
         core.publish_held(false)?;
         core.report_recovery(wall_before);
         Ok(core)
     }
 
-    /// Starts from the table or from a snapshot file, and makes that the held state. Returns the state that is in the
-    /// table afterwards.
+    /// Loads the held state from the table or a snapshot file. Returns the state that is in the table afterwards.
     fn choose_base(&mut self, in_table: TableContent) -> Result<Propagated, FeedError> {
         match in_table {
             // The log must continue the table. If the log begins later, a snapshot file may be newer.
@@ -129,13 +136,14 @@ impl FollowerCore {
                 return Ok(self.held.state.clone());
             }
             TableContent::Empty => {}
-            of_no_use @ (TableContent::Proven(_) | TableContent::Unfinished) => {
+            unusable @ (TableContent::Proven(_) | TableContent::Unfinished) => {
                 // Drop the state first, because its large values would count as lost with the table. Reset the table
                 // before a snapshot file is read, because the large values of that file go into the table at once.
-                drop(of_no_use);
+                drop(unusable);
                 self.table.reset(&mut *self.parts.tables);
             }
         }
+
         let empty = self.held.state.emptied();
         if let Some(held) = self.load_newest_snapshot()? {
             self.base = Base::Snapshot(held.state.position());
@@ -144,25 +152,24 @@ impl FollowerCore {
         Ok(empty)
     }
 
-    /// Tells if the log can continue this state, and if the state is not of an older generation than the edge has
-    /// followed.
+    /// Whether the log can continue this state, and the state's generation is not older than the one last followed.
     fn log_continues(&self, held: &VerifiedState) -> bool {
         held.state.position().revision.get() + 1 >= self.reader.first_index()
             && held.state.generation() >= self.past.followed_generation()
     }
 
-    /// Replays the log on top of the held state. Returns true if the result surely has everything that was ever
-    /// published.
-    fn recover(&mut self, log_whole: bool, mark_lost: bool) -> Result<bool, FeedError> {
+    /// Replays the log on top of the held state. Returns true if the result is known to contain everything that was
+    /// ever published.
+    fn recover(&mut self, log_intact: bool, mark_lost: bool) -> Result<bool, FeedError> {
         let base = self.held.state.position();
-        let mut whole = log_whole;
+        let mut is_complete = log_intact;
         if !self.log_continues(&self.held) {
             tracing::error!(
                 base = %base,
                 log_begins = self.reader.first_index(),
                 "there is a gap between the stored state and the log; the control plane will send the missing changes"
             );
-            whole = false;
+            is_complete = false;
         } else if let Err(fault) = self.replay_log() {
             tracing::error!(
                 error = &fault as &dyn std::error::Error,
@@ -170,28 +177,30 @@ impl FollowerCore {
                 "part of the local log failed verification; the control plane will resend it"
             );
             fault.count_rejection();
-            whole = false;
+            is_complete = false;
         }
-        // The log must end where the state ends, because the next entry follows there. So cut off an unfinished batch,
-        // or restart the log behind the state.
+
+        // The log must end where the state ends, because the next entry follows there. So truncate an unfinished batch,
+        // or restart the log after the state.
         let end = self.held.state.position().revision.get() + 1;
-        if whole && self.reader.next_index() > end {
+        if is_complete && self.reader.next_index() > end {
             wait_for_log("discarded an incomplete batch", |done| self.log.truncate_from(end, done))?;
-        } else if self.reader.next_index() != end || !whole {
-            // Without a mark, nobody knows if this log once had more entries.
-            whole &= !mark_lost && self.reaches_mark(self.reader.next_index());
+        } else if self.reader.next_index() != end || !is_complete {
+            // Without a mark, it is unknown whether this log once had more entries.
+            is_complete &= !mark_lost && self.reaches_mark(self.reader.next_index());
             if self.held.signed.is_some() {
                 self.write_snapshot()?;
             }
-            if !whole {
+            if !is_complete {
                 self.set_log_aside()?;
             }
             self.restart_log()?;
         }
-        Ok(whole && self.reaches_mark(end))
+
+        Ok(is_complete && self.reaches_mark(end))
     }
 
-    /// Tells if the entries before `index` reach the position that was durable when the mark was written.
+    /// Whether the entries before `index` reach the position that was durable when the mark was written.
     fn reaches_mark(&self, index: u64) -> bool {
         self.mark.position == Position::default() || index > self.mark.position.revision.get()
     }
@@ -207,38 +216,41 @@ impl FollowerCore {
             if entries.is_empty() {
                 return Err(Fault::Malformed { what: "edge log", detail: format!("entry {index} is missing") });
             }
+
             for (at, entry) in entries {
                 index = at + 1;
                 replayed += entry.len() as u64;
                 let (set, signed) = record::decode(&entry)?;
                 // Copy the change set, because a slice would keep the whole block in memory.
                 sets.push(read_change_set(Bytes::copy_from_slice(&set))?);
+
                 let Some(signed) = signed else { continue };
                 self.advance_held(verify_batch(&self.held, &sets, &signed)?, &sets);
                 sets.clear();
                 self.table.spill_values();
             }
         }
+
         self.log_bytes = replayed;
         Ok(())
     }
 
-    /// Decides if readers may have seen more than the held state has. If so, the mark records it for the next start
-    /// too.
-    fn decide_hold(&mut self, found: &StoredMark, whole: bool) -> Result<(), FeedError> {
-        let hold = match found {
+    /// Puts publishing on hold if readers may have seen more than the held state has. The hold is stored in the mark,
+    /// so that it survives a restart.
+    fn decide_hold(&mut self, stored_mark: &StoredMark, is_complete: bool) -> Result<(), FeedError> {
+        let hold = match stored_mark {
             _ if mutation::is_on(Mutation::MarkForgotten) => None,
             StoredMark::Nothing => None,
-            StoredMark::Mark(_) if whole => self.mark.hold,
-            // The mark's time is void.
+            StoredMark::Mark(_) if is_complete => self.mark.hold,
+            // The mark's time predates a restore or a time reset, so it is meaningless.
             StoredMark::Mark(mark) if mark.position < self.time_base => Some(self.parts.clock.wall()),
             StoredMark::Mark(mark) => Some(mark.hold.unwrap_or_default().max(mark.time.plus(STRIDE))),
-            StoredMark::Corrupt if whole => None,
-            // Nobody knows what was published. Wait for a change or a checkpoint that the control plane makes from now
-            // on.
+            StoredMark::Corrupt if is_complete => None,
+            // It is unknown what was published. Wait for a change or a checkpoint from after this moment.
             StoredMark::Corrupt => Some(self.parts.clock.wall()),
         };
-        if hold != self.mark.hold || *found == StoredMark::Corrupt {
+
+        if hold != self.mark.hold || *stored_mark == StoredMark::Corrupt {
             self.mark.hold = hold;
             if let Some(files) = &mut self.files {
                 files.mark.write(&self.mark).map_err(FeedError::disk("writing the high-water mark"))?;
@@ -247,16 +259,20 @@ impl FollowerCore {
         Ok(())
     }
 
-    /// Takes the last checkpoint from before the restart, if it still verifies.
+    /// Restores the last checkpoint from before the restart, if it still verifies.
     fn restore_checkpoint(&mut self) {
-        let Some(encoded) = self.mark.checkpoint.clone().filter(|_| self.held.signed.is_some()) else { return };
+        if self.held.signed.is_none() {
+            return;
+        }
+        let Some(encoded) = self.mark.checkpoint.clone() else { return };
+
         match verify_checkpoint(&self.held, UnixMillis::default(), &encoded)
             .or_else(|fault| verify_former_checkpoint(&self.held, &encoded).ok_or(fault))
         {
             Ok(checkpoint) => {
                 self.proven_time = self.proven_time.max(checkpoint.statement.time);
-                self.wall_floor.0 = self.wall_floor.0.max(subtract_skew(checkpoint.statement.time));
-                self.passed_floor.0 = self.passed_floor.0.max(subtract_skew(checkpoint.statement.time));
+                self.wall_floor.time = self.wall_floor.time.max(subtract_skew(checkpoint.statement.time));
+                self.passed_floor.time = self.passed_floor.time.max(subtract_skew(checkpoint.statement.time));
                 self.checkpoint = Some(checkpoint);
             }
             Err(fault) => {
@@ -278,6 +294,7 @@ impl FollowerCore {
             };
             self.parts.publish.checkpoint(seen);
         }
+
         tracing::info!(
             position = %self.held.state.position(),
             base = ?self.base,
@@ -296,27 +313,29 @@ impl FollowerCore {
     }
 }
 
-/// Opens the table and checks its content, which means to read all of it once. A corrupt table is set aside.
+/// Opens the table and verifies it, which reads all of it once. A corrupt table is moved aside.
 fn open_table(parts: &mut CoreParts, values: &Arc<Values>, trust: &Trust) -> (Option<Box<dyn Table>>, TableContent) {
-    let mut load = TableLoader::new(values);
-    let opened = match parts.tables.open(&mut |key, value| load.visit(key, value)) {
+    let mut loader = TableLoader::new(values);
+    let opened = match parts.tables.open(&mut |key, value| loader.visit(key, value)) {
         Ok(opened) => opened,
         Err(source) => {
             report_corrupt_table(&FeedError::Table { operation: "was opened", source });
             return (None, TableContent::Empty);
         }
     };
+
     if let Some(source) = opened.corruption {
         report_corrupt_table(&FeedError::Table { operation: "was read at startup", source });
-        drop(load);
-        values.begin_anew(None);
+        drop(loader);
+        values.reset(None);
         return (Some(opened.table), TableContent::Empty);
     }
-    let content = load.verify_content(trust).unwrap_or_else(|why| {
-        if let FeedError::Fault(fault) = &why {
+
+    let content = loader.verify_content(trust).unwrap_or_else(|error| {
+        if let FeedError::Fault(fault) = &error {
             fault.count_rejection();
         }
-        report_corrupt_table(&why);
+        report_corrupt_table(&error);
         // The caller resets the table, as it does with an unfinished one.
         TableContent::Unfinished
     });
@@ -336,10 +355,13 @@ fn open_log(options: &CoreOptions, disk: &Arc<dyn Disk>) -> Result<(LogWriter, L
     let failed = FeedError::log("was opened");
     let open = || {
         let mut log = LogOptions::new(options.dir.join(LOG_DIR));
-        // Only a start reads this log, so a cache would never be used.
-        (log.name, log.segment_bytes, log.cache_bytes_max) = ("feed", options.segment_bytes, 0);
+        log.name = "feed";
+        log.segment_bytes = options.segment_bytes;
+        // This log is only read at startup, so a cache would never be used.
+        log.cache_bytes_max = 0;
         LogWriter::open(disk.clone(), log, options.drive)
     };
+
     match open() {
         Ok((log, reader)) => Ok((log, reader, true)),
         Err(error @ LogError::Corrupt { .. }) => {
@@ -353,16 +375,18 @@ fn open_log(options: &CoreOptions, disk: &Arc<dyn Disk>) -> Result<(LogWriter, L
     }
 }
 
-/// Moves the log's directory to the next free name. It empties the oldest of the directories that were moved before.
+/// Renames the log directory to the next free name, and empties the oldest directories that were moved aside.
 fn set_aside(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), FeedError> {
     let failed = FeedError::disk("moving a corrupt log aside");
     let number = |name: &String| name.strip_prefix("log.damaged-").and_then(|number| number.parse::<u64>().ok());
     let mut numbers: Vec<u64> = disk.list(dir).map_err(failed)?.iter().filter_map(number).collect();
     numbers.sort_unstable();
+
     let name = |number: u64| dir.join(format!("log.damaged-{number}"));
     let next = numbers.last().map_or(1, |last| last + 1);
     disk.rename(&dir.join(LOG_DIR), &name(next)).map_err(failed)?;
-    for old in numbers.iter().rev().skip(ASIDE_KEPT - 1) {
+
+    for old in numbers.iter().rev().skip(CORRUPT_LOGS_KEPT - 1) {
         // The empty directory stays. It needs almost no space.
         for file in disk.list(&name(*old)).map_err(failed)? {
             disk.remove_file(&name(*old).join(file)).map_err(failed)?;

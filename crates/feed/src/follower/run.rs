@@ -1,12 +1,12 @@
-//! The async loop around the [`FollowerCore`]: choose an upstream, follow its stream (`stream.rs`), and begin again
-//! when that ends.
+//! The async loop around the [`FollowerCore`]: choose an upstream, follow its stream (`stream.rs`), and start over when
+//! the stream closes.
 //!
-//! If a stream fails, the follower dials the next upstream at once. It pauses only after all have failed in turn
+//! If a stream fails, the follower dials the next upstream at once. It backs off only after all have failed in turn
 //! ([`UpstreamSelector`]).
 //!
 //! **Concurrency**: one task, which also does the core's blocking work. So a change is read, verified, synced and
-//! published without a hop between threads, and the task needs a thread of its own. Only snapshot files are written
-//! elsewhere, where [`Offload`] says. A token stops the follower, which then closes all files.
+//! published without a hop between threads, and the task needs a dedicated thread. Only snapshot files are written
+//! elsewhere, through [`Offload`]. A cancellation token stops the follower, which then closes all files.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,23 +26,23 @@ use super::{
 use crate::{Acks, FeedError, Offload, SignReport, blocking::run_blocking};
 
 /// The follower sleeps for at most this long before it checks the mark.
-const PAUSE: Duration = Duration::from_secs(30);
+const MARK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug)]
 pub struct FollowerOptions {
     pub cluster: ClusterId,
     /// The id of this node in the registry.
     pub node: NodeId,
-    /// The highest feature level that this node knows.
+    /// The highest feature level that this node supports.
     pub level: FeatureLevel,
-    /// A stream that brings nothing new for this long is dropped, unless another upstream has nothing newer either.
+    /// A stream that delivers nothing new for this long is closed, unless another upstream has nothing newer either.
     pub silence_max: Duration,
     /// The follower leaves an upstream within this time if another one has newer data. The time doubles whenever all of
     /// them were too slow, up to [`FollowerOptions::silence_max`].
     pub quiet_max: Duration,
-    /// The first wait is random and at most about this long. The limit doubles with each failure.
+    /// The approximate upper bound of the first, random backoff. The bound doubles with each failure.
     pub backoff_min: Duration,
-    /// No wait is longer than this, unless a peer asks for it.
+    /// The longest backoff, unless a peer requests a longer one.
     pub backoff_max: Duration,
 }
 
@@ -60,20 +60,20 @@ impl FollowerOptions {
     }
 }
 
-/// The connections of a follower to the rest of the edge.
+/// The dependencies of a [`Follower`].
 pub struct FollowerParts {
     /// Opens streams to relays and control nodes.
     pub dial: Arc<dyn Dial<SubscribeUp, SubscribeDown>>,
     pub clock: Arc<dyn Clock>,
-    /// The randomness for the waits.
+    /// The source of jitter.
     pub entropy: Arc<dyn Entropy>,
     /// Writes snapshot files in the background.
     pub offload: Arc<dyn Offload>,
-    /// Tells which key epochs the node already has.
+    /// Reports which key epochs the node already has.
     pub keys: Arc<dyn KeyReceiver>,
 }
 
-/// Follows the chain until it is told to stop.
+/// Follows the chain until it is cancelled.
 pub struct Follower {
     pub(super) options: FollowerOptions,
     pub(super) parts: FollowerParts,
@@ -87,7 +87,7 @@ pub struct Follower {
     revocation: CancellationToken,
 }
 
-/// The end of a stream.
+/// Why a stream closed.
 pub(super) enum StreamEnd {
     Failed(FeedError),
     /// The follower has left the upstream with this name.
@@ -103,10 +103,11 @@ impl From<FeedError> for StreamEnd {
 }
 
 impl Follower {
-    /// Makes a follower around a core that has recovered.
+    /// Creates a follower around a recovered core.
     pub fn new(core: FollowerCore, options: FollowerOptions, parts: FollowerParts) -> Self {
         let mut status = FollowerStatus::default();
         status.record_progress(&core, SyncState::Alone);
+
         let mut upward = Upward::new(&options, &parts);
         if let Some(handoff) = &core.handoff {
             upward.reporter.streams = handoff.streams.clone();
@@ -126,7 +127,7 @@ impl Follower {
         }
     }
 
-    /// Makes the follower tell each upstream about the node's keepers and condition, and about every change of them.
+    /// Reports the node's keepers and condition to each upstream, initially and on every change.
     #[must_use]
     pub fn reporting(
         mut self,
@@ -169,36 +170,42 @@ impl Follower {
     /// Follows until `stop` is cancelled, then closes all files. It blocks its thread whenever it writes to the disk.
     ///
     /// # Errors
-    /// [`FeedError::Log`], [`FeedError::Disk`], [`FeedError::Snapshot`] or [`FeedError::Table`]: the core cannot go on,
-    /// and its owner must open a new [`FollowerCore`]. Everything that was published stays valid.
+    /// [`FeedError::Log`], [`FeedError::Disk`], [`FeedError::Snapshot`] or [`FeedError::Table`]: the core cannot
+    /// continue, and its owner must open a new [`FollowerCore`]. Everything that was published stays valid.
     pub async fn run(mut self, stop: CancellationToken) -> Result<(), FeedError> {
         let Some(error) = stop.run_until_cancelled(Box::pin(self.run_streams())).await else {
-            self.hooks.iter_mut().for_each(|hook| hook.end());
+            for hook in &mut self.hooks {
+                hook.end();
+            }
             return self.core.close();
         };
+
         self.report_loss(&error);
         if let Some(running) = self.snapshot.take() {
-            // The owner opens the directory again now, and nobody else may write there then. The file is good, but it
-            // is too late to cut the log. After a stop, the process ends anyway, and should not wait for this.
+            // The owner is about to reopen the directory, so the snapshot writer must finish first. Its file is valid,
+            // but it is too late to truncate the log. A normal stop skips this wait, since the process exits anyway.
             let _ = running.await;
         }
         Err(error)
     }
 
-    /// Opens one stream after another, until the core cannot go on. The core never awaits, so this is safe to cancel.
+    /// Opens one stream after another, until the core fails. The core never awaits, so this is safe to cancel.
     async fn run_streams(&mut self) -> FeedError {
-        let mut chosen = None;
+        let mut chosen: Option<usize> = None;
         loop {
             if let Err(error) = self.core.write_mark_if_due() {
                 return error;
             }
+
+            // Choose an upstream, unless the last stream was left for a specific one.
             let peers = self.parts.dial.peers();
             self.upstreams.resize(peers);
-            // The list may have become shorter since the choice.
-            let peer = chosen
-                .take()
-                .filter(|peer| *peer < peers)
-                .unwrap_or_else(|| self.upstreams.choose(self.parts.clock.monotonic()));
+            let peer = match chosen.take() {
+                // The list may have shrunk since the choice.
+                Some(peer) if peer < peers => peer,
+                _ => self.upstreams.choose(self.parts.clock.monotonic()),
+            };
+
             let (end, record) = self.run_stream(peer).await;
             self.core.forget_stream();
             let error = match end {
@@ -223,14 +230,16 @@ impl Follower {
                     continue;
                 }
             };
+
+            // Record the failure, and back off unless a better upstream is known.
             self.report_loss(&error);
             let now = self.parts.clock.monotonic();
             let failures = self.upstreams.record_end(peer, &error, record, now, self.parts.entropy.number());
-            if chosen.is_none()
-                && let Err(error) =
-                    self.pause(now + self.backoff(failures).max(self.upstreams.requested_wait(now))).await
-            {
-                return error;
+            if chosen.is_none() {
+                let delay = self.backoff(failures).max(self.upstreams.requested_wait(now));
+                if let Err(error) = self.pause(now + delay).await {
+                    return error;
+                }
             }
         }
     }
@@ -238,21 +247,22 @@ impl Follower {
     /// Runs one stream, from dialling to its end.
     async fn run_stream(&mut self, peer: usize) -> (StreamEnd, StreamRecord) {
         let dialled = timeout(&*self.parts.clock, self.options.silence_max, self.parts.dial.dial(peer)).await;
-        let unanswered = || Err(DialError { peer: format!("upstream {}", peer + 1), source: "no response".into() });
-        match dialled.unwrap_or_else(unanswered) {
+        let timed_out = || Err(DialError { peer: format!("upstream {}", peer + 1), source: "no response".into() });
+        match dialled.unwrap_or_else(timed_out) {
             Ok(link) => self.follow_link(link, peer).await,
             Err(error) => (FeedError::Dial(error).into(), StreamRecord::default()),
         }
     }
 
-    /// Waits between two streams. The control plane may be away for days, so this also keeps the mark up to date.
+    /// Waits between two streams. The control plane may be unreachable for days, so this also keeps the mark current.
     async fn pause(&mut self, until: Duration) -> Result<(), FeedError> {
         loop {
-            let rest = until.saturating_sub(self.parts.clock.monotonic());
-            if rest.is_zero() {
+            let remaining = until.saturating_sub(self.parts.clock.monotonic());
+            if remaining.is_zero() {
                 return Ok(());
             }
-            self.parts.clock.sleep(rest.min(PAUSE)).await;
+
+            self.parts.clock.sleep(remaining.min(MARK_CHECK_INTERVAL)).await;
             self.core.write_mark_if_due()?;
         }
     }
@@ -275,7 +285,7 @@ impl Follower {
                 self.core.cut_log()
             }
             Err(error) => {
-                // The log is not cut. The next snapshot is tried after as much new log again.
+                // The log is not truncated. The next attempt follows after another `snapshot_every_bytes` of log.
                 metrics::counter!("cinnabar_feed_snapshot_failures_total").increment(1);
                 tracing::error!(
                     error = &error as &dyn std::error::Error,
@@ -293,7 +303,7 @@ impl Follower {
         }
     }
 
-    /// Returns a random wait, so that a thousand edges do not come back at once. Its limit doubles with each failure.
+    /// Returns a random delay, so that a thousand edges do not reconnect at once. Its limit doubles with each failure.
     fn backoff(&self, failures: u32) -> Duration {
         let bound = Backoff::new(self.options.backoff_min, self.options.backoff_max).pause_after(failures);
         jitter_between(Duration::ZERO, bound, self.parts.entropy.number())

@@ -1,8 +1,6 @@
-//! The core's view of the node at the other end of its stream: how far it is trusted, and how a snapshot from it
-//! advances.
+//! The core's view of its upstream: how far it is trusted, and the progress of a snapshot from it.
 //!
-//! Signatures keep a relay from forging data or freshness. The rules here keep it from doing harm with what nobody
-//! signs.
+//! Signatures keep a relay from forging data or freshness. The rules here keep it from abusing unsigned messages.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -15,7 +13,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// The progress of an edge that needs a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotProgress {
-    /// The upstream serves others first. Place 1 is the next.
+    /// The upstream serves other edges first. `place` is 1 for the next in line.
     Queued {
         place: u32,
     },
@@ -37,19 +35,19 @@ impl fmt::Display for SnapshotProgress {
 #[derive(Default)]
 pub(super) struct Sender {
     pub(super) is_relay: bool,
-    /// The place in its queue, until it sends something else of the chain.
-    pub(super) place: Option<u32>,
-    /// This is true between the beginning of a snapshot on this stream and its end.
+    /// This edge's position in the upstream's snapshot queue, until chain data arrives.
+    pub(super) queue_position: Option<u32>,
+    /// Whether a snapshot is in progress on this stream.
     pub(super) sends_snapshot: bool,
     withholds_keys: bool,
     /// The monotonic time at which progress was last logged.
-    logged: Option<Duration>,
+    logged_at: Option<Duration>,
 }
 
 impl Sender {
-    /// Notes the beginning of a snapshot. A relay that began again and again could look alive for ever.
+    /// Records the start of a snapshot. A relay that kept restarting one could appear alive forever.
     pub(super) fn begin_snapshot(&mut self) -> Result<(), Fault> {
-        self.place = None;
+        self.queue_position = None;
         if std::mem::replace(&mut self.sends_snapshot, true) && self.is_relay {
             return Err(Fault::Protocol("a snapshot started before the previous one finished"));
         }
@@ -58,13 +56,13 @@ impl Sender {
 }
 
 impl FollowerCore {
-    /// Prepares for a new stream. The edge's configuration must say if it comes from a relay, because a relay could
-    /// deny it.
+    /// Prepares for a new stream. `is_relay` must come from the edge's configuration, because a relay could lie about
+    /// it.
     pub fn begin_stream(&mut self, is_relay: bool) {
         self.sender = Sender { is_relay, ..Sender::default() };
     }
 
-    /// Hands the held state to `relay`, and from now on everything that this core verifies.
+    /// Passes the held state to `relay`, and from now on everything that this core verifies.
     pub fn feed_relay(&mut self, relay: Arc<Relay>) {
         relay.fanout.drop_cuts();
         if let Some(signed) = &self.held.signed {
@@ -74,33 +72,40 @@ impl FollowerCore {
         if let Some(checkpoint) = &self.checkpoint {
             relay.fanout.add_checkpoint(checkpoint);
         }
+
         self.relay = Some(relay);
     }
 
-    /// Returns the progress of the snapshot that the current stream brings, if it brings one.
+    /// Returns the progress of the current stream's snapshot, if there is one.
     pub fn progress(&self) -> Option<SnapshotProgress> {
-        let receiving = self.builder.as_ref().filter(|_| self.sender.sends_snapshot).map(SnapshotBuilder::resume);
-        let receiving =
-            receiving.map(|resume| SnapshotProgress::Receiving { chunks: resume.next_chunk, of: resume.chunks });
-        self.sender.place.map(|place| SnapshotProgress::Queued { place }).or(receiving)
+        if let Some(place) = self.sender.queue_position {
+            return Some(SnapshotProgress::Queued { place });
+        }
+        if !self.sender.sends_snapshot {
+            return None;
+        }
+
+        let resume = self.builder.as_ref().map(SnapshotBuilder::resume)?;
+        Some(SnapshotProgress::Receiving { chunks: resume.next_chunk, of: resume.chunks })
     }
 
     pub(super) fn log_progress(&mut self) {
         let Some(progress) = self.progress() else { return };
         let now = self.parts.clock.monotonic();
-        if self.sender.logged.is_none_or(|logged| now.saturating_sub(logged) >= LOG_INTERVAL) {
-            self.sender.logged = Some(now);
+        if self.sender.logged_at.is_none_or(|logged_at| now.saturating_sub(logged_at) >= LOG_INTERVAL) {
+            self.sender.logged_at = Some(now);
             tracing::info!("{progress}");
         }
     }
 
-    /// Takes away all signs of life from a relay that has sent changes or checkpoints without the keys for them, until
-    /// the keys come. Such a stream is of no use, and neither a queue nor a snapshot may excuse it.
-    pub(super) fn discount_if_keys_withheld(&mut self, has_moved: bool, handled: &mut HandleOutcome) {
-        let is_suspect = self.sender.is_relay && (has_moved || self.sender.withholds_keys);
+    /// Treats a relay as silent if it has sent changes or checkpoints without their keys, until the keys arrive. Such a
+    /// stream is useless, so neither a queue nor a snapshot earns it a grace period.
+    pub(super) fn discount_if_keys_withheld(&mut self, has_advanced: bool, outcome: &mut HandleOutcome) {
+        let is_suspect = self.sender.is_relay && (has_advanced || self.sender.withholds_keys);
         self.sender.withholds_keys = is_suspect && self.parts.keys.lacks_epochs();
         if self.sender.withholds_keys {
-            (handled.fresh, handled.queued) = (false, false);
+            outcome.fresh = false;
+            outcome.queued = false;
         }
     }
 }

@@ -1,5 +1,4 @@
-//! Whole copies of the state on an edge: snapshots that a control node sends, and the snapshot files below which the
-//! log is cut.
+//! Snapshots on an edge: those received from an upstream, and the snapshot files that allow the log to be truncated.
 
 use std::{mem, sync::Arc};
 
@@ -29,6 +28,7 @@ const SNAPSHOTS_KEPT: usize = 2;
 impl FollowerCore {
     pub(super) fn begin_receiving(&mut self, begin: &proto::SnapshotBegin) -> Result<(), FeedError> {
         self.sender.begin_snapshot()?;
+
         // A snapshot that is smaller than the held state passes even if memory is full. See `check_limits`.
         let bytes_max = self.options.index_bytes_max.max(self.held.state.bytes());
         let builder =
@@ -47,26 +47,30 @@ impl FollowerCore {
     pub(super) fn receive_chunk(
         &mut self,
         chunk: &proto::SnapshotChunk,
-        handled: &mut HandleOutcome,
+        outcome: &mut HandleOutcome,
     ) -> Result<(), FeedError> {
         let builder =
             self.builder.as_mut().ok_or(Fault::Protocol("a snapshot chunk arrived before the snapshot began"))?;
         // One wrong chunk makes the whole snapshot suspect, so drop the earlier chunks too.
         builder.add_chunk(chunk).inspect_err(|_| self.builder = None)?;
+
         self.table.spill_values();
-        handled.fresh = true;
+        outcome.fresh = true;
         Ok(())
     }
 
-    /// Installs a complete snapshot: make its file durable, restart the log behind it, then publish it.
-    pub(super) fn install_snapshot(&mut self, handled: &mut HandleOutcome) -> Result<(), FeedError> {
+    /// Installs a complete snapshot: makes its file durable, restarts the log after it, then publishes it.
+    pub(super) fn install_snapshot(&mut self, outcome: &mut HandleOutcome) -> Result<(), FeedError> {
         let builder = self.builder.take().ok_or(Fault::Protocol("a snapshot ended before it began"))?;
         // The held state may have moved on since the snapshot began.
         self.check_newer(builder.position())?;
         self.sender.sends_snapshot = false;
-        // Nobody signs these. With false ones, every honest upstream would take this edge for a fork.
+
+        // Chain points are not signed. With forged ones, every honest upstream would treat this edge as a fork.
         let is_trusted = !self.sender.is_relay || mutation::is_on(Mutation::RelayPointsBelieved);
         let chain_points = if is_trusted { builder.chain_points() } else { Vec::new() };
+
+        // Verify the snapshot as a whole.
         let (state, signed) = builder.finish(self.newest_time())?;
         let mut verified = verify_state(state, &self.held.trust, &signed)?;
         if mutation::is_on(Mutation::SnapshotPutOnTop) {
@@ -74,16 +78,19 @@ impl FollowerCore {
         }
         self.check_limits(&self.held.state, &verified.state)?;
         let begun = read_generation_start(&verified.state, verified.state.generation())?;
+
+        // Pass it to the relay and the standby before touching the disk.
         if let Some(relay) = &self.relay {
             relay.replace(&verified.state, Bytes::copy_from_slice(&signed));
         }
         self.hand_off(&verified);
-        handled.fresh = true;
+        outcome.fresh = true;
         if self.is_standby() {
             self.enforce_in_memory(StagedChanges::new(verified));
             return Ok(());
         }
 
+        // Make it durable.
         let timed = self.time_disk_work();
         let before = mem::replace(&mut self.held, verified);
         if let Err(error) = self.write_snapshot().and_then(|()| self.restart_log()) {
@@ -97,25 +104,27 @@ impl FollowerCore {
         self.past.add_chain_points(chain_points);
         self.save_past()?;
         drop(timed);
+
         self.parts.publish.verified(self.held.state.position());
-        // The mark needs the new position before this is published. Nobody signs a snapshot's time, so after damage
-        // only the position tells if the content of the snapshot is back.
+        // The mark needs the new position before publishing. A snapshot's time is not signed, so after corruption only
+        // the position shows whether its content has been recovered.
         self.write_mark()?;
-        handled.acknowledge = self.publish_held(false)?.or(handled.acknowledge);
+        outcome.acknowledge = self.publish_held(false)?.or(outcome.acknowledge);
         self.table.replace(&before.state, &self.held, &mut *self.parts.tables);
         tracing::info!(position = %self.held.state.position(), "snapshot installed");
         Ok(())
     }
 
-    /// Returns the state of the newest snapshot file whose records have the state root of its signed statement.
+    /// Returns the state of the newest snapshot file whose records match the signed state root.
     pub(super) fn load_newest_snapshot(&mut self) -> Result<Option<VerifiedState>, FeedError> {
         for order in self.snapshots.orders().map_err(FeedError::snapshot("listing"))? {
             let opened = match self.snapshots.read(order) {
-                // This file is not corrupt. To go back to an older one would silently drop what the newer Cinnabar has
+                // This file is not corrupt. Falling back to an older one would silently drop what the newer version
                 // received.
                 Err(source @ SnapshotError::Newer { .. }) => return Err(FeedError::snapshot("reading")(source)),
                 opened => opened.map_err(FeedError::snapshot("reading")),
             };
+
             match opened.and_then(|reader| self.load_snapshot(reader)) {
                 Ok(held) => return Ok(Some(held)),
                 Err(error) => {
@@ -134,6 +143,7 @@ impl FollowerCore {
     fn load_snapshot(&mut self, mut reader: SnapshotReader) -> Result<VerifiedState, FeedError> {
         let failed = FeedError::snapshot("reading");
         let (head, signed) = head::decode("snapshot file", reader.meta().clone())?;
+
         let mut loading = self.held.state.emptied().load();
         while let Some(chunk) = reader.next_chunk().map_err(failed)? {
             for (key, value) in chunk {
@@ -141,6 +151,7 @@ impl FollowerCore {
             }
             self.table.spill_values();
         }
+
         Ok(verify_state(loading.finish(head), &Trust::new(self.options.cluster, self.options.anchor), &signed)?)
     }
 
@@ -148,19 +159,20 @@ impl FollowerCore {
     pub(super) fn write_snapshot(&self) -> Result<(), FeedError> {
         let Some(job) = self.snapshot_job() else { return Ok(()) };
         let order = snapshot_order(job.run()?);
+
         let failed = FeedError::snapshot("removing old files");
-        // Files of later positions cannot be used, or this one would not be needed. They must not push it out.
+        // Files at later positions are unusable, or this one would not be needed. They must not evict it.
         let later = self.snapshots.orders().map_err(failed)?.iter().filter(|other| **other > order).count();
         self.snapshots.keep_newest(later + SNAPSHOTS_KEPT).map_err(failed)
     }
 
-    /// Tells if the log has grown enough for a new snapshot file.
+    /// Whether the log has grown enough for a new snapshot file.
     pub fn snapshot_due(&self) -> bool {
         self.log_bytes >= self.options.snapshot_every_bytes && self.held.signed.is_some()
     }
 
-    /// Returns the work that writes a snapshot file of the held state. It may run while the core goes on. None if
-    /// nothing is held.
+    /// Returns a job that writes a snapshot file of the held state, or `None` if there is no state. The job may run
+    /// concurrently with the core.
     pub fn snapshot_job(&self) -> Option<SnapshotJob> {
         let signed = self.held.signed.as_ref()?.encode();
         Some(SnapshotJob {
@@ -171,19 +183,19 @@ impl FollowerCore {
         })
     }
 
-    /// Like [`FollowerCore::snapshot_job`], for a snapshot that is due. The next one is due after as much new log
-    /// again.
+    /// Like [`FollowerCore::snapshot_job`], but also resets the count of log bytes towards the next snapshot.
     pub fn begin_snapshot(&mut self) -> Option<SnapshotJob> {
         self.log_bytes = 0;
         self.snapshot_job()
     }
 
-    /// Cuts the log after a snapshot file was written. The log goes back to the older of the two files, so that a start
-    /// still works if the newer one is corrupt.
+    /// Truncates the log after a snapshot file was written. The log still reaches back to the older of the two files,
+    /// so that startup works if the newer one is corrupt.
     pub fn cut_log(&mut self) -> Result<(), FeedError> {
         let _timed = self.time_disk_work();
         let failed = FeedError::snapshot("listing");
         self.snapshots.keep_newest(SNAPSHOTS_KEPT).map_err(failed)?;
+
         let orders = self.snapshots.orders().map_err(failed)?;
         let generation = u128::from(self.held.state.generation().get());
         let kept: Vec<u128> = orders.into_iter().filter(|order| order >> 64 == generation).collect();
@@ -193,10 +205,10 @@ impl FollowerCore {
         }
     }
 
-    /// Empties the log, which then continues behind the held state.
+    /// Empties the log, which then continues after the held state.
     pub(super) fn restart_log(&mut self) -> Result<(), FeedError> {
         // One durable operation empties the log and moves it to its new index. After a crash, the log is either
-        // unchanged or continues behind the held state. It is never empty at an index that connects to nothing.
+        // unchanged or continues after the held state. It is never empty at an index that connects to nothing.
         self.purge_before(self.held.state.position().revision.get() + 1)?;
         self.log_bytes = 0;
         Ok(())
@@ -212,7 +224,7 @@ fn snapshot_order(position: Position) -> u128 {
     u128::from(position.generation.get()) << 64 | u128::from(position.revision.get())
 }
 
-/// The work of writing one snapshot file and reading it back.
+/// Writes one snapshot file and reads it back.
 pub struct SnapshotJob {
     disk: Arc<dyn Disk>,
     dir: SnapshotDir,
@@ -237,13 +249,17 @@ impl SnapshotJob {
                 .remove_file(&self.dir.path(order))
                 .map_err(FeedError::disk("removing a corrupt snapshot file"))?;
         }
+
         let meta = head::encode(&self.state.head(), [&self.signed[..]]);
         let mut writer = self.dir.create(order, &meta).map_err(FeedError::snapshot("creating"))?;
         for (key, content) in self.state.records() {
-            let unread = FeedError::snapshot("reading a large value");
-            writer.put(key.as_bytes(), &content.bytes(key).map_err(unread)?).map_err(FeedError::snapshot("writing"))?;
+            let read_failed = FeedError::snapshot("reading a large value");
+            writer
+                .put(key.as_bytes(), &content.bytes(key).map_err(read_failed)?)
+                .map_err(FeedError::snapshot("writing"))?;
         }
         writer.finish().map_err(FeedError::snapshot("writing"))?;
+
         self.verify(order).map_err(FeedError::snapshot("verifying"))?;
         Ok(position)
     }

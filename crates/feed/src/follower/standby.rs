@@ -18,7 +18,7 @@ use types::UnixMillis;
 
 use super::{
     Base, CoreOptions, CoreParts, FollowerCore, HighWaterMark,
-    core::ChangeMeters,
+    core::{ChangeMetrics, TimeFloor},
     past::Past,
     sender::Sender,
     table::TableBehind,
@@ -27,7 +27,7 @@ use super::{
 };
 use crate::reports::StreamHistory;
 
-/// What the followers of one process share. None of it waits for the disk.
+/// The state shared by the followers of one process. Accessing it never blocks on the disk.
 pub struct Handoff {
     /// Times the disk work of the follower that has the files.
     pub disk: IoTimer,
@@ -83,10 +83,10 @@ impl FollowerCore {
             handoff: Some(handoff),
             log_bytes: 0,
             base: Base::Nothing,
-            wall_floor: (UnixMillis::default(), now),
-            passed_floor: (UnixMillis::default(), now),
-            marked: now,
-            meters: ChangeMeters::register(),
+            wall_floor: TimeFloor::zero(now),
+            passed_floor: TimeFloor::zero(now),
+            mark_written_at: now,
+            meters: ChangeMetrics::register(),
             options,
             parts,
         })
@@ -103,7 +103,7 @@ impl FollowerCore {
         self.handoff.as_ref().map(|handoff| handoff.disk.start())
     }
 
-    /// Call this before storing a state, which may fail or never return.
+    /// Makes `verified` available to a standby. Call this before storing the state, which may fail or never return.
     pub(super) fn hand_off(&self, verified: &VerifiedState) {
         let Some(handoff) = &self.handoff else { return };
         let mut newest = handoff.newest.lock();

@@ -1,11 +1,11 @@
-//! A follower reports its status to the rest of the edge.
+//! The status that a follower reports to the rest of the edge.
 
 use types::{Position, UnixMillis};
 
 use super::{FollowerCore, SnapshotProgress};
 use crate::FeedError;
 
-/// The state of a follower towards the control plane.
+/// A follower's replication state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SyncState {
     /// The follower has published nothing yet.
@@ -25,20 +25,20 @@ pub struct FollowerStatus {
     pub published: Option<Position>,
     /// The time of the last verified checkpoint.
     pub checkpoint: Option<UnixMillis>,
-    /// The upstream that sends the stream now.
+    /// The current upstream.
     pub peer: Option<String>,
-    /// The progress of the snapshot that this stream brings.
+    /// The progress of the current stream's snapshot.
     pub progress: Option<SnapshotProgress>,
-    /// The reason why the last stream ended, with all causes.
+    /// Why the last stream closed, with all causes.
     pub last_error: Option<String>,
-    /// The name of the last fault that ended a stream.
+    /// The name of the last verification error that closed a stream.
     pub last_fault: Option<&'static str>,
-    /// The number of streams that a fault has ended.
+    /// The number of streams closed by a verification error.
     pub faults: u64,
 }
 
 impl FollowerStatus {
-    /// Copies the positions from `core`. `sync` counts only if readers see a state.
+    /// Copies the positions from `core`. `sync` applies only if a state is published.
     pub(super) fn record_progress(&mut self, core: &FollowerCore, sync: SyncState) {
         self.durable = core.synced().map(|synced| synced.position);
         self.published = core.published();
@@ -47,13 +47,14 @@ impl FollowerStatus {
         self.sync = if self.published.is_some() { sync } else { SyncState::NotSynced };
     }
 
-    /// Records and logs why a stream has ended.
+    /// Records and logs why a stream closed.
     pub(super) fn record_loss(&mut self, core: &FollowerCore, error: &FeedError) {
-        // The error may quote an upstream, and a relay must not be able to write lines of its own into the log.
+        // The error may quote an upstream, and a relay must not be able to inject log lines.
         let chain = types::escape_invisible(&types::with_causes(error)).into_owned();
+
         if let FeedError::Fault(fault) = error {
             fault.count_rejection();
-            if fault.alarms() {
+            if fault.needs_alert() {
                 tracing::error!(
                     fault = fault.name(),
                     "refused upstream data, keeping the last verified state: {chain}"
@@ -66,6 +67,7 @@ impl FollowerStatus {
         } else {
             tracing::warn!("the stream was lost: {chain}");
         }
+
         self.record_progress(core, SyncState::Alone);
         self.peer = None;
         self.last_error = Some(chain);

@@ -1,5 +1,5 @@
-//! One stream of a follower: say hello, hand waiting messages to the core, acknowledge. Each turn waits for one event
-//! and handles it.
+//! One stream of a follower: send the hello, pass received messages to the core, acknowledge. Each iteration waits for
+//! one event and handles it.
 
 use std::{convert::Infallible, mem, time::Duration};
 
@@ -21,13 +21,13 @@ use super::{
 };
 use crate::FeedError;
 
-/// A follower whose disk has failed waits at most this long until its report has arrived.
+/// How long a follower whose disk has failed waits for its report to be delivered.
 const LAST_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Messages that wait are handled together, up to this many bytes.
+/// Buffered messages are handled together, up to this many bytes.
 const MERGE_BYTES_MAX: usize = 4 << 20;
-/// Each message counts for at least this much there, so that empty ones count too.
+/// The minimum that each message counts towards that limit, so that empty ones count too.
 const MESSAGE_BYTES_MIN: usize = 256;
-/// One turn sends at most this many messages with acknowledgements and reports.
+/// The maximum number of acknowledgement and report messages sent per iteration.
 const REPORT_MESSAGES_MAX: usize = 8;
 
 type UpstreamLink = Link<SubscribeUp, SubscribeDown>;
@@ -35,15 +35,15 @@ type UpstreamLink = Link<SubscribeUp, SubscribeDown>;
 enum Event {
     Message(Result<SubscribeDown, LinkClosed>),
     Outgoing(Box<Up>),
-    /// Reports of the nodes below this relay wait to be passed on.
+    /// Reports from the nodes below this relay are ready to be forwarded.
     Reports,
     Response(ProbeResponse),
     Snapshot(Result<Position, FeedError>),
-    Alarm,
+    Timer,
 }
 
 impl Event {
-    /// Tells whether this is a message that counts by its content, rather than by its bytes.
+    /// Whether this is a message that counts as progress by its verified content, rather than by its size.
     fn is_verifiable(&self) -> bool {
         match self {
             Self::Message(Ok(SubscribeDown { message: Some(Message::Batch(batch)) })) => !batch.seal_encoded.is_empty(),
@@ -54,17 +54,19 @@ impl Event {
 }
 
 impl Follower {
-    /// Follows the upstream with the number `peer` until its stream ends.
+    /// Follows the upstream at index `peer` until its stream closes.
     pub(super) async fn follow_link(&mut self, mut link: UpstreamLink, peer: usize) -> (StreamEnd, StreamRecord) {
         let began = self.parts.clock.monotonic();
         let lenience = self.upstreams.lenience();
         let options = &self.options;
-        let patience = if self.upstreams.has_others() {
+        let lag_timeout = if self.upstreams.has_others() {
             (options.quiet_max * lenience).min(options.silence_max)
         } else {
             options.silence_max
         };
-        let mut failover = Failover::new(peer, Pace::new(self.read_progress(), patience, lenience, began), patience);
+        let mut failover =
+            Failover::new(peer, Pace::new(self.read_progress(), lag_timeout, lenience, began), lag_timeout);
+
         self.core.begin_stream(self.upstreams.is_relay(peer));
         let Err(mut end) = self.handle_events(&mut link, &mut failover).await;
         if self.upward.reporter.is_displaced()
@@ -72,11 +74,15 @@ impl Follower {
         {
             end = StreamEnd::Displaced;
         }
-        self.hooks.iter_mut().for_each(|hook| hook.end());
-        if matches!(&end, StreamEnd::Failed(error) if error.is_of_disk()) {
+
+        for hook in &mut self.hooks {
+            hook.end();
+        }
+        if matches!(&end, StreamEnd::Failed(error) if error.is_disk_failure()) {
             self.report_failed_disk(link).await;
         }
         self.upward.reporter.end();
+
         let lasted = self.parts.clock.monotonic().saturating_sub(began);
         (end, StreamRecord { lasted, was_fresh: failover.pace.was_fresh, was_current: failover.pace.was_current })
     }
@@ -87,26 +93,33 @@ impl Follower {
         failover: &mut Failover,
     ) -> Result<Infallible, StreamEnd> {
         let mut hello = Hello { queues: true, ..self.upward.begin(&self.core) };
-        self.hooks.iter_mut().for_each(|hook| hook.begin(&mut hello));
-        self.send(link, Up::Hello(hello), failover.patience).await?;
+        for hook in &mut self.hooks {
+            hook.begin(&mut hello);
+        }
+        self.send(link, Up::Hello(hello), failover.lag_timeout).await?;
         self.status.send_modify(|status| status.peer = Some(link.peer.clone()));
-        let mut alarm = self.parts.clock.sleep(Duration::ZERO);
-        let mut alarm_at = Duration::MAX;
+
+        let mut timer = self.parts.clock.sleep(Duration::ZERO);
+        let mut timer_at = Duration::MAX;
         let mut counted_bytes = 0;
         loop {
             if self.upward.reporter.is_displaced() {
                 return Err(StreamEnd::Displaced);
             }
+
+            // Check the stream's health, and schedule the next check.
             let now = self.parts.clock.monotonic();
             let due = failover
-                .look(&mut self.failover_context(), now)
-                .map_err(|why| StreamEnd::Left(link.peer.clone(), why))?;
-            // Each change moves the deadline away. An alarm that rings too early costs less than a new one for each
-            // change.
+                .poll(&mut self.failover_context(), now)
+                .map_err(|reason| StreamEnd::Left(link.peer.clone(), reason))?;
+            // Each change postpones the deadline. A timer that fires too early is cheaper than a new timer per change.
             let due = due.min(now + self.options.silence_max);
-            if due < alarm_at {
-                (alarm, alarm_at) = (self.parts.clock.sleep(due.saturating_sub(now)), due);
+            if due < timer_at {
+                timer = self.parts.clock.sleep(due.saturating_sub(now));
+                timer_at = due;
             }
+
+            // Wait for the next event.
             let snapshot = async {
                 match &mut self.snapshot {
                     Some(running) => running.await.unwrap_or(Err(FeedError::Lost)),
@@ -120,10 +133,11 @@ impl Follower {
                 response = failover.next_response() => Event::Response(response),
                 message = next_outgoing(&mut self.hooks) => Event::Outgoing(Box::new(message)),
                 message = link.receiver.recv() => Event::Message(message),
-                () = &mut alarm => Event::Alarm,
+                () = &mut timer => Event::Timer,
                 () = self.upward.reporter.until_due() => Event::Reports,
             };
 
+            // Bytes of a change that is still arriving count as progress.
             let received = link.receiver.count_received_bytes();
             let new_bytes = received - mem::replace(&mut counted_bytes, received);
             if !event.is_verifiable() {
@@ -131,62 +145,68 @@ impl Follower {
             }
 
             match event {
-                Event::Message(first) => self.handle_waiting(link, first, failover).await?,
-                Event::Outgoing(message) => self.send(link, *message, failover.patience).await?,
-                Event::Reports => self.send_reports(link, failover.patience).await?,
+                Event::Message(first) => self.handle_buffered(link, first, failover).await?,
+                Event::Outgoing(message) => self.send(link, *message, failover.lag_timeout).await?,
+                Event::Reports => self.send_reports(link, failover.lag_timeout).await?,
                 Event::Response(mut response) => {
                     response.welcome.take_if(|welcome| !self.hooks.iter().all(|hook| hook.accepts(welcome)));
                     let now = self.parts.clock.monotonic();
                     failover
-                        .judge(&mut self.failover_context(), response, now)
-                        .map_err(|why| StreamEnd::Left(link.peer.clone(), why))?;
+                        .handle_response(&mut self.failover_context(), response, now)
+                        .map_err(|reason| StreamEnd::Left(link.peer.clone(), reason))?;
                 }
                 Event::Snapshot(written) => self.finish_snapshot(written)?,
-                Event::Alarm => alarm_at = Duration::MAX,
+                Event::Timer => timer_at = Duration::MAX,
             }
             self.core.write_mark_if_due()?;
         }
     }
 
-    /// Handles `first` and all messages that wait behind it, so that they cost one append and one swap.
-    async fn handle_waiting(
+    /// Handles `first` and all messages buffered behind it, so that they cost one append and one swap.
+    async fn handle_buffered(
         &mut self,
         link: &mut UpstreamLink,
         first: Result<SubscribeDown, LinkClosed>,
         failover: &mut Failover,
     ) -> Result<(), FeedError> {
         let mut messages = Vec::new();
-        let ended = self.collect_waiting(link, first, &mut messages);
+        let receive_result = self.collect_buffered(link, first, &mut messages);
         if messages.is_empty() {
-            return ended;
+            return receive_result;
         }
+
+        // Verify, store and publish.
         let began = self.parts.clock.monotonic();
         let bytes = messages.iter().map(record_bytes).sum();
         let time_base = self.core.time_base;
-        let handled = self.core.handle(messages).map_err(|error| name_peer(error, &link.peer, self.options.node))?;
+        let outcome = self.core.handle(messages).map_err(|error| name_peer(error, &link.peer, self.options.node))?;
+
+        // Record the stream's progress for failover.
         let now = self.parts.clock.monotonic();
         if self.core.time_base != time_base {
             self.offset = Offset::new(now, self.parts.clock.wall());
         }
-        for fault in &handled.passed_over {
+        for fault in &outcome.passed_over {
             tracing::debug!(fault = fault.name(), "skipped: {fault}");
         }
-        if handled.queued {
+        if outcome.queued {
             failover.pace.record_queued(now);
         }
-        if handled.fresh {
+        if outcome.fresh {
             let progress = self.read_progress();
-            failover.pace.record_news(&mut self.offset, progress, bytes, now.saturating_sub(began), now);
+            failover.pace.record_progress(&mut self.offset, progress, bytes, now.saturating_sub(began), now);
         }
-        self.upward.after_work(&handled);
-        self.send_reports(link, failover.patience).await?;
+
+        // Acknowledge, and update the status.
+        self.upward.record_outcome(&outcome);
+        self.send_reports(link, failover.lag_timeout).await?;
         self.status.send_modify(|status| status.record_progress(&self.core, SyncState::Following));
         self.start_snapshot_if_due();
-        ended
+        receive_result
     }
 
-    /// Collects messages until none waits. If it meets the end of the stream, the messages before it are still good.
-    fn collect_waiting(
+    /// Collects the buffered messages. If it returns an error, the messages collected so far are still valid.
+    fn collect_buffered(
         &mut self,
         link: &mut UpstreamLink,
         first: Result<SubscribeDown, LinkClosed>,
@@ -197,9 +217,12 @@ impl Follower {
         while let Some(received) = next {
             let message =
                 received.map_err(|closed| FeedError::Closed { peer: link.peer.clone(), reason: closed.reason })?;
-            let observed = self.hooks.iter_mut().try_for_each(|hook| hook.observe(&message));
-            observed.map_err(|error| name_peer(error, &link.peer, self.options.node))?;
+
+            for hook in &mut self.hooks {
+                hook.observe(&message).map_err(|error| name_peer(error, &link.peer, self.options.node))?;
+            }
             self.upward.reporter.observe(&message);
+
             bytes += record_bytes(&message).max(MESSAGE_BYTES_MIN);
             messages.push(message);
             next = if bytes < MERGE_BYTES_MAX { link.receiver.recv().now_or_never() } else { None };
@@ -216,11 +239,11 @@ impl Follower {
         Ok(())
     }
 
-    /// Tells the upstream that the disk has failed. Without a standby, this is the last chance.
+    /// Reports a disk failure to the upstream. Without a standby, this is the last chance to do so.
     async fn report_failed_disk(&mut self, mut link: UpstreamLink) {
         let Some(report) = self.upward.reporter.report_failed_disk() else { return };
         if self.send(&mut link, report, LAST_REPORT_TIMEOUT).await.is_ok() {
-            // Dropping both halves at once could discard the report. The other side ends the stream when it has read
+            // Dropping both halves at once could discard the report. The peer closes the stream once it has read
             // everything.
             let Link { sender, mut receiver, .. } = link;
             drop(sender);
@@ -231,11 +254,12 @@ impl Follower {
 
     async fn send(&mut self, link: &mut UpstreamLink, message: Up, within: Duration) -> Result<(), FeedError> {
         let mut sending = link.sender.send(SubscribeUp { message: Some(message) });
-        // Nearly every send is done at once, and needs no timer.
+        // Nearly every send completes immediately, and needs no timer.
         let sent = match (&mut sending).now_or_never() {
             Some(sent) => Some(sent),
             None => timeout(&*self.parts.clock, within, sending).await,
         };
+
         let sent = sent.ok_or_else(|| FeedError::Silent { peer: link.peer.clone(), silent_ms: to_millis(within) })?;
         sent.map_err(|closed| FeedError::Closed { peer: link.peer.clone(), reason: closed.reason })
     }
@@ -271,8 +295,8 @@ fn record_bytes(message: &SubscribeDown) -> usize {
     }
 }
 
-/// Adds the peer's name to an error. A proof that another node than `own` was revoked counts as an ordinary rejection,
-/// because a faulty server may show any proof that it has.
+/// Adds the peer's name to an error. A revocation proof for a node other than `own` is an ordinary rejection, because a
+/// faulty server may replay any proof that it has.
 fn name_peer(error: FeedError, name: &str, own: NodeId) -> FeedError {
     match error {
         FeedError::Revoked { node, retry_after_ms, .. } if node == own => {

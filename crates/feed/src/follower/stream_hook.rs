@@ -1,4 +1,4 @@
-//! The way for other parts of a node, such as its relay, to use the follower's stream.
+//! Lets other parts of a node, such as its relay, share the follower's stream.
 
 use seams::BoxFuture;
 use wire::internal::{self as proto, SubscribeDown, subscribe_up::Message as Up};
@@ -11,19 +11,19 @@ pub trait StreamHook: Send + 'static {
     /// Adds to the hello of a new stream.
     fn begin(&mut self, _hello: &mut proto::Hello) {}
 
-    /// Sees each message before the core does. Nothing in it is verified yet. An error ends the stream.
+    /// Called with each message before the core has verified it. An error closes the stream.
     fn observe(&mut self, _message: &SubscribeDown) -> Result<(), FeedError> {
         Ok(())
     }
 
-    /// Tells if the follower may change to the upstream that has answered a probe with `welcome`.
+    /// Whether the follower may switch to the upstream that responded to a probe with `welcome`.
     fn accepts(&self, _welcome: &proto::Welcome) -> bool {
         true
     }
 
-    /// Waits for a message to send upstream. Cancelling this must lose nothing.
+    /// Waits for a message to send upstream. Must be safe to cancel.
     fn next_message(&mut self) -> BoxFuture<'_, Up>;
 
-    /// Learns that the stream has ended.
+    /// Called when the stream has closed.
     fn end(&mut self) {}
 }

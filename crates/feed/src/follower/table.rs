@@ -1,15 +1,15 @@
-//! The table: a copy of the held state on disk. A start begins with it, and large values are read from it. It is
-//! updated after the state was published.
+//! The table: an on-disk copy of the held state. It is loaded at startup, and large values are read from it. It is
+//! updated after the state is published.
 //!
 //! ```text
-//! key                          value
-//! 0                            head of the chain and signed statement, in the same batch as the last records that they cover
-//! 1, a record's key            0 and the record's bytes; or 1, the record's hash (32 bytes) and its length (4, little-endian)
-//! 2, a record's hash           the bytes of a large value: see `values.rs`; on an edge in a file ([`storage::SplitTable`])
+//! key                 value
+//! 0                   chain head and signed statement, in the same batch as the last records that they cover
+//! 1, a record's key   0 and the record's bytes; or 1, the record's hash (32 bytes) and its length (4, little-endian)
+//! 2, a record's hash  the bytes of a large value (`values.rs`); on an edge, in a file ([`storage::SplitTable`])
 //! ```
 //!
-//! A large value is written before the record that names it, and removed after it. A rewrite that takes several batches
-//! first removes the head, and writes it again at the end. So a table without a head is unfinished.
+//! A large value is written before the record that references it, and removed after it. A rewrite that takes several
+//! batches first removes the head, and writes it again at the end. So a table without a head is unfinished.
 //!
 //! sled is much slower than the rest of the follower, which therefore does not wait for it. A batch only points to the
 //! state's own records, and the table's thread encodes them. So the table can be far behind at little cost, and an
@@ -37,25 +37,25 @@ use crate::{FeedError, blocking::block_on, head, sign::Trust};
 const HEAD_KEY: &[u8] = &[0];
 const RECORD: u8 = 1;
 
-/// This byte comes before the bytes of a record.
+/// The tag before a record's bytes.
 const INLINE: u8 = 0;
-/// This byte comes before the hash and length of a record whose bytes are stored under that hash.
+/// The tag before the hash and length of a record whose bytes are stored under that hash.
 const LARGE: u8 = 1;
 
-/// One batch of a rewrite has this many records.
+/// The number of records per batch of a rewrite.
 const REWRITE_RECORDS: usize = 128;
 
-/// A changed record that waits takes this much room in the queue. So the table is at most about 65,000 records behind.
+/// The queue space charged for each changed record. So the table is at most about 65,000 records behind.
 const WAITING_RECORD_BYTES: usize = 64;
 
-/// Large values go to the table's writer when there are this many bytes of them, even if their records come much later.
-const RELIEVE_BYTES: usize = 1 << 20;
+/// Large values are queued for writing once they reach this total size, even if their records follow much later.
+const SPILL_BYTES: usize = 1 << 20;
 
-/// This many bytes may wait for the table's writer. Large values among them are in memory twice, because readers need
-/// them until they are written.
+/// The capacity of the table writer's queue. Queued large values are in memory twice, because readers need them until
+/// they are written.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 
-/// The content of the table at a start.
+/// The content of the table at startup.
 pub(super) enum TableContent {
     Empty,
     /// The table has records but no head, because a rewrite was interrupted.
@@ -70,20 +70,19 @@ pub(super) struct TableLoader<'a> {
     head: Option<(ChainHead, Bytes)>,
     loading: StateLoader,
     records: u64,
-    /// Large values that a record has named and that have not been read yet.
-    named: BTreeMap<Hash, (Key, u32)>,
-    unnamed: Vec<Hash>,
+    /// Large values that a record references and that have not been read yet.
+    referenced: BTreeMap<Hash, (Key, u32)>,
+    unreferenced: Vec<Hash>,
 }
 
 impl<'a> TableLoader<'a> {
     /// The table's large values are added to `values`.
     pub(super) fn new(values: &'a Arc<Values>) -> Self {
         let loading = Propagated::empty_with(values.clone()).load();
-        Self { values, head: None, loading, records: 0, named: BTreeMap::new(), unnamed: Vec::new() }
+        Self { values, head: None, loading, records: 0, referenced: BTreeMap::new(), unreferenced: Vec::new() }
     }
 
-    /// Takes the next entry. Entries come in the order of their keys, so a large value comes after the record that
-    /// names it.
+    /// Loads the next entry. Entries arrive in key order, so a large value follows the record that references it.
     pub(super) fn visit(&mut self, key: &[u8], value: &[u8]) -> Result<(), TableError> {
         match key.split_first() {
             Some((0, [])) => {
@@ -99,10 +98,10 @@ impl<'a> TableLoader<'a> {
                     .try_into()
                     .map(Hash::from_bytes)
                     .map_err(|_| corrupt("a value whose key is not a hash".into()))?;
-                match self.named.remove(&leaf) {
+                match self.referenced.remove(&leaf) {
                     Some((key, len)) if value.len() == len as usize && record_hash(&key, value) == leaf => {}
                     Some(_) => return Err(corrupt("a large value does not match its hash".into())),
-                    None => self.unnamed.push(leaf),
+                    None => self.unreferenced.push(leaf),
                 }
             }
             _ => return Err(corrupt("a key of an unknown kind".into())),
@@ -118,7 +117,7 @@ impl<'a> TableLoader<'a> {
                 let (leaf, len) = rest.split_first_chunk::<32>().ok_or_else(unknown)?;
                 let leaf = Hash::from_bytes(*leaf);
                 let len = u32::from_le_bytes(len.try_into().map_err(|_| unknown())?);
-                self.named.insert(leaf, (key.clone(), len));
+                self.referenced.insert(leaf, (key.clone(), len));
                 self.loading.put(Content::from_large(key, self.values.adopt(leaf, len)));
             }
             _ => return Err(unknown()),
@@ -128,11 +127,14 @@ impl<'a> TableLoader<'a> {
 
     /// Checks the table against its signed statement, after its last entry was visited.
     pub(super) fn verify_content(self, trust: &Trust) -> Result<TableContent, FeedError> {
-        if !self.named.is_empty() {
-            let source = corrupt(format!("{} large values are missing", self.named.len()));
+        if !self.referenced.is_empty() {
+            let source = corrupt(format!("{} large values are missing", self.referenced.len()));
             return Err(FeedError::Table { operation: "was read at startup", source });
         }
-        self.unnamed.into_iter().for_each(|leaf| self.values.add_unnamed(leaf));
+
+        for leaf in self.unreferenced {
+            self.values.add_unreferenced(leaf);
+        }
         Ok(match self.head {
             Some((head, signed)) => {
                 TableContent::Proven(Box::new(verify_state(self.loading.finish(head), trust, &signed)?))
@@ -147,30 +149,30 @@ fn corrupt(detail: String) -> TableError {
     TableError::Corrupt { operation: "load", detail }
 }
 
-/// The table and its background writer. There is none after the table has failed and could not be replaced.
+/// The table and its background writer.
 pub(super) struct TableBehind {
-    behind: Option<WriteBehind>,
+    /// `None` if the table has failed and could not be replaced.
+    writer: Option<WriteBehind>,
     values: Arc<Values>,
     drive: Drive,
     /// The number of the last batch.
-    number: u64,
+    last_batch: u64,
     /// The number of the batch that ends the last rewrite of this table.
-    rewritten: u64,
-    /// This is true if large values were lost with a failed table. The next start gets them from the snapshot file and
+    last_rewrite_batch: u64,
+    /// Whether large values were lost with a failed table. The next startup recovers them from the snapshot file and
     /// the log.
     lost: bool,
 }
 
 impl TableBehind {
     pub(super) fn new(table: Option<Box<dyn Table>>, values: Arc<Values>, drive: Drive) -> Self {
-        let mut behind = Self { behind: None, values, drive, number: 0, rewritten: 0, lost: false };
-        let reader = table.and_then(|table| behind.start_writer(table));
-        behind.values.attach(reader);
-        behind
+        let mut this = Self { writer: None, values, drive, last_batch: 0, last_rewrite_batch: 0, lost: false };
+        let reader = table.and_then(|table| this.start_writer(table));
+        this.values.attach(reader);
+        this
     }
 
-    /// Hands the changes between `before` and `held` to the table's writer. If the table has failed, it is replaced and
-    /// filled again.
+    /// Queues the changes between `before` and `held`. If the table has failed, it is rebuilt.
     pub(super) fn push(
         &mut self,
         before: Propagated,
@@ -180,35 +182,36 @@ impl TableBehind {
     ) {
         let keys = sets.iter().flat_map(|set| &set.changes).map(|change| &change.key);
         let (mut writes, bytes) = collect_writes(keys.collect(), &before, &held.state);
-        // Its handles would keep replaced large values from being removed.
+        // The old state's handles would keep replaced large values from being removed.
         drop(before);
+
         put_head(&mut writes.batch, held);
-        if !(self.put_values() && self.hand_over_writes(writes, bytes) && self.remove_values()) {
+        if !(self.put_values() && self.enqueue_writes(writes, bytes) && self.remove_values()) {
             self.rebuild(held, tables);
         }
     }
 
-    /// Hands large values to the writer if there are many, so that they do not fill the memory. Their records come
-    /// later, or never if a check fails.
+    /// Queues large values if many have accumulated, so that they do not fill the memory. Their records follow later,
+    /// or never if verification fails.
     pub(super) fn spill_values(&mut self) {
-        if self.values.fresh_bytes() >= RELIEVE_BYTES {
+        if self.values.fresh_bytes() >= SPILL_BYTES {
             // If this fails, the next batch of records fails too and handles it.
             self.put_values();
         }
     }
 
-    /// Removes large values that nobody uses any more. The writer must already have all changes of records, because a
-    /// value may go only after the record that names it.
+    /// Removes unused large values. All record changes must already be queued, because a value may be removed only
+    /// after the record that references it.
     pub(super) fn remove_values(&mut self) -> bool {
-        self.values.take_unnamed().is_none_or(|batch| self.hand_over(batch))
+        self.values.take_unreferenced().is_none_or(|batch| self.enqueue(batch))
     }
 
-    /// Tells if there is no table, because none could be opened.
+    /// Whether no table could be opened.
     pub(super) const fn is_gone(&self) -> bool {
-        self.behind.is_none()
+        self.writer.is_none()
     }
 
-    /// Tells if large values that are still in use were lost with a table.
+    /// Whether large values that are still in use were lost with a table.
     pub(super) const fn has_lost(&self) -> bool {
         self.lost
     }
@@ -222,15 +225,17 @@ impl TableBehind {
 
     /// Sets the table aside and fills a new one.
     fn rebuild(&mut self, held: &VerifiedState, tables: &mut dyn Tables) {
-        if self.behind.is_none() {
+        if self.writer.is_none() {
             // The table failed before, and so did its replacement. The next start tries again.
             return;
         }
+
         tracing::error!(
             position = %held.state.position(),
             "the table is damaged or unwritable; moving it aside and rebuilding it"
         );
         metrics::counter!("cinnabar_feed_table_rebuilds_total").increment(1);
+
         self.lost = !self.reset(tables);
         if !self.lost && !self.rewrite(&held.state.emptied(), held) {
             self.close();
@@ -247,15 +252,16 @@ impl TableBehind {
                 "cannot open a table; using only the log and snapshot files"
             );
         });
+
         let reader = table.ok().and_then(|table| self.start_writer(table));
-        self.values.begin_anew(reader)
+        self.values.reset(reader)
     }
 
-    /// Writes everything that waits, and drops the table.
+    /// Flushes the queue and drops the table.
     pub(super) fn close(&mut self) {
         self.values.mark_closed();
-        if let Some(behind) = self.behind.take()
-            && let Err(error) = behind.close()
+        if let Some(writer) = self.writer.take()
+            && let Err(error) = writer.close()
         {
             tracing::warn!(error = &error as &dyn std::error::Error, "the table was closed with an error");
         }
@@ -269,41 +275,45 @@ impl TableBehind {
             merge_bytes_max: QUEUE_BYTES_MAX / 2,
             ..Default::default()
         };
-        let behind = WriteBehind::start(table, options, self.drive)
+        let writer = WriteBehind::start(table, options, self.drive)
             .inspect_err(|error| {
                 tracing::error!(error = error as &dyn std::error::Error, "cannot start the table writer")
             })
             .ok()?;
+
         let values = Arc::downgrade(&self.values);
-        behind.on_written(move |number| {
+        writer.on_written(move |number| {
             if let Some(values) = values.upgrade() {
                 values.release_written(number);
             }
         });
-        (self.behind, self.rewritten) = (Some(behind), 0);
+
+        self.writer = Some(writer);
+        self.last_rewrite_batch = 0;
         Some(reader)
     }
 
-    /// Hands new large values to the writer. Without a table, they stay in memory.
+    /// Queues new large values. Without a table, they stay in memory.
     fn put_values(&mut self) -> bool {
-        while self.behind.is_some()
-            && let Some(batch) = self.values.take_fresh(self.number + 1)
+        while self.writer.is_some()
+            && let Some(batch) = self.values.take_fresh(self.last_batch + 1)
         {
-            if !self.hand_over(batch) {
+            if !self.enqueue(batch) {
                 return false;
             }
         }
         true
     }
 
-    fn hand_over(&mut self, batch: TableBatch) -> bool {
-        self.hand_over_writes(Writes { batch, shared: Vec::new() }, 0)
+    fn enqueue(&mut self, batch: TableBatch) -> bool {
+        self.enqueue_writes(Writes { batch, shared: Vec::new() }, 0)
     }
 
-    /// Queues a batch. Its shared records take `bytes` of room there.
-    fn hand_over_writes(&mut self, Writes { batch, shared }: Writes, bytes: usize) -> bool {
-        self.number += 1;
-        let Some(behind) = &self.behind else { return true };
+    /// Queues a batch, and charges `bytes` of queue space for its shared records.
+    fn enqueue_writes(&mut self, Writes { batch, shared }: Writes, bytes: usize) -> bool {
+        self.last_batch += 1;
+        let Some(writer) = &self.writer else { return true };
+
         let records = shared.len();
         let encode = move |batch: &mut TableBatch| {
             for content in shared {
@@ -311,7 +321,8 @@ impl TableBehind {
             }
         };
         let deferred = Deferred { records, bytes, encode: Box::new(encode) };
-        let queued = block_on(behind.push_with(self.number, batch, Some(deferred)));
+
+        let queued = block_on(writer.push_with(self.last_batch, batch, Some(deferred)));
         queued
             .inspect_err(|error| tracing::error!(error = error as &dyn std::error::Error, "the table rejected a batch"))
             .is_ok()
@@ -320,31 +331,35 @@ impl TableBehind {
     /// Writes the differences between two states in the order of their keys. sled then fills one page after another,
     /// and reads none back.
     fn rewrite(&mut self, before: &Propagated, held: &VerifiedState) -> bool {
-        // A rewrite takes almost no room in the queue, but keeps the records of its state in memory. So only one may
-        // wait.
-        if let Some(behind) = &self.behind {
-            block_on(behind.wait_for(self.rewritten));
+        // A rewrite takes almost no queue space, but keeps its state's records in memory. So only one may be queued.
+        if let Some(writer) = &self.writer {
+            block_on(writer.wait_for(self.last_rewrite_batch));
         }
         if !self.put_values() {
             return false;
         }
+
         let old = before.bucket_hashes();
         let new = held.state.bucket_hashes();
         let may_differ = |content: &Content| old[usize::from(content.bucket())] != new[usize::from(content.bucket())];
-        let gone = before.records().filter(|&(key, content)| may_differ(content) && held.state.get(key).is_none());
-        let come =
+        let removed = before.records().filter(|&(key, content)| may_differ(content) && held.state.get(key).is_none());
+        let changed =
             held.state.records().filter(|&(key, content)| may_differ(content) && before.get(key) != Some(content));
+
         let mut writes = Writes::default();
         writes.batch.delete(HEAD_KEY);
-        for (key, content) in gone.map(|(key, _)| (key, None)).chain(come.map(|(key, content)| (key, Some(content)))) {
+        for (key, content) in
+            removed.map(|(key, _)| (key, None)).chain(changed.map(|(key, content)| (key, Some(content))))
+        {
             writes.add(key, content);
-            if writes.len() >= REWRITE_RECORDS && !self.hand_over_writes(std::mem::take(&mut writes), 0) {
+            if writes.len() >= REWRITE_RECORDS && !self.enqueue_writes(std::mem::take(&mut writes), 0) {
                 return false;
             }
         }
+
         put_head(&mut writes.batch, held);
-        let is_queued = self.hand_over_writes(writes, 0);
-        self.rewritten = self.number;
+        let is_queued = self.enqueue_writes(writes, 0);
+        self.last_rewrite_batch = self.last_batch;
         is_queued && self.remove_values()
     }
 }
@@ -372,7 +387,7 @@ impl Writes {
     }
 }
 
-/// Returns the writes for the changed `keys`, and the room that they take in the queue.
+/// Returns the writes for the changed `keys`, and the queue space that they take.
 fn collect_writes(keys: BTreeSet<&Key>, before: &Propagated, after: &Propagated) -> (Writes, usize) {
     let mut writes = Writes::default();
     let mut bytes = 0;
@@ -385,7 +400,7 @@ fn collect_writes(keys: BTreeSet<&Key>, before: &Propagated, after: &Propagated)
 
 impl Drop for TableBehind {
     fn drop(&mut self) {
-        // The writer's thread still writes what waits and then drops the table, as after `close`.
+        // The writer's thread still flushes the queue and then drops the table, as after `close`.
         self.values.mark_closed();
     }
 }
@@ -412,13 +427,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queued_writes_count_the_bytes_of_replaced_and_deleted_records_only() {
+    fn queued_writes_count_only_replaced_and_deleted_bytes() {
         let [replaced, deleted, added] = [1, 2, 3].map(|number| Key::from_bytes([9, number]));
         let load = |records: [(&Key, usize); 2]| {
             Propagated::from_records(ChainHead::default(), records.map(|(key, len)| (key.clone(), vec![0; len].into())))
         };
         let before = load([(&replaced, 2000), (&deleted, 300)]);
         let after = load([(&replaced, 10), (&added, 5000)]);
+
         let (writes, bytes) = collect_writes([&replaced, &deleted, &added].into(), &before, &after);
         assert_eq!((writes.len(), bytes), (3, 3 * WAITING_RECORD_BYTES + 2300));
     }

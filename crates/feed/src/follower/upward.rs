@@ -1,4 +1,4 @@
-//! The messages that a follower sends to its upstream: the hello, and whatever its [`Reporter`] makes.
+//! The messages that a follower sends to its upstream: the hello, and those built by its [`Reporter`].
 
 use std::sync::Arc;
 
@@ -16,8 +16,7 @@ pub(super) struct Upward {
     options: FollowerOptions,
     keys: Arc<dyn KeyReceiver>,
     pub(super) reporter: Reporter,
-    /// Receipts must not count an edge that cannot open its values. So a position waits here until their keys have come
-    /// too.
+    /// Receipts must not count an edge that cannot open its values. So a position waits here until the keys arrive.
     unacknowledged: Option<DurablePosition>,
 }
 
@@ -30,15 +29,16 @@ impl Upward {
 
     /// Returns the hello of a new stream.
     pub(super) fn begin(&mut self, core: &FollowerCore) -> proto::Hello {
-        let shown = core.synced().filter(|_| core.published().is_some());
-        self.unacknowledged = shown.filter(|_| self.keys.lacks_epochs());
-        let held_back = core.synced().is_some() && (shown.is_none() || self.unacknowledged.is_some());
+        let published = if core.published().is_some() { core.synced() } else { None };
+        self.unacknowledged = if published.is_some() && self.keys.lacks_epochs() { published } else { None };
+        let held_back = core.synced().is_some() && (published.is_none() || self.unacknowledged.is_some());
+
         let mut hello = proto::Hello { resume: core.resume(), held_back, ..self.make_hello(core) };
         self.reporter.begin(&mut hello);
         hello
     }
 
-    /// Returns the hello of a probe. An older control node takes it for a subscription, so it must not count for
+    /// Returns the hello of a probe. An older control node treats it as a subscription, so it must not count for
     /// receipts.
     pub(super) fn make_probe(&self, core: &FollowerCore) -> proto::Hello {
         proto::Hello { probe: true, held_back: true, ..self.make_hello(core) }
@@ -60,9 +60,9 @@ impl Upward {
         }
     }
 
-    /// Takes the outcome of some messages that the core has handled.
-    pub(super) fn after_work(&mut self, handled: &HandleOutcome) {
-        self.unacknowledged = handled.acknowledge.or(self.unacknowledged);
+    /// Passes a newly published position to the reporter, once the node has the keys for it.
+    pub(super) fn record_outcome(&mut self, outcome: &HandleOutcome) {
+        self.unacknowledged = outcome.acknowledge.or(self.unacknowledged);
         if let Some(synced) = self.unacknowledged.take_if(|_| !self.keys.lacks_epochs()) {
             self.reporter.show(synced.position, synced.chain_hash);
         }

@@ -13,10 +13,11 @@
 //! **Concurrency**: the lock is held only for changes in memory, and never while the table is read. Any thread may drop
 //! a handle, but only the follower's core writes to the table.
 //!
-//! **Failure**: if a value cannot be read, or is not the one that was written, [`Values::trouble`] says so and the core
-//! ends. The next start reads the whole table, finds the damage, and fills a new table from the snapshot file and the
-//! log. It also removes values that a crash left without a record. If the core ends for another reason, such as a full
-//! disk, readers keep its last state. They can read large values for as long as the table's files allow it.
+//! **Failure**: if a value is unreadable or differs from what was written, [`Values::read_error`] reports it and the
+//! core stops. The next startup reads the whole table, finds the corruption, and rebuilds the table from the snapshot
+//! file and the log. It also removes values that a crash left without a record. If the core stops for another reason,
+//! such as a full disk, readers keep its last state. They can read large values for as long as the table's files allow
+//! it.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -45,64 +46,64 @@ pub(super) struct Values {
 #[derive(Default)]
 struct Inner {
     entries: BTreeMap<Hash, Entry>,
-    /// Values that the table's writer does not have yet, in the order in which they came.
+    /// Values that are not queued for writing yet, in arrival order.
     fresh: BTreeMap<u64, Hash>,
     arrivals: u64,
-    /// Values that the writer has but may not have written yet, each with the number of its batch.
+    /// Values that are queued but may not be written yet, each with the number of its batch.
     waiting: VecDeque<(u64, Hash)>,
     /// Values to remove from the table, unless they get a new handle before that.
-    unnamed: Vec<Hash>,
+    unreferenced: Vec<Hash>,
     table: Option<Arc<dyn TableRead>>,
-    /// This is true after the table was closed. A failed read then does not mean that the table is corrupt.
-    ended: bool,
-    /// The bytes of all values in memory. `fresh_bytes` counts those that the writer does not have yet.
+    /// Whether the table was closed. A failed read then does not mean that it is corrupt.
+    is_closed: bool,
+    /// The size of all values in memory. `fresh_bytes` counts those that are not queued yet.
     memory_bytes: usize,
     fresh_bytes: usize,
-    trouble: Option<String>,
+    read_error: Option<String>,
 }
 
 struct Entry {
     handle: Weak<LargeValue>,
     /// The value, until it is written to the table.
     bytes: Option<Bytes>,
-    progress: Progress,
+    progress: WriteProgress,
 }
 
 /// The progress of a value on its way to the table.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Progress {
-    /// The writer does not have it yet. The number is its key in `fresh`.
+enum WriteProgress {
+    /// Not queued yet. The number is the value's key in `fresh`.
     Fresh(u64),
-    /// The writer got it in the batch with this number, or it was in the table at the start (0).
-    Handed(u64),
+    /// Queued in the batch with this number, or already in the table at startup (0).
+    Queued(u64),
     /// The only copy was in a table that is gone.
     Lost,
 }
 
 impl Values {
-    /// Makes a place for values of more than `bound` bytes. [`Values::attach`] adds the table.
+    /// Creates a store for values of more than `bound` bytes. [`Values::attach`] adds the table.
     pub(super) fn new(bound: usize) -> Arc<Self> {
         Arc::new(Self { bound, inner: Mutex::default() })
     }
 
-    /// Reads values that are not in memory from this table from now on.
+    /// Sets the table from which to read values that are not in memory.
     pub(super) fn attach(&self, table: Option<Arc<dyn TableRead>>) {
         self.lock().table = table;
     }
 
     /// Records that the table is about to be closed. States outlive it, and their readers may still reach its values.
     pub(super) fn mark_closed(&self) {
-        self.lock().ended = true;
+        self.lock().is_closed = true;
     }
 
     /// Returns a handle for a value that is already in the table.
     pub(super) fn adopt(self: &Arc<Self>, leaf: Hash, len: u32) -> Arc<LargeValue> {
-        self.get_handle(leaf, len, |entry, _| entry.progress = Progress::Handed(0))
+        self.get_handle(leaf, len, |entry, _| entry.progress = WriteProgress::Queued(0))
     }
 
-    /// Records that the table has a value that no record names.
-    pub(super) fn add_unnamed(&self, leaf: Hash) {
-        self.lock().unnamed.push(leaf);
+    /// Records that the table has a value that no record references.
+    pub(super) fn add_unreferenced(&self, leaf: Hash) {
+        self.lock().unreferenced.push(leaf);
     }
 
     /// Returns the next batch of new values for the table, or none. The batch will have this number.
@@ -117,20 +118,21 @@ impl Values {
             let Some(value) = &entry.bytes else { continue };
             bytes += value.len();
             batch.put(table_key(&leaf), value.to_vec());
-            entry.progress = Progress::Handed(number);
+            entry.progress = WriteProgress::Queued(number);
             inner.waiting.push_back((number, leaf));
         }
+
         inner.fresh_bytes -= bytes;
         (!batch.writes.is_empty()).then_some(batch)
     }
 
-    /// Returns a batch that removes the values without a handle, or none. Write it only after the records that named
-    /// them are gone.
-    pub(super) fn take_unnamed(&self) -> Option<TableBatch> {
+    /// Returns a batch that removes the values without a handle, if any. Write it only after the records that
+    /// referenced them are gone.
+    pub(super) fn take_unreferenced(&self) -> Option<TableBatch> {
         let mut inner = self.lock();
-        let unnamed = std::mem::take(&mut inner.unnamed);
+        let unreferenced = std::mem::take(&mut inner.unreferenced);
         let mut batch = TableBatch::default();
-        for leaf in unnamed.iter().filter(|leaf| !inner.entries.contains_key(leaf)) {
+        for leaf in unreferenced.iter().filter(|leaf| !inner.entries.contains_key(leaf)) {
             batch.delete(table_key(leaf));
         }
         (!batch.writes.is_empty()).then_some(batch)
@@ -140,51 +142,57 @@ impl Values {
     pub(super) fn release_written(&self, number: u64) {
         let inner = &mut *self.lock();
         while let Some((batch, leaf)) = inner.waiting.pop_front_if(|(batch, _)| *batch <= number) {
-            if let Some(entry) = inner.entries.get_mut(&leaf).filter(|entry| entry.progress == Progress::Handed(batch))
+            if let Some(entry) =
+                inner.entries.get_mut(&leaf).filter(|entry| entry.progress == WriteProgress::Queued(batch))
             {
                 inner.memory_bytes -= entry.bytes.take().map_or(0, |bytes| bytes.len());
             }
         }
     }
 
-    /// Changes to a new, empty table. Returns false if the old one had the only copy of a value that still has a
+    /// Switches to a new, empty table. Returns false if the old one had the only copy of a value that still has a
     /// handle.
-    pub(super) fn begin_anew(&self, table: Option<Arc<dyn TableRead>>) -> bool {
+    pub(super) fn reset(&self, table: Option<Arc<dyn TableRead>>) -> bool {
         let inner = &mut *self.lock();
-        (inner.waiting, inner.fresh, inner.unnamed) = (VecDeque::new(), BTreeMap::new(), Vec::new());
-        (inner.table, inner.ended) = (table, false);
-        let mut whole = true;
+        inner.waiting = VecDeque::new();
+        inner.fresh = BTreeMap::new();
+        inner.unreferenced = Vec::new();
+        inner.table = table;
+        inner.is_closed = false;
+
+        let mut none_lost = true;
         for (leaf, entry) in &mut inner.entries {
             if entry.bytes.is_some() {
                 inner.arrivals += 1;
                 inner.fresh.insert(inner.arrivals, *leaf);
-                entry.progress = Progress::Fresh(inner.arrivals);
+                entry.progress = WriteProgress::Fresh(inner.arrivals);
             } else {
-                entry.progress = Progress::Lost;
-                whole = false;
+                entry.progress = WriteProgress::Lost;
+                none_lost = false;
             }
         }
+
         inner.fresh_bytes = inner.memory_bytes;
-        whole
+        none_lost
     }
 
-    /// Returns the bytes of values in memory. They are not written yet, or there is no table.
+    /// Returns the size of the values in memory. They are not written yet, or there is no table.
     pub(super) fn memory_bytes(&self) -> u64 {
         self.lock().memory_bytes as u64
     }
 
-    /// Returns the bytes of values that the writer does not have yet.
+    /// Returns the size of the values that are not queued yet.
     pub(super) fn fresh_bytes(&self) -> usize {
         self.lock().fresh_bytes
     }
 
     /// Returns the reason why a read failed, if one did. The table can then no longer be trusted.
-    pub(super) fn trouble(&self) -> Option<String> {
-        self.lock().trouble.clone()
+    pub(super) fn read_error(&self) -> Option<String> {
+        self.lock().read_error.clone()
     }
 
-    /// Returns the handle of a value, or makes a new one. `fill` completes the entry if nothing of the value is there
-    /// yet.
+    /// Returns or creates a value's handle. `fill` initialises the entry if the value is neither in memory nor in the
+    /// table.
     fn get_handle(
         self: &Arc<Self>,
         leaf: Hash,
@@ -193,12 +201,14 @@ impl Values {
     ) -> Arc<LargeValue> {
         let inner = &mut *self.lock();
         let entry = inner.entries.remove(&leaf);
-        // This is also none while another thread drops the last handle. The entry is still correct then.
-        let lives = entry.as_ref().and_then(|entry| entry.handle.upgrade());
-        let handle = lives.unwrap_or_else(|| LargeValue::new(self.clone(), leaf, len));
-        let mut entry = entry.unwrap_or_else(|| Entry { handle: Weak::new(), bytes: None, progress: Progress::Lost });
+        // The upgrade also fails while another thread drops the last handle. The entry is still correct then.
+        let live_handle = entry.as_ref().and_then(|entry| entry.handle.upgrade());
+        let handle = live_handle.unwrap_or_else(|| LargeValue::new(self.clone(), leaf, len));
+
+        let mut entry =
+            entry.unwrap_or_else(|| Entry { handle: Weak::new(), bytes: None, progress: WriteProgress::Lost });
         entry.handle = Arc::downgrade(&handle);
-        if entry.progress == Progress::Lost {
+        if entry.progress == WriteProgress::Lost {
             fill(&mut entry, inner);
         }
         inner.entries.insert(leaf, entry);
@@ -206,12 +216,13 @@ impl Values {
     }
 
     fn report_corruption(&self, detail: String) -> Unreadable {
-        if self.lock().ended {
+        if self.lock().is_closed {
             return Unreadable { detail: format!("the table is closed, and {detail}") };
         }
+
         metrics::counter!("cinnabar_feed_damaged_total", "what" => "value").increment(1);
         tracing::error!(detail, "a large value is damaged or unreadable; rebuilding the table");
-        self.lock().trouble.get_or_insert_with(|| detail.clone());
+        self.lock().read_error.get_or_insert_with(|| detail.clone());
         Unreadable { detail }
     }
 
@@ -231,7 +242,8 @@ impl LargeValues for Values {
             inner.fresh_bytes += bytes.len();
             inner.arrivals += 1;
             inner.fresh.insert(inner.arrivals, leaf);
-            (entry.bytes, entry.progress) = (Some(bytes), Progress::Fresh(inner.arrivals));
+            entry.bytes = Some(bytes);
+            entry.progress = WriteProgress::Fresh(inner.arrivals);
         })
     }
 
@@ -243,11 +255,12 @@ impl LargeValues for Values {
                 None => inner.table.clone(),
             }
         };
+
         let Some(table) = table else { return Err(Unreadable { detail: "there is no table".to_owned() }) };
         match table.get(&table_key(leaf)) {
             Ok(Some(bytes)) => Ok(Bytes::from(bytes)),
             Ok(None) => Err(self.report_corruption("it is not in the table".to_owned())),
-            Err(error) if for_lack_of_files(&error) => Err(Unreadable { detail: error.to_string() }),
+            Err(error) if is_too_many_open_files(&error) => Err(Unreadable { detail: error.to_string() }),
             Err(error) => Err(self.report_corruption(error.to_string())),
         }
     }
@@ -262,22 +275,23 @@ impl LargeValues for Values {
         if inner.entries.get(leaf).is_none_or(|entry| entry.handle.strong_count() > 0) {
             return;
         }
+
         let Some(entry) = inner.entries.remove(leaf) else { return };
         let bytes = entry.bytes.map_or(0, |bytes| bytes.len());
         inner.memory_bytes -= bytes;
         match entry.progress {
-            Progress::Fresh(arrival) => {
+            WriteProgress::Fresh(arrival) => {
                 inner.fresh.remove(&arrival);
                 inner.fresh_bytes -= bytes;
             }
-            Progress::Handed(_) => inner.unnamed.push(*leaf),
-            Progress::Lost => {}
+            WriteProgress::Queued(_) => inner.unreferenced.push(*leaf),
+            WriteProgress::Lost => {}
         }
     }
 }
 
-/// Tells if the read failed because too many files were open (EMFILE, ENFILE). The value itself is then intact.
-fn for_lack_of_files(error: &TableError) -> bool {
+/// Whether the read failed because too many files were open (EMFILE, ENFILE). The value itself is then intact.
+fn is_too_many_open_files(error: &TableError) -> bool {
     let TableError::Failed { source, .. } = error else { return false };
     source.downcast_ref::<std::io::Error>().is_some_and(|error| matches!(error.raw_os_error(), Some(24 | 23)))
 }

@@ -1,5 +1,5 @@
-//! The verification of everything that comes from a stream or a disk. These functions are pure: they take a trusted
-//! state and untrusted bytes, and return the next trusted state.
+//! Verifies everything that is read from a stream or a disk. These functions are pure: they take a trusted state and
+//! untrusted bytes, and return the next trusted state.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -35,13 +35,13 @@ impl StagedChanges {
     }
 }
 
-/// Batches are joined up to this size. A relay passes the result on as one batch, and a node below it must see progress
-/// in time.
+/// Batches are joined up to this size. A relay forwards the result as one batch, and downstream nodes must see progress
+/// before they time out.
 const JOINED_BYTES_MAX: usize = 256 << 10;
 
-/// Joins the signed batches at the front of `messages`, and tells how many messages that are. The last signed statement
-/// covers all their change sets, so the others are dropped: they are neither verified, nor stored, nor passed on. None
-/// if there is nothing to join.
+/// Joins the signed batches at the front of `messages`. Returns their count and the joined batch, or `None` if there
+/// are fewer than two. The last signed statement covers all their change sets, so the other statements are dropped:
+/// they are not verified, stored or forwarded.
 pub(super) fn join_batches(messages: &VecDeque<SubscribeDown>) -> Option<(usize, proto::Batch)> {
     let mut bytes = 0;
     let batches = messages.iter().map_while(|message| match &message.message {
@@ -52,6 +52,7 @@ pub(super) fn join_batches(messages: &VecDeque<SubscribeDown>) -> Option<(usize,
         _ => None,
     });
     let batches: Vec<&proto::Batch> = batches.collect();
+
     let [_, .., last] = batches[..] else { return None };
     let change_sets_encoded = batches.iter().flat_map(|batch| &batch.change_sets_encoded).cloned().collect();
     Some((batches.len(), proto::Batch { change_sets_encoded, seal_encoded: last.seal_encoded.clone() }))
@@ -77,6 +78,7 @@ pub(super) fn verify_batch(
         }
         next.accept(set).map_err(|error| chain_fault(error, next.position(), position))?;
     }
+
     // Most batches change neither the signer set nor a node, so the same signers count.
     let has_same_signers =
         held.signed.is_some() && next.generation() == held.state.generation() && !Touched::by(sets).has_registry();
@@ -102,8 +104,12 @@ fn check_statement(
     if at != state.position() {
         return Err(Fault::StatementElsewhere { signed: at, have: state.position() });
     }
+
+    // Check the signer set and the signature.
     let trust = if has_same_signers { trust.clone() } else { trust.follow(&state)? };
     trust.verify("batch", at, &signed)?;
+
+    // Check that the signed hashes are those of this state.
     if statement.chain_hash != state.chain_hash() && !mutation::is_on(Mutation::ChainUnchecked) {
         return Err(Fault::SignedChainHash { at });
     }
@@ -113,6 +119,7 @@ fn check_statement(
     {
         return Err(Fault::SignedStateRoot { at });
     }
+
     Ok(VerifiedState { state, trust, signed: Some(signed) })
 }
 
@@ -128,11 +135,14 @@ pub(super) fn verify_checkpoint(
     let batch = &signed.statement.batch();
     let at = batch.position;
     let have = state.position();
+
     check_cluster_and_chain(trust.cluster, batch)?;
     if at.generation != have.generation {
         return Err(Fault::WrongGeneration { got: at, have });
     }
     trust.verify("checkpoint", at, &signed)?;
+
+    // The checkpoint is authentic. Check that it fits the held state and is new.
     if at > have {
         return Err(Fault::CheckpointAhead { got: at, have });
     }
@@ -142,21 +152,27 @@ pub(super) fn verify_checkpoint(
     if (signed.statement.time <= last || at < state.time_base()) && !mutation::is_on(Mutation::CheckpointRepeated) {
         return Err(Fault::OldCheckpoint { got: signed.statement.time, have: last });
     }
+
     Ok(signed)
 }
 
-/// Verifies a stored checkpoint whose signer has since lost the right to sign.
-/// Its key may have leaked, so it proves no time after the newest change.
+/// Verifies a stored checkpoint whose signer may no longer sign. The signer's key may have leaked, so the checkpoint is
+/// accepted only if it is not later than the newest change.
 pub(super) fn verify_former_checkpoint(held: &VerifiedState, encoded: &Bytes) -> Option<Signed<CheckpointStatement>> {
     let state = &held.state;
     let signed = Signed::<CheckpointStatement>::decode(encoded).ok()?;
     let statement = &signed.statement;
     let set = state.signer_set_by_version(signed.signer_set).ok()??;
     check_cluster_and_chain(held.trust.cluster, &statement.batch()).ok()?;
+
     let is_past =
         (state.time_base()..state.position()).contains(&statement.position) && statement.time <= state.head().time;
-    (is_past && is_valid_signature(set.key_of(signed.signer)?, &statement.signing_bytes(), &signed.signature))
-        .then_some(signed)
+    if !is_past {
+        return None;
+    }
+
+    let key = set.key_of(signed.signer)?;
+    is_valid_signature(key, &statement.signing_bytes(), &signed.signature).then_some(signed)
 }
 
 fn chain_fault(error: ChainError, have: Position, got: Position) -> Fault {

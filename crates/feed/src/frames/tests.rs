@@ -18,11 +18,13 @@ fn hello(software: &str) -> SubscribeUp {
 }
 
 #[tokio::test]
-async fn frames_whose_send_and_receive_are_cancelled_halfway_arrive_whole_and_then_the_end() {
+async fn cancelled_send_and_receive_do_not_tear_frames() {
     let (mut edge, server) = connect(&Arc::default());
     let mut link = server.link("edge".into());
+
     assert!(edge.sender.send(hello("the first message")).now_or_never().is_none());
     assert!(link.receiver.recv().now_or_never().is_none());
+
     let mut sender = edge.sender;
     let sending = async move { sender.send(hello("the second message")).await.unwrap() };
     let receiving = async { [link.receiver.recv().await.unwrap(), link.receiver.recv().await.unwrap()] };
@@ -31,14 +33,16 @@ async fn frames_whose_send_and_receive_are_cancelled_halfway_arrive_whole_and_th
 }
 
 #[tokio::test]
-async fn subscriber_keeps_its_stream_only_while_it_listens() {
+async fn server_closes_stream_without_heartbeats() {
     let clock = Arc::<ManualClock>::default();
     let (mut edge, server) = connect(&clock);
     let mut link = server.link("edge".into());
+
     for _ in 0..2 * SILENT_PERIODS_MAX {
         clock.advance(HEARTBEAT_INTERVAL);
         assert!(edge.receiver.recv().now_or_never().is_none() && link.receiver.recv().now_or_never().is_none());
     }
+
     let ended = (0..=SILENT_PERIODS_MAX).find_map(|_| {
         clock.advance(HEARTBEAT_INTERVAL);
         link.receiver.recv().now_or_never()
@@ -47,11 +51,12 @@ async fn subscriber_keeps_its_stream_only_while_it_listens() {
 }
 
 #[tokio::test]
-async fn frame_that_is_too_long_or_no_message_ends_the_stream() {
+async fn oversized_or_invalid_frame_closes_stream() {
     for (bytes, expected) in [(&b"\xff\xff\xff\xff"[..], "but at most"), (b"\0\0\0\x01\xff", "invalid message")] {
         let (mut near, far) = duplex(PIPE_BYTES);
         let mut link = FrameServer::new(far, Arc::<ManualClock>::default()).link("edge".into());
         near.write_all(bytes).await.unwrap();
+
         let reason = link.receiver.recv().await.unwrap_err().reason;
         assert!(reason.contains(expected), "{reason}");
     }

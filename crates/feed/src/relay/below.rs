@@ -1,8 +1,8 @@
 //! The key envelopes of the nodes below a relay, and the proofs for those that were revoked.
 //!
-//! The upstream keeps them up to date. A node stays in the list for a day after its stream has ended, and the list is
-//! in a file. So a node that comes back gets its keys even while the control plane is down. The file is only a cache:
-//! if it is lost, the relay asks again.
+//! The upstream keeps them up to date. A node stays in the list for a day after its stream has closed, and the list is
+//! stored in a file. So a node that reconnects gets its keys even while the control plane is down. The file is only a
+//! cache: if it is lost, the relay requests the keys again.
 //!
 //! ```text
 //! offset  bytes  content of the file `below`
@@ -44,36 +44,36 @@ const MAGIC: &[u8; 8] = b"CINBELO1";
 pub(super) struct KeysBelow {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    list: Mutex<List>,
-    /// This wakes the hook when the list has other nodes.
+    list: Mutex<NodeList>,
+    /// Wakes the hook when nodes are added or removed.
     changed: Notify,
-    /// This lock is held while the file is written. Take it before `list`.
+    /// Held while the file is written. Lock it before `list`.
     writing: Mutex<()>,
 }
 
 #[derive(Default)]
-struct List {
-    nodes: BTreeMap<NodeId, Listed>,
-    /// The upstream does not know of these changes to `nodes` yet.
+struct NodeList {
+    nodes: BTreeMap<NodeId, ListedNode>,
+    /// Changes to `nodes` that have not been sent upstream yet.
     added: BTreeSet<NodeId>,
     dropped: BTreeSet<NodeId>,
     is_unsaved: bool,
-    /// These two are times of the monotonic clock.
+    /// This and `next_sweep` are monotonic times.
     next_save: Duration,
     next_sweep: Duration,
 }
 
 #[derive(Default)]
-struct Listed {
-    /// There are none until the upstream has answered.
+struct ListedNode {
+    /// `None` until the upstream has responded.
     keys: Option<proto::NodeKeys>,
-    /// This many streams need the keys.
+    /// How many streams need the keys.
     streams: usize,
-    /// The last stream ended at this monotonic time.
+    /// The monotonic time at which the last stream closed.
     idle_since: Duration,
 }
 
-impl List {
+impl NodeList {
     fn remove(&mut self, node: NodeId) {
         self.is_unsaved |= self.nodes.remove(&node).is_some_and(|listed| listed.keys.is_some());
         self.added.remove(&node);
@@ -87,9 +87,11 @@ impl KeysBelow {
             tracing::warn!(%error, "cannot read the wrapped KEKs for downstream nodes; the upstream will resend them");
             Vec::new()
         });
-        let list =
-            |keys: proto::NodeKeys| (NodeId::new(keys.node), Listed { keys: Some(keys), streams: 0, idle_since: now });
-        let list = List { nodes: saved.into_iter().map(list).collect(), ..List::default() };
+
+        let to_entry = |keys: proto::NodeKeys| {
+            (NodeId::new(keys.node), ListedNode { keys: Some(keys), streams: 0, idle_since: now })
+        };
+        let list = NodeList { nodes: saved.into_iter().map(to_entry).collect(), ..NodeList::default() };
         Self { disk, dir: dir.to_owned(), list: Mutex::new(list), changed: Notify::new(), writing: Mutex::new(()) }
     }
 
@@ -98,13 +100,14 @@ impl KeysBelow {
         let mut list = self.list.lock();
         list.added.clear();
         list.dropped.clear();
+
         proto::KeysWanted {
             added: list.nodes.keys().take(NODES_BELOW_MAX).map(|node| node.get()).collect(),
             dropped: Vec::new(),
         }
     }
 
-    /// Waits until the list has changed, and returns the changes. It is safe to cancel this.
+    /// Waits until the list has changed, and returns the changes. Safe to cancel.
     pub(super) async fn next_request(&self) -> proto::KeysWanted {
         loop {
             if let Some(request) = self.take_changes() {
@@ -117,8 +120,10 @@ impl KeysBelow {
     fn take_changes(&self) -> Option<proto::KeysWanted> {
         let take = |nodes: &mut BTreeSet<NodeId>| std::mem::take(nodes).into_iter().map(|node| node.get()).collect();
         let list = &mut *self.list.lock();
-        let has_changed = !list.added.is_empty() || !list.dropped.is_empty();
-        has_changed.then(|| proto::KeysWanted { added: take(&mut list.added), dropped: take(&mut list.dropped) })
+        if list.added.is_empty() && list.dropped.is_empty() {
+            return None;
+        }
+        Some(proto::KeysWanted { added: take(&mut list.added), dropped: take(&mut list.dropped) })
     }
 
     fn write_file(&self) {
@@ -126,6 +131,7 @@ impl KeysBelow {
         let nodes = self.list.lock().nodes.values().filter_map(|listed| listed.keys.clone()).collect();
         let body = proto::KeysBelow { nodes }.encode_to_vec();
         let bytes = [&MAGIC[..], &crc32c::crc32c(&body).to_le_bytes()[..], &body[..]].concat();
+
         if let Err(error) = self.disk.replace(&self.dir.join(FILE), &bytes) {
             tracing::warn!(%error, "cannot write the wrapped KEKs for downstream nodes; retrying");
             self.list.lock().is_unsaved = true;
@@ -134,7 +140,7 @@ impl KeysBelow {
 }
 
 impl Relay {
-    /// Asks the upstream for the keys of these nodes, until [`Relay::release_keys`] and a day longer.
+    /// Subscribes to these nodes' keys at the upstream, until a day after [`Relay::release_keys`].
     pub(crate) fn want_keys(&self, nodes: impl IntoIterator<Item = NodeId>) {
         let list = &mut *self.below.list.lock();
         for node in nodes {
@@ -153,7 +159,9 @@ impl Relay {
         for node in nodes {
             let is_full = list.nodes.len() > NODES_BELOW_MAX;
             let Some(listed) = list.nodes.get_mut(&node) else { continue };
-            (listed.streams, listed.idle_since) = (listed.streams.saturating_sub(1), now);
+            listed.streams = listed.streams.saturating_sub(1);
+            listed.idle_since = now;
+
             if listed.streams == 0 && (listed.keys.is_none() || is_full) {
                 list.remove(node);
                 self.below.changed.notify_one();
@@ -165,7 +173,7 @@ impl Relay {
         self.below.list.lock().nodes.get(&node)?.keys.clone()
     }
 
-    /// Returns what the upstream has sent as the proof that `node` was revoked. Only that node checks it.
+    /// Returns the upstream's proof that `node` was revoked. Only that node verifies it.
     pub(crate) fn find_proof(&self, node: NodeId) -> Option<proto::Refused> {
         self.find_keys(node)?.revocation
     }
@@ -175,8 +183,8 @@ impl Relay {
         nodes.into_iter().all(|node| list.nodes.get(&node).is_some_and(|listed| listed.keys.is_some()))
     }
 
-    /// Keeps the responses that this relay has asked for, and wakes the streams that wait for them.
-    pub(super) fn keep_keys(&self, responses: &[proto::NodeKeys]) {
+    /// Stores the keys that this relay has requested, and wakes the streams that wait for them.
+    pub(super) fn store_keys(&self, responses: &[proto::NodeKeys]) {
         let mut list = self.below.list.lock();
         let mut changed = Vec::new();
         for keys in responses.iter().filter(|keys| keys.encoded_len() <= NODE_BYTES_MAX) {
@@ -188,29 +196,33 @@ impl Relay {
         }
         list.is_unsaved |= !changed.is_empty();
         drop(list);
+
         if !changed.is_empty() {
             self.fanout.announce_keys(changed);
         }
     }
 
-    /// Drops the nodes that have stayed away, and writes the file, when these are due.
-    pub(super) fn tend_keys(self: &Arc<Self>) {
+    /// Evicts idle nodes and writes the file, each when it is due.
+    pub(super) fn maintain_keys(self: &Arc<Self>) {
         let now = self.fanout.clock.monotonic();
         let mut list = self.below.list.lock();
         if now >= list.next_sweep {
             list.next_sweep = now + SWEEP_INTERVAL;
-            let is_gone = |listed: &Listed| listed.streams == 0 && now.saturating_sub(listed.idle_since) > IDLE_MAX;
-            let gone: Vec<NodeId> =
-                list.nodes.iter().filter(|(_, listed)| is_gone(listed)).map(|(node, _)| *node).collect();
-            for node in gone {
+            let is_expired =
+                |listed: &ListedNode| listed.streams == 0 && now.saturating_sub(listed.idle_since) > IDLE_MAX;
+            let expired: Vec<NodeId> =
+                list.nodes.iter().filter(|(_, listed)| is_expired(listed)).map(|(node, _)| *node).collect();
+            for node in expired {
                 list.remove(node);
                 self.below.changed.notify_one();
             }
         }
+
         if list.is_unsaved && now >= list.next_save {
             list.is_unsaved = false;
             list.next_save = now + PAUSE_PER_NODE.saturating_mul(u32::try_from(list.nodes.len()).unwrap_or(u32::MAX));
             drop(list);
+
             let relay = self.clone();
             self.fanout.offload.run(Box::new(move || relay.below.write_file()));
         }
@@ -230,8 +242,9 @@ fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<proto::NodeKeys>> {
     };
     let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
     file.read_exact_at(&mut bytes, 0)?;
+
     let parts = bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk::<4>);
-    let whole = parts.filter(|(checksum, body)| u32::from_le_bytes(**checksum) == crc32c::crc32c(body));
-    let (_, body) = whole.ok_or_else(|| io::Error::other("the file is corrupt"))?;
+    let intact = parts.filter(|(checksum, body)| u32::from_le_bytes(**checksum) == crc32c::crc32c(body));
+    let (_, body) = intact.ok_or_else(|| io::Error::other("the file is corrupt"))?;
     Ok(proto::KeysBelow::decode(body).map_err(io::Error::other)?.nodes)
 }

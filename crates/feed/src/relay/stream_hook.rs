@@ -1,4 +1,4 @@
-//! A relay's part of the stream to its upstream: it learns its path, and asks for the keys of the nodes below it.
+//! A relay's use of its upstream stream: it learns its path, and requests the keys of the nodes below it.
 
 use std::sync::Arc;
 
@@ -13,19 +13,20 @@ use crate::{
 
 pub(super) struct RelayHook {
     relay: Arc<Relay>,
-    /// This is true if the upstream answers requests for keys. An older control node would end the stream.
-    may_ask: bool,
+    /// Whether the upstream supports key requests. An older control node would close the stream.
+    may_request_keys: bool,
 }
 
 impl RelayHook {
     pub(super) const fn new(relay: Arc<Relay>) -> Self {
-        Self { relay, may_ask: false }
+        Self { relay, may_request_keys: false }
     }
 
     fn follow_path(&self, path: &[u64]) -> Result<(), FeedError> {
         if self.relay.follow_path(path) {
             return Ok(());
         }
+
         let message = "it replicates from this relay, so using it as an upstream would create a loop".into();
         Err(FeedError::Rejected {
             peer: String::new(),
@@ -39,23 +40,24 @@ impl RelayHook {
 impl StreamHook for RelayHook {
     fn begin(&mut self, hello: &mut proto::Hello) {
         hello.below = Some(self.relay.below.list_all());
-        // The nodes below may be in any key domain. If an epoch has come and gone, the relay must skip it for them.
+        // The nodes below may be in any key domain. If an epoch was created and destroyed meanwhile, the relay must
+        // skip it for them.
         hello.holds = read_epochs(&self.relay.fanout.state()).iter().map(epoch_to_proto).collect();
     }
 
     fn observe(&mut self, message: &SubscribeDown) -> Result<(), FeedError> {
         match &message.message {
             Some(Message::Welcome(welcome)) => {
-                self.may_ask = !welcome.path.is_empty();
+                self.may_request_keys = !welcome.path.is_empty();
                 let only_sender = [welcome.node];
-                self.follow_path(if self.may_ask { &welcome.path[..] } else { &only_sender[..] })?;
+                self.follow_path(if self.may_request_keys { &welcome.path[..] } else { &only_sender[..] })?;
             }
             Some(Message::Path(path)) => self.follow_path(&path.nodes)?,
             Some(Message::KeysBelow(below)) => {
-                self.relay.keep_keys(&below.nodes);
-                self.relay.tend_keys();
+                self.relay.store_keys(&below.nodes);
+                self.relay.maintain_keys();
             }
-            Some(Message::Checkpoint(_)) => self.relay.tend_keys(),
+            Some(Message::Checkpoint(_)) => self.relay.maintain_keys(),
             _ => {}
         }
         Ok(())
@@ -67,7 +69,7 @@ impl StreamHook for RelayHook {
 
     fn next_message(&mut self) -> BoxFuture<'_, Up> {
         Box::pin(async {
-            if !self.may_ask {
+            if !self.may_request_keys {
                 std::future::pending::<()>().await;
             }
             Up::KeysWanted(self.relay.below.next_request().await)
@@ -75,7 +77,7 @@ impl StreamHook for RelayHook {
     }
 
     fn end(&mut self) {
-        self.may_ask = false;
+        self.may_request_keys = false;
         self.relay.follow_path(&[]);
     }
 }

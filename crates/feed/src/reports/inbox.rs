@@ -1,14 +1,14 @@
-//! Gives a stream the same few calls for signed reports, at a control node and at a relay.
+//! A stream's common interface to signed reports, on a control node and on a relay.
 
 use std::sync::Arc;
 
 use types::{NodeId, Position};
 use wire::internal::{self as proto, ReportMode};
 
-use super::{BadReports, ENDED_MAX, Known, REPORTS_MAX, ReportRole, collector::ChildStream, intake::Intake};
+use super::{BadReports, ENDED_MAX, REPORTS_MAX, ReportRole, VerifyContext, collector::ChildStream, intake::Intake};
 use crate::Acks;
 
-/// The server's end of one stream: it asks for reports, and takes them.
+/// The server's end of one stream: it requests and receives reports.
 pub(crate) enum Inbox {
     /// The process has no [`ReportRole`].
     Closed,
@@ -37,32 +37,33 @@ impl Inbox {
         }
     }
 
-    /// Returns the question that the subscriber should get now. `head` returns the server's newest position.
-    pub(crate) fn take_question(&self, head: impl FnOnce() -> Position) -> Option<proto::AckWanted> {
+    /// Returns the request that is due for the subscriber, if any. `head` returns the server's newest position.
+    pub(crate) fn take_request(&self, head: impl FnOnce() -> Position) -> Option<proto::AckWanted> {
         match self {
             Self::Closed => None,
-            Self::Control(intake) => intake.take_question(head),
-            Self::Relay(child) => child.take_question(),
+            Self::Control(intake) => intake.take_request(head),
+            Self::Relay(child) => child.take_request(),
         }
     }
 
-    /// Completes when [`Inbox::take_question`] has something. Safe to cancel.
-    pub(crate) async fn until_question(&self) {
+    /// Completes when [`Inbox::take_request`] has something. Safe to cancel.
+    pub(crate) async fn until_request(&self) {
         match self {
             Self::Closed => std::future::pending().await,
-            Self::Control(intake) => intake.until_question().await,
-            Self::Relay(child) => child.until_question().await,
+            Self::Control(intake) => intake.until_request().await,
+            Self::Relay(child) => child.until_request().await,
         }
     }
 
-    pub(crate) async fn receive(&self, reports: proto::Reports, known: &Known<'_>) -> Result<(), BadReports> {
+    pub(crate) async fn receive(&self, reports: proto::Reports, context: &VerifyContext<'_>) -> Result<(), BadReports> {
         if reports.signed.len() > REPORTS_MAX || reports.ended.len() > ENDED_MAX {
             return Err(BadReports::TooMany);
         }
+
         match self {
-            Self::Closed => Err(BadReports::NotTaken),
-            Self::Control(intake) => intake.receive(reports, known).await,
-            Self::Relay(child) => child.receive(reports, known).await,
+            Self::Closed => Err(BadReports::NotAccepted),
+            Self::Control(intake) => intake.receive(reports, context).await,
+            Self::Relay(child) => child.receive(reports, context).await,
         }
     }
 }

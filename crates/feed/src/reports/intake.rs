@@ -1,13 +1,12 @@
-//! The control node's side of signed reports, for the stream of one subscriber: it asks questions, and puts the
-//! responses into [`Acks`].
+//! The control node's side of signed reports, for one subscriber's stream: it sends requests, and records the responses
+//! in [`Acks`].
 //!
-//! A subscriber gets no questions until it has sent a message with reports, which only a relay does.
+//! A subscriber gets no requests until it has sent a message with reports, which only a relay does.
 //!
 //! **Invariants**
-//! 1. A report is verified only if its challenge is valid here, and its node has not used up its share of answers. So
-//!    the work that a relay can cause grows only with the questions that this node asks, and with the nodes that really
-//!    sign for it.
-//! 2. Questions are spaced by the number of nodes behind relays, so that answers never keep a whole core busy.
+//! 1. A report is verified only if its challenge is valid here, and its node is within its quota. So the work that a
+//!    relay can cause grows only with this node's requests, and with the nodes that really sign for it.
+//! 2. Requests are spaced in proportion to the number of nodes behind relays, so that responses never saturate a core.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -26,7 +25,7 @@ use types::{NodeId, Position};
 use wire::internal as proto;
 
 use super::{
-    BadReports, CHALLENGE_VALID, Known, ROLL_CALL_INTERVAL, VERIFIED_IN_ONE_TURN, VerifyReport, read_report,
+    BadReports, CHALLENGE_TTL, ROLL_CALL_INTERVAL, VERIFICATIONS_PER_YIELD, VerifyContext, VerifyReport, read_report,
     verify_report,
 };
 use crate::{
@@ -35,18 +34,18 @@ use crate::{
     messages::hash_from_bytes,
 };
 
-/// Questions that follow each other within this time share a challenge, which keeps the list of challenges short.
-const CHALLENGE_REUSED: Duration = Duration::from_millis(250);
-/// Two questions are this far apart for each node behind this control node's relays. A verification takes about half as
-/// long.
+/// Requests within this time share a challenge, which keeps the list of challenges short.
+const CHALLENGE_REUSE_WINDOW: Duration = Duration::from_millis(250);
+/// The minimum time between two requests, per node behind this control node's relays. A verification takes about half
+/// as long.
 const PAUSE_PER_NODE: Duration = Duration::from_micros(200);
 /// A shorter pause is not worth a timer.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
-/// Each question allows this many reports of each node. An honest node sends up to two answers, and a few reports of
-/// its own accord.
-const REPORTS_PER_QUESTION: u64 = 8;
-/// A node can save up this many, because the responses to many questions may be on their way.
-const REPORTS_SAVED_MAX: u64 = 1024;
+/// Each request adds this much to every node's quota. An honest node sends up to two responses, and a few unsolicited
+/// reports.
+const REPORTS_PER_REQUEST: u64 = 8;
+/// A node's unused quota accumulates up to this limit, because the responses to many requests may be in flight.
+const REPORT_BURST_MAX: u64 = 1024;
 
 pub(crate) struct Intake {
     acks: Arc<Acks>,
@@ -61,18 +60,23 @@ pub(crate) struct Intake {
 struct Inner {
     /// None until the subscriber has shown itself to be a relay.
     next_roll_call: Option<Duration>,
-    /// No question but a roll call goes out before this time.
+    /// Only a roll call may be sent before this time.
     not_before: Duration,
-    /// The highest position that was asked for.
-    asked: Position,
-    /// Each challenge with the time at which it was made, newest at the end.
-    challenges: VecDeque<([u8; 16], Duration)>,
-    /// The number of reports that each node may have sent by now.
+    /// The highest position requested so far.
+    requested: Position,
+    /// Newest at the end.
+    challenges: VecDeque<IssuedChallenge>,
+    /// The quota: how many reports each node may have sent by now.
     allowed: u64,
-    /// The nodes whose reports came this way, and how much of `allowed` each has used.
+    /// The nodes whose reports arrived on this stream, and how much of `allowed` each has used.
     below: BTreeMap<NodeId, u64>,
     /// The nodes that these reports name as their upstream.
     relays: BTreeSet<NodeId>,
+}
+
+struct IssuedChallenge {
+    nonce: [u8; 16],
+    issued_at: Duration,
 }
 
 impl Intake {
@@ -87,85 +91,100 @@ impl Intake {
         }
     }
 
-    pub(super) fn take_question(&self, head: impl FnOnce() -> Position) -> Option<proto::AckWanted> {
+    pub(super) fn take_request(&self, head: impl FnOnce() -> Position) -> Option<proto::AckWanted> {
         let due = self.find_due_time()?;
         let now = self.acks.clock().monotonic();
         if now < due {
             return None;
         }
+
         let head = head();
         let wanted = self.acks.wanted();
         let mut inner = self.inner.lock();
         let roll_call = inner.next_roll_call.is_some_and(|next| next <= now);
         if roll_call {
-            (inner.next_roll_call, inner.asked) = (Some(now + ROLL_CALL_INTERVAL), inner.asked.max(head));
+            inner.next_roll_call = Some(now + ROLL_CALL_INTERVAL);
+            inner.requested = inner.requested.max(head);
             self.forget_silent(&mut inner);
         }
+
         let pause = PAUSE_PER_NODE.saturating_mul(u32::try_from(self.acks.count_relayed_here()).unwrap_or(u32::MAX));
-        inner.not_before = if roll_call || pause < PAUSE_MIN { inner.not_before } else { now + pause };
-        inner.asked = inner.asked.max(wanted);
-        inner.allowed += REPORTS_PER_QUESTION;
+        if !roll_call && pause >= PAUSE_MIN {
+            inner.not_before = now + pause;
+        }
+        inner.requested = inner.requested.max(wanted);
+        inner.allowed += REPORTS_PER_REQUEST;
+
         metrics::counter!("cinnabar_feed_reports_asked_total").increment(1);
         Some(proto::AckWanted {
             challenge: self.make_challenge(&mut inner, now),
-            position: Some(inner.asked.into()),
+            position: Some(inner.requested.into()),
             roll_call,
         })
     }
 
-    /// Ends the streams of nodes that have missed a roll call, and forgets nodes that have been gone for long.
+    /// Closes the streams of nodes that have missed a roll call, and forgets nodes that have long been absent.
     fn forget_silent(&self, inner: &mut Inner) {
-        self.acks.end_unanswered(self.carrier, inner.below.keys().copied(), CHALLENGE_VALID);
-        let unused = inner.allowed.saturating_sub(REPORTS_SAVED_MAX);
+        self.acks.end_unresponsive(self.carrier, inner.below.keys().copied(), CHALLENGE_TTL);
+        let unused = inner.allowed.saturating_sub(REPORT_BURST_MAX);
         inner.below.retain(|node, used| *used > unused || self.acks.is_carried_by(self.carrier, *node));
     }
 
-    /// Returns the time of the next question, or none if the subscriber is no relay.
+    /// Returns when the next request is due, or `None` if the subscriber is not a relay.
     fn find_due_time(&self) -> Option<Duration> {
         let inner = self.inner.lock();
         let roll_call = inner.next_roll_call?;
-        Some(if self.acks.wanted() > inner.asked { roll_call.min(inner.not_before) } else { roll_call })
+        Some(if self.acks.wanted() > inner.requested { roll_call.min(inner.not_before) } else { roll_call })
     }
 
     fn make_challenge(&self, inner: &mut Inner, now: Duration) -> Bytes {
-        while inner.challenges.front().is_some_and(|(_, made)| *made + CHALLENGE_VALID < now) {
+        while inner.challenges.front().is_some_and(|oldest| oldest.issued_at + CHALLENGE_TTL < now) {
             inner.challenges.pop_front();
         }
-        let recent =
-            inner.challenges.back().filter(|(_, made)| now < *made + CHALLENGE_REUSED).map(|(challenge, _)| *challenge);
-        let challenge = recent.unwrap_or_else(|| self.entropy.id());
-        if recent.is_none() {
-            inner.challenges.push_back((challenge, now));
+
+        if let Some(newest) = inner.challenges.back()
+            && now < newest.issued_at + CHALLENGE_REUSE_WINDOW
+        {
+            return Bytes::copy_from_slice(&newest.nonce);
         }
-        Bytes::copy_from_slice(&challenge)
+
+        let nonce = self.entropy.id();
+        inner.challenges.push_back(IssuedChallenge { nonce, issued_at: now });
+        Bytes::copy_from_slice(&nonce)
     }
 
-    pub(super) async fn until_question(&self) {
+    pub(super) async fn until_request(&self) {
         while self.find_due_time().is_none() {
             self.began_relaying.notified().await;
         }
+
         let clock = self.acks.clock();
         let mut demand = self.acks.subscribe_demand();
-        while let Some(rest) =
-            self.find_due_time().map(|due| due.saturating_sub(clock.monotonic())).filter(|rest| !rest.is_zero())
-        {
+        while let Some(due) = self.find_due_time() {
+            let remaining = due.saturating_sub(clock.monotonic());
+            if remaining.is_zero() {
+                return;
+            }
+
             tokio::select! {
                 biased;
                 () = demand.changed() => {}
-                () = clock.sleep(rest) => {}
+                () = clock.sleep(remaining) => {}
             }
         }
     }
 
-    pub(super) async fn receive(&self, reports: proto::Reports, known: &Known<'_>) -> Result<(), BadReports> {
+    pub(super) async fn receive(&self, reports: proto::Reports, context: &VerifyContext<'_>) -> Result<(), BadReports> {
         self.begin_relaying();
-        for (turn, some) in reports.signed.chunks(VERIFIED_IN_ONE_TURN).enumerate() {
-            if turn > 0 {
+
+        for (index, chunk) in reports.signed.chunks(VERIFICATIONS_PER_YIELD).enumerate() {
+            if index > 0 {
                 tokio::task::yield_now().await;
             }
-            let checked = some.iter().filter_map(|signed| self.check_report(signed, known).transpose());
+            let checked = chunk.iter().filter_map(|signed| self.check_report(signed, context).transpose());
             self.acks.record_relayed(self.carrier, checked.collect::<Result<_, _>>()?);
         }
+
         self.end_streams(&reports.ended);
         Ok(())
     }
@@ -182,57 +201,65 @@ impl Intake {
     fn check_report(
         &self,
         signed: &proto::SignedReport,
-        known: &Known<'_>,
+        context: &VerifyContext<'_>,
     ) -> Result<Option<RelayedReport>, BadReports> {
         let report = read_report(signed)?;
         let node = NodeId::new(report.node);
         let relay = NodeId::new(report.upstream);
-        let admitted = self.find_challenge(&report.challenge).zip(self.count_report(node));
-        let admitted = admitted.filter(|_| !self.acks.has_report(node, report.stream, report.sequence));
-        let Some((signed_after, used)) = admitted else {
-            metrics::counter!("cinnabar_feed_reports_ignored_total").increment(1);
-            return Ok(None);
+
+        let (signed_after, used) = match (self.find_challenge(&report.challenge), self.count_report(node)) {
+            (Some(issued_at), Some(used)) if !self.acks.has_report(node, report.stream, report.sequence) => {
+                (issued_at, used)
+            }
+            // The challenge is invalid, the node is over its quota, or the report is a replay.
+            _ => {
+                metrics::counter!("cinnabar_feed_reports_ignored_total").increment(1);
+                return Ok(None);
+            }
         };
-        if !verify_report(signed, &report, known, self.verify)? {
+        if !verify_report(signed, &report, context, self.verify)? {
             return Ok(None);
         }
+
         let mut inner = self.inner.lock();
         inner.below.insert(node, used);
         // Only registered nodes are remembered, so that the set cannot grow without bound.
-        if !inner.relays.contains(&relay) && known.state.node(relay).is_ok_and(|record| record.is_some()) {
+        if !inner.relays.contains(&relay) && context.state.node(relay).is_ok_and(|record| record.is_some()) {
             inner.relays.insert(relay);
         }
         drop(inner);
-        Ok(Some(RelayedReport { durable: find_counted_position(&report, known), signed_after, report }))
+
+        Ok(Some(RelayedReport { durable: find_counted_position(&report, context), signed_after, report }))
     }
 
-    /// Returns the time at which a challenge was made, if it is still valid.
+    /// Returns when a challenge was issued, if it is still valid.
     fn find_challenge(&self, challenge: &[u8]) -> Option<Duration> {
         let now = self.acks.clock().monotonic();
         if mutation::is_on(Mutation::ReportRepeated) {
             return Some(now);
         }
-        let made =
-            self.inner.lock().challenges.iter().rev().find(|(known, _)| known == challenge).map(|(_, made)| *made);
-        made.filter(|made| now <= *made + CHALLENGE_VALID)
+
+        let issued_at = self.inner.lock().challenges.iter().rev().find(|issued| issued.nonce == *challenge)?.issued_at;
+        (now <= issued_at + CHALLENGE_TTL).then_some(issued_at)
     }
 
-    /// Returns how much of its share a node has used with one more report, or none if that is too much.
+    /// Returns a node's quota usage after one more report, or `None` if that would exceed the quota.
     fn count_report(&self, node: NodeId) -> Option<u64> {
         let inner = self.inner.lock();
-        let used = inner.below.get(&node).copied().unwrap_or(0).max(inner.allowed.saturating_sub(REPORTS_SAVED_MAX));
+        let used = inner.below.get(&node).copied().unwrap_or(0).max(inner.allowed.saturating_sub(REPORT_BURST_MAX));
         (used < inner.allowed).then_some(used + 1)
     }
 
-    /// Ends these streams, and those of all nodes below them.
+    /// Closes these streams, and those of all nodes below them.
     fn end_streams(&self, ended: &[proto::EndedStream]) {
         if ended.is_empty() {
             return;
         }
+
         let inner = self.inner.lock();
-        let mut cut_off = self.acks.end_named(self.carrier, ended);
-        while cut_off.iter().any(|node| inner.relays.contains(node)) {
-            cut_off = self.acks.end_behind(self.carrier, inner.below.keys().copied(), &cut_off);
+        let mut disconnected = self.acks.end_named(self.carrier, ended);
+        while disconnected.iter().any(|node| inner.relays.contains(node)) {
+            disconnected = self.acks.end_behind(self.carrier, inner.below.keys().copied(), &disconnected);
         }
     }
 }
@@ -244,10 +271,10 @@ impl Drop for Intake {
 }
 
 /// Returns the position of a report if it counts for receipts: readers see it, and it belongs to this node's history.
-fn find_counted_position(report: &proto::NodeReport, known: &Known<'_>) -> Option<Position> {
+fn find_counted_position(report: &proto::NodeReport, context: &VerifyContext<'_>) -> Option<Position> {
     let position = Position::from(report.position?);
     let hash = hash_from_bytes(&report.chain_hash).ok()?;
-    if (known.contradicts)(position, hash) {
+    if (context.contradicts)(position, hash) {
         metrics::counter!("cinnabar_feed_forks_total").increment(1);
         tracing::error!(
             node = report.node,
@@ -257,6 +284,7 @@ fn find_counted_position(report: &proto::NodeReport, known: &Known<'_>) -> Optio
         );
         return None;
     }
-    // A relay that has just come from another control node may have brought its edges further than this one is.
-    (!report.held_back && position <= known.state.position()).then_some(position)
+
+    // The edges of a relay that has just switched from another control node may be ahead of this one.
+    (!report.held_back && position <= context.state.position()).then_some(position)
 }

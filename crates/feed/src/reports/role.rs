@@ -1,4 +1,4 @@
-//! Says whether a process records signed reports, or passes them on.
+//! Whether a process records signed reports or forwards them.
 
 use std::sync::Arc;
 
@@ -6,7 +6,6 @@ use seams::Entropy;
 
 use super::{Collector, VerifyReport};
 
-/// The part that a process plays for reports from below.
 pub(crate) enum ReportRole {
     Control { entropy: Arc<dyn Entropy>, verify: VerifyReport },
     Relay(Arc<Collector>),

@@ -1,4 +1,4 @@
-//! Tests of signed reports. They carry the messages by hand, so each test can play a relay that lies.
+//! Tests of signed reports. Messages are delivered by hand, so each test can simulate a lying relay.
 
 use std::{collections::BTreeMap, pin::pin};
 
@@ -54,6 +54,7 @@ impl Fixture {
             ChainHead { position: at(HEAD), ..ChainHead::default() },
             [RELAY, LOWER_RELAY, EDGE].map(register),
         );
+
         Self {
             clock: Arc::new(ManualClock::at(UnixMillis::new(1_000_000))),
             entropy: Arc::new(SimEntropy::new(7)),
@@ -61,7 +62,7 @@ impl Fixture {
         }
     }
 
-    fn pass_seconds(&self, seconds: u64) {
+    fn advance_seconds(&self, seconds: u64) {
         self.clock.advance(Duration::from_secs(seconds));
     }
 
@@ -74,9 +75,9 @@ impl Fixture {
     /// Opens the stream of a relay at a control node, and returns it with its first roll call.
     fn connect_relay(&self, control: &Arc<Acks>) -> (Inbox, proto::AckWanted) {
         let inbox = Inbox::open(control, RELAY, &proto::Hello::default());
-        assert_eq!(ask(&inbox), None, "a subscriber that passes no reports on is asked nothing");
+        assert_eq!(next_request(&inbox), None, "a subscriber that forwards no reports gets no requests");
         self.deliver(&inbox, proto::Reports::default()).unwrap();
-        let roll_call = ask(&inbox).unwrap();
+        let roll_call = next_request(&inbox).unwrap();
         (inbox, roll_call)
     }
 
@@ -94,8 +95,9 @@ impl Fixture {
     }
 
     fn deliver(&self, inbox: &Inbox, reports: proto::Reports) -> Result<(), BadReports> {
-        let known = Known { cluster: CLUSTER, state: &self.state, contradicts: &|_, hash| hash != Hash::ZERO };
-        let mut receiving = pin!(inbox.receive(reports, &known));
+        let context =
+            VerifyContext { cluster: CLUSTER, state: &self.state, contradicts: &|_, hash| hash != Hash::ZERO };
+        let mut receiving = pin!(inbox.receive(reports, &context));
         loop {
             if let Some(result) = receiving.as_mut().now_or_never() {
                 return result;
@@ -109,14 +111,15 @@ fn follow(reporter: &mut Reporter, upstream: NodeId, revision: u64) -> proto::He
     let chain_hash = Hash::ZERO.as_bytes().to_vec().into();
     let mut hello = proto::Hello { position: Some(at(revision).into()), chain_hash, ..Default::default() };
     reporter.begin(&mut hello);
+
     let mode = if upstream == CONTROL { ReportMode::Direct } else { ReportMode::Signed };
     let welcome = proto::Welcome { node: upstream.get(), report_mode: mode.into(), ..Default::default() };
     reporter.observe(&SubscribeDown { message: Some(Down::Welcome(welcome)) });
     hello
 }
 
-fn ask(inbox: &Inbox) -> Option<proto::AckWanted> {
-    inbox.take_question(|| at(1))
+fn next_request(inbox: &Inbox) -> Option<proto::AckWanted> {
+    inbox.take_request(|| at(1))
 }
 
 fn take_reports(reporter: &mut Reporter) -> Option<proto::Reports> {
@@ -124,12 +127,12 @@ fn take_reports(reporter: &mut Reporter) -> Option<proto::Reports> {
         .find_map(|message| if let Up::Reports(reports) = message { Some(reports) } else { None })
 }
 
-fn answer(reporter: &mut Reporter, question: &proto::AckWanted) -> Option<proto::Reports> {
-    reporter.observe(&SubscribeDown { message: Some(Down::AckWanted(question.clone())) });
+fn respond(reporter: &mut Reporter, request: &proto::AckWanted) -> Option<proto::Reports> {
+    reporter.observe(&SubscribeDown { message: Some(Down::AckWanted(request.clone())) });
     take_reports(reporter)
 }
 
-fn tell(from: &Acks, to: &Acks) {
+fn share_reports(from: &Acks, to: &Acks) {
     to.merge(CONTROL, &from.own_reports(0, usize::MAX).0);
 }
 
@@ -138,25 +141,27 @@ fn held(control: &Acks) -> Option<Position> {
 }
 
 #[test]
-fn edge_behind_a_relay_reports_nothing_until_a_receipt_is_wanted() {
+fn relayed_edge_reports_positions_only_on_demand() {
     let fixture = Fixture::new();
     let control = fixture.make_control();
     let (inbox, roll_call) = fixture.connect_relay(&control);
     let mut edge = fixture.start(EDGE, 1);
-    fixture.deliver(&inbox, answer(&mut edge, &roll_call).unwrap()).unwrap();
+    fixture.deliver(&inbox, respond(&mut edge, &roll_call).unwrap()).unwrap();
+
     edge.show(at(2), Hash::ZERO);
-    assert_eq!((edge.take_message(), ask(&inbox), held(&control)), (None, None, Some(at(1))));
+    assert_eq!((edge.take_message(), next_request(&inbox), held(&control)), (None, None, Some(at(1))));
 
     let mut receipt = pin!(control.wait_live(at(3), |_| true));
     assert_eq!(receipt.as_mut().now_or_never(), None);
-    assert_eq!(inbox.until_question().now_or_never(), Some(()));
-    assert_eq!(answer(&mut edge, &ask(&inbox).unwrap()), None, "it does not hold the position yet");
+    assert_eq!(inbox.until_request().now_or_never(), Some(()));
+    assert_eq!(respond(&mut edge, &next_request(&inbox).unwrap()), None, "it does not hold the position yet");
+
     control.want(at(5));
-    assert_eq!(answer(&mut edge, &ask(&inbox).unwrap()), None);
+    assert_eq!(respond(&mut edge, &next_request(&inbox).unwrap()), None);
+
     edge.show(at(3), Hash::ZERO);
-    fixture
-        .deliver(&inbox, take_reports(&mut edge).expect("a later question does not delay the answer to an earlier one"))
-        .unwrap();
+    let reports = take_reports(&mut edge).expect("a later request does not delay the response to an earlier one");
+    fixture.deliver(&inbox, reports).unwrap();
     assert_eq!(receipt.now_or_never(), Some(Liveness { live: 1, of: 1 }));
     assert_eq!(control.row(EDGE).map(|row| (row.relay, row.level)), Some((Some(RELAY), LEVEL)));
 
@@ -166,44 +171,50 @@ fn edge_behind_a_relay_reports_nothing_until_a_receipt_is_wanted() {
 }
 
 #[test]
-fn direct_edge_acknowledges_at_checkpoints_and_as_far_as_it_is_asked() {
+fn direct_edge_acknowledges_at_checkpoints_and_on_request() {
     let down = |message| SubscribeDown { message: Some(message) };
     let acknowledges = |edge: &mut Reporter, revision| {
         edge.show(at(revision), Hash::ZERO);
         edge.take_message().is_some()
     };
+
     let mut edge = Fixture::new().make_reporter(EDGE);
     follow(&mut edge, CONTROL, 1);
     assert_eq!(
         [2, 3].map(|revision| acknowledges(&mut edge, revision)),
         [true, true],
-        "an older control node never asks"
+        "an older control node sends no requests"
     );
 
     edge.begin(&mut proto::Hello::default());
     edge.observe(&down(Down::Welcome(proto::Welcome { acks_on_demand: true, ..Default::default() })));
     assert_eq!([4, 5].map(|revision| acknowledges(&mut edge, revision)), [true, false]);
+
     edge.observe(&down(Down::Checkpoint(proto::Checkpoint::default())));
     assert_eq!([5, 6].map(|revision| acknowledges(&mut edge, revision)), [true, false]);
+
     edge.observe(&down(Down::AckWanted(proto::AckWanted { position: Some(at(8).into()), ..Default::default() })));
     assert!(matches!(edge.take_message(), Some(Up::Ack(ack)) if ack.position == Some(at(6).into())));
     assert_eq!([7, 8, 9].map(|revision| acknowledges(&mut edge, revision)), [true, true, false]);
 }
 
 #[test]
-fn edge_behind_a_relay_reports_trouble_at_once_and_free_space_at_the_roll_call() {
+fn relayed_edge_reports_problems_immediately_but_not_free_space() {
     let fixture = Fixture::new();
     let control = fixture.make_control();
     let (inbox, roll_call) = fixture.connect_relay(&control);
     let keepers = watch::Sender::new(KeeperReport::default());
     let condition = watch::Sender::new(NodeCondition::default());
     let mut edge = fixture.start(EDGE, 1).reporting(keepers.subscribe(), condition.subscribe());
-    fixture.deliver(&inbox, answer(&mut edge, &roll_call).unwrap()).unwrap();
+    fixture.deliver(&inbox, respond(&mut edge, &roll_call).unwrap()).unwrap();
+
     condition.send_modify(|condition| condition.disk_free_bytes = 5);
     assert_eq!(edge.take_message(), None);
+
     keepers.send_modify(|report| report.problem = "no device".repeat(999));
     fixture.deliver(&inbox, take_reports(&mut edge).unwrap()).unwrap();
     assert_eq!(control.keepers(EDGE).unwrap().problem.len(), KEEPER_PROBLEM_BYTES_MAX);
+
     let Some(Up::Reports(last)) = edge.report_failed_disk() else { panic!("no last report") };
     fixture.deliver(&inbox, last).unwrap();
     assert!(control.condition(EDGE).unwrap().cannot_store);
@@ -219,72 +230,80 @@ fn are_altered_reports_rejected() -> bool {
         |report| report.upstream = LOWER_RELAY.get(),
         |report| report.node = LOWER_RELAY.get(),
     ];
+
     changes.into_iter().all(|change| {
         let control = fixture.make_control();
         let (inbox, roll_call) = fixture.connect_relay(&control);
-        let mut reports = answer(&mut fixture.start(EDGE, 1), &roll_call).unwrap();
+        let mut reports = respond(&mut fixture.start(EDGE, 1), &roll_call).unwrap();
         let mut report = read_report(&reports.signed[0]).unwrap();
         change(&mut report);
         reports.signed[0].report_encoded = report.encode_to_vec().into();
+
         matches!(fixture.deliver(&inbox, reports), Err(BadReports::Forged(_))) && control.rows().is_empty()
     })
 }
 
 #[test]
-fn altered_report_ends_the_stream_and_changes_nothing() {
+fn altered_report_is_rejected() {
     assert!(are_altered_reports_rejected());
     assert!(!mutation::with(Mutation::ReportUnchecked, are_altered_reports_rejected));
 }
 
 #[test]
-fn report_by_a_key_that_is_not_registered_yet_is_ignored() {
+fn report_signed_with_unregistered_key_is_ignored() {
     let fixture = Fixture::new();
     let control = fixture.make_control();
     let (inbox, roll_call) = fixture.connect_relay(&control);
-    let mut reports = answer(&mut fixture.start(EDGE, 1), &roll_call).unwrap();
-    (reports.signed[0].key_id, reports.signed[0].signature) = (7, vec![0; 64].into());
+    let mut reports = respond(&mut fixture.start(EDGE, 1), &roll_call).unwrap();
+    reports.signed[0].key_id = 7;
+    reports.signed[0].signature = vec![0; 64].into();
+
     assert_eq!(fixture.deliver(&inbox, reports), Ok(()));
     assert!(control.rows().is_empty());
 }
 
-/// Lets an edge lose its disk, and returns true if its report from before is ignored wherever and whenever it is
-/// repeated.
+/// Simulates an edge that loses its disk. Returns true if every replay of its earlier report is ignored.
 fn are_repeated_reports_ignored() -> bool {
     let fixture = Fixture::new();
     let control = fixture.make_control();
     let other = fixture.make_control();
     let (inbox, roll_call) = fixture.connect_relay(&control);
-    let old = answer(&mut fixture.start(EDGE, 8), &roll_call).unwrap();
+    let old = respond(&mut fixture.start(EDGE, 8), &roll_call).unwrap();
     fixture.deliver(&inbox, old.clone()).unwrap();
-    fixture.pass_seconds(1);
-    fixture.deliver(&inbox, answer(&mut fixture.start(EDGE, 2), &roll_call).unwrap()).unwrap();
+
+    fixture.advance_seconds(1);
+    fixture.deliver(&inbox, respond(&mut fixture.start(EDGE, 2), &roll_call).unwrap()).unwrap();
     fixture.deliver(&inbox, old.clone()).unwrap();
     fixture.deliver(&fixture.connect_relay(&other).0, old).unwrap();
 
-    let late = answer(&mut fixture.start(LOWER_RELAY, 8), &roll_call).unwrap();
-    fixture.clock.advance(CHALLENGE_VALID);
+    let late = respond(&mut fixture.start(LOWER_RELAY, 8), &roll_call).unwrap();
+    fixture.clock.advance(CHALLENGE_TTL);
     fixture.deliver(&inbox, late).unwrap();
     held(&control) == Some(at(2)) && other.rows().is_empty() && control.row(LOWER_RELAY).is_none()
 }
 
 #[test]
-fn repeated_or_late_report_is_ignored() {
+fn replayed_or_late_report_is_ignored() {
     assert!(are_repeated_reports_ignored());
     assert!(!mutation::with(Mutation::ReportRepeated, are_repeated_reports_ignored));
 }
 
 #[test]
-fn relay_cannot_make_a_control_node_take_more_reports_than_it_asks_for() {
+fn control_node_limits_reports_from_relay() {
     let fixture = Fixture::new();
     let control = fixture.make_control();
     let (inbox, roll_call) = fixture.connect_relay(&control);
     let mut edge = fixture.start(EDGE, 1);
-    let flood: Vec<_> = (0..100).map(|_| answer(&mut edge, &roll_call).unwrap()).collect();
-    flood.iter().for_each(|reports| fixture.deliver(&inbox, reports.clone()).unwrap());
-    assert_eq!(control.own_reports(0, usize::MAX).1, 8, "each report that is taken makes one version");
+
+    let flood: Vec<_> = (0..100).map(|_| respond(&mut edge, &roll_call).unwrap()).collect();
+    for reports in &flood {
+        fixture.deliver(&inbox, reports.clone()).unwrap();
+    }
+    assert_eq!(control.own_reports(0, usize::MAX).1, 8, "each accepted report bumps the version");
 
     let too_many = proto::Reports { signed: vec![flood[0].signed[0].clone(); REPORTS_MAX + 1], ended: Vec::new() };
     assert_eq!(fixture.deliver(&inbox, too_many), Err(BadReports::TooMany));
+
     let rubbish = proto::SignedReport { report_encoded: vec![0xff; 9].into(), ..Default::default() };
     assert_eq!(
         fixture.deliver(&inbox, proto::Reports { signed: vec![rubbish], ended: Vec::new() }),
@@ -293,24 +312,27 @@ fn relay_cannot_make_a_control_node_take_more_reports_than_it_asks_for() {
 }
 
 #[test]
-fn hidden_edge_counts_as_long_as_one_that_is_cut_off() {
+fn edge_hidden_by_relay_counts_as_disconnected() {
     let fixture = Fixture::new();
     let control = fixture.make_control();
     let (inbox, roll_call) = fixture.connect_relay(&control);
-    fixture.deliver(&inbox, answer(&mut fixture.start(EDGE, 1), &roll_call).unwrap()).unwrap();
+    fixture.deliver(&inbox, respond(&mut fixture.start(EDGE, 1), &roll_call).unwrap()).unwrap();
+
     for is_connected in [true, false] {
         fixture.clock.advance(ROLL_CALL_INTERVAL);
-        assert!(ask(&inbox).unwrap().roll_call);
+        assert!(next_request(&inbox).unwrap().roll_call);
         assert_eq!(control.row(EDGE).unwrap().connected, is_connected);
     }
-    fixture.pass_seconds(600);
+
+    fixture.advance_seconds(600);
     assert_eq!(control.count_live(at(2), |_| true), Liveness { live: 0, of: 1 });
-    fixture.pass_seconds(1);
+
+    fixture.advance_seconds(1);
     assert_eq!(control.count_live(at(2), |_| true), Liveness { live: 0, of: 0 });
 }
 
 #[test]
-fn reports_pass_two_relays_and_end_with_the_stream_of_the_lower_one() {
+fn reports_and_disconnects_propagate_through_two_relays() {
     let fixture = Fixture::new();
     let control = fixture.make_control();
     let make_relay = |node| {
@@ -318,6 +340,7 @@ fn reports_pass_two_relays_and_end_with_the_stream_of_the_lower_one() {
         acks.pass_reports(is_signed_by_ed25519);
         (fixture.make_reporter(node).passing(&acks), acks)
     };
+
     let (mut upper, upper_acks) = make_relay(RELAY);
     let (mut lower, lower_acks) = make_relay(LOWER_RELAY);
     let mut edge = fixture.make_reporter(EDGE);
@@ -326,60 +349,62 @@ fn reports_pass_two_relays_and_end_with_the_stream_of_the_lower_one() {
     let at_lower = Inbox::open(&lower_acks, EDGE, &follow(&mut edge, LOWER_RELAY, 1));
 
     fixture.deliver(&at_control, take_reports(&mut upper).unwrap()).unwrap();
-    assert_eq!(answer(&mut upper, &ask(&at_control).unwrap()), None);
-    fixture.deliver(&at_upper, answer(&mut lower, &ask(&at_upper).unwrap()).unwrap()).unwrap();
-    let genuine = answer(&mut edge, &ask(&at_lower).unwrap()).unwrap();
+    assert_eq!(respond(&mut upper, &next_request(&at_control).unwrap()), None);
+    fixture.deliver(&at_upper, respond(&mut lower, &next_request(&at_upper).unwrap()).unwrap()).unwrap();
+
+    let genuine = respond(&mut edge, &next_request(&at_lower).unwrap()).unwrap();
     let mut forged = genuine.clone();
     forged.signed[0].signature = vec![0; 64].into();
     assert_eq!(
         fixture.deliver(&at_lower, forged),
         Err(BadReports::Forged(EDGE)),
-        "an honest relay passes on no forgery"
+        "an honest relay forwards no forgery"
     );
+
     fixture.deliver(&at_lower, genuine).unwrap();
     assert_eq!(lower.until_due().now_or_never(), Some(()));
     fixture.deliver(&at_upper, take_reports(&mut lower).unwrap()).unwrap();
     fixture.deliver(&at_control, take_reports(&mut upper).unwrap()).unwrap();
-    let list_places = || control.rows().iter().map(|row| (row.node, row.relay, row.connected)).collect::<Vec<_>>();
-    assert_eq!(list_places(), [(LOWER_RELAY, Some(RELAY), true), (EDGE, Some(LOWER_RELAY), true)]);
+    let list_upstreams = || control.rows().iter().map(|row| (row.node, row.relay, row.connected)).collect::<Vec<_>>();
+    assert_eq!(list_upstreams(), [(LOWER_RELAY, Some(RELAY), true), (EDGE, Some(LOWER_RELAY), true)]);
 
     drop(at_upper);
     fixture.deliver(&at_control, take_reports(&mut upper).unwrap()).unwrap();
-    assert_eq!(list_places(), [(LOWER_RELAY, Some(RELAY), false), (EDGE, Some(LOWER_RELAY), false)]);
+    assert_eq!(list_upstreams(), [(LOWER_RELAY, Some(RELAY), false), (EDGE, Some(LOWER_RELAY), false)]);
     assert_eq!(control.count_relayed_here(), 0);
 }
 
 #[test]
-fn edge_or_relay_that_moves_raises_no_alarm_even_if_its_old_stream_stays_open() {
+fn switching_upstream_raises_no_duplicate_alert() {
     let fixture = Fixture::new();
     let first = fixture.make_control();
     let second = fixture.make_control();
     let (at_first, roll_call) = fixture.connect_relay(&first);
     let mut edge = fixture.start(EDGE, 1);
-    fixture.deliver(&at_first, answer(&mut edge, &roll_call).unwrap()).unwrap();
-    fixture.pass_seconds(30);
-    fixture.deliver(&at_first, answer(&mut edge, &ask(&at_first).unwrap()).unwrap()).unwrap();
+    fixture.deliver(&at_first, respond(&mut edge, &roll_call).unwrap()).unwrap();
+    fixture.advance_seconds(30);
+    fixture.deliver(&at_first, respond(&mut edge, &next_request(&at_first).unwrap()).unwrap()).unwrap();
 
     // The relay moves to the second control node.
-    fixture.pass_seconds(5);
+    fixture.advance_seconds(5);
     let (at_second, roll_call) = fixture.connect_relay(&second);
     edge.show(at(2), Hash::ZERO);
-    fixture.deliver(&at_second, answer(&mut edge, &roll_call).unwrap()).unwrap();
-    tell(&first, &second);
-    tell(&second, &first);
+    fixture.deliver(&at_second, respond(&mut edge, &roll_call).unwrap()).unwrap();
+    share_reports(&first, &second);
+    share_reports(&second, &first);
     assert_eq!((held(&first), held(&second)), (Some(at(2)), Some(at(2))));
 
     // The edge leaves the relay for the first control node, and the relay delivers its last report late.
-    let delayed = answer(&mut edge, &roll_call).unwrap();
-    fixture.pass_seconds(1);
+    let delayed = respond(&mut edge, &roll_call).unwrap();
+    fixture.advance_seconds(1);
     let (direct, _) = first.claim_with_ids(EDGE, LEVEL, follow(&mut edge, CONTROL, 2).streams.as_ref());
-    fixture.pass_seconds(10);
+    fixture.advance_seconds(10);
     direct.acknowledge(at(3), LEVEL);
     fixture.deliver(&at_second, delayed).unwrap();
-    tell(&first, &second);
-    tell(&second, &first);
+    share_reports(&first, &second);
+    share_reports(&second, &first);
     assert_eq!((held(&first), held(&second), second.row(EDGE).unwrap().relay), (Some(at(3)), Some(at(3)), None));
-    assert!(!first.has_raised_alarm(EDGE) && !second.has_raised_alarm(EDGE));
+    assert!(!first.has_raised_alert(EDGE) && !second.has_raised_alert(EDGE));
 
     let (_again, is_duplicate) = first.claim_with_ids(EDGE, LEVEL, follow(&mut edge, CONTROL, 3).streams.as_ref());
     assert!(!is_duplicate, "it names the stream that it has left");
@@ -388,52 +413,54 @@ fn edge_or_relay_that_moves_raises_no_alarm_even_if_its_old_stream_stays_open() 
 }
 
 #[test]
-fn two_machines_with_one_identity_raise_the_alarm_at_the_next_roll_call() {
+fn duplicate_identity_raises_alert_after_roll_calls() {
     for is_one_control_node in [true, false] {
         let fixture = Fixture::new();
         let first = fixture.make_control();
         let second = if is_one_control_node { first.clone() } else { fixture.make_control() };
         let mut machines = [&first, &second].map(|control| (fixture.connect_relay(control), fixture.start(EDGE, 1)));
+
         for ((inbox, roll_call), machine) in &mut machines {
-            fixture.deliver(inbox, answer(machine, roll_call).unwrap()).unwrap();
+            fixture.deliver(inbox, respond(machine, roll_call).unwrap()).unwrap();
         }
-        assert!(!first.has_raised_alarm(EDGE), "so far it could be a restart");
+        assert!(!first.has_raised_alert(EDGE), "so far it could be a restart");
+
         for _ in 0..2 {
             fixture.clock.advance(ROLL_CALL_INTERVAL);
             for ((inbox, _), machine) in &mut machines {
-                fixture.deliver(inbox, answer(machine, &ask(inbox).unwrap()).unwrap()).unwrap();
+                fixture.deliver(inbox, respond(machine, &next_request(inbox).unwrap()).unwrap()).unwrap();
             }
         }
         if !is_one_control_node {
-            tell(&second, &first);
+            share_reports(&second, &first);
         }
-        assert!(first.has_raised_alarm(EDGE));
+        assert!(first.has_raised_alert(EDGE));
     }
 }
 
 #[test]
-fn page_waits_a_moment_for_fresh_positions_but_not_for_an_edge_that_is_stuck() {
+fn refresh_waits_briefly_but_not_for_stuck_edge() {
     let fixture = Fixture::new();
     let control = fixture.make_control();
     let (inbox, roll_call) = fixture.connect_relay(&control);
     let mut edge = fixture.start(EDGE, 1);
-    fixture.deliver(&inbox, answer(&mut edge, &roll_call).unwrap()).unwrap();
-    assert_eq!((control.refresh(at(1)).now_or_never(), ask(&inbox)), (Some(()), None));
+    fixture.deliver(&inbox, respond(&mut edge, &roll_call).unwrap()).unwrap();
+    assert_eq!((control.refresh(at(1)).now_or_never(), next_request(&inbox)), (Some(()), None));
 
     let mut page = pin!(control.refresh(at(2)));
     assert_eq!(page.as_mut().now_or_never(), None);
     edge.show(at(2), Hash::ZERO);
-    fixture.deliver(&inbox, answer(&mut edge, &ask(&inbox).unwrap()).unwrap()).unwrap();
+    fixture.deliver(&inbox, respond(&mut edge, &next_request(&inbox).unwrap()).unwrap()).unwrap();
     assert_eq!(page.now_or_never(), Some(()));
     assert_eq!(
-        (control.refresh(at(3)).now_or_never(), ask(&inbox)),
+        (control.refresh(at(3)).now_or_never(), next_request(&inbox)),
         (Some(()), None),
-        "pages do not ask again at once"
+        "refreshes are rate limited"
     );
 
-    fixture.pass_seconds(1);
+    fixture.advance_seconds(1);
     let mut page = pin!(control.refresh(at(3)));
     assert_eq!(page.as_mut().now_or_never(), None);
-    fixture.pass_seconds(1);
+    fixture.advance_seconds(1);
     assert_eq!((page.now_or_never(), control.refresh(at(4)).now_or_never()), (Some(()), Some(())));
 }

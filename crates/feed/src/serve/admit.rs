@@ -1,4 +1,4 @@
-//! The handshake of a stream, and the checks that can end it later: who may subscribe, and with which history.
+//! A stream's handshake, and the checks that can close it later: who may subscribe, and with which history.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -26,22 +26,22 @@ use crate::{
 
 /// A relay waits this long for the record of a node that has just joined.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
-/// A relay waits this long to reach a subscriber that is ahead. That is normal after a change between relays, or after
-/// a relay has passed on a batch and crashed before its own sync.
-const LEVEL_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a relay waits to catch up with a subscriber that is ahead. That is normal after a switch between relays, or
+/// after a relay has forwarded a batch and crashed before its own sync.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The position and history that a subscriber presents in its hello.
 pub(super) struct Greeting {
     pub(super) held: Option<ChainPoint>,
     /// Chain hashes at some earlier positions.
     chain_points: Vec<ChainPoint>,
-    /// This is true if readers at the subscriber see the state at `held`.
-    pub(super) shown: bool,
+    /// Whether readers at the subscriber see the state at `held`.
+    pub(super) is_published: bool,
     pub(super) resume: Option<PartialSnapshot>,
     pub(super) level: FeatureLevel,
     /// The key epochs that the subscriber has opened.
     pub(super) holds: Vec<proto::KeyEpoch>,
-    /// This is true if the subscriber can be told its place in the queue.
+    /// Whether the subscriber supports messages about its position in the snapshot queue.
     pub(super) queues: bool,
     pub(super) is_relay: bool,
     pub(super) is_probe: bool,
@@ -49,14 +49,15 @@ pub(super) struct Greeting {
 
 impl Greeting {
     pub(super) fn read(hello: &proto::Hello) -> Result<Self, ServeEnd> {
-        let bad = |_| reject(RefusedKind::Protocol, "the hello's hash is not 32 bytes long");
+        let bad_hash = |_| reject(RefusedKind::Protocol, "the hello's hash is not 32 bytes long");
         let held = match hello.position {
-            Some(position) => Some((position.into(), hash_from_bytes(&hello.chain_hash).map_err(bad)?)),
+            Some(position) => Some((position.into(), hash_from_bytes(&hello.chain_hash).map_err(bad_hash)?)),
             None => None,
         };
+
         let resume = match &hello.resume {
             Some(proto::SnapshotResume { position: Some(position), state_root, next_chunk, chunks }) => {
-                let state_root = hash_from_bytes(state_root).map_err(bad)?;
+                let state_root = hash_from_bytes(state_root).map_err(bad_hash)?;
                 Some(PartialSnapshot {
                     position: (*position).into(),
                     state_root,
@@ -66,15 +67,17 @@ impl Greeting {
             }
             _ => None,
         };
+
         if hello.marks.len() > CHAIN_POINTS_MAX {
             let message =
                 format!("the hello has {} chain marks, but the limit is {CHAIN_POINTS_MAX}", hello.marks.len());
             return Err(reject(RefusedKind::Protocol, message));
         }
+
         Ok(Self {
             held,
             chain_points: chain_points_from_proto(&hello.marks, LAST_POSITION),
-            shown: !hello.held_back,
+            is_published: !hello.held_back,
             resume,
             level: FeatureLevel::new(hello.feature_level),
             holds: hello.holds.clone(),
@@ -101,6 +104,7 @@ pub(super) async fn receive_hello(
     let Some(Up::Hello(hello)) = first.message else {
         return Err(reject(RefusedKind::Protocol, "the first message must be a hello"));
     };
+
     if hello.cluster[..] != fanout.options.cluster.as_bytes()[..] {
         return Err(reject(RefusedKind::WrongCluster, format!("this is cluster {}", fanout.options.cluster)));
     }
@@ -114,6 +118,7 @@ pub(super) async fn receive_hello(
     if hello.chain != CHAIN.get() {
         return Err(reject(RefusedKind::UnknownChain, format!("chain {} is not served here", hello.chain)));
     }
+
     Ok(hello)
 }
 
@@ -126,6 +131,8 @@ pub(super) async fn check_subscriber(
 ) -> Result<(), ServeEnd> {
     let fanout = source.fanout();
     let node = session.node;
+
+    // Bring this node's view up to date before checking against it.
     match source {
         Source::Control(publisher) => publisher.release_now(),
         Source::Relay(relay) => {
@@ -133,17 +140,21 @@ pub(super) async fn check_subscriber(
             source.wait_until(RECORD_TIMEOUT, is_known).await;
             fanout.check_may_serve()?;
             check_registered_key(fanout, session)?;
-            source.wait_until(LEVEL_TIMEOUT, || greeting.is_probe || greeting.position() <= Some(fanout.head())).await;
+            source
+                .wait_until(CATCH_UP_TIMEOUT, || greeting.is_probe || greeting.position() <= Some(fanout.head()))
+                .await;
         }
     }
+
     check_feature_level(fanout, greeting.level)?;
-    if let Err(rejected) = check_standing(source, node) {
+    if let Err(rejected) = check_membership(source, node) {
         // Announce a newer generation first: the node needs its signers to check the proof of the revocation.
         if let Some(held) = greeting.position().filter(|held| held.generation < fanout.head().generation) {
             announce_generations(sender, fanout, held).await?;
         }
         return Err(rejected);
     }
+
     if source.is_above(node) {
         return Err(reject_loop(node));
     }
@@ -152,10 +163,8 @@ pub(super) async fn check_subscriber(
 }
 
 fn has_other_key(fanout: &Fanout, session: &Session) -> bool {
-    session
-        .public_key
-        .as_ref()
-        .is_some_and(|key| matches!(fanout.state().node(session.node), Ok(Some(record)) if record.public_key != *key))
+    let Some(key) = &session.public_key else { return false };
+    matches!(fanout.state().node(session.node), Ok(Some(record)) if record.public_key != *key)
 }
 
 fn check_registered_key(fanout: &Fanout, session: &Session) -> Result<(), ServeEnd> {
@@ -174,13 +183,14 @@ fn check_registered_key(fanout: &Fanout, session: &Session) -> Result<(), ServeE
 
 /// Rejects a node that was revoked or has left. This runs at the start of a stream and whenever the node's record may
 /// have changed.
-pub(super) fn check_standing(source: &Source, node: NodeId) -> Result<(), ServeEnd> {
+pub(super) fn check_membership(source: &Source, node: NodeId) -> Result<(), ServeEnd> {
     let record = match source {
         Source::Control(publisher) => publisher.state().node_even_former(node),
         Source::Relay(_) if mutation::is_on(Mutation::RevokedFed) => return Ok(()),
         Source::Relay(relay) => relay.fanout.state().node(node),
     };
     let record = record.map_err(|_| reject(RefusedKind::Unavailable, "cannot read the node's record"))?;
+
     let is_revoked = match (record, source) {
         (Some(record), _) => record.revoked.is_some(),
         // The transport of a control node decides about nodes without a record.
@@ -203,17 +213,20 @@ pub(super) fn reject_loop(node: NodeId) -> ServeEnd {
     )
 }
 
-/// Rejects a subscriber with another history than this node's, however old the fork is, and whichever of the two is
-/// ahead. It also rejects a subscriber in a newer generation, because a recovery has then replaced this control plane.
-/// A node that has just started cannot tell that yet. The state on its disk may be older than the generation that its
-/// own cluster is in, and so may the state of a relay.
+/// Rejects a subscriber whose history differs from this node's, however old the fork is, and whichever is ahead.
+///
+/// Also rejects a subscriber in a newer generation, because a recovery has then replaced this control plane. A relay or
+/// a control node that has just started cannot conclude that: its state may be older than its own cluster's generation.
 fn check_history(source: &Source, greeting: &Greeting) -> Result<(), ServeEnd> {
     let fanout = source.fanout();
     let head = source.fanout().head();
+
     // The chain points count too, because an edge that has lost its state may still have them.
     let held = greeting.held.iter().chain(&greeting.chain_points).map(|(position, _)| *position).max();
     let newer = held.filter(|held| held.generation > head.generation);
-    if let Some(held) = newer.filter(|_| !fanout.knows_generation()) {
+    if let Some(held) = newer
+        && !fanout.knows_generation()
+    {
         let message = match source {
             Source::Control(_) => {
                 format!("this control node has just started and is still at {head}, while the edge is at {held}")
@@ -222,6 +235,7 @@ fn check_history(source: &Source, greeting: &Greeting) -> Result<(), ServeEnd> {
         };
         return Err(reject(RefusedKind::Behind, message));
     }
+
     if let Some(held) = newer {
         metrics::counter!("cinnabar_feed_generations_refused_total").increment(1);
         tracing::error!(
@@ -233,25 +247,27 @@ fn check_history(source: &Source, greeting: &Greeting) -> Result<(), ServeEnd> {
         let message = format!("this control plane is in generation {}, which a recovery has replaced", head.generation);
         return Err(reject(RefusedKind::Generation, message));
     }
+
     match greeting.chain_points.iter().find(|(position, hash)| fanout.contradicts(*position, *hash)) {
         Some((position, _)) => Err(reject_fork(*position)),
         None => Ok(()),
     }
 }
 
-/// Rejects a node that does not know the cluster's feature level, because it could not read new records. This runs at
-/// the start of a stream and whenever the settings change ([`watch_registry`]).
+/// Rejects a node that does not support the cluster's feature level, because it could not read new records. This runs
+/// at the start of a stream and whenever the settings change ([`watch_registry`]).
 fn check_feature_level(fanout: &Fanout, level: FeatureLevel) -> Result<(), ServeEnd> {
     let in_force = level_in_force(&fanout.state());
     if level >= in_force {
         return Ok(());
     }
+
     let message = format!("the cluster is at feature level {in_force}, but the node supports only {level}: upgrade it");
     Err(reject(RefusedKind::FeatureLevel, message))
 }
 
-/// Ends the stream when its node is revoked, has new keys, or lacks the feature level. This also works while a send
-/// waits.
+/// Closes the stream when its node is revoked, has new keys, or lacks the feature level. This works even while a send
+/// is blocked.
 pub(super) async fn watch_registry(
     mut registry: Changes<()>,
     source: &Source,
@@ -262,8 +278,9 @@ pub(super) async fn watch_registry(
         if has_other_key(source.fanout(), session) {
             return Err(reject(RefusedKind::Unavailable, "the node's keys were rotated: reconnect with the new keys"));
         }
+
         registry.changed().await;
-        check_standing(source, session.node)?;
+        check_membership(source, session.node)?;
         check_feature_level(source.fanout(), level)?;
     }
 }
@@ -273,6 +290,7 @@ pub(super) async fn watch_registry(
 pub(super) async fn announce_generations(sender: &mut Sender, fanout: &Fanout, held: Position) -> Result<(), ServeEnd> {
     let state = fanout.state();
     let newest = state.generation();
+
     for generation in held.generation.get().saturating_add(1)..=newest.get() {
         let generation = Generation::new(generation);
         match read_generation_start(&state, generation) {

@@ -11,8 +11,8 @@ use types::{NodeId, Position};
 use wire::internal::{self as proto, RefusedKind, subscribe_down::Message};
 
 use super::{
-    admit::{Greeting, announce_generations, check_standing, reject_loop},
-    keys::{KeySender, Wanted},
+    admit::{Greeting, announce_generations, check_membership, reject_loop},
+    keys::{KeySender, WantedKeys},
     sender::{STALLED_AFTER, Sender},
     session::{ServeEnd, reject, reject_fork},
     source::Source,
@@ -21,30 +21,30 @@ use super::{
 use crate::{
     Cut,
     blocking::run_blocking,
-    fanout::{Next, Round, Ticket},
+    fanout::{EventCounters, Next, Ticket},
     messages::{ChainPoint, chain_points_to_proto},
     window::{After, Tail},
 };
 
-/// A subscriber in the queue is told its place this often.
-const PLACE_INTERVAL: Duration = Duration::from_millis(800);
-/// After this time, a stream goes on with its snapshot, but the next one in the queue begins too.
+/// How often a queued subscriber is sent its position in the queue.
+const QUEUE_UPDATE_INTERVAL: Duration = Duration::from_millis(800);
+/// After this time, a stream continues its snapshot, but the next stream in the queue starts too.
 const TURN_MAX: Duration = Duration::from_secs(30);
 
 pub(super) struct Downward<'a> {
     sender: &'a mut Sender,
     source: &'a Source,
     node: NodeId,
-    wanted: &'a Wanted<'a>,
+    wanted: &'a WantedKeys<'a>,
     upward: &'a Upward,
     greeting: Greeting,
     keys: KeySender<'a>,
     /// The point up to which the chain was sent.
     held: Option<ChainPoint>,
     last_checkpoint: u64,
-    /// The last round that this stream has handled.
-    round: Option<Round>,
-    /// The path that the subscriber was told.
+    /// The event counters that this stream has handled.
+    counters: Option<EventCounters>,
+    /// The path last sent to the subscriber.
     path: Vec<u64>,
 }
 
@@ -53,7 +53,7 @@ impl<'a> Downward<'a> {
         sender: &'a mut Sender,
         source: &'a Source,
         node: NodeId,
-        wanted: &'a Wanted<'a>,
+        wanted: &'a WantedKeys<'a>,
         upward: &'a Upward,
         greeting: Greeting,
     ) -> Self {
@@ -70,37 +70,53 @@ impl<'a> Downward<'a> {
             keys,
             held,
             last_checkpoint: 0,
-            round: None,
+            counters: None,
             path: Vec::new(),
         }
     }
 
-    /// Sends what follows the subscriber's position until the stream ends.
+    /// Sends everything after the subscriber's position, until the stream closes.
     pub(super) async fn run(mut self) -> Result<Infallible, ServeEnd> {
         let source = self.source;
         let wanted = self.wanted;
         let fanout = source.fanout();
         let mut wake = fanout.wake.changes();
         let mut hold = Some(fanout.hold_window());
+
         self.send_welcome().await?;
         wanted.wait_for_keys(&self.greeting).await?;
+
         let mut presented = false;
         loop {
+            // Find the next step. Keys must be sent before the change sets that need them.
             wake.read_latest();
-            let Next { after, round, head } = fanout.find_next(self.held)?;
-            self.send_news(round).await?;
+            let Next { after, counters, head } = fanout.find_next(self.held)?;
+            self.send_keys_and_path(counters).await?;
+
+            // Once the subscriber's history is known to match this node's, its position counts for receipts.
             if !presented && matches!(after, After::Tail(_) | After::Current | After::Behind) {
-                // The subscriber's history agrees with this node's, so the position that it presents counts from now
-                // on.
                 presented = true;
-                self.upward.record_presented(self.greeting.position(), self.greeting.shown);
+                self.upward.record_presented(self.greeting.position(), self.greeting.is_published);
             }
-            let is_last =
-                matches!(&after, After::Current) || matches!(&after, After::Tail(tail) if tail.end.position == head);
-            let skips = self.keys.take_missed_epoch() && matches!(after, After::Tail(_));
-            hold = (skips || !is_last).then(|| hold.unwrap_or_else(|| fanout.hold_window()));
+
+            // A subscriber that has missed a key epoch could not open the tail, so it gets a snapshot instead.
+            let skip_tail = self.keys.take_missed_epoch() && matches!(after, After::Tail(_));
+            let is_caught_up = match &after {
+                After::Current => true,
+                After::Tail(tail) => !skip_tail && tail.end.position == head,
+                _ => false,
+            };
+
+            // Keep old change sets in the window while the subscriber is catching up.
+            if is_caught_up {
+                hold = None;
+            } else if hold.is_none() {
+                hold = Some(fanout.hold_window());
+            }
+
+            // Send change sets or a snapshot.
             match after {
-                After::Tail(tail) if !skips => self.send_tail(tail).await?,
+                After::Tail(tail) if !skip_tail => self.send_tail(tail).await?,
                 After::Current => {}
                 After::Tail(_) | After::Behind => Box::pin(self.send_snapshot()).await?,
                 After::OtherGeneration => {
@@ -114,10 +130,13 @@ impl<'a> Downward<'a> {
                 }
                 After::Fork => return Err(reject_fork(self.position())),
             }
-            // Send checkpoints also while writes never pause, because an edge knows the age of its copy only from them.
+
+            // Send checkpoints even under continuous writes, because an edge learns its replica's age only from them.
             self.send_checkpoint().await?;
             self.send_due_message().await?;
-            if hold.is_none() {
+
+            // Sleep until there is more to send.
+            if is_caught_up {
                 tokio::select! {
                     biased;
                     () = wake.changed() => {}
@@ -139,14 +158,14 @@ impl<'a> Downward<'a> {
         self.sender.send(Message::Welcome(welcome)).await
     }
 
-    /// Sends the keys and the path if they have changed. A node that was revoked gets nothing of the state in which
-    /// that happened.
-    async fn send_news(&mut self, round: Round) -> Result<(), ServeEnd> {
-        let before = self.round.replace(round);
-        if before.is_none_or(|before| before.keys != round.keys) {
-            check_standing(self.source, self.node)?;
+    /// Sends the keys and the path if they have changed. A revoked node receives nothing of the state that revoked it.
+    async fn send_keys_and_path(&mut self, counters: EventCounters) -> Result<(), ServeEnd> {
+        let before = self.counters.replace(counters);
+        if before.is_none_or(|before| before.keys != counters.keys) {
+            check_membership(self.source, self.node)?;
         }
-        if self.greeting.is_relay && before.is_none_or(|before| before.path != round.path) {
+
+        if self.greeting.is_relay && before.is_none_or(|before| before.path != counters.path) {
             if self.source.is_above(self.node) {
                 return Err(reject_loop(self.node));
             }
@@ -156,7 +175,8 @@ impl<'a> Downward<'a> {
                 self.sender.send(Message::Path(proto::RelayPath { nodes })).await?;
             }
         }
-        self.keys.send_changes(self.sender, before, round).await
+
+        self.keys.send_changes(self.sender, before, counters).await
     }
 
     async fn send_tail(&mut self, tail: Tail) -> Result<(), ServeEnd> {
@@ -165,6 +185,7 @@ impl<'a> Downward<'a> {
         for frame in frames.iter() {
             self.sender.send(frame.clone()).await?;
         }
+
         if mutation::is_on(Mutation::ReceiptEarly) {
             self.upward.claim.acknowledge(end.position, self.greeting.level);
         }
@@ -194,28 +215,38 @@ impl<'a> Downward<'a> {
         let source = self.source;
         let fanout = source.fanout();
         let mut turn = self.wait_for_turn().await?;
+
+        // Get a snapshot from the cache, or plan a new one.
         let resume = self.greeting.resume.take();
-        let ends = fanout.clock.monotonic() + TURN_MAX;
+        let turn_deadline = fanout.clock.monotonic() + TURN_MAX;
         let cut = fanout.plan_snapshot(resume, self.held).await;
         let cut = cut.ok_or_else(|| reject(RefusedKind::Unavailable, "cannot prepare the snapshot"))??;
-        if self.round.is_none_or(|round| round.keys != fanout.round().keys) {
-            // The snapshot is newer than the keys that were sent.
-            let mut sending = std::pin::pin!(self.send_news(fanout.round()));
+
+        // If the snapshot is newer than the keys that were sent, send the new keys first.
+        if self.counters.is_none_or(|counters| counters.keys != fanout.counters().keys) {
+            let mut sending = std::pin::pin!(self.send_keys_and_path(fanout.counters()));
             let sent = timeout(&*fanout.clock, STALLED_AFTER, &mut sending).await;
-            turn.take_if(|_| sent.is_none());
             match sent {
                 Some(sent) => sent?,
-                None => sending.await?,
+                None => {
+                    // A stalled subscriber loses its turn.
+                    turn = None;
+                    sending.await?;
+                }
             }
         }
+
+        // Send the header.
         let first_chunk = resume.filter(|begun| cut.continues(begun)).map_or(0, |begun| begun.next_chunk);
-        // Nobody signs chain points, so an edge takes them only from a control node.
+        // Chain points are not signed, so an edge accepts them only from a control node.
         let marks = match source {
             Source::Control(_) => chain_points_to_proto(&fanout.chain_points_until(cut.position())),
             Source::Relay(_) => Vec::new(),
         };
         let begin = Message::SnapshotBegin(proto::SnapshotBegin { marks, ..cut.begin(first_chunk) });
         self.sender.send_holding(begin.into(), &mut turn).await?;
+
+        // Send the chunks.
         for index in first_chunk..cut.chunks() {
             let Some(chunk) = make_chunk(source, &cut, index).await else {
                 fanout.drop_cuts();
@@ -223,12 +254,14 @@ impl<'a> Downward<'a> {
             };
             metrics::counter!("cinnabar_feed_snapshot_sent_bytes_total").increment(chunk.records.len() as u64);
             self.sender.send_holding(Message::SnapshotChunk(chunk).into(), &mut turn).await?;
+
             if let Some(frame) = self.upward.due_message() {
                 self.sender.send_holding(frame, &mut turn).await?;
             }
-            turn.take_if(|_| fanout.clock.monotonic() >= ends);
+            turn.take_if(|_| fanout.clock.monotonic() >= turn_deadline);
         }
         drop(turn);
+
         self.sender.send(Message::SnapshotEnd(proto::SnapshotEnd {})).await?;
         self.held = Some((cut.position(), cut.chain_hash()));
         if !fanout.have_epochs_changed_after(cut.position()) {
@@ -237,24 +270,26 @@ impl<'a> Downward<'a> {
         Ok(())
     }
 
-    /// Waits in the queue, and tells the subscriber its place. An older edge would take the wait for silence, so it
-    /// need not wait.
+    /// Waits in the snapshot queue, and keeps the subscriber informed of its position. An older edge would mistake the
+    /// wait for silence, so it skips the queue.
     async fn wait_for_turn(&mut self) -> Result<Option<Ticket<'a>>, ServeEnd> {
         let source = self.source;
         let fanout = source.fanout();
         let mut ticket = None;
         while self.greeting.queues {
-            let place = ticket.get_or_insert_with(|| fanout.queue.join()).place();
-            if place == 0 {
+            let position = ticket.get_or_insert_with(|| fanout.queue.join()).position();
+            if position == 0 {
                 break;
             }
-            let queued = Message::Queued(proto::Queued { place: u32::try_from(place).unwrap_or(u32::MAX) });
+
+            let queued = Message::Queued(proto::Queued { place: u32::try_from(position).unwrap_or(u32::MAX) });
             self.sender.send_holding(queued.into(), &mut ticket).await?;
             if let Some(frame) = self.upward.due_message() {
                 self.sender.send_holding(frame, &mut ticket).await?;
             }
+
             if let Some(ticket) = &ticket {
-                timeout(&*fanout.clock, PLACE_INTERVAL, ticket.called()).await;
+                timeout(&*fanout.clock, QUEUE_UPDATE_INTERVAL, ticket.called()).await;
             }
         }
         Ok(ticket)

@@ -1,4 +1,4 @@
-//! The terms on which a stream begins, and the reasons for which it ends.
+//! A stream's parameters, and the reasons for which it closes.
 
 use std::time::Duration;
 
@@ -8,14 +8,14 @@ use wire::internal::RefusedKind;
 
 use crate::fanout::CannotServe;
 
-/// The subscriber, and the time that it gets for each step.
+/// The subscriber's identity and timeouts.
 #[derive(Clone, Debug)]
 pub struct Session {
     /// The node that the transport has authenticated.
     pub node: NodeId,
     /// The stream lasts only while the registry has this key for the node.
     pub public_key: Option<Vec<u8>>,
-    /// The first message must come within this time.
+    /// The first message must arrive within this time.
     pub hello_timeout: Duration,
     /// A send may wait this long for a subscriber that does not read.
     pub send_timeout: Duration,
@@ -27,20 +27,20 @@ impl Session {
     }
 }
 
-/// The reason why a stream ended.
+/// Why a stream closed.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeEnd {
     /// The subscriber or the network closed the stream.
     #[error("the subscriber disconnected")]
     Closed(#[source] LinkClosed),
-    /// The other node only compared its upstreams, and has its response.
+    /// The stream was only a probe, and the response was sent.
     #[error("probe completed")]
     Probed,
-    /// This node rejected the subscription or cut the stream, and told the subscriber so.
+    /// This node rejected the subscription or closed the stream, and notified the subscriber.
     #[error("rejected ({}): {message}", .kind.as_str_name())]
     Rejected {
         kind: RefusedKind,
-        /// The explanation that the subscriber got.
+        /// The explanation sent to the subscriber.
         message: String,
     },
 }
@@ -64,7 +64,7 @@ pub(super) fn reject_fork(position: Position) -> ServeEnd {
     reject(RefusedKind::Fork, format!("histories differ at {position}"))
 }
 
-/// Returns the time in milliseconds for which a rejected subscriber should stay away from this node.
+/// Returns how many milliseconds a rejected subscriber should wait before it reconnects to this node.
 pub(super) const fn retry_after(kind: RefusedKind) -> u64 {
     match kind {
         RefusedKind::Revoked

@@ -42,7 +42,7 @@ impl Source {
         }
     }
 
-    /// Returns the nodes through which the chain comes, with this one last.
+    /// Returns the nodes from the control plane down to this one.
     pub(super) fn path(&self) -> Vec<NodeId> {
         match self {
             Self::Control(publisher) => vec![publisher.fanout.options.node],
@@ -62,7 +62,7 @@ impl Source {
         }
     }
 
-    /// Tells if feeding `node` would close a loop.
+    /// Whether serving `node` would form a loop.
     pub(super) fn is_above(&self, node: NodeId) -> bool {
         matches!(self, Self::Relay(relay) if relay.path().contains(&node)) && !mutation::is_on(Mutation::LoopUnnoticed)
     }
@@ -75,7 +75,8 @@ impl Source {
         }
     }
 
-    /// Lends a stream's task to the publisher, which has none of its own. A relay passes each batch on as it comes.
+    /// Runs the publisher's batching timer on this stream's task, since the publisher has no task of its own. A relay
+    /// forwards each batch immediately.
     pub(super) async fn pace(&self) -> Infallible {
         match self {
             Self::Control(publisher) => publisher.pace().await,
@@ -96,7 +97,7 @@ impl Source {
         }
     }
 
-    /// Returns the envelopes of a subscriber, or none if a relay has not got them.
+    /// Returns a subscriber's envelopes, or `None` if this relay has not received them.
     pub(super) fn find_envelopes(&self, node: NodeId) -> Result<Option<Vec<proto::Envelope>>, RecordError> {
         match self {
             Self::Control(publisher) => publisher.find_envelopes(node).map(Some),
@@ -114,8 +115,8 @@ impl Source {
         }
     }
 
-    /// Returns a rejection that proves to `node` that it was revoked. A relay cannot sign one, and passes on that of
-    /// its upstream.
+    /// Returns a rejection that proves to `node` that it was revoked. A relay cannot sign one, so it forwards its
+    /// upstream's.
     pub(super) async fn prove_revocation(&self, node: NodeId) -> Option<proto::Refused> {
         match self {
             Self::Control(publisher) => Some(publisher.prove_revocation(node)),

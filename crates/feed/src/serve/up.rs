@@ -1,5 +1,5 @@
-//! The messages that come up a stream: the subscriber says what it holds and how it is, and a relay passes that on for
-//! the nodes below it.
+//! Handles the messages from a subscriber: its position and condition and, from a relay, the reports of the nodes below
+//! it.
 
 use parking_lot::Mutex;
 use seams::mutation::{self, Mutation};
@@ -12,30 +12,30 @@ use super::{
 };
 use crate::{
     Frame,
-    acks::{StreamClaim, raise_went_back_alarm},
+    acks::{StreamClaim, raise_went_back_alert},
     messages::hash_from_bytes,
-    reports::{Inbox, Known},
+    reports::{Inbox, VerifyContext},
     sign::level_in_force,
 };
 
-/// From this level on, all control nodes tell each other which receipts they wait for.
+/// From this feature level on, control nodes share which receipts they are waiting for.
 const ON_DEMAND_LEVEL: FeatureLevel = FeatureLevel::new(8);
-/// A subscriber is asked to acknowledge this many revisions beyond the demand.
-/// So a writer who waits for each change seldom costs a question.
-const ASKED_AHEAD: u64 = 16;
+/// A request covers this many revisions beyond the demand, so that a writer that waits for each change seldom causes a
+/// new request.
+const REQUEST_AHEAD_REVISIONS: u64 = 16;
 
 /// Records what one subscriber reports.
 pub(super) struct Upward {
     source: Source,
     pub(super) claim: StreamClaim,
     inbox: Inbox,
-    /// The subscriber acknowledges each change up to this position. None if it acknowledges all changes unasked, or
-    /// follows a relay.
-    asked: Option<Mutex<Position>>,
+    /// The subscriber acknowledges each change up to this position. `None` if it acknowledges all changes without a
+    /// request, or follows a relay.
+    requested: Option<Mutex<Position>>,
 }
 
 impl Upward {
-    /// Makes this the stream that speaks for `node`.
+    /// Registers this stream as the current one of `node`.
     pub(super) fn begin(source: &Source, node: NodeId, hello: &proto::Hello) -> Self {
         let acks = &source.fanout().acks;
         let (claim, duplicate) =
@@ -43,9 +43,10 @@ impl Upward {
         if let Some(keepers) = &hello.keepers {
             claim.report_keepers(keepers.clone());
         }
-        // An older edge tells only its version.
+        // An older edge reports only its version.
         let version_only = || proto::NodeCondition { version: hello.software.clone(), ..Default::default() };
         claim.report_condition(hello.condition.clone().unwrap_or_else(version_only));
+
         if duplicate {
             metrics::counter!("cinnabar_feed_duplicate_streams_total").increment(1);
             tracing::error!(
@@ -53,16 +54,17 @@ impl Upward {
                 "one node id opened a second stream; closed the first. If this repeats, two machines share an identity"
             );
         }
+
         let inbox = Inbox::open(acks, node, hello);
         let is_on_demand = hello.acks_on_demand
             && inbox.mode() == ReportMode::Direct
             && level_in_force(&source.fanout().state()) >= ON_DEMAND_LEVEL;
-        Self { source: source.clone(), claim, inbox, asked: is_on_demand.then(Mutex::default) }
+        Self { source: source.clone(), claim, inbox, requested: is_on_demand.then(Mutex::default) }
     }
 
     pub(super) fn complete_welcome(&self, welcome: &mut proto::Welcome) {
         welcome.set_report_mode(self.inbox.mode());
-        welcome.acks_on_demand = self.asked.is_some();
+        welcome.acks_on_demand = self.requested.is_some();
     }
 
     /// Completes when the node has opened a newer stream.
@@ -71,45 +73,49 @@ impl Upward {
         reject_duplicate()
     }
 
-    /// Records the position that the subscriber presents, and raises an alarm if it once acknowledged more.
-    pub(super) fn record_presented(&self, held: Option<Position>, shown: bool) {
+    /// Records the position that the subscriber presents, and raises an alert if it once acknowledged more.
+    pub(super) fn record_presented(&self, held: Option<Position>, is_published: bool) {
         if mutation::is_on(Mutation::BackupUnnoticed) {
             return;
         }
-        if let Some(from) = self.claim.present(held, shown) {
-            raise_went_back_alarm(self.claim.node, from, held);
+        if let Some(from) = self.claim.present(held, is_published) {
+            raise_went_back_alert(self.claim.node, from, held);
         }
     }
 
-    /// Returns the question for signed reports or for acknowledgements that should go down now.
+    /// Returns the request for signed reports or acknowledgements that is due, if any.
     pub(super) fn due_message(&self) -> Option<Frame> {
-        let question = self.inbox.take_question(|| self.source.fanout().head()).or_else(|| self.take_own_question());
-        question.map(|question| Message::AckWanted(question).into())
+        let request = self.inbox.take_request(|| self.source.fanout().head()).or_else(|| self.take_ack_request());
+        request.map(|request| Message::AckWanted(request).into())
     }
 
-    fn take_own_question(&self) -> Option<proto::AckWanted> {
-        let wanted = self.find_unasked_demand()?;
-        let ahead = Position::new(wanted.generation, Revision::new(wanted.revision.get().saturating_add(ASKED_AHEAD)));
-        *self.asked.as_ref()?.lock() = ahead;
+    fn take_ack_request(&self) -> Option<proto::AckWanted> {
+        let wanted = self.find_unrequested_demand()?;
+        let ahead = Position::new(
+            wanted.generation,
+            Revision::new(wanted.revision.get().saturating_add(REQUEST_AHEAD_REVISIONS)),
+        );
+        *self.requested.as_ref()?.lock() = ahead;
         Some(proto::AckWanted { position: Some(ahead.into()), ..Default::default() })
     }
 
-    fn find_unasked_demand(&self) -> Option<Position> {
-        let asked = *self.asked.as_ref()?.lock();
-        Some(self.source.fanout().acks.wanted()).filter(|wanted| *wanted > asked)
+    fn find_unrequested_demand(&self) -> Option<Position> {
+        let requested = *self.requested.as_ref()?.lock();
+        Some(self.source.fanout().acks.wanted()).filter(|wanted| *wanted > requested)
     }
 
     /// Completes when [`Upward::due_message`] has something. Safe to cancel.
     pub(super) async fn until_due(&self) {
-        if self.asked.is_none() {
-            return self.inbox.until_question().await;
+        if self.requested.is_none() {
+            return self.inbox.until_request().await;
         }
+
         let mut demand = self.source.fanout().acks.subscribe_demand();
-        while self.find_unasked_demand().is_none() {
+        while self.find_unrequested_demand().is_none() {
             tokio::select! {
                 biased;
                 () = demand.changed() => {}
-                () = self.inbox.until_question() => return,
+                () = self.inbox.until_request() => return,
             }
         }
     }
@@ -126,16 +132,17 @@ impl Upward {
         let fanout = self.source.fanout();
         let state = fanout.state();
         let contradicts = |position, hash| fanout.contradicts(position, hash);
-        let known = Known { cluster: fanout.options.cluster, state: &state, contradicts: &contradicts };
-        self.inbox.receive(reports, &known).await.map_err(|bad| {
+        let context = VerifyContext { cluster: fanout.options.cluster, state: &state, contradicts: &contradicts };
+
+        self.inbox.receive(reports, &context).await.map_err(|error| {
             metrics::counter!("cinnabar_feed_reports_refused_total").increment(1);
             tracing::error!(
                 node = %self.claim.node,
-                reason = %bad,
+                reason = %error,
                 "closed the stream of a subscriber that sent invalid reports. If this repeats, revoke it with \
                  `cinnabar node revoke`"
             );
-            reject(RefusedKind::Protocol, bad.to_string())
+            reject(RefusedKind::Protocol, error.to_string())
         })
     }
 
@@ -145,18 +152,21 @@ impl Upward {
             ack.position.ok_or_else(|| reject(RefusedKind::Protocol, "an acknowledgement without a position"))?.into();
         let hash = hash_from_bytes(&ack.chain_hash)
             .map_err(|_| reject(RefusedKind::Protocol, "an acknowledgement's hash is not 32 bytes long"))?;
+
         if position > fanout.head() {
             return Err(reject(RefusedKind::Protocol, format!("{position} is acknowledged, but was never sent")));
         }
         if fanout.contradicts(position, hash) {
             return Err(reject_fork(position));
         }
+
         if let Some(keepers) = ack.keepers {
             self.claim.report_keepers(keepers);
         }
         if let Some(condition) = ack.condition {
             self.claim.report_condition(condition);
         }
+
         metrics::counter!("cinnabar_feed_acks_total").increment(1);
         if !self.claim.acknowledge(position, FeatureLevel::new(ack.feature_level)) {
             return Err(reject_duplicate());

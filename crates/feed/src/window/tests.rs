@@ -17,7 +17,7 @@ fn key(revision: u64) -> Key {
     TypedKey::Account { account: AccountId::from_bytes([revision as u8; 16]) }.encode()
 }
 
-/// Makes a chain of change sets. Each has one change of `bytes` bytes.
+/// Builds a chain of change sets. Each has one change of `bytes` bytes.
 fn chain(length: u64, bytes: usize) -> Vec<Arc<ChangeSet>> {
     let mut previous = Hash::ZERO;
     let next = |revision| {
@@ -45,7 +45,7 @@ const fn at_zero() -> Position {
     Position::new(Generation::new(0), Revision::new(0))
 }
 
-/// Makes a window and pushes `sets` into it, one applied run after another. `runs` are the lengths of the runs.
+/// Creates a window and pushes `sets` into it, one applied run after another. `runs` are the lengths of the runs.
 fn window(limits: WindowLimits, sets: &[Arc<ChangeSet>], runs: &[usize]) -> Window {
     let mut window = Window::new(limits, START);
     let mut rest = sets;
@@ -57,8 +57,8 @@ fn window(limits: WindowLimits, sets: &[Arc<ChangeSet>], runs: &[usize]) -> Wind
     window
 }
 
-/// Describes a response of `after` in a few characters.
-fn short(after: &After) -> String {
+/// Summarises a result of [`Window::after`].
+fn describe(after: &After) -> String {
     match after {
         After::Tail(tail) => {
             let sets: Vec<_> = tail.sets.iter().map(|set| ChangeSet::decode(set.clone()).unwrap()).collect();
@@ -80,13 +80,14 @@ fn short(after: &After) -> String {
 }
 
 #[test]
-fn window_after_tells_what_follows_each_position() {
+fn after_classifies_each_subscriber_position() {
     let sets = chain(9, 10);
     let limits = WindowLimits { sets_max: 5, chain_point_every: 2, ..WindowLimits::default() };
     let window = window(limits, &sets, &[2, 2, 1, 2, 2]);
     let hash = |revision: u64| if revision == 0 { Hash::ZERO } else { sets[revision as usize - 1].hash };
     let wrong = Hash::from_bytes([0xee; 32]);
     let other = Position::new(Generation::new(2), Revision::new(3));
+
     let cases = [
         ("the tip", at(9), hash(9), "current"),
         ("one behind, inside a run", at(8), hash(8), "9"),
@@ -104,42 +105,44 @@ fn window_after_tells_what_follows_each_position() {
         ("other generation", other, hash(3), "other generation"),
     ];
     for (case, position, hash, expected) in cases {
-        assert_eq!(short(&window.after(position, hash, usize::MAX)), expected, "{case}");
+        assert_eq!(describe(&window.after(position, hash, usize::MAX)), expected, "{case}");
     }
     assert_eq!(window.entries.len(), 5);
 }
 
 #[test]
-fn window_tail_ends_at_a_signing_point_within_the_bound() {
+fn tail_ends_at_signing_point_within_byte_limit() {
     let sets = chain(8, 1000);
     let window = window(WindowLimits::default(), &sets, &[1, 3, 1, 1, 2]);
-    let from = |revision: u64, bytes| short(&window.after(at(revision), sets[revision as usize - 1].hash, bytes));
+    let from = |revision: u64, bytes| describe(&window.after(at(revision), sets[revision as usize - 1].hash, bytes));
     let one = sets[0].encoded().len();
+
     assert_eq!(from(1, 0), "2,3,4", "at least up to the first such point");
     assert_eq!(from(1, 3 * one), "2,3,4");
     assert_eq!(from(1, 4 * one), "2,3,4,5");
     assert_eq!(from(1, 6 * one), "2,3,4,5,6", "a run that fits in part is left for the next batch");
     assert_eq!(from(2, 7 * one), "3,4,5,6,7,8");
     assert_eq!(
-        short(&window.after(Position::default(), Hash::ZERO, 0)),
+        describe(&window.after(Position::default(), Hash::ZERO, 0)),
         "1",
-        "who holds nothing gets all when all is here"
+        "an empty subscriber starts at the first change set if the window has it"
     );
 }
 
 #[test]
-fn window_is_bounded_by_bytes_and_keeps_the_newest_run() {
+fn byte_limit_never_drops_newest_run() {
     let sets = chain(8, 1000);
     let one = sets[0].encoded().len();
     let limits = WindowLimits { bytes_max: 3 * one, ..WindowLimits::default() };
     let window = window(limits, &sets, &[2, 2, 4]);
+
     assert_eq!((window.entries.len(), window.bytes()), (4, 4 * one), "one run is never cut");
     assert!(window.reaches(at(4), sets[3].hash));
     assert!(!window.reaches(at(3), sets[2].hash));
 }
 
 #[test]
-fn window_drops_old_change_sets_down_to_the_bytes_that_it_keeps() {
+fn old_change_sets_are_dropped_down_to_bytes_kept() {
     let sets = chain(8, 1000);
     let limits = WindowLimits {
         bytes_kept: 2 * sets[0].encoded().len(),
@@ -147,19 +150,22 @@ fn window_drops_old_change_sets_down_to_the_bytes_that_it_keeps() {
         ..WindowLimits::default()
     };
     let mut window = window(limits, &sets, &[4, 4]);
+
     for (now, left) in [(11, 8), (14, 5), (1000, 2)] {
         window.drop_old(UnixMillis::new(now));
         assert_eq!(window.entries.len(), left, "at {now} ms");
     }
-    assert_eq!(short(&window.after(at(6), sets[5].hash, 0)), "7,8");
+    assert_eq!(describe(&window.after(at(6), sets[5].hash, 0)), "7,8");
 }
 
 #[test]
-fn window_begins_anew_when_the_state_was_replaced_and_passes_over_what_comes_again() {
+fn push_skips_replayed_sets_and_restarts_on_replaced_state() {
     let sets = chain(6, 10);
     let mut window = window(WindowLimits::default(), &sets[..4], &[4]);
+
     window.push(&sets[2..5], point(&sets[4]), true);
-    assert_eq!((window.entries.len(), window.tip()), (5, point(&sets[4])), "what was there already is passed over");
+    assert_eq!((window.entries.len(), window.tip()), (5, point(&sets[4])), "replayed change sets are skipped");
+
     let far = SigningPoint {
         position: at(50),
         chain_hash: Hash::from_bytes([5; 32]),
@@ -168,19 +174,21 @@ fn window_begins_anew_when_the_state_was_replaced_and_passes_over_what_comes_aga
     };
     window.push(&[], far, true);
     assert!(window.entries.is_empty());
-    assert_eq!(short(&window.after(at(5), sets[4].hash, 0)), "behind");
-    assert_eq!(short(&window.after(at(50), far.chain_hash, 0)), "current");
+    assert_eq!(describe(&window.after(at(5), sets[4].hash, 0)), "behind");
+    assert_eq!(describe(&window.after(at(50), far.chain_hash, 0)), "current");
 }
 
 #[test]
-fn window_chain_points_survive_a_restart_and_show_an_old_fork() {
+fn restored_chain_points_detect_old_fork() {
     let sets = chain(8, 10);
     let limits = WindowLimits { chain_point_every: 4, ..WindowLimits::default() };
     let chain_points: Vec<_> = window(limits, &sets, &[8]).chain_points().collect();
     assert_eq!(chain_points.iter().map(|(position, _)| position.revision.get()).collect::<Vec<_>>(), [4, 8]);
+
     let mut after = Window::new(limits, point(&sets[7]));
-    assert_eq!(short(&after.after(at(4), Hash::ZERO, 0)), "behind");
+    assert_eq!(describe(&after.after(at(4), Hash::ZERO, 0)), "behind");
+
     after.restore_chain_points(chain_points);
-    assert_eq!(short(&after.after(at(4), Hash::from_bytes([1; 32]), 0)), "fork");
-    assert_eq!(short(&after.after(at(4), sets[3].hash, 0)), "behind");
+    assert_eq!(describe(&after.after(at(4), Hash::from_bytes([1; 32]), 0)), "fork");
+    assert_eq!(describe(&after.after(at(4), sets[3].hash, 0)), "behind");
 }

@@ -39,7 +39,7 @@ impl Fixture {
             self.table.write(&batch).unwrap();
         }
         self.values.release_written(self.number);
-        if let Some(batch) = self.values.take_unnamed() {
+        if let Some(batch) = self.values.take_unreferenced() {
             self.number += 1;
             self.table.write(&batch).unwrap();
         }
@@ -59,45 +59,50 @@ impl Fixture {
 const LONG: &[u8] = b"a value of more than ten bytes";
 
 #[test]
-fn value_is_read_from_memory_until_it_is_written_and_from_the_table_then() {
+fn value_is_read_from_memory_until_written() {
     let mut fixture = Fixture::new();
     let content = fixture.hold(1, LONG);
     assert_eq!((content.inline(), content.len()), (None, LONG.len()));
     assert_eq!(fixture.values.memory_bytes(), LONG.len() as u64);
     assert_eq!((content.bytes(&key(1)).unwrap(), fixture.stored()), (Bytes::from_static(LONG), 0));
+
     // The writer has the value now, but has not written it.
     let batch = fixture.values.take_fresh(1).unwrap();
     assert_eq!((content.bytes(&key(1)).unwrap(), fixture.values.fresh_bytes()), (Bytes::from_static(LONG), 0));
+
     fixture.table.write(&batch).unwrap();
     fixture.values.release_written(1);
     assert_eq!((content.bytes(&key(1)).unwrap(), fixture.values.memory_bytes()), (Bytes::from_static(LONG), 0));
-    assert!(fixture.values.trouble().is_none());
+    assert!(fixture.values.read_error().is_none());
 }
 
 #[test]
-fn value_of_the_bound_stays_in_memory_and_so_does_what_is_no_value() {
+fn small_values_and_other_records_stay_inline() {
     let fixture = Fixture::new();
     assert!(fixture.hold(1, b"ten bytes!").inline().is_some());
+
     let backend: Arc<dyn LargeValues> = fixture.values.clone();
     assert!(Content::new(&TypedKey::Settings.encode(), Bytes::from_static(LONG), Some(&backend)).inline().is_some());
 }
 
 #[test]
-fn value_is_removed_when_the_last_that_names_it_is_dropped_and_not_before() {
+fn value_is_removed_with_its_last_handle() {
     let mut fixture = Fixture::new();
     let one = fixture.hold(1, LONG);
     let other = fixture.hold(1, LONG);
     fixture.write();
+
     drop(one);
     fixture.write();
     assert_eq!((fixture.stored(), other.bytes(&key(1)).unwrap()), (1, Bytes::from_static(LONG)));
+
     drop(other);
     fixture.write();
     assert_eq!(fixture.stored(), 0);
 }
 
 #[test]
-fn value_that_was_dropped_before_it_was_handed_over_leaves_nothing() {
+fn value_dropped_before_queueing_is_never_written() {
     let mut fixture = Fixture::new();
     drop(fixture.hold(1, LONG));
     fixture.write();
@@ -105,11 +110,12 @@ fn value_that_was_dropped_before_it_was_handed_over_leaves_nothing() {
 }
 
 #[test]
-fn value_named_again_before_its_removal_stays() {
+fn value_referenced_again_before_removal_is_kept() {
     let mut fixture = Fixture::new();
     let first = fixture.hold(1, LONG);
     fixture.write();
     drop(first);
+
     // The value waits for its removal and then gets a new handle. It is written once more, and not removed.
     let again = fixture.hold(1, LONG);
     assert_eq!(again.bytes(&key(1)).unwrap(), LONG);
@@ -118,39 +124,43 @@ fn value_named_again_before_its_removal_stays() {
 }
 
 #[test]
-fn value_dropped_and_named_again_between_hand_over_and_writing_is_not_let_go_early() {
+fn requeued_value_stays_in_memory_until_rewritten() {
     let mut fixture = Fixture::new();
     let first = fixture.hold(1, LONG);
     let put = fixture.values.take_fresh(1).unwrap();
     drop(first);
-    let removed = fixture.values.take_unnamed().unwrap();
+    let removed = fixture.values.take_unreferenced().unwrap();
     let again = fixture.hold(1, LONG);
     let put_again = fixture.values.take_fresh(3).unwrap();
+
     fixture.table.write(&put).unwrap();
     fixture.values.release_written(1);
     fixture.table.write(&removed).unwrap();
     fixture.values.release_written(2);
     assert_eq!(again.bytes(&key(1)).unwrap(), LONG, "in the table it is gone at this moment");
+
     fixture.table.write(&put_again).unwrap();
     fixture.values.release_written(3);
     assert_eq!((again.bytes(&key(1)).unwrap(), fixture.values.memory_bytes()), (Bytes::from_static(LONG), 0));
 }
 
 #[test]
-fn value_that_is_missing_or_changed_in_the_table_is_never_given_and_is_trouble() {
+fn missing_or_altered_value_is_reported_as_corrupt() {
     for change in [None, Some(b"another value of as many bytes".to_vec())] {
         let mut fixture = Fixture::new();
         let content = fixture.hold(1, LONG);
         fixture.write();
+
         let leaf = record_hash(&key(1), LONG);
         fixture.table.write(&TableBatch { writes: vec![(table_key(&leaf), change)] }).unwrap();
+
         assert!(content.bytes(&key(1)).is_err());
-        assert!(fixture.values.trouble().is_some());
+        assert!(fixture.values.read_error().is_some());
     }
 }
 
 #[test]
-fn value_moved_to_another_key_is_not_given() {
+fn value_cannot_be_read_under_another_key() {
     let mut fixture = Fixture::new();
     let content = fixture.hold(1, LONG);
     fixture.write();
@@ -158,28 +168,32 @@ fn value_moved_to_another_key_is_not_given() {
 }
 
 #[test]
-fn values_of_a_table_that_was_dropped_are_read_while_they_are_there_and_no_trouble_after() {
+fn read_failure_after_close_is_not_corruption() {
     let mut fixture = Fixture::new();
     let content = fixture.hold(1, LONG);
     fixture.write();
+
     fixture.values.mark_closed();
     assert!(content.bytes(&key(1)).is_ok());
+
     fixture.values.attach(Some(MemTable::new().reader()));
     assert!(content.bytes(&key(1)).is_err());
-    assert!(fixture.values.trouble().is_none());
+    assert!(fixture.values.read_error().is_none());
 }
 
 #[test]
-fn values_in_memory_go_to_the_table_that_comes_after_and_the_others_are_known_to_be_lost() {
+fn table_reset_keeps_unwritten_values_and_reports_lost_ones() {
     let mut fixture = Fixture::new();
     let written = fixture.hold(1, LONG);
     fixture.write();
     let waiting = fixture.hold(2, LONG);
     drop(fixture.values.take_fresh(7));
+
     fixture.table = MemTable::new();
-    assert!(!fixture.values.begin_anew(Some(fixture.table.reader())), "one lay in the old table alone");
+    assert!(!fixture.values.reset(Some(fixture.table.reader())), "one value was only in the old table");
+
     drop(written);
-    assert!(fixture.values.begin_anew(Some(fixture.table.reader())));
+    assert!(fixture.values.reset(Some(fixture.table.reader())));
     fixture.number = 7;
     fixture.write();
     assert_eq!((fixture.stored(), waiting.bytes(&key(2)).unwrap()), (1, Bytes::from_static(LONG)));
@@ -200,24 +214,32 @@ proptest! {
     /// A state that stores its large values elsewhere equals a state that holds all of them. It has the same state
     /// roots and the same records, whenever values are written and however long old states are read.
     #[test]
-    fn states_with_values_inline_and_elsewhere_are_the_same(
+    fn state_is_identical_with_inline_and_external_values(
         steps in proptest::collection::vec(
-            (proptest::collection::btree_map(0_u8..20, proptest::option::of(0_usize..40), 1..4), any::<bool>(), any::<bool>()),
+            (
+                proptest::collection::btree_map(0_u8..20, proptest::option::of(0_usize..40), 1..4),
+                any::<bool>(),
+                any::<bool>(),
+            ),
             1..60,
         ),
     ) {
         let mut fixture = Fixture::new();
-        let (mut inline, mut elsewhere) = (Propagated::empty(), Propagated::empty_with(fixture.values.clone()));
+        let mut inline = Propagated::empty();
+        let mut elsewhere = Propagated::empty_with(fixture.values.clone());
         let mut kept = Vec::new();
+
         for (at, (lengths, writes, keeps)) in steps.iter().enumerate() {
             let fill = |len: &usize| vec![at as u8; *len];
             let changes = lengths.iter().map(|(number, len)| (*number, len.as_ref().map(fill))).collect();
             let set = set(&inline, &changes);
+
             // A change set may be rejected later, because its signed statement does not verify. It must leave no trace.
             elsewhere.clone().accept(&set).unwrap();
             inline.accept(&set).unwrap();
             elsewhere.accept(&set).unwrap();
             prop_assert!(elsewhere.accept(&set).is_err(), "a repeat");
+
             if *writes {
                 fixture.write();
             }
@@ -227,6 +249,7 @@ proptest! {
             prop_assert_eq!(inline.state_root(), elsewhere.state_root());
             prop_assert_eq!(inline.bucket_hashes(), elsewhere.bucket_hashes());
         }
+
         kept.push((inline, elsewhere));
         for (inline, elsewhere) in &kept {
             prop_assert_eq!(inline.len(), elsewhere.len());
@@ -234,27 +257,32 @@ proptest! {
                 prop_assert_eq!((one, bytes.inline().map(Bytes::copy_from_slice)), (other, content.bytes(other).ok()));
                 prop_assert_eq!(content.inline().is_some(), content.len() <= 10);
             }
+
             let mut loading = elsewhere.emptied().load();
-            elsewhere.records().for_each(|(_, content)| loading.put(content.clone()));
+            for (_, content) in elsewhere.records() {
+                loading.put(content.clone());
+            }
             let again = loading.finish(elsewhere.head());
             prop_assert_eq!(again.state_root(), inline.state_root());
         }
-        prop_assert!(fixture.values.trouble().is_none());
+        prop_assert!(fixture.values.read_error().is_none());
+
         // Only the last state still uses values, and nothing else may be left in the table.
         let (_, last) = kept.pop().unwrap();
         drop(kept);
         fixture.write();
         let large = last.records().filter(|(_, content)| content.len() > 10).count();
         prop_assert_eq!(fixture.stored(), large);
+
         drop(last);
         fixture.write();
-        prop_assert_eq!(fixture.stored(), 0, "what nobody names any more is gone");
+        prop_assert_eq!(fixture.stored(), 0, "unreferenced values are removed");
         prop_assert_eq!(fixture.values.memory_bytes(), 0);
     }
 
     /// A large value counts only with its fixed weight, because its bytes are not in memory.
     #[test]
-    fn states_count_in_memory_what_they_hold_there(lengths in proptest::collection::vec(0_usize..4000, 0..20)) {
+    fn memory_accounting_excludes_large_value_bytes(lengths in proptest::collection::vec(0_usize..4000, 0..20)) {
         let values = Values::new(2048);
         let mut loading = Propagated::empty_with(values.clone()).load();
         let mut expected = 0;
@@ -263,7 +291,9 @@ proptest! {
             expected += key.as_bytes().len() as u64 + if *len > 2048 { state::LARGE_VALUE_WEIGHT } else { *len as u64 };
             loading.put_bytes(key, &vec![7; *len]);
         }
-        let state = loading.finish(ChainHead { position: Position::new(Generation::new(1), Revision::new(1)), ..ChainHead::default() });
+
+        let position = Position::new(Generation::new(1), Revision::new(1));
+        let state = loading.finish(ChainHead { position, ..ChainHead::default() });
         prop_assert_eq!(state.bytes(), expected);
     }
 }

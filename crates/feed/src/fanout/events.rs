@@ -1,25 +1,25 @@
-//! Tells streams whose keys may have changed, so that none of them has to look at every change or tick.
+//! Tracks which nodes' keys may have changed, so that streams need not inspect every change set and tick.
 
 use std::{collections::VecDeque, sync::Arc};
 
 use state::{ChangeSet, Keyspace, TypedKey};
 use types::NodeId;
 
-/// A stream that has missed more changes of single nodes than this looks at all its nodes.
+/// A stream that has missed more per-node changes than this rechecks all its nodes.
 const NODES_KEPT: usize = 4096;
 
-/// Counts the events that a stream must handle besides the chain. A stream compares it with the last round that it has
-/// seen.
+/// Counters of the events that a stream must handle besides the chain. A stream compares them with the values that it
+/// saw last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Round {
-    /// Rises when the record or the keys of a node may have changed.
+pub(crate) struct EventCounters {
+    /// Incremented when the record or the keys of a node may have changed.
     pub(crate) keys: u64,
     pub(crate) ticks: u64,
-    /// Rises when the path above a relay changes.
+    /// Incremented when the path above a relay changes.
     pub(crate) path: u64,
 }
 
-/// The records in some change sets that concern streams.
+/// Which of the records that affect streams were modified by a run of change sets.
 #[derive(Default)]
 pub(crate) struct Touched {
     nodes: Vec<NodeId>,
@@ -39,6 +39,7 @@ impl Touched {
             let is_in = |keyspace: Keyspace| change.key.as_bytes().first() == Some(&keyspace.number());
             touched.epochs |= is_in(Keyspace::KekEpoch);
             touched.signers |= is_in(Keyspace::Settings) || is_in(Keyspace::SignerSet) || is_in(Keyspace::TimeReset);
+
             if (is_in(Keyspace::Node) || is_in(Keyspace::NodeDomains))
                 && let Ok(TypedKey::Node { node } | TypedKey::NodeDomains { node }) = change.key.decode()
             {
@@ -48,7 +49,7 @@ impl Touched {
         touched
     }
 
-    /// Tells if the nodes that may sign or subscribe can be others now.
+    /// Whether the set of nodes that may sign or subscribe may have changed.
     pub(crate) const fn has_registry(&self) -> bool {
         self.signers || !self.nodes.is_empty()
     }
@@ -59,16 +60,16 @@ impl Touched {
 }
 
 #[derive(Default)]
-pub(super) struct News {
-    pub(super) round: Round,
-    /// The node of each of the last steps of `round.keys`. A step that concerns all nodes empties the list.
+pub(super) struct EventLog {
+    pub(super) counters: EventCounters,
+    /// The node behind each recent increment of `counters.keys`. An increment that affects all nodes clears the list.
     nodes: VecDeque<NodeId>,
 }
 
-impl News {
+impl EventLog {
     pub(super) fn record(&mut self, touched: &Touched) {
         if touched.epochs || touched.signers {
-            self.round.keys += 1;
+            self.counters.keys += 1;
             self.nodes.clear();
         } else {
             self.record_nodes(touched.nodes.iter().copied());
@@ -81,12 +82,13 @@ impl News {
                 self.nodes.pop_front();
             }
             self.nodes.push_back(node);
-            self.round.keys += 1;
+            self.counters.keys += 1;
         }
     }
 
-    pub(super) fn nodes_since(&self, seen: Round) -> Option<Vec<NodeId>> {
-        let first = self.nodes.len().checked_sub(usize::try_from(self.round.keys - seen.keys).ok()?)?;
+    pub(super) fn nodes_since(&self, seen: EventCounters) -> Option<Vec<NodeId>> {
+        let missed = usize::try_from(self.counters.keys - seen.keys).ok()?;
+        let first = self.nodes.len().checked_sub(missed)?;
         Some(self.nodes.range(first..).copied().collect())
     }
 }
