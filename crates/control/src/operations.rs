@@ -1,8 +1,8 @@
-//! Each operation of the public API is one function for every protocol, with its [declaration](crate::api::operation)
-//! above it. gRPC and REST parse a request, run the operation, and show its result. Most requests and replies are the
-//! messages of gRPC.
+//! The operations of the public API. Each is one function that all protocols share, with its
+//! [declaration](crate::api::operation) above it. The gRPC and REST front ends parse a request, run the operation, and
+//! render its result. Most request and reply types are the gRPC messages.
 //!
-//! Each gRPC service has the module of its name. `CONTRIBUTING.md` has the steps for adding an operation.
+//! Each gRPC service has a module of the same name. `CONTRIBUTING.md` has the steps for adding an operation.
 
 pub(crate) mod accounts;
 pub(crate) mod audit;
@@ -54,11 +54,11 @@ use wire::{
 
 use crate::core::Core;
 
-/// A token that expires lives at most this long. A token that never expires is made without a lifetime.
+/// The longest lifetime of a token that expires. A token created without a lifetime never expires.
 const LIFETIME_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
-/// Computes when a token or a grace period ends. With a lifetime of 0 it never does.
-fn compute_end(field: &str, now: UnixMillis, lifetime_ms: u64) -> Result<Option<UnixMillis>, FieldError> {
+/// Computes when a token or a grace period expires. A lifetime of 0 means never.
+fn compute_expiry(field: &str, now: UnixMillis, lifetime_ms: u64) -> Result<Option<UnixMillis>, FieldError> {
     let lifetime = Duration::from_millis(lifetime_ms);
     if lifetime > LIFETIME_MAX {
         return Err(FieldError::new(field, "is longer than 100 years; omit it for a token that never expires"));
@@ -66,8 +66,7 @@ fn compute_end(field: &str, now: UnixMillis, lifetime_ms: u64) -> Result<Option<
     Ok((lifetime_ms > 0).then(|| now.plus(lifetime)))
 }
 
-/// Returns the key after which a page starts, and the size of the page. The key is in the token that the page before it
-/// returned.
+/// Returns the key after which a page starts, decoded from the previous page's token, and the page size.
 fn parse_page(page: Option<v1::Page>) -> Result<(Option<Key>, usize), PublicError> {
     let PageTarget { size, token } = page.into();
     let Some(token) = token else { return Ok((None, size)) };
@@ -79,26 +78,27 @@ fn bad_page_token() -> PublicError {
     FieldError::new("page.token", "must be the token returned with an earlier page").into()
 }
 
-/// Returns the token of the next page, or an empty text after the last one.
+/// Returns the token of the next page, or an empty string after the last page.
 fn page_token(key: Option<Key>) -> String {
     key.map(|key| to_hex(key.as_bytes())).unwrap_or_default()
 }
 
-/// A receiver that leaves a part of a stream unread for this long loses the stream.
-const TAKE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A stream is closed if its receiver leaves a part unread for this long.
+const STREAM_SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Sends a part of a stream from one of tokio's threads for blocking work. Returns false if the receiver has gone or is
-/// too slow, or if the node stops while the part waits.
+/// Sends one part of a stream from a `spawn_blocking` thread. Returns false if the receiver has disconnected or is too
+/// slow, or if the node shuts down during the wait.
 fn send_part<T>(core: &Core, stream: &mpsc::Sender<T>, part: T) -> bool {
     let part = match stream.try_send(part) {
         Err(mpsc::error::TrySendError::Full(part)) => part,
         sent => return sent.is_ok(),
     };
+
     tokio::runtime::Handle::current().block_on(async {
         tokio::select! {
             biased;
             sent = stream.send(part) => sent.is_ok(),
-            _ = core.pause(TAKE_TIMEOUT) => false,
+            _ = core.pause(STREAM_SEND_TIMEOUT) => false,
         }
     })
 }

@@ -31,7 +31,8 @@ pub(crate) fn quota(state: &State, id: AccountId) -> Result<v1::Quota, PublicErr
     let quota = state.quota(id).map_err(corrupt)?;
     let usage = state.usage(id).map_err(corrupt)?;
     let limits = state.limits(id).map_err(corrupt)?;
-    let held = state.holdings(id).map_err(corrupt)?;
+    let holdings = state.holdings(id).map_err(corrupt)?;
+
     Ok(v1::Quota {
         stores_max: quota.stores.into(),
         secrets_max: quota.secrets.into(),
@@ -39,12 +40,12 @@ pub(crate) fn quota(state: &State, id: AccountId) -> Result<v1::Quota, PublicErr
         stores: usage.stores.into(),
         secrets: usage.secrets.into(),
         tokens_max: limits.tokens.into(),
-        tokens: held.tokens.into(),
+        tokens: holdings.tokens.into(),
         undelete_window_ms: limits.undelete_window_ms,
         undelete_secrets_max: limits.undelete_secrets.into(),
         undelete_bytes_max: limits.undelete_bytes,
-        deleted_secrets: held.deleted_secrets.into(),
-        deleted_bytes: held.deleted_bytes,
+        deleted_secrets: holdings.deleted_secrets.into(),
+        deleted_bytes: holdings.deleted_bytes,
     })
 }
 
@@ -57,11 +58,14 @@ async fn create(
     message: v1::CreateAccountRequest,
 ) -> Result<v1::CreateAccountReply, PublicError> {
     let name: types::AccountName = parse::name("name", message.name)?;
-    let given: Option<AccountId> = if message.id.is_empty() { None } else { Some(parse::id("id", &message.id)?) };
-    let account = given.unwrap_or_else(|| AccountId::from_bytes(core.entropy.id()));
+    let requested_id: Option<AccountId> =
+        if message.id.is_empty() { None } else { Some(parse::id("id", &message.id)?) };
+
+    let account = requested_id.unwrap_or_else(|| AccountId::from_bytes(core.entropy.id()));
     let plan = |_: &State, _: &Caller| Ok(CommandBody::CreateAccount { account, name: name.clone() });
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::AccountCreated { account } = reply.body else { return Err(crate::error::unexpected()) };
+
     let account = Some(show_account(&core.consensus.local_state(), account)?);
     Ok(v1::CreateAccountReply { account, receipt: Some(reply.position.into()) })
 }
@@ -77,9 +81,11 @@ async fn list(
 ) -> Result<v1::ListAccountsReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
+
     let found = state.accounts(after.as_ref(), size, |id| caller.sees_account(id)).map_err(corrupt)?;
-    let seen = found.items.iter().map(|(id, record)| show::account(state, *id, record)).collect::<Result<_, _>>()?;
-    Ok(v1::ListAccountsReply { accounts: seen, next_page: page_token(found.next) })
+    let accounts =
+        found.items.iter().map(|(id, record)| show::account(state, *id, record)).collect::<Result<_, _>>()?;
+    Ok(v1::ListAccountsReply { accounts, next_page: page_token(found.next) })
 }
 
 pub(crate) static SHOW: Operation<v1::ShowAccountRequest, v1::Account> =
@@ -100,10 +106,12 @@ async fn edit(
 ) -> Result<v1::EditAccountReply, PublicError> {
     let target = AccountTarget::parse_optional("account", message.account)?;
     let domain: KeyDomain = parse::name("default_domain", parse::required("default_domain", message.default_domain)?)?;
+
     let plan = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, target.as_ref())?;
         Ok(CommandBody::ChangeAccount { account, edits: vec![AccountEdit::DefaultDomain(domain.clone())] })
     };
+
     let account = match write::commit_command(&core, &call, plan).await? {
         (Some(CommandBody::ChangeAccount { account, .. }), _) => {
             Some(show_account(&core.consensus.local_state(), account)?)
@@ -133,33 +141,36 @@ async fn set_quota(
     message: v1::SetQuotaRequest,
 ) -> Result<v1::SetQuotaReply, PublicError> {
     let target = AccountTarget::parse_optional("account", message.account)?;
-    let narrow = |field: &str, number: Option<u64>| {
+    let to_u32 = |field: &str, number: Option<u64>| {
         let fits = |number| u32::try_from(number).map_err(|_| parse::FieldError::new(field, "is above 4294967295"));
         number.map(fits).transpose()
     };
-    let stores = narrow("stores_max", message.stores_max)?;
-    let secrets = narrow("secrets_max", message.secrets_max)?;
-    let value_bytes = narrow("value_bytes_max", message.value_bytes_max)?;
+    let stores = to_u32("stores_max", message.stores_max)?;
+    let secrets = to_u32("secrets_max", message.secrets_max)?;
+    let value_bytes = to_u32("value_bytes_max", message.value_bytes_max)?;
     let edit = LimitsEdit {
         stores,
         secrets,
         value_bytes,
-        tokens: narrow("tokens_max", message.tokens_max)?,
+        tokens: to_u32("tokens_max", message.tokens_max)?,
         undelete_window_ms: message.undelete_window_ms,
-        undelete_secrets: narrow("undelete_secrets_max", message.undelete_secrets_max)?,
+        undelete_secrets: to_u32("undelete_secrets_max", message.undelete_secrets_max)?,
         undelete_bytes: message.undelete_bytes_max,
     };
-    // Feature levels below 3 know only these three limits.
-    let quota_alone = edit == LimitsEdit { stores, secrets, value_bytes, ..LimitsEdit::default() };
+
+    // Feature levels below 3 support only these three limits.
+    let is_quota_only = edit == LimitsEdit { stores, secrets, value_bytes, ..LimitsEdit::default() };
     if message.all_accounts && target.is_some() {
         return Err(parse::FieldError::new("account", "cannot be combined with all_accounts").into());
     }
+
     let plan = |state: &State, caller: &Caller| {
         if message.all_accounts {
             return Ok(CommandBody::EditLimits { account: None, edit });
         }
+
         let account = resolve::account(state, caller, target.as_ref())?;
-        if !quota_alone {
+        if !is_quota_only {
             return Ok(CommandBody::EditLimits { account: Some(account), edit });
         }
         if state.supports(Feature::QuotaEdits).map_err(corrupt)? {
@@ -168,6 +179,7 @@ async fn set_quota(
         legacy::quotas::make_command(state, account, &edit)
     };
     let (body, _) = write::commit_command(&core, &call, plan).await?;
+
     let account = match body {
         Some(CommandBody::SetQuota { account, .. } | CommandBody::EditQuota { account, .. }) => account,
         Some(CommandBody::EditLimits { account: Some(account), .. }) => account,

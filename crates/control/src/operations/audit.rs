@@ -1,4 +1,4 @@
-//! Callers read the audit log with a filter: a page at a time, or as one stream.
+//! Reads the audit log with a filter, page by page or as one stream.
 
 mod export;
 
@@ -19,7 +19,7 @@ use crate::{
 };
 pub(crate) use export::{EXPORT, Parts};
 
-/// A question about the log, with the names in it looked up on the newest state.
+/// An audit log query, with its names resolved in the newest state.
 pub(crate) struct AuditQuery {
     pub(crate) sight: Sight,
     pub(crate) filter: Filter,
@@ -32,13 +32,13 @@ pub(crate) async fn resolve_query(
     call: &Call,
     filter: Option<v1::AuditFilter>,
 ) -> Result<AuditQuery, PublicError> {
-    let wanted = filter::UnresolvedFilter::read(filter.unwrap_or_default())?;
+    let unresolved = filter::UnresolvedFilter::read(filter.unwrap_or_default())?;
     let (caller, state) = &core.identify_on_newest(call).await?;
     let sight = require_sight(caller)?;
-    Ok(AuditQuery { sight, filter: wanted.resolve(state, caller)?, state: state.clone() })
+    Ok(AuditQuery { sight, filter: unresolved.resolve(state, caller)?, state: state.clone() })
 }
 
-/// Returns what the caller may read of the log, or rejects a caller who may read nothing.
+/// Returns the part of the log that the caller may read. Denies a caller who may read none of it.
 pub(crate) fn require_sight(caller: &Caller) -> Result<Sight, PublicError> {
     let sight = Sight::for_caller(caller);
     if sight.is_empty() {
@@ -62,6 +62,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListAuditRequest) -> Res
         0 => PAGE_USUAL,
         limit => limit.min(PAGE_MAX),
     };
+
     let AuditQuery { sight, filter, state } = resolve_query(&core, &call, message.filter).await?;
     let head = state.audit_head().map_err(corrupt)?;
     let span = Span { since: filter.since, before: filter.before, cursor, newest_first: !message.oldest_first, limit };
@@ -73,6 +74,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListAuditRequest) -> Res
         })
     })
     .await?;
+
     Ok(v1::ListAuditReply {
         entries: items,
         next_cursor: next.map(|next| next.to_string()).unwrap_or_default(),

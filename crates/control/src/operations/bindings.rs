@@ -39,15 +39,16 @@ pub(crate) static BIND: Operation<v1::BindRequest, v1::BindReply> =
 
 /// Lets a consumer read a secret or a store. A lookup needs two permissions: this binding and the secret's scope.
 async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) -> Result<v1::BindReply, PublicError> {
-    let wanted: ConsumerTarget = parse_required("consumer", message.consumer)?;
+    let consumer_target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let name: BindingName = parse::name("name", message.name)?;
     let target = match message.target {
         Some(v1::bind_request::Target::Secret(secret)) => BindTarget::Secret(parse_required("secret", Some(secret))?),
         Some(v1::bind_request::Target::Store(store)) => BindTarget::Store(parse_required("store", Some(store))?),
         None => return Err(FieldError::missing("target").into()),
     };
+
     let plan = |state: &State, caller: &Caller| {
-        let consumer = resolve::consumer(state, caller, &wanted)?;
+        let consumer = resolve::consumer(state, caller, &consumer_target)?;
         let (store, target) = match &target {
             BindTarget::Secret(target) => {
                 let secret = resolve::secret(state, caller, target)?;
@@ -60,24 +61,28 @@ async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) -> Result<v
         };
         Ok(CommandBody::Bind { consumer, name: name.clone(), store, target, replace: message.replace })
     };
+
     let (body, reply) = match write::commit_command(&core, &call, plan).await {
         Err(error) if error.kind == ErrorKind::Denied => {
-            return Err(missing_scope(&core, &call, &wanted, &target).await.unwrap_or(error));
+            return Err(missing_scope(&core, &call, &consumer_target, &target).await.unwrap_or(error));
         }
         bound => bound?,
     };
     let ReplyBody::Bound { target } = reply.body else { return Err(unexpected()) };
+
     let receipt = Some(reply.position.into());
     let consumer = match body {
         Some(CommandBody::Bind { consumer, .. }) => consumer,
         // This is a retry, and the target was deleted since.
-        _ => core.find(&call, |state, caller| resolve::consumer(state, caller, &wanted)).await?,
+        _ => core.find(&call, |state, caller| resolve::consumer(state, caller, &consumer_target)).await?,
     };
+
     let state = core.consensus.local_state();
     // The same binding may have existed before. Its record then has the earlier time.
     let record = state.binding(&consumer, &name).map_err(corrupt)?.filter(|record| record.target == target);
     let record = record.unwrap_or(BindingRecord { target, created: reply.time });
     let mut binding = show::binding(&state, &consumer, &name, &record)?;
+
     // The binding is committed, so a node that is too busy to count must still report success.
     let _ = add_exclusions(&state, std::slice::from_mut(&mut binding)).await;
     Ok(v1::BindReply { binding: Some(binding), receipt })
@@ -105,11 +110,13 @@ pub(crate) static UNBIND: Operation<v1::UnbindRequest, v1::UnbindReply> =
 async fn unbind(core: Arc<Core>, call: Call, message: v1::UnbindRequest) -> Result<v1::UnbindReply, PublicError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let name: BindingName = parse::name("name", message.name)?;
+
     let plan = |state: &State, caller: &Caller| {
         let consumer = resolve::consumer(state, caller, &target)?;
         caller.require(state.reach_of_binding(&consumer, &name).map_err(corrupt)?)?;
         Ok(CommandBody::Unbind { consumer, name: name.clone() })
     };
+
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     Ok(v1::UnbindReply { receipt: Some(reply.position.into()) })
 }
@@ -129,9 +136,11 @@ async fn list(
     let consumer =
         message.consumer.map(|consumer| parse_required::<ConsumerTarget, _>("consumer", Some(consumer))).transpose()?;
     let (after, size) = parse_page(message.page)?;
+
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let owner = BindingOwner::resolve(state, caller, account.as_ref(), consumer.as_ref())?;
     let found = owner.read_page(state, caller, after.as_ref(), size).map_err(corrupt)?;
+
     let bindings = found.items.iter().map(|(consumer, name, record)| show::binding(state, consumer, name, record));
     let mut bindings = bindings.collect::<Result<Vec<_>, _>>()?;
     add_exclusions(state, &mut bindings).await?;
@@ -164,11 +173,11 @@ impl BindingOwner {
         after: Option<&Key>,
         size: usize,
     ) -> Result<Page<(ConsumerRef, BindingName, BindingRecord)>, state::RecordError> {
-        let may = |account| move |record: &BindingRecord| caller.sees_store(account, record.target.store());
+        let is_visible = |account| move |record: &BindingRecord| caller.sees_store(account, record.target.store());
         match self {
-            Self::Account(account) => state.bindings_of_account(*account, after, size, may(*account)),
+            Self::Account(account) => state.bindings_of_account(*account, after, size, is_visible(*account)),
             Self::Consumer(consumer) => {
-                let Page { items, next } = state.bindings(consumer, after, size, may(consumer.account))?;
+                let Page { items, next } = state.bindings(consumer, after, size, is_visible(consumer.account))?;
                 Ok(Page {
                     items: items.into_iter().map(|(name, record)| (consumer.clone(), name, record)).collect(),
                     next,

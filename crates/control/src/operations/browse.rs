@@ -1,7 +1,7 @@
 //! Lists for people who page through secrets: sorted by name, with numbered pages and a total.
 //!
-//! A page of a whole store costs only what is on it. Any condition, and a comparison, reads every secret, and so runs
-//! off the async threads like the other [scans](lists::run_aside).
+//! An unfiltered page reads only its own entries. A filter or a comparison reads every secret, so it runs on a blocking
+//! thread like the other [scans](lists::run_aside).
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -60,28 +60,32 @@ impl Conditions {
         if message.names.len() > PAGE_MAX {
             return Err(FieldError::too_large("names", format_args!("has more than {PAGE_MAX} entries")).into());
         }
+
         Ok(Self {
             search: Search::new(&search),
             unused: unused_for_ms.map(|ms| UnusedSince::new(state, core.now(), ms)).transpose()?,
             due_by: message.due_within_ms.map(|ms| UnixMillis::new(core.now().get().saturating_add(ms))),
             // No secret has a malformed name, so such a name finds nothing.
-            names: (!message.names.is_empty())
-                .then(|| message.names.iter().filter_map(|name| name.parse().ok()).collect()),
+            names: if message.names.is_empty() {
+                None
+            } else {
+                Some(message.names.iter().filter_map(|name| name.parse().ok()).collect())
+            },
         })
     }
 
-    fn match_all(&self) -> bool {
+    fn matches_all(&self) -> bool {
         self.search.matches_all() && self.unused.is_none() && self.due_by.is_none() && self.names.is_none()
     }
 
-    fn match_text(&self, record: &SecretRecord) -> bool {
+    fn matches_text(&self, record: &SecretRecord) -> bool {
         self.search.matches(record) && self.names.as_ref().is_none_or(|names| names.contains(&record.name))
     }
 
-    fn match_secret(&self, state: &State, id: SecretId, record: &SecretRecord) -> Result<bool, RecordError> {
+    fn matches_secret(&self, state: &State, id: SecretId, record: &SecretRecord) -> Result<bool, RecordError> {
         let is_due =
             |by| Ok(state.reminder(record.store, id)?.and_then(|reminder| reminder.due()).is_some_and(|due| due <= by));
-        Ok(self.match_text(record)
+        Ok(self.matches_text(record)
             && self.due_by.map_or(Ok(true), is_due)?
             && self.unused.map_or(Ok(true), |unused| unused.matches(state, id, record))?)
     }
@@ -95,26 +99,30 @@ async fn browse(
     call: Call,
     mut message: v1::BrowseSecretsRequest,
 ) -> Result<v1::BrowseSecretsReply, PublicError> {
+    // Without a store name, search the whole account.
     if let Some(whole) = message.store.take_if(|named| named.store.is_empty() && !message.deleted) {
         return search_account(core, &call, AccountTarget::parse_optional("store.account", whole.account)?, message)
             .await;
     }
+
     let target: StoreTarget = parse_required("store", message.store.take())?;
     let window = parse_window(message.skip, message.take)?;
     let deleted = message.deleted;
+
     let (state, store) =
         core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     let conditions = Conditions::parse(&core, &state, message)?;
     core.refresh_receipts(state.position()).await;
     let readers_since_ms = state.readers_since().map_err(corrupt)?.map_or(0, UnixMillis::get);
+
     let page = if deleted {
-        lists::run_aside(move || select_deleted(&state, store, &conditions, &window)).await?
-    } else if conditions.match_all() {
+        lists::run_scan(move || select_deleted(&state, store, &conditions, &window)).await?
+    } else if conditions.matches_all() {
         lists::select_by_name(&core, &state, store, &window)?
     } else if conditions.names.is_some() {
         select_matching(&core, &state, store, &conditions, &window)?
     } else {
-        lists::run_aside(move || select_matching(&core, &state, store, &conditions, &window)).await?
+        lists::run_scan(move || select_matching(&core, &state, store, &conditions, &window)).await?
     };
     Ok(v1::BrowseSecretsReply { secrets: page.items, total: page.total, readers_since_ms })
 }
@@ -130,20 +138,21 @@ async fn search_account(
     let account = resolve::account(&state, &caller, account.as_ref())?;
     let conditions = Conditions::parse(&core, &state, message)?;
     core.refresh_receipts(state.position()).await;
-    lists::run_aside(move || {
+
+    lists::run_scan(move || {
         let mut reply = v1::BrowseSecretsReply {
             readers_since_ms: state.readers_since().map_err(corrupt)?.map_or(0, UnixMillis::get),
             ..Default::default()
         };
-        for store in state::read_all_pages(|after| {
-            state.stores(account, after, PAGE_MAX, |store| caller.sees_store(account, store))
-        }) {
-            let rest = Window {
+
+        let is_visible = |store| caller.sees_store(account, store);
+        for store in state::read_all_pages(|after| state.stores(account, after, PAGE_MAX, is_visible)) {
+            let remaining = Window {
                 skip: window.skip.saturating_sub(reply.total),
                 take: window.take - reply.secrets.len() as u64,
                 ..Window::default()
             };
-            let page = select_matching(&core, &state, store.map_err(corrupt)?.0, &conditions, &rest)?;
+            let page = select_matching(&core, &state, store.map_err(corrupt)?.0, &conditions, &remaining)?;
             reply.secrets.extend(page.items);
             reply.total += page.total;
         }
@@ -161,9 +170,10 @@ fn select_matching(
 ) -> Result<CountedPage<v1::Secret>, PublicError> {
     let keep = |found: Result<(SecretId, SecretRecord), RecordError>| {
         found
-            .and_then(|(id, record)| Ok(conditions.match_secret(state, id, &record)?.then_some((id, record))))
+            .and_then(|(id, record)| Ok(conditions.matches_secret(state, id, &record)?.then_some((id, record))))
             .transpose()
     };
+
     let page = match &conditions.names {
         Some(names) => window.select(
             names.iter().filter_map(|name| state.secret_by_name(store, name).transpose()).filter_map(keep),
@@ -183,7 +193,7 @@ fn select_deleted(
     window: &Window,
 ) -> Result<CountedPage<v1::Secret>, PublicError> {
     let all = state::read_all_pages(|after| {
-        state.deleted_secrets(store, after, PAGE_MAX, |found| conditions.match_text(&found.secret))
+        state.deleted_secrets(store, after, PAGE_MAX, |found| conditions.matches_text(&found.secret))
     });
     let mut all = all.collect::<Result<Vec<_>, _>>().map_err(corrupt)?;
     all.sort_by(|(_, one), (_, other)| one.secret.name.cmp(&other.secret.name).then(other.deleted.cmp(&one.deleted)));
@@ -201,32 +211,38 @@ async fn compare(
     let left: StoreTarget = parse_required("left", message.left)?;
     let right: StoreTarget = parse_required("right", message.right)?;
     let window = parse_window(message.skip, message.take)?;
+
     let (caller, state) = core.identify_on_newest(&call).await?;
     let left = resolve::store(&state, &caller, &left)?.id;
     let right = resolve::store(&state, &caller, &right)?.id;
-    lists::run_aside(move || {
+
+    lists::run_scan(move || {
         let mut reply = v1::CompareStoresReply::default();
-        let count =
-            |pair: &v1::ComparedName, reply: &mut v1::CompareStoresReply| match (pair.left_version, pair.right_version)
-            {
-                (_, 0) => reply.only_left += 1,
-                (0, _) => reply.only_right += 1,
-                _ => reply.both += 1,
-            };
         let is_in_both = |pair: &v1::ComparedName| pair.left_version > 0 && pair.right_version > 0;
         let to_pair = |row: v1::NameInStores| v1::ComparedName {
             name: row.name,
             left_version: row.versions[0],
             right_version: row.versions[1],
         };
-        let pairs = join_by_name(&state, vec![left, right])
-            .map(|row| row.map(to_pair))
-            .inspect(|pair| pair.iter().for_each(|pair| count(pair, &mut reply)));
+
+        let pairs = join_by_name(&state, vec![left, right]).map(|row| row.map(to_pair)).inspect(|pair| {
+            if let Ok(pair) = pair {
+                count_pair(pair, &mut reply);
+            }
+        });
         let page =
             window.select(pairs.filter(|pair| !(message.only_missing && pair.as_ref().is_ok_and(is_in_both))), Ok)?;
         Ok(v1::CompareStoresReply { names: page.items, total: page.total, ..reply })
     })
     .await
+}
+
+fn count_pair(pair: &v1::ComparedName, reply: &mut v1::CompareStoresReply) {
+    match (pair.left_version, pair.right_version) {
+        (_, 0) => reply.only_left += 1,
+        (0, _) => reply.only_right += 1,
+        _ => reply.both += 1,
+    }
 }
 
 pub(crate) static COMPARE_MANY: Operation<v1::CompareManyStoresRequest, v1::CompareManyStoresReply> =
@@ -242,17 +258,15 @@ async fn compare_many(
     }
     let account = AccountTarget::parse_optional("account", message.account)?;
     let window = parse_window(message.skip, message.take)?;
+
     let (caller, state) = core.identify_on_newest(&call).await?;
     let find = |store| {
-        Ok(resolve::store(
-            &state,
-            &caller,
-            &StoreTarget { account: account.clone(), store: IdOrName::parse("stores", store)? },
-        )?
-        .id)
+        let target = StoreTarget { account: account.clone(), store: IdOrName::parse("stores", store)? };
+        Ok(resolve::store(&state, &caller, &target)?.id)
     };
     let stores = message.stores.into_iter().map(find).collect::<Result<_, PublicError>>()?;
-    lists::run_aside(move || {
+
+    lists::run_scan(move || {
         let rows = join_by_name(&state, stores)
             .filter(|row| !message.only_missing || row.iter().all(|row| row.versions.contains(&0)));
         window.select(rows, Ok).map(|page| v1::CompareManyStoresReply { names: page.items, total: page.total })
@@ -260,13 +274,14 @@ async fn compare_many(
     .await
 }
 
-/// Walks the stores side by side. Each is sorted by name, so none has to be held in memory.
+/// Merge-joins the stores by secret name. Each is already sorted, so none has to be held in memory.
 fn join_by_name(state: &State, stores: Vec<StoreId>) -> impl Iterator<Item = Result<v1::NameInStores, RecordError>> {
     let mut stores: Vec<_> = stores.into_iter().map(|store| read_by_name(state, store).peekable()).collect();
     // An error has no name, so it sorts first.
     let name_of = |found: &Result<(SecretId, SecretRecord), RecordError>| {
         found.as_ref().ok().map(|(_, record)| record.name.to_string())
     };
+
     std::iter::from_fn(move || {
         let name = stores.iter_mut().filter_map(|store| store.peek().map(name_of)).min()?;
         let found = stores.iter_mut().map(|store| store.next_if(|found| name_of(found) == name));

@@ -1,9 +1,8 @@
-//! The members of the Raft cluster: who votes, who leads, and how to change that. Any node answers, and the leader
-//! makes the changes.
+//! Shows and changes Raft membership and leadership. Any node accepts these requests, and the leader makes the changes.
 //!
-//! The membership consists of Raft's own entries and is not in the state. So the caller's grants are checked here, on
-//! the newest state if there is a quorum. The audit log gets each change through two separate commands
-//! ([`note_change`]), and `apply` checks the grants again with the first one.
+//! Membership is stored in Raft's own log entries, not in the state machine. The caller's grants are therefore checked
+//! here, on the newest state if there is a quorum. Each change is audited through two separate commands
+//! ([`note_change`]), and `apply` checks the grants again for the first.
 
 mod authority;
 mod notes;
@@ -33,7 +32,7 @@ use crate::{
 /// `status` waits this long for an election before it reports that there is no leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 
-fn not_changed(error: ChangeError) -> PublicError {
+fn from_change_error(error: ChangeError) -> PublicError {
     let message = error.to_string();
     match error {
         ChangeError::Rejected { .. } => {
@@ -50,14 +49,16 @@ fn find_node(state: &State, text: &str) -> Result<NodeId, PublicError> {
     if let Ok(node) = text.parse::<NodeId>() {
         return Ok(node);
     }
+
     let mut found = None;
     for node in state.each_node() {
         let (node, record) = node.map_err(corrupt)?;
-        // Prefer a node in good standing to a revoked one with the same name.
+        // Prefer an active node to a revoked one with the same name.
         if record.name.as_str() == text && (found.is_none() || record.revoked.is_none()) {
             found = Some(node);
         }
     }
+
     found.ok_or_else(|| {
         PublicError::new(ErrorKind::NotFound, "no node has this name or id").with_reason(reason::UNKNOWN_NODE)
     })
@@ -85,8 +86,8 @@ fn show_changed_member(core: &Core, node: NodeId) -> v1::ClusterChangeReply {
     v1::ClusterChangeReply { member: Some(member) }
 }
 
-/// Asks the leader how far each member is. Returns none if the leader does not answer, or if there has been none for
-/// longer than an election takes.
+/// Fetches each member's replication progress from the leader. Returns `None` if the leader does not respond, or if
+/// there has been no leader for longer than an election takes.
 async fn fetch_overview(core: &Core) -> Result<Option<Overview>, PublicError> {
     // This node may not even know that it no longer leads.
     if core.consensus.health().is_sidelined {
@@ -95,6 +96,7 @@ async fn fetch_overview(core: &Core) -> Result<Option<Overview>, PublicError> {
     if core.leader().await.is_none() && core.time_without_leader() >= ELECTION_TIMEOUT {
         return Ok(None);
     }
+
     timeout(&*core.clock, ELECTION_TIMEOUT, core.consensus.overview()).await.transpose().map_err(not_read)
 }
 
@@ -107,17 +109,21 @@ async fn remove_member(core: &Core, call: &Call, node: NodeId, force: bool) -> R
             // Wait for the newest state, because this node's log then has the newest membership, too.
             core.newest_state().await?;
             if core.consensus.membership().is_member(node) {
-                return Err(not_changed(error));
+                return Err(from_change_error(error));
             }
             Some(error)
         }
-        Err(error) => return Err(not_changed(error)),
+        Err(error) => return Err(from_change_error(error)),
     };
-    let signed = signers::remove_signer(core, call, node).await?;
-    // A node hands its own removal over only while it still takes itself for a member. So if it is none any more, the
-    // response to an earlier attempt was lost.
-    let done = signed || call.handed_over;
-    rejected.filter(|_| !done).map_or(Ok(()), |error| Err(not_changed(error)))
+
+    let was_signer = signers::remove_signer(core, call, node).await?;
+    // A node forwards its own removal only while it believes that it is a member. If it no longer is, an earlier
+    // attempt succeeded and its response was lost.
+    let is_done = was_signer || call.handed_over;
+    match rejected {
+        Some(error) if !is_done => Err(from_change_error(error)),
+        _ => Ok(()),
+    }
 }
 
 fn member_ids(members: &Membership) -> impl Iterator<Item = NodeId> {
@@ -135,6 +141,7 @@ async fn members(
     // Use this node's own view: the command is needed most when there is no quorum.
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
+
     let members = core.consensus.membership();
     let leader = core.leader().await;
     let rows = member_ids(&members).map(|node| show_member(&state, &members, leader, node)).collect();
@@ -151,16 +158,18 @@ async fn status(
 ) -> Result<v1::ClusterStatusReply, PublicError> {
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
+
     let overview = fetch_overview(&core).await?;
     let members = core.consensus.membership();
-    let here = core.consensus.status();
+    let local = core.consensus.status();
     let clocks = core.consensus.clocks();
     let (leader, term, last_log, progress) = match overview {
         Some(overview) => (Some(overview.leader), overview.term, overview.last_log, overview.progress),
-        // Without a leader, answer with what this node itself knows.
-        None => (None, here.term, here.last_log, Vec::new()),
+        // Without a leader, report this node's own view.
+        None => (None, local.term, local.last_log, Vec::new()),
     };
     let findings = doctor::diagnose_voters(&core, state.clone(), leader).await?;
+
     let status = |node: NodeId| {
         let progress = progress.iter().find(|row| row.node == node);
         v1::MemberStatus {
@@ -172,6 +181,7 @@ async fn status(
             clock_ahead_ms: clocks.ahead_ms(node),
         }
     };
+
     Ok(v1::ClusterStatusReply {
         members: member_ids(&members).map(status).collect(),
         joint: members.joint,
@@ -192,6 +202,7 @@ async fn add(
 ) -> Result<v1::ClusterChangeReply, PublicError> {
     let (_, state) = core.require_everywhere(&call).await?;
     let node = find_node(&state, &message.node)?;
+
     let precondition = |text: String| PublicError::new(ErrorKind::Precondition, text);
     let record = state.node(node).map_err(corrupt)?;
     let record = record.ok_or_else(|| precondition(format!("node {node} is not registered: it has to join first")))?;
@@ -200,22 +211,25 @@ async fn add(
             "node {node} is not a control node, or it was revoked, so it cannot become a member"
         )));
     }
-    let told = Some(message.address).filter(|address| !address.is_empty()).or(record.address);
-    let address = told.ok_or_else(|| {
+
+    let known_address = Some(message.address).filter(|address| !address.is_empty()).or(record.address);
+    let address = known_address.ok_or_else(|| {
         PublicError::new(ErrorKind::InvalidArgument, "the node's address is unknown: specify it as HOST:PORT")
     })?;
     let address: runtime::config::HostPort = address
         .parse()
         .map_err(|error: runtime::config::UnitError| PublicError::new(ErrorKind::InvalidArgument, error.to_string()))?;
+
     let change = MemberChange::Add { address: address.to_string() };
     let to = address.to_string();
-    let adding = core.clone();
-    let asked = call.clone();
+    let task_core = core.clone();
+    let task_call = call.clone();
     let work = async move {
-        adding.consensus.add_learner(node, to).await.map_err(not_changed)?;
-        signers::restore_signer(&adding, &asked, node).await
+        task_core.consensus.add_learner(node, to).await.map_err(from_change_error)?;
+        signers::restore_signer(&task_core, &task_call, node).await
     };
-    note_change(&core, &call, (Some(node), change), work).await?;
+    note_change(&core, &call, Some(node), change, work).await?;
+
     tracing::info!(%node, %address, request = call.origin.request, "an operator added a member");
     Ok(show_changed_member(&core, node))
 }
@@ -230,9 +244,11 @@ async fn promote(
 ) -> Result<v1::ClusterChangeReply, PublicError> {
     let (_, state) = core.require_everywhere(&call).await?;
     let node = find_node(&state, &message.node)?;
+
     let consensus = core.consensus.clone();
-    let work = async move { consensus.promote(node).await.map_err(not_changed) };
-    note_change(&core, &call, (Some(node), MemberChange::Promote), work).await?;
+    let work = async move { consensus.promote(node).await.map_err(from_change_error) };
+    note_change(&core, &call, Some(node), MemberChange::Promote, work).await?;
+
     tracing::info!(%node, request = call.origin.request, "an operator promoted a member to voter");
     await_first_report(&core, &call, node).await;
     Ok(show_changed_member(&core, node))
@@ -247,7 +263,7 @@ pub(crate) async fn add_on_own_request(
     let consensus = core.consensus.clone();
     let change = MemberChange::Add { address: address.clone() };
     notes::note_own_change(core, call, node, change, async move {
-        consensus.add_learner(node, address).await.map_err(not_changed)
+        consensus.add_learner(node, address).await.map_err(from_change_error)
     })
     .await
 }
@@ -255,20 +271,22 @@ pub(crate) async fn add_on_own_request(
 pub(crate) async fn promote_on_own_request(core: &Arc<Core>, call: &Call, node: NodeId) -> Result<(), PublicError> {
     let consensus = core.consensus.clone();
     notes::note_own_change(core, call, node, MemberChange::Promote, async move {
-        consensus.promote(node).await.map_err(not_changed)
+        consensus.promote(node).await.map_err(from_change_error)
     })
     .await?;
+
     await_first_report(core, call, node).await;
     Ok(())
 }
 
-/// Status reports to and from a new member start a moment after replication does. Until then, `doctor` would call the
-/// voter unreachable.
+/// Waits until status reports flow to and from a new member. They start shortly after replication, and until then
+/// `doctor` would report the voter as unreachable.
 async fn await_first_report(core: &Core, call: &Call, node: NodeId) {
     let deadline = core.clock.monotonic() + Duration::from_secs(3).min(call.time_left(core) / 2);
     let is_mutual = |other| core.standings.heard_by(other).is_some_and(|heard| heard.contains(&core.node));
     let is_reporting =
         || if node == core.node { core.standings.hears().into_iter().any(is_mutual) } else { is_mutual(node) };
+
     while !is_reporting() && core.clock.monotonic() < deadline {
         core.clock.sleep(Duration::from_millis(20)).await;
     }
@@ -289,10 +307,12 @@ async fn remove(
     if node == core.node && member_ids(&core.consensus.membership()).any(|other| other != node) {
         return hand_over::remove_this_node(&core, &call, REMOVE.name(), force).await;
     }
-    let removing = core.clone();
-    let asked = call.clone();
-    let work = async move { remove_member(&removing, &asked, node, force).await };
-    note_change(&core, &call, (Some(node), MemberChange::Remove { force }), work).await?;
+
+    let task_core = core.clone();
+    let task_call = call.clone();
+    let work = async move { remove_member(&task_core, &task_call, node, force).await };
+    note_change(&core, &call, Some(node), MemberChange::Remove { force }, work).await?;
+
     tracing::info!(%node, force, request = call.origin.request, "an operator removed a member");
     Ok(show_changed_member(&core, node))
 }
@@ -307,9 +327,11 @@ async fn transfer(
 ) -> Result<v1::ClusterChangeReply, PublicError> {
     let (_, state) = core.require_everywhere(&call).await?;
     let to = if message.node.is_empty() { None } else { Some(find_node(&state, &message.node)?) };
+
     let consensus = core.consensus.clone();
-    let work = async move { consensus.transfer(to).await.map_err(not_changed) };
-    let leader = note_change(&core, &call, (to, MemberChange::Transfer), work).await?;
+    let work = async move { consensus.transfer(to).await.map_err(from_change_error) };
+    let leader = note_change(&core, &call, to, MemberChange::Transfer, work).await?;
+
     tracing::info!(%leader, request = call.origin.request, "an operator transferred leadership");
     Ok(show_changed_member(&core, leader))
 }

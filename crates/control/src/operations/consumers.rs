@@ -15,7 +15,7 @@ use wire::{
 };
 
 pub(crate) use self::grants::{CREATE_GRANT, CREATE_READ_TOKEN, LIST_GRANTS, REVOKE_GRANT};
-use super::{compute_end, page_token, parse_page};
+use super::{compute_expiry, page_token, parse_page};
 use crate::{
     api::{
         call::Call,
@@ -47,11 +47,13 @@ async fn create(
     message: v1::CreateConsumerRequest,
 ) -> Result<v1::CreateConsumerReply, PublicError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
+
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
         Ok(CommandBody::CreateConsumer { consumer })
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
+
     let shown = match body {
         Some(CommandBody::CreateConsumer { consumer }) => {
             Some(show::consumer(&consumer, &ConsumerRecord { created: reply.time }))
@@ -71,9 +73,11 @@ async fn list(
 ) -> Result<v1::ListConsumersReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (after, size) = parse_page(message.page)?;
+
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let account = resolve::account(state, caller, account.as_ref())?;
     caller.require(GrantScope::Account(account))?;
+
     let found = state.consumers(account, after.as_ref(), size).map_err(corrupt)?;
     let consumers = found.items.iter().map(|(consumer, record)| show::consumer(consumer, record)).collect();
     Ok(v1::ListConsumersReply { consumers, next_page: page_token(found.next) })
@@ -88,6 +92,7 @@ async fn delete(
     message: v1::DeleteConsumerRequest,
 ) -> Result<v1::DeleteConsumerReply, PublicError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
+
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
         Ok(CommandBody::DeleteConsumer { consumer })
@@ -108,11 +113,13 @@ async fn create_token(
     let token = ConsumerToken::generate(&*core.entropy);
     let id = TokenId::from_bytes(core.entropy.id());
     let hash = token.hash();
+
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
-        let expires = compute_end("lifetime_ms", keys::now(&core, state), message.lifetime_ms)?;
+        let expires = compute_expiry("lifetime_ms", keys::now(&core, state), message.lifetime_ms)?;
         Ok(CommandBody::CreateConsumerToken { consumer, token: id, hash, expires })
     };
+
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
     token_reply(&core, &token, id, body, &reply)
 }
@@ -130,13 +137,15 @@ async fn roll_token(
     let token = ConsumerToken::generate(&*core.entropy);
     let id = TokenId::from_bytes(core.entropy.id());
     let hash = token.hash();
+
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
         let now = keys::now(&core, state);
-        let expires = compute_end("lifetime_ms", now, message.lifetime_ms)?;
-        let old_until = compute_end("grace_ms", now, message.grace_ms)?;
+        let expires = compute_expiry("lifetime_ms", now, message.lifetime_ms)?;
+        let old_until = compute_expiry("grace_ms", now, message.grace_ms)?;
         Ok(CommandBody::RollConsumerToken { consumer, replaces, token: id, hash, expires, old_until })
     };
+
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
     token_reply(&core, &token, id, body, &reply)
 }
@@ -151,6 +160,7 @@ async fn revoke_token(
 ) -> Result<v1::RevokeConsumerTokenReply, PublicError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let token: TokenId = parse::id("token_id", &message.token_id)?;
+
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
         Ok(CommandBody::RevokeConsumerToken { consumer, token })
@@ -171,17 +181,18 @@ async fn list_tokens(
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let consumer = resolve::consumer(state, caller, &target)?;
     caller.require(GrantScope::Account(consumer.account))?;
+
     let tokens = state.consumer_tokens(&consumer).map_err(corrupt)?;
-    let shown = |token: &state::record::ConsumerTokenRecord| v1::ConsumerToken {
+    let show_token = |token: &state::record::ConsumerTokenRecord| v1::ConsumerToken {
         token_id: token.token_id.to_string(),
         created_ms: token.created.get(),
         expires_ms: token.expires.map_or(0, UnixMillis::get),
     };
-    Ok(v1::ListConsumerTokensReply { tokens: tokens.iter().map(shown).collect() })
+    Ok(v1::ListConsumerTokensReply { tokens: tokens.iter().map(show_token).collect() })
 }
 
-/// Shows a new token. This happens only once: if the log already had this request, the token made now is not the stored
-/// one. The reply then names the stored token by its id and contains no token text, so that the caller can roll it.
+/// Builds the reply for a new token, which is revealed only once. On a retry, the token generated now is not the stored
+/// one. The reply then has only the stored token's id, so that the caller can roll it.
 fn token_reply(
     core: &Core,
     token: &ConsumerToken,
@@ -190,10 +201,11 @@ fn token_reply(
     reply: &state::Reply,
 ) -> Result<v1::ConsumerTokenReply, PublicError> {
     let state::ReplyBody::ConsumerTokenCreated { token: stored } = &reply.body else { return Err(unexpected()) };
-    let first = *stored == id;
+    let is_first_attempt = *stored == id;
+
     let expires = match body {
         Some(CommandBody::CreateConsumerToken { expires, .. } | CommandBody::RollConsumerToken { expires, .. })
-            if first =>
+            if is_first_attempt =>
         {
             expires
         }
@@ -203,9 +215,10 @@ fn token_reply(
         }
         _ => None,
     };
+
     Ok(v1::ConsumerTokenReply {
         token_id: stored.to_string(),
-        token: if first { token.text().expose().to_owned() } else { String::new() },
+        token: if is_first_attempt { token.text().expose().to_owned() } else { String::new() },
         expires_ms: expires.map_or(0, UnixMillis::get),
         receipt: Some(reply.position.into()),
     })

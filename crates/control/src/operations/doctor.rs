@@ -21,10 +21,12 @@ async fn diagnose(core: Arc<Core>, call: Call, _: v1::DiagnoseRequest) -> Result
     // Use this node's own view: the command is needed most when there is no quorum.
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
+
     // A node that the others have left behind would report that there is no leader.
     if core.consensus.health().is_sidelined {
         core.newest_state().await?;
     }
+
     core.refresh_receipts(state.position()).await;
     let leader = core.leader().await;
     doctor::refresh_stock_if_quick(&core, &state).await?;

@@ -1,4 +1,4 @@
-//! The fleet: all nodes, and how far each of them has come.
+//! The fleet: all nodes and their replication progress.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::{
     error::corrupt,
 };
 
-/// The fleet shows this instead of a node's name for the control node that leads.
+/// Shown as the leader's upstream, instead of a node name.
 const LEADER: &str = "leader";
 
 pub(crate) static LIST: Operation<v1::ListFleetRequest, v1::ListFleetReply> =
@@ -28,18 +28,21 @@ pub(crate) static LIST: Operation<v1::ListFleetRequest, v1::ListFleetReply> =
 
 async fn list(core: Arc<Core>, call: Call, message: v1::ListFleetRequest) -> Result<v1::ListFleetReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
-    // Use this node's own view, which works without a quorum, too. The command is needed most then.
+    // Use this node's own view: the command is needed most when there is no quorum.
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
+
     core.refresh_receipts(state.position()).await;
     let leader = core.leader().await;
+
     let found = state.nodes(after.as_ref(), size).map_err(corrupt)?;
-    let there = found.items.iter().filter(|(_, record)| record.revoked.is_none());
-    let nodes = there
+    let active = found.items.iter().filter(|(_, record)| record.revoked.is_none());
+    let nodes = active
         .map(|(node, record)| show_node(&core, &state, leader, *node, record))
         .collect::<Result<_, PublicError>>()?;
     let unregistered =
         if after.is_none() { core.unregistered.list_unknown_to(&state, core.clock.wall()) } else { Vec::new() };
+
     Ok(v1::ListFleetReply {
         nodes,
         next_page: page_token(found.next),
@@ -69,6 +72,7 @@ fn show_node(
         domains: show::domains(state.domains_of_node(node).map_err(corrupt)?),
         ..Default::default()
     };
+
     let durable = match record.role {
         NodeRole::Control => {
             shown.connected_to = if leader == Some(node) { LEADER.to_owned() } else { String::new() };
@@ -87,7 +91,7 @@ pub(super) fn lag(head: Position, held: Position) -> Option<u64> {
     (head.generation == held.generation).then(|| head.revision.get().saturating_sub(held.revision.get()))
 }
 
-/// Describes a control node. This node uses its own data, and for another node it uses that node's last report.
+/// Describes a control node: this node from its own state, and any other from its last report.
 fn describe_control(core: &Core, state: &State, node: NodeId, shown: &mut v1::FleetNode) -> Option<Position> {
     let now = core.clock.wall();
     if node == core.node {
@@ -95,11 +99,13 @@ fn describe_control(core: &Core, state: &State, node: NodeId, shown: &mut v1::Fl
         shown.feature_level = core.level_max.get();
         return Some(state.position());
     }
-    let known = core.standings.last_report(node)?;
-    let silent = if known.now { std::time::Duration::ZERO } else { core.clock.monotonic().saturating_sub(known.at) };
-    shown.seen_ms = now.get().saturating_sub(to_millis(silent)).max(1);
-    shown.feature_level = known.standing.level.get();
-    Some(known.standing.applied)
+
+    let report = core.standings.last_report(node)?;
+    let silent_for =
+        if report.now { std::time::Duration::ZERO } else { core.clock.monotonic().saturating_sub(report.at) };
+    shown.seen_ms = now.get().saturating_sub(to_millis(silent_for)).max(1);
+    shown.feature_level = report.standing.level.get();
+    Some(report.standing.applied)
 }
 
 /// Describes an edge or relay by what it last reported to any control node.
@@ -113,18 +119,22 @@ fn describe_subscriber(
     shown.seen_ms = last_seen_ms(core, &row);
     shown.feature_level = row.level.get();
     shown.cloned = row.is_cloned;
+
     let upstream = row.relay.or(match row.via {
         Via::Here => Some(core.node),
         Via::Node(at) => Some(at),
         Via::Nowhere => None,
     });
     shown.upstream_id = upstream.map_or(0, NodeId::get);
-    if let Some(upstream) = upstream.filter(|_| row.connected) {
+    if row.connected
+        && let Some(upstream) = upstream
+    {
         shown.connected_to = state
             .node(upstream)
             .map_err(corrupt)?
             .map_or_else(|| upstream.to_string(), |record| record.name.to_string());
     }
+
     Ok(row.durable)
 }
 
@@ -135,11 +145,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lag_between_two_generations_is_not_known() {
+    fn lag_across_generations_is_unknown() {
         let at = |generation, revision| Position {
             generation: Generation::new(generation),
             revision: Revision::new(revision),
         };
+
         assert_eq!(lag(at(1, 20), at(1, 17)), Some(3));
         assert_eq!(lag(at(1, 17), at(1, 20)), Some(0));
         assert_eq!(lag(at(2, 4_294_967_316), at(1, 20)), None);

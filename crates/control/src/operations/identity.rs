@@ -1,4 +1,4 @@
-//! Tells a caller who it is, and which accounts it sees.
+//! The caller's identity, and the accounts that it can see.
 
 use std::sync::Arc;
 
@@ -46,7 +46,7 @@ async fn identity(core: Arc<Core>, call: Call, (): ()) -> Result<Identity, Publi
 pub(crate) struct VisibleAccount {
     pub(crate) account: wire::v1::Account,
     pub(crate) roles: Vec<String>,
-    /// The account's quota and usage. This is none if the caller may not read them.
+    /// The account's quota and usage. This is `None` if the caller may not read them.
     pub(crate) quota: Option<wire::v1::Quota>,
 }
 
@@ -68,10 +68,12 @@ async fn accounts(
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let mut all = visible_accounts(state, caller)?;
     all.retain(|(_, record)| name.as_ref().is_none_or(|name| record.name.as_str() == name));
+
     all.sort_by(|(left, one), (right, other)| one.name.cmp(&other.name).then(left.cmp(right)));
     if window.descending {
         all.reverse();
     }
+
     window.select(all.into_iter().map(Ok), |(id, record)| show_account(state, caller, id, &record))
 }
 
@@ -98,8 +100,9 @@ fn show_account(
         .collect();
     roles.sort_unstable();
     roles.dedup();
-    let may = caller.may(Right::ReadMetadata, GrantScope::Account(id));
-    let quota = may.then(|| accounts::quota(state, id)).transpose()?;
+
+    let may_read_quota = caller.may(Right::ReadMetadata, GrantScope::Account(id));
+    let quota = if may_read_quota { Some(accounts::quota(state, id)?) } else { None };
     Ok(VisibleAccount { account: show::account(state, id, record)?, roles, quota })
 }
 

@@ -1,5 +1,4 @@
-//! Issuers of signed identities. Only administrators of the whole cluster manage them, because control nodes fetch
-//! their URLs.
+//! OIDC issuers. Only cluster administrators manage them, because control nodes fetch their URLs.
 
 mod rules;
 
@@ -52,16 +51,18 @@ fn show_issuer(state: &State, name: &IssuerName, record: IssuerRecord) -> Result
     })
 }
 
-/// Chooses the preset. The URL of a public service always gets its own, because `generic` would allow rules on names.
-fn read_preset(message: &v1::CreateIssuerRequest) -> Result<Preset, FieldError> {
-    let is_of_url = |preset: &Preset| {
+/// Chooses the preset. A public service's URL always implies that service's preset, because `generic` would allow rules
+/// on names.
+fn parse_preset(message: &v1::CreateIssuerRequest) -> Result<Preset, FieldError> {
+    let matches_url = |preset: &Preset| {
         preset
             .public_url()
             .and_then(|url| message.url.strip_prefix(url))
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
     let implied =
-        if message.client_id.is_empty() { Preset::ALL.into_iter().find(is_of_url) } else { Some(Preset::Generic) };
+        if message.client_id.is_empty() { Preset::ALL.into_iter().find(matches_url) } else { Some(Preset::Generic) };
+
     if message.preset.is_empty() {
         return Ok(implied.unwrap_or(Preset::Generic));
     }
@@ -74,18 +75,20 @@ fn read_preset(message: &v1::CreateIssuerRequest) -> Result<Preset, FieldError> 
     }
 }
 
-fn read_settings(message: &v1::CreateIssuerRequest) -> Result<IssuerSettings, FieldError> {
-    let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+fn parse_settings(message: &v1::CreateIssuerRequest) -> Result<IssuerSettings, FieldError> {
+    let non_empty = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     let is_word =
         |text: &String| (1..=WORD_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
-    let preset = read_preset(message)?;
-    let url = given(&message.url)
+
+    let preset = parse_preset(message)?;
+    let url = non_empty(&message.url)
         .or_else(|| preset.public_url().map(str::to_owned))
         .ok_or_else(|| FieldError::missing("url"))?;
     oidc::check_url("it", &url).map_err(|error| FieldError::malformed("url", error))?;
+
     let fetches_keys = message.keys_json.is_empty();
-    let client_id = given(&message.client_id);
-    let ca_pem = given(&message.ca_pem);
+    let client_id = non_empty(&message.client_id);
+    let ca_pem = non_empty(&message.ca_pem);
     if !client_id.as_ref().is_none_or(is_word) {
         return Err(FieldError::new(
             "client_id",
@@ -113,6 +116,7 @@ fn read_settings(message: &v1::CreateIssuerRequest) -> Result<IssuerSettings, Fi
             format_args!("must contain only certificates and be at most {CA_BYTES_MAX} bytes"),
         ));
     }
+
     let scopes = message.scopes.iter().filter(|scope| *scope != "openid").cloned().collect();
     Ok(IssuerSettings { url, preset, fetches_keys, ca_pem, client_id, scopes })
 }
@@ -122,31 +126,41 @@ pub(crate) static CREATE: Operation<v1::CreateIssuerRequest, v1::IssuerReply> =
 
 async fn create(core: Arc<Core>, call: Call, message: v1::CreateIssuerRequest) -> Result<v1::IssuerReply, PublicError> {
     let issuer: IssuerName = parse::name("name", message.name.clone())?;
-    let mut settings = Box::new(read_settings(&message)?);
+    let mut settings = Box::new(parse_settings(&message)?);
+
     // Only an administrator may make this node call a URL.
-    let before = core.require_everywhere(&call).await?.1.issuer(&issuer).map_err(corrupt)?;
+    let existing = core.require_everywhere(&call).await?.1.issuer(&issuer).map_err(corrupt)?;
+
     // A retry must not depend on the provider being up.
     if let Some(reply) = core.first_response(&call).await? {
         return show_created(&core, &issuer, &reply);
     }
-    let (published, supported) = if settings.fetches_keys {
+
+    let (published, supported_scopes) = if settings.fetches_keys {
         provider::fetch_keys(&core, &issuer, &settings).await.map_err(|failed| failed.error)?
     } else {
         let keys =
             oidc::read_keys(message.keys_json.as_bytes()).map_err(|error| FieldError::malformed("keys_json", error))?;
         (IssuerKeys { keys, endpoints: None }, Vec::new())
     };
-    // People then appear by their address. An issuer that did without the scope keeps its claims as they are.
+
+    // Request `email`, so that people are shown by their address. An existing issuer without that scope keeps its
+    // claims unchanged.
     let email = "email".to_owned();
     if settings.client_id.is_some()
-        && supported.contains(&email)
+        && supported_scopes.contains(&email)
         && !settings.scopes.contains(&email)
-        && before.is_none_or(|before| before.settings.scopes.contains(&email))
+        && existing.is_none_or(|existing| existing.settings.scopes.contains(&email))
     {
         settings.scopes.push(email);
     }
-    let unlisted_scopes =
-        settings.scopes.iter().filter(|scope| !supported.is_empty() && !supported.contains(scope)).cloned().collect();
+    let unlisted_scopes = settings
+        .scopes
+        .iter()
+        .filter(|scope| !supported_scopes.is_empty() && !supported_scopes.contains(scope))
+        .cloned()
+        .collect();
+
     let body = CommandBody::PutIssuer { issuer: issuer.clone(), settings, published, replace: message.replace };
     let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(body.clone())).await?;
     Ok(v1::IssuerReply { unlisted_scopes, ..show_created(&core, &issuer, &reply)? })
@@ -158,7 +172,8 @@ pub(crate) static EDIT: Operation<v1::EditIssuerRequest, v1::IssuerReply> =
 
 async fn edit(core: Arc<Core>, call: Call, message: v1::EditIssuerRequest) -> Result<v1::IssuerReply, PublicError> {
     let issuer: IssuerName = parse::name("name", message.name.clone())?;
-    let edits = read_edits(&core, &core.require_everywhere(&call).await?.1, &issuer, &message)?;
+    let edits = parse_edits(&core, &core.require_everywhere(&call).await?.1, &issuer, &message)?;
+
     if let Some(new) = message.create {
         return create(
             core,
@@ -167,11 +182,12 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditIssuerRequest) -> Re
         )
         .await;
     }
+
     let body = CommandBody::EditIssuer { issuer: issuer.clone(), edits };
     show_created(&core, &issuer, &write::commit_command(&core, &call, |_, _| Ok(body.clone())).await?.1)
 }
 
-fn read_edits(
+fn parse_edits(
     core: &Core,
     state: &State,
     issuer: &IssuerName,
@@ -187,8 +203,10 @@ fn read_edits(
     if !message.redirect_uri().is_empty() {
         parse::redirect_uri(message.redirect_uri())?;
     }
+
     let secret = Some(message.client_secret.as_bytes()).filter(|secret| !secret.is_empty());
     let secret = secret.map(|secret| client_secrets::encrypt(core, state, issuer, secret)).transpose()?;
+
     let split =
         |claims: &String| claims.split([',', ' ']).filter(|claim| !claim.is_empty()).map(rules::to_pointer).collect();
     let edits = [
@@ -215,6 +233,7 @@ async fn list(core: Arc<Core>, call: Call, _: v1::ListIssuersRequest) -> Result<
     let (_, state) = &core.require_everywhere(&call).await?;
     let issuers = state.issuers().map_err(corrupt)?.into_iter().map(|(name, record)| show_issuer(state, &name, record));
     let (authority, signers) = nodes::read_pins(&core, state)?;
+
     Ok(v1::ListIssuersReply {
         issuers: issuers.collect::<Result<_, _>>()?,
         login_audience: Purpose::Login.audience(core.cluster),

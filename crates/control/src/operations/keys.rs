@@ -34,10 +34,11 @@ pub(crate) static STATUS: Operation<v1::KeyStatusRequest, v1::KeyStatusReply> =
     Operation::read("keys.status", Need::Everywhere(Right::ReadCluster), &status).polled();
 
 async fn status(core: Arc<Core>, call: Call, message: v1::KeyStatusRequest) -> Result<v1::KeyStatusReply, PublicError> {
-    // Use this node's own view, which works without a quorum. A dead keeper may be the reason why there is none.
+    // By default, use this node's own view: a failed keeper may be the reason that there is no quorum.
     let (caller, state) =
         if message.newest { core.identify_on_newest(&call).await? } else { core.identify_here(&call).await? };
     caller.require(GrantScope::Cluster)?;
+
     let keepers = keepers::take_overview(&core, &state, message.all_nodes).await?;
     Ok(v1::KeyStatusReply {
         domains: list_domains(&state).map_err(corrupt)?,
@@ -56,7 +57,7 @@ fn list_domains(state: &State) -> Result<Vec<v1::DomainKeys>, RecordError> {
     keys::all_epochs(state)?.chunk_by(|one, next| one.domain == next.domain).map(show_domain).collect()
 }
 
-/// Returns none for a destroyed epoch.
+/// Returns `None` for a destroyed epoch.
 fn show_epoch(state: &State, epoch: &KekEpochRecord) -> Result<Option<v1::EpochStatus>, RecordError> {
     let shown = match epoch.state {
         KekState::Announced => v1::EpochState::Announced,
@@ -64,6 +65,7 @@ fn show_epoch(state: &State, epoch: &KekEpochRecord) -> Result<Option<v1::EpochS
         KekState::Retired => v1::EpochState::Retired,
         KekState::Destroyed => return Ok(None),
     };
+
     Ok(Some(v1::EpochStatus {
         epoch: epoch.n.get(),
         state: shown.into(),

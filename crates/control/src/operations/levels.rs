@@ -1,8 +1,8 @@
-//! The feature level in force, the levels that each node supports, and the step to the next level.
+//! Shows the cluster's feature level and the level that each node supports, and raises the level.
 //!
-//! `apply` rejects a level that a control node has not reported to support. The state does not say which edges are
-//! running. So the node that is asked checks the edges by their acknowledgements. If an edge connects later and
-//! supports less, the feed rejects it.
+//! `apply` rejects a level unless every control node has reported support for it. The state does not record which edges
+//! are running, so the node that handles the request checks them by their acknowledgements. If an edge with a lower
+//! level connects later, the feed rejects it.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -29,29 +29,31 @@ const NAMED_MAX: usize = 8;
 fn list_node_levels(core: &Core, state: &State) -> Result<Vec<v1::NodeFeatureLevel>, PublicError> {
     let rows: BTreeMap<NodeId, feed::AckRow> =
         core.publisher.acks().rows().into_iter().map(|row| (row.node, row)).collect();
-    let mut known = Vec::new();
+
+    let mut levels = Vec::new();
     for node in state.each_node() {
         let (node, record) = node.map_err(corrupt)?;
         if record.revoked.is_some() {
             continue;
         }
-        let row = rows.get(&node).filter(|_| record.role != NodeRole::Control);
-        // A node's stream reports its level more recently than the registry. A row without a stream has the default
-        // level, which says nothing.
-        let said = row.map(|row| row.level).filter(|level| *level > FeatureLevel::default());
-        known.push(v1::NodeFeatureLevel {
+
+        let row = if record.role == NodeRole::Control { None } else { rows.get(&node) };
+        // The level reported on a node's stream is more recent than the registry's. A row without a stream has the
+        // default level, which means unknown.
+        let reported = row.map(|row| row.level).filter(|level| *level > FeatureLevel::default());
+        levels.push(v1::NodeFeatureLevel {
             node_id: node.get(),
             node_name: record.name.to_string(),
             role: show_role(record.role).into(),
-            feature_level: said.unwrap_or(record.feature_level).get(),
+            feature_level: reported.unwrap_or(record.feature_level).get(),
             version: core.find_condition(node, record.role).unwrap_or_default().version,
             counts: record.role == NodeRole::Control || row.is_some_and(|row| row.active),
         });
     }
-    Ok(known)
+    Ok(levels)
 }
 
-/// Lists the reasons why level `to` cannot be in force yet.
+/// Lists the reasons why the cluster cannot move to level `to` yet.
 fn list_blockers(core: &Core, nodes: &[v1::NodeFeatureLevel], to: FeatureLevel) -> Vec<String> {
     let mut blockers = Vec::new();
     if to > core.level_max {
@@ -60,21 +62,23 @@ fn list_blockers(core: &Core, nodes: &[v1::NodeFeatureLevel], to: FeatureLevel) 
             "this control node supports feature levels up to {known}, not {to}: upgrade it, or use an upgraded node"
         ));
     }
+
     let behind: Vec<_> = nodes.iter().filter(|node| node.counts && node.feature_level < to.get()).collect();
     for node in behind.iter().take(NAMED_MAX) {
-        let what = match node.role() {
+        let role = match node.role() {
             v1::NodeRole::Control => "control node",
             v1::NodeRole::Relay => "relay",
             _ => "edge",
         };
         blockers.push(format!(
-            "{what} {} supports feature levels up to {}, not {to}: upgrade it first",
+            "{role} {} supports feature levels up to {}, not {to}: upgrade it first",
             node.node_name, node.feature_level
         ));
     }
     if behind.len() > NAMED_MAX {
         blockers.push(format!("{} more nodes also need upgrading", behind.len() - NAMED_MAX));
     }
+
     blockers
 }
 
@@ -104,6 +108,7 @@ async fn raise(
     let plan = |state: &State, caller: &Caller| {
         // Check the caller first, because the blockers contain names of nodes.
         caller.require(GrantScope::Cluster)?;
+
         let in_force = state.feature_level().map_err(corrupt)?;
         let to = message.to.map_or(next_level(in_force), FeatureLevel::new);
         if to == next_level(in_force) {
@@ -114,8 +119,10 @@ async fn raise(
         }
         Ok(CommandBody::RaiseFeatureLevel { to })
     };
+
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::LevelRaised = reply.body else { return Err(unexpected()) };
+
     let in_force = core.consensus.local_state().feature_level().map_err(corrupt)?;
     Ok(v1::RaiseLevelReply { in_force: message.to.unwrap_or(in_force.get()), receipt: Some(reply.position.into()) })
 }

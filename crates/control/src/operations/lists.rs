@@ -1,12 +1,11 @@
 //! Lists for REST: numbered pages with a total count, in an order that the caller chooses. Other interfaces use page
 //! tokens instead.
 //!
-//! The state keeps secrets sorted by name. A page in that order costs only what is on it, because the state skips
-//! earlier entries leaf by leaf (`state::counted`). Any other order, a search or a filter has to read every secret of
-//! the store. Such lists run off the async threads, two at a time per process ([`SCANS_MAX`]), and show only their
-//! first [`DEPTH_MAX`] entries. From the second page on, the node remembers the order
-//! ([`SortCache`](crate::operations::sorted::SortCache)), so a client that reads all pages costs two or three scans and
-//! not one for each page.
+//! The state keeps secrets sorted by name. A page in that order reads only its own entries, because the state skips
+//! earlier ones leaf by leaf (`state::counted`). Any other order, a search or a filter scans the whole store. Scans run
+//! on blocking threads, two at a time per process ([`SCANS_MAX`]), and return only the first [`DEPTH_MAX`] entries.
+//! From the second page on, the node caches the order ([`SortCache`](crate::operations::sorted::SortCache)), so reading
+//! all pages costs two or three scans instead of one per page.
 
 use std::{
     cmp::Ordering,
@@ -43,14 +42,14 @@ use crate::{
     },
 };
 
-/// At most this many lists per process read every secret of a store at the same time.
+/// The limit on concurrent scans per process.
 const SCANS_MAX: usize = 2;
-/// At most this many further lists wait for their turn. One more is rejected as busy.
+/// The limit on queued scans. Further ones are rejected as busy.
 const WAITING_MAX: usize = 64;
-/// Such a list sorts and shows at most this many entries, which bounds its memory.
+/// A scan sorts and returns at most this many entries, which bounds its memory.
 const DEPTH_MAX: u64 = 100_000;
 /// The name of the store that is created automatically.
-const FIRST_STORE: &str = "default_secrets_store";
+const DEFAULT_STORE: &str = "default_secrets_store";
 
 /// Selects a part of a list, and its order.
 #[derive(Clone, Debug, Default)]
@@ -63,7 +62,7 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// Counts all entries of a list that is in order already, and shows those in the window.
+    /// Counts all entries of a sorted list, and shows those in the window.
     pub(super) fn select<E, T>(
         &self,
         entries: impl Iterator<Item = Result<E, state::RecordError>>,
@@ -96,27 +95,29 @@ pub(crate) struct StoresQuery {
 pub(super) async fn stores(
     core: Arc<Core>,
     call: Call,
-    wanted: StoresQuery,
+    query: StoresQuery,
 ) -> Result<CountedPage<v1::Store>, PublicError> {
-    let target = AccountTarget::parse_optional("account", wanted.account)?;
-    let order: fn(&StoreRecord) -> types::UnixMillis = match wanted.window.order.as_str() {
+    let target = AccountTarget::parse_optional("account", query.account)?;
+    let order: fn(&StoreRecord) -> types::UnixMillis = match query.window.order.as_str() {
         "" | "name" => |_| types::UnixMillis::default(),
         "created" => |record| record.created,
         "modified" => |record| record.modified,
         _ => return Err(FieldError::new("order", "must be name, created or modified").into()),
     };
+
     let mut all = list_with_default_store(&core, &call, target.as_ref(), all_stores).await?;
     // The stores come sorted by name, and the sort is stable.
     all.sort_by_key(|(_, record)| order(record));
-    if wanted.window.descending {
+    if query.window.descending {
         all.reverse();
     }
-    wanted.window.select(all.into_iter().map(Ok), |(id, record)| Ok(show::store(id, &record)))
+
+    query.window.select(all.into_iter().map(Ok), |(id, record)| Ok(show::store(id, &record)))
 }
 
 fn all_stores(state: &State, caller: &Caller, account: AccountId) -> Result<Vec<(StoreId, StoreRecord)>, PublicError> {
-    let may = |id| caller.sees_store(account, id);
-    state::read_all_pages(|after| state.stores(account, after, PAGE_MAX, may))
+    let is_visible = |id| caller.sees_store(account, id);
+    state::read_all_pages(|after| state.stores(account, after, PAGE_MAX, is_visible))
         .collect::<Result<_, _>>()
         .map_err(corrupt)
 }
@@ -132,32 +133,35 @@ pub(crate) async fn list_with_default_store<T: Send>(
 ) -> Result<T, PublicError> {
     let read = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, target)?;
-        let none =
+        let lacks_store =
             state.usage(account).map_err(corrupt)?.stores == 0 && state.quota(account).map_err(corrupt)?.stores > 0;
-        let first = none
+        let should_create = lacks_store
             && call.session().is_none()
             && caller.may(CommandKind::CreateStore.right(), GrantScope::Account(account));
-        Ok((list(state, caller, account)?, first.then_some(account)))
+        Ok((list(state, caller, account)?, should_create.then_some(account)))
     };
+
     match core.read(call, read).await? {
         (_, Some(account)) => {
             create_default_store(core, call, account).await?;
             Ok(core.read(call, read).await?.0)
         }
-        (listed, None) => Ok(listed),
+        (items, None) => Ok(items),
     }
 }
 
 async fn create_default_store(core: &Core, call: &Call, account: AccountId) -> Result<(), PublicError> {
-    // This write counts against the caller's rate limit, although the caller only asked for a list.
+    // This write counts against the caller's rate limit, even though the request was only a read.
     call.count_change(core)?;
-    let name: StoreName = FIRST_STORE.parse().map_err(|error| FieldError::malformed("name", error))?;
+
+    let name: StoreName = DEFAULT_STORE.parse().map_err(|error| FieldError::malformed("name", error))?;
     let store = StoreId::from_bytes(core.entropy.id());
     let plan = |_: &State, _: &Caller| Ok(CommandBody::CreateStore { account, store, name: name.clone() });
+
     match write::commit_command(core, call, plan).await {
         // Another list created it at the same moment, or another change used up the quota.
         Err(error) if matches!(error.kind, ErrorKind::AlreadyExists | ErrorKind::QuotaExceeded) => Ok(()),
-        made => made.map(drop),
+        result => result.map(drop),
     }
 }
 
@@ -174,10 +178,10 @@ pub(crate) struct SecretsQuery {
 pub(super) async fn secrets(
     core: Arc<Core>,
     call: Call,
-    wanted: SecretsQuery,
+    query: SecretsQuery,
 ) -> Result<CountedPage<v1::Secret>, PublicError> {
-    let target: StoreTarget = parse_required("store", Some(wanted.store))?;
-    let order = match wanted.window.order.as_str() {
+    let target: StoreTarget = parse_required("store", Some(query.store))?;
+    let order = match query.window.order.as_str() {
         "" | "name" => Order::Name,
         "comment" => Order::Comment,
         "created" => Order::Created,
@@ -185,21 +189,25 @@ pub(super) async fn secrets(
         "status" => Order::Status,
         _ => return Err(FieldError::new("order", "must be name, comment, created, modified or status").into()),
     };
-    let scope = |(place, name): (usize, &String)| {
-        name.parse::<Scope>().map_err(|error| FieldError::malformed(format!("scopes[{place}]"), error))
+
+    let scope = |(index, name): (usize, &String)| {
+        name.parse::<Scope>().map_err(|error| FieldError::malformed(format!("scopes[{index}]"), error))
     };
-    let scopes = wanted.scopes.iter().enumerate().map(scope).collect::<Result<Vec<_>, _>>()?;
-    // Unless the caller asks for an order, a secret whose name is exactly the search text comes first.
-    let exact = wanted.window.order.is_empty().then(|| wanted.search.clone()).filter(|search| !search.is_empty());
-    let filter = Filter { search: Search::new(&wanted.search), scopes };
-    let window = wanted.window;
+    let scopes = query.scopes.iter().enumerate().map(scope).collect::<Result<Vec<_>, _>>()?;
+    // Unless the caller specifies an order, an exact name match comes first.
+    let exact =
+        if query.window.order.is_empty() && !query.search.is_empty() { Some(query.search.clone()) } else { None };
+    let filter = Filter { search: Search::new(&query.search), scopes };
+    let window = query.window;
+
     let (state, store) =
         core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     core.refresh_receipts(state.position()).await;
     if order == Order::Name && filter.matches_all() {
         return select_by_name(&core, &state, store, &window);
     }
-    run_aside(move || {
+
+    run_scan(move || {
         let live = if order == Order::Status {
             core.live_everywhere(&state, find_counted_domain(&state, store).as_ref())
         } else {
@@ -215,22 +223,25 @@ pub(super) async fn secrets(
     .await
 }
 
-/// Runs an expensive list off the async threads, when its turn comes.
-pub(super) async fn run_aside<T: Send + 'static>(
+/// Runs an expensive read on a blocking thread, once a scan permit is available.
+pub(super) async fn run_scan<T: Send + 'static>(
     list: impl FnOnce() -> Result<T, PublicError> + Send + 'static,
 ) -> Result<T, PublicError> {
-    static ASKED: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(SCANS_MAX + WAITING_MAX)));
+    static ADMITTED: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(SCANS_MAX + WAITING_MAX)));
     static SCANS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(SCANS_MAX)));
-    let busy = "this node is busy with other searches and sorted lists: try again in a moment, or list by name without a \
-         search";
-    let ended = || PublicError::new(ErrorKind::Unavailable, "the node is shutting down: try another node");
-    let asked = acquire_permit(&ASKED, busy, Duration::from_secs(1))?;
-    let scan = SCANS.clone().acquire_owned().await.map_err(|_| ended())?;
+
+    let busy = "this node is busy with other searches and sorted lists: try again in a moment, or list by name without \
+         a search";
+    let shutting_down = || PublicError::new(ErrorKind::Unavailable, "the node is shutting down: try another node");
+
+    let queue_permit = acquire_permit(&ADMITTED, busy, Duration::from_secs(1))?;
+    let scan_permit = SCANS.clone().acquire_owned().await.map_err(|_| shutting_down())?;
+
     let list = move || {
-        let _place = (asked, scan);
+        let _permits = (queue_permit, scan_permit);
         list()
     };
-    tokio::task::spawn_blocking(list).await.map_err(|_| ended())?
+    tokio::task::spawn_blocking(list).await.map_err(|_| shutting_down())?
 }
 
 pub(crate) struct DeletedQuery {
@@ -239,18 +250,18 @@ pub(crate) struct DeletedQuery {
     pub(crate) window: Window,
 }
 
-/// Lists the deleted secrets of a store that can be brought back. All of them are read to count them, but quotas keep
-/// their number small.
+/// Lists a store's restorable deleted secrets. Counting them reads them all, but quotas keep their number small.
 pub(super) async fn deleted(
     core: Arc<Core>,
     call: Call,
-    wanted: DeletedQuery,
+    query: DeletedQuery,
 ) -> Result<CountedPage<v1::Secret>, PublicError> {
-    let target: StoreTarget = parse_required("store", Some(wanted.store))?;
-    let window = wanted.window;
+    let target: StoreTarget = parse_required("store", Some(query.store))?;
+    let window = query.window;
     let (state, store) =
         core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
-    run_aside(move || {
+
+    run_scan(move || {
         let all = state::read_all_pages(|after| state.deleted_secrets(store, after, PAGE_MAX, |_| true));
         window.select(all, |(id, record)| show::deleted(&state, id, &record))
     })
@@ -270,17 +281,19 @@ pub(crate) struct BindingsQuery {
 pub(super) async fn bindings(
     core: Arc<Core>,
     call: Call,
-    wanted: BindingsQuery,
+    query: BindingsQuery,
 ) -> Result<CountedPage<v1::Binding>, PublicError> {
-    let account = AccountTarget::parse_optional("account", wanted.account)?;
+    let account = AccountTarget::parse_optional("account", query.account)?;
     let consumer =
-        wanted.consumer.map(|consumer| parse_required::<ConsumerTarget, _>("consumer", Some(consumer))).transpose()?;
+        query.consumer.map(|consumer| parse_required::<ConsumerTarget, _>("consumer", Some(consumer))).transpose()?;
+
     let (caller, state) = core.identify_on_newest(&call).await?;
     let owner = BindingOwner::resolve(&state, &caller, account.as_ref(), consumer.as_ref())?;
-    let listed = state.clone();
-    let list = move || select_bindings(&listed, &caller, &owner, &wanted.window);
-    // A consumer has only a few bindings, so they are listed right here.
-    let mut page = if consumer.is_some() { list() } else { run_aside(list).await }?;
+
+    let snapshot = state.clone();
+    let list = move || select_bindings(&snapshot, &caller, &owner, &query.window);
+    // A consumer has only a few bindings, so list them inline.
+    let mut page = if consumer.is_some() { list() } else { run_scan(list).await }?;
     super::exclusions::add_exclusions(&state, &mut page.items).await?;
     Ok(page)
 }
@@ -302,6 +315,7 @@ fn select_bindings(
             .collect::<Result<_, _>>()?;
         return Ok(CountedPage { items, total: state.count_bindings(*account) as u64 });
     }
+
     let all = state::read_all_pages(|after| owner.read_page(state, caller, after, PAGE_MAX));
     window.select(all, |(consumer, name, record)| show::binding(state, &consumer, &name, &record))
 }
@@ -315,10 +329,9 @@ pub(super) fn select_by_name(
     let total = state.count_secrets(store).map_err(corrupt)?;
     let skip = to_usize(window.skip).min(total);
     let take = to_usize(window.take);
-    let (skip, take) = match window.descending {
-        false => (skip, take),
-        true => ((total - skip).saturating_sub(take), take.min(total - skip)),
-    };
+    let (skip, take) =
+        if window.descending { ((total - skip).saturating_sub(take), take.min(total - skip)) } else { (skip, take) };
+
     let mut found = if take == 0 { Vec::new() } else { state.secrets_from(store, skip, take).map_err(corrupt)? };
     if window.descending {
         found.reverse();
@@ -337,7 +350,7 @@ pub(super) fn show_secrets(
     found.iter().map(|(id, record)| show::secret(core, state, *id, record, live, Position::default())).collect()
 }
 
-/// The place of a secret in the list. Secrets with equal keys are sorted by name.
+/// A secret's sort position. Ties are broken by name.
 #[derive(PartialEq, Eq)]
 struct SortEntry {
     key: SortKey,
@@ -370,26 +383,28 @@ fn select_by_scan(
     core: &Core,
     state: &State,
     window: &Window,
-    question: SortQuery,
+    query: SortQuery,
 ) -> Result<CountedPage<v1::Secret>, PublicError> {
-    let store = question.store;
+    let store = query.store;
     let last = window.skip.saturating_add(window.take);
-    let ids = match core.sorted.find(&question) {
+    let ids = match core.sorted.find(&query) {
         Some(ids) => ids,
-        // Many clients look only at the first page, and sorting that alone is cheaper.
-        None if window.skip == 0 => Arc::new(sort_secrets(core, state, &question, to_usize(last.min(DEPTH_MAX)))?),
+        // Many clients read only the first page, and sorting just that page is cheaper.
+        None if window.skip == 0 => Arc::new(sort_secrets(core, state, &query, to_usize(last.min(DEPTH_MAX)))?),
         None => {
-            let ids = Arc::new(sort_secrets(core, state, &question, to_usize(DEPTH_MAX))?);
-            core.sorted.insert(question, &ids);
+            let ids = Arc::new(sort_secrets(core, state, &query, to_usize(DEPTH_MAX))?);
+            core.sorted.insert(query, &ids);
             ids
         }
     };
-    // A page that ends beyond `DEPTH_MAX` cannot be shown, but a page after the last entry is empty and no error.
+
+    // A page beyond `DEPTH_MAX` is an error, unless it starts after the last entry and so is empty.
     if last > DEPTH_MAX && ids.total > window.skip {
         let message =
             format!("is beyond the first {DEPTH_MAX} entries. To page further, use `order=name` without a search");
         return Err(FieldError::new("page", message).into());
     }
+
     let mut found = Vec::new();
     for id in ids.first.iter().skip(to_usize(window.skip)).take(to_usize(window.take)) {
         if let Some(record) = state.secret(store, *id).map_err(corrupt)? {
@@ -399,10 +414,10 @@ fn select_by_scan(
     Ok(CountedPage { items: show_secrets(core, state, &found)?, total: ids.total })
 }
 
-/// Reads every secret of the store. Returns the first `most` that match, in their order, and counts all that match.
-fn sort_secrets(core: &Core, state: &State, question: &SortQuery, most: usize) -> Result<SortedIds, PublicError> {
-    let SortQuery { live, store, order, descending, exact, filter, .. } = question;
-    // This heap keeps the first `most` entries. When one too many is in it, the greatest is dropped.
+/// Reads every secret of the store. Returns the first `limit` that match, in their order, and counts all that match.
+fn sort_secrets(core: &Core, state: &State, query: &SortQuery, limit: usize) -> Result<SortedIds, PublicError> {
+    let SortQuery { live, store, order, descending, exact, filter, .. } = query;
+    // A max-heap of the `limit` smallest entries so far.
     let mut first: BinaryHeap<SortEntry> = BinaryHeap::new();
     let mut total = 0_u64;
     for secret in state::read_all_pages(|after| state.secrets(*store, after, PAGE_MAX)) {
@@ -411,6 +426,7 @@ fn sort_secrets(core: &Core, state: &State, question: &SortQuery, most: usize) -
             continue;
         }
         total += 1;
+
         let key = match order {
             // The exact match comes first in both directions.
             Order::Name => SortKey::Number(u64::from((exact.as_deref() == Some(record.name.as_str())) == *descending)),
@@ -420,11 +436,12 @@ fn sort_secrets(core: &Core, state: &State, question: &SortQuery, most: usize) -
             Order::Status => SortKey::Number(u64::from(!show::is_active(core, state, id, *live, Position::default()))),
         };
         first.push(SortEntry { key, name: record.name, id, descending: *descending });
-        if first.len() > most {
+        if first.len() > limit {
             first.pop();
         }
     }
-    Ok(SortedIds { first: first.into_sorted_vec().into_iter().map(|place| place.id).collect(), total })
+
+    Ok(SortedIds { first: first.into_sorted_vec().into_iter().map(|entry| entry.id).collect(), total })
 }
 
 /// Converts a number of entries to `usize`. A number that is too large becomes the maximum.

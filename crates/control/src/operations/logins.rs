@@ -1,6 +1,7 @@
-//! Pipelines and people exchange a signed identity for a short-lived token of a member. Strangers may call this.
+//! Logins: pipelines and people exchange an OIDC identity for a short-lived member token. The caller is
+//! unauthenticated.
 //!
-//! A login has no request id. Its token is shown only once, so a repeated request could not get its first answer.
+//! A login has no request id. Its token is revealed only once, so the first response could not be replayed to a retry.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -30,7 +31,7 @@ use crate::{
 pub(crate) static DESCRIBE: Operation<v1::DescribeLoginRequest, v1::DescribeLoginReply> =
     Operation::read("logins.describe", Need::OwnProof, &describe).polled();
 
-/// Reads only this node's own state, so that a stranger causes no work elsewhere.
+/// Reads only the local state, so that an unauthenticated client causes no work on other nodes.
 async fn describe(
     core: Arc<Core>,
     _: Call,
@@ -48,6 +49,7 @@ async fn describe(
             scope: [vec!["openid".to_owned()], record.settings.scopes].concat().join(" "),
         })
     });
+
     Ok(v1::DescribeLoginReply { audience: Purpose::Login.audience(core.cluster), providers: providers.collect() })
 }
 
@@ -55,8 +57,8 @@ pub(crate) static CREATE: Operation<v1::LoginRequest, v1::LoginReply> =
     Operation::repeatable_change("logins.create", Need::OwnProof, &create);
 
 async fn create(core: Arc<Core>, call: Call, message: v1::LoginRequest) -> Result<v1::LoginReply, PublicError> {
-    let wanted: Option<RuleName> =
-        (!message.rule.is_empty()).then(|| parse::name("rule", message.rule.clone())).transpose()?;
+    let requested_rule: Option<RuleName> =
+        if message.rule.is_empty() { None } else { Some(parse::name("rule", message.rule.clone())?) };
     let (identified, warning) = match (message.token.trim(), message.code.is_empty()) {
         ("", false) => identify_person(&core, &call, &message).await?,
         ("", true) | (_, false) => return Err(FieldError::new("token", "or `code` is required, but not both").into()),
@@ -65,7 +67,12 @@ async fn create(core: Arc<Core>, call: Call, message: v1::LoginRequest) -> Resul
             (identify_holder(&core, &call, text, accept).await?, None)
         }
     };
-    let chosen = identified.rules.iter().find(|(rule, _)| wanted.as_ref().is_none_or(|wanted| rule.name == *wanted));
+
+    // Choose the requested rule, or else the first that matches.
+    let chosen = identified
+        .rules
+        .iter()
+        .find(|(rule, _)| requested_rule.as_ref().is_none_or(|requested_rule| rule.name == *requested_rule));
     let chosen = chosen.ok_or_else(|| {
         let names: Vec<_> = identified.rules.iter().map(|(rule, _)| rule.name.as_str()).collect();
         PublicError::new(
@@ -73,12 +80,16 @@ async fn create(core: Arc<Core>, call: Call, message: v1::LoginRequest) -> Resul
             format!("the token does not match this rule; it matches only {}", names.join(", ")),
         )
     })?;
-    let (rule, RuleResult::Login(terms)) = (&chosen.0, &chosen.1.result) else { return Err(unexpected()) };
+    let (rule, record) = chosen;
+    let RuleResult::Login(terms) = &record.result else { return Err(unexpected()) };
+
     let id = TokenId::from_bytes(core.entropy.id());
     let token = OperatorToken::generate(&*core.entropy);
-    let all_rules =
-        wanted.is_none() && core.consensus.local_state().issuer_options(&rule.issuer).map_err(corrupt)?.all_rules;
-    let is_elsewhere = |result: &RuleResult| {
+
+    // With the issuer's `all_rules` option, the login combines every matching rule.
+    let all_rules = requested_rule.is_none()
+        && core.consensus.local_state().issuer_options(&rule.issuer).map_err(corrupt)?.all_rules;
+    let is_other_account = |result: &RuleResult| {
         matches!(
             result,
             RuleResult::Login(other) if other.member.account != terms.member.account
@@ -86,17 +97,23 @@ async fn create(core: Arc<Core>, call: Call, message: v1::LoginRequest) -> Resul
     };
     let spans_accounts = all_rules
         && terms.member.account.is_some()
-        && identified.rules.iter().any(|(_, rule)| is_elsewhere(&rule.result));
+        && identified.rules.iter().any(|(_, rule)| is_other_account(&rule.result));
     let name = name_login(
         if spans_accounts { PrincipalName::SEVERAL_MEMBERS } else { terms.member.name.as_str() },
         &identified.token,
     )?;
-    let joined: Vec<_> =
-        identified.rules.iter().skip(1).filter(|_| all_rules).map(|other| identified.describe_match(other)).collect();
+
+    let joined: Vec<_> = if all_rules {
+        identified.rules.iter().skip(1).map(|other| identified.describe_match(other)).collect()
+    } else {
+        Vec::new()
+    };
     let call = if joined.is_empty() { call } else { call.with_modifier(Modifier::JoinRules(joined)) };
+
     let matched = identified.describe_match(chosen);
     let login = NewLogin { matched, member: terms.member.clone(), token: id, hash: token.hash(), name: name.clone() };
     let ReplyBody::LoggedIn { expires } = propose_login(&core, &call, login).await? else { return Err(unexpected()) };
+
     Ok(v1::LoginReply {
         token: token.text().expose().to_owned(),
         token_id: id.to_string(),
@@ -116,24 +133,26 @@ async fn create(core: Arc<Core>, call: Call, message: v1::LoginRequest) -> Resul
     })
 }
 
-/// Ends a sign-in. Only whoever began it knows the verifier, so a code that was caught on its way is of no use.
-/// Also returns a warning for the person.
+/// Completes an SSO sign-in, and also returns a warning to show to the person. Only the client that started the sign-in
+/// knows the PKCE verifier, so an intercepted code is useless.
 async fn identify_person(
     core: &Arc<Core>,
     call: &Call,
     sign_in: &v1::LoginRequest,
 ) -> Result<(Identified, Option<String>), PublicError> {
     let issuer: IssuerName = parse::name("issuer", sign_in.issuer.clone())?;
-    let needed =
+    let required_fields =
         [("code_verifier", &sign_in.code_verifier), ("redirect_uri", &sign_in.redirect_uri), ("nonce", &sign_in.nonce)];
-    if let Some((field, _)) = needed.into_iter().find(|(_, text)| text.is_empty()) {
+    if let Some((field, _)) = required_fields.into_iter().find(|(_, text)| text.is_empty()) {
         return Err(FieldError::missing(field).into());
     }
+
     let record = core.consensus.local_state().issuer(&issuer).map_err(corrupt)?;
     let record = record.ok_or_else(|| PublicError::new(ErrorKind::NotFound, format!("no issuer {issuer}")))?;
-    // The caller is a stranger until the provider has answered.
+
+    // The caller counts as unauthenticated until the provider has responded.
     core.limits.count_unknown_token(call.address)?;
-    let place = core.limits.acquire_sign_in_permit()?;
+    let permit = core.limits.acquire_sign_in_permit()?;
     let options = core.consensus.local_state().issuer_options(&issuer).map_err(corrupt)?;
     let log_denial = |error: &PublicError| {
         tracing::warn!(
@@ -144,7 +163,9 @@ async fn identify_person(
         )
     };
     let redeemed = provider::redeem_code(core, (&issuer, &record), &options, sign_in).await.inspect_err(log_denial)?;
-    drop(place);
+    drop(permit);
+
+    // Verify the ID token, and remember why any claims may be missing.
     let missing = OnceLock::new();
     let accept = |token: SignedToken| {
         if token.issuer != issuer {
@@ -159,6 +180,7 @@ async fn identify_person(
         Ok(token)
     };
     let identified = identify_holder(core, call, &redeemed.id_token, accept).await;
+
     let warning = missing.into_inner();
     let hint = warning.as_deref().or((!options.userinfo).then_some("userinfo is turned off for this issuer"));
     let hint = hint.map(|hint| format!(". Note: {hint}")).unwrap_or_default();
@@ -169,7 +191,7 @@ async fn identify_person(
     Ok((identified.inspect_err(log_denial)?, warning))
 }
 
-/// Fails with the reason why claims may be missing.
+/// Adds the userinfo claims to the token. The error explains why claims may still be missing.
 fn complete_claims<'a>(token: &mut ValidToken, redeemed: &'a provider::Redeemed) -> Result<(), &'a str> {
     let is_same_subject = redeemed.userinfo.iter().flatten().all(|userinfo| token.add_userinfo(userinfo));
     match &redeemed.userinfo {
@@ -183,18 +205,20 @@ fn complete_claims<'a>(token: &mut ValidToken, redeemed: &'a provider::Redeemed)
     }
 }
 
-/// A login above the limits of its rule is rejected here already, so that it adds nothing to the log.
+/// Rehearses the login first, so that one that exceeds its rule's limits adds nothing to the log.
 async fn propose_login(core: &Core, call: &Call, login: NewLogin) -> Result<ReplyBody, PublicError> {
     let principal = Principal::Node { node: core.node };
     let body = CommandBody::LogIn(Box::new(login));
-    let _place = acquire_permit(
+    let _permit = acquire_permit(
         &core.changes,
         "this node is busy with too many concurrent changes: try again",
         Duration::from_millis(50),
     )?;
+
     let state = core.consensus.local_state();
     write::convert_judgement(state.rehearse_modified(principal, &body, &call.modifiers, keys::now(core, &state)))?;
     drop(state);
+
     Ok(core.propose(call, principal, body).await?.body)
 }
 
@@ -206,12 +230,8 @@ async fn revoke_logins(
     call: Call,
     message: v1::RevokeLoginsRequest,
 ) -> Result<v1::RevokeLoginsReply, PublicError> {
-    commit_revocation(
-        &core,
-        &call,
-        CommandBody::RevokeLogins { user: parse::name("user", message.user.replace(' ', "_"))? },
-    )
-    .await
+    let user = parse::name("user", message.user.replace(' ', "_"))?;
+    commit_revocation(&core, &call, CommandBody::RevokeLogins { user }).await
 }
 
 pub(crate) static LOG_OUT: Operation<v1::LogOutRequest, v1::RevokeLoginsReply> =
@@ -221,7 +241,7 @@ async fn log_out(core: Arc<Core>, call: Call, _: v1::LogOutRequest) -> Result<v1
     commit_revocation(&core, &call, CommandBody::LogOut).await
 }
 
-/// The rehearsal keeps a name that matches nobody out of the audit log. It may be a pasted token.
+/// Rehearses the command first, to keep an unknown name out of the audit log: it may be a pasted token.
 async fn commit_revocation(core: &Core, call: &Call, body: CommandBody) -> Result<v1::RevokeLoginsReply, PublicError> {
     let plan =
         |state: &State, caller: &Caller| write::rehearse_command(core, state, caller, &body).map(|()| body.clone());

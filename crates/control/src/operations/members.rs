@@ -42,8 +42,8 @@ impl MemberTarget {
         Self::read(field, parse::required(field, member)?)
     }
 
-    /// Finds the member, if the caller has the right that its call needs in its home. If the request names no home, it
-    /// is the cluster for callers who administer the cluster. For others it is their only account.
+    /// Resolves the member, and checks the call's permission in the member's home. The default home is the cluster for
+    /// cluster administrators, and otherwise the caller's only account.
     pub(super) fn resolve(&self, state: &State, caller: &Caller) -> Result<MemberRef, PublicError> {
         let account = match &self.account {
             None if caller.may(Right::ReadTokens, GrantScope::Cluster) => None,
@@ -59,7 +59,7 @@ pub(super) fn show_ref(member: &MemberRef) -> v1::MemberRef {
     v1::MemberRef { account: show_home(member.account), name: member.name.to_string() }
 }
 
-/// Does the same with the name of the home account in place of its id.
+/// Like [`show_ref`], but with the home account's name instead of its id.
 pub(super) fn show_named_ref(state: &State, member: &MemberRef) -> Result<v1::MemberRef, PublicError> {
     Ok(v1::MemberRef { account: show_reach(state, member.home())?.account_name, name: member.name.to_string() })
 }
@@ -68,7 +68,7 @@ fn show_home(account: Option<AccountId>) -> String {
     account.map(|account| account.to_string()).unwrap_or_default()
 }
 
-/// Shows a member as it is now. Returns none if it has been deleted.
+/// Shows a member as it is now. Returns `None` if it has been deleted.
 fn show_member(state: &State, member: &MemberRef) -> Result<Option<v1::RoleMember>, PublicError> {
     let Some(record) = state.member(member).map_err(corrupt)? else { return Ok(None) };
     Ok(Some(v1::RoleMember {
@@ -86,14 +86,15 @@ fn show_member(state: &State, member: &MemberRef) -> Result<Option<v1::RoleMembe
 async fn change_member(
     core: &Core,
     call: &Call,
-    wanted: &MemberTarget,
+    target: &MemberTarget,
     command: impl Fn(&State, &Caller, MemberRef) -> Result<CommandBody, PublicError> + Sync,
 ) -> Result<v1::MemberReply, PublicError> {
     let plan = |state: &State, caller: &Caller| {
-        let member = wanted.resolve(state, caller)?;
+        let member = target.resolve(state, caller)?;
         command(state, caller, member)
     };
     let (body, _) = write::commit_command(core, call, plan).await?;
+
     let member = match body {
         Some(
             CommandBody::CreateMember { member, .. }
@@ -116,10 +117,11 @@ pub(crate) static CREATE: Operation<v1::CreateMemberRequest, v1::MemberReply> =
     Operation::change("members.create", Need::Of(CommandKind::CreateMember.right()), &create);
 
 async fn create(core: Arc<Core>, call: Call, message: v1::CreateMemberRequest) -> Result<v1::MemberReply, PublicError> {
-    let wanted = MemberTarget::required("member", message.member)?;
-    parse::new_principal("member.name", wanted.name.to_string())?;
+    let target = MemberTarget::required("member", message.member)?;
+    parse::new_principal("member.name", target.name.to_string())?;
     let roles = GrantTarget::read_all("roles", message.roles, true)?;
-    change_member(&core, &call, &wanted, |state, caller, member| {
+
+    change_member(&core, &call, &target, |state, caller, member| {
         let grants =
             roles.iter().map(|role| role.resolve(state, caller, member.home())).collect::<Result<Vec<Grant>, _>>()?;
         Ok(CommandBody::CreateMember { member, grants })
@@ -138,11 +140,13 @@ async fn list(
 ) -> Result<v1::ListMembersReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (after, size) = parse_page(message.page)?;
+
     let (caller, state) = &core.identify_on_newest(&call).await?;
     caller.require_somewhere()?;
     let home = account.as_ref().map(|account| resolve::account(state, caller, Some(account))).transpose()?;
-    let seen = |member: &MemberRef| caller.may_call(member.home());
-    let found = state.members(home, after.as_ref(), size, seen).map_err(corrupt)?;
+
+    let is_visible = |member: &MemberRef| caller.may_call(member.home());
+    let found = state.members(home, after.as_ref(), size, is_visible).map_err(corrupt)?;
     let members = found.items.iter().map(|(member, _)| show_member(state, member));
     let members = members.filter_map(Result::transpose).collect::<Result<_, _>>()?;
     Ok(v1::ListMembersReply { members, next_page: page_token(found.next) })
@@ -152,11 +156,12 @@ pub(crate) static SHOW: Operation<v1::ShowMemberRequest, v1::RoleMember> =
     Operation::read("members.show", Need::Of(Right::ReadTokens), &show);
 
 async fn show(core: Arc<Core>, call: Call, message: v1::ShowMemberRequest) -> Result<v1::RoleMember, PublicError> {
-    let wanted = MemberTarget::required("member", message.member)?;
+    let target = MemberTarget::required("member", message.member)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
-    let member = wanted.resolve(state, caller)?;
+    let member = target.resolve(state, caller)?;
+
     let missing = || {
-        PublicError::new(ErrorKind::NotFound, format!("no member {}", wanted.name)).with_reason(reason::UNKNOWN_MEMBER)
+        PublicError::new(ErrorKind::NotFound, format!("no member {}", target.name)).with_reason(reason::UNKNOWN_MEMBER)
     };
     show_member(state, &member)?.ok_or_else(missing)
 }
@@ -165,9 +170,10 @@ pub(crate) static GRANT: Operation<v1::GrantRoleRequest, v1::MemberReply> =
     Operation::change("members.grant", Need::Of(CommandKind::GrantRole.right()), &grant);
 
 async fn grant(core: Arc<Core>, call: Call, message: v1::GrantRoleRequest) -> Result<v1::MemberReply, PublicError> {
-    let wanted = MemberTarget::required("member", message.member)?;
+    let target = MemberTarget::required("member", message.member)?;
     let role = GrantTarget::read("role", parse::required("role", message.role)?, true)?;
-    change_member(&core, &call, &wanted, |state, caller, member| {
+
+    change_member(&core, &call, &target, |state, caller, member| {
         let grant = role.resolve(state, caller, member.home())?;
         Ok(CommandBody::GrantRole { member, grant })
     })
@@ -178,9 +184,10 @@ pub(crate) static REVOKE: Operation<v1::RevokeRoleRequest, v1::MemberReply> =
     Operation::change("members.revoke", Need::Of(CommandKind::RevokeRole.right()), &revoke);
 
 async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeRoleRequest) -> Result<v1::MemberReply, PublicError> {
-    let wanted = MemberTarget::required("member", message.member)?;
+    let target = MemberTarget::required("member", message.member)?;
     let role = GrantTarget::read("role", parse::required("role", message.role)?, true)?;
-    change_member(&core, &call, &wanted, |state, caller, member| {
+
+    change_member(&core, &call, &target, |state, caller, member| {
         let grant = role.resolve(state, caller, member.home())?;
         Ok(CommandBody::RevokeRole { member, grant })
     })
@@ -196,11 +203,12 @@ async fn delete(
     call: Call,
     message: v1::DeleteMemberRequest,
 ) -> Result<v1::DeleteMemberReply, PublicError> {
-    let wanted = MemberTarget::required("member", message.member)?;
+    let target = MemberTarget::required("member", message.member)?;
     let plan = |state: &State, caller: &Caller| {
-        let member = wanted.resolve(state, caller)?;
+        let member = target.resolve(state, caller)?;
         Ok(CommandBody::DeleteMember { member })
     };
+
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let state::ReplyBody::MemberDeleted { tokens } = reply.body else { return Err(crate::error::unexpected()) };
     Ok(v1::DeleteMemberReply { tokens })
@@ -209,40 +217,47 @@ async fn delete(
 pub(crate) static ALLOWED: Operation<v1::ListAllowedRequest, v1::ListAllowedReply> =
     Operation::read("members.allowed", Need::Known, &allowed).polled();
 
-/// Lists the operations whose declared need the caller meets at a place, or anywhere if the request names none. This
-/// needs no quorum, so that the dashboard can still show the fleet when there is none.
+/// Lists the operations that the caller may run on an account or store, or anywhere if the request names neither. This
+/// needs no quorum, so that the dashboard can still show the fleet during an outage.
 async fn allowed(
     core: Arc<Core>,
     call: Call,
     message: v1::ListAllowedRequest,
 ) -> Result<v1::ListAllowedReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
-    let store = (!message.store.is_empty()).then(|| IdOrName::parse("store", message.store)).transpose()?;
+    let store = if message.store.is_empty() { None } else { Some(IdOrName::parse("store", message.store)?) };
+
     let (caller, state) = &core.identify_here(&call).await?;
-    let place = match (account, store) {
+    let scope = match (account, store) {
         (account, Some(store)) => Some(resolve::store(state, caller, &StoreTarget { account, store })?.reach()),
         (Some(account), None) => Some(GrantScope::Account(resolve::account(state, caller, Some(&account))?)),
         (None, None) => None,
     };
-    let granted = || caller.grants().iter().map(|grant| grant.scope);
-    let list = |places: &[GrantScope]| {
-        let is_met = |need| match need {
-            Need::Of(right) => places.iter().any(|place| caller.may(right, *place)),
-            Need::OfSeen(see, change) => {
-                places.iter().any(|place| caller.may(see, *place) && caller.may(change, *place))
-            }
-            Need::Everywhere(right) => caller.may(right, GrantScope::Cluster),
-            Need::Somewhere(right) => granted().any(|place| caller.may(right, place)),
-            Need::Known | Need::OwnProof => true,
-        };
-        let mut names: Vec<_> = rpcs()
-            .filter(|(_, declared)| is_met(declared.need))
-            .map(|(_, declared)| declared.name.to_owned())
-            .collect();
-        names.sort();
-        names
+
+    let outer = scope.unwrap_or(GrantScope::Cluster);
+    let granted = caller.grants().iter().map(|grant| grant.scope);
+    let nested: Vec<_> = granted.filter(|inner| outer.covers(*inner)).chain([outer]).collect();
+    let within = list_allowed_operations(caller, &nested);
+
+    let operations = match scope {
+        Some(scope) => list_allowed_operations(caller, &[scope]),
+        None => within.clone(),
     };
-    let outer = place.unwrap_or(GrantScope::Cluster);
-    let within = list(&granted().filter(|inner| outer.covers(*inner)).chain([outer]).collect::<Vec<_>>());
-    Ok(v1::ListAllowedReply { operations: place.map_or_else(|| within.clone(), |place| list(&[place])), within })
+    Ok(v1::ListAllowedReply { operations, within })
+}
+
+/// Returns the sorted names of the operations that the caller may run in at least one of `scopes`.
+fn list_allowed_operations(caller: &Caller, scopes: &[GrantScope]) -> Vec<String> {
+    let is_met = |need| match need {
+        Need::Of(right) => scopes.iter().any(|scope| caller.may(right, *scope)),
+        Need::OfSeen(see, change) => scopes.iter().any(|scope| caller.may(see, *scope) && caller.may(change, *scope)),
+        Need::Everywhere(right) => caller.may(right, GrantScope::Cluster),
+        Need::Somewhere(right) => caller.grants().iter().any(|grant| caller.may(right, grant.scope)),
+        Need::Known | Need::OwnProof => true,
+    };
+
+    let mut names: Vec<_> =
+        rpcs().filter(|(_, declared)| is_met(declared.need)).map(|(_, declared)| declared.name.to_owned()).collect();
+    names.sort();
+    names
 }

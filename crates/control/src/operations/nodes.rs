@@ -44,13 +44,11 @@ use crate::{
     operations::{show, write},
 };
 
-/// A join token is valid for this long by default.
-const USUAL_LIFETIME_MS: u64 = 60 * 60 * 1000;
-/// After the certificate authority was replaced, wait this long for this node's new certificate, and look for it this
-/// often.
-const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(8);
+const DEFAULT_JOIN_TOKEN_LIFETIME_MS: u64 = 60 * 60 * 1000;
+/// How long to wait for this node's new certificate after a CA rotation.
+const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// An autoscaler may use a name thousands of times.
+/// How many former nodes of the same name a response lists. An autoscaler may reuse a name thousands of times.
 const NAMESAKES_MAX: usize = 20;
 
 pub(super) const fn show_role(record: NodeRole) -> v1::NodeRole {
@@ -96,6 +94,7 @@ fn show_token(state: &State, token: JoinTokenRecord, now: UnixMillis) -> Result<
     } else {
         v1::JoinTokenState::Usable
     };
+
     Ok(v1::JoinToken {
         token_id: token.token_id.to_string(),
         role: show_role(token.role).into(),
@@ -111,32 +110,35 @@ fn show_token(state: &State, token: JoinTokenRecord, now: UnixMillis) -> Result<
     })
 }
 
-/// Returns the newest state, once this node's certificate comes from the certificate authority (CA) that issues now.
+/// Waits until this node has a certificate from the current certificate authority (CA), and returns the newest state.
 ///
 /// A join token names that CA, and a joining node must find it at this control node. After a control node was revoked,
 /// this node needs some seconds to get a certificate from the new CA. If the CA is about to be replaced, for example
 /// after a restore, it is replaced first, because the replacement voids all join tokens.
 async fn wait_for_current_certificate(core: &Core) -> Result<State, PublicError> {
     replace::rotate_if_exposed(core).await?;
-    let end = core.clock.monotonic() + EXCHANGE_TIMEOUT;
+
+    let deadline = core.clock.monotonic() + CERTIFICATE_TIMEOUT;
     loop {
         let state = core.newest_state().await?;
         let issuing = state.trust().map_err(corrupt)?.map_or(0, |trust| trust.issuing);
-        let shown =
+        let certified_by =
             state.certified_by(core.node).map_err(corrupt)?.max(core.enrolment.certified_by.load(Ordering::Relaxed));
-        if shown >= issuing {
+        if certified_by >= issuing {
             return Ok(state);
         }
-        if core.clock.monotonic() >= end {
-            let message = "the CA was just rotated, and this node is still waiting for its new certificate: try again in a \
-                 few seconds";
+
+        if core.clock.monotonic() >= deadline {
+            let message = "the CA was just rotated, and this node is still waiting for its new certificate: try again \
+                 in a few seconds";
             return Err(PublicError::new(ErrorKind::Unavailable, message));
         }
         core.clock.sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Returns the fingerprint of the CA and the hash of the first signer set. By these a new node verifies whom it joins.
+/// Returns the CA fingerprint and the hash of the first signer set, with which a joining node authenticates the
+/// cluster.
 pub(super) fn read_pins(core: &Core, state: &State) -> Result<(Hash, Hash), PublicError> {
     let unavailable = || PublicError::new(ErrorKind::Unavailable, "the cluster is not initialised yet");
     let authority = state.authority().map_err(corrupt)?.ok_or_else(unavailable)?;
@@ -144,6 +146,7 @@ pub(super) fn read_pins(core: &Core, state: &State) -> Result<(Hash, Hash), Publ
         tracing::error!("cannot read the stored CA certificate");
         PublicError::new(ErrorKind::Internal, "cannot read the CA certificate; see this node's log")
     })?;
+
     let first: Hash = state.first_signer_set().map_err(corrupt)?.ok_or_else(unavailable)?.hash(core.cluster);
     Ok((ca, first))
 }
@@ -154,6 +157,7 @@ pub(crate) static LIST: Operation<v1::ListNodesRequest, v1::ListNodesReply> =
 async fn list(core: Arc<Core>, call: Call, message: v1::ListNodesRequest) -> Result<v1::ListNodesReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
     let (_, state) = core.require_everywhere(&call).await?;
+
     let read_page = if message.former { State::unlisted_nodes } else { State::nodes_with_all_revoked };
     // A page may have to skip very many nodes that have left.
     keys::run_blocking(move || {
@@ -178,20 +182,22 @@ async fn create_join_token(
     message: v1::CreateJoinTokenRequest,
 ) -> Result<v1::JoinTokenReply, PublicError> {
     let role = parse_role(message.role)?;
-    let name = Some(message.name).filter(|name| !name.is_empty()).map(|name| parse::name("name", name)).transpose()?;
+    let name = if message.name.is_empty() { None } else { Some(parse::name("name", message.name)?) };
     let labels: BTreeMap<String, String> = message.labels.into_iter().collect();
     let domains =
         message.domains.into_iter().map(|domain| parse::name("domains", domain)).collect::<Result<DomainSet, _>>()?;
-    // The default needs no record, so it can be named at every feature level.
+    // The default domain needs no record, so it is accepted at every feature level.
     let is_default = domains.is_empty() || role == NodeRole::Edge && domains.iter().all(KeyDomain::is_global);
     let uses = if message.uses == 0 { 1 } else { message.uses };
-    let lifetime = if message.expires_in_ms == 0 { USUAL_LIFETIME_MS } else { message.expires_in_ms };
+    let lifetime = if message.expires_in_ms == 0 { DEFAULT_JOIN_TOKEN_LIFETIME_MS } else { message.expires_in_ms };
+
     core.require_everywhere(&call).await?;
     let id = TokenId::from_bytes(core.entropy.id());
     let state = wait_for_current_certificate(&core).await?;
     let (authority, signers) = read_pins(&core, &state)?;
     let token = JoinToken::generate(&*core.entropy, core.cluster, authority, signers);
     let hints = crate::cluster::enrol::describe::format_hints(&core, &state, role)?;
+
     let expires = UnixMillis::new(keys::now(&core, &state).get().saturating_add(lifetime));
     let new = NewJoinToken { id, role, name, labels, uses, expires };
     let plan = |_: &State, caller: &Caller| {
@@ -201,20 +207,22 @@ async fn create_join_token(
         }
         Ok(CommandBody::CreateJoinTokenForDomains { token: new.clone(), hash: token.hash(), domains: domains.clone() })
     };
+
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    let ReplyBody::JoinTokenCreated { token: made } = reply.body else { return Err(unexpected()) };
-    if made == id {
+    let ReplyBody::JoinTokenCreated { token: stored_id } = reply.body else { return Err(unexpected()) };
+    if stored_id == id {
         let token = [token.text().expose(), &hints].concat();
-        return Ok(v1::JoinTokenReply { token_id: made.to_string(), token, expires_ms: expires.get() });
+        return Ok(v1::JoinTokenReply { token_id: stored_id.to_string(), token, expires_ms: expires.get() });
     }
-    // The log already had this request. Its token was shown with the first reply and is stored nowhere, so it cannot be
-    // shown again.
+
+    // This is a retry. The token was returned only in the first response and is not stored, so it cannot be shown
+    // again.
     let state = core.consensus.local_state();
     let tokens = state::read_all_pages(|after| state.join_tokens(after, PAGE_MAX))
         .collect::<Result<Vec<_>, _>>()
         .map_err(corrupt)?;
-    let expires_ms = tokens.iter().find(|token| token.token_id == made).map_or(0, |token| token.expires.get());
-    Ok(v1::JoinTokenReply { token_id: made.to_string(), token: String::new(), expires_ms })
+    let expires_ms = tokens.iter().find(|token| token.token_id == stored_id).map_or(0, |token| token.expires.get());
+    Ok(v1::JoinTokenReply { token_id: stored_id.to_string(), token: String::new(), expires_ms })
 }
 
 pub(crate) static LIST_JOIN_TOKENS: Operation<v1::ListJoinTokensRequest, v1::ListJoinTokensReply> =
@@ -227,6 +235,7 @@ async fn list_join_tokens(
 ) -> Result<v1::ListJoinTokensReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
     let (_, state) = &core.require_everywhere(&call).await?;
+
     let found = state.join_tokens(after.as_ref(), size).map_err(corrupt)?;
     let now = keys::now(&core, state);
     let tokens = found.items.into_iter().map(|token| show_token(state, token, now)).collect::<Result<_, _>>()?;
@@ -265,13 +274,16 @@ async fn revoke(
     let (node, reply) =
         revoke::revoke(&core, &call, &IdOrName::parse("node", message.node)?, message.keep_authority).await?;
     let successor_id = Box::pin(revoke::revoke_successor(&core, &call, node)).await?.map_or(0, NodeId::get);
+
     let state = core.consensus.local_state();
     let record = state.node_even_former(node).map_err(corrupt)?.ok_or_else(unexpected)?;
-    let void = revoke::list_join_tokens(&state, node, &record)?.into_iter().filter(|token| token.revoked.is_some());
-    let join_tokens = void.map(|token| token.token_id.to_string()).collect();
+    let revoked_tokens =
+        revoke::list_join_tokens(&state, node, &record)?.into_iter().filter(|token| token.revoked.is_some());
+    let join_tokens = revoked_tokens.map(|token| token.token_id.to_string()).collect();
     let open_rules =
         if record.role == NodeRole::Edge { state.list_rules_open_to(node).map_err(corrupt)? } else { Vec::new() };
     let open_rules = open_rules.iter().map(ToString::to_string).collect();
+
     Ok(v1::RevokeNodeReply {
         node: Some(show_node(&state, node, record)?),
         receipt: Some(reply.position.into()),
@@ -287,12 +299,15 @@ pub(crate) static EXPOSURE: Operation<v1::ExposureRequest, v1::ExposureReply> =
 async fn exposure(core: Arc<Core>, call: Call, message: v1::ExposureRequest) -> Result<v1::ExposureReply, PublicError> {
     let target = IdOrName::parse("node", message.node)?;
     let (after, size) = parse_page(message.page)?;
+
     let (_, state) = &core.require_everywhere(&call).await?;
     let (node, record) = revoke::find_node(state, &target)?;
     let (secrets, last) = exposure::list_exposed(state, &core.runners, node, after.as_ref(), size)?;
-    let namesakes = revoke::list_gone_named(state, &record.name)?;
+
+    let namesakes = revoke::list_former_named(state, &record.name)?;
     let mut revoked_namesakes: Vec<_> = namesakes.into_iter().filter(|other| *other != node).map(NodeId::get).collect();
     revoked_namesakes.drain(..revoked_namesakes.len().saturating_sub(NAMESAKES_MAX));
+
     let new_keys_ms = remove::find_new_keys_ms(state, node)?;
     Ok(v1::ExposureReply { secrets, next_page: page_token(last), node_id: node.get(), revoked_namesakes, new_keys_ms })
 }

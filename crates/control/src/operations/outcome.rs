@@ -1,4 +1,4 @@
-//! Gives the response to a change the ids, versions and tags that its command produced, however much later it is built.
+//! Ensures that the response to a write has the ids, versions and tags that its command produced, even on a late retry.
 //! If a retry returned another writer's version, the caller's next check-and-set would overwrite a value that it has
 //! never seen.
 //!
@@ -19,7 +19,7 @@ use crate::{
     error::corrupt,
 };
 
-/// Returns what `apply` has stored for this call. Ask only after the change has succeeded.
+/// Returns the outcome that `apply` stored for this call. Use it only after the write has succeeded.
 pub(super) fn recall(core: &Core, call: &Call) -> Result<Option<OutcomeRecord>, PublicError> {
     Ok(recall_with_caller(core, &core.consensus.local_state(), call)?.map(|(outcome, _)| outcome))
 }
@@ -34,27 +34,31 @@ fn recall_with_caller(core: &Core, state: &State, call: &Call) -> Result<Option<
 pub(super) fn recall_secrets(core: &Core, call: &Call, reply: &Reply) -> Result<Option<Vec<v1::Secret>>, PublicError> {
     let stored = recall_with_caller(core, &core.consensus.local_state(), call)?;
     let Some((OutcomeRecord::Secrets { account, store, secrets }, caller)) = stored else { return Ok(None) };
-    let show = |then: SecretOutcome| {
+
+    let show = |outcome: SecretOutcome| {
         // A caller who has lost access since learns nothing new.
-        let now = match caller.sees_store(account, store) {
-            true => show::secret_after(core, store, then.id, reply.position)?,
-            false => v1::Secret { id: then.id.to_string(), store_id: store.to_string(), ..Default::default() },
+        let current = if caller.sees_store(account, store) {
+            show::secret_after(core, store, outcome.id, reply.position)?
+        } else {
+            v1::Secret { id: outcome.id.to_string(), store_id: store.to_string(), ..Default::default() }
         };
+        let candidate_version = outcome.candidate.map_or(0, Version::get);
+
         Ok(v1::Secret {
-            current_version: then.current.get(),
-            tag: then.tag,
-            previous_version: then.previous.map_or(0, Version::get),
-            candidate_version: then.candidate.map_or(0, Version::get),
-            staged_version: then.candidate.filter(|_| then.is_staged).map_or(0, Version::get),
-            modified_ms: then.modified.get(),
-            ..now
+            current_version: outcome.current.get(),
+            tag: outcome.tag,
+            previous_version: outcome.previous.map_or(0, Version::get),
+            candidate_version,
+            staged_version: if outcome.is_staged { candidate_version } else { 0 },
+            modified_ms: outcome.modified.get(),
+            ..current
         })
     };
     secrets.into_iter().map(show).collect::<Result<_, _>>().map(Some)
 }
 
-/// Shows the secret of a change that has only one. `found` is what the request names now, and `current` the version
-/// that the change has left current, if the reply tells.
+/// Shows the secret after a single-secret write. `found` is the secret that the request names now. `current` is the
+/// current version right after the write, if the reply includes it.
 pub(super) fn show_secret(
     core: &Core,
     call: &Call,
@@ -65,7 +69,10 @@ pub(super) fn show_secret(
     if let Some(mut secrets) = recall_secrets(core, call, reply)? {
         return Ok(secrets.pop());
     }
-    let (Some((store, id)), state) = (found, core.consensus.local_state()) else { return Ok(None) };
+
+    let state = core.consensus.local_state();
+    let Some((store, id)) = found else { return Ok(None) };
+
     // Without a stored outcome, timestamps keep later secrets and versions out of the response.
     if !state.supports(Feature::RequestOutcomes).map_err(corrupt)?
         && let Some(record) = state.secret(store, id).map_err(corrupt)?
@@ -74,16 +81,11 @@ pub(super) fn show_secret(
             return Ok(None);
         }
         if current.is_none() && record.current_entry().is_some_and(|entry| entry.created > reply.time) {
-            current = Some(
-                record
-                    .versions
-                    .iter()
-                    .rfind(|entry| entry.created <= reply.time)
-                    .map(|entry| entry.version)
-                    .unwrap_or_default(),
-            );
+            let at_write = record.versions.iter().rfind(|entry| entry.created <= reply.time);
+            current = Some(at_write.map(|entry| entry.version).unwrap_or_default());
         }
     }
+
     Ok(Some(match current {
         Some(version) => show::secret_at_version(core, store, id, reply.position, version)?,
         None => show::secret_after(core, store, id, reply.position)?,

@@ -1,4 +1,4 @@
-//! Receipts: they say on how many edges a change is live.
+//! Receipts: on how many edges a write is live.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,15 +20,15 @@ use crate::{
     operations::resolve,
 };
 
-/// The wait ends this long before the request's time is over, so that the response still arrives.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The wait stops this long before the request timeout, so that the response still arrives.
+const RESPONSE_MARGIN: Duration = Duration::from_secs(2);
 /// A reply names at most this many edges that are behind, and this many control nodes that are silent.
 const NAMES_MAX: usize = 100;
 
 pub(crate) static WAIT_LIVE: Operation<v1::WaitLiveRequest, v1::WaitLiveReply> =
     Operation::read("receipts.wait_live", Need::Known, &wait_live).polled();
 
-/// Waits until a position is live on all edges that count, or until the time is over.
+/// Waits until a position is live on all counted edges, or until the deadline.
 async fn wait_live(
     core: Arc<Core>,
     call: Call,
@@ -37,6 +37,7 @@ async fn wait_live(
     let position = Position::from(required("position", message.position)?);
     let store: Option<StoreTarget> =
         message.store.map(|store| resolve::parse_required("store", Some(store))).transpose()?;
+
     // Every identified caller may wait, because the number of edges reveals no secret. Only callers who may read the
     // cluster's metadata see the names of edges.
     let read = core.read(&call, |state, caller| {
@@ -44,8 +45,9 @@ async fn wait_live(
         let domain = store.and_then(|store| find_counted_domain(state, store.id));
         Ok((state.position(), caller.may(Right::ReadMetadata, GrantScope::Cluster), domain))
     });
-    let (head, names, domain) = read.await?;
+    let (head, sees_names, domain) = read.await?;
     let domain = domain.as_ref();
+
     if position > head {
         return Err(FieldError::new(
             "position",
@@ -53,7 +55,8 @@ async fn wait_live(
         )
         .into());
     }
-    let wait = Duration::from_millis(message.deadline_ms).min(core.request_timeout.saturating_sub(RESPONSE_TIMEOUT));
+
+    let wait = Duration::from_millis(message.deadline_ms).min(core.request_timeout.saturating_sub(RESPONSE_MARGIN));
     if wait.is_zero() {
         core.refresh_receipts(position).await;
     }
@@ -61,11 +64,16 @@ async fn wait_live(
         biased;
         live = core.wait_live(position, domain) => (live, Vec::new()),
         () = core.clock.sleep(wait) => (core.count_live(position, domain), core.heard_elsewhere()),
-        () = core.tasks.token().cancelled() => return Err(PublicError::new(ErrorKind::Unavailable, "the node is shutting down: \
-            try another node")),
+        () = core.tasks.token().cancelled() => {
+            return Err(PublicError::new(ErrorKind::Unavailable, "the node is shutting down: try another node"));
+        }
     };
-    let (behind, behind_relays) =
-        if names && !live.is_complete() { core.name_missing(position, domain, NAMES_MAX) } else { Default::default() };
+
+    let (behind, behind_relays) = if sees_names && !live.is_complete() {
+        core.name_missing(position, domain, NAMES_MAX)
+    } else {
+        Default::default()
+    };
     Ok(v1::WaitLiveReply {
         position: Some(position.into()),
         edges_live: u32::try_from(live.live).unwrap_or(u32::MAX),
@@ -73,6 +81,6 @@ async fn wait_live(
         behind,
         behind_relays,
         controls_unheard: u32::try_from(unheard.len()).unwrap_or(u32::MAX),
-        unheard: if names { core.name_nodes(unheard.into_iter().take(NAMES_MAX)) } else { Vec::new() },
+        unheard: if sees_names { core.name_nodes(unheard.into_iter().take(NAMES_MAX)) } else { Vec::new() },
     })
 }

@@ -1,8 +1,8 @@
-//! Finds the account, store, secret or consumer that a request names.
+//! Resolves the account, store, secret or consumer that a request names.
 //!
-//! A caller must not learn about things outside its reach. For these it gets the same answer as
-//! for things that do not exist, with the same words and after the same reads. A caller who may
-//! see all things of a kind gets other words: it learns for certain that the thing does not exist.
+//! A caller must not learn what exists outside its reach. A hidden resource therefore gives the same error as a missing
+//! one, with the same message and after the same state reads. Only a caller who may see all resources of a kind gets a
+//! message which confirms that the resource does not exist.
 
 use state::{
     GrantScope, Right, State,
@@ -46,25 +46,23 @@ where
     T::try_from(message).map_err(|error| error.under(field).into())
 }
 
-/// Answers a caller who may see all things of this kind, so the thing does not exist. The reason is the one that
-/// `apply` would give: `no_account`, `no_store` or `no_secret`.
-fn not_there(subject: &'static str, what: impl std::fmt::Display) -> PublicError {
+/// The error for a caller who may see all resources of this kind. The reason is the one that `apply` would give:
+/// `no_account`, `no_store` or `no_secret`.
+fn does_not_exist(subject: &'static str, what: impl std::fmt::Display) -> PublicError {
     PublicError::new(ErrorKind::NotFound, format!("there is no {what}"))
         .with_subject(subject)
         .with_reason(format!("no_{subject}"))
 }
 
-/// Answers that nothing was found. `sees_all` says whether the caller would see the thing if it existed. It must depend
-/// only on the caller.
+/// The error for a missing or hidden resource. `sees_all` is whether the caller would see the resource if it existed,
+/// and must depend only on the caller.
 fn not_found(subject: &'static str, what: impl std::fmt::Display, sees_all: bool) -> PublicError {
-    match sees_all {
-        true => not_there(subject, what),
-        false => not_there(subject, format_args!("{what}, or this token may not see it"))
-            .with_reason(reason::ABSENT_OR_HIDDEN),
+    if sees_all {
+        return does_not_exist(subject, what);
     }
+    does_not_exist(subject, format_args!("{what}, or this token may not see it")).with_reason(reason::ABSENT_OR_HIDDEN)
 }
 
-/// Says whether the caller sees every store of the account.
 fn sees_all_stores(caller: &Caller, account: AccountId) -> bool {
     caller.may(Right::ReadMetadata, GrantScope::Account(account))
 }
@@ -76,21 +74,25 @@ pub(crate) fn account(
     target: Option<&AccountTarget>,
 ) -> Result<AccountId, PublicError> {
     let Some(target) = target else { return only_account(state, caller) };
+
     let by_id = |id: AccountId| {
-        state.account(id).transpose().filter(|_| caller.sees_account(id)).map(|found| found.map(|_| id))
+        let found = state.account(id).transpose()?;
+        if caller.sees_account(id) { Some(found.map(|_| id)) } else { None }
     };
     let by_name = |name: &AccountName| account_by_name(state, caller, name).transpose();
     let found = target.resolve(by_id, by_name).transpose().map_err(corrupt)?;
+
     let missing = || not_found("account", format_args!("account {target}"), caller.visible_accounts().is_none());
     let found = found.filter(|id| caller.sees_account(*id)).ok_or_else(missing)?;
+
     caller.trace_reach(GrantScope::Account(found));
     Ok(found)
 }
 
-/// Finds the account with this name among those that the caller sees. Returns none if several have the name.
+/// Finds the account with this name among those that the caller sees. Returns `None` if several have the name.
 ///
-/// If the caller's grants name accounts, exactly these are read. So the number of reads reveals nothing about other
-/// accounts. There is no index of accounts by name, so for a caller who sees all accounts, all are searched.
+/// If the caller's grants name accounts, only those are read, so the number of reads reveals nothing about other
+/// accounts. Accounts have no index by name, so this scans them all for a caller who sees every account.
 fn account_by_name(
     state: &State,
     caller: &Caller,
@@ -98,23 +100,27 @@ fn account_by_name(
 ) -> Result<Option<AccountId>, state::RecordError> {
     let found = match caller.visible_accounts() {
         None => state.accounts_named(name)?,
-        Some(seen) => {
+        Some(visible) => {
             let mut found = Vec::new();
-            for id in seen {
-                found.extend(state.account(id)?.filter(|record| record.name == *name).map(|_| id));
+            for id in visible {
+                if state.account(id)?.is_some_and(|record| record.name == *name) {
+                    found.push(id);
+                }
             }
             found
         }
     };
+
     Ok(if let [one] = found[..] { Some(one) } else { None })
 }
 
 fn only_account(state: &State, caller: &Caller) -> Result<AccountId, PublicError> {
-    let seen: Vec<AccountId> = match caller.visible_accounts() {
+    let visible: Vec<AccountId> = match caller.visible_accounts() {
         Some(granted) => granted.into_iter().collect(),
         None => state.accounts(None, 2, |_| true).map_err(corrupt)?.items.iter().map(|(id, _)| *id).collect(),
     };
-    match seen.as_slice() {
+
+    match visible.as_slice() {
         [account] => {
             caller.trace_reach(GrantScope::Account(*account));
             Ok(*account)
@@ -128,23 +134,25 @@ fn only_account(state: &State, caller: &Caller) -> Result<AccountId, PublicError
 }
 
 pub(crate) fn account_record(state: &State, id: AccountId) -> Result<AccountRecord, PublicError> {
-    state.account(id).map_err(corrupt)?.ok_or_else(|| not_there("account", format_args!("account {id}")))
+    state.account(id).map_err(corrupt)?.ok_or_else(|| does_not_exist("account", format_args!("account {id}")))
 }
 
 /// Finds the store, if the caller may read its metadata.
 pub(crate) fn store(state: &State, caller: &Caller, target: &StoreTarget) -> Result<ResolvedStore, PublicError> {
     let account = account(state, caller, target.account.as_ref())?;
-    // Skip stores of other accounts here. Otherwise one could hide a store of this account whose name looks like the
-    // other one's id.
+
+    // Ignore other accounts' stores. Otherwise the id of one could shadow a store in this account with that name.
     let by_id = |id: StoreId| match state.store(id) {
         Ok(found) => found.filter(|record| record.account == account).map(|record| Ok((id, record))),
         Err(error) => Some(Err(error)),
     };
     let by_name = |name: &StoreName| state.store_by_name(account, name).transpose();
     let found = target.store.resolve(by_id, by_name).transpose().map_err(corrupt)?;
+
     let found = found.filter(|(id, record)| record.account == account && caller.sees_store(account, *id));
     let missing = || not_found("store", format_args!("store {}", target.store), sees_all_stores(caller, account));
     let (id, record) = found.ok_or_else(missing)?;
+
     let found = ResolvedStore { account, id, record };
     caller.trace_reach(found.reach());
     Ok(found)
@@ -154,22 +162,24 @@ pub(crate) fn store(state: &State, caller: &Caller, target: &StoreTarget) -> Res
 pub(crate) fn secret(state: &State, caller: &Caller, target: &SecretTarget) -> Result<ResolvedSecret, PublicError> {
     if let Some(named) = &target.store {
         let store = store(state, caller, &StoreTarget { account: target.account.clone(), store: named.clone() })?;
-        let missing = || not_there("secret", format_args!("secret {} in store {named}", target.secret));
+        let missing = || does_not_exist("secret", format_args!("secret {} in store {named}", target.secret));
         let (id, record) = find_in_store(state, store.id, &target.secret)?.ok_or_else(missing)?;
         return Ok(ResolvedSecret { store, id, record });
     }
-    // The request has only an id, so the secret may be in any store of the account. Search by id alone: a secret that
-    // somebody named like this id must not be taken for it.
+
+    // The request has only an id, so the secret may be in any store of the account. Match by id only, so that a secret
+    // whose name equals the id is not mistaken for it.
     let by_id_alone = IdOrName { id: target.secret.id, name: None };
     let account = account(state, caller, target.account.as_ref())?;
-    let may = |id| caller.sees_store(account, id);
-    for store in state::read_all_pages(|after| state.stores(account, after, PAGE_MAX, may)) {
+    let is_visible = |id| caller.sees_store(account, id);
+    for store in state::read_all_pages(|after| state.stores(account, after, PAGE_MAX, is_visible)) {
         let (id, record) = store.map_err(corrupt)?;
         let store = ResolvedStore { account, id, record };
         if let Some((id, record)) = find_in_store(state, store.id, &by_id_alone)? {
             return Ok(ResolvedSecret { store, id, record });
         }
     }
+
     Err(not_found("secret", format_args!("secret {} in the account", target.secret), sees_all_stores(caller, account)))
 }
 
@@ -197,11 +207,13 @@ pub(crate) fn deleted(
         ));
     };
     let store = store(state, caller, &StoreTarget { account: target.account.clone(), store: named.clone() })?;
+
     if let Some(id) = target.secret.id
         && state.deleted_secret(store.id, id).map_err(corrupt)?.is_some()
     {
         return Ok((store, id));
     }
+
     let mut found = Vec::new();
     for deleted in state::read_all_pages(|after| state.deleted_secrets(store.id, after, PAGE_MAX, |_| true)) {
         let (id, record) = deleted.map_err(corrupt)?;
@@ -209,12 +221,13 @@ pub(crate) fn deleted(
             found.push(id);
         }
     }
+
     match found[..] {
         [id] => Ok((store, id)),
-        [] => Err(not_there("secret", format_args!("deleted secret {} in store {named}", target.secret))),
-        [one, ..] => {
-            let text = format!("{} deleted secrets have this name: specify one by id, such as {one}", found.len());
-            Err(PublicError::new(ErrorKind::Precondition, text))
+        [] => Err(does_not_exist("secret", format_args!("deleted secret {} in store {named}", target.secret))),
+        [first, ..] => {
+            let message = format!("{} deleted secrets have this name: specify one by id, such as {first}", found.len());
+            Err(PublicError::new(ErrorKind::Precondition, message))
         }
     }
 }
@@ -227,30 +240,33 @@ pub(crate) fn deleted_store(
     target: &StoreTarget,
 ) -> Result<(AccountId, StoreId), PublicError> {
     let account = account(state, caller, target.account.as_ref())?;
-    let may = |id| caller.sees_store(account, id);
+    let is_visible = |id| caller.sees_store(account, id);
+
     if let Some(id) = target.store.id
-        && may(id)
+        && is_visible(id)
         && state.deleted_store_record(account, id).map_err(corrupt)?.is_some()
     {
         caller.trace_reach(GrantScope::Store(account, id));
         return Ok((account, id));
     }
+
     let mut found = Vec::new();
-    for deleted in state::read_all_pages(|after| state.deleted_stores(account, after, PAGE_MAX, may)) {
+    for deleted in state::read_all_pages(|after| state.deleted_stores(account, after, PAGE_MAX, is_visible)) {
         let (id, deleted) = deleted.map_err(corrupt)?;
         if target.store.name.as_ref() == Some(&deleted.record.store.name) {
             found.push(id);
         }
     }
+
     match found[..] {
         [id] => {
             caller.trace_reach(GrantScope::Store(account, id));
             Ok((account, id))
         }
         [] => Err(not_found("store", format_args!("deleted store {}", target.store), sees_all_stores(caller, account))),
-        [one, ..] => {
-            let text = format!("{} deleted stores have this name: specify one by id, such as {one}", found.len());
-            Err(PublicError::new(ErrorKind::Precondition, text))
+        [first, ..] => {
+            let message = format!("{} deleted stores have this name: specify one by id, such as {first}", found.len());
+            Err(PublicError::new(ErrorKind::Precondition, message))
         }
     }
 }
@@ -271,7 +287,7 @@ pub(crate) fn secret_in_store(
     secret: &IdOrName<SecretId, SecretName>,
 ) -> Result<(SecretId, SecretRecord), PublicError> {
     let found = find_in_store(state, store.id, secret)?;
-    found.ok_or_else(|| not_there("secret", format_args!("secret {secret} in store {}", store.record.name)))
+    found.ok_or_else(|| does_not_exist("secret", format_args!("secret {secret} in store {}", store.record.name)))
 }
 
 /// Finds the account of a consumer. `apply` checks whether the consumer exists.
@@ -280,7 +296,7 @@ pub(crate) fn consumer(state: &State, caller: &Caller, target: &ConsumerTarget) 
     Ok(ConsumerRef { account, kind: target.kind, name: target.name.clone() })
 }
 
-/// Says that a kind of consumer may not read a secret, if that is so.
+/// Returns the error to report if the secret's scopes exclude this kind of consumer.
 pub(crate) fn missing_scope(
     state: &State,
     secret: &ResolvedSecret,
@@ -289,6 +305,7 @@ pub(crate) fn missing_scope(
     if state.scopes_of(&secret.record).map_err(corrupt)?.admits(kind) {
         return Ok(None);
     }
+
     let scope = Scope::of_kind(kind);
     let store = &secret.store.record.name;
     let secret = &secret.record.name;
@@ -309,20 +326,21 @@ mod tests {
         need::Need,
     };
 
-    const OTHERS: AccountId = AccountId::from_bytes([0x41; 16]);
-    const STORE_OF_OTHERS: StoreId = StoreId::from_bytes([0x42; 16]);
-    const MINE: AccountId = AccountId::from_bytes([2; 16]);
+    const OTHER_ACCOUNT: AccountId = AccountId::from_bytes([0x41; 16]);
+    const OTHER_STORE: StoreId = StoreId::from_bytes([0x42; 16]);
+    const OWN_ACCOUNT: AccountId = AccountId::from_bytes([2; 16]);
 
     fn text(id: impl std::fmt::Display) -> String {
         id.to_string()
     }
 
     #[test]
-    fn call_without_a_declared_right_is_rejected_whoever_calls() {
+    fn call_without_declared_permission_is_always_rejected() {
         let fixture = Fixture::new(1);
         let mut call = Call::for_test(Credential::Token(TOKEN_HASH));
         let declared = Some(Need::Everywhere(Right::ReadCluster));
         let known = Some(Need::Known);
+
         for (need, expected) in
             [(declared, Ok(())), (None, Err(ErrorKind::Internal)), (known, Err(ErrorKind::Internal))]
         {
@@ -334,15 +352,16 @@ mod tests {
     }
 
     #[test]
-    fn id_of_another_account_is_answered_as_an_unknown_one_by_the_same_reads() {
+    fn hidden_and_missing_resources_give_same_error_and_reads() {
         let mut fixture = Fixture::new(1);
         let operator = Principal::Operator { token: TOKEN_HASH };
-        fixture.apply(operator, CommandBody::CreateAccount { account: OTHERS, name: "others".parse().unwrap() });
+        fixture.apply(operator, CommandBody::CreateAccount { account: OTHER_ACCOUNT, name: "others".parse().unwrap() });
         fixture.apply(
             operator,
-            CommandBody::CreateStore { account: OTHERS, store: STORE_OF_OTHERS, name: "theirs".parse().unwrap() },
+            CommandBody::CreateStore { account: OTHER_ACCOUNT, store: OTHER_STORE, name: "theirs".parse().unwrap() },
         );
-        let grants = vec![Grant { role: Role::Admin, scope: GrantScope::Account(MINE) }];
+
+        let grants = vec![Grant { role: Role::Admin, scope: GrantScope::Account(OWN_ACCOUNT) }];
         let hash = [0x55; 32];
         let token = TokenId::from_bytes([0x56; 16]);
         fixture.apply(
@@ -353,12 +372,12 @@ mod tests {
         let call = Call::for_test(Credential::Token(hash));
         let caller = Caller::identify(state, &call, UnixMillis::new(0)).unwrap();
 
-        let mine = text(StoreId::from_bytes([3; 16]));
-        let stores = |account: &str, name: &str| StoreTarget {
+        let own_store = text(StoreId::from_bytes([3; 16]));
+        let store_target = |account: &str, name: &str| StoreTarget {
             account: Some(IdOrName::parse("account", account.to_owned()).unwrap()),
             store: IdOrName::parse("store", name.to_owned()).unwrap(),
         };
-        let secrets = |account: &str, store: &str, secret: &str| SecretTarget {
+        let secret_target = |account: &str, store: &str, secret: &str| SecretTarget {
             account: Some(IdOrName::parse("account", account.to_owned()).unwrap()),
             store: Some(IdOrName::parse("store", store.to_owned()).unwrap()),
             secret: IdOrName::parse("secret", secret.to_owned()).unwrap(),
@@ -366,12 +385,13 @@ mod tests {
         let unknown = "e".repeat(32);
         let kinds =
             |reads: Vec<state::Read>| reads.into_iter().map(|read| (read.is_scan, read.keyspace)).collect::<Vec<_>>();
-        let ask_store = |account: &str, name: &str| {
-            let (found, reads) = trace_reads(|| store(state, &caller, &stores(account, name)).map(drop));
+
+        let resolve_store = |account: &str, name: &str| {
+            let (found, reads) = trace_reads(|| store(state, &caller, &store_target(account, name)).map(drop));
             (found.unwrap_err().to_string().replace(name, "STORE").replace(account, "ACCOUNT"), kinds(reads))
         };
-        let ask_secret = |account: &str, name: &str, secret_name: &str| {
-            let target = secrets(account, name, secret_name);
+        let resolve_secret = |account: &str, name: &str, secret_name: &str| {
+            let target = secret_target(account, name, secret_name);
             let (found, reads) = trace_reads(|| secret(state, &caller, &target).map(drop));
             (
                 found
@@ -383,35 +403,42 @@ mod tests {
                 kinds(reads),
             )
         };
-        let me = text(MINE);
-        let them = text(OTHERS);
+
+        let own_account = text(OWN_ACCOUNT);
+        let other_account = text(OTHER_ACCOUNT);
         let pairs = [
-            ("account", ask_store(&them, &text(STORE_OF_OTHERS)), ask_store(&unknown, &text(STORE_OF_OTHERS))),
-            ("account by name", ask_store("others", &mine), ask_store("nobody", &mine)),
-            ("store", ask_store(&me, &text(STORE_OF_OTHERS)), ask_store(&me, &unknown)),
-            ("store by name", ask_store(&me, "theirs"), ask_store(&me, "nothing")),
-            ("secret in a store", ask_secret(&me, &text(STORE_OF_OTHERS), "A"), ask_secret(&me, &unknown, "A")),
+            ("account", resolve_store(&other_account, &text(OTHER_STORE)), resolve_store(&unknown, &text(OTHER_STORE))),
+            ("account by name", resolve_store("others", &own_store), resolve_store("nobody", &own_store)),
+            ("store", resolve_store(&own_account, &text(OTHER_STORE)), resolve_store(&own_account, &unknown)),
+            ("store by name", resolve_store(&own_account, "theirs"), resolve_store(&own_account, "nothing")),
+            (
+                "secret in a store",
+                resolve_secret(&own_account, &text(OTHER_STORE), "A"),
+                resolve_secret(&own_account, &unknown, "A"),
+            ),
         ];
-        for (what, of_others, of_nobody) in pairs {
-            assert!(!of_others.1.is_empty(), "{what}: the reads are counted");
-            assert_eq!(of_others, of_nobody, "{what}");
+
+        for (what, hidden, missing) in pairs {
+            assert!(!hidden.1.is_empty(), "{what}: the reads are counted");
+            assert_eq!(hidden, missing, "{what}");
         }
-        assert!(store(state, &caller, &stores(&me, &mine)).is_ok());
+        assert!(store(state, &caller, &store_target(&own_account, &own_store)).is_ok());
     }
 
     #[test]
-    fn name_of_an_account_costs_as_many_reads_as_the_caller_has_accounts() {
+    fn account_name_lookup_reads_only_callers_accounts() {
         let mut fixture = Fixture::new(1);
         let operator = Principal::Operator { token: TOKEN_HASH };
-        let grants = vec![Grant { role: Role::Admin, scope: GrantScope::Account(MINE) }];
+        let grants = vec![Grant { role: Role::Admin, scope: GrantScope::Account(OWN_ACCOUNT) }];
         let hash = [0x55; 32];
         let token = TokenId::from_bytes([0x56; 16]);
         fixture.apply(
             operator,
             CommandBody::CreateOperatorToken { token, hash, name: "mine".parse().unwrap(), grants, expires: None },
         );
-        let own = fixture.state.account(MINE).unwrap().unwrap().name.to_string();
-        let asked = |state: &State, name: &str| {
+        let own = fixture.state.account(OWN_ACCOUNT).unwrap().unwrap().name.to_string();
+
+        let resolve_account = |state: &State, name: &str| {
             let call = Call::for_test(Credential::Token(hash));
             let caller = Caller::identify(state, &call, UnixMillis::new(0)).unwrap();
             let target = IdOrName::parse("account", name.to_owned()).unwrap();
@@ -419,17 +446,24 @@ mod tests {
             assert!(reads.iter().all(|read| !read.is_scan), "{name}: {reads:?}");
             (found, reads.len())
         };
+
         let unknown = "e".repeat(32);
         let names = [own.as_str(), "theirs", "nobody", &unknown];
-        let before = names.map(|name| asked(&fixture.state, name));
-        assert_eq!(before, [(Some(MINE), 1), (None, 1), (None, 1), (None, 2)], "an id is looked up as such before");
+        let before = names.map(|name| resolve_account(&fixture.state, name));
+        assert_eq!(
+            before,
+            [(Some(OWN_ACCOUNT), 1), (None, 1), (None, 1), (None, 2)],
+            "an id is looked up as such before"
+        );
+
         for number in 0..50 {
             let account = AccountId::from_bytes([0x80 | number; 16]);
             fixture.apply(operator, CommandBody::CreateAccount { account, name: "theirs".parse().unwrap() });
         }
+
         // One more account has the same name as the caller's own. The caller still finds its own.
         let account = AccountId::from_bytes([0x70; 16]);
         fixture.apply(operator, CommandBody::CreateAccount { account, name: own.parse().unwrap() });
-        assert_eq!(names.map(|name| asked(&fixture.state, name)), before);
+        assert_eq!(names.map(|name| resolve_account(&fixture.state, name)), before);
     }
 }

@@ -1,24 +1,24 @@
-//! Recognises repeated requests of clients that send no request id.
+//! Detects retries from clients that send no request id.
 //!
-//! Some REST clients retry on their own and send only a counter of their attempts. For them, this module derives a
-//! request id from the operation, its target, the names in the request, and a number:
+//! Some REST clients retry automatically and send only an attempt counter. For them, this module derives a request id
+//! from the operation, its target, the names in the request, and a sequence number:
 //!
-//! - A first attempt takes the lowest number that is free.
-//! - A repetition takes the number of an equal request that was done within the last [`WINDOW`], if its effect still
-//!   holds ([`Effect`]). What was created must exist, and what was deleted must be gone.
+//! - A first attempt takes the lowest unused number.
+//! - A retry takes the number of an identical request that was applied within the last [`WINDOW`], if its [`Effect`]
+//!   still holds: what it created still exists, and what it deleted is still gone.
 //!
-//! Two first attempts are two requests, however equal they are. The second one is judged on its own, and rejected
-//! because the name is taken or nothing is there.
+//! Two first attempts are two requests, even if they are identical. The second is evaluated independently, and is
+//! rejected because the name is taken or the target is gone.
 //!
-//! The id never depends on a value. Ids are not secret, so a caller could find out the value by guessing. The keyed
-//! fingerprint of each remembered request shows whether a repetition brings the same value.
+//! The id never depends on a secret value. Ids are not secret, so a caller could brute-force the value. Instead, the
+//! keyed fingerprint of each recorded request shows whether a retry carries the same value.
 //!
-//! Some changes depend on the current state of a secret: a rollback, a value with an expected version, an undelete.
-//! Done twice, such a change would undo or reject itself. It is remembered in the same way. But if the secret has
-//! changed since, nobody can tell a repetition from a new request. It is then rejected, and nothing is done.
+//! Some writes depend on the current state of a secret: a rollback, a value with an expected version, an undelete.
+//! Applied twice, such a write would undo itself or fail, so it is recorded in the same way. If the secret has changed
+//! since, a retry is indistinguishable from a new request, and is rejected without any effect.
 //!
-//! **Left out**: changes that say what the result should be. Setting the same value twice does no harm. With a derived
-//! id, the third of three changes, back to the first value, would be taken for a repetition of the first.
+//! **Not covered**: idempotent writes. Setting the same value twice is harmless. With derived ids, the last write in
+//! the sequence A, B, A would be mistaken for a retry of the first.
 
 use std::{sync::Arc, time::Duration};
 
@@ -47,9 +47,8 @@ use crate::{
     operations::resolve::{self, parse_required},
 };
 
-/// At most this many equal requests of one caller are told apart while requests are remembered. Further ones are not
-/// remembered.
-const NUMBERS: u32 = 64;
+/// How many identical requests from one caller can be recorded at a time. Further ones are not recorded.
+const IDENTICAL_REQUESTS_MAX: u32 = 64;
 /// A client gives up on a request after a minute, and retries twice.
 const WINDOW: Duration = Duration::from_secs(4 * 60);
 
@@ -59,7 +58,7 @@ pub(crate) struct CountedRequest {
     pub(crate) what: Vec<String>,
     /// True if the client has sent the request before.
     pub(crate) again: bool,
-    /// The effect that must still hold for the first answer to be true.
+    /// The effect that must still hold for the first response to be replayed.
     pub(crate) effect: Effect,
 }
 
@@ -75,17 +74,17 @@ pub(crate) enum Effect {
     Unbound(v1::ConsumerRef, String),
     /// The secret has the same versions as right after the request.
     Versions(v1::SecretRef),
-    /// This version of the secret is gone. If it is 0, the deleted secret itself can no longer be brought back.
+    /// This version of the secret is gone. Version 0 means that the deleted secret itself can no longer be restored.
     Destroyed(v1::SecretRef, u64),
 }
 
-/// The part of the state that decides whether a [`Effect`] is true.
+/// The part of the state that decides whether an [`Effect`] holds.
 enum Evidence {
-    /// The created secrets must be in this store. It is none if the store is gone.
+    /// The store that must contain the created secrets, or `None` if it is gone.
     Created(Option<StoreId>),
     /// True if everything is gone.
     Gone(bool),
-    /// The current and the previous version of a secret. It is none if the secret is gone.
+    /// The current and previous versions of a secret, or `None` if it is gone.
     Versions(Option<(Version, Option<Version>)>),
 }
 
@@ -97,7 +96,8 @@ impl CountedRequest {
             hash.update((part.len() as u64).to_be_bytes());
             hash.update(part);
         }
-        (0..NUMBERS).map(move |number| {
+
+        (0..IDENTICAL_REQUESTS_MAX).map(move |number| {
             let mut id = [0; 16];
             id.copy_from_slice(&hash.clone().chain_update(number.to_be_bytes()).finalize()[..16]);
             (number, RequestId::from_bytes(id))
@@ -108,7 +108,7 @@ impl CountedRequest {
 pub(crate) static FIND_REQUEST_ID: Operation<CountedRequest, Option<RequestId>> =
     Operation::read("requests.find", Need::Known, &find_request_id);
 
-/// Returns the id under which the request is remembered. It is none if the request is not remembered.
+/// Returns the id under which the request is or will be recorded, or `None` if it is not to be recorded.
 async fn find_request_id(
     core: Arc<Core>,
     call: Call,
@@ -117,65 +117,68 @@ async fn find_request_id(
     let (caller, state) = &core.identify_on_newest(&call).await?;
     // If the target does not exist, the operation itself rejects the request.
     let Ok(evidence) = counted.effect.read_evidence(state, caller) else { return Ok(None) };
-    let mut free = None;
-    let mut done = None;
-    let mut overtaken = false;
+
+    let mut unused_id = None;
+    let mut latest_match = None;
+    let mut is_superseded = false;
     for (number, id) in counted.ids() {
-        match state.request(caller.owner(), id).map_err(corrupt)? {
-            None => free = free.or(Some(id)),
-            Some(record) => {
-                let since = recorded_at(&record);
-                let again = counted.again && !mutation::is_on(Mutation::RepetitionUnseen);
-                if !again || state.last_time().since(since) > WINDOW {
-                    continue;
-                }
-                if effect_holds(state, &evidence, &record)? {
-                    done = done.max(Some((since, number, id)));
-                } else {
-                    overtaken |= record.result.is_ok() && matches!(evidence, Evidence::Versions(_));
-                }
-            }
+        let Some(record) = state.request(caller.owner(), id).map_err(corrupt)? else {
+            unused_id = unused_id.or(Some(id));
+            continue;
+        };
+
+        let time = recorded_at(&record);
+        let again = counted.again && !mutation::is_on(Mutation::RepetitionUnseen);
+        if !again || state.last_time().since(time) > WINDOW {
+            continue;
+        }
+
+        if effect_holds(state, &evidence, &record)? {
+            latest_match = latest_match.max(Some((time, number, id)));
+        } else {
+            is_superseded |= record.result.is_ok() && matches!(evidence, Evidence::Versions(_));
         }
     }
-    if done.is_none() && overtaken {
-        let message = "an identical request succeeded a moment ago, and the secret has changed since. This may be a retry, \
-             so it was not applied: check the secret, and send a new request if needed";
+
+    if latest_match.is_none() && is_superseded {
+        let message = "an identical request succeeded a moment ago, and the secret has changed since. This may be a \
+             retry, so it was not applied: check the secret, and send a new request if needed";
         return Err(PublicError::new(ErrorKind::Precondition, message));
     }
-    Ok(done.map(|(.., id)| id).or(free))
+    Ok(latest_match.map(|(.., id)| id).or(unused_id))
 }
 
 impl Effect {
     fn read_evidence(&self, state: &State, caller: &Caller) -> Result<Evidence, PublicError> {
-        let store_of = |named: &v1::StoreRef| parse_required::<StoreTarget, _>("store", Some(named.clone()));
+        let is_not_found = |error: PublicError| error.kind == ErrorKind::NotFound;
+        let parse_store = |named: &v1::StoreRef| parse_required::<StoreTarget, _>("store", Some(named.clone()));
+
         Ok(match self {
             Self::Created(None) => Evidence::Created(None),
             Self::Created(Some(named)) => {
-                Evidence::Created(resolve::store(state, caller, &store_of(named)?).ok().map(|store| store.id))
+                Evidence::Created(resolve::store(state, caller, &parse_store(named)?).ok().map(|store| store.id))
             }
             Self::Deleted(named, secrets) => {
-                // This is more than one command takes, so the operation rejects it.
+                // The operation rejects a list that is too long for one command.
                 if secrets.len() > ITEMS_MAX {
                     return Ok(Evidence::Gone(false));
                 }
-                let Ok(store) = resolve::store(state, caller, &store_of(named)?) else {
+                let Ok(store) = resolve::store(state, caller, &parse_store(named)?) else {
                     return Ok(Evidence::Gone(false));
                 };
+
                 for text in secrets {
                     let secret = IdOrName::parse("secret", text.clone())?;
-                    if !resolve::id_in_store(state, &store, &secret)
-                        .is_err_and(|error| error.kind == ErrorKind::NotFound)
-                    {
+                    if !resolve::id_in_store(state, &store, &secret).is_err_and(is_not_found) {
                         return Ok(Evidence::Gone(false));
                     }
                 }
                 Evidence::Gone(true)
             }
             Self::StoreDeleted(named) => {
-                let target = store_of(named)?;
+                let target = parse_store(named)?;
                 let account = resolve::account(state, caller, target.account.as_ref());
-                let missing = |error: PublicError| error.kind == ErrorKind::NotFound;
-                Evidence::Gone(account.is_ok() && resolve::store(state, caller, &target).is_err_and(missing))
+                Evidence::Gone(account.is_ok() && resolve::store(state, caller, &target).is_err_and(is_not_found))
             }
             Self::Unbound(consumer, name) => {
                 let target: ConsumerTarget = parse_required("consumer", Some(consumer.clone()))?;
@@ -190,12 +193,11 @@ impl Effect {
             }
             Self::Destroyed(named, version) => {
                 let target: SecretTarget = parse_required("secret", Some(named.clone()))?;
-                let missing = |error: PublicError| error.kind == ErrorKind::NotFound;
                 Evidence::Gone(match version {
-                    0 => resolve::deleted(state, caller, &target).is_err_and(missing),
+                    0 => resolve::deleted(state, caller, &target).is_err_and(is_not_found),
                     version => match resolve::secret(state, caller, &target) {
                         Ok(secret) => secret.record.version(Version::new(*version)).is_none(),
-                        Err(error) => missing(error),
+                        Err(error) => is_not_found(error),
                     },
                 })
             }
@@ -207,9 +209,10 @@ fn recorded_at(record: &RequestRecord) -> UnixMillis {
     UnixMillis::new(record.expires.get().saturating_sub(to_millis(REQUEST_AGE)))
 }
 
-/// Returns true if the effect of a remembered request still holds. A request that was rejected is judged again.
+/// Returns true if the effect of a recorded request still holds. A rejected request has none, so it is evaluated again.
 fn effect_holds(state: &State, evidence: &Evidence, record: &RequestRecord) -> Result<bool, PublicError> {
     let Ok(reply) = &record.result else { return Ok(false) };
+
     match (&reply.body, evidence) {
         (ReplyBody::StoreCreated { store }, Evidence::Created(_)) => {
             Ok(state.store(*store).map_err(corrupt)?.is_some())

@@ -1,5 +1,5 @@
 //! Rollouts: list, show and steer them, and set a store's default plan. Writes start them, and `cluster/rollouts.rs`
-//! moves them on.
+//! advances them.
 
 pub(crate) mod plans;
 pub(crate) mod wording;
@@ -53,7 +53,8 @@ async fn list(
     let (caller, state) = core.identify_on_newest(&call).await?;
     let account = resolve::account(&state, &caller, target.as_ref())?;
     let now = keys::now(&core, &state);
-    lists::run_aside(move || {
+
+    lists::run_scan(move || {
         let mut reply = v1::ListRolloutsReply::default();
         for id in state.list_rollouts(account) {
             let Some(record) = state.rollout(account, id).map_err(corrupt)? else { continue };
@@ -64,6 +65,7 @@ async fn list(
                 reply.left_out += 1;
                 continue;
             }
+
             let mut shown = show_rollout(&core, &state, id, &record, now)?;
             shown.secrets.truncate(SECRETS_LISTED);
             reply.rollouts.push(shown);
@@ -79,6 +81,7 @@ pub(crate) static SHOW: Operation<v1::ShowRolloutRequest, v1::Rollout> =
 async fn show(core: Arc<Core>, call: Call, message: v1::ShowRolloutRequest) -> Result<v1::Rollout, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let (caller, state) = core.identify_on_newest(&call).await?;
+
     let found = match message.id {
         Some(id) => find_by_id(&state, &caller, &target, id.into())?,
         None => find_newest(&state, &resolve::secret(&state, &caller, &target)?)?,
@@ -88,19 +91,25 @@ async fn show(core: Arc<Core>, call: Call, message: v1::ShowRolloutRequest) -> R
             .with_subject("rollout")
     };
     let (id, record) = found.ok_or_else(missing)?;
+
     let now = keys::now(&core, &state);
     keys::run_blocking(move || show_rollout(&core, &state, id, &record, now)).await?
 }
 
-type Found = Option<(Position, RolloutRecord)>;
+type FoundRollout = Option<(Position, RolloutRecord)>;
 
-fn find_by_id(state: &State, caller: &Caller, target: &SecretTarget, id: Position) -> Result<Found, PublicError> {
+fn find_by_id(
+    state: &State,
+    caller: &Caller,
+    target: &SecretTarget,
+    id: Position,
+) -> Result<FoundRollout, PublicError> {
     let account = resolve::account(state, caller, target.account.as_ref())?;
     let record = state.rollout(account, id).map_err(corrupt)?;
     Ok(record.filter(|record| caller.sees_store(account, record.store)).map(|record| (id, record)))
 }
 
-fn find_newest(state: &State, secret: &ResolvedSecret) -> Result<Found, PublicError> {
+fn find_newest(state: &State, secret: &ResolvedSecret) -> Result<FoundRollout, PublicError> {
     for id in state.list_rollouts(secret.store.account) {
         let record = state.rollout(secret.store.account, id).map_err(corrupt)?;
         if let Some(record) = record.filter(|record| record.secrets.iter().any(|(member, _)| *member == secret.id)) {
@@ -128,6 +137,7 @@ async fn steer(
             return Err(FieldError::new("action", "must be pause, resume, promote or abort").into());
         }
     };
+
     let note = message.reason;
     let expected = message.id.map(Position::from);
     if note.len() > ROLLOUT_TEXT_BYTES_MAX {
@@ -135,11 +145,13 @@ async fn steer(
             FieldError::too_large("reason", format_args!("has more than {ROLLOUT_TEXT_BYTES_MAX} bytes")).into()
         );
     }
+
     let find = |state: &State, caller: &Caller| {
         let secret = resolve::secret(state, caller, &target)?;
         caller.require(secret.store.reach())?;
         Ok(secret)
     };
+
     let plan = |state: &State, _: Principal, secret: &ResolvedSecret| {
         let not_running =
             || PublicError::new(ErrorKind::Precondition, format!("{} has no running rollout", secret.record.name));
@@ -149,6 +161,7 @@ async fn steer(
                 format!("that rollout has ended, and a newer value of {} is being rolled out", secret.record.name);
             return Err(PublicError::new(ErrorKind::Precondition, message));
         }
+
         Ok(CommandBody::SteerRollout {
             account: staged.account,
             store: staged.store,
@@ -157,21 +170,23 @@ async fn steer(
             note: note.clone(),
         })
     };
+
     // Only the newest state knows which rollout is running.
     let (secret, reply) = commit_confirmed(&core, &call, find, |_| true, plan).await?;
     let ReplyBody::RolloutChanged { rollout: id } = reply.body else { return Err(unexpected()) };
+
     let account = match secret {
         Some(secret) => Some(secret.store.account),
         // This is a retry, and the secret was deleted since.
         None => {
-            core.find(&call, |state, caller| {
-                find_by_id(state, caller, &target, id)?
-                    .map(|_| resolve::account(state, caller, target.account.as_ref()))
-                    .transpose()
-            })
-            .await?
+            let find_account = |state: &State, caller: &Caller| match find_by_id(state, caller, &target, id)? {
+                Some(_) => resolve::account(state, caller, target.account.as_ref()).map(Some),
+                None => Ok(None),
+            };
+            core.find(&call, find_account).await?
         }
     };
+
     let rollout = if let Some(account) = account { show_after_change(&core, account, id).await? } else { None };
     let rollout = rollout.or_else(|| Some(v1::Rollout { id: Some(id.into()), ..Default::default() }));
     Ok(v1::SteerRolloutReply { rollout, receipt: Some(reply.position.into()) })
@@ -200,6 +215,7 @@ async fn retry(
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let version = (message.version > 0).then(|| Version::new(message.version));
     let plan = message.plan.map(plans::parse_plan).transpose()?;
+
     let make_command = |state: &State, caller: &Caller| {
         let ResolvedSecret { store, id: secret, .. } = resolve::secret(state, caller, &target)?;
         require_feature(state, Feature::RolloutRetry, "retrying a rollout")?;
@@ -207,6 +223,7 @@ async fn retry(
     };
     let (_, reply) = commit_command(&core, &call, make_command).await?;
     let ReplyBody::RolloutStarted { rollout: id, .. } = reply.body else { return Err(unexpected()) };
+
     let account = core.find(&call, |state, caller| resolve::account(state, caller, target.account.as_ref())).await?;
     let rollout = show_after_change(&core, account, id)
         .await?
@@ -224,6 +241,7 @@ async fn set_default(
 ) -> Result<v1::SetDefaultPlanReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let plan = plans::parse_plan(parse::required("plan", message.plan)?)?;
+
     let make_command = |state: &State, caller: &Caller| {
         let store = resolve::store(state, caller, &target)?;
         Ok(CommandBody::SetDefaultPlan { account: store.account, store: store.id, plan: plan.clone() })
@@ -248,6 +266,7 @@ pub(crate) fn show_rollout(
         let name = found.map_or_else(|| secret.to_string(), |found| found.name.to_string());
         Ok(v1::RolloutSecret { id: secret.to_string(), name, version: version.get(), ..Default::default() })
     };
+
     let mut shown = v1::Rollout {
         id: Some(id.into()),
         store_id: record.store.to_string(),
@@ -262,6 +281,7 @@ pub(crate) fn show_rollout(
         stage_began_ms: record.stage_began.get(),
         ..v1::Rollout::default()
     };
+
     if let Some((ended, end)) = &record.end {
         shown.set_state(match end {
             RolloutEnd::Completed | RolloutEnd::Promoted { .. } => v1::RolloutState::Promoted,
@@ -273,6 +293,7 @@ pub(crate) fn show_rollout(
         });
         return Ok(v1::Rollout { ended_ms: ended.get(), reason: wording::describe_result(end, record), ..shown });
     }
+
     let show_stage =
         |count: &StageCount| v1::RolloutStage { edges: count.edges, healthy: count.healthy, failed: count.failed };
     if let Some(judgement) = usage::judge_rollout(core, state, id, record, now).map_err(corrupt)? {
@@ -281,23 +302,25 @@ pub(crate) fn show_rollout(
             _ if now < record.soak_end() => v1::RolloutState::Soaking,
             _ => v1::RolloutState::Waiting,
         });
-        for (secret, untried) in
-            shown.secrets.iter_mut().zip(record.secrets.iter().map(|(id, _)| judgement.untried.get(id)))
-        {
-            (secret.untried, secret.untried_by) =
-                (untried.is_some(), untried.into_iter().flatten().take(CONSUMERS_LISTED).cloned().collect());
+        for (secret, (secret_id, _)) in shown.secrets.iter_mut().zip(&record.secrets) {
+            let untried = judgement.untried.get(secret_id);
+            secret.untried = untried.is_some();
+            secret.untried_by = untried.into_iter().flatten().take(CONSUMERS_LISTED).cloned().collect();
         }
+
         let (reason, warning) = wording::describe_judgement(&judgement, &shown.secrets, record, now);
         let gathering = judgement.next == Err(Obstacle::Gathering);
         let stages = judgement.stages.iter().map(show_stage).collect();
         return Ok(v1::Rollout { reason, warning, gathering, stages, edges: judgement.edges, ..shown });
     }
+
     let step = state.find_rollout_step(id, record, now).map_err(corrupt)?;
     shown.set_state(match step {
         RolloutStep::Paused => v1::RolloutState::Paused,
         RolloutStep::Soaking => v1::RolloutState::Soaking,
         _ => v1::RolloutState::Waiting,
     });
+
     let survey = state.survey_rollout(id, record).map_err(corrupt)?;
     let stages = survey.stages.iter().map(show_stage);
     Ok(v1::Rollout {

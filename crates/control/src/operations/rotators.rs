@@ -1,5 +1,5 @@
-//! The operations of automatic rotation. A control node only keeps the record: it connects to no database and runs no
-//! recipe.
+//! Operations for automatic credential rotation. A control node only stores the rotation's state: it never connects to
+//! a database or runs a recipe.
 
 use std::sync::Arc;
 
@@ -17,10 +17,10 @@ use wire::{
 };
 
 use super::{
-    lists::run_aside,
+    lists::run_scan,
     resolve,
     resolve::{ResolvedSecret, parse_required},
-    secrets::changeable_secret,
+    secrets::find_writable_secret,
     write,
 };
 use crate::{
@@ -53,18 +53,16 @@ async fn list(
         let secret = resolve::secret(&state, &caller, &parse_required("secret", message.secret)?)?;
         vec![(secret.store.id, secret.id)]
     } else {
-        let account = resolve::account(
-            &state,
-            &caller,
-            parse::AccountTarget::parse_optional("account", message.account)?.as_ref(),
-        )?;
+        let target = parse::AccountTarget::parse_optional("account", message.account)?;
+        let account = resolve::account(&state, &caller, target.as_ref())?;
         let is_visible = |store| {
             matches!(state.store(store), Ok(Some(record)) if record.account == account)
                 && caller.may(Right::ReadMetadata, GrantScope::Store(account, store))
         };
         state.list_rotators().into_iter().filter(|(store, _)| is_visible(*store)).collect()
     };
-    run_aside(move || {
+
+    run_scan(move || {
         let found = groups.into_iter().filter_map(|group| Rotation::find(&core, &state, group).transpose());
         let mut rotators: Vec<_> =
             found.map(|rotation| rotation?.describe()).collect::<Result<_, _>>().map_err(corrupt)?;
@@ -84,8 +82,9 @@ async fn change(
 ) -> Result<v1::RotatorReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let change = parse::required("change", message.change)?;
+
     let plan = |state: &State, caller: &Caller| {
-        let secret = changeable_secret(state, caller, &target)?;
+        let secret = find_writable_secret(state, caller, &target)?;
         let change = match &change {
             Change::Enable(enable) => plan_enable(state, &secret, enable)?,
             Change::Disable(true) => RotatorChange::Disable,
@@ -93,6 +92,7 @@ async fn change(
             Change::Rotate(request) => RotatorChange::Rotate { is_leaked: request.leaked },
             Change::Retire(user) => RotatorChange::Retire { user: parse_user(user)? },
         };
+
         let body = CommandBody::ChangeRotator {
             account: secret.store.account,
             store: secret.store.id,
@@ -102,6 +102,7 @@ async fn change(
         // This keeps an unknown user, which may be a pasted password, out of the audit log.
         write::rehearse_command(&core, state, caller, &body).map(|()| body)
     };
+
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     Ok(v1::RotatorReply { receipt: Some(reply.position.into()) })
 }
@@ -123,6 +124,7 @@ fn plan_enable(
         .into());
     }
     check_group_size(enable.others.len() + 1)?;
+
     let others = enable
         .others
         .iter()
@@ -141,7 +143,8 @@ pub(crate) static STEP: Operation<v1::StepRotatorRequest, v1::RotatorReply> =
 async fn step(core: Arc<Core>, call: Call, message: v1::StepRotatorRequest) -> Result<v1::RotatorReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let step = parse::required("step", message.step)?;
-    let find = |state: &State, caller: &Caller| changeable_secret(state, caller, &target);
+
+    let find = |state: &State, caller: &Caller| find_writable_secret(state, caller, &target);
     let plan = |state: &State, _: Principal, secret: &ResolvedSecret| {
         let shorten = |error: &str| escape_invisible(error).chars().take(ERROR_CHARACTERS_MAX).collect();
         let step = match &step {
@@ -163,7 +166,8 @@ async fn step(core: Arc<Core>, call: Call, message: v1::StepRotatorRequest) -> R
         };
         Ok(CommandBody::StepRotator { account: secret.store.account, store: secret.store.id, secret: secret.id, step })
     };
-    // A node that is behind would not wait for an edge that has just joined.
+
+    // Plan on the newest state: a stale node would not wait for an edge that has just joined.
     let (_, reply) = write::commit_confirmed(&core, &call, find, |_| true, plan).await?;
     Ok(v1::RotatorReply { receipt: Some(reply.position.into()) })
 }
@@ -175,22 +179,22 @@ fn plan_publish(
     publish: &v1::PublishUser,
 ) -> Result<RotatorStep, PublicError> {
     check_group_size(publish.values.len())?;
+
     let store = &secret.store;
     let mut values = Vec::new();
     let key = SealingKey::for_store(core, state, store.account, store.id, publish.values.len())?;
     for new in &publish.values {
         parse::value("value", &new.value)?;
         let (id, record) = resolve::secret_in_store(state, store, &IdOrName::parse("secret", new.secret.clone())?)?;
-        values.push((
-            id,
-            key.seal(core, (store.id, id, &record.name), ValueId::from_bytes(core.entropy.id()), &new.value)?,
-        ));
+        let value_id = ValueId::from_bytes(core.entropy.id());
+        values.push((id, key.seal(core, (store.id, id, &record.name), value_id, &new.value)?));
     }
+
     values.sort_by_key(|(id, _)| *id);
     Ok(RotatorStep::Publish { user: parse_user(&publish.user)?, values, new_dek: key.new_dek })
 }
 
-/// Returns none unless the user is old and waits for nothing.
+/// Returns `None` unless the user has been superseded and nothing blocks its retirement.
 fn plan_retirement(
     core: &Core,
     state: &State,
@@ -199,8 +203,10 @@ fn plan_retirement(
 ) -> Result<Option<RotatorStep>, RecordError> {
     let Some(rotation) = Rotation::find(core, state, (secret.store.id, secret.id))? else { return Ok(None) };
     let Some(user) = rotation.record.users.iter().find(|user| user.name == name) else { return Ok(None) };
-    let is_unused = rotation.list_waits(user)?.is_empty();
-    Ok(user.old_since.filter(|_| is_unused).map(|old_since| RotatorStep::Retire { user: name.to_owned(), old_since }))
+    if !rotation.list_waits(user)?.is_empty() {
+        return Ok(None);
+    }
+    Ok(user.old_since.map(|old_since| RotatorStep::Retire { user: name.to_owned(), old_since }))
 }
 
 fn check_group_size(secrets: usize) -> Result<(), FieldError> {
@@ -220,7 +226,8 @@ fn parse_users(names: &[String]) -> Result<Vec<String>, FieldError> {
 
 fn parse_user(name: &str) -> Result<String, FieldError> {
     let is_valid = (1..=USER_BYTES_MAX).contains(&name.len()) && escape_invisible(name) == name;
-    is_valid
-        .then(|| name.to_owned())
-        .ok_or_else(|| FieldError::new("user", format!("must be 1 to {USER_BYTES_MAX} bytes of printable text")))
+    if !is_valid {
+        return Err(FieldError::new("user", format!("must be 1 to {USER_BYTES_MAX} bytes of printable text")));
+    }
+    Ok(name.to_owned())
 }

@@ -1,4 +1,4 @@
-//! The conditions by which lists select secrets: a text to search for, and a time without use.
+//! Filters for secret lists: by search text, and by time since last use.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use wire::{ErrorKind, PublicError};
 
 use crate::error::corrupt;
 
-/// Matches secrets whose name or comment contains a text, in upper or lower case. An empty text matches all.
+/// Matches secrets whose name or comment contains a string, ignoring case. An empty string matches all.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Search(String);
 
@@ -32,7 +32,8 @@ impl Search {
 pub(super) struct UnusedSince(UnixMillis);
 
 impl UnusedSince {
-    /// Rejects if the cluster has not recorded reads for that long, because somebody may delete secrets by this list.
+    /// Fails if the cluster has not recorded reads for that long, because an operator may delete secrets based on this
+    /// list.
     pub(super) fn new(state: &State, now: UnixMillis, unused_for_ms: u64) -> Result<Self, PublicError> {
         let time = UnixMillis::new(now.get().saturating_sub(unused_for_ms));
         let message = match state.readers_since().map_err(corrupt)? {

@@ -14,7 +14,9 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use state::{
     CommandBody, CommandKind, Feature, GrantScope, Modifier, NewSecret, NewValue, PointerMove, Principal, Reminder,
-    ReplyBody, Right, SecretEdit, Stage, State, limits::ITEMS_MAX, record::SecretRecord,
+    Reply, ReplyBody, Right, SecretEdit, Stage, State,
+    limits::ITEMS_MAX,
+    record::{RolloutPlan, SecretRecord},
 };
 use types::{Comment, Position, SecretId, SecretName, SecretScopes, StoreId, UnixMillis, ValueId, Version};
 use wire::{
@@ -66,11 +68,11 @@ struct NewItem {
 }
 
 impl NewItem {
-    /// Parses the list that a request has under `field`.
+    /// Parses the list in the request's `field`.
     fn parse_all(field: &str, messages: Vec<v1::NewSecret>) -> Result<Vec<Self>, FieldError> {
-        let parse = |(place, message)| {
+        let parse = |(index, message)| {
             let (parsed, value) =
-                parse::new_secret(message).map_err(|error| error.under(format_args!("{field}[{place}]")))?;
+                parse::new_secret(message).map_err(|error| error.under(format_args!("{field}[{index}]")))?;
             Ok(Self { name: parsed.name, scopes: parsed.scopes, comment: parsed.comment, value: Zeroizing::new(value) })
         };
         messages.into_iter().enumerate().map(parse).collect()
@@ -86,8 +88,9 @@ impl NewItem {
         writer: Principal,
     ) -> Result<NewSecret, PublicError> {
         let id = SecretId::from_bytes(core.entropy.id());
-        let value =
-            key.seal(core, (store, id, &self.name), value_ids::generate(core, state, id, writer), &self.value)?;
+        let value_id = value_ids::generate(core, state, id, writer);
+        let value = key.seal(core, (store, id, &self.name), value_id, &self.value)?;
+
         Ok(NewSecret {
             id,
             name: self.name.clone(),
@@ -104,24 +107,20 @@ impl NewItem {
         id: SecretId,
         written: Position,
     ) -> Result<v1::Secret, PublicError> {
-        show::created(
-            core,
-            store,
-            &show::RequestedSecret { id, name: &self.name, scopes: self.scopes, comment: &self.comment },
-            written,
-        )
+        let requested = show::RequestedSecret { id, name: &self.name, scopes: self.scopes, comment: &self.comment };
+        show::created(core, store, &requested, written)
     }
 }
 
 /// Finds the store, if the caller may change secrets in it.
-fn changeable_store(state: &State, caller: &Caller, target: &StoreTarget) -> Result<ResolvedStore, PublicError> {
+fn find_writable_store(state: &State, caller: &Caller, target: &StoreTarget) -> Result<ResolvedStore, PublicError> {
     let store = resolve::store(state, caller, target)?;
     caller.require(store.reach())?;
     Ok(store)
 }
 
 /// Finds the secret, if the caller may change it.
-pub(super) fn changeable_secret(
+pub(super) fn find_writable_secret(
     state: &State,
     caller: &Caller,
     target: &SecretTarget,
@@ -142,8 +141,7 @@ fn check_count(field: &str, items: usize, when_empty: &str) -> Result<(), FieldE
     }
 }
 
-/// Adds a subject to the error, for programs: the name that is taken, or the number of secrets that the account may
-/// have.
+/// Adds a machine-readable subject to the error: the name that is taken, or the account's secret quota.
 async fn with_subject(
     core: &Core,
     call: &Call,
@@ -154,12 +152,14 @@ async fn with_subject(
     if !error.subject.is_empty() || !matches!(error.kind, ErrorKind::AlreadyExists | ErrorKind::QuotaExceeded) {
         return error;
     }
+
     let kind = error.kind;
     let found = core.find(call, |state, caller| {
         let store = resolve::store(state, caller, target)?;
         if kind == ErrorKind::QuotaExceeded {
             return Ok(Some(state.quota(store.account).map_err(corrupt)?.secrets.to_string()));
         }
+
         let mut seen = BTreeSet::new();
         for name in names {
             if !seen.insert(name) || state.secret_by_name(store.id, name).map_err(corrupt)?.is_some() {
@@ -168,6 +168,7 @@ async fn with_subject(
         }
         Ok(None)
     });
+
     match found.await {
         Ok(Some(subject)) => error.with_subject(subject),
         _ => error,
@@ -178,7 +179,7 @@ pub(crate) static CREATE: Operation<v1::CreateSecretsRequest, v1::CreateSecretsR
     Operation::change("secrets.create", Need::Of(CommandKind::CreateSecrets.right()), &create)
         .with_keys(|_| KeyUse::SEALS_VALUE);
 
-/// Creates secrets: all of them, or none.
+/// Creates secrets atomically.
 async fn create(
     core: Arc<Core>,
     call: Call,
@@ -189,11 +190,13 @@ async fn create(
     let items = NewItem::parse_all("secrets", message.secrets)?;
     let names: Vec<SecretName> = items.iter().map(|item| item.name.clone()).collect();
     let reminder = edits::parse_reminder(message.reminder);
-    let find = |state: &State, caller: &Caller| changeable_store(state, caller, &target);
+
+    let find = |state: &State, caller: &Caller| find_writable_store(state, caller, &target);
     let plan = |state: &State, writer: Principal, store: &ResolvedStore| {
         let key = SealingKey::for_store(&core, state, store.account, store.id, items.len())?;
         let items =
             items.iter().map(|item| item.seal(&core, state, &key, store.id, writer)).collect::<Result<Vec<_>, _>>()?;
+
         let account = store.account;
         let store = store.id;
         let new_dek = key.new_dek;
@@ -204,13 +207,17 @@ async fn create(
             CommandBody::CreateWithReminders { account, store, items, new_dek, reminders }
         })
     };
+
     let (store, reply) = match commit(&core, &call, find, plan).await {
         Err(error) => return Err(with_subject(&core, &call, &target, &names, error).await),
-        made => made?,
+        result => result?,
     };
+
     if let Some(secrets) = outcome::recall_secrets(&core, &call, &reply)? {
         return Ok(v1::CreateSecretsReply { secrets, receipt: Some(reply.position.into()) });
     }
+
+    // No outcome was stored, so build the response from the command's reply.
     let ReplyBody::SecretsCreated { secrets } = reply.body else { return Err(unexpected()) };
     let store = store.map_or(StoreId::from_bytes([0; 16]), |store| store.id);
     let shown = |((id, _), item): ((SecretId, _), &NewItem)| item.show_created(&core, store, id, reply.position);
@@ -222,79 +229,122 @@ pub(crate) static SET_VALUE: Operation<v1::SetValueRequest, v1::SetValueReply> =
     Operation::change("secrets.set_value", Need::Of(CommandKind::SetValue.right()), &set_value)
         .with_keys(|_| KeyUse::SEALS_VALUE);
 
-/// Gives a secret a new value. If it already has this value, only scopes and comment are changed.
+/// Sets a secret's value. If the value is unchanged, only the scopes and comment are updated.
 async fn set_value(
     core: Arc<Core>,
     call: Call,
     message: v1::SetValueRequest,
 ) -> Result<v1::SetValueReply, PublicError> {
-    let value = Zeroizing::new(message.value);
-    parse::value("value", &value)?;
-    let target: SecretTarget = parse_required("secret", message.secret)?;
-    let own_plan = message.plan.map(parse_plan).transpose()?;
-    let has_stages = own_plan.as_ref().is_some_and(|plan| !plan.stages.is_empty());
-    let stage = match v1::Stage::try_from(message.stage) {
-        Ok(v1::Stage::Unspecified | v1::Stage::Current) if !has_stages => Stage::Current,
-        Ok(v1::Stage::Planned) if has_stages => Stage::Current,
-        Ok(v1::Stage::Candidate) if own_plan.is_none() => Stage::Candidate,
-        Ok(_) => {
-            return Err(FieldError::new(
-                "stage",
-                "does not match the plan: STAGE_PLANNED and a plan with stages must be used together",
-            )
-            .into());
-        }
-        Err(_) => {
-            return Err(FieldError::malformed("stage", format_args!("unknown stage number {}", message.stage)).into());
-        }
-    };
-    let expect = message.expect_version.map(Version::new);
-    let scopes = message.scopes.map(|list| parse::scopes("scopes", &list.scopes)).transpose()?;
-    let comment: Option<Comment> = message.comment.map(|text| parse::name("comment", text)).transpose()?;
-    let other_edits = SecretEdit::from_fields(scopes, comment.as_ref());
-    let _turn = legacy::secret_edits::wait_for_turn(&core, &call, &other_edits).await?;
-    let find = |state: &State, caller: &Caller| {
-        let found = changeable_secret(state, caller, &target)?;
-        // During a rollout, `apply` alone judges the expected version.
-        let is_staged = state.staged(found.id).map_err(corrupt)?.is_some();
-        let is_expected = matches!(stage, Stage::Current)
-            && (is_staged || expect.is_none_or(|expect| expect == found.record.current));
-        let same_as = if is_expected {
-            find_same_version(&core, state, caller, &found.store, (found.id, &found.record), &value)
+    let write = ValueWrite::parse(message)?;
+    let _permit = legacy::secret_edits::acquire_scope_edit_permit(&core, &call, &write.metadata_edits).await?;
+
+    let find = |state: &State, caller: &Caller| write.find_target(&core, state, caller);
+    let plan = |state: &State, writer: Principal, target: &ValueTarget| write.plan(&core, state, writer, target);
+    // Only the newest state can prove that the value is unchanged: this write may have to replace a newer value.
+    let needs_newest = |target: &ValueTarget| target.same_as.is_some();
+    let (target, reply) = commit_confirmed(&core, &call, find, needs_newest, plan).await?;
+
+    write.build_response(&core, &call, target, &reply)
+}
+
+/// A parsed request to set a value. The plaintext is wiped on drop.
+struct ValueWrite {
+    value: Zeroizing<Vec<u8>>,
+    secret: SecretTarget,
+    /// Overrides the store's default plan.
+    rollout_plan: Option<RolloutPlan>,
+    stage: Stage,
+    /// The version that must be current, for a check-and-set.
+    expect: Option<Version>,
+    scopes: Option<SecretScopes>,
+    comment: Option<Comment>,
+    /// `scopes` and `comment` as a list of edits.
+    metadata_edits: Vec<SecretEdit>,
+}
+
+/// The secret that a [`ValueWrite`] changes.
+struct ValueTarget {
+    secret: ResolvedSecret,
+    /// The version that already has the new value, if any.
+    same_as: Option<Version>,
+}
+
+impl ValueWrite {
+    fn parse(message: v1::SetValueRequest) -> Result<Self, PublicError> {
+        let value = Zeroizing::new(message.value);
+        parse::value("value", &value)?;
+        let secret: SecretTarget = parse_required("secret", message.secret)?;
+
+        let rollout_plan = message.plan.map(parse_plan).transpose()?;
+        let stage = parse_stage(message.stage, rollout_plan.as_ref())?;
+        let expect = message.expect_version.map(Version::new);
+
+        let scopes = message.scopes.map(|list| parse::scopes("scopes", &list.scopes)).transpose()?;
+        let comment: Option<Comment> = message.comment.map(|text| parse::name("comment", text)).transpose()?;
+        let metadata_edits = SecretEdit::from_fields(scopes, comment.as_ref());
+
+        Ok(Self { value, secret, rollout_plan, stage, expect, scopes, comment, metadata_edits })
+    }
+
+    /// Resolves the secret, authorizes the caller, and checks whether the value is unchanged.
+    fn find_target(&self, core: &Core, state: &State, caller: &Caller) -> Result<ValueTarget, PublicError> {
+        let secret = find_writable_secret(state, caller, &self.secret)?;
+
+        // During a rollout, only `apply` checks the expected version.
+        let is_staged = state.staged(secret.id).map_err(corrupt)?.is_some();
+        let is_expected = is_staged || self.expect.is_none_or(|expect| expect == secret.record.current);
+
+        let same_as = if self.stage == Stage::Current && is_expected {
+            find_same_version(core, state, caller, &secret.store, secret.id, &secret.record, &self.value)
         } else {
             None
         };
-        Ok((found, same_as))
-    };
-    let plan = |state: &State, writer: Principal, (found, same_as): &(ResolvedSecret, Option<Version>)| {
-        // An edit's stored outcome could name the version of a write that got in between, so `apply` must compare the
-        // versions there.
+        Ok(ValueTarget { secret, same_as })
+    }
+
+    /// Seals the value and builds the command.
+    fn plan(
+        &self,
+        core: &Core,
+        state: &State,
+        writer: Principal,
+        target: &ValueTarget,
+    ) -> Result<CommandBody, PublicError> {
+        let found = &target.secret;
+        let same_as = target.same_as;
+
+        // An unchanged value needs only a metadata edit, with two exceptions:
+        // - During a rollout, some edges serve another value, so the write must stop the rollout.
+        // - An edit's stored outcome could name the version of a concurrent write. So if outcomes are stored, `apply`
+        //   must compare the versions.
         let stores_outcomes = state.supports(Feature::RequestOutcomes).map_err(corrupt)?;
-        // Even the value that the secret has already ends a rollout, because some edges serve another one.
-        if *same_as == Some(found.record.current)
+        if same_as == Some(found.record.current)
             && state.staged(found.id).map_err(corrupt)?.is_none()
             && !stores_outcomes
         {
-            return edits::make_command(state, found, &other_edits);
+            return edits::make_command(state, found, &self.metadata_edits);
         }
+
         let account = found.store.account;
         let store = found.store.id;
         let secret = found.id;
-        let comment = comment.clone();
-        let scopes = scopes.map(|scopes| scopes_for_level(state, scopes)).transpose()?;
-        let key = SealingKey::for_store(&core, state, account, store, 1)?;
-        let value = key.seal(
-            &core,
-            (store, secret, &found.record.name),
-            value_ids::generate(&core, state, secret, writer),
-            &value,
-        )?;
-        // Below the level of rollouts, every value is current at once.
+        let Self { expect, stage, .. } = *self;
+        let comment = self.comment.clone();
+        let scopes = self.scopes.map(|scopes| scopes_for_level(state, scopes)).transpose()?;
+
+        // Seal the value under the account's data key.
+        let key = SealingKey::for_store(core, state, account, store, 1)?;
+        let value_id = value_ids::generate(core, state, secret, writer);
+        let value = key.seal(core, (store, secret, &found.record.name), value_id, &self.value)?;
+
+        // At feature levels without rollouts, every value becomes current at once, so an empty plan is redundant.
         let has_rollouts = state.supports(Feature::Rollouts).map_err(corrupt)?;
-        let own_plan = own_plan.as_ref().filter(|_| has_stages || has_rollouts);
-        if same_as.is_some() || own_plan.is_some() {
-            let new = NewValue { secret, value, same_as: *same_as, expect, scopes, comment };
-            return Ok(together::make_command(&found.store, vec![new], Vec::new(), key.new_dek, own_plan));
+        let rollout_plan = self.rollout_plan.as_ref().filter(|plan| has_rollouts || !plan.stages.is_empty());
+
+        // Only the multi-value commands can carry a plan or `same_as`.
+        if same_as.is_some() || rollout_plan.is_some() {
+            let new = NewValue { secret, value, same_as, expect, scopes, comment };
+            return Ok(together::make_command(&found.store, vec![new], Vec::new(), key.new_dek, rollout_plan));
         }
         Ok(CommandBody::SetValue {
             account,
@@ -307,29 +357,60 @@ async fn set_value(
             comment,
             new_dek: key.new_dek,
         })
-    };
-    // Only the newest state can show that the value is the same: this write may have to replace a newer one.
-    let (found, reply) = commit_confirmed(&core, &call, find, |(_, same_as)| same_as.is_some(), plan).await?;
-    let (found, same_as) = found.map(|(secret, same_as)| ((secret.store.id, secret.id), same_as)).unzip();
-    let rollout = if let ReplyBody::RolloutStarted { rollout, .. } = reply.body { Some(rollout) } else { None };
-    let written = match &reply.body {
-        ReplyBody::ValueSet { version } => Some(*version),
-        ReplyBody::ValuesSet { values, .. } | ReplyBody::RolloutStarted { values, .. } => {
-            Some(values.first().ok_or_else(unexpected)?.1)
-        }
-        // The secret already had this value, so there is no new version.
-        ReplyBody::SecretEdited => None,
-        _ => return Err(unexpected()),
-    };
-    let current = written.or(same_as.flatten()).filter(|_| stage == Stage::Current && rollout.is_none());
-    let secret = outcome::show_secret(&core, &call, &reply, found, current)?;
-    let version =
-        written.map(Version::get).or(secret.as_ref().map(|secret| secret.current_version)).unwrap_or_default();
-    Ok(v1::SetValueReply { secret, version, receipt: Some(reply.position.into()), rollout: rollout.map(Into::into) })
+    }
+
+    fn build_response(
+        &self,
+        core: &Core,
+        call: &Call,
+        target: Option<ValueTarget>,
+        reply: &Reply,
+    ) -> Result<v1::SetValueReply, PublicError> {
+        let same_as = target.as_ref().and_then(|target| target.same_as);
+        let found = target.map(|target| (target.secret.store.id, target.secret.id));
+
+        let rollout = if let ReplyBody::RolloutStarted { rollout, .. } = reply.body { Some(rollout) } else { None };
+        let written = match &reply.body {
+            ReplyBody::ValueSet { version } => Some(*version),
+            ReplyBody::ValuesSet { values, .. } | ReplyBody::RolloutStarted { values, .. } => {
+                Some(values.first().ok_or_else(unexpected)?.1)
+            }
+            // The secret already had this value, so there is no new version.
+            ReplyBody::SecretEdited => None,
+            _ => return Err(unexpected()),
+        };
+
+        // A candidate, or a value that is being rolled out, is not current yet.
+        let current = if self.stage == Stage::Current && rollout.is_none() { written.or(same_as) } else { None };
+        let secret = outcome::show_secret(core, call, reply, found, current)?;
+        let version =
+            written.map(Version::get).or(secret.as_ref().map(|secret| secret.current_version)).unwrap_or_default();
+        Ok(v1::SetValueReply {
+            secret,
+            version,
+            receipt: Some(reply.position.into()),
+            rollout: rollout.map(Into::into),
+        })
+    }
 }
 
-/// Finds this value in the secret's current version, or in the candidate of its rollout. The value is not written again
-/// then. Otherwise a job that sets the same value every night would push out the versions that a rollback needs.
+/// Parses a request's stage, and checks that it is consistent with the request's rollout plan.
+fn parse_stage(number: i32, plan: Option<&RolloutPlan>) -> Result<Stage, FieldError> {
+    let has_stages = plan.is_some_and(|plan| !plan.stages.is_empty());
+    match v1::Stage::try_from(number) {
+        Ok(v1::Stage::Unspecified | v1::Stage::Current) if !has_stages => Ok(Stage::Current),
+        Ok(v1::Stage::Planned) if has_stages => Ok(Stage::Current),
+        Ok(v1::Stage::Candidate) if plan.is_none() => Ok(Stage::Candidate),
+        Ok(_) => Err(FieldError::new(
+            "stage",
+            "does not match the plan: STAGE_PLANNED and a plan with stages must be used together",
+        )),
+        Err(_) => Err(FieldError::malformed("stage", format_args!("unknown stage number {number}"))),
+    }
+}
+
+/// Returns the current version or the rollout candidate if it already has this value, so that no new version is
+/// written. Otherwise a job that sets the same value every night would evict the versions that a rollback needs.
 ///
 /// A caller who may write but not read could use this to guess a value. So values are compared only for callers who
 /// wrote the stored one, or who could read it by binding it to a consumer of their own.
@@ -338,27 +419,30 @@ fn find_same_version(
     state: &State,
     caller: &Caller,
     store: &ResolvedStore,
-    (id, record): (SecretId, &SecretRecord),
+    id: SecretId,
+    record: &SecretRecord,
     value: &[u8],
 ) -> Option<Version> {
     // The write is not redundant while a worker runs with another version.
-    if state
-        .list_pinned_values(store.id, id, |version| core.runners.is_running(version))
-        .ok()?
-        .iter()
-        .any(|pinned| *pinned != record.current)
-    {
+    let pinned = state.list_pinned_values(store.id, id, |version| core.runners.is_running(version)).ok()?;
+    if pinned.iter().any(|version| *version != record.current) {
         return None;
     }
-    let staged = record.candidate.filter(|_| state.staged(id).is_ok_and(|staged| staged.is_some()));
+
+    let is_staged = record.candidate.is_some() && state.staged(id).is_ok_and(|staged| staged.is_some());
+    let staged = if is_staged { record.candidate } else { None };
+
     let may_read = || {
         caller.may(CommandKind::Bind.right(), store.reach())
             && caller.may(CommandKind::CreateConsumerToken.right(), GrantScope::Account(store.account))
     };
     let has_value = |stored: ValueId| {
-        (value_ids::is_written_by(state, stored, id, caller.principal()) || may_read() || state.is_plain(id))
-            && keys::open_value(core, state, id, record, stored).is_ok_and(|held| held.expose() == value)
+        let may_compare =
+            value_ids::is_written_by(state, stored, id, caller.principal()) || may_read() || state.is_plain(id);
+        may_compare
+            && keys::open_value(core, state, id, record, stored).is_ok_and(|plaintext| plaintext.expose() == value)
     };
+
     std::iter::once(record.current)
         .chain(staged)
         .find(|version| record.version(*version).is_some_and(|entry| has_value(entry.value_id)))
@@ -378,11 +462,13 @@ async fn list(
     let target: StoreTarget = parse_required("store", message.store)?;
     let (after, size) = parse_page(message.page)?;
     let v1::SecretFilter { search, unused_for_ms } = message.filter.clone().unwrap_or_default();
+
     let (state, store) =
         core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     let search = Search::new(&search);
     let unused = unused_for_ms.map(|ms| UnusedSince::new(&state, core.now(), ms)).transpose()?;
     core.refresh_receipts(state.position()).await;
+
     let reads_one_page = search.matches_all() && unused.is_none();
     let list = move || {
         let keep = |id, record: &SecretRecord| {
@@ -396,7 +482,7 @@ async fn list(
             filter: message.filter,
         })
     };
-    if reads_one_page { list() } else { lists::run_aside(list).await }
+    if reads_one_page { list() } else { lists::run_scan(list).await }
 }
 
 pub(crate) static SHOW: Operation<v1::ShowSecretRequest, v1::Secret> =
@@ -428,7 +514,7 @@ async fn versions(
 pub(crate) static READERS: Operation<v1::ListReadersRequest, v1::ListReadersReply> =
     Operation::read("secrets.readers", Need::Of(Right::ReadMetadata), &readers);
 
-/// Lists who read the secret lately.
+/// Lists the secret's recent readers.
 async fn readers(
     core: Arc<Core>,
     call: Call,
@@ -437,6 +523,7 @@ async fn readers(
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let secret = resolve::secret(state, caller, &target)?;
+
     let readers = state.readers(secret.store.id, secret.id).map_err(corrupt)?;
     let readers = readers.iter().map(|reader| show::reader(state, reader)).collect::<Result<_, _>>()?;
     Ok(v1::ListReadersReply { readers, since_ms: state.readers_since().map_err(corrupt)?.map_or(0, UnixMillis::get) })
@@ -445,7 +532,7 @@ async fn readers(
 pub(crate) static DELETE: Operation<v1::DeleteSecretsRequest, v1::DeleteSecretsReply> =
     Operation::change("secrets.delete", Need::Of(CommandKind::DeleteSecrets.right()), &delete);
 
-/// Deletes secrets: all of them, or none.
+/// Deletes secrets atomically.
 async fn delete(
     core: Arc<Core>,
     call: Call,
@@ -453,13 +540,15 @@ async fn delete(
 ) -> Result<v1::DeleteSecretsReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     check_count("secrets", message.secrets.len(), "is empty: specify the secrets to delete")?;
-    let secrets = parse_each(message.secrets)?;
+    let secrets = parse_secret_refs(message.secrets)?;
+
     let plan = |state: &State, caller: &Caller| {
-        let store = changeable_store(state, caller, &target)?;
+        let store = find_writable_store(state, caller, &target)?;
         let secrets =
             secrets.iter().map(|secret| resolve::id_in_store(state, &store, secret)).collect::<Result<_, _>>()?;
         Ok(CommandBody::DeleteSecrets { account: store.account, store: store.id, secrets, force: message.force })
     };
+
     let (_, reply) = commit_command(&core, &call, plan).await?;
     Ok(v1::DeleteSecretsReply { receipt: Some(reply.position.into()) })
 }
@@ -482,8 +571,8 @@ async fn delete_as_previewed(
 }
 
 /// Parses a list of secrets, each named by its id or name.
-pub(super) fn parse_each(secrets: Vec<String>) -> Result<Vec<IdOrName<SecretId, SecretName>>, FieldError> {
-    secrets.into_iter().enumerate().map(|(place, text)| IdOrName::parse(&format!("secrets[{place}]"), text)).collect()
+pub(super) fn parse_secret_refs(secrets: Vec<String>) -> Result<Vec<IdOrName<SecretId, SecretName>>, FieldError> {
+    secrets.into_iter().enumerate().map(|(index, text)| IdOrName::parse(&format!("secrets[{index}]"), text)).collect()
 }
 
 pub(crate) static MOVE_POINTER: Operation<v1::MovePointerRequest, v1::MovePointerReply> =
@@ -506,7 +595,8 @@ async fn move_pointer(
             return Err(FieldError::malformed("move", format_args!("unknown move number {}", message.r#move)).into());
         }
     };
-    let find = |state: &State, caller: &Caller| changeable_secret(state, caller, &target);
+
+    let find = |state: &State, caller: &Caller| find_writable_secret(state, caller, &target);
     let plan = |_: &State, _: Principal, secret: &ResolvedSecret| {
         let account = secret.store.account;
         let store = secret.store.id;
@@ -514,6 +604,7 @@ async fn move_pointer(
     };
     let (secret, reply) = commit(&core, &call, find, plan).await?;
     let ReplyBody::PointersMoved { current, .. } = reply.body else { return Err(unexpected()) };
+
     let secret =
         outcome::show_secret(&core, &call, &reply, secret.map(|secret| (secret.store.id, secret.id)), Some(current))?;
     Ok(v1::MovePointerReply { secret, receipt: Some(reply.position.into()) })

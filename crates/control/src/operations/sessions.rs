@@ -1,8 +1,8 @@
-//! Signs people in to the dashboard, and out again. The admission layer turns a session into its token, so other
-//! operations know nothing of sessions.
+//! Dashboard sign-in and sign-out. The admission layer maps a session to its token, so other operations need not handle
+//! sessions.
 //!
-//! These changes have no request id. A code or a session is shown only once, so a repeated request could not get its
-//! first answer.
+//! These writes have no request id. A code or a session is revealed only once, so the first response could not be
+//! replayed to a retry.
 
 use std::sync::Arc;
 
@@ -32,6 +32,7 @@ async fn create_code(
         return Err(PublicError::new(ErrorKind::Denied, "a session cannot start another one: sign in with a token"));
     }
     call.count_change(&core)?;
+
     let code = SignInCode::generate(&*core.entropy);
     let body = CommandBody::CreateSignInCode { code: code.hash() };
     let principal = core
@@ -40,6 +41,7 @@ async fn create_code(
     let ReplyBody::SignInCodeCreated { expires } = core.propose(&call, principal, body).await?.body else {
         return Err(unexpected());
     };
+
     let code = code.text();
     let url = core.dashboard.get().map(|origin| format!("{origin}/sign-in#{}", code.expose())).unwrap_or_default();
     Ok(v1::SignInCode { code: code.expose().to_owned(), expires_ms: expires.get(), url })
@@ -59,11 +61,14 @@ async fn start(
             "only the dashboard starts sessions: open the link in a browser",
         ));
     }
+
     let code = SignInCode::parse(message.code.trim()).ok().map(|code| code.hash());
-    let (Some(token), Some(code)) = (find_token_of_code(&core, &call, code).await?, code) else {
+    let token = find_token_of_code(&core, &call, code).await?;
+    let Some((token, code)) = token.zip(code) else {
         metrics::counter!("cinnabar_control_failed_logins_total").increment(1);
         return Err(from_rejection(Reason::SignInCodeInvalid.into()));
     };
+
     let session = SessionToken::generate(&*core.entropy);
     let reply = core
         .propose(&call, Principal::Operator { token }, CommandBody::StartSession { code, session: session.hash() })
@@ -72,8 +77,8 @@ async fn start(
     Ok(v1::StartedSession { session: session.text().expose().to_owned(), expires_ms: expires.get() })
 }
 
-/// Finds the token that has asked for a code. An unknown code is treated like an unknown token: it counts against the
-/// limit of its address, and the node catches up, because another node may have made it a moment ago. It never reaches
+/// Finds the token that requested a sign-in code. An unknown code is treated like an unknown token: it counts against
+/// the client address's rate limit, and the node catches up, in case another node has just created it. It never reaches
 /// the log.
 async fn find_token_of_code(core: &Core, call: &Call, code: Option<[u8; 32]>) -> Result<Option<[u8; 32]>, PublicError> {
     let find = |state: &State| {
@@ -82,9 +87,10 @@ async fn find_token_of_code(core: &Core, call: &Call, code: Option<[u8; 32]>) ->
     if let Some(token) = find(&core.consensus.local_state())? {
         return Ok(Some(token));
     }
+
     core.limits.count_unknown_token(call.address)?;
     match code.and_then(|_| core.limits.place_to_ask()) {
-        Some(_place) => find(&core.newest_state().await?),
+        Some(_permit) => find(&core.newest_state().await?),
         None => Ok(None),
     }
 }
@@ -92,7 +98,7 @@ async fn find_token_of_code(core: &Core, call: &Call, code: Option<[u8; 32]>) ->
 pub(crate) static END: Operation<v1::EndSessionRequest, v1::EndSessionReply> =
     Operation::repeatable_change("sessions.end", Need::Known, &end);
 
-/// This counts in no rate limit: signing out must always work, and a session can do it only once.
+/// Exempt from rate limits: signing out must always work, and a session can do it only once.
 async fn end(core: Arc<Core>, call: Call, _: v1::EndSessionRequest) -> Result<v1::EndSessionReply, PublicError> {
     let Some(session) = call.session() else {
         return Err(PublicError::new(ErrorKind::Precondition, "this request has no session to sign out of"));

@@ -1,4 +1,4 @@
-//! Converts records to the messages that show them. No message here has a field for a value.
+//! Converts state records to API messages. None of these messages has a field for a secret value.
 
 use state::{
     DeletedStore, Reminder, State,
@@ -53,7 +53,7 @@ pub(crate) fn store(id: StoreId, record: &StoreRecord) -> v1::Store {
     }
 }
 
-/// Shows a deleted store that can be brought back.
+/// Shows a deleted store that can still be restored.
 pub(crate) fn deleted_store(state: &State, id: StoreId, found: &DeletedStore) -> Result<v1::Store, PublicError> {
     Ok(v1::Store {
         domain: state.domain_of_store(id).map_err(corrupt)?.to_string(),
@@ -64,11 +64,11 @@ pub(crate) fn deleted_store(state: &State, id: StoreId, found: &DeletedStore) ->
     })
 }
 
-/// Shows a secret's metadata and its status. The status is pending until every edge of its key domain that was seen
-/// lately holds the newest change.
+/// Shows a secret's metadata and status. The status is pending until every recently seen edge in its key domain has the
+/// newest change.
 ///
-/// `live` is the position that all these edges hold. `written` is the position of a change that was made just now,
-/// because `core.recent` may not know it yet.
+/// `live` is the position that all those edges have reached. `written` is the position of a write that has just
+/// committed, which `core.recent` may not include yet.
 pub(crate) fn secret(
     core: &Core,
     state: &State,
@@ -78,17 +78,22 @@ pub(crate) fn secret(
     written: Position,
 ) -> Result<v1::Secret, PublicError> {
     let store = state.store_even_deleting(record.store).map_err(corrupt)?;
-    let status = match is_active(core, state, id, live, written) {
-        _ if record.deleting => v1::SecretStatus::Deleted,
-        true => v1::SecretStatus::Active,
-        false => v1::SecretStatus::Pending,
+    let is_active = is_active(core, state, id, live, written);
+    let status = if record.deleting {
+        v1::SecretStatus::Deleted
+    } else if is_active {
+        v1::SecretStatus::Active
+    } else {
+        v1::SecretStatus::Pending
     };
+
     let reminder = state.reminder(record.store, id).map_err(corrupt)?;
     let due = reminder.as_ref().and_then(|record| record.due());
+
     Ok(v1::Secret {
         rollout: name_rollout_state(state, id, record).map_err(corrupt)?.to_owned(),
         status: status.into(),
-        changed: (!record.deleting).then(|| core.recent.changed_at(id).max(written).into()),
+        changed: if record.deleting { None } else { Some(core.recent.changed_at(id).max(written).into()) },
         last_read_ms: state
             .readers(record.store, id)
             .map_err(corrupt)?
@@ -119,7 +124,8 @@ fn common_fields(
     store: Option<StoreRecord>,
     reminder: Reminder,
 ) -> Result<v1::Secret, PublicError> {
-    let staged = record.candidate.and_then(|_| state.staged(id).transpose()).transpose().map_err(corrupt)?;
+    let staged = if record.candidate.is_some() { state.staged(id).map_err(corrupt)? } else { None };
+
     Ok(v1::Secret {
         id: id.to_string(),
         store_id: record.store.to_string(),
@@ -143,7 +149,7 @@ fn common_fields(
     })
 }
 
-/// Shows a deleted secret that can be brought back.
+/// Shows a deleted secret that can still be restored.
 pub(crate) fn deleted(state: &State, id: SecretId, record: &DeletedRecord) -> Result<v1::Secret, PublicError> {
     let store = state.store(record.secret.store).map_err(corrupt)?;
     Ok(v1::Secret {
@@ -171,8 +177,7 @@ pub(crate) fn secret_now(
     secret(core, state, id, record, live, Position::default())
 }
 
-/// Shows a secret as it is after a write. If it is gone by now, the write was still done, and the secret is shown as
-/// deleted.
+/// Shows a secret after a write. If it has been deleted since, the write still succeeded, and it is shown as deleted.
 pub(crate) fn secret_after(
     core: &Core,
     store: StoreId,
@@ -181,27 +186,31 @@ pub(crate) fn secret_after(
 ) -> Result<v1::Secret, PublicError> {
     let state = core.consensus.local_state();
     let Some(record) = state.secret_even_deleting(store, id).map_err(corrupt)? else {
-        if let Some(record) = state.deleted_secret(store, id).map_err(corrupt)?.filter(|_| state.position() >= written)
-        {
-            return deleted(&state, id, &record);
-        }
-        // The leader has applied the write, but this node may not have when the caller's time was over. The secret is
-        // not deleted then.
-        let status = if state.position() < written { v1::SecretStatus::Pending } else { v1::SecretStatus::Deleted };
-        return Ok(v1::Secret {
-            id: id.to_string(),
-            store_id: store.to_string(),
-            status: status.into(),
-            ..Default::default()
-        });
+        return absent_secret(&state, store, id, written);
     };
-    let live =
-        core.live_since(&state, core.recent.changed_at(id).max(written), find_counted_domain(&state, store).as_ref());
+
+    let changed_at = core.recent.changed_at(id).max(written);
+    let live = core.live_since(&state, changed_at, find_counted_domain(&state, store).as_ref());
     secret(core, &state, id, &record, live, written)
 }
 
-/// Shows a secret as it is after it got this version. A request that comes again must name its own version, and no
-/// later one.
+/// Shows a secret that was written at `written`, but is not among the live secrets in `state`.
+fn absent_secret(state: &State, store: StoreId, id: SecretId, written: Position) -> Result<v1::Secret, PublicError> {
+    let is_applied = state.position() >= written;
+    if let Some(record) = state.deleted_secret(store, id).map_err(corrupt)?
+        && is_applied
+    {
+        return deleted(state, id, &record);
+    }
+
+    // The leader has applied the write, but this node may not have by the caller's deadline. The secret is then
+    // pending, not deleted.
+    let status = if is_applied { v1::SecretStatus::Deleted } else { v1::SecretStatus::Pending };
+    Ok(v1::Secret { id: id.to_string(), store_id: store.to_string(), status: status.into(), ..Default::default() })
+}
+
+/// Shows a secret with `version` as its current version. A retry must return the version that it wrote, not a later
+/// one.
 pub(crate) fn secret_at_version(
     core: &Core,
     store: StoreId,
@@ -213,14 +222,15 @@ pub(crate) fn secret_at_version(
     if shown.current_version == version.get() {
         return Ok(shown);
     }
+
     let record = core.consensus.local_state().secret_even_deleting(store, id).map_err(corrupt)?;
     let entry = record.as_ref().and_then(|record| record.version(version));
     let (tag, modified_ms) = entry.map_or((0, shown.modified_ms), |entry| (entry.value_id.tag(), entry.created.get()));
     Ok(v1::Secret { current_version: version.get(), tag, modified_ms, ..shown })
 }
 
-/// Shows a secret that was just created. If this node has not applied that yet, the response is made from the request.
-/// Otherwise clients that manage resources, such as Terraform, would take the empty fields for the secret's.
+/// Shows a secret that was just created. If this node has not applied the write yet, the response is built from the
+/// request. Otherwise clients such as Terraform would record empty fields as the secret's state.
 pub(crate) fn created(
     core: &Core,
     store: StoreId,
@@ -231,8 +241,9 @@ pub(crate) fn created(
     if state.position() >= written {
         return secret_at_version(core, store, new.id, written, Version::new(1));
     }
-    let of_store = state.store_scopes(store).map_err(corrupt)?.unwrap_or(ScopeSet::WORKERS);
-    Ok(v1::Secret { changed: Some(written.into()), ..new.requested(store, of_store, core.now()) })
+
+    let store_scopes = state.store_scopes(store).map_err(corrupt)?.unwrap_or(ScopeSet::WORKERS);
+    Ok(v1::Secret { changed: Some(written.into()), ..new.to_message(store, store_scopes, core.now()) })
 }
 
 /// A secret as its request described it.
@@ -244,12 +255,12 @@ pub(crate) struct RequestedSecret<'a> {
 }
 
 impl RequestedSecret<'_> {
-    fn requested(&self, store: StoreId, of_store: ScopeSet, now: UnixMillis) -> v1::Secret {
+    fn to_message(&self, store: StoreId, store_scopes: ScopeSet, now: UnixMillis) -> v1::Secret {
         v1::Secret {
             id: self.id.to_string(),
             store_id: store.to_string(),
             name: self.name.to_string(),
-            scopes: scope_names(self.scopes.within(of_store)),
+            scopes: scope_names(self.scopes.within(store_scopes)),
             scopes_of_store: self.scopes == SecretScopes::OfStore,
             comment: self.comment.as_str().to_owned(),
             created_ms: now.get(),
@@ -268,7 +279,7 @@ pub(crate) fn versions(
     record: &SecretRecord,
 ) -> Result<Vec<v1::SecretVersion>, PublicError> {
     let authors = state.authors(id).map_err(corrupt)?;
-    let one = |entry: &state::record::VersionEntry| {
+    let show_version = |entry: &state::record::VersionEntry| {
         Ok(v1::SecretVersion {
             version: entry.version.get(),
             created_ms: entry.created.get(),
@@ -283,21 +294,22 @@ pub(crate) fn versions(
                 .map_or(0, |dropped| dropped.until.get()),
         })
     };
-    record.versions.iter().rev().map(one).collect()
+
+    record.versions.iter().rev().map(show_version).collect()
 }
 
-/// Shows a consumer that read a secret lately.
+/// Shows a consumer that read a secret recently.
 pub(crate) fn reader(state: &State, reader: &ReaderRecord) -> Result<v1::SecretReader, PublicError> {
     let name = |node: &NodeId| {
-        Ok(state
-            .node_even_former(*node)
-            .map_err(corrupt)?
-            .map_or_else(|| node.to_string(), |record| record.name.to_string()))
+        let record = state.node_even_former(*node).map_err(corrupt)?;
+        Ok(record.map_or_else(|| node.to_string(), |record| record.name.to_string()))
     };
-    // An edge that has joined again has a new number, but may have the same name.
+
+    // An edge that has rejoined has a new id, but may have the same name.
     let mut nodes: Vec<String> = reader.nodes.iter().map(name).collect::<Result<_, PublicError>>()?;
-    let mut named = std::collections::BTreeSet::new();
-    nodes.retain(|name| named.insert(name.clone()));
+    let mut seen = std::collections::BTreeSet::new();
+    nodes.retain(|name| seen.insert(name.clone()));
+
     Ok(v1::SecretReader {
         consumer_kind: v1::ConsumerKind::from(reader.kind).into(),
         consumer_name: reader.name.to_string(),
@@ -324,13 +336,14 @@ pub(crate) fn binding(
 ) -> Result<v1::Binding, PublicError> {
     let store_id = record.target.store();
     let store = state.store(store_id).map_err(corrupt)?;
-    let (secret_id, secret_name, gone) = match &record.target {
+    let (secret_id, secret_name, is_deleted) = match &record.target {
         BindingTarget::Secret { secret, name, .. } => {
             let found = state.secret(store_id, *secret).map_err(corrupt)?;
             (secret.to_string(), name.to_string(), found.is_none())
         }
         BindingTarget::Store { .. } => (String::new(), String::new(), store.is_none()),
     };
+
     Ok(v1::Binding {
         account_id: consumer.account.to_string(),
         consumer_kind: v1::ConsumerKind::from(consumer.kind).into(),
@@ -341,7 +354,7 @@ pub(crate) fn binding(
         secret_id,
         secret_name,
         created_ms: record.created.get(),
-        target_deleted: gone,
+        target_deleted: is_deleted,
         exclusion: None,
     })
 }
@@ -351,19 +364,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secret_that_is_not_applied_yet_is_shown_as_it_was_requested() {
+    fn unapplied_secret_is_shown_as_requested() {
         let name = "DB".parse().unwrap();
         let comment = Comment::new("of the shop").unwrap();
         let new =
             |scopes| RequestedSecret { id: SecretId::from_bytes([1; 16]), name: &name, scopes, comment: &comment };
         let store = StoreId::from_bytes([2; 16]);
-        let shown = new(SecretScopes::OfStore).requested(store, ScopeSet::WORKERS, UnixMillis::new(7));
+
+        let shown = new(SecretScopes::OfStore).to_message(store, ScopeSet::WORKERS, UnixMillis::new(7));
         assert_eq!(
             (shown.name.as_str(), shown.comment.as_str(), &shown.scopes[..]),
             ("DB", "of the shop", &["workers".to_owned()][..])
         );
         assert_eq!((shown.created_ms, shown.modified_ms, shown.current_version), (7, 7, 1));
-        let shown = new(SecretScopes::Own(ScopeSet::default())).requested(store, ScopeSet::WORKERS, UnixMillis::new(7));
+
+        let shown =
+            new(SecretScopes::Own(ScopeSet::default())).to_message(store, ScopeSet::WORKERS, UnixMillis::new(7));
         assert!(!shown.scopes.contains(&"workers".to_owned()));
     }
 }

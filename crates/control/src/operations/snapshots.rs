@@ -1,14 +1,14 @@
-//! Makes a backup on request, and streams it to the caller while it is being sealed.
+//! Creates a backup on request, and streams it to the caller while encrypting it.
 
 use std::{sync::Arc, time::Duration};
 
 use backup::BackupError;
-use state::{GrantScope, Right};
+use state::{GrantScope, Right, State};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use types::LogIndex;
-use wire::{ErrorKind, PublicError, v1};
+use wire::{ErrorKind, PublicError, v1, v1::save_snapshot_reply::Part};
 
 use super::send_part;
 use crate::{
@@ -22,24 +22,23 @@ use crate::{
     node::snapshots::{draft_backup, note_saved},
 };
 
-/// This many backups can be made at the same time. Each holds a whole state in memory, and keeps one core busy while it
-/// is sealed.
+/// The limit on concurrent backups. Each holds a whole state in memory, and uses one CPU core for encryption.
 pub(crate) const SAVES_MAX: usize = 2;
-/// This many parts wait for a slow receiver. They take half a MiB.
-const PARTS_WAITING: usize = 2;
+/// How many parts are buffered for a slow receiver: half a MiB in total.
+const QUEUED_PARTS_MAX: usize = 2;
 
 pub(crate) type Parts = ReceiverStream<Result<v1::SaveSnapshotReply, Status>>;
 
 pub(crate) static SAVE: Operation<v1::SaveSnapshotRequest, Parts> =
     Operation::read("snapshots.save", Need::Everywhere(Right::SaveSnapshots), &save);
 
-/// Begins to save the state, and returns the stream of its backup. The work ends with the next part if the receiver
-/// goes away, or if the caller's token is revoked, expires or loses the right to save snapshots, however slowly the
-/// parts are read.
+/// Starts a backup and returns its stream. However slowly the stream is read, it stops at the next part if the receiver
+/// disconnects, or if the caller's token is revoked, expires or loses the permission to save backups.
 async fn save(core: Arc<Core>, call: Call, message: v1::SaveSnapshotRequest) -> Result<Parts, PublicError> {
     // A backup must contain everything that was acknowledged before the request, so it needs the newest state.
     let (caller, state) = core.require_everywhere(&call).await?;
-    // Log this before the transfer starts: a caller who receives only a part of the state matters, too.
+
+    // Log before the transfer starts, so that a partial download is recorded too.
     tracing::info!(
         principal = caller.name(),
         peer = call.origin.peer,
@@ -47,70 +46,83 @@ async fn save(core: Arc<Core>, call: Call, message: v1::SaveSnapshotRequest) -> 
         position = %state.position(),
         "saving a backup"
     );
+
     let busy = "this node has reached its limit of concurrent backups: try again later";
-    let place = acquire_permit(&core.saves, busy, Duration::from_secs(1))?;
-    let label = call.origin.request.clone();
-    let (send, receive) = mpsc::channel(PARTS_WAITING);
+    let permit = acquire_permit(&core.saves, busy, Duration::from_secs(1))?;
+
+    let request_id = call.origin.request.clone();
+    let (sender, receiver) = mpsc::channel(QUEUED_PARTS_MAX);
     tokio::task::spawn_blocking(move || {
-        let _place = place;
-        let part = |part| v1::SaveSnapshotReply { part: Some(part) };
-        let gone = || BackupError::Io { operation: "send", source: std::io::ErrorKind::BrokenPipe.into() };
-        let stands = || {
-            let known = Caller::identify(&core.consensus.local_state(), &call, core.now());
-            let allowed = known.and_then(|caller| caller.require(GrantScope::Cluster));
-            allowed.map_err(|error| Status::from(error.with_request_id(label.clone())))
+        let _permit = permit;
+        let stream_closed = || BackupError::Io { operation: "send", source: std::io::ErrorKind::BrokenPipe.into() };
+        let reauthorize = || {
+            let identified = Caller::identify(&core.consensus.local_state(), &call, core.now());
+            let allowed = identified.and_then(|caller| caller.require(GrantScope::Cluster));
+            allowed.map_err(|error| Status::from(error.with_request_id(request_id.clone())))
         };
-        let put = |reply: Result<v1::SaveSnapshotReply, Status>| {
-            let reply = reply.and_then(|reply| stands().map(|()| reply));
+        let emit = |reply: Result<v1::SaveSnapshotReply, Status>| {
+            let reply = reply.and_then(|reply| reauthorize().map(|()| reply));
             let rejected = reply.is_err();
-            if send_part(&core, &send, reply) && !rejected { Ok(()) } else { Err(gone()) }
+            if send_part(&core, &sender, reply) && !rejected { Ok(()) } else { Err(stream_closed()) }
         };
-        let made = (|| -> Result<u64, BackupError> {
-            let first = state.first_signer_set()?.ok_or(BackupError::Empty)?.hash(core.cluster);
-            let draft = draft_backup(&core, state)?;
-            let index = draft.header().applied;
-            put(Ok(part(v1::save_snapshot_reply::Part::Begin(v1::SnapshotBegin {
-                cluster_id: draft.header().cluster.to_string(),
-                position: Some(draft.header().position.into()),
-                records: draft.header().records,
-                bytes_about: draft.estimate_length(),
-                first_signer_set: first.to_string(),
-            }))))?;
-            let bytes = draft.write(&mut |bytes| put(Ok(part(v1::save_snapshot_reply::Part::Data(bytes.into())))))?;
-            if !message.will_confirm {
-                // Note it first, so that the status shows the backup when the caller has it.
-                note_saved(&core, index);
-            }
-            let index = if message.will_confirm { index.get() } else { 0 };
-            put(Ok(part(v1::save_snapshot_reply::Part::End(v1::SnapshotEnd { bytes, index }))))?;
-            Ok(bytes)
-        })();
-        match made {
-            Ok(bytes) => tracing::info!(bytes, request = label, "saved a backup"),
+
+        let emit_part = |part| emit(Ok(v1::SaveSnapshotReply { part: Some(part) }));
+        match stream_backup(&core, state, message.will_confirm, emit_part) {
+            Ok(bytes) => tracing::info!(bytes, request = request_id, "saved a backup"),
             Err(BackupError::Io { .. }) => {
                 tracing::info!(
-                    request = label,
+                    request = request_id,
                     "backup transfer incomplete: the client disconnected or lost permission"
                 )
             }
             Err(error) => {
-                tracing::error!(error = &error as &dyn std::error::Error, request = label, "backup failed");
+                tracing::error!(error = &error as &dyn std::error::Error, request = request_id, "backup failed");
                 let kind = match error {
                     BackupError::NoSigner | BackupError::Empty => ErrorKind::Unavailable,
                     _ => ErrorKind::Internal,
                 };
-                let _ = put(Err(PublicError::new(kind, error.to_string()).with_request_id(label.clone()).into()));
+                let _ = emit(Err(PublicError::new(kind, error.to_string()).with_request_id(request_id.clone()).into()));
             }
         }
     });
-    Ok(ReceiverStream::new(receive))
+
+    Ok(ReceiverStream::new(receiver))
+}
+
+/// Emits the backup's header, data and trailer. Returns its size in bytes.
+fn stream_backup(
+    core: &Arc<Core>,
+    state: State,
+    will_confirm: bool,
+    emit: impl Fn(Part) -> Result<(), BackupError>,
+) -> Result<u64, BackupError> {
+    let first_signer_set = state.first_signer_set()?.ok_or(BackupError::Empty)?.hash(core.cluster);
+    let draft = draft_backup(core, state)?;
+    let index = draft.header().applied;
+
+    emit(Part::Begin(v1::SnapshotBegin {
+        cluster_id: draft.header().cluster.to_string(),
+        position: Some(draft.header().position.into()),
+        records: draft.header().records,
+        bytes_about: draft.estimate_length(),
+        first_signer_set: first_signer_set.to_string(),
+    }))?;
+    let bytes = draft.write(&mut |bytes| emit(Part::Data(bytes.into())))?;
+
+    if !will_confirm {
+        // Record the backup before the last part, so that the status shows it as soon as the caller has it.
+        note_saved(core, index);
+    }
+    let index = if will_confirm { index.get() } else { 0 };
+    emit(Part::End(v1::SnapshotEnd { bytes, index }))?;
+    Ok(bytes)
 }
 
 pub(crate) static CONFIRM: Operation<v1::ConfirmSnapshotRequest, v1::ConfirmSnapshotReply> =
     Operation::repeatable_change("snapshots.confirm", Need::Everywhere(Right::SaveSnapshots), &confirm);
 
-/// Counts a backup that the caller has stored. Only the caller can know that: the last parts may still be lost after
-/// they were sent.
+/// Records that the caller has stored a backup. Only the caller can know this, because the last parts may be lost in
+/// transit.
 async fn confirm(
     core: Arc<Core>,
     call: Call,
@@ -123,6 +135,7 @@ async fn confirm(
             "index: no backup of this cluster ends at this index",
         ));
     }
+
     note_saved(&core, LogIndex::new(message.index));
     Ok(v1::ConfirmSnapshotReply {})
 }

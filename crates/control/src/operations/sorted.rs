@@ -1,4 +1,4 @@
-//! Remembers how lists are sorted, for clients that read page after page.
+//! Caches the sort order of lists, for clients that page through them.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -10,10 +10,10 @@ use wire::PublicError;
 use super::search::Search;
 use crate::error::corrupt;
 
-/// A node remembers the order of this many lists. Each takes up to 1.6 MB.
-const SORTED_MAX: usize = 8;
+/// How many lists a node caches. Each takes up to 1.6 MB.
+const CACHED_LISTS_MAX: usize = 8;
 
-/// The lists that were sorted or searched last, for clients that read page after page.
+/// The most recently sorted or searched lists.
 #[derive(Default)]
 pub(crate) struct SortCache(Mutex<VecDeque<(SortQuery, Arc<SortedIds>)>>);
 
@@ -41,24 +41,24 @@ pub(crate) struct SortQuery {
     pub(crate) filter: Filter,
 }
 
-/// The first entries of a list, and the number of all.
+/// The first entries of a list, and its total length.
 pub(crate) struct SortedIds {
     pub(crate) first: Vec<SecretId>,
     pub(crate) total: u64,
 }
 
 impl SortCache {
-    pub(crate) fn find(&self, question: &SortQuery) -> Option<Arc<SortedIds>> {
+    pub(crate) fn find(&self, query: &SortQuery) -> Option<Arc<SortedIds>> {
         let lists = self.0.lock();
-        lists.iter().find(|(asked, _)| asked == question).map(|(_, ids)| ids.clone())
+        lists.iter().find(|(cached, _)| cached == query).map(|(_, ids)| ids.clone())
     }
 
-    pub(crate) fn insert(&self, question: SortQuery, ids: &Arc<SortedIds>) {
+    pub(crate) fn insert(&self, query: SortQuery, ids: &Arc<SortedIds>) {
         let mut lists = self.0.lock();
-        if lists.len() >= SORTED_MAX {
+        if lists.len() >= CACHED_LISTS_MAX {
             lists.pop_front();
         }
-        lists.push_back((question, ids.clone()));
+        lists.push_back((query, ids.clone()));
     }
 }
 

@@ -1,4 +1,4 @@
-//! The status of this node, and what the caller's token is good for.
+//! The status of this node, and the caller's identity and permissions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,12 +31,14 @@ fn list_edges(core: &Core) -> Result<Vec<v1::EdgeStatus>, PublicError> {
     let head = state.position();
     let rows: BTreeMap<NodeId, feed::AckRow> =
         core.publisher.acks().rows().into_iter().map(|row| (row.node, row)).collect();
+
     let mut shown = Vec::new();
     for node in state.each_node() {
         let (node, record) = node.map_err(corrupt)?;
         if record.revoked.is_some() || record.role == NodeRole::Control {
             continue;
         }
+
         let row = rows.get(&node);
         let durable = row.and_then(|row| row.durable);
         shown.push(v1::EdgeStatus {
@@ -66,6 +68,7 @@ pub(crate) static SHOW: Operation<v1::ShowStatusRequest, v1::NodeStatus> =
 async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v1::NodeStatus, PublicError> {
     // Use this node's own view, which works without a quorum, too.
     let (caller, state) = core.identify_here(&call).await?;
+
     let edges = if caller.may(Right::ReadMetadata, GrantScope::Cluster) {
         core.refresh_receipts(state.position()).await;
         let core = core.clone();
@@ -75,9 +78,11 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v
     };
     let may_read_cluster = caller.may(Right::ReadCluster, GrantScope::Cluster);
     let keepers = if may_read_cluster { Some(keepers::take_overview(&core, &state, false).await?) } else { None };
+
     let raft = core.consensus.status();
     let leader =
         core.leader().await.and_then(|leader| state.node(leader).ok().flatten()).map(|record| record.name.to_string());
+
     Ok(v1::NodeStatus {
         cluster_id: core.cluster.to_string(),
         node_id: core.node.get(),
@@ -91,7 +96,7 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v
         feature_level: state.settings().map_err(corrupt)?.map_or(0, |settings| settings.feature_level.get()),
         edges,
         keepers,
-        archives: may_read_cluster.then(|| snapshots::describe(&core, &state)).transpose()?,
+        archives: if may_read_cluster { Some(snapshots::describe(&core, &state)?) } else { None },
         age_ms: None,
         connected: true,
         problems: if crate::keys::is_locked(&core) {
@@ -111,18 +116,20 @@ pub(crate) static WHO_AM_I: Operation<v1::WhoAmIRequest, v1::WhoAmIReply> =
     Operation::read("status.who_am_i", Need::Known, &who_am_i).polled();
 
 async fn who_am_i(core: Arc<Core>, call: Call, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIReply, PublicError> {
-    // Every page of the dashboard asks this, and the one about the fleet is needed most when there is no quorum.
+    // Every dashboard page calls this, and the fleet page is needed most when there is no quorum.
     let (caller, state) = &if call.session().is_some() {
         core.identify_here(&call).await?
     } else {
         core.identify_on_newest(&call).await?
     };
+
     let accounts: Option<BTreeSet<AccountId>> = caller.grants().iter().map(|grant| grant.scope.account()).collect();
     let roles: BTreeSet<&str> = caller.grants().iter().map(|grant| grant.role.name()).collect();
     let (kind, expires) = match caller.identity() {
         CallerIdentity::Operator { expires, .. } => (v1::PrincipalKind::Operator, *expires),
         CallerIdentity::Node(_) => (v1::PrincipalKind::Node, None),
     };
+
     Ok(v1::WhoAmIReply {
         name: caller.name(),
         kind: kind.into(),

@@ -37,12 +37,13 @@ async fn create(
     let account = AccountTarget::parse_optional("account", message.account)?;
     let name: StoreName = parse::name("name", message.name)?;
     let domain: Option<KeyDomain> =
-        (!message.domain.is_empty()).then(|| parse::name("domain", message.domain)).transpose()?;
+        if message.domain.is_empty() { None } else { Some(parse::name("domain", message.domain)?) };
+
     let store = StoreId::from_bytes(core.entropy.id());
     let plan = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, account.as_ref())?;
         match domain.clone() {
-            // A cluster with only `global` takes its name at every feature level.
+            // If `global` is the only domain, naming it works at every feature level.
             Some(domain) if !domain.is_global() || state.domains().len() > 1 => {
                 Ok(CommandBody::CreateStoreInDomain { account, store, name: name.clone(), domain })
             }
@@ -51,7 +52,8 @@ async fn create(
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::StoreCreated { store } = reply.body else { return Err(crate::error::unexpected()) };
-    // A repeated request gets the first reply, even if the store has been deleted since.
+
+    // A retry gets the first response, even if the store has been deleted since.
     let account_id = match body {
         Some(CommandBody::CreateStore { account, .. } | CommandBody::CreateStoreInDomain { account, .. }) => {
             account.to_string()
@@ -59,7 +61,7 @@ async fn create(
         _ => String::new(),
     };
     let created_ms = reply.time.get();
-    let gone = || v1::Store {
+    let as_requested = || v1::Store {
         id: store.to_string(),
         name: name.to_string(),
         account_id,
@@ -67,29 +69,29 @@ async fn create(
         modified_ms: created_ms,
         ..Default::default()
     };
-    let made = show_changed_store(&core, store)?.unwrap_or_else(gone);
-    Ok(v1::CreateStoreReply { store: Some(made), receipt: Some(reply.position.into()) })
+    let created = show_changed_store(&core, store)?.unwrap_or_else(as_requested);
+    Ok(v1::CreateStoreReply { store: Some(created), receipt: Some(reply.position.into()) })
 }
 
 /// Check this many times whether a deleted store is cleared. That is 10 seconds in all, enough to clear tens of
 /// thousands of secrets.
-const CLEARED_LOOKS: u32 = 100;
+const CLEAR_POLLS_MAX: u32 = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Shows a store as it is after a change. Returns none if it is gone by now.
+/// Shows a store as it is after a change. Returns `None` if it is gone by now.
 fn show_changed_store(core: &Core, store: StoreId) -> Result<Option<v1::Store>, PublicError> {
     let state = core.consensus.local_state();
     let record = state.store_even_deleting(store).map_err(corrupt)?;
     record.map(|record| show::present_store(&state, store, &record)).transpose()
 }
 
-/// `planned` is the command that the request stands for now. On a retry, that may be about another store of the same
-/// name.
+/// `planned` is the command that the request resolves to now. On a retry, it may target another store of the same name.
 fn show_edited_store(core: &Core, call: &Call, planned: Option<CommandBody>) -> Result<Option<v1::Store>, PublicError> {
     let named = match planned {
         Some(CommandBody::EditStore { store, .. } | CommandBody::MoveStore { store, .. }) => Some(store),
         _ => None,
     };
+
     match outcome::recall(core, call)? {
         Some(OutcomeRecord::Store(store)) if named != Some(store) => {
             Ok(Some(v1::Store { id: store.to_string(), ..Default::default() }))
@@ -104,11 +106,13 @@ pub(crate) static EDIT: Operation<v1::EditStoreRequest, v1::EditStoreReply> =
 async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequest) -> Result<v1::EditStoreReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let scopes = parse::store_scopes("scopes", &message.scopes)?;
+
     let plan = |state: &State, caller: &Caller| {
         let store = resolve::store(state, caller, &target)?;
         Ok(CommandBody::EditStore { account: store.account, store: store.id, scopes })
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
+
     let store = show_edited_store(&core, &call, body)?;
     Ok(v1::EditStoreReply { store, receipt: Some(reply.position.into()) })
 }
@@ -123,11 +127,13 @@ async fn move_store(
 ) -> Result<v1::MoveStoreReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let domain: KeyDomain = parse::name("domain", message.domain)?;
+
     let plan = |state: &State, caller: &Caller| {
         let store = resolve::store(state, caller, &target)?;
         Ok(CommandBody::MoveStore { account: store.account, store: store.id, domain: domain.clone() })
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
+
     let store = show_edited_store(&core, &call, body)?;
     Ok(v1::MoveStoreReply { store, receipt: Some(reply.position.into()) })
 }
@@ -141,9 +147,10 @@ pub(crate) static LIST_NUMBERED: Operation<lists::StoresQuery, lists::CountedPag
 async fn list(core: Arc<Core>, call: Call, message: v1::ListStoresRequest) -> Result<v1::ListStoresReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (after, size) = parse_page(message.page)?;
+
     lists::list_with_default_store(&core, &call, account.as_ref(), |state, caller, account| {
-        let may = |id| caller.sees_store(account, id);
-        let found = state.stores(account, after.as_ref(), size, may).map_err(corrupt)?;
+        let is_visible = |id| caller.sees_store(account, id);
+        let found = state.stores(account, after.as_ref(), size, is_visible).map_err(corrupt)?;
         let stores =
             found.items.iter().map(|(id, record)| show::present_store(state, *id, record)).collect::<Result<_, _>>()?;
         Ok(v1::ListStoresReply { stores, next_page: page_token(found.next) })
@@ -164,7 +171,7 @@ async fn show(core: Arc<Core>, call: Call, message: v1::ShowStoreRequest) -> Res
 pub(crate) static DELETE: Operation<v1::DeleteStoreRequest, v1::DeleteStoreReply> =
     Operation::change("stores.delete", Need::Of(CommandKind::DeleteStore.right()), &delete);
 
-/// Deletes a store. With `force`, its secrets are deleted, too. The reply says what can be brought back.
+/// Deletes a store. With `force`, its secrets are deleted too. The reply shows what can be restored.
 async fn delete(
     core: Arc<Core>,
     call: Call,
@@ -172,12 +179,14 @@ async fn delete(
 ) -> Result<v1::DeleteStoreReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let force = message.force;
+
     let plan = |state: &State, caller: &Caller| {
         let store = resolve::store(state, caller, &target)?;
         Ok(CommandBody::DeleteStore { account: store.account, store: store.id, force })
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::StoreDeleted { store, .. } = reply.body else { return Err(crate::error::unexpected()) };
+
     let state = core.consensus.local_state();
     let kept = state
         .deleted_store(store)
@@ -190,24 +199,26 @@ async fn delete(
 pub(crate) static PREVIEW_DELETE: Operation<v1::PreviewDeleteRequest, v1::PreviewDeleteReply> =
     Operation::read("stores.preview_delete", Need::Of(Right::ReadMetadata), &preview_delete);
 
-/// Counts what a deletion would destroy for good and whom it would cut off, so that people can be asked first.
+/// Counts what a deletion would destroy permanently and who would lose access, for a confirmation prompt.
 async fn preview_delete(
     core: Arc<Core>,
     call: Call,
     message: v1::PreviewDeleteRequest,
 ) -> Result<v1::PreviewDeleteReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
-    let secrets = secrets::parse_each(message.secrets)?;
+    let secrets = secrets::parse_secret_refs(message.secrets)?;
     let (state, store) =
         core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?))).await?;
+
     // A secret that is named several times counts once. Otherwise a small request could have its bindings walked again
     // and again.
     let found = secrets
         .iter()
         .map(|secret| resolve::secret_in_store(&state, &store, secret))
         .collect::<Result<BTreeMap<_, _>, _>>()?;
-    let ids: Option<Vec<_>> = (!found.is_empty()).then(|| found.keys().copied().collect());
+    let ids: Option<Vec<_>> = if found.is_empty() { None } else { Some(found.keys().copied().collect()) };
     let is_one_secret = found.len() == 1;
+
     let preview = move || {
         let DeletionPreview { secrets, kept, displaced } =
             state.preview_deletion(store.account, store.id, ids.as_deref()).map_err(corrupt)?;
@@ -222,13 +233,13 @@ async fn preview_delete(
             dependents: Some(dependents),
         })
     };
-    if is_one_secret { preview() } else { lists::run_aside(preview).await }
+    if is_one_secret { preview() } else { lists::run_scan(preview).await }
 }
 
 pub(crate) static LIST_DELETED: Operation<v1::ListDeletedStoresRequest, v1::ListStoresReply> =
     Operation::read("stores.list_deleted", Need::Of(Right::ReadMetadata), &list_deleted);
 
-/// Lists the deleted stores of an account that can be brought back and that the caller may see, sorted by id.
+/// Lists an account's restorable deleted stores that the caller may see, sorted by id.
 async fn list_deleted(
     core: Arc<Core>,
     call: Call,
@@ -238,21 +249,22 @@ async fn list_deleted(
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let account = resolve::account(state, caller, account.as_ref())?;
-    let may = |id| caller.sees_store(account, id);
-    let found = state.deleted_stores(account, after.as_ref(), size, may).map_err(corrupt)?;
+
+    let is_visible = |id| caller.sees_store(account, id);
+    let found = state.deleted_stores(account, after.as_ref(), size, is_visible).map_err(corrupt)?;
     let stores =
         found.items.iter().map(|(id, found)| show::deleted_store(state, *id, found)).collect::<Result<_, _>>()?;
     Ok(v1::ListStoresReply { stores, next_page: page_token(found.next) })
 }
 
-/// Waits while a deleted store is still being emptied in the background. So a caller who brings it back at once need
-/// not retry.
+/// Waits while a deleted store is being emptied in the background, so that an immediate undelete needs no retry.
 async fn wait_until_cleared(core: &Core, call: &Call, target: &StoreTarget) {
     let is_clearing = |state: &State, caller: &Caller| {
         let (_, store) = resolve::deleted_store(state, caller, target)?;
         Ok(state.store_even_deleting(store).map_err(corrupt)?.is_some())
     };
-    for _ in 0..CLEARED_LOOKS {
+
+    for _ in 0..CLEAR_POLLS_MAX {
         match core.find(call, is_clearing).await {
             Ok(true) => core.clock.sleep(POLL_INTERVAL).await,
             _ => return,
@@ -269,7 +281,8 @@ async fn undelete(
     message: v1::UndeleteStoreRequest,
 ) -> Result<v1::UndeleteStoreReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
-    let name: Option<StoreName> = (!message.name.is_empty()).then(|| parse::name("name", message.name)).transpose()?;
+    let name: Option<StoreName> = if message.name.is_empty() { None } else { Some(parse::name("name", message.name)?) };
+
     let plan = |state: &State, caller: &Caller| {
         let (account, store) = resolve::deleted_store(state, caller, &target)?;
         Ok(CommandBody::UndeleteStore { account, store, name: name.clone() })
@@ -277,6 +290,7 @@ async fn undelete(
     wait_until_cleared(&core, &call, &target).await;
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::StoreUndeleted { store } = reply.body else { return Err(crate::error::unexpected()) };
+
     let shown =
         show_changed_store(&core, store)?.unwrap_or_else(|| v1::Store { id: store.to_string(), ..Default::default() });
     Ok(v1::UndeleteStoreReply { store: Some(shown), receipt: Some(reply.position.into()) })

@@ -1,4 +1,4 @@
-//! Operators' tokens: people and programs call the public API with them.
+//! Operator tokens, which authenticate people and programs to the public API.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use wire::{
 };
 
 pub(crate) use super::logins::{LOG_OUT, REVOKE_LOGINS};
-use super::{compute_end, members, page_token, parse_page};
+use super::{compute_expiry, members, page_token, parse_page};
 use crate::{
     api::{
         call::Call,
@@ -38,23 +38,23 @@ pub(super) struct ReachTarget {
 }
 
 impl ReachTarget {
-    fn read(field: &str, account: String, store: String, home: bool) -> Result<Self, FieldError> {
+    fn read(field: &str, account: String, store: String, has_home: bool) -> Result<Self, FieldError> {
         let account = AccountTarget::parse_optional(&format!("{field}.account"), account)?;
         let store = IdOrName::parse_optional(&format!("{field}.store"), store)?;
-        if store.is_some() && account.is_none() && !home {
+        if store.is_some() && account.is_none() && !has_home {
             return Err(FieldError::new(format!("{field}.account"), "is missing: specify the store's account"));
         }
         Ok(Self { account, store })
     }
 
-    /// Finds the account or store. Those that the caller does not see count as unknown. If the request names no
-    /// account, `home` is meant.
+    /// Resolves the account or store. Those hidden from the caller count as missing. The account defaults to `home`.
     fn resolve(&self, state: &State, caller: &Caller, home: GrantScope) -> Result<GrantScope, PublicError> {
         let account = match (&self.account, home.account()) {
             (None, None) => return Ok(GrantScope::Cluster),
             (None, Some(home)) => Some(IdOrName { id: Some(home), name: None }),
             (account, _) => account.clone(),
         };
+
         match &self.store {
             None => Ok(GrantScope::Account(resolve::account(state, caller, account.as_ref())?)),
             Some(store) => {
@@ -72,23 +72,23 @@ pub(super) struct GrantTarget {
 }
 
 impl GrantTarget {
-    /// Reads a grant from a message. If `home` is true, the grant is for a member, and its account may be left out.
-    pub(super) fn read(field: &str, grant: v1::TokenGrant, home: bool) -> Result<Self, FieldError> {
+    /// Reads a grant from a message. If `has_home` is true, the grant is for a member, and its account may be left out.
+    pub(super) fn read(field: &str, grant: v1::TokenGrant, has_home: bool) -> Result<Self, FieldError> {
         let role = Role::from_name(&grant.role).ok_or_else(|| {
             FieldError::new(
                 format!("{field}.role"),
                 "must be super-administrator, admin, deployer, reporter, backup or rotator",
             )
         })?;
-        Ok(Self { role, reach: ReachTarget::read(field, grant.account, grant.store, home)? })
+        Ok(Self { role, reach: ReachTarget::read(field, grant.account, grant.store, has_home)? })
     }
 
-    pub(super) fn read_all(field: &str, grants: Vec<v1::TokenGrant>, home: bool) -> Result<Vec<Self>, FieldError> {
-        let read = |(place, grant)| Self::read(&format!("{field}.{place}"), grant, home);
+    pub(super) fn read_all(field: &str, grants: Vec<v1::TokenGrant>, has_home: bool) -> Result<Vec<Self>, FieldError> {
+        let read = |(index, grant)| Self::read(&format!("{field}.{index}"), grant, has_home);
         grants.into_iter().enumerate().map(read).collect()
     }
 
-    /// Finds what the grant names, as far as the caller sees it.
+    /// Resolves the grant's account or store among those that the caller can see.
     pub(super) fn resolve(&self, state: &State, caller: &Caller, home: GrantScope) -> Result<Grant, PublicError> {
         let needed = self.role.level();
         let level = state.feature_level().map_err(corrupt)?;
@@ -96,6 +96,7 @@ impl GrantTarget {
             let reason = state::Reason::CommandNeedsLevel { command: "rotator grant", needed, level };
             return Err(crate::error::from_rejection(reason.into()));
         }
+
         let scope = self.reach.resolve(state, caller, home)?;
         if self.role == Role::Backup && scope != GrantScope::Cluster {
             return Err(FieldError::new(
@@ -130,7 +131,7 @@ pub(super) fn show_reach(state: &State, scope: GrantScope) -> Result<v1::TokenRe
     Ok(shown)
 }
 
-/// A token's reach may name places beyond its roles, so the caller may not see them.
+/// A token's reach may extend beyond its roles, so hide the names of accounts and stores that the caller cannot see.
 fn show_visible_reach(state: &State, caller: &Caller, scope: GrantScope) -> Result<v1::TokenReach, PublicError> {
     let mut shown = show_reach(state, scope)?;
     if scope.account().is_some_and(|account| !caller.sees_account(account)) {
@@ -145,11 +146,13 @@ fn show_visible_reach(state: &State, caller: &Caller, scope: GrantScope) -> Resu
 fn show_token(state: &State, caller: &Caller, operator: &Operator) -> Result<v1::OperatorToken, PublicError> {
     let Operator { token, terms, rights, .. } = operator;
     let reach = terms.iter().flat_map(|terms| &terms.reach).map(|scope| show_visible_reach(state, caller, *scope));
+
     // A login with several rules can have members in accounts that the caller must not learn of.
     let is_visible = |scope: GrantScope| {
         operator.members().count() < 2 || scope.account().is_none_or(|account| caller.sees_account(account))
     };
     let grants = rights.grants().iter().filter(|grant| is_visible(grant.scope));
+
     Ok(v1::OperatorToken {
         token_id: token.token_id.to_string(),
         name: token.name.to_string(),
@@ -168,17 +171,18 @@ fn may_call_on(caller: &Caller, token: &Operator) -> bool {
 
 /// Finds the token with this name among those that the caller may change.
 fn token_by_name(state: &State, caller: &Caller, name: &PrincipalName) -> Result<TokenId, PublicError> {
-    let is_meant = |token: &Operator| {
+    let is_match = |token: &Operator| {
         (token.token.name == *name
             || PrincipalName::split_label(token.token.name.as_str()).is_some_and(|(_, login)| login == name.as_str()))
             && may_call_on(caller, token)
     };
-    let tokens = state::read_all_pages(|after| state.operators(after, PAGE_MAX, is_meant));
+    let tokens = state::read_all_pages(|after| state.operators(after, PAGE_MAX, is_match));
     let found: Vec<TokenId> =
         tokens.map(|token| token.map(|token| token.token.token_id)).collect::<Result<_, _>>().map_err(corrupt)?;
+
     match found[..] {
         [token] => Ok(token),
-        // Do not repeat the text: somebody may have pasted a token instead of its id.
+        // Do not echo the input: it may be a pasted token instead of an id.
         [] => {
             Err(PublicError::new(ErrorKind::NotFound, "no token has this id or name")
                 .with_reason(reason::UNKNOWN_TOKEN))
@@ -205,21 +209,25 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) ->
         .into());
     }
     let name: Option<PrincipalName> =
-        member.is_none().then(|| parse::new_principal("name", message.name)).transpose()?;
-    let wanted = GrantTarget::read_all("grants", message.grants, false)?;
+        if member.is_none() { Some(parse::new_principal("name", message.name)?) } else { None };
+
+    let grant_targets = GrantTarget::read_all("grants", message.grants, false)?;
     let permission = match message.permission.as_str() {
         "" => Permission::Edit,
         name => Permission::from_name(name).ok_or_else(|| FieldError::new("permission", "must be read or edit"))?,
     };
     let reach = message.reach.into_iter().enumerate();
-    let reach = reach.map(|(place, reach)| {
-        ReachTarget::read(&format!("reach.{place}"), reach.account, reach.store, member.is_some())
+    let reach = reach.map(|(index, reach)| {
+        ReachTarget::read(&format!("reach.{index}"), reach.account, reach.store, member.is_some())
     });
     let reach = reach.collect::<Result<Vec<_>, _>>()?;
+
     let id = TokenId::from_bytes(core.entropy.id());
     let token = OperatorToken::generate(&*core.entropy);
     let hash = token.hash();
-    let expires = compute_end("expires_in_ms", keys::now(&core, &core.consensus.local_state()), message.expires_in_ms)?;
+    let expires =
+        compute_expiry("expires_in_ms", keys::now(&core, &core.consensus.local_state()), message.expires_in_ms)?;
+
     let plan = |state: &State, caller: &Caller| {
         let holder = match (&member, &name) {
             (Some(member), _) => {
@@ -227,46 +235,52 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) ->
                 TokenHolder::Member(member)
             }
             (None, Some(name)) => {
-                let grants = wanted.iter().map(|grant| grant.resolve(state, caller, GrantScope::Cluster));
+                let grants = grant_targets.iter().map(|grant| grant.resolve(state, caller, GrantScope::Cluster));
                 let grants = grants.collect::<Result<Vec<_>, _>>()?;
-                grants.iter().try_for_each(|grant| caller.require(grant.scope))?;
+                for grant in &grants {
+                    caller.require(grant.scope)?;
+                }
                 TokenHolder::Own { name: name.clone(), grants }
             }
             (None, None) => return Err(FieldError::missing("name").into()),
         };
+
         let home = if let TokenHolder::Member(member) = &holder { member.home() } else { GrantScope::Cluster };
         let reach = reach.iter().map(|reach| reach.resolve(state, caller, home)).collect::<Result<Vec<_>, _>>()?;
+
         Ok(match holder {
-            // This older command is enough here, and clusters at every feature level know it.
+            // Prefer the older command, which every feature level supports.
             TokenHolder::Own { name, grants } if permission == Permission::Edit && reach.is_empty() => {
                 CommandBody::CreateOperatorToken { token: id, hash, name, grants, expires }
             }
             holder => CommandBody::CreateToken { token: id, hash, holder, permission, reach, expires },
         })
     };
+
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     show_new_token(&core, &token, id, &reply)
 }
 
-/// Shows a new token. This happens only once: after a repeated request, the token made now is not the stored one, and
-/// nobody here knows the stored one.
+/// Builds the reply for a new token, which is revealed only once. On a retry, the token generated now is not the stored
+/// one, and the stored one cannot be recovered.
 fn show_new_token(
     core: &Core,
     token: &OperatorToken,
     id: TokenId,
     reply: &Reply,
 ) -> Result<v1::TokenReply, PublicError> {
-    let (made, first) = match reply.body {
-        ReplyBody::OperatorTokenCreated { token: made } => (made, made == id),
-        ReplyBody::OperatorTokenRolled { token: made, check } => {
-            (made, token.hash().first_chunk().is_some_and(|start| u64::from_be_bytes(*start) == check))
+    let (stored_id, is_first_attempt) = match reply.body {
+        ReplyBody::OperatorTokenCreated { token: stored_id } => (stored_id, stored_id == id),
+        ReplyBody::OperatorTokenRolled { token: stored_id, check } => {
+            (stored_id, token.hash().first_chunk().is_some_and(|start| u64::from_be_bytes(*start) == check))
         }
         _ => return Err(unexpected()),
     };
-    let record = core.consensus.local_state().operator_by_id(made).map_err(corrupt)?;
+
+    let record = core.consensus.local_state().operator_by_id(stored_id).map_err(corrupt)?;
     Ok(v1::TokenReply {
-        token_id: made.to_string(),
-        token: if first { token.text().expose().to_owned() } else { String::new() },
+        token_id: stored_id.to_string(),
+        token: if is_first_attempt { token.text().expose().to_owned() } else { String::new() },
         expires_ms: record.and_then(|record| record.expires).map_or(0, UnixMillis::get),
     })
 }
@@ -279,14 +293,15 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListTokensRequest) -> Re
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     caller.require_somewhere()?;
-    let seen = |token: &Operator| may_call_on(caller, token);
-    let found = state.operators(after.as_ref(), size, seen).map_err(corrupt)?;
+
+    let is_visible = |token: &Operator| may_call_on(caller, token);
+    let found = state.operators(after.as_ref(), size, is_visible).map_err(corrupt)?;
     let tokens = found.items.iter().map(|token| show_token(state, caller, token)).collect::<Result<_, _>>()?;
     Ok(v1::ListTokensReply { tokens, next_page: page_token(found.next) })
 }
 
-/// Finds the token that the request names. Returns none if the request was already answered, because its name may
-/// belong to no token by now.
+/// Finds the token that the request names. Returns `None` for a retry by name that was already applied, because no
+/// token may have that name any more.
 async fn find_token(core: &Core, call: &Call, text: String) -> Result<Option<TokenId>, PublicError> {
     let target: IdOrName<TokenId, PrincipalName> = IdOrName::parse("token_id", text)?;
     match (target.id, &target.name) {
@@ -298,7 +313,7 @@ async fn find_token(core: &Core, call: &Call, text: String) -> Result<Option<Tok
     }
 }
 
-/// Rejects an id that no token has. `apply` gives the same answer for tokens that the caller may not see.
+/// Rejects an unknown token id. `apply` returns the same error for tokens that the caller may not see.
 fn check_exists(state: &State, token: TokenId) -> Result<(), PublicError> {
     let found = state.operator_by_id(token).map_err(corrupt)?;
     found.map(drop).ok_or_else(|| PublicError::new(ErrorKind::NotFound, format!("no token {token}")))
@@ -309,20 +324,24 @@ pub(crate) static ROLL: Operation<v1::RollTokenRequest, v1::TokenReply> =
 
 /// Replaces a token by a new one.
 async fn roll(core: Arc<Core>, call: Call, message: v1::RollTokenRequest) -> Result<v1::TokenReply, PublicError> {
-    let meant = find_token(&core, &call, message.token_id).await?;
+    let old_id = find_token(&core, &call, message.token_id).await?;
+
     let token = OperatorToken::generate(&*core.entropy);
-    let fresh = TokenId::from_bytes(core.entropy.id());
+    let new_id = TokenId::from_bytes(core.entropy.id());
     let hash = token.hash();
-    let id = if message.keep_id { meant.unwrap_or(fresh) } else { fresh };
+    let id = if message.keep_id { old_id.unwrap_or(new_id) } else { new_id };
+
     let now = keys::now(&core, &core.consensus.local_state());
-    let expires = compute_end("expires_in_ms", now, message.expires_in_ms)?;
-    let old_until = compute_end("grace_ms", now, message.grace_ms)?;
-    // Only a repeated request has no token here. It gets its first answer, so this id is not used.
-    let replaces = meant.unwrap_or(fresh);
+    let expires = compute_expiry("expires_in_ms", now, message.expires_in_ms)?;
+    let old_until = compute_expiry("grace_ms", now, message.grace_ms)?;
+
+    // `old_id` is `None` only on a retry. That replays the first response, so the fallback id is never used.
+    let replaces = old_id.unwrap_or(new_id);
     let plan = |state: &State, _: &Caller| {
         check_exists(state, replaces)?;
         Ok(CommandBody::RollOperatorToken { replaces, token: id, hash, expires, old_until })
     };
+
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     show_new_token(&core, &token, id, &reply)
 }

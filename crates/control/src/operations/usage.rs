@@ -1,11 +1,11 @@
-//! Tells who can read a secret, and whom a change would cut off.
+//! Reports who can read a secret, and who would lose access through a change.
 //!
 //! A consumer can read a secret if it is bound to the secret or to its store, and the secret's scopes admit its kind.
-//! Lookups ask the same [`ScopeSet::admits`]. The state has an index from each target to its bindings, so no other
-//! bindings of the account are read.
+//! Lookups use the same [`ScopeSet::admits`]. The state indexes bindings by target, so the account's other bindings are
+//! not read.
 //!
-//! Whoever sees a store may list the bindings to it and to its secrets. So the check of rights in `resolve` covers
-//! everything shown here.
+//! A caller who can see a store may list the bindings to it and to its secrets, so the permission check in `resolve`
+//! covers everything shown here.
 
 pub(super) mod holders;
 
@@ -24,7 +24,7 @@ use wire::{
 };
 
 use super::{
-    bad_page_token, lists::run_aside, page_token, parse_page, resolve, resolve::parse_required,
+    bad_page_token, lists::run_scan, page_token, parse_page, resolve, resolve::parse_required,
     secrets::edits::parse_edits, show, write::convert_judgement,
 };
 use crate::{
@@ -76,6 +76,7 @@ fn show_use(
     let readers = state.readers(record.store, secret).map_err(corrupt)?;
     let read = readers.iter().find(|reader| reader.kind == *kind && reader.name == *name);
     let read = read.map(|reader| show::reader(state, reader)).transpose()?.unwrap_or_default();
+
     Ok(v1::SecretUse {
         consumer_kind: v1::ConsumerKind::from(*kind).into(),
         consumer_name: name.to_string(),
@@ -100,15 +101,18 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListUsageRequest) -> Res
         Some(Ok(TypedKey::Binding { consumer, name })) => Some((consumer, name)),
         Some(_) => return Err(bad_page_token()),
     };
+
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let secret = resolve::secret(state, caller, &target)?;
-    // One more than fits on the page shows whether another page follows.
+
+    // Read one extra entry to detect whether another page follows.
     let read = |target| read_bound(state, target, after.as_ref(), size + 1);
     let mut found = [read(BoundTo::Secret(secret.id)), read(BoundTo::Store(secret.store.id))].concat();
     found.sort();
     let has_more = found.len() > size;
     found.truncate(size);
-    let last = found.last().filter(|_| has_more).cloned();
+
+    let last = if has_more { found.last().cloned() } else { None };
     Ok(v1::ListUsageReply {
         uses: found.iter().map(|bound| show_use(state, secret.id, &secret.record, bound)).collect::<Result<_, _>>()?,
         next_page: page_token(last.map(|Bound { consumer, name, .. }| TypedKey::Binding { consumer, name }.encode())),
@@ -127,19 +131,15 @@ async fn preview_secret_change(
     let edits = parse_edits(message.edits)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let secret = resolve::secret(state, caller, &target)?;
+
     let scopes = convert_judgement(state.scopes_after(secret.id, &secret.record, &edits))?;
     let before = state.scopes_of(&secret.record).map_err(corrupt)?;
     let after = scopes.within(read_store_scopes(state, secret.store.id)?);
-    let tag = state.tag_lost_access(secret.store.id, &[(secret.id, before.without(after))]);
-    Ok(v1::LostAccess {
-        tag,
-        ..find_lost_access(
-            state,
-            secret.store.id,
-            before.without(after),
-            std::iter::once(Ok((secret.id, secret.record))),
-        )?
-    })
+    let removed = before.without(after);
+
+    let tag = state.tag_lost_access(secret.store.id, &[(secret.id, removed)]);
+    let lost = find_lost_access(state, secret.store.id, removed, std::iter::once(Ok((secret.id, secret.record))))?;
+    Ok(v1::LostAccess { tag, ..lost })
 }
 
 pub(crate) static PREVIEW_EDIT: Operation<v1::PreviewStoreEditRequest, v1::LostAccess> =
@@ -155,14 +155,11 @@ async fn preview_store_edit(
     let (state, store) =
         core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     let removed = read_store_scopes(&state, store)?.without(after);
-    run_aside(move || {
+
+    run_scan(move || {
         let follows_store = |(_, record): &(SecretId, SecretRecord)| record.scopes == SecretScopes::OfStore;
-        find_lost_access(
-            &state,
-            store,
-            removed,
-            each_secret(&state, store).filter(|secret| secret.as_ref().map_or(true, follows_store)),
-        )
+        let inheriting = each_secret(&state, store).filter(|secret| secret.as_ref().map_or(true, follows_store));
+        find_lost_access(&state, store, removed, inheriting)
     })
     .await
 }
@@ -177,7 +174,7 @@ pub(super) fn each_secret(state: &State, store: StoreId) -> impl Iterator<Item =
     state::read_all_pages(move |after| state.secrets(store, after, PAGE_MAX)).map(|secret| secret.map_err(corrupt))
 }
 
-/// Finds the uses that end if each of these secrets loses the scopes `removed`.
+/// Finds the bindings that lose access if each of these secrets loses the scopes `removed`.
 fn find_lost_access(
     state: &State,
     store: StoreId,
@@ -188,21 +185,24 @@ fn find_lost_access(
     if removed.is_empty() {
         return Ok(lost);
     }
-    let find_losers = |target| {
-        let mut losers = each_bound(state, target).filter(|bound| removed.admits(bound.consumer.kind));
-        let first: Vec<Bound> = losers.by_ref().take(NAMED_MAX).collect();
-        ((first.len() + losers.count()) as u64, first)
+
+    let find_affected = |target| {
+        let mut affected = each_bound(state, target).filter(|bound| removed.admits(bound.consumer.kind));
+        let first: Vec<Bound> = affected.by_ref().take(NAMED_MAX).collect();
+        ((first.len() + affected.count()) as u64, first)
     };
+
     // The bindings to the store are the same for every secret, so they are read only once.
-    let (store_count, store_first) = find_losers(BoundTo::Store(store));
+    let (store_count, store_first) = find_affected(BoundTo::Store(store));
     for secret in secrets {
         let (id, record) = secret?;
-        let (count, first) = find_losers(BoundTo::Secret(id));
+        let (count, first) = find_affected(BoundTo::Secret(id));
         lost.count += count + store_count;
-        let room = NAMED_MAX - lost.first.len();
-        if room > 0 {
+
+        let remaining = NAMED_MAX - lost.first.len();
+        if remaining > 0 {
             let sorted: BTreeSet<&Bound> = first.iter().chain(&store_first).collect();
-            for bound in sorted.into_iter().take(room) {
+            for bound in sorted.into_iter().take(remaining) {
                 lost.first.push(show_use(state, id, &record, bound)?);
             }
         }
@@ -225,12 +225,16 @@ pub(super) fn find_dependents(
         consumers.extend(each_bound(state, BoundTo::Secret(id)).map(|bound| bound.consumer));
         removed.push((id, state.scopes_of(&record).map_err(corrupt)?));
     }
+
     let scopes = removed.iter().fold(ScopeSet::default(), |all, (_, scopes)| all.with(*scopes));
     let bound_to_secret = !consumers.is_empty();
-    let loses = |kind: ConsumerKind| with_store || scopes.admits(kind);
+    let loses_access = |kind: ConsumerKind| with_store || scopes.admits(kind);
     consumers.extend(
-        each_bound(state, BoundTo::Store(store)).map(|bound| bound.consumer).filter(|consumer| loses(consumer.kind)),
+        each_bound(state, BoundTo::Store(store))
+            .map(|bound| bound.consumer)
+            .filter(|consumer| loses_access(consumer.kind)),
     );
+
     Ok(v1::Dependents {
         count: consumers.len() as u64,
         tag: state.tag_lost_access(store, &removed),

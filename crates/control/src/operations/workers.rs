@@ -1,4 +1,4 @@
-//! Workers: scripts that developers deploy. An upload adds a version, and a deployment says which versions answer
+//! Workers: scripts that developers deploy. An upload adds a version, and a deployment selects the versions that serve
 //! requests.
 
 mod show;
@@ -55,7 +55,7 @@ fn no_version(name: &WorkerName) -> PublicError {
     error.with_subject("worker").with_reason(reason::UNKNOWN_WORKER_VERSION).with_argument("worker", name)
 }
 
-/// Finds a worker, if the caller has the right that its call needs in the worker's account.
+/// Finds a worker, and checks the call's permission in the worker's account.
 fn find_worker(state: &State, caller: &Caller, target: &NamedWorker) -> Result<(AccountId, WorkerRecord), PublicError> {
     let account = resolve::account(state, caller, target.account.as_ref())?;
     caller.require(GrantScope::Account(account))?;
@@ -89,25 +89,20 @@ fn list_versions(
 pub(crate) static DEPLOY: Operation<v1::DeployWorkerRequest, v1::DeployWorkerReply> =
     Operation::change("workers.deploy", Need::Of(CommandKind::DeployWorker.right()), &deploy);
 
-/// Decides which versions answer requests from now on.
+/// Selects the versions that serve requests from now on.
 async fn deploy(
     core: Arc<Core>,
     call: Call,
     message: v1::DeployWorkerRequest,
 ) -> Result<v1::DeployWorkerReply, PublicError> {
     let target = parse_worker(message.worker)?;
-    let shares = message.shares.iter().enumerate().map(|(place, share)| {
-        let version = parse_version_id(&share.version_id)
-            .ok_or_else(|| FieldError::new(format!("shares[{place}].version_id"), "is not a version id"))?;
-        let basis_points = u16::try_from(share.basis_points)
-            .map_err(|_| FieldError::new(format!("shares[{place}].basis_points"), "is more than 10,000"))?;
-        Ok(VersionShare { version, basis_points })
-    });
+    let shares = message.shares.iter().enumerate().map(|(index, share)| parse_share(index, share));
     let shares = shares.collect::<Result<Vec<_>, FieldError>>()?;
+
     let id = DeploymentId::from_bytes(core.entropy.id());
     let plan = |state: &State, caller: &Caller| {
         let (account, record) = find_worker(state, caller, &target)?;
-        // A request that is repeated finds its deployment in force.
+        // If the active deployment is identical, as on a retry, reuse its id.
         let same =
             record.deployments.first().filter(|newest| newest.shares == shares && newest.message == message.message);
         let new = NewDeployment {
@@ -115,6 +110,7 @@ async fn deploy(
             message: message.message.clone(),
             shares: shares.clone(),
         };
+
         let worker = target.name.clone();
         Ok(if message.force || !state.supports(Feature::AtomicWorkerChanges).map_err(corrupt)? {
             CommandBody::DeployWorker { account, worker, deployment: new }
@@ -123,7 +119,8 @@ async fn deploy(
         })
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
-    let first = if let Some(OutcomeRecord::Worker { deployment, .. }) = outcome::recall(&core, &call)? {
+
+    let recorded_id = if let Some(OutcomeRecord::Worker { deployment, .. }) = outcome::recall(&core, &call)? {
         deployment
     } else {
         None
@@ -135,11 +132,16 @@ async fn deploy(
         ) => {
             let record = core.consensus.local_state().worker(account, &worker).map_err(corrupt)?;
             record.and_then(|record| {
-                record.deployments.iter().find(|known| known.id == first.unwrap_or(deployment.id)).map(show_deployment)
+                record
+                    .deployments
+                    .iter()
+                    .find(|known| known.id == recorded_id.unwrap_or(deployment.id))
+                    .map(show_deployment)
             })
         }
         _ => None,
     };
+
     // By the time of a retry, the deployment may no longer be kept.
     let shares = shares
         .iter()
@@ -147,34 +149,46 @@ async fn deploy(
         .collect();
     let requested =
         v1::WorkerDeployment { created_ms: reply.time.get(), shares, message: message.message, ..Default::default() };
-    let shown = shown.or(first.map(|id| v1::WorkerDeployment { id: id.to_string(), ..requested }));
+    let shown = shown.or(recorded_id.map(|id| v1::WorkerDeployment { id: id.to_string(), ..requested }));
     Ok(v1::DeployWorkerReply { deployment: shown, receipt: Some(reply.position.into()) })
+}
+
+fn parse_share(index: usize, share: &v1::WorkerShare) -> Result<VersionShare, FieldError> {
+    let version = parse_version_id(&share.version_id)
+        .ok_or_else(|| FieldError::new(format!("shares[{index}].version_id"), "is not a version id"))?;
+    let basis_points = u16::try_from(share.basis_points)
+        .map_err(|_| FieldError::new(format!("shares[{index}].basis_points"), "is more than 10,000"))?;
+    Ok(VersionShare { version, basis_points })
 }
 
 pub(crate) static EDIT: Operation<v1::EditWorkerRequest, v1::EditWorkerReply> =
     Operation::change("workers.edit", Need::Of(CommandKind::EditWorker.right()), &edit);
 
-/// Changes how a worker is labelled and reached. Omitted fields keep their values.
+/// Changes a worker's tags and routing. Omitted fields keep their values.
 async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Result<v1::EditWorkerReply, PublicError> {
     let target = parse_worker(message.worker)?;
     let labels = |list: Option<v1::WorkerLabels>| list.map(|list| list.labels);
     let routes = labels(message.routes);
     let path_routes = labels(message.path_routes);
     let domains = labels(message.domains);
+
     check_routes("routes", routes.as_ref(), None)?;
     check_routes("path_routes", path_routes.as_ref(), Some(false))?;
     check_routes("domains", domains.as_ref(), Some(true))?;
+
     let edit = WorkerEdit { tags: labels(message.tags), path_routes, domains, private: message.private };
     let is_partial = edit.path_routes.is_some() || edit.domains.is_some() || edit.private.is_some();
     if is_partial && routes.is_some() {
         return Err(FieldError::new("routes", "cannot be combined with path_routes, domains or private").into());
     }
+
     let plan = |state: &State, caller: &Caller| {
         let (account, record) = find_worker(state, caller, &target)?;
         let worker = target.name.clone();
         if is_partial && state.supports(Feature::AtomicWorkerChanges).map_err(corrupt)? {
             return Ok(CommandBody::ConfigureWorker { account, worker, edit: edit.clone() });
         }
+
         if edit.private == Some(true) {
             return Err(level_needed(
                 ErrorKind::Level,
@@ -190,6 +204,7 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Re
         })
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
+
     let mut shown = None;
     if let Some(
         CommandBody::EditWorker { account, worker, .. } | CommandBody::ConfigureWorker { account, worker, .. },
@@ -197,22 +212,25 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Re
     {
         let state = core.consensus.local_state();
         if let Some(record) = state.worker(account, &worker).map_err(corrupt)? {
-            shown = Some(show_worker(&state, &core.runners.of_account(account), (account, &worker), &record)?);
+            shown = Some(show_worker(&state, &core.runners.of_account(account), account, &worker, &record)?);
         }
     }
+
+    // Omit deployments that were made after this edit.
     if let Some(OutcomeRecord::Worker { newest, deployment }) = outcome::recall(&core, &call)? {
-        let now = shown.unwrap_or_default();
-        let deployments = now
+        let current = shown.unwrap_or_default();
+        let deployments = current
             .deployments
             .into_iter()
             .skip_while(|later| deployment.is_none_or(|id| id.to_string() != later.id))
             .collect();
-        shown = Some(v1::Worker { name: target.name.to_string(), newest, deployments, ..now });
+        shown = Some(v1::Worker { name: target.name.to_string(), newest, deployments, ..current });
     }
     Ok(v1::EditWorkerReply { worker: shown, receipt: Some(reply.position.into()) })
 }
 
-/// Rejects routes that runners could not use. `domains` says whether all of them or none must be a whole domain.
+/// Rejects routes that runners could not use. If `domains` is set, all routes (true) or none (false) must be whole
+/// domains.
 fn check_routes(field: &str, routes: Option<&Vec<String>>, domains: Option<bool>) -> Result<(), FieldError> {
     for route in routes.into_iter().flatten() {
         route.parse::<RoutePattern>().map_err(|error| FieldError::malformed(field, error))?;
@@ -233,6 +251,7 @@ fn list_callers(state: &State, account: AccountId, callee: &WorkerName) -> Resul
             WorkerTarget::Worker { name, .. } | WorkerTarget::WorkerWithProps { name, .. } if name == callee
         )
     };
+
     let mut callers = Vec::new();
     for (worker, record) in state.workers(account).map_err(corrupt)?.into_iter().filter(|(worker, _)| worker != callee)
     {
@@ -269,6 +288,7 @@ async fn delete(
         }
         Ok(CommandBody::DeleteWorker { account, worker: target.name.clone() })
     };
+
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     Ok(v1::DeleteWorkerReply { receipt: Some(reply.position.into()) })
 }
@@ -284,6 +304,7 @@ async fn edit_limits(
 ) -> Result<v1::EditWorkerLimitsReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let edit = WorkerLimitsEdit { version_bytes: message.version_bytes, versions: message.versions };
+
     let plan = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, account.as_ref())?;
         Ok(match message.account_bytes {
@@ -295,6 +316,7 @@ async fn edit_limits(
         })
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
+
     let limits = match body {
         Some(CommandBody::EditWorkerLimits { account, .. } | CommandBody::ChangeAccount { account, .. }) => {
             Some(show_limits(&core.consensus.local_state(), account)?)
@@ -316,11 +338,12 @@ async fn list(
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let account = resolve::account(state, caller, account.as_ref())?;
     caller.require(GrantScope::Account(account))?;
+
     let workers = state.workers(account).map_err(corrupt)?;
     let runners = core.runners.of_account(account);
     let workers = workers
         .iter()
-        .map(|(name, record)| show_worker(state, &runners, (account, name), record))
+        .map(|(name, record)| show_worker(state, &runners, account, name, record))
         .collect::<Result<_, _>>()?;
     Ok(v1::ListWorkersReply { workers, limits: Some(show_limits(state, account)?) })
 }
@@ -332,7 +355,7 @@ async fn show(core: Arc<Core>, call: Call, message: v1::ShowWorkerRequest) -> Re
     let target = parse_worker(message.worker)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let (account, record) = find_worker(state, caller, &target)?;
-    let shown = show_worker(state, &core.runners.of_account(account), (account, &target.name), &record)?;
+    let shown = show_worker(state, &core.runners.of_account(account), account, &target.name, &record)?;
     Ok(v1::Worker { callers: list_callers(state, account, &target.name)?, ..shown })
 }
 
@@ -347,6 +370,7 @@ async fn versions(
     let target = parse_worker(message.worker)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let (account, _) = find_worker(state, caller, &target)?;
+
     let versions = list_versions(state, account, &target.name)?;
     let newest_id = state
         .newest_worker_version(account, &target.name)
@@ -367,17 +391,18 @@ pub(crate) static CONTENT: Operation<(Option<v1::WorkerRef>, String), v1::Worker
 async fn script(
     core: Arc<Core>,
     call: Call,
-    (worker, wanted): (Option<v1::WorkerRef>, String),
+    (worker, version_id): (Option<v1::WorkerRef>, String),
 ) -> Result<v1::WorkerScript, PublicError> {
     let worker = parse_worker(worker)?;
     let found = core.read(&call, |state, caller| {
         let (account, _) = find_worker(state, caller, &worker)?;
         let versions = list_versions(state, account, &worker.name)?;
-        let named = parse_version_id(&wanted);
-        let found = versions.into_iter().find(|(id, _)| wanted.is_empty() || Some(*id) == named);
+        let named = parse_version_id(&version_id);
+        let found = versions.into_iter().find(|(id, _)| version_id.is_empty() || Some(*id) == named);
         found.ok_or_else(|| no_version(&worker.name))
     });
     let (id, record) = found.await?;
+
     let mut script = show_version(id, &record).script.unwrap_or_default();
     for (shown, module) in script.modules.iter_mut().zip(&record.content.modules) {
         shown.content = core.script(module.hash).await?;

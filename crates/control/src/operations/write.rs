@@ -1,23 +1,22 @@
-//! Makes changes. An operation calls [`commit`] with two functions, and `commit` takes these steps:
+//! The write path that operations share. An operation passes two functions, `find` and `plan`, to [`commit`], which
+//! takes these steps:
 //!
-//! 1. If the request was answered before, return the first answer.
-//! 2. `find` looks up the target and checks that the caller may change it.
-//! 3. `plan` makes the command. If it has a value, this is where the value is sealed.
-//! 4. [`Core::propose`] sends the command to the log, and waits until it is applied.
+//! 1. If the request is a retry of one that was already applied, replay the first response ([`replay_if_retried`]).
+//! 2. `find` resolves the target and checks that the caller may change it ([`find_target`]).
+//! 3. `plan` builds the command, and seals any values.
+//! 4. [`Core::propose`] appends the command to the Raft log, and waits until it is applied.
 //!
 //! **Invariants**
-//! 1. A command never holds a plaintext.
-//! 2. Nothing is decided for good here. `apply` checks rights, names, quotas and preconditions again when the command
-//!    has its place in the log.
+//! 1. A command never contains plaintext.
+//! 2. No check here is final. `apply` checks permissions, names, quotas and preconditions again, in log order.
 //! 3. If the data key was replaced before the command was applied, the command is planned again under the new key.
-//! 4. A repeated request gets its first answer before its target is looked up, because the first request may have
-//!    deleted the target.
-//! 5. No caller is told that something is missing only because this node is behind. If `apply` does not find the
-//!    target, it is looked up once more in the newest state. The name may belong to something else by now.
+//! 4. A retry is detected before its target is resolved, because the first attempt may have deleted the target.
+//! 5. A stale local state never causes a `NotFound` error. If `apply` does not find the target, its name is resolved
+//!    once more in the newest state, where it may refer to something else.
 
 use futures::future::BoxFuture;
 use state::{Command, CommandBody, Feature, Modifier, Principal, Reason, Reply, ReplyBody, RequestKey, State};
-use types::KeyDomain;
+use types::{KeyDomain, RequestId};
 use wire::{ErrorKind, PublicError};
 
 use crate::{
@@ -30,13 +29,31 @@ use crate::{
     operations::legacy,
 };
 
-/// A command is planned this many times before the caller is told to try again.
+/// How many times a command is planned before the caller gets an error and must retry.
 const PLANS_MAX: u32 = 4;
 
-/// The target of a change, and the reply to it. There is no target if a repeated request had deleted it.
+/// The target of a write, and the reply from `apply`. The target is `None` on a retry that can no longer resolve it,
+/// for example because the first attempt deleted it.
 pub(crate) type Written<T> = (Option<T>, Reply);
 
-/// Makes a change. The module describes the steps.
+/// The state in which a target is resolved.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Freshness {
+    /// Start with this node's state, which may be stale.
+    LocalFirst,
+    /// Wait for the newest state, which needs a quorum.
+    Newest,
+}
+
+/// A resolved target, with everything else that `plan` needs.
+struct FoundTarget<T> {
+    target: T,
+    principal: Principal,
+    /// The state in which the target was resolved.
+    state: State,
+}
+
+/// Commits a write. See the module documentation for the steps.
 pub(crate) async fn commit<T: Send>(
     core: &Core,
     call: &Call,
@@ -46,53 +63,103 @@ pub(crate) async fn commit<T: Send>(
     commit_confirmed(core, call, find, |_| false, plan).await
 }
 
-/// Makes a change like [`commit`]. If `is_doubtful` holds for what `find` saw in the local state, it looks again in the
-/// newest one.
+/// Like [`commit`], but if `needs_newest` returns true for a target found in the local state, the target is resolved
+/// again in the newest state.
 pub(crate) async fn commit_confirmed<T: Send>(
     core: &Core,
     call: &Call,
     find: impl Fn(&State, &Caller) -> Result<T, PublicError> + Send + Sync,
-    is_doubtful: fn(&T) -> bool,
+    needs_newest: fn(&T) -> bool,
     plan: impl Fn(&State, Principal, &T) -> Result<CommandBody, PublicError> + Send + Sync,
 ) -> Result<Written<T>, PublicError> {
-    let mut on_newest = false;
-    let mut retry_of = call.sent.as_ref().filter(|_| !call.first_try).map(|sent| sent.id);
-    for _ in 0..PLANS_MAX {
-        // One look serves the first two steps, so that the caller is identified only once.
-        let look = |state: &State, caller: &Caller| match retry_of {
-            Some(id) if state.request(caller.owner(), id).map_err(error::corrupt)?.is_some() => Ok(None),
-            _ => Ok(Some((find(state, caller)?, caller.principal(), state.clone()))),
+    let mut freshness = Freshness::LocalFirst;
+    for round in 0..PLANS_MAX {
+        // Only the first round checks for a recorded response. Later rounds leave deduplication to `apply`.
+        let retry_of = if round == 0 { call.retried_request_id() } else { None };
+
+        // Steps 1 and 2: replay the first response, or find the target.
+        let found = find_target(core, call, retry_of, freshness, &find, needs_newest).await?;
+        let Some(FoundTarget { target, principal, state }) = found else {
+            match replay_if_retried(core, call, &find).await? {
+                Some(written) => return Ok(written),
+                // The recorded response has just expired, so handle the request as a new one.
+                None => continue,
+            }
         };
-        let mut found = if on_newest { core.read(call, look).await? } else { core.find(call, look).await? };
-        if !on_newest && found.take_if(|(target, ..)| is_doubtful(target)).is_some() {
-            found = core.read(call, look).await?;
-        }
-        retry_of = None;
-        let Some((target, principal, state)) = found else {
-            let Some(reply) = core.first_response(call).await? else { continue };
-            return match core.find(call, &find).await {
-                // Without a quorum, nobody knows whether the target is gone. Let the caller ask again.
-                Err(error) if error.kind.retryable() => Err(error),
-                found => Ok((found.ok(), reply)),
-            };
-        };
+
+        // Step 3: plan. Then drop the state, because it keeps every record that later writes replace in memory.
         let body = plan(&state, principal, &target)?;
-        // While this copy of the state exists, everything that later changes replace stays in memory.
         drop(state);
+
+        // Step 4: propose.
         match core.propose(call, principal, body).await {
+            Ok(reply) => return Ok((Some(target), reply)),
+            // The data key was replaced: plan again (invariant 3).
             Err(error) if error.kind == ErrorKind::Reseal => {}
-            Err(error) if error.kind == ErrorKind::NotFound && !on_newest => on_newest = true,
-            reply => return Ok((Some(target), reply?)),
+            // The local state may have been stale: resolve the name again (invariant 5).
+            Err(error) if error.kind == ErrorKind::NotFound && freshness == Freshness::LocalFirst => {
+                freshness = Freshness::Newest;
+            }
+            Err(error) => return Err(error),
         }
     }
+
     Err(PublicError::new(
         ErrorKind::Reseal,
         "the account's data key was rotated repeatedly while the value was being encrypted: try again",
     ))
 }
 
-/// Makes a change that seals no value, so `find` and `plan` are one step. The command is authorized by the rules of
-/// `apply` first.
+/// Resolves the target of a write. Returns `None` instead if a response to the request `retry_of` is already recorded.
+///
+/// Both checks share one read of the state, so that the caller is authenticated only once.
+async fn find_target<T: Send>(
+    core: &Core,
+    call: &Call,
+    retry_of: Option<RequestId>,
+    freshness: Freshness,
+    find: &(impl Fn(&State, &Caller) -> Result<T, PublicError> + Send + Sync),
+    needs_newest: fn(&T) -> bool,
+) -> Result<Option<FoundTarget<T>>, PublicError> {
+    let find_unless_recorded = |state: &State, caller: &Caller| {
+        if let Some(id) = retry_of
+            && state.request(caller.owner(), id).map_err(error::corrupt)?.is_some()
+        {
+            return Ok(None);
+        }
+        Ok(Some(FoundTarget { target: find(state, caller)?, principal: caller.principal(), state: state.clone() }))
+    };
+
+    if freshness == Freshness::LocalFirst {
+        let Some(found) = core.find(call, find_unless_recorded).await? else { return Ok(None) };
+        if !needs_newest(&found.target) {
+            return Ok(Some(found));
+        }
+    }
+
+    core.read(call, find_unless_recorded).await
+}
+
+/// Returns the recorded response to a retried request, with the target that the request names now. Returns `None` if no
+/// response is recorded.
+async fn replay_if_retried<T: Send>(
+    core: &Core,
+    call: &Call,
+    find: &(impl Fn(&State, &Caller) -> Result<T, PublicError> + Send + Sync),
+) -> Result<Option<Written<T>>, PublicError> {
+    let Some(reply) = core.first_response(call).await? else { return Ok(None) };
+
+    let target = match core.find(call, find).await {
+        Ok(target) => Some(target),
+        // Without a quorum, this node cannot know whether the target still exists. Let the caller retry.
+        Err(error) if error.kind.retryable() => return Err(error),
+        Err(_) => None,
+    };
+    Ok(Some((target, reply)))
+}
+
+/// Commits a write that seals no value, so `find` and `plan` are one step. The command is authorized with the rules of
+/// `apply` before it is proposed.
 pub(crate) async fn commit_command(
     core: &Core,
     call: &Call,
@@ -106,7 +173,7 @@ pub(crate) async fn commit_command(
     commit(core, call, find, |_, _, body| Ok(body.clone())).await
 }
 
-/// Rejects a command that `apply` would reject for lack of rights. So a caller without rights adds nothing to the log.
+/// Denies a command that `apply` would deny, so that an unauthorized caller adds nothing to the log.
 pub(crate) fn authorize_command(
     core: &Core,
     state: &State,
@@ -135,16 +202,17 @@ pub(super) fn require_feature(state: &State, feature: Feature, what: &str) -> Re
     Ok(())
 }
 
-pub(crate) fn convert_judgement<T>(judged: Result<Result<T, state::Rejection>, state::Halt>) -> Result<T, PublicError> {
-    let judged = judged.map_err(|halt| {
+/// Converts the result of a state machine check. A `Halt` means that the state is corrupt.
+pub(crate) fn convert_judgement<T>(result: Result<Result<T, state::Rejection>, state::Halt>) -> Result<T, PublicError> {
+    let result = result.map_err(|halt| {
         tracing::error!(%halt, "cannot check a command");
         PublicError::new(ErrorKind::Internal, "this node's state is corrupt; see its log")
     })?;
-    judged.map_err(error::from_rejection)
+    result.map_err(error::from_rejection)
 }
 
 impl Core {
-    /// Proposes a command in the name of `principal`, and waits until it is applied.
+    /// Proposes a command on behalf of `principal`, and waits until it is applied.
     pub(crate) fn propose<'a>(
         &'a self,
         call: &'a Call,
@@ -153,9 +221,7 @@ impl Core {
     ) -> BoxFuture<'a, Result<Reply, PublicError>> {
         Box::pin(async move {
             let state = self.state_at_level_for(&body, &call.modifiers).await?;
-            let request = call.sent.as_ref().map(|sent| -> Result<RequestKey, PublicError> {
-                Ok(RequestKey { id: sent.id, fingerprint: self.fingerprint(&state, sent)? })
-            });
+            let request = call.sent.as_ref().map(|sent| self.make_request_key(&state, sent));
             let mut command = Command {
                 level: state.feature_level().map_err(error::corrupt)?,
                 principal,
@@ -165,14 +231,19 @@ impl Core {
                 modifiers: call.modifiers.clone(),
                 body,
             };
+
+            // At older feature levels, the proposer runs the checks that `apply` lacks.
             convert_judgement(legacy::checks::check_and_strip_preconditions(self, &state, &mut command))?;
             legacy::checks::reject_own_secret_write(&state, &command)?;
             drop(state);
+
             let planned = first_planned_id(&command.body);
-            // From here on, `apply` makes the audit entry.
+            // From here on, `apply` writes the audit entry.
             call.lock_trace().audited_elsewhere = true;
             let reply =
                 self.consensus.propose_within(command, call.time_left(self)).await.map_err(error::not_proposed)?;
+
+            // If a first attempt gets back an id that it did not plan, `apply` has replayed another request's reply.
             if call.first_try && planned != first_created_id(&reply.body) {
                 let message = "an identical concurrent request has already created this";
                 return Err(PublicError::new(ErrorKind::AlreadyExists, message));
@@ -181,60 +252,68 @@ impl Core {
         })
     }
 
-    /// Rejects a command above the cluster's feature level. `apply` would reject it too, but a node with an older
-    /// program cannot read it, and would stop.
+    /// Returns a state whose feature level allows the command, or rejects the command. `apply` would reject it too, but
+    /// a node that runs an older version cannot decode it, and would halt.
     async fn state_at_level_for(&self, body: &CommandBody, modifiers: &[Modifier]) -> Result<State, PublicError> {
         let command = body.kind().name();
-        let needed = body.kind().level();
-        let needed = if modifiers.iter().all(Modifier::is_precondition) {
-            needed
-        } else {
-            needed.max(Feature::Modifiers.level())
-        };
+        let mut needed = body.kind().level();
+        if !modifiers.iter().all(Modifier::is_precondition) {
+            needed = needed.max(Feature::Modifiers.level());
+        }
+
+        // The level may have just been raised, so check the newest state before rejecting.
         let mut state = self.consensus.local_state();
         if state.feature_level().map_err(error::corrupt)? < needed {
             state = self.newest_state().await?;
         }
-        match state.feature_level().map_err(error::corrupt)? {
-            level if level < needed => {
-                Err(error::from_rejection(Reason::CommandNeedsLevel { command, needed, level }.into()))
-            }
-            _ => Ok(state),
+
+        let level = state.feature_level().map_err(error::corrupt)?;
+        if level < needed {
+            return Err(error::from_rejection(Reason::CommandNeedsLevel { command, needed, level }.into()));
         }
+        Ok(state)
     }
 
-    /// Proposes a command that this node makes on its own.
+    /// Proposes a command with this node as the principal.
     pub(crate) async fn propose_own(&self, body: CommandBody) -> Result<Reply, PublicError> {
         self.propose(&own_call(self), Principal::Node { node: self.node }, body).await
     }
 
-    /// Returns the first answer if a request with the same id and content was answered before.
+    /// Returns the recorded response to an earlier request with the same id and content, if there is one.
     pub(crate) fn first_response<'a>(&'a self, call: &'a Call) -> BoxFuture<'a, Result<Option<Reply>, PublicError>> {
         Box::pin(async move {
-            let Some(sent) = call.sent.as_ref().filter(|_| !call.first_try) else { return Ok(None) };
+            let Some(sent) = &call.sent else { return Ok(None) };
+            let Some(id) = call.retried_request_id() else { return Ok(None) };
             let recorded =
-                self.find(call, |state, caller| state.request(caller.owner(), sent.id).map_err(error::corrupt)).await?;
+                self.find(call, |state, caller| state.request(caller.owner(), id).map_err(error::corrupt)).await?;
             let Some(recorded) = recorded else { return Ok(None) };
-            // No `apply` will check the caller of this answer. So check in the newest state that the caller is still
-            // known.
+
+            // A replay bypasses `apply`, so authenticate the caller against the newest state here.
             self.identify_on_newest(call).await?;
+
             if self.fingerprint_like(&recorded.fingerprint, sent)? != Some(recorded.fingerprint) {
                 return Err(PublicError::new(
                     ErrorKind::RequestReused,
                     "the request id was already used for a different request; use a new id",
                 ));
             }
+
             recorded.result.map(Some).map_err(error::from_rejection)
         })
     }
 
-    /// Computes the fingerprint that tells requests with the same id apart. If the content holds a value, the
-    /// fingerprint needs a key, so that nobody can guess the value from the log. Other content needs none, so that a
-    /// node without keys can take the request too.
+    fn make_request_key(&self, state: &State, sent: &IdempotentRequest) -> Result<RequestKey, PublicError> {
+        Ok(RequestKey { id: sent.id, fingerprint: self.fingerprint(state, sent)? })
+    }
+
+    /// Computes the fingerprint that distinguishes requests with the same id. If the request contains a value, the
+    /// fingerprint is keyed, so that the value cannot be brute-forced from the log. Otherwise it is unkeyed, so that a
+    /// locked node can accept the request too.
     fn fingerprint(&self, state: &State, sent: &IdempotentRequest) -> Result<[u8; 32], PublicError> {
         if !sent.holds_value {
             return Ok(seal::unkeyed_fingerprint(&[&sent.content]));
         }
+
         // A retry is recognised before its store is looked up, so the key cannot depend on the store's domain.
         let global = KeyDomain::global();
         let epoch = keys::active_epoch(self, state, &global)?;
@@ -257,7 +336,7 @@ impl Core {
     }
 }
 
-/// Returns the id of the first thing that a command creates.
+/// Returns the id of the store or the first secret that a command creates.
 fn first_planned_id(body: &CommandBody) -> Option<[u8; 16]> {
     match body {
         CommandBody::CreateStore { store, .. } | CommandBody::CreateStoreInDomain { store, .. } => {

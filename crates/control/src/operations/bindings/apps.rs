@@ -1,6 +1,7 @@
 //! An app is a shortcut for ordinary records: the store `shop`, the consumer `worker/shop`, and a binding between them.
 //!
-//! Front ends import secrets after this. So a store that has secrets but no binding was not left by an interrupted run.
+//! Front ends import secrets only after creating the app, so an interrupted run never leaves a store with secrets but
+//! no binding.
 
 use std::sync::Arc;
 
@@ -33,26 +34,33 @@ async fn create_app(
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let name: StoreName = parse::name("name", target.name.to_string())?;
     call.count_change(&core)?;
+
     // Several machines may do this at once, and each step can lose that race.
     'plan: for _ in 0..4 {
         let plan = |state: &State, caller: &Caller| {
             Ok((caller.principal(), plan_steps(&core, state, caller, &target, &name)?))
         };
         let (principal, (mut reply, steps)) = core.read(&call, plan).await?;
+
         if reply.name_in_use && !message.reuse && !message.dry_run {
             return Err(PublicError::new(
                 ErrorKind::AlreadyExists,
                 format!("a store or consumer named {name} is already in use"),
             ));
         }
-        for step in if message.dry_run { Vec::new() } else { steps } {
+        if message.dry_run {
+            return Ok(reply);
+        }
+
+        for step in steps {
             match core.propose(&call, principal, step).await {
                 Err(error) if error.kind == ErrorKind::AlreadyExists => continue 'plan,
-                done => reply.receipt = Some(done?.position.into()),
+                result => reply.receipt = Some(result?.position.into()),
             }
         }
         return Ok(reply);
     }
+
     Err(PublicError::new(ErrorKind::Busy, "the app is being changed concurrently: try again"))
 }
 
@@ -67,10 +75,13 @@ fn plan_steps(
     let account = consumer.account;
     let scope = Scope::of_kind(consumer.kind);
     caller.require(GrantScope::Account(account))?;
+
     let existing = state.store_by_name(account, name).map_err(corrupt)?.map(|(id, _)| id);
     let store = existing.unwrap_or_else(|| StoreId::from_bytes(core.entropy.id()));
-    let mut steps =
-        Vec::from_iter(existing.is_none().then(|| CommandBody::CreateStore { account, store, name: name.clone() }));
+    let mut steps = Vec::new();
+    if existing.is_none() {
+        steps.push(CommandBody::CreateStore { account, store, name: name.clone() });
+    }
 
     let scopes = state.store_scopes(store).map_err(corrupt)?.unwrap_or(ScopeSet::WORKERS);
     let has_secrets = state.has_secrets(store);
@@ -80,12 +91,11 @@ fn plan_steps(
         );
         return Err(PublicError::new(ErrorKind::AlreadyExists, message));
     } else if !scopes.contains(scope) {
-        steps.push(CommandBody::EditStore {
-            account,
-            store,
-            scopes: scopes.iter().filter(|_| existing.is_some()).chain([scope]).collect(),
-        });
+        // An existing store keeps its scopes. A new one gets only the consumer's.
+        let kept = if existing.is_some() { scopes } else { ScopeSet::default() };
+        steps.push(CommandBody::EditStore { account, store, scopes: kept.iter().chain([scope]).collect() });
     }
+
     if state.consumer(&consumer).map_err(corrupt)?.is_none() {
         steps.push(CommandBody::CreateConsumer { consumer: consumer.clone() });
     }
@@ -110,13 +120,17 @@ fn plan_steps(
             replace: taken.is_some(),
         });
     }
-    // This finds missing rights and full quotas before the first change.
-    steps.iter().try_for_each(|step| match step {
-        CommandBody::CreateStore { .. } | CommandBody::CreateConsumer { .. } => {
-            write::rehearse_command(core, state, caller, step)
+
+    // Detect missing permissions and exhausted quotas before the first write.
+    for step in &steps {
+        match step {
+            CommandBody::CreateStore { .. } | CommandBody::CreateConsumer { .. } => {
+                write::rehearse_command(core, state, caller, step)?
+            }
+            _ => write::authorize_command(core, state, caller, step)?,
         }
-        _ => write::authorize_command(core, state, caller, step),
-    })?;
+    }
+
     let name_in_use = !is_bound && (has_secrets || bindings.iter().any(|bound| !bound.target_deleted));
     Ok((v1::CreateAppReply { name_in_use, has_store: existing.is_some(), receipt: None }, steps))
 }

@@ -1,4 +1,4 @@
-//! Operators show and replace the certificate authority (CA). [`replace`] describes the steps.
+//! Shows and rotates the certificate authority (CA). [`replace`] describes the steps.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// By default, people and services have this long to switch to the new CA.
-const KEPT_USUALLY_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+const DEFAULT_KEEP_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 /// A response names at most this many nodes.
 const NAMED_MAX: usize = 1000;
 
@@ -45,13 +45,15 @@ async fn rotate(
     if core.first_response(&call).await?.is_some() {
         return show_authorities(&core.newest_state().await?, true);
     }
-    let terms = Terms { keep_ms: message.keep_ms.unwrap_or(KEPT_USUALLY_MS), drop_after_ms: None };
+
+    let terms = Terms { keep_ms: message.keep_ms.unwrap_or(DEFAULT_KEEP_MS), drop_after_ms: None };
     for _ in 0..replace::ATTEMPTS_MAX {
         let (caller, state) = core.require_everywhere(&call).await?;
         if replace::try_rotate(&core, &call, caller.principal(), &state, terms).await? {
             return show_authorities(&core.newest_state().await?, true);
         }
     }
+
     Err(PublicError::new(ErrorKind::Busy, "the set of control nodes kept changing: try again"))
 }
 
@@ -72,11 +74,12 @@ async fn finish(
     show_authorities(&core.newest_state().await?, true)
 }
 
-/// Shows the CAs. If `administers` is true, the response also names the nodes that still need a new certificate.
-fn show_authorities(state: &State, administers: bool) -> Result<v1::ShowAuthorityReply, PublicError> {
+/// Shows the CAs. If `is_admin` is true, the response also names the nodes that still need a new certificate.
+fn show_authorities(state: &State, is_admin: bool) -> Result<v1::ShowAuthorityReply, PublicError> {
     let unavailable = || PublicError::new(ErrorKind::Unavailable, "the cluster is not initialised yet");
     let first = state.authority().map_err(corrupt)?.ok_or_else(unavailable)?.certificate;
     let trust = state.trust().map_err(corrupt)?.unwrap_or_else(|| TrustRecord::first(first));
+
     let authority = |number: u32, certificate: &[u8]| {
         let fingerprint = runtime::tls::authority_fingerprint(certificate).ok_or_else(unexpected)?.to_string();
         Ok::<_, PublicError>(v1::Authority {
@@ -86,6 +89,7 @@ fn show_authorities(state: &State, administers: bool) -> Result<v1::ShowAuthorit
             ..Default::default()
         })
     };
+
     let mut authorities = vec![v1::Authority {
         issuing: true,
         since_ms: trust.since.get(),
@@ -99,9 +103,11 @@ fn show_authorities(state: &State, administers: bool) -> Result<v1::ShowAuthorit
             ..authority(former.number, &former.certificate)?
         });
     }
+
     let mut behind =
-        if administers { nodes_behind(state, trust.issuing)? } else { RenewalProgress { all: 0, names: Vec::new() } };
+        if is_admin { nodes_behind(state, trust.issuing)? } else { RenewalProgress { all: 0, names: Vec::new() } };
     behind.names.truncate(NAMED_MAX);
+
     Ok(v1::ShowAuthorityReply {
         version: trust.version,
         authorities,

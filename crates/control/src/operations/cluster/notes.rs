@@ -1,12 +1,12 @@
-//! Audit entries for changes of the membership.
+//! Audit entries for membership changes.
 //!
-//! Members are Raft's own entries, which carry no audit entry. So two commands enclose each change that an operator
-//! asks for. The first says who asked for what, and without it the change is not made. The second says how the change
-//! ended. If the second is missing, for example because the node died or the change cost the quorum, the audit log
+//! Raft's membership entries produce no audit entry, so each change that an operator requests is bracketed by two
+//! commands. The first records who requested what, and must commit before the change starts. The second records the
+//! outcome. If the second is missing, for example because the node crashed or the change lost the quorum, the audit log
 //! shows only the request.
 //!
-//! **Left out**: changes that nodes make on their own. A leader hands over leadership when it stops. A member also
-//! reports its new address, but the registry has its own audit entry for that.
+//! **Not covered**: automatic changes. A leader transfers leadership when it shuts down. A member also reports its new
+//! address, but the registry has its own audit entry for that.
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -24,27 +24,28 @@ use crate::{
 const REASON_BYTES_MAX: usize = 255;
 
 /// The response waits at most this long for the note that follows the change.
-const NOTED_TIMEOUT: Duration = Duration::from_secs(3);
+const OUTCOME_NOTE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Runs `work` between its two notes. It runs to its end even if the caller hangs up.
+/// Runs `work` between its two notes. It runs to completion even if the caller disconnects.
 pub(super) async fn note_change<T: Send + 'static>(
     core: &Arc<Core>,
     call: &Call,
-    (node, change): (Option<NodeId>, MemberChange),
+    node: Option<NodeId>,
+    change: MemberChange,
     work: impl Future<Output = Result<T, PublicError>> + Send + 'static,
 ) -> Result<T, PublicError> {
     let note = MemberNote { node, change, phase: ChangePhase::Asked };
-    let running = core.clone();
+    let task_core = core.clone();
     let call = call.clone();
     run_detached(
         core,
         "change of the membership",
-        Box::pin(async move { run_between_notes(&running, &call, None, note, work).await }),
+        Box::pin(async move { run_between_notes(&task_core, &call, None, note, work).await }),
     )
     .await
 }
 
-/// Does the same for a change that a new node requests for itself.
+/// Like [`note_change`], for a change that a new node requests for itself.
 pub(super) async fn note_own_change(
     core: &Arc<Core>,
     call: &Call,
@@ -53,12 +54,12 @@ pub(super) async fn note_own_change(
     work: impl Future<Output = Result<(), PublicError>> + Send + 'static,
 ) -> Result<(), PublicError> {
     let note = MemberNote { node: Some(node), change, phase: ChangePhase::Asked };
-    let running = core.clone();
+    let task_core = core.clone();
     let call = call.clone();
     run_detached(
         core,
         "change of the membership",
-        Box::pin(async move { run_between_notes(&running, &call, Some(node), note, work).await }),
+        Box::pin(async move { run_between_notes(&task_core, &call, Some(node), note, work).await }),
     )
     .await
 }
@@ -67,22 +68,25 @@ async fn run_between_notes<T>(
     core: &Core,
     call: &Call,
     by_node: Option<NodeId>,
-    asked: MemberNote,
+    request_note: MemberNote,
     work: impl Future<Output = Result<T, PublicError>>,
 ) -> Result<T, PublicError> {
-    propose_note(core, call, by_node, asked.clone()).await?;
-    let done = work.await;
-    let phase = match &done {
+    propose_note(core, call, by_node, request_note.clone()).await?;
+
+    let result = work.await;
+    let phase = match &result {
         Ok(_) => ChangePhase::Done,
         Err(error) => {
             let reason = &error.message;
             ChangePhase::Failed { reason: reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned() }
         }
     };
-    // The change may have taken all the time that the caller has, and the note must be written all the same. But do not
-    // wait for long: a node that has just removed itself hears from no quorum any more.
-    let unhurried = Call { deadline: None, ..call.clone() };
-    match timeout(&*core.clock, NOTED_TIMEOUT, propose_note(core, &unhurried, by_node, MemberNote { phase, ..asked }))
+
+    // Write the note even if the change used up the caller's deadline. Keep the wait short, though: a node that has
+    // just removed itself can no longer reach a quorum.
+    let without_deadline = Call { deadline: None, ..call.clone() };
+    let outcome_note = MemberNote { phase, ..request_note };
+    match timeout(&*core.clock, OUTCOME_NOTE_TIMEOUT, propose_note(core, &without_deadline, by_node, outcome_note))
         .await
     {
         Some(Ok(())) => {}
@@ -93,7 +97,8 @@ async fn run_between_notes<T>(
         ),
         None => tracing::warn!("the outcome of a membership change may be missing from the audit log"),
     }
-    done
+
+    result
 }
 
 async fn propose_note(core: &Core, call: &Call, by_node: Option<NodeId>, note: MemberNote) -> Result<(), PublicError> {

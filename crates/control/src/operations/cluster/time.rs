@@ -21,6 +21,7 @@ pub(crate) static RESET_TIME: Operation<v1::ResetTimeRequest, v1::ResetTimeReply
 
 async fn reset_time(core: Arc<Core>, call: Call, _: v1::ResetTimeRequest) -> Result<v1::ResetTimeReply, PublicError> {
     let (caller, state) = core.require_everywhere(&call).await?;
+
     let reply = match core.first_response(&call).await? {
         Some(reply) => reply,
         None if matches!(core.consensus.clock_status(), ClockStatus::Split | ClockStatus::Unknown) => {
@@ -32,6 +33,7 @@ async fn reset_time(core: Arc<Core>, call: Call, _: v1::ResetTimeRequest) -> Res
         }
         None => core.propose(&call, caller.principal(), CommandBody::ResetTime { to: core.now() }).await?,
     };
+
     let ReplyBody::TimeReset { from } = reply.body else { return Err(unexpected()) };
     Ok(v1::ResetTimeReply { from_ms: from.get(), to_ms: reply.time.get() })
 }

@@ -21,13 +21,14 @@ use crate::{
     core::Core,
     error::{corrupt, from_rejection, unexpected},
     keys,
-    operations::{compute_end, members::show_named_ref, resolve::parse_required, write},
+    operations::{compute_expiry, members::show_named_ref, resolve::parse_required, write},
 };
 
-/// A member of the consumer's account comes before one of the cluster, and one that has a grant before one that has
-/// none.
+/// Resolves a member name. Prefers the member in the consumer's account, unless the cluster-wide member of that name
+/// has a grant.
 fn choose_member(state: &State, consumer: &ConsumerRef, name: &PrincipalName) -> Result<MemberRef, PublicError> {
-    let [local, global] = [Some(consumer.account), None].map(|account| MemberRef { account, name: name.clone() });
+    let local = MemberRef { account: Some(consumer.account), name: name.clone() };
+    let global = MemberRef { account: None, name: name.clone() };
     let is_local = state.member(&local).map_err(corrupt)?.is_some()
         && state.read_grant(consumer, &global).map_err(corrupt)?.is_none();
     Ok(if is_local { local } else { global })
@@ -43,9 +44,10 @@ async fn create_grant(
 ) -> Result<v1::ReadGrantReply, PublicError> {
     let target = parse_required("consumer", message.consumer)?;
     let name = parse::name("member", message.member)?;
+
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
-        let expires = compute_end("lifetime_ms", keys::now(&core, state), message.lifetime_ms)?;
+        let expires = compute_expiry("lifetime_ms", keys::now(&core, state), message.lifetime_ms)?;
         Ok(CommandBody::CreateReadGrant { member: choose_member(state, &consumer, &name)?, consumer, expires })
     };
     show_change(&core, &write::commit_command(&core, &call, plan).await?.1)
@@ -61,6 +63,7 @@ async fn revoke_grant(
 ) -> Result<v1::ReadGrantReply, PublicError> {
     let target = parse_required("consumer", message.consumer)?;
     let name = parse::name("member", message.member)?;
+
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
         Ok(CommandBody::RevokeReadGrant { member: choose_member(state, &consumer, &name)?, consumer })
@@ -87,10 +90,10 @@ async fn list_grants(
     let target = parse_required("consumer", message.consumer)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let consumer = find_managed(state, caller, &target)?;
-    state
-        .consumer(&consumer)
-        .map_err(corrupt)?
-        .ok_or_else(|| from_rejection(Reason::NoConsumer { consumer: consumer.clone() }.into()))?;
+    if state.consumer(&consumer).map_err(corrupt)?.is_none() {
+        return Err(from_rejection(Reason::NoConsumer { consumer }.into()));
+    }
+
     let show = |(consumer, member)| {
         let grant = state.read_grant(&consumer, &member).map_err(corrupt)?.ok_or_else(unexpected)?;
         let created_ms = grant.created.get();
@@ -112,6 +115,7 @@ async fn create_read_token(
 ) -> Result<v1::ReadTokenReply, PublicError> {
     let target = parse_required("consumer", message.consumer)?;
     let token = ConsumerToken::generate(&*core.entropy);
+
     let plan = |state: &State, caller: &Caller| {
         let body = CommandBody::CreateReadToken { consumer: find_granted(state, caller, &target)?, hash: token.hash() };
         write::convert_judgement(state.rehearse_body(caller.principal(), &body, keys::now(&core, state)))?;
@@ -119,6 +123,7 @@ async fn create_read_token(
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::ReadTokenCreated { expires } = reply.body else { return Err(unexpected()) };
+
     Ok(v1::ReadTokenReply {
         token: token.text().expose().to_owned(),
         expires_ms: expires.get(),
@@ -127,33 +132,38 @@ async fn create_read_token(
     })
 }
 
-/// Searches the member's grants, because it may have no role that shows the account. The error does not reveal what
-/// exists.
+/// Finds the consumer through the member's grants, because the member may have no role that lets it see the account.
+/// The error does not reveal what exists.
 fn find_granted(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ConsumerRef, PublicError> {
     let needs_login = || from_rejection(Reason::ReadNeedsLogin.into());
     let Principal::Operator { token } = caller.principal() else { return Err(needs_login()) };
     let operator = state.operator(token).map_err(corrupt)?.ok_or_else(needs_login)?;
     let member = operator.member().cloned().ok_or_else(needs_login)?;
+
     let mut found = None;
-    for (consumer, _) in
-        state.list_read_grants(None).into_iter().filter(|(_, granted)| operator.members().any(|own| own == granted))
-    {
+    for (consumer, grantee) in state.list_read_grants(None) {
+        if !operator.members().any(|own| own == &grantee) {
+            continue;
+        }
         if lookup::is_same_consumer(target, &consumer, state).map_err(|error| error.public())?
             && found.replace(consumer.clone()).is_some_and(|other| other != consumer)
         {
             return Err(FieldError::new("account", "is required, because grants in several accounts match").into());
         }
     }
+
     let consumer = format!("{}/{}", target.kind, target.name);
     found.ok_or_else(|| from_rejection(Reason::ReadNotGranted { consumer, member: member.name }.into()))
 }
 
-/// Nodes do not share their lookup ports, but `init` and `join` put each at the same distance from the node's API port.
+/// Derives each voter's lookup address. Nodes do not advertise their lookup ports, but `init` and `join` put each at
+/// the same offset from the node's API port.
 fn list_lookup_addresses(core: &Core) -> Option<Vec<String>> {
     let split = |address: &str| {
         address.rsplit_once(':').and_then(|(host, port)| Some((host.to_owned(), port.parse::<u16>().ok()?)))
     };
     let offset = core.lookups.as_ref()?.address.get()?.port().wrapping_sub(split(&core.advertised)?.1);
+
     let mut voters = core.consensus.membership().voters;
     voters.sort_by_key(|(node, _)| *node != core.node);
     voters

@@ -1,4 +1,4 @@
-//! The rules of issuers, and the test of a token against them.
+//! Manages the rules of issuers, and tests a token against them.
 
 use std::sync::Arc;
 
@@ -29,29 +29,30 @@ use crate::{
 
 const PIPELINE_LOGIN_MS: u64 = 15 * 60 * 1000;
 const PERSON_LOGIN_MS: u64 = 8 * 60 * 60 * 1000;
-const USUAL_LOGINS_MAX: u32 = 1000;
-const USUAL_LOGINS_PER_MINUTE: u32 = 120;
+const DEFAULT_LOGINS_MAX: u32 = 1000;
+const DEFAULT_LOGINS_PER_MINUTE: u32 = 120;
 
-fn read_ref(issuer: String, name: String) -> Result<RuleRef, FieldError> {
+fn parse_rule_ref(issuer: String, name: String) -> Result<RuleRef, FieldError> {
     Ok(RuleRef { issuer: parse::name("issuer", issuer)?, name: parse::name("name", name)? })
 }
 
+/// Converts a claim name to a JSON pointer, unless it already is one.
 pub(super) fn to_pointer(claim: &str) -> String {
     if claim.starts_with('/') { claim.to_owned() } else { format!("/{}", claim.replace('~', "~0").replace('/', "~1")) }
 }
 
-fn read_claims(claims: Vec<v1::Claim>) -> Result<Claims, FieldError> {
-    let mut read = Claims::new();
+fn parse_claims(claims: Vec<v1::Claim>) -> Result<Claims, FieldError> {
+    let mut parsed = Claims::new();
     for v1::Claim { name, value } in claims {
         let pointer = to_pointer(&name);
         if pointer == "/" || !pointer.chars().chain(value.chars()).all(types::is_visible) {
             return Err(FieldError::new("claims", "has a claim without a name, or an invisible character"));
         }
-        if read.insert(pointer, value).is_some() {
+        if parsed.insert(pointer, value).is_some() {
             return Err(FieldError::new("claims", "lists a claim twice: create one rule per value"));
         }
     }
-    Ok(read)
+    Ok(parsed)
 }
 
 fn resolve_result(
@@ -62,21 +63,17 @@ fn resolve_result(
 ) -> Result<RuleResult, PublicError> {
     Ok(match gives {
         Gives::Login(login) => {
-            let is_for_people = state
-                .issuer(issuer)
-                .map_err(corrupt)?
-                .ok_or_else(|| report_absent(issuer))?
-                .settings
-                .client_id
-                .is_some();
-            let usual_ms = if is_for_people { PERSON_LOGIN_MS } else { PIPELINE_LOGIN_MS };
+            let record = state.issuer(issuer).map_err(corrupt)?.ok_or_else(|| no_such_issuer(issuer))?;
+            let is_for_people = record.settings.client_id.is_some();
+            let default_ms = if is_for_people { PERSON_LOGIN_MS } else { PIPELINE_LOGIN_MS };
+
             RuleResult::Login(LoginTerms {
                 member: MemberTarget::read("member", parse::required("member", login.member)?)?
                     .resolve(state, caller)?,
-                lifetime_ms: if login.lifetime_ms == 0 { usual_ms } else { login.lifetime_ms },
-                logins_max: if login.logins_max == 0 { USUAL_LOGINS_MAX } else { login.logins_max },
+                lifetime_ms: if login.lifetime_ms == 0 { default_ms } else { login.lifetime_ms },
+                logins_max: if login.logins_max == 0 { DEFAULT_LOGINS_MAX } else { login.logins_max },
                 logins_per_minute: if login.logins_per_minute == 0 {
-                    USUAL_LOGINS_PER_MINUTE
+                    DEFAULT_LOGINS_PER_MINUTE
                 } else {
                     login.logins_per_minute
                 },
@@ -97,7 +94,7 @@ fn resolve_result(
     })
 }
 
-fn report_absent(issuer: &IssuerName) -> PublicError {
+fn no_such_issuer(issuer: &IssuerName) -> PublicError {
     from_rejection(Reason::NoIssuer { issuer: issuer.clone() }.into())
 }
 
@@ -121,6 +118,7 @@ fn show_rule(state: &State, rule: &RuleRef, record: RuleRecord) -> Result<v1::Ru
         }
         RuleResult::Edge(domains) => Gives::Admission(v1::AdmissionRule { domains: show::domains(domains) }),
     };
+
     Ok(v1::Rule {
         issuer: rule.issuer.to_string(),
         name: rule.name.to_string(),
@@ -139,17 +137,19 @@ async fn create_rule(
     call: Call,
     message: v1::CreateRuleRequest,
 ) -> Result<v1::RuleReply, PublicError> {
-    let wanted = parse::required("rule", message.rule.clone())?;
-    let rule = read_ref(wanted.issuer, wanted.name)?;
-    let claims = read_claims(wanted.claims)?;
+    let requested = parse::required("rule", message.rule.clone())?;
+    let rule = parse_rule_ref(requested.issuer, requested.name)?;
+    let claims = parse_claims(requested.claims)?;
     let gives =
-        wanted.gives.ok_or_else(|| FieldError::new("rule", "must specify a login, a consumer or an admission"))?;
+        requested.gives.ok_or_else(|| FieldError::new("rule", "must specify a login, a consumer or an admission"))?;
+
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;
         let result = resolve_result(state, caller, &rule.issuer, gives.clone())?;
         Ok(CommandBody::CreateRule { rule: rule.clone(), claims: claims.clone(), result })
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
+
     let state = core.consensus.local_state();
     let shown = state.rule(&rule).map_err(corrupt)?.map(|record| show_rule(&state, &rule, record)).transpose()?;
     Ok(v1::RuleReply { rule: shown.or(message.rule), receipt: Some(reply.position.into()) })
@@ -164,12 +164,14 @@ async fn list_rules(
     message: v1::ListRulesRequest,
 ) -> Result<v1::ListRulesReply, PublicError> {
     let issuer: Option<IssuerName> =
-        Some(message.issuer).filter(|name| !name.is_empty()).map(|name| parse::name("issuer", name)).transpose()?;
+        if message.issuer.is_empty() { None } else { Some(parse::name("issuer", message.issuer)?) };
     let (after, size) = parse_page(message.page)?;
+
     let (_, state) = &core.require_everywhere(&call).await?;
     if let Some(issuer) = &issuer {
-        state.issuer(issuer).map_err(corrupt)?.ok_or_else(|| report_absent(issuer))?;
+        state.issuer(issuer).map_err(corrupt)?.ok_or_else(|| no_such_issuer(issuer))?;
     }
+
     let found = state.rules(issuer.as_ref(), after.as_ref(), size).map_err(corrupt)?;
     let rules =
         found.items.into_iter().map(|(rule, record)| show_rule(state, &rule, record)).collect::<Result<_, _>>()?;
@@ -184,7 +186,7 @@ async fn delete_rule(
     call: Call,
     message: v1::DeleteRuleRequest,
 ) -> Result<v1::DeleteRuleReply, PublicError> {
-    let rule = read_ref(message.issuer, message.name)?;
+    let rule = parse_rule_ref(message.issuer, message.name)?;
     let (_, reply) =
         write::commit_command(&core, &call, |_, _| Ok(CommandBody::DeleteRule { rule: rule.clone() })).await?;
     Ok(v1::DeleteRuleReply { receipt: Some(reply.position.into()) })
@@ -203,12 +205,14 @@ async fn test_token(
         (Ok(token), state) => (token, state),
         (Err(error), _) => return Ok(v1::TestTokenReply { refusal: error.to_string(), ..Default::default() }),
     };
+
     let purpose = token.purpose(core.cluster);
     let rejection = token.check(purpose.unwrap_or(Purpose::Login), core.cluster, core.now()).err();
-    let judge = |(rule, record): (RuleRef, RuleRecord)| {
+    let evaluate_rule = |(rule, record): (RuleRef, RuleRecord)| {
         let mismatch = token.find_mismatch(purpose, &record).map(|mismatch| mismatch.to_string()).unwrap_or_default();
         Ok(v1::RuleVerdict { rule: Some(show_rule(&state, &rule, record)?), mismatch })
     };
+
     Ok(v1::TestTokenReply {
         refusal: rejection.map(|error| error.to_string()).unwrap_or_default(),
         issuer: token.issuer.to_string(),
@@ -218,7 +222,7 @@ async fn test_token(
             .rules_of(&token.issuer)
             .map_err(corrupt)?
             .into_iter()
-            .map(judge)
+            .map(evaluate_rule)
             .collect::<Result<_, PublicError>>()?,
     })
 }

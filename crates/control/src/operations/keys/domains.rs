@@ -27,8 +27,9 @@ async fn create(
 ) -> Result<v1::CreateDomainReply, PublicError> {
     let domain: KeyDomain = parse::name("name", message.name)?;
     let (_, state) = core.require_everywhere(&call).await?;
-    // No edge holds a new domain. If the name is taken, `apply` rejects the command or repeats its first answer, so it
-    // needs no envelopes.
+
+    // No edge holds a new domain. If the name is taken, `apply` rejects the command or replays the first response, so
+    // no envelopes are needed.
     let recipients = if state.has_domain(&domain) {
         Vec::new()
     } else {
@@ -37,7 +38,8 @@ async fn create(
     let (epoch, _) = keys::make_next_epoch(&core, &state, &domain, recipients).await?;
     let (_, reply) =
         write::commit_command(&core, &call, |_, _| Ok(CommandBody::CreateDomain { epoch: epoch.clone() })).await?;
-    // This node, too, takes the key from its envelope.
+
+    // Load the new key from this node's envelope, as every other node does.
     keys::refresh_ring(&core, &core.consensus.local_state());
     Ok(v1::CreateDomainReply { receipt: Some(reply.position.into()) })
 }
@@ -47,7 +49,7 @@ pub(crate) static LIST_DOMAINS: Operation<v1::ListDomainsRequest, v1::ListDomain
 
 async fn list(core: Arc<Core>, call: Call, _: v1::ListDomainsRequest) -> Result<v1::ListDomainsReply, PublicError> {
     let (_, state) = core.require_everywhere(&call).await?;
-    lists::run_aside(move || Ok(v1::ListDomainsReply { domains: show_domains(&state).map_err(corrupt)? })).await
+    lists::run_scan(move || Ok(v1::ListDomainsReply { domains: show_domains(&state).map_err(corrupt)? })).await
 }
 
 fn show_domains(state: &State) -> Result<Vec<v1::Domain>, RecordError> {
@@ -59,6 +61,7 @@ fn show_domains(state: &State) -> Result<Vec<v1::Domain>, RecordError> {
             edges.push(state.domains_of_node(node)?);
         }
     }
+
     let show = |domain: KeyDomain| {
         Ok(v1::Domain {
             name: domain.to_string(),

@@ -30,13 +30,14 @@ pub(super) fn show_status(state: &State) -> Result<v1::RotationStatus, PublicErr
     let settings = state.key_settings().map_err(corrupt)?;
     let epochs = keys::all_epochs(state).map_err(corrupt)?;
     let is_available = state.supports(Feature::KekRotation).map_err(corrupt)?;
-    let next = rotate::list_due_times(state, &epochs)?.into_iter().map(|(_, at)| at).min().filter(|_| is_available);
+    let next = rotate::list_due_times(state, &epochs)?.into_iter().map(|(_, at)| at).min();
     let reseals = state.reseals().map_err(corrupt)?.into_iter().map(|(store, job)| show_reseal(state, store, &job));
+
     Ok(v1::RotationStatus {
         available: is_available,
         kek_every_ms: settings.kek_every_ms.unwrap_or(0),
         reseal_after_rotation: settings.reseal_after_rotation,
-        next_rotation_ms: next.map_or(0, UnixMillis::get),
+        next_rotation_ms: if is_available { next.map_or(0, UnixMillis::get) } else { 0 },
         in_progress: state
             .kek_rotation()
             .map_err(corrupt)?
@@ -70,7 +71,7 @@ fn show_reseal(state: &State, store: Option<StoreId>, job: &ResealRecord) -> Res
         store_name: record.map(|record| record.name.to_string()).unwrap_or_default(),
         began_ms: job.began.get(),
         ended_ms: job.ended.map_or(0, UnixMillis::get),
-        // Secrets come and go while the job runs.
+        // Secrets may be created or deleted while the job runs.
         secrets: if job.ended.is_some() { job.secrets_done } else { job.secrets.max(job.secrets_done) },
         secrets_done: job.secrets_done,
         values_resealed: job.values_resealed,
@@ -91,6 +92,7 @@ async fn rotate_kek(
     }
     let domains: Vec<KeyDomain> =
         message.domains.into_iter().map(|name| parse::name("domains", name)).collect::<Result<_, _>>()?;
+
     let body = CommandBody::RotateKek { domains, reseal: message.reseal };
     let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(body.clone())).await?;
     Ok(v1::RotateKekReply { receipt: Some(reply.position.into()) })
@@ -116,9 +118,11 @@ async fn change_settings(
     call: Call,
     message: v1::ChangeKeySettingsRequest,
 ) -> Result<v1::ChangeKeySettingsReply, PublicError> {
-    let every = message.kek_every_ms.map(|every| KeyEdit::KekEvery(Some(every).filter(|every| *every > 0)));
+    let interval =
+        message.kek_every_ms.map(|interval| KeyEdit::KekEvery(Some(interval).filter(|interval| *interval > 0)));
     let edits: Vec<_> =
-        every.into_iter().chain(message.reseal_after_rotation.map(KeyEdit::ResealAfterRotation)).collect();
+        interval.into_iter().chain(message.reseal_after_rotation.map(KeyEdit::ResealAfterRotation)).collect();
+
     let (_, reply) =
         write::commit_command(&core, &call, |_, _| Ok(CommandBody::ChangeKeySettings { edits: edits.clone() })).await?;
     Ok(v1::ChangeKeySettingsReply { receipt: Some(reply.position.into()) })

@@ -1,4 +1,4 @@
-//! Asks a node to replace its private keys.
+//! Requests that a node rotate its private keys.
 
 use std::sync::Arc;
 
@@ -32,6 +32,7 @@ async fn rotate_node_keys(
         caller.require(GrantScope::Cluster)?;
         Ok(CommandBody::RequestNodeKeys { node: find_node(state, &target)?.0 })
     };
+
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::NodeKeysRequested { node } = reply.body else { return Err(unexpected()) };
     Ok(v1::RotateNodeKeysReply { node_id: node.get(), receipt: Some(reply.position.into()) })

@@ -46,6 +46,7 @@ async fn rotate_root(
         }
         Ok(CommandBody::RotateRoot)
     };
+
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::RootRotationBegun { began } = reply.body else { return Err(unexpected()) };
     Ok(v1::RotateRootReply { rotation_ms: began.get(), receipt: Some(reply.position.into()) })

@@ -55,10 +55,12 @@ pub(crate) fn make_command(
             SecretEdit::SetRotation(new) => reminder.rotate_every_ms = Some(*new),
         }
     }
+
     if edits.iter().any(depends_on_scopes) {
         scopes = Some(convert_judgement(state.scopes_after(secret, &found.record, edits))?);
     }
     let scopes = scopes.map(|scopes| scopes_for_level(state, scopes)).transpose()?;
+
     Ok(if reminder == ReminderEdit::default() {
         CommandBody::EditSecret { account, store, secret, scopes, comment }
     } else {
@@ -72,7 +74,7 @@ const fn depends_on_scopes(edit: &SecretEdit) -> bool {
 
 /// Below feature level 8, waits until no other edit of scopes is under way at this node, and until the node has the
 /// newest state. Keep the permit until the command is applied.
-pub(crate) async fn wait_for_turn<'a>(
+pub(crate) async fn acquire_scope_edit_permit<'a>(
     core: &'a Core,
     call: &Call,
     edits: &[SecretEdit],
@@ -81,13 +83,16 @@ pub(crate) async fn wait_for_turn<'a>(
     if !changes_scopes || has_edit_lists(&core.consensus.local_state())? {
         return Ok(None);
     }
-    // Strangers must not get into the queue.
+
+    // Keep unauthenticated callers out of the queue.
     core.find(call, |_, _| Ok(())).await?;
-    let turn =
+
+    let permit =
         seams::timeout(&*core.clock, call.time_left(core), core.scope_edits.acquire()).await.and_then(Result::ok);
-    let turn = turn.ok_or_else(|| {
+    let permit = permit.ok_or_else(|| {
         PublicError::new(ErrorKind::Unavailable, "timed out waiting for other scope edits, so nothing was changed")
     })?;
+
     core.identify_on_newest(call).await?;
-    Ok(Some(turn))
+    Ok(Some(permit))
 }

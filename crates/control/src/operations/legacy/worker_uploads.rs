@@ -23,7 +23,7 @@ use crate::{
         resolve, secrets, stores,
         workers::{
             self,
-            upload::{Upload, Wanted, name_own_secret, show_uploaded},
+            upload::{RequestedBinding, Upload, name_own_secret, show_uploaded},
         },
         write,
     },
@@ -38,26 +38,31 @@ pub(crate) async fn upload(
     let account =
         core.find(call, |state, caller| resolve::account(state, caller, upload.target.account.as_ref())).await?;
     let worker = v1::WorkerRef { account: account.to_string(), name: upload.target.name.to_string() };
+
     if core.first_response(call).await?.is_none() {
         core.find(call, |state, caller| {
             write::rehearse_command(core, state, caller, &plan_version(core, state, caller, &upload)?)
         })
         .await?;
         core.replicate_scripts(contents).await?;
-        for (binding, wanted) in &mut upload.bindings {
-            let Wanted::Value(value) = wanted else { continue };
+        for (binding, requested) in &mut upload.bindings {
+            let RequestedBinding::Value(value) = requested else { continue };
             let name = name_own_secret(&upload.target.name, binding)?.to_string();
-            let version = store_value(core, call, &worker, (binding, name), value).await?;
-            *wanted = Wanted::Other(Some(Target::OwnSecret(version)));
+            let version = store_value(core, call, &worker, binding, name, value).await?;
+            *requested = RequestedBinding::Other(Some(Target::OwnSecret(version)));
         }
     }
+
     let (_, reply) =
         write::commit_command(core, call, |state, caller| plan_version(core, state, caller, &upload)).await?;
     let ReplyBody::WorkerUploaded { number } = reply.body else { return Err(unexpected()) };
     let version = show_uploaded(core, call, &upload.target, number).await?;
+
     let mut receipt = Some(reply.position.into());
-    if let Some(version) = version.as_ref().filter(|_| upload.deploys()) {
-        // A request id stands for one command, so the second command gets one that follows from it.
+    if upload.deploys()
+        && let Some(version) = &version
+    {
+        // A request id identifies one command, so derive a second id for the deployment.
         let request_id =
             call.sent.as_ref().map(|sent| RequestId::from_bytes(sent.id.as_bytes().map(|byte| !byte)).to_string());
         let shares = vec![v1::WorkerShare { version_id: version.id.clone(), basis_points: 10_000 }];
@@ -69,15 +74,17 @@ pub(crate) async fn upload(
         };
         receipt = workers::DEPLOY.run(core, call.clone(), message).await?.receipt;
     }
+
     Ok(v1::UploadWorkerReply { version, receipt })
 }
 
-/// Builds the version on the newest one of this state. It lacks the own secrets whose values are not stored yet.
+/// Builds the new version on top of the newest one. Own secrets whose values are not stored yet are omitted.
 fn plan_version(core: &Core, state: &State, caller: &Caller, upload: &Upload) -> Result<CommandBody, PublicError> {
     let (account, planned) = upload.plan(core, state, caller)?;
     let worker = upload.target.name.clone();
     let newest = state.newest_worker_version(account, &worker).map_err(corrupt)?;
     let mut content = planned.build_on(newest.as_ref().map(|(_, newest)| &newest.content)).map_err(from_rejection)?;
+
     if let (Some((newest, _)), Some(record)) = (&newest, state.worker(account, &worker).map_err(corrupt)?)
         && planned.code.is_none()
         && planned.deploy.is_some()
@@ -87,9 +94,11 @@ fn plan_version(core: &Core, state: &State, caller: &Caller, upload: &Upload) ->
     if content.bindings.iter().any(|binding| matches!(binding.target, WorkerTarget::WorkerWithProps { .. })) {
         return Err(level_needed(ErrorKind::Level, "a service binding with props", Feature::ServiceBindingProps));
     }
+
     let is_unstored =
         |target: &WorkerTarget| target.own_value().is_some_and(|(_, _, version)| version == Version::new(0));
     content.bindings.retain(|binding| !binding.target.is_hidden() && !is_unstored(&binding.target));
+
     let version =
         newest.filter(|(_, newest)| newest.content == content).map_or(planned.version, |(version, _)| version);
     Ok(CommandBody::UploadWorker { account, worker, version, content: Box::new(content) })
@@ -101,7 +110,8 @@ async fn store_value(
     core: &Arc<Core>,
     call: &Call,
     worker: &v1::WorkerRef,
-    (binding, name): (&str, String),
+    binding: &str,
+    name: String,
     value: &[u8],
 ) -> Result<u64, PublicError> {
     let account = worker.account.clone();
@@ -113,14 +123,16 @@ async fn store_value(
         Err(error) if error.kind == ErrorKind::NotFound => error,
         Err(error) => return Err(error),
     };
+
     if missing.subject == "store" {
         let message = v1::CreateStoreRequest { account: account.clone(), name: store.clone(), ..Default::default() };
         match stores::CREATE.run(core, call.clone(), message).await {
-            // Somebody else may have created it a moment ago.
+            // A concurrent request may have just created the store.
             Err(error) if error.kind != ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
     }
+
     let comment = format!("{binding} of the worker {}", worker.name);
     let new = v1::NewSecret { name, value: value.to_vec(), scopes: vec!["workers".to_owned()], comment };
     let message = v1::CreateSecretsRequest {

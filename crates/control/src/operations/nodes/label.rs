@@ -37,13 +37,16 @@ async fn label(core: Arc<Core>, call: Call, message: v1::LabelNodeRequest) -> Re
     if remove.len() > LABELS_MAX {
         return Err(FieldError::too_large("remove", format_args!("has more than {LABELS_MAX} entries")).into());
     }
+
     // Wait for the newest state. In an older one, the name may still belong to the machine's predecessor.
     core.require_everywhere(&call).await?;
+
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;
         Ok(CommandBody::LabelNode { node: find_node(state, &target)?.0, set: set.clone(), remove: remove.clone() })
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
+
     let state = core.consensus.local_state();
     let (node, record) = super::revoke::find_changed_node(&core, &call, &state, &target)?;
     Ok(v1::LabelNodeReply { node: Some(show_node(&state, node, record)?), receipt: Some(reply.position.into()) })

@@ -30,7 +30,7 @@ use crate::{
 /// An edge that was seen within this time still counts for receipts, so it has not vanished.
 const UNSEEN_MIN: Duration = Duration::from_secs(10 * 60);
 /// Each removal is a command, so that the audit log names each node. One call proposes at most this many.
-const REMOVED_AT_ONCE: usize = 100;
+const REMOVALS_PER_CALL_MAX: usize = 100;
 
 pub(crate) static REMOVE: Operation<v1::RemoveNodeRequest, v1::RemoveNodeReply> =
     Operation::change("nodes.remove", Need::Everywhere(CommandKind::RemoveNode.right()), &remove);
@@ -43,12 +43,14 @@ async fn remove(
     let target = IdOrName::parse("node", message.node)?;
     // Wait for the newest state. In an older one, the name may still belong to the machine's predecessor.
     core.require_everywhere(&call).await?;
+
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;
         Ok(CommandBody::RemoveNode { node: find_node(state, &target)?.0 })
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::NodeRemoved { node } = reply.body else { return Err(unexpected()) };
+
     let state = core.consensus.local_state();
     let record = state.node_even_former(node).map_err(corrupt)?.ok_or_else(unexpected)?;
     let new_keys_ms = find_new_keys_ms(&state, node)?;
@@ -59,8 +61,8 @@ async fn remove(
     })
 }
 
-/// Returns when the leader begins to replace the last of the epochs that a node knew when it left, or 0 if none is in
-/// use.
+/// Returns when the leader will start rotating the last of the key epochs that a node held when it left, or 0 if none
+/// is still in use.
 pub(super) fn find_new_keys_ms(state: &State, node: NodeId) -> Result<u64, PublicError> {
     let mut latest = None;
     if state.has_left(node).map_err(corrupt)? {
@@ -87,20 +89,26 @@ async fn remove_unseen(
     if unseen_for < UNSEEN_MIN {
         return Err(FieldError::new("unseen_for_ms", "must be at least ten minutes").into());
     }
+
     let (caller, state) = core.require_everywhere(&call).await?;
     if !core.heard_elsewhere().is_empty() {
         let message = "this control node cannot reach all its peers to check which edges are connected: try again";
         return Err(PublicError::new(ErrorKind::Unavailable, message));
     }
+
     let mut unseen = list_unseen(&core, &state, unseen_for)?;
-    let remaining = unseen.len().saturating_sub(REMOVED_AT_ONCE) as u64;
-    unseen.truncate(REMOVED_AT_ONCE);
+    let remaining = unseen.len().saturating_sub(REMOVALS_PER_CALL_MAX) as u64;
+    unseen.truncate(REMOVALS_PER_CALL_MAX);
     drop(state);
+
     if !message.dry_run {
         let removals =
             unseen.iter().map(|node| core.propose(&call, caller.principal(), CommandBody::RemoveNode { node: *node }));
-        join_all(removals).await.into_iter().try_for_each(|removed| removed.map(drop))?;
+        for result in join_all(removals).await {
+            result?;
+        }
     }
+
     let state = core.consensus.local_state();
     let show = |node| show_node(&state, node, state.node_even_former(node).map_err(corrupt)?.ok_or_else(unexpected)?);
     Ok(v1::RemoveUnseenNodesReply { nodes: unseen.into_iter().map(show).collect::<Result<_, _>>()?, remaining })
@@ -110,27 +118,32 @@ fn list_unseen(core: &Core, state: &State, at_least: Duration) -> Result<Vec<Nod
     let mut unseen = Vec::new();
     let now = core.now();
     let running_for = core.clock.monotonic();
+
     for node in state.each_node() {
         let (node, record) = node.map_err(corrupt)?;
         let row = core.publisher.acks().row(node);
         if row.as_ref().is_none_or(|row| !row.active) {
             let absence = measure_absence(&record, row.and_then(|row| row.unseen_for), now, running_for);
-            unseen.extend(absence.is_some_and(|absence| absence >= at_least).then_some(node));
+            if absence.is_some_and(|absence| absence >= at_least) {
+                unseen.push(node);
+            }
         }
     }
     Ok(unseen)
 }
 
-/// Returns for how long an edge in good standing is certain to be unseen. Control nodes know that only from memory. If
-/// none remembers the edge, the time counts from this node's start or from the edge's joining, whichever was later.
+/// Returns a lower bound on how long an unrevoked edge has been unseen. Control nodes track this only in memory. If
+/// none remembers the edge, the time counts from this node's start or the edge's join, whichever was later.
 fn measure_absence(
     record: &NodeRecord,
     unseen_for: Option<Duration>,
     now: UnixMillis,
     running_for: Duration,
 ) -> Option<Duration> {
-    let is_edge = record.role == NodeRole::Edge && record.revoked.is_none();
-    is_edge.then(|| unseen_for.unwrap_or_else(|| running_for.min(now.since(record.created))))
+    if record.role != NodeRole::Edge || record.revoked.is_some() {
+        return None;
+    }
+    Some(unseen_for.unwrap_or_else(|| running_for.min(now.since(record.created))))
 }
 
 #[cfg(test)]
@@ -138,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn edge_that_nobody_remembers_is_absent_only_since_the_later_of_start_and_joining() {
+    fn unseen_edge_absence_counts_from_later_of_startup_and_join() {
         let hours = |count: u64| Duration::from_secs(count * 3600);
         let edge = NodeRecord {
             name: "edge-1".parse().unwrap(),
@@ -152,6 +165,7 @@ mod tests {
             revoked: None,
         };
         let now = edge.created.plus(hours(5));
+
         assert_eq!(measure_absence(&edge, Some(hours(3)), now, hours(1)), Some(hours(3)));
         assert_eq!(measure_absence(&edge, None, now, hours(1)), Some(hours(1)));
         assert_eq!(measure_absence(&edge, None, now, hours(9)), Some(hours(5)));

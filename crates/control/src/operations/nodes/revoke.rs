@@ -1,4 +1,4 @@
-//! Revokes a node: one command excludes it from everything, and replaces the keys that it may know.
+//! Revokes a node: one command removes all its access and rotates the keys that it may hold.
 
 use seal::Kek;
 use state::{
@@ -18,13 +18,12 @@ use crate::{
     operations::outcome,
 };
 
-/// If the key epoch or the signer set changes meanwhile, the command must be made again. Try this many times.
+/// How many times the command is built if the key epochs or the signer set change concurrently.
 const ATTEMPTS_MAX: u32 = 4;
-/// The command has envelopes for this many edges, over all its epochs. The leader adds those of the others right
-/// afterwards.
-const EDGES_AT_ONCE: usize = 3000;
+/// The limit on edge envelopes in the command, across all its epochs. The leader adds the rest right afterwards.
+const EDGE_ENVELOPES_MAX: usize = 3000;
 
-/// A new epoch, with its key until that is in the key ring.
+/// The KEK of a new epoch, held until it is installed in the key ring.
 struct PendingKek {
     domain: KeyDomain,
     epoch: KekEpoch,
@@ -32,8 +31,8 @@ struct PendingKek {
     kek: Kek,
 }
 
-/// Revokes a node in the caller's name. Every control node can open the key of the certificate authority (CA), so the
-/// CA is replaced, too. With `keep_authority` the caller vouches that nobody has the node's disk, and the CA is kept.
+/// Revokes a node on behalf of the caller. Every control node can decrypt the key of the certificate authority (CA), so
+/// the CA is rotated too, unless the caller vouches with `keep_authority` that nobody has the node's disk.
 pub(crate) async fn revoke(
     core: &Core,
     call: &Call,
@@ -44,6 +43,7 @@ pub(crate) async fn revoke(
         let (node, _) = core.read(call, |state, _| find_changed_node(core, call, state, target)).await?;
         return Ok((node, reply));
     }
+
     for _ in 0..ATTEMPTS_MAX {
         let (caller, state) = core.require_everywhere(call).await?;
         let (node, record) = find_node(&state, target)?;
@@ -54,62 +54,69 @@ pub(crate) async fn revoke(
                 PublicError::new(ErrorKind::InvalidArgument, message).with_reason(reason::NODE_NEVER_HAD_AUTHORITY)
             );
         }
+
         // Revoke the node's join tokens first. Otherwise it could join again right after its revocation.
-        for token in list_join_tokens(&state, node, &record)?
-            .into_iter()
-            .filter(|token| token.is_usable(keys::now(core, &state)))
-        {
+        for token in list_join_tokens(&state, node, &record)? {
+            if !token.is_usable(keys::now(core, &state)) {
+                continue;
+            }
             // Propose this without the request id, which belongs to the revocation.
             let call = Call { sent: None, ..call.clone() };
             core.propose(&call, caller.principal(), CommandBody::RevokeJoinToken { token: token.token_id }).await?;
         }
-        let (epochs, fresh) = make_epochs(core, &state, node).await?;
+
+        let (epochs, pending_keks) = make_epochs(core, &state, node).await?;
         let signer_set = signer_set_without(core, &state, node)?;
-        let body = match keep_authority {
-            false => CommandBody::RevokeNode { node, epochs, signer_set },
-            true => CommandBody::RevokeLostNode { node, epochs, signer_set },
+        let body = if keep_authority {
+            CommandBody::RevokeLostNode { node, epochs, signer_set }
+        } else {
+            CommandBody::RevokeNode { node, epochs, signer_set }
         };
-        match core.propose(call, caller.principal(), body).await {
+        let reply = match core.propose(call, caller.principal(), body).await {
+            Ok(reply) => reply,
             // A command is invalid if it lacks an epoch for a domain that was created meanwhile.
             Err(error)
                 if matches!(error.kind, ErrorKind::Precondition | ErrorKind::InvalidArgument)
-                    && has_state_moved_on(&core.newest_state().await?, &state, node)? =>
+                    && has_concurrent_change(&core.newest_state().await?, &state, node)? =>
             {
                 continue;
             }
             Err(error) => return Err(error),
-            Ok(reply) => {
-                for PendingKek { domain, epoch, commitment, kek } in fresh {
-                    // The node is revoked in any case. If the key cannot be installed now, this node takes it from its
-                    // envelope later.
-                    if let Err(error) = core.ring.install_kek(&domain, epoch, &Hash::from_bytes(commitment), kek) {
-                        tracing::error!(%domain, %epoch, %error, "cannot load the new key epoch yet; retrying");
-                    }
-                }
-                // Anyone who had the CA's key still has it, so replace the CA. If this fails, housekeeping does it
-                // later. If the CA is kept, this does nothing.
-                if let Err(error) = replace::rotate_if_exposed(core).await {
-                    tracing::warn!(reason = error.message, "the CA certificate has not been rotated yet; retrying");
-                }
-                tracing::warn!(
-                    %node,
-                    name = %record.name,
-                    "revoked a node; it can no longer connect or decrypt new values"
-                );
-                return Ok((node, reply));
-            }
+        };
+
+        install_keks(core, pending_keks);
+
+        // Revocation cannot take the CA key away, so rotate the CA unless it is to be kept. If this fails, housekeeping
+        // retries.
+        if let Err(error) = replace::rotate_if_exposed(core).await {
+            tracing::warn!(reason = error.message, "the CA certificate has not been rotated yet; retrying");
         }
+
+        tracing::warn!(%node, name = %record.name, "revoked a node; it can no longer connect or decrypt new values");
+        return Ok((node, reply));
     }
+
     Err(PublicError::new(ErrorKind::Busy, "repeated conflicts with concurrent key or node changes: try again"))
 }
 
-/// Revokes the edge that the machine of a revoked one has joined as since its removal. The machine is barred by now, so
-/// no other can follow.
+/// Adds the new KEKs to the key ring. A failure does not affect the revocation: this node loads the key from its
+/// envelope later.
+fn install_keks(core: &Core, pending_keks: Vec<PendingKek>) {
+    for PendingKek { domain, epoch, commitment, kek } in pending_keks {
+        if let Err(error) = core.ring.install_kek(&domain, epoch, &Hash::from_bytes(commitment), kek) {
+            tracing::error!(%domain, %epoch, %error, "cannot load the new key epoch yet; retrying");
+        }
+    }
+}
+
+/// If a revoked node's machine has rejoined as a new edge since its removal, revokes that edge too. The machine is
+/// barred by now, so it cannot rejoin again.
 pub(crate) async fn revoke_successor(core: &Core, call: &Call, former: NodeId) -> Result<Option<NodeId>, PublicError> {
     let state = core.newest_state().await?;
     let Some(record) = state.node_even_former(former).map_err(corrupt)? else { return Ok(None) };
     let Some(successor) = state.find_successor(former, &record.name).map_err(corrupt)? else { return Ok(None) };
     drop(state);
+
     // The request id belongs to the first revocation.
     revoke(core, &Call { sent: None, ..call.clone() }, &IdOrName::parse("node", successor.to_string())?, false).await?;
     Ok(Some(successor))
@@ -131,20 +138,23 @@ pub(crate) fn list_join_tokens(
     Ok(found)
 }
 
-/// Finds a node by number or name, even a former one. If several nodes have had the name, this returns the one in good
-/// standing, or else the newest.
+/// Finds a current or former node by id or name. If several nodes have had the name, returns the active one, or else
+/// the newest.
 pub(crate) fn find_node(
     state: &State,
     target: &IdOrName<NodeId, NodeName>,
 ) -> Result<(NodeId, NodeRecord), PublicError> {
     let read = |node| state.node_even_former(node).map_err(corrupt).map(|record| record.map(|record| (node, record)));
     let mut found = target.id.map(read).transpose()?.flatten();
-    if let (None, Some(name)) = (&found, &target.name) {
+    if found.is_none()
+        && let Some(name) = &target.name
+    {
         found = match state.member_named(name).map_err(corrupt)? {
-            None => list_gone_named(state, name)?.pop().map(read).transpose()?.flatten(),
+            None => list_former_named(state, name)?.pop().map(read).transpose()?.flatten(),
             member => member,
         };
     }
+
     found.ok_or_else(|| PublicError::new(ErrorKind::NotFound, "no such node").with_reason(reason::UNKNOWN_NODE))
 }
 
@@ -159,20 +169,22 @@ pub(super) fn find_changed_node(
     Ok((node, state.node_even_former(node).map_err(corrupt)?.ok_or_else(crate::error::unexpected)?))
 }
 
-/// Lists the nodes that had this name until they left or were revoked, by rising id. This reads every node that there
-/// ever was.
-pub(super) fn list_gone_named(state: &State, name: &NodeName) -> Result<Vec<NodeId>, PublicError> {
+/// Lists the removed or revoked nodes that had this name, in ascending id order. Scans every node that ever joined.
+pub(super) fn list_former_named(state: &State, name: &NodeName) -> Result<Vec<NodeId>, PublicError> {
     let mut found = Vec::new();
     for node in state.each_node().chain(state::read_all_pages(|after| state.unlisted_nodes(after, PAGE_MAX))) {
         let (node, record) = node.map_err(corrupt)?;
-        found.extend((record.name == *name && record.revoked.is_some()).then_some(node));
+        if record.name == *name && record.revoked.is_some() {
+            found.push(node);
+        }
     }
+
     found.sort_unstable();
     Ok(found)
 }
 
-/// Refuses to revoke a control node that is still a member. If it votes, it would still count for quorums, but never
-/// answer.
+/// Rejects the revocation of a control node that is still a Raft member. A voter would still count towards the quorum
+/// size, but never respond.
 fn check_revocable(core: &Core, node: NodeId, record: &NodeRecord) -> Result<(), PublicError> {
     if record.role == NodeRole::Control && core.consensus.membership().is_member(node) {
         let name = &record.name;
@@ -184,7 +196,7 @@ fn check_revocable(core: &Core, node: NodeId, record: &NodeRecord) -> Result<(),
     Ok(())
 }
 
-/// Makes a new epoch for each domain whose new values the node can open.
+/// Creates a new epoch for each domain whose new values the node can decrypt.
 async fn make_epochs(
     core: &Core,
     state: &State,
@@ -193,44 +205,46 @@ async fn make_epochs(
     let domains = state.domains_still_held(node).map_err(corrupt)?;
     let open =
         keys::all_epochs(state).map_err(corrupt)?.iter().filter(|epoch| epoch.state != KekState::Destroyed).count();
-    // The leader destroys old epochs within seconds. `apply` would reject for good, but clients try again when a node
-    // is busy.
+    // The leader destroys old epochs within seconds. A rejection from `apply` would be final, so return `Busy`, which
+    // clients retry.
     if open + domains.len() > OPEN_EPOCHS_MAX {
         let message = "too many key epochs are in use, and the leader is removing old ones: try again";
         return Err(PublicError::new(ErrorKind::Busy, message).with_retry_after(std::time::Duration::from_secs(5)));
     }
-    let mut made = Vec::new();
-    let mut fresh = Vec::new();
+
+    let mut epochs = Vec::new();
+    let mut pending_keks = Vec::new();
     for domain in &domains {
         let mut recipients =
-            keys::recipients::list_first(state, domain, EDGES_AT_ONCE / domains.len()).map_err(corrupt)?;
+            keys::recipients::list_first(state, domain, EDGE_ENVELOPES_MAX / domains.len()).map_err(corrupt)?;
         recipients.retain(|(recipient, _)| *recipient != seal::Recipient::Node(node));
         let (new, kek) = keys::make_next_epoch(core, state, domain, recipients).await?;
-        fresh.push(PendingKek { domain: domain.clone(), epoch: new.epoch, commitment: new.commitment, kek });
-        made.push(new);
+        pending_keks.push(PendingKek { domain: domain.clone(), epoch: new.epoch, commitment: new.commitment, kek });
+        epochs.push(new);
     }
-    Ok((made, fresh))
+    Ok((epochs, pending_keks))
 }
 
-/// Makes a signer set without the node. Returns none if the node is no signer.
+/// Creates a signer set without the node. Returns `None` if the node is not a signer.
 fn signer_set_without(core: &Core, state: &State, node: NodeId) -> Result<Option<NewSignerSet>, PublicError> {
-    let signs = state.signer_set().map_err(corrupt)?.is_some_and(|set| set.key_of(node).is_some());
-    if !signs {
+    let is_signer = state.signer_set().map_err(corrupt)?.is_some_and(|set| set.key_of(node).is_some());
+    if !is_signer {
         return Ok(None);
     }
     signers::sign_next_set(core, state, |keys| keys.retain(|member| member.node != node)).map(Some)
 }
 
 /// Returns true if the rejection may be due to a change in the meantime, so that another attempt may succeed.
-fn has_state_moved_on(now: &State, before: &State, node: NodeId) -> Result<bool, PublicError> {
+fn has_concurrent_change(now: &State, before: &State, node: NodeId) -> Result<bool, PublicError> {
     let epochs = |state: &State| keys::all_epochs(state).map_err(corrupt);
     let signers =
         |state: &State| state.settings().map_err(corrupt).map(|settings| settings.map(|settings| settings.signer_set));
-    let stands = now.node(node).map_err(corrupt)?.is_some_and(|record| record.revoked.is_none())
+    let is_revocable = now.node(node).map_err(corrupt)?.is_some_and(|record| record.revoked.is_none())
         || now.has_left(node).map_err(corrupt)?;
     let nodes = |state: &State| {
         Ok::<_, PublicError>((state.totals().map_err(corrupt)?.nodes, state.count_members().map_err(corrupt)?))
     };
-    Ok(stands
+
+    Ok(is_revocable
         && (epochs(now)? != epochs(before)? || signers(now)? != signers(before)? || nodes(now)? != nodes(before)?))
 }

@@ -3,24 +3,26 @@
 use state::record::{PlanStage, RolloutPlan};
 use wire::{parse::FieldError, v1};
 
-const USUAL_SOAK_MS: u64 = 5 * 60 * 1000;
+const DEFAULT_SOAK_MS: u64 = 5 * 60 * 1000;
 
 pub(crate) fn parse_plan(message: v1::RolloutPlan) -> Result<RolloutPlan, FieldError> {
-    let parse = |(place, text): (usize, &String)| {
+    let parse = |(index, text): (usize, &String)| {
         let malformed = || {
             FieldError::new(
-                format!("plan.stages[{place}]"),
+                format!("plan.stages[{index}]"),
                 "must be a label such as canary=true, or a percentage such as 10%",
             )
         };
         parse_stage(text).ok_or_else(malformed)
     };
     let stages: Vec<PlanStage> = message.stages.iter().enumerate().map(parse).collect::<Result<_, _>>()?;
-    // Somebody who sets a soak time does not want the value to be everywhere at once.
+
+    // Without stages, the value would go live everywhere at once. A caller who sets a soak time does not intend that.
     if stages.is_empty() && message != v1::RolloutPlan::default() {
         return Err(FieldError::new("plan.stages", "is empty, but the plan has other settings: specify the stages"));
     }
-    let soak_ms = if message.soak_ms == 0 { USUAL_SOAK_MS } else { message.soak_ms };
+
+    let soak_ms = if message.soak_ms == 0 { DEFAULT_SOAK_MS } else { message.soak_ms };
     Ok(RolloutPlan { stages, soak_ms, failures: message.failures.max(1), silent_edges: message.silent_edges })
 }
 

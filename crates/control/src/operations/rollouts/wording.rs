@@ -40,9 +40,26 @@ pub(crate) fn describe_judgement(
     record: &RolloutRecord,
     now: UnixMillis,
 ) -> (String, String) {
+    let describe = |obstacle: &Obstacle| describe_obstacle(obstacle, secrets, record, now);
+    let reason = match &judgement.next {
+        Ok(RolloutDecision::RollBack) => ROLLING_BACK.to_owned(),
+        Ok(RolloutDecision::Advance) => "the stage is complete".to_owned(),
+        Ok(RolloutDecision::Select(_)) => "selecting edges".to_owned(),
+        Err(obstacle) => describe(obstacle),
+    };
+    (add_failures(reason, record), judgement.warning.as_ref().map(describe).unwrap_or_default())
+}
+
+fn describe_obstacle(
+    obstacle: &Obstacle,
+    secrets: &[v1::RolloutSecret],
+    record: &RolloutRecord,
+    now: UnixMillis,
+) -> String {
     let name =
         |id: &SecretId| secrets.iter().find(|secret| secret.id == id.to_string()).map_or("", |secret| &secret.name);
-    let describe = |obstacle: &Obstacle| match obstacle {
+
+    match obstacle {
         Obstacle::Paused => PAUSED.to_owned(),
         Obstacle::Gathering => "waiting for the edges to report their readers".to_owned(),
         Obstacle::Soaking => describe_soak(record, now),
@@ -79,14 +96,7 @@ pub(crate) fn describe_judgement(
         Obstacle::NoReader(secret, silent) => {
             format!("no reader of {} is known, and there is no report from {}", name(secret), name_edges(silent))
         }
-    };
-    let reason = match &judgement.next {
-        Ok(RolloutDecision::RollBack) => ROLLING_BACK.to_owned(),
-        Ok(RolloutDecision::Advance) => "the stage is complete".to_owned(),
-        Ok(RolloutDecision::Select(_)) => "selecting edges".to_owned(),
-        Err(obstacle) => describe(obstacle),
-    };
-    (add_failures(reason, record), judgement.warning.as_ref().map(describe).unwrap_or_default())
+    }
 }
 
 /// Describes how a rollout has ended, including the failures that its plan has tolerated.

@@ -1,4 +1,4 @@
-//! Deleted secrets: list them, bring them back, or destroy them.
+//! Deleted secrets: list, restore or destroy them.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub(crate) static LIST_DELETED: Operation<v1::ListDeletedSecretsRequest, v1::Lis
 pub(crate) static LIST_NUMBERED: Operation<lists::DeletedQuery, lists::CountedPage<v1::Secret>> =
     LIST_DELETED.variant(&lists::deleted);
 
-/// Lists the deleted secrets of a store that can be brought back, sorted by id.
+/// Lists a store's restorable deleted secrets, sorted by id.
 async fn list(
     core: Arc<Core>,
     call: Call,
@@ -42,23 +42,25 @@ async fn list(
     let v1::SecretFilter { search, unused_for_ms: None } = message.filter.clone().unwrap_or_default() else {
         return Err(FieldError::new("filter.unused_for_ms", "cannot be used for deleted secrets").into());
     };
+
     let (state, store) =
         core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
+
     let search = Search::new(&search);
     let reads_one_page = search.matches_all();
     let list = move || {
         let found = state
             .deleted_secrets(store, after.as_ref(), size, |deleted| search.matches(&deleted.secret))
             .map_err(corrupt)?;
-        let shown = |(id, record): &(SecretId, DeletedRecord)| show::deleted(&state, *id, record);
+        let show_deleted = |(id, record): &(SecretId, DeletedRecord)| show::deleted(&state, *id, record);
         Ok(v1::ListSecretsReply {
-            secrets: found.items.iter().map(shown).collect::<Result<_, _>>()?,
+            secrets: found.items.iter().map(show_deleted).collect::<Result<_, _>>()?,
             next_page: page_token(found.next),
             filter: message.filter,
             ..Default::default()
         })
     };
-    if reads_one_page { list() } else { lists::run_aside(list).await }
+    if reads_one_page { list() } else { lists::run_scan(list).await }
 }
 
 pub(crate) static UNDELETE: Operation<v1::UndeleteSecretRequest, v1::UndeleteSecretReply> =
@@ -75,17 +77,19 @@ async fn undelete(
         Ok(CommandBody::Undelete { account: store.account, store: store.id, secret })
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
-    let back = match body {
+
+    let restored = match body {
         Some(CommandBody::Undelete { store, secret, .. }) => Some((store, secret)),
-        // A repeated request no longer finds the secret among the deleted ones, so look among the others.
+        // On a retry, the secret is already restored, so resolve it as a live secret.
         _ => core
             .find(&call, |state, caller| resolve::secret(state, caller, &target))
             .await
             .ok()
             .map(|found| (found.store.id, found.id)),
     };
+
     let state::ReplyBody::SecretUndeleted { current } = reply.body else { return Err(crate::error::unexpected()) };
-    let secret = outcome::show_secret(&core, &call, &reply, back, Some(current))?;
+    let secret = outcome::show_secret(&core, &call, &reply, restored, Some(current))?;
     Ok(v1::UndeleteSecretReply { secret, receipt: Some(reply.position.into()) })
 }
 
@@ -100,6 +104,7 @@ async fn destroy(
 ) -> Result<v1::DestroySecretReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let version = (message.version > 0).then(|| Version::new(message.version));
+
     let plan = |state: &State, caller: &Caller| {
         let (store, secret) = match version {
             None => resolve::deleted(state, caller, &target)?,
@@ -118,6 +123,7 @@ async fn destroy(
         };
         Ok(CommandBody::Destroy { account: store.account, store: store.id, secret, version })
     };
+
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     Ok(v1::DestroySecretReply { receipt: Some(reply.position.into()) })
 }

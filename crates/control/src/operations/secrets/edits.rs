@@ -13,7 +13,7 @@ use wire::{
     v1::secret_edit::Edit,
 };
 
-use super::changeable_secret;
+use super::find_writable_secret;
 use crate::{
     api::{
         call::Call,
@@ -48,12 +48,14 @@ async fn change(
 ) -> Result<v1::EditSecretReply, PublicError> {
     let target = parse_required("secret", message.secret.clone())?;
     let edits = parse_edits(message.edits.clone())?;
+
     if let Some(leader) = legacy::secret_edits::find_leader_to_forward_to(&core, &call, &edits).await? {
         // Send the id along, so that the leader recognises a retry.
         let request_id = call.sent.as_ref().map(|sent| sent.id.to_string()).unwrap_or_default();
         return hand_to_leader(&core, &call, leader, CHANGE.name(), v1::ChangeSecretRequest { request_id, ..message })
             .await;
     }
+
     commit_edits(&core, &call, &target, &edits).await
 }
 
@@ -70,6 +72,7 @@ async fn change_as_previewed(
     if !core.read(&call, |state, _| state.supports(Feature::SecretEditLists).map_err(corrupt)).await? {
         return Err(crate::error::level_needed(ErrorKind::Level, "a previewed change", Feature::SecretEditLists));
     }
+
     let call = call.with_modifier(Modifier::ExpectLostAccess(message.tag));
     commit_edits(&core, &call, &target, &edits).await
 }
@@ -80,10 +83,11 @@ async fn commit_edits(
     target: &SecretTarget,
     edits: &[SecretEdit],
 ) -> Result<v1::EditSecretReply, PublicError> {
-    let find = |state: &State, caller: &Caller| changeable_secret(state, caller, target);
-    let _turn = legacy::secret_edits::wait_for_turn(core, call, edits).await?;
+    let find = |state: &State, caller: &Caller| find_writable_secret(state, caller, target);
+    let _permit = legacy::secret_edits::acquire_scope_edit_permit(core, call, edits).await?;
     let plan = |state: &State, _: Principal, secret: &ResolvedSecret| make_command(state, secret, edits);
     let (secret, reply) = commit(core, call, find, plan).await?;
+
     let secret = outcome::show_secret(core, call, &reply, secret.map(|secret| (secret.store.id, secret.id)), None)?;
     Ok(v1::EditSecretReply { secret, receipt: Some(reply.position.into()) })
 }
@@ -95,29 +99,30 @@ pub(crate) fn parse_edits(messages: Vec<v1::SecretEdit>) -> Result<Vec<SecretEdi
             format_args!("has {} entries; the limit per request is {ITEMS_MAX}", messages.len()),
         ));
     }
-    let parse = |message: v1::SecretEdit| {
-        Ok(match message.edit {
-            Some(Edit::Scopes(list)) => SecretEdit::SetScopes(parse::scopes("scopes", &list.scopes)?),
-            Some(Edit::AddScopes(list)) => SecretEdit::AddScopes(parse_some_scopes("add_scopes.scopes", &list)?),
-            Some(Edit::RemoveScopes(list)) => {
-                SecretEdit::RemoveScopes(parse_some_scopes("remove_scopes.scopes", &list)?)
-            }
-            Some(Edit::PlanExempt(is_exempt)) => SecretEdit::SetPlanExempt(is_exempt),
-            Some(Edit::Comment(text)) => SecretEdit::SetComment(parse::name("comment", text)?),
-            Some(Edit::ExpiresMs(ms)) => SecretEdit::SetExpiry(unless_zero(ms).map(UnixMillis::new)),
-            Some(Edit::RotateEveryMs(ms)) => SecretEdit::SetRotation(unless_zero(ms)),
-            None => {
-                return Err(FieldError::new(
-                    "edits",
-                    "has an edit that is empty or unsupported by this control node's version",
-                ));
-            }
-        })
-    };
-    messages.into_iter().map(parse).collect()
+    messages.into_iter().map(parse_edit).collect()
 }
 
-fn parse_some_scopes(field: &str, list: &v1::ScopeList) -> Result<ScopeSet, FieldError> {
+fn parse_edit(message: v1::SecretEdit) -> Result<SecretEdit, FieldError> {
+    Ok(match message.edit {
+        Some(Edit::Scopes(list)) => SecretEdit::SetScopes(parse::scopes("scopes", &list.scopes)?),
+        Some(Edit::AddScopes(list)) => SecretEdit::AddScopes(parse_non_empty_scopes("add_scopes.scopes", &list)?),
+        Some(Edit::RemoveScopes(list)) => {
+            SecretEdit::RemoveScopes(parse_non_empty_scopes("remove_scopes.scopes", &list)?)
+        }
+        Some(Edit::PlanExempt(is_exempt)) => SecretEdit::SetPlanExempt(is_exempt),
+        Some(Edit::Comment(text)) => SecretEdit::SetComment(parse::name("comment", text)?),
+        Some(Edit::ExpiresMs(ms)) => SecretEdit::SetExpiry(unless_zero(ms).map(UnixMillis::new)),
+        Some(Edit::RotateEveryMs(ms)) => SecretEdit::SetRotation(unless_zero(ms)),
+        None => {
+            return Err(FieldError::new(
+                "edits",
+                "has an edit that is empty or unsupported by this control node's version",
+            ));
+        }
+    })
+}
+
+fn parse_non_empty_scopes(field: &str, list: &v1::ScopeList) -> Result<ScopeSet, FieldError> {
     match parse::scopes(field, &list.scopes)? {
         SecretScopes::Own(scopes) if !scopes.is_empty() => Ok(scopes),
         _ => Err(FieldError::new(field, "cannot be empty, `none` or `store` here: these can only replace all scopes")),
@@ -134,7 +139,7 @@ fn unless_zero(ms: u64) -> Option<u64> {
     (ms > 0).then_some(ms)
 }
 
-/// Makes the command for the cluster's feature level.
+/// Builds the command for the cluster's feature level.
 pub(super) fn make_command(
     state: &State,
     found: &ResolvedSecret,
@@ -146,6 +151,7 @@ pub(super) fn make_command(
     if !state.supports(Feature::SecretEditLists).map_err(corrupt)? {
         return legacy::secret_edits::make_command(state, found, edits);
     }
+
     Ok(CommandBody::ChangeSecret {
         account: found.store.account,
         store: found.store.id,

@@ -1,8 +1,7 @@
 //! Changes secrets that belong together, such as a certificate and its key, with one command.
 //!
-//! Every value is sealed, even one that its secret has already. `apply` leaves it out only if the version that was
-//! compared is still the current one. Otherwise a write in between could leave half of the secrets with somebody else's
-//! values.
+//! Every value is sealed, even an unchanged one. `apply` skips it only if the version that it was compared with is
+//! still current. Otherwise a concurrent write could leave half of the secrets with another writer's values.
 
 use std::sync::Arc;
 
@@ -17,7 +16,7 @@ use wire::{
 };
 use zeroize::Zeroizing;
 
-use super::{NewItem, changeable_store, check_count, find_same_version, value_ids};
+use super::{NewItem, check_count, find_same_version, find_writable_store, value_ids};
 use crate::{
     api::{
         call::Call,
@@ -36,8 +35,8 @@ use crate::{
     },
 };
 
-/// A new value as the request has it. It is wiped when this is dropped.
-struct WantedValue {
+/// A new value from the request. The plaintext is wiped on drop.
+struct RequestedValue {
     secret: IdOrName<SecretId, SecretName>,
     value: Zeroizing<Vec<u8>>,
     expect: Option<Version>,
@@ -45,11 +44,11 @@ struct WantedValue {
     comment: Option<Comment>,
 }
 
-/// The secret that a [`WantedValue`] is for.
+/// The secret that a [`RequestedValue`] is for.
 struct FoundSecret {
     id: SecretId,
     name: SecretName,
-    /// This version has the value already.
+    /// The version that already has the new value, if any.
     same_as: Option<Version>,
 }
 
@@ -57,7 +56,7 @@ pub(crate) static SET_VALUES: Operation<v1::SetValuesRequest, v1::SetValuesReply
     Operation::change("secrets.set_values", Need::Of(CommandKind::SetValues.right()), &set_values)
         .with_keys(|_| KeyUse::SEALS_VALUE);
 
-/// Gives secrets new values and creates others: all of them, or none.
+/// Updates and creates secrets atomically.
 pub(super) async fn set_values(
     core: Arc<Core>,
     call: Call,
@@ -65,21 +64,24 @@ pub(super) async fn set_values(
 ) -> Result<v1::SetValuesReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     check_count("values", message.values.len() + message.create.len(), "is empty: specify at least one secret")?;
-    let parse = |(place, new)| parse_value(new).map_err(|error| error.under(format_args!("values[{place}]")));
-    let wanted = message.values.into_iter().enumerate().map(parse).collect::<Result<Vec<_>, _>>()?;
+    let parse = |(index, new)| parse_value(new).map_err(|error| error.under(format_args!("values[{index}]")));
+    let requested = message.values.into_iter().enumerate().map(parse).collect::<Result<Vec<_>, _>>()?;
     let items = NewItem::parse_all("create", message.create)?;
     let own_plan = message.plan.map(parse_plan).transpose()?;
 
     let find = |state: &State, caller: &Caller| {
-        let store = changeable_store(state, caller, &target)?;
+        let store = find_writable_store(state, caller, &target)?;
         check_level(state)?;
-        let found =
-            wanted.iter().map(|new| find_secret(&core, state, caller, &store, new)).collect::<Result<Vec<_>, _>>()?;
+        let found = requested
+            .iter()
+            .map(|new| find_secret(&core, state, caller, &store, new))
+            .collect::<Result<Vec<_>, _>>()?;
         Ok((store, found))
     };
+
     let plan = |state: &State, writer: Principal, (store, found): &(ResolvedStore, Vec<FoundSecret>)| {
-        let key = SealingKey::for_store(&core, state, store.account, store.id, wanted.len() + items.len())?;
-        let seal = |(new, FoundSecret { id, name, same_as }): (&WantedValue, &FoundSecret)| {
+        let key = SealingKey::for_store(&core, state, store.account, store.id, requested.len() + items.len())?;
+        let seal = |(new, FoundSecret { id, name, same_as }): (&RequestedValue, &FoundSecret)| {
             let value =
                 key.seal(&core, (store.id, *id, name), value_ids::generate(&core, state, *id, writer), &new.value)?;
             Ok(NewValue {
@@ -91,12 +93,14 @@ pub(super) async fn set_values(
                 comment: new.comment.clone(),
             })
         };
-        let values = wanted.iter().zip(found).map(seal).collect::<Result<_, PublicError>>()?;
+
+        let values = requested.iter().zip(found).map(seal).collect::<Result<_, PublicError>>()?;
         let create =
             items.iter().map(|item| item.seal(&core, state, &key, store.id, writer)).collect::<Result<_, _>>()?;
         Ok(make_command(store, values, create, key.new_dek, own_plan.as_ref()))
     };
     let (found, reply) = commit(&core, &call, find, plan).await?;
+
     let recalled = outcome::recall_secrets(&core, &call, &reply)?;
     let (values, created, rollout) = match reply.body {
         ReplyBody::ValuesSet { values, created, .. } => (values, created, None),
@@ -115,10 +119,11 @@ pub(super) async fn set_values(
         // This is a retry, and something was deleted since the first attempt. The other secrets are still shown as they
         // are.
         None => {
-            let found = core.find(&call, |state, caller| changeable_store(state, caller, &target)).await;
+            let found = core.find(&call, |state, caller| find_writable_store(state, caller, &target)).await;
             found.map_or(StoreId::from_bytes([0; 16]), |store| store.id)
         }
     };
+
     let secrets = values.into_iter().map(|(id, version)| match rollout {
         None => show::secret_at_version(&core, store, id, reply.position, version),
         Some(_) => show::secret_after(&core, store, id, reply.position),
@@ -149,10 +154,10 @@ pub(super) fn make_command(
     }
 }
 
-fn parse_value(message: v1::NewValue) -> Result<WantedValue, FieldError> {
+fn parse_value(message: v1::NewValue) -> Result<RequestedValue, FieldError> {
     let value = Zeroizing::new(message.value);
     parse::value("value", &value)?;
-    Ok(WantedValue {
+    Ok(RequestedValue {
         secret: IdOrName::parse("secret", message.secret)?,
         value,
         expect: message.expect_version.map(Version::new),
@@ -161,8 +166,7 @@ fn parse_value(message: v1::NewValue) -> Result<WantedValue, FieldError> {
     })
 }
 
-/// Keeps the command out of the log while older nodes may be running. They would stop at a command that they do not
-/// know.
+/// Keeps the command out of the log while older nodes may be running, because they halt on an unknown command.
 fn check_level(state: &State) -> Result<(), PublicError> {
     let needed = Feature::AtomicSecretWrites.level();
     let level = state.feature_level().map_err(corrupt)?;
@@ -179,9 +183,9 @@ fn find_secret(
     state: &State,
     caller: &Caller,
     store: &ResolvedStore,
-    new: &WantedValue,
+    new: &RequestedValue,
 ) -> Result<FoundSecret, PublicError> {
     let (id, record) = resolve::secret_in_store(state, store, &new.secret)?;
-    let same_as = find_same_version(core, state, caller, store, (id, &record), &new.value);
+    let same_as = find_same_version(core, state, caller, store, id, &record, &new.value);
     Ok(FoundSecret { id, name: record.name, same_as })
 }

@@ -1,17 +1,18 @@
-//! Ids of values, by which a writer can recognise its own value.
+//! Value ids that mark who wrote the value.
 //!
-//! A job may set the same value every night. This must not push out older versions, so the node has to notice that the
-//! current value is the caller's own. It must not tell anybody else, because that caller could find out the value by
-//! guessing. So one half of each id depends on the writer's token. Each run of a job has a login of its own, so all
+//! A job may set the same value every night. That must not evict older versions, so the node has to detect that the
+//! value is unchanged. It may reveal this only to the original writer, because any other caller could use it to guess
+//! the value. Half of each id is therefore derived from the writer's token. Each run of a job has its own login, so all
 //! logins of one rule count as one writer. People who share a rule do not.
 //!
 //! ```text
 //! offset  bytes  content of the id
 //! 0       8      random
-//! 8       8      first bytes of SHA-256 over "cinnabar writer v1", the random bytes, the secret's id and the SHA-256 of the writer's token
+//! 8       8      first bytes of SHA-256 over "cinnabar writer v1", the random bytes, the secret's id and the
+//!                SHA-256 of the writer's token
 //! ```
 //!
-//! For a login, a hash of its rule's index and time takes the place of the token's.
+//! For a login, a hash of its rule's index and time replaces the token's hash.
 //!
 //! Edges know these ids, but no hash of an operator's token. At most they could find out which rule has written a
 //! value.
@@ -22,7 +23,7 @@ use types::{SecretId, ValueId};
 
 use crate::core::Core;
 
-/// Makes an id for a value that `writer` sets.
+/// Generates an id for a value that `writer` sets.
 pub(crate) fn generate(core: &Core, state: &State, secret: SecretId, writer: Principal) -> ValueId {
     let mut id = core.entropy.id();
     if let Some(mark) = compute_mark(id, secret, merge_logins(state, writer)) {
@@ -47,7 +48,7 @@ fn merge_logins(state: &State, writer: Principal) -> Principal {
     Principal::Operator { token: hash.finalize().into() }
 }
 
-/// Computes the second half of an id. Only operators can recognise their values, so this returns none for others.
+/// Computes the second half of an id. Only operators can recognise their values, so this returns `None` for others.
 fn compute_mark(id: [u8; 16], secret: SecretId, writer: Principal) -> Option<[u8; 8]> {
     let Principal::Operator { token } = writer else { return None };
     let hash = Sha256::new()
@@ -63,20 +64,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn value_is_known_again_by_its_writer_alone_and_in_its_secret_alone() {
+    fn writer_mark_matches_only_same_writer_and_secret() {
         let secret = SecretId::from_bytes([1; 16]);
-        let other = SecretId::from_bytes([2; 16]);
+        let other_secret = SecretId::from_bytes([2; 16]);
         let writer = Principal::Operator { token: [3; 32] };
-        let stranger = Principal::Operator { token: [4; 32] };
+        let other_writer = Principal::Operator { token: [4; 32] };
+
         let mut id = [9; 16];
-        let own = compute_mark(id, secret, writer).unwrap();
-        id[8..].copy_from_slice(&own);
+        let mark = compute_mark(id, secret, writer).unwrap();
+        id[8..].copy_from_slice(&mark);
         let id = ValueId::from_bytes(id);
+
         assert!(has_mark_of(id, secret, writer));
-        assert!(
-            !has_mark_of(id, secret, stranger)
-                && !has_mark_of(id, other, writer)
-                && !has_mark_of(id, secret, Principal::System)
-        );
+        assert!(!has_mark_of(id, secret, other_writer));
+        assert!(!has_mark_of(id, other_secret, writer));
+        assert!(!has_mark_of(id, secret, Principal::System));
     }
 }

@@ -1,11 +1,11 @@
-//! Writes and reads plain variables. This is the only place where an operator gets a value back.
+//! Writes and reads plain variables. No other operation returns a value to an operator.
 
 use std::sync::Arc;
 
 use state::{CommandKind, Modifier, Right};
 use wire::{PublicError, parse, parse::FieldError, v1};
 
-use super::{parse_each, together};
+use super::{parse_secret_refs, together};
 use crate::{
     api::{
         call::Call,
@@ -18,7 +18,7 @@ use crate::{
     operations::{resolve, resolve::parse_required},
 };
 
-/// Their values then fit into one gRPC message.
+/// The limit on variables per request, so that their values fit into one gRPC message.
 const READ_MAX: usize = 50;
 
 pub(crate) static SET_VARIABLES: Operation<v1::SetVariablesRequest, v1::SetValuesReply> =
@@ -50,14 +50,16 @@ async fn read_variables(
     if !call.handed_over && keys::lacks_active_epoch(&core) {
         return hand_over(core, call, READ_VARIABLES.name(), message).await;
     }
+
     let target = parse_required("store", message.store)?;
-    let wanted = parse_each(message.variables)?;
+    let requested = parse_secret_refs(message.variables)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let store = resolve::store(state, caller, &target)?;
+
     let mut variables = Vec::new();
-    for wanted in &wanted {
-        if let Some((id, record)) =
-            resolve::find_in_store(state, store.id, wanted)?.filter(|(id, _)| state.is_plain(*id))
+    for variable in &requested {
+        if let Some((id, record)) = resolve::find_in_store(state, store.id, variable)?
+            && state.is_plain(id)
         {
             let current = record.current_entry().ok_or_else(unexpected)?;
             let value = keys::open_value(&core, state, id, &record, current.value_id)?.expose().to_vec();

@@ -1,12 +1,12 @@
-//! Lists who holds a secret, from the nodes' reports. The list is only complete together with the nodes whose reports
-//! are missing.
+//! Lists the holders of a secret, from the nodes' reports. The response also names the nodes whose reports are missing,
+//! because they may have more holders.
 
 use std::sync::Arc;
 
 use state::Right;
 use wire::{PublicError, parse::SecretTarget, v1};
 
-use super::{Call, Core, Need, Operation, corrupt, parse_required, resolve, run_aside};
+use super::{Call, Core, Need, Operation, corrupt, parse_required, resolve, run_scan};
 use crate::cluster::{holders::collect_holders, live::find_counted_domain};
 
 pub(crate) static HOLDERS: Operation<v1::ListHoldersRequest, v1::ListHoldersReply> =
@@ -24,11 +24,17 @@ async fn list(
         caller.require_right(Right::ReadAudit, secret.store.reach())?;
     }
     let sees_instances = caller.may(Right::ReadAudit, secret.store.reach());
+
     let domain = find_counted_domain(&state, secret.store.id);
-    let mut reply = run_aside(move || {
+    let mut reply = run_scan(move || {
         collect_holders(&core, &state, (secret.id, &secret.record), domain, &message).map_err(corrupt)
     })
     .await?;
-    reply.holders.iter_mut().filter(|_| !sees_instances).for_each(|holder| holder.instance.clear());
+
+    if !sees_instances {
+        for holder in &mut reply.holders {
+            holder.instance.clear();
+        }
+    }
     Ok(reply)
 }

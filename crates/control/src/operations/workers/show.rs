@@ -1,4 +1,4 @@
-//! Turns the records of workers into messages.
+//! Converts worker records to API messages.
 
 use bytes::Bytes;
 use state::{
@@ -26,11 +26,13 @@ pub(super) fn show_limits(state: &State, account: AccountId) -> Result<v1::Worke
 pub(super) fn show_worker(
     state: &State,
     runners: &AccountRunners,
-    (account, name): (AccountId, &WorkerName),
+    account: AccountId,
+    name: &WorkerName,
     record: &WorkerRecord,
 ) -> Result<v1::Worker, PublicError> {
     let serving = state.worker_serving(account, name, record).map_err(corrupt)?;
     let may_run = record.deployed().chain(serving.replaced.iter().map(|replaced| replaced.version));
+
     Ok(v1::Worker {
         account_id: account.to_string(),
         name: name.to_string(),
@@ -70,6 +72,7 @@ pub(super) fn show_version(id: WorkerVersionId, record: &WorkerVersionRecord) ->
         hash: Hash::to_string(&module.hash),
         size: module.bytes,
     };
+
     v1::WorkerVersion {
         id: id.to_string(),
         number: record.number,
@@ -95,6 +98,7 @@ fn show_binding(binding: &WorkerBinding) -> v1::WorkerBinding {
             props: props.to_owned(),
         })
     };
+
     let target = match &binding.target {
         WorkerTarget::Secret { store, name, .. } => {
             Target::Secret(v1::SecretRef { account: String::new(), store: store.to_string(), secret: name.to_string() })

@@ -45,12 +45,12 @@ use crate::{
 /// A parsed request. Its values are wiped when it is dropped.
 pub(crate) struct Upload {
     pub(crate) target: NamedWorker,
-    pub(crate) bindings: Vec<(String, Wanted)>,
+    pub(crate) bindings: Vec<(String, RequestedBinding)>,
     /// The command, still without its bindings.
-    outline: WorkerUpload,
+    template: WorkerUpload,
 }
 
-pub(crate) enum Wanted {
+pub(crate) enum RequestedBinding {
     Value(Zeroizing<Vec<u8>>),
     Other(Option<Target>),
 }
@@ -63,43 +63,49 @@ pub(crate) static UPLOAD: Operation<v1::UploadWorkerRequest, v1::UploadWorkerRep
 fn key_use(message: &v1::UploadWorkerRequest) -> KeyUse {
     let mut bindings = message.script.iter().flat_map(|script| &script.bindings);
     let holds_value = bindings.any(|binding| matches!(binding.target, Some(v1::worker_binding::Target::OwnValue(_))));
-    // A larger upload cannot be handed over. Its sender is told to use another node.
+    // A larger upload cannot be forwarded, so the client gets an error and must use another node.
     KeyUse { holds_value, needs_keys: holds_value && prost::Message::encoded_len(message) <= wire::REQUEST_BYTES_MAX }
 }
 
-/// Adds a version, and deploys it if the request asks for that.
+/// Adds a version, and deploys it if requested.
 async fn upload(
     core: Arc<Core>,
     call: Call,
     message: v1::UploadWorkerRequest,
 ) -> Result<v1::UploadWorkerReply, PublicError> {
     let (upload, contents) = parse_upload(&core, message)?;
+
     let (_, state) = core.identify_on_newest(&call).await?;
     let is_one_command = state.supports(Feature::AtomicWorkerChanges).map_err(corrupt)?;
     drop(state);
     if !is_one_command {
         return legacy::worker_uploads::upload(&core, &call, upload, contents).await;
     }
+
     let plan = |state: &State, caller: &Caller| {
         let (account, planned) = upload.plan(&core, state, caller)?;
         Ok(CommandBody::ChangeWorker { account, worker: upload.target.name.clone(), upload: Box::new(planned) })
     };
     if !contents.is_empty() && core.first_response(&call).await?.is_none() {
-        // No file is written for an upload that will be rejected.
+        // Rehearse first, so that no script file is written for an upload that will be rejected.
         core.find(&call, |state, caller| write::rehearse_command(&core, state, caller, &plan(state, caller)?)).await?;
         core.replicate_scripts(contents).await?;
     }
+
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::WorkerChanged { version, number } = reply.body else { return Err(unexpected()) };
+
     // By the time of a retry, the version may be gone, and its number may belong to a new worker of the same name.
-    let gone =
+    let fallback =
         v1::WorkerVersion { id: version.to_string(), number, created_ms: reply.time.get(), ..Default::default() };
-    let shown =
-        show_uploaded(&core, &call, &upload.target, number).await?.filter(|shown| shown.id == gone.id).unwrap_or(gone);
+    let shown = show_uploaded(&core, &call, &upload.target, number)
+        .await?
+        .filter(|shown| shown.id == fallback.id)
+        .unwrap_or(fallback);
     Ok(v1::UploadWorkerReply { version: Some(shown), receipt: Some(reply.position.into()) })
 }
 
-/// Shows the version that an upload has made. It may be gone if the request is a late repetition.
+/// Shows the version that an upload created. It may be gone by the time of a late retry.
 pub(crate) async fn show_uploaded(
     core: &Core,
     call: &Call,
@@ -107,9 +113,8 @@ pub(crate) async fn show_uploaded(
     number: u32,
 ) -> Result<Option<v1::WorkerVersion>, PublicError> {
     let show = |state: &State, caller: &Caller| {
-        let versions = state
-            .worker_versions(resolve::account(state, caller, target.account.as_ref())?, &target.name)
-            .map_err(corrupt)?;
+        let account = resolve::account(state, caller, target.account.as_ref())?;
+        let versions = state.worker_versions(account, &target.name).map_err(corrupt)?;
         Ok(versions.iter().find(|(_, record)| record.number == number).map(|(id, record)| show_version(*id, record)))
     };
     core.find(call, show).await
@@ -127,19 +132,21 @@ fn parse_upload(core: &Core, message: v1::UploadWorkerRequest) -> Result<(Upload
         )
         .into());
     }
-    let (modules, contents) = read_modules(script.modules)?;
+
+    let (modules, contents) = parse_modules(script.modules)?;
     let code = WorkerCode {
         main_module: script.main_module,
         modules,
         compatibility_date: script.compatibility_date,
         compatibility_flags: script.compatibility_flags,
     };
+
     let is_kept = |kind: &BindingKind| {
         message.patch && message.keep_bindings.is_empty()
             || message.keep_own_secrets && *kind == BindingKind::OwnSecret
             || message.keep_bindings.iter().any(|name| name == kind.name())
     };
-    let outline = WorkerUpload {
+    let template = WorkerUpload {
         version: generate_version_id(core),
         code: (!message.patch).then_some(code),
         annotations: BTreeMap::from_iter(script.annotations),
@@ -150,12 +157,13 @@ fn parse_upload(core: &Core, message: v1::UploadWorkerRequest) -> Result<(Upload
         deploy: message.deploy.then(|| DeploymentId::from_bytes(core.entropy.id())),
         new_dek: None,
     };
+
     let parse_binding = |binding: v1::WorkerBinding| match binding.target {
-        Some(Target::OwnValue(own)) => (binding.name, Wanted::Value(Zeroizing::new(own.value))),
-        other => (binding.name, Wanted::Other(other)),
+        Some(Target::OwnValue(own)) => (binding.name, RequestedBinding::Value(Zeroizing::new(own.value))),
+        other => (binding.name, RequestedBinding::Other(other)),
     };
     let bindings = script.bindings.into_iter().map(parse_binding).collect();
-    Ok((Upload { target, bindings, outline }, if message.patch { Vec::new() } else { contents }))
+    Ok((Upload { target, bindings, template }, if message.patch { Vec::new() } else { contents }))
 }
 
 fn generate_version_id(core: &Core) -> WorkerVersionId {
@@ -166,7 +174,7 @@ fn generate_version_id(core: &Core) -> WorkerVersionId {
     WorkerVersionId::from_bytes(id)
 }
 
-fn read_modules(modules: Vec<v1::WorkerModule>) -> Result<(Vec<WorkerModule>, Vec<Bytes>), PublicError> {
+fn parse_modules(modules: Vec<v1::WorkerModule>) -> Result<(Vec<WorkerModule>, Vec<Bytes>), PublicError> {
     let bytes: u64 = modules.iter().map(|module| module.content.len() as u64).sum();
     if bytes > WORKER_VERSION_BYTES_MAX {
         return Err(FieldError::too_large(
@@ -175,26 +183,30 @@ fn read_modules(modules: Vec<v1::WorkerModule>) -> Result<(Vec<WorkerModule>, Ve
         )
         .into());
     }
-    let read = |(place, module): (usize, v1::WorkerModule)| -> Result<(WorkerModule, Bytes), FieldError> {
-        let kind = ModuleKind::ALL.into_iter().find(|kind| kind.name() == module.kind);
-        let known = || ModuleKind::ALL.map(ModuleKind::name).join(", ");
-        let kind = kind.ok_or_else(|| {
-            FieldError::new(format!("script.modules[{place}].kind"), format_args!("must be one of {}", known()))
-        })?;
-        let shown = WorkerModule {
-            name: module.name,
-            kind,
-            hash: hash_of_script(&module.content),
-            bytes: module.content.len() as u64,
-        };
-        Ok((shown, module.content))
+
+    let parsed = modules.into_iter().enumerate().map(|(index, module)| parse_module(index, module));
+    Ok(parsed.collect::<Result<_, _>>()?)
+}
+
+fn parse_module(index: usize, module: v1::WorkerModule) -> Result<(WorkerModule, Bytes), FieldError> {
+    let kind = ModuleKind::ALL.into_iter().find(|kind| kind.name() == module.kind);
+    let known = || ModuleKind::ALL.map(ModuleKind::name).join(", ");
+    let kind = kind.ok_or_else(|| {
+        FieldError::new(format!("script.modules[{index}].kind"), format_args!("must be one of {}", known()))
+    })?;
+
+    let metadata = WorkerModule {
+        name: module.name,
+        kind,
+        hash: hash_of_script(&module.content),
+        bytes: module.content.len() as u64,
     };
-    Ok(modules.into_iter().enumerate().map(read).collect::<Result<_, _>>()?)
+    Ok((metadata, module.content))
 }
 
 impl Upload {
     pub(crate) fn deploys(&self) -> bool {
-        self.outline.deploy.is_some()
+        self.template.deploy.is_some()
     }
 
     /// Looks up the names in this state, and seals the values.
@@ -207,37 +219,48 @@ impl Upload {
         let account = resolve::account(state, caller, self.target.account.as_ref())?;
         let worker = &self.target.name;
         caller.require(GrantScope::Account(account))?;
+
         let newest = state.newest_worker_version(account, worker).map_err(corrupt)?.map(|(_, newest)| newest.content);
-        if newest.is_none() && self.outline.code.is_none() {
+        if newest.is_none() && self.template.code.is_none() {
             return Err(not_found(worker));
         }
-        let values = self.bindings.iter().filter(|(_, wanted)| matches!(wanted, Wanted::Value(_))).count();
+
+        // Find the store for own secrets. If it is missing, the command creates it.
+        let value_count =
+            self.bindings.iter().filter(|(_, requested)| matches!(requested, RequestedBinding::Value(_))).count();
         let store_name: StoreName = parse::name("store", OWN_SECRETS_STORE.to_owned())?;
         let (store, domain) = match state.store_id(account, &store_name).map_err(corrupt)? {
             Some(store) => (store, state.domain_of_store(store).map_err(corrupt)?),
             None => (StoreId::from_bytes(core.entropy.id()), state.default_domain(account).map_err(corrupt)?),
         };
-        if values > 0 {
+
+        if value_count > 0 {
             caller.require_right(CommandKind::SetValue.right(), GrantScope::Store(account, store))?;
         }
-        if self.deploys() && self.outline.code.is_none() && (values > 0 || !self.outline.removed_secrets.is_empty()) {
+        if self.deploys()
+            && self.template.code.is_none()
+            && (value_count > 0 || !self.template.removed_secrets.is_empty())
+        {
             check_code_starts(core, state, account, worker)?;
         }
-        let key = (values > 0).then(|| SealingKey::choose(core, state, account, &domain, values)).transpose()?;
+
+        let key =
+            if value_count > 0 { Some(SealingKey::choose(core, state, account, &domain, value_count)?) } else { None };
         let planner = Planner { core, state, caller, worker, store, newest };
-        let mut planned = self.outline.clone();
-        for (name, wanted) in &self.bindings {
-            let source = match (wanted, &key) {
-                (Wanted::Value(value), Some(key)) => planner.seal_value(key, name, value),
-                (Wanted::Value(_), None) => Err(unexpected()),
-                (Wanted::Other(target), _) => planner.resolve_target(name, target.clone()),
+        let mut planned = self.template.clone();
+        for (name, requested) in &self.bindings {
+            let source = match (requested, &key) {
+                (RequestedBinding::Value(value), Some(key)) => planner.seal_value(key, name, value),
+                (RequestedBinding::Value(_), None) => Err(unexpected()),
+                (RequestedBinding::Other(target), _) => planner.resolve_target(name, target.clone()),
             };
-            let about = |error: PublicError| PublicError {
+            let add_context = |error: PublicError| PublicError {
                 message: format!("the binding {}: {}", name.escape_debug(), error.message),
                 ..error
             };
-            planned.bindings.push(NewBinding { name: name.clone(), source: source.map_err(about)? });
+            planned.bindings.push(NewBinding { name: name.clone(), source: source.map_err(add_context)? });
         }
+
         planned.new_dek = key.and_then(|key| key.new_dek);
         Ok((account, planned))
     }
@@ -277,29 +300,26 @@ impl Planner<'_> {
         if let Some(same) = self.find_equal_value(binding, value) {
             return Ok(BindingSource::Target(same));
         }
+
         let name = name_own_secret(self.worker, binding)?;
         let known = self.state.secret_id(self.store, &name).map_err(corrupt)?;
         let secret = known.unwrap_or_else(|| SecretId::from_bytes(self.core.entropy.id()));
-        let value = key.seal(
-            self.core,
-            (self.store, secret, &name),
-            value_ids::generate(self.core, self.state, secret, self.caller.principal()),
-            value,
-        )?;
+
+        let value_id = value_ids::generate(self.core, self.state, secret, self.caller.principal());
+        let value = key.seal(self.core, (self.store, secret, &name), value_id, value)?;
         Ok(BindingSource::Value { store: self.store, secret, name, value })
     }
 
-    /// Returns the newest version's secret if it has this value already, so that a pipeline which sets it at each run
-    /// adds no versions. This tells the caller nothing new: whoever may deploy a worker can read its secrets.
+    /// Returns the newest version's secret if it already has this value, so that a pipeline that sets it on every run
+    /// adds no versions. This leaks nothing: anyone who may deploy a worker can read its secrets.
     fn find_equal_value(&self, binding: &str, value: &[u8]) -> Option<WorkerTarget> {
         let (_, (store, secret, version)) = self.newest.as_ref()?.own_values().find(|(name, _)| *name == binding)?;
         let record = self.state.secret(store, secret).ok()??;
-        let held = keys::open_value(self.core, self.state, secret, &record, record.version(version)?.value_id).ok()?;
-        (held.expose() == value && version == record.current).then_some(WorkerTarget::OwnSecret {
-            store,
-            secret,
-            version,
-        })
+        let plaintext =
+            keys::open_value(self.core, self.state, secret, &record, record.version(version)?.value_id).ok()?;
+
+        let is_unchanged = plaintext.expose() == value && version == record.current;
+        is_unchanged.then_some(WorkerTarget::OwnSecret { store, secret, version })
     }
 
     fn resolve_target(&self, binding: &str, target: Option<Target>) -> Result<BindingSource, PublicError> {
@@ -341,20 +361,21 @@ impl Planner<'_> {
 
     fn find_own_secret(&self, binding: &str) -> Result<(SecretId, SecretRecord), PublicError> {
         // Below feature level 8, each `$` of a binding became a `-` in the name of its secret.
-        let older = SecretName::new(format!("{}--{}", self.worker, binding.replace('$', "-"))).ok();
-        for name in [name_own_secret(self.worker, binding)?].into_iter().chain(older) {
+        let legacy_name = SecretName::new(format!("{}--{}", self.worker, binding.replace('$', "-"))).ok();
+        for name in [name_own_secret(self.worker, binding)?].into_iter().chain(legacy_name) {
             if let Some((secret, record)) = self.state.secret_by_name(self.store, &name).map_err(corrupt)?
                 && self.state.secret_owner(secret).map_err(corrupt)?.is_none_or(|owner| owner == *self.worker)
             {
                 return Ok((secret, record));
             }
         }
+
         Err(invalid("this Worker has no such secret").with_reason(reason::UNKNOWN_OWN_SECRET))
     }
 }
 
-/// Returns the name of an own secret in its store, which is `WORKER--BINDING`. If that is no valid name, a hash after a
-/// single `-` keeps the pairs apart. A binding's name has no `-`, so the two forms never meet.
+/// Returns the name of an own secret in its store: `WORKER--BINDING`. If that is not a valid name, it is sanitised and
+/// made unique with a single `-` and a hash. Binding names contain no `-`, so the two forms never collide.
 pub(crate) fn name_own_secret(worker: &WorkerName, binding: &str) -> Result<SecretName, PublicError> {
     let plain = format!("{worker}--{}", BindingName::new(binding).map_err(invalid)?);
     SecretName::new(plain.clone()).or_else(|_| {
@@ -389,13 +410,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn different_pairs_of_worker_and_binding_have_different_secrets() {
+    fn own_secret_names_are_unique_per_worker_and_binding() {
         let long_one = "L".repeat(254) + "1";
         let long_two = "L".repeat(254) + "2";
         let pairs =
             [("a", "$X"), ("a-", "X"), ("a", "_X"), ("a", "b$$C"), ("a--b", "C"), ("a", &long_one), ("a", &long_two)];
+
         let names =
             pairs.map(|(worker, binding)| name_own_secret(&worker.parse().unwrap(), binding).unwrap().to_string());
+
         assert_eq!(std::collections::BTreeSet::from_iter(&names).len(), pairs.len(), "{names:?}");
         assert_eq!(names[1], "a---X");
     }
